@@ -96,7 +96,7 @@ dist: export VAULTDB_COMPILED ?= 1
 dist: $(VENV)/dev.stamp ## build wheels and source distributions in dist/
 	@packaging/build_dist.sh
 
-# See docs/operations.md.
+# See docs/getting-started/production.md.
 deb: ## build a Debian package in dist/
 	@packaging/build_deb.sh
 

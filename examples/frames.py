@@ -1,4 +1,4 @@
-"""Writes and reads pandas data frames, keeping their types. See docs/recipes.md."""
+"""Writes and reads pandas data frames, keeping their types. See docs/developing/recipes.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A lock whose holder may be paused, cut off or killed at any time. See docs/recipes.md.
+"""A lock whose holder may be paused, cut off or killed at any time. See docs/developing/recipes.md.
 
 python -m examples.locks nightly-report ann     # in two terminals, with two owners; stop or kill one of them
 """

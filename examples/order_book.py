@@ -1,4 +1,5 @@
-"""Orders that are executed once: a state machine moved by compare-and-set, safe to retry. See docs/recipes.md.
+"""Orders that are executed once: a state machine moved by compare-and-set, safe to retry. See
+docs/developing/recipes.md.
 
 NEW ──► SENT ──► PARTLY_FILLED ──► FILLED        every open state ──► CANCELLED
 

@@ -1,4 +1,4 @@
-"""Positions that always agree with their fills, and never pass a risk limit. See docs/recipes.md.
+"""Positions that always agree with their fills, and never pass a risk limit. See docs/developing/recipes.md.
 
 python -m examples.positions
 """

@@ -1,4 +1,4 @@
-"""A counter that stays exact through failures, without any retry logic in the program. See docs/recipes.md.
+"""A counter that stays exact through failures, without any retry logic in the program. See docs/developing/recipes.md.
 
 python -m examples.sessions 1000        # makes 1000 increments; kill nodes meanwhile
 """

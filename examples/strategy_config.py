@@ -1,4 +1,4 @@
-"""A strategy's configuration, which changes atomically while many programs follow it. See docs/recipes.md.
+"""A strategy's configuration, which changes atomically while many programs follow it. See docs/developing/recipes.md.
 
 python -m examples.strategy_config follow meanrev
 python -m examples.strategy_config set meanrev threshold=1.5 window=20      # in another terminal

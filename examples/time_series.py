@@ -1,4 +1,4 @@
-"""Trades as bars: open, high, low and close for each minute. See docs/recipes.md."""
+"""Trades as bars: open, high, low and close for each minute. See docs/developing/recipes.md."""
 
 from __future__ import annotations
 

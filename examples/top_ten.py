@@ -1,4 +1,4 @@
-"""The top ten by a number, such as instruments by traded volume. See docs/recipes.md."""
+"""The top ten by a number, such as instruments by traded volume. See docs/developing/recipes.md."""
 
 from __future__ import annotations
 

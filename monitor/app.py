@@ -62,7 +62,7 @@ PROBLEM: Headers = [(b"content-type", b"application/problem+json"), (b"cache-con
 EVENTS: Headers = [(b"content-type", b"text/event-stream"), (b"cache-control", b"no-store")]
 
 
-class MethodNotAllowed(BadRequest):
+class UnsupportedMethod(BadRequest):
     code = "method_not_allowed"
     http_status = 405
 
@@ -148,7 +148,7 @@ class MonitorApp:
             headers = list(PROBLEM)
             if error.retry_after_s is not None:
                 headers.append((b"retry-after", str(error.retry_after_s).encode()))
-            if isinstance(error, MethodNotAllowed):
+            if isinstance(error, UnsupportedMethod):
                 headers.append((b"allow", error.allowed))
             await _respond(send, error.http_status, headers, json.dumps(problem).encode())
 
@@ -160,7 +160,7 @@ class MonitorApp:
             return
         if path == "/api/silences" and self._silences is not None:
             if scope["method"] not in METHODS:
-                raise MethodNotAllowed("silences are read, begun and ended", ", ".join(METHODS).encode())
+                raise UnsupportedMethod("silences are read, begun and ended", ", ".join(METHODS).encode())
             body = partial(_body, receive, limits.LOGIN_BYTES_MAX)
             found = await self._silences.handle(scope["method"], headers, body)
             await _respond(send, 200, JSON, json.dumps(found).encode())
@@ -168,7 +168,7 @@ class MonitorApp:
         if path in key_proxy.PATHS:
             methods = self._keys.methods(path)
             if scope["method"] not in methods:
-                raise MethodNotAllowed(f"only {', '.join(methods)} is possible here", ", ".join(methods).encode())
+                raise UnsupportedMethod(f"only {', '.join(methods)} is possible here", ", ".join(methods).encode())
             body = partial(_body, receive, limits.KEY_VALUE_BYTES_MAX)
             client_host, _ = scope.get("client") or ("", 0)
             answer = await self._keys.handle(scope["method"], path, scope["query_string"], headers, client_host, body)
@@ -178,7 +178,7 @@ class MonitorApp:
         if not exists:
             raise NotFound("there is no such page; the monitor is at /")
         if scope["method"] not in ("GET", "HEAD"):
-            raise MethodNotAllowed("the monitor only answers GET and HEAD")
+            raise UnsupportedMethod("the monitor only answers GET and HEAD")
         cookies = headers.get(b"cookie", b"")
         if self._logins is not None and path.startswith("/api/"):
             await self._logins.check(cookies)
@@ -200,7 +200,7 @@ class MonitorApp:
         self, logins: LoginSessions, scope: Scope, headers: Mapping[bytes, bytes], receive: Receive, send: Send
     ) -> None:
         if scope["method"] != "POST":
-            raise MethodNotAllowed("log in and out with POST", b"POST")
+            raise UnsupportedMethod("log in and out with POST", b"POST")
         if headers.get(b"content-type", b"").partition(b";")[0].strip() != b"application/json":
             raise BadRequest("send application/json, which pages of other sites cannot do")
         if scope["path"] == "/api/logout":

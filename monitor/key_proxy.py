@@ -77,7 +77,7 @@ class KeyProxy:
             )
         token = _NO_TOKEN if self._logins is None else await self._logins.check(headers.get(b"cookie", b""))
         if self._in_flight >= limits.KEY_REQUESTS_MAX:
-            raise Busy(f"{limits.KEY_REQUESTS_MAX} other requests for keys are under way")
+            raise Busy(f"{limits.KEY_REQUESTS_MAX} other requests for keys are in progress")
         self._in_flight += 1
         try:
             if path != VALUE:

@@ -20,7 +20,7 @@ from monitor.persistence import StatePersister
 from monitor.silence_api import SilenceApi
 from monitor.silences import Silences
 from monitor.store import MonitorStore
-from monitor.token_source import TokenSource
+from monitor.token_source import MonitorTokenSource
 from monitor.web_server import WebServer
 from vaultdb.config import Config, MonitorSettings, NodeAddress
 from vaultdb.errors import AddressTaken, ExitCode
@@ -172,7 +172,7 @@ class _Components(NamedTuple):
 
 async def _poll_forever(components: _Components) -> None:
     collector = components.collector
-    token = TokenSource(collector.config.security.token_file)
+    token = MonitorTokenSource(collector.config.security.token_file)
     timeout_ms = min(limits.POLL_TIMEOUT_MS_MAX, collector.poll_ms - collector.poll_ms // 10)
     clients: dict[NodeAddress, StatusClient] = {}
     poll_ns = collector.poll_ms * NS_PER_MS

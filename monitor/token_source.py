@@ -7,7 +7,7 @@ from vaultdb.net import tokens
 from vaultdb.runtime.logs import logger
 
 
-class TokenSource:
+class MonitorTokenSource:
     """Holds the token from `tokens.find`, and reloads it on each use."""
 
     def __init__(self, configured_file: str) -> None:

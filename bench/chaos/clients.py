@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.connection import Connection
 from typing import Any, NamedTuple
 
-from bench.chaos.cluster import MemberAddress
+from bench.chaos.cluster import MachineAddress
 from bench.chaos.controls import with_planted_bug
 from bench.chaos.record import DONE, ClientRecord
 from bench.chaos.transports.client import AsyncClientTransport
@@ -44,7 +44,7 @@ class ClientProcessSpec(NamedTuple):
     rate: float
     """The operations per second that all clients of the process start, if the cluster keeps up."""
     seed: int
-    addresses: Sequence[MemberAddress]
+    addresses: Sequence[MachineAddress]
     is_control: bool = False
     """Whether to plant violations that the checkers must find."""
 

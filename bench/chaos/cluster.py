@@ -11,11 +11,11 @@ from collections.abc import Collection, Iterator
 
 from bench.chaos.operator import ChaosOperator
 from bench.harness.cluster import ROOT, TIMEOUT_MS
-from bench.harness.machines import MachineCluster, MemberAddress, missing_requirement
+from bench.harness.machines import MachineAddress, MachineCluster, missing_requirement
 from vaultdb.limits import MIB
 from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
-__all__ = ["MemberAddress", "OperatedCluster", "missing_requirement"]
+__all__ = ["MachineAddress", "OperatedCluster", "missing_requirement"]
 
 SETTINGS = {
     "log.segment_bytes": "65536",

@@ -77,7 +77,7 @@ after the run, by `drop_watch_event`.
 _EXPECTED_MESSAGES = {
     "stale reads": "had been seen before it began",
     "increments that are sent twice": "nobody asked for that",
-    "a change that a watcher is not told": "over client: reliable",
+    "a change that a watcher does not receive": "over client: reliable",
     "an earlier state in the place of another": "was right at revision",
     "a history without a change": "the history of",
     "differences without a key": "the differences between",

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
 from bench.chaos.clients import ClientProcess, ClientProcessSpec
-from bench.chaos.cluster import MemberAddress, OperatedCluster
+from bench.chaos.cluster import MachineAddress, OperatedCluster
 from bench.chaos.controls import drop_watch_event
 from bench.chaos.nemesis import ChaosNemesis, NemesisEvent
 from bench.chaos.record import DONE, REFUSED, UNKNOWN, ClientRecord
@@ -181,7 +181,7 @@ def _for_each_process(
     return results
 
 
-async def _probe(transports: Sequence[str], addresses: Sequence[MemberAddress]) -> ClientRecord:
+async def _probe(transports: Sequence[str], addresses: Sequence[MachineAddress]) -> ClientRecord:
     """Writes and reads once through each member, over each transport."""
     record, rng = ClientRecord("probe"), random.Random(0)
     workload = WorkloadState(_PROBE_CLIENT, rng)

@@ -8,12 +8,12 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from typing import Any, Protocol
 
-from bench.chaos.cluster import MemberAddress
+from bench.chaos.cluster import MachineAddress
 from bench.chaos.transports.base import OpTransport, text_or_none
 from bench.chaos.transports.client import AsyncClientTransport
 from bench.chaos.transports.native import NativeSocket
 from bench.checkers.watches import CHANGE, COMPACTED, COMPACTED_ID, DROPPED, PROGRESS, WatchFrame, WatchSegment
-from bench.load.watcher import ResumingWatcher
+from bench.load.watcher import FailoverWatcher
 from vaultdb.errors import Compacted, Unavailable, Unknown, VaultError
 from vaultdb.runtime.clock import monotonic_ns
 
@@ -34,20 +34,20 @@ class RecordingWatcher(Protocol):
     async def run(self, should_stop: Callable[[], bool], pause: Callable[[], Awaitable[None]]) -> None: ...
 
 
-class HttpRecordingWatcher(ResumingWatcher):
+class HttpRecordingWatcher(FailoverWatcher):
     def __init__(self, transport: OpTransport) -> None:
         nodes = [(address.host, address.http) for address in transport.addresses]
         super().__init__(nodes, "prefix=", transport.rng.randrange(9), _RECONNECT_CHANCE, transport.rng)
 
 
-class NativeRecordingWatcher(ResumingWatcher):
+class NativeRecordingWatcher(FailoverWatcher):
     def __init__(self, transport: OpTransport) -> None:
         nodes = [(address.host, address.native) for address in transport.addresses]
         super().__init__(nodes, "", transport.rng.randrange(9), _RECONNECT_CHANCE, transport.rng)
 
     async def _frames(self, host: str, port: int) -> AsyncGenerator[WatchFrame]:
         try:
-            connection = await NativeSocket.open(MemberAddress(host, 0, port))
+            connection = await NativeSocket.open(MachineAddress(host, 0, port))
         except Unavailable as error:
             raise ConnectionError(str(error)) from error
         start = () if self.position is None else ("FROM", self.position + 1)

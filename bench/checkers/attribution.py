@@ -84,7 +84,8 @@ class RevisionAttributor:
                 self._set_writer(revision, writer)
                 effect = format_changes(visible(changes))
                 self._account.report(
-                    f"revision {revision} is told as {format_changes(watched)}, but its author made {effect}", writer
+                    f"revision {revision} is reported as {format_changes(watched)}, but its author made {effect}",
+                    writer,
                 )
                 return
         states, writers = self._account.states, self._account.writers

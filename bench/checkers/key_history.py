@@ -23,7 +23,7 @@ def check(states: VersionedState, results: Sequence[KeyHistoryResult | DiffResul
         expected = list(islice(states.changes(history.key, history.revision), history.limit))
         if list(history.changes) != expected:
             yield ConsistencyViolation(
-                f"the history of {history.key} up to revision {history.revision} is told as"
+                f"the history of {history.key} up to revision {history.revision} is reported as"
                 f" {format_value(history.changes)}, but it is {format_value(expected)}"
             )
 
@@ -34,7 +34,7 @@ def _check_diffs(states: VersionedState, diffs: Sequence[DiffResult]) -> Iterato
         expected = [(key, before, after) for key, before, after in versions if before != after]
         if result.later <= states.last and list(result.differences) != expected:
             yield ConsistencyViolation(
-                f"the differences between the revisions {result.earlier} and {result.later} are told as"
+                f"the differences between the revisions {result.earlier} and {result.later} are reported as"
                 f" {format_value(result.differences)}, but they are {format_value(expected)}"
             )
 
@@ -46,7 +46,7 @@ def _check_times(histories: Sequence[KeyHistoryResult]) -> Iterator[ConsistencyV
     times = sorted({pair for history in histories for pair in history.times.items()})
     for (before, earlier), (after, later) in pairwise(times):
         if before == after:
-            yield ConsistencyViolation(f"the time of revision {after} is told as {earlier} and as {later}")
+            yield ConsistencyViolation(f"the time of revision {after} is reported as {earlier} and as {later}")
         elif later < earlier:
             yield ConsistencyViolation(
                 f"revision {after} was written at {later}, before {before}, which was written at {earlier}"

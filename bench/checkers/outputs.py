@@ -101,7 +101,7 @@ class OutputChecker:
     def _report_output(self, operation: RecordedOp, revision: int, output: object) -> None:
         replay, keys = self._account, operation.command.keys
         if output == operation.output:
-            message = f"the write was told revision {revision}, which it did not make"
+            message = f"the write returned revision {revision}, which it did not make"
             replay.report(message, operation, replay.writers.get(revision))
             return
         actual = format_value(operation.output)

@@ -108,7 +108,7 @@ class PropertyFailure(NamedTuple):
 
 def ordered(trace: WatchTrace) -> list[PropertyFailure]:
     return [
-        PropertyFailure(f"revision {after.revision} is told after {before.revision}", after)
+        PropertyFailure(f"revision {after.revision} is delivered after {before.revision}", after)
         for before, after in pairwise(trace.change_events)
         if after.revision < before.revision
     ]
@@ -119,7 +119,7 @@ def unique(trace: WatchTrace) -> list[PropertyFailure]:
     failures = []
     for frame in trace.change_events:
         if frame.revision in seen:
-            failures.append(PropertyFailure(f"revision {frame.revision} is told again", frame))
+            failures.append(PropertyFailure(f"revision {frame.revision} is delivered again", frame))
         seen.add(frame.revision)
     return failures
 
@@ -129,9 +129,7 @@ def atomic(trace: WatchTrace) -> list[PropertyFailure]:
     for frame in trace.change_events:
         written = trace.matching(trace.history.get(frame.revision, {}))
         if frame.changes != written:
-            message = (
-                f"revision {frame.revision} is told as {format_changes(frame.changes)}, not {format_changes(written)}"
-            )
+            message = f"revision {frame.revision} has {format_changes(frame.changes)}, not {format_changes(written)}"
             failures.append(PropertyFailure(message, frame))
     return failures
 
@@ -143,7 +141,9 @@ def reliable(trace: WatchTrace) -> list[PropertyFailure]:
     for after, last in _gapless_ranges(trace):
         missing = [revision for revision in trace.expected_between(after, last) if revision not in delivered]
         if missing:
-            message = f"{len(missing)} revisions between {after} and {last} were never told, {missing[0]} the first"
+            message = (
+                f"{len(missing)} revisions between {after} and {last} were never delivered, {missing[0]} the first"
+            )
             failures.append(
                 PropertyFailure(
                     message, next((frame for frame in trace.change_events if frame.revision > missing[0]), None)
@@ -200,7 +200,7 @@ def progress(trace: WatchTrace) -> list[PropertyFailure]:
                     revision for revision in trace.expected_between(after, frame.revision) if revision not in delivered
                 ]
                 if missing:
-                    message = f"a mark at {frame.revision} came before revision {missing[0]} was told"
+                    message = f"a mark at {frame.revision} came before revision {missing[0]} was delivered"
                     failures.append(PropertyFailure(message, frame))
     return failures
 

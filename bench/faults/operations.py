@@ -2,10 +2,10 @@
 
     python -m bench operations [--rate 100] [--quick]
 
-Five machines (network namespaces) run a cluster as docs/operations.md describes, and everything is done with the
-commands on that page. Meanwhile clients send equal numbers of writes and linearizable reads to all members in turn, and
-try the next member if one refuses or does not answer. A request has failed if no member executed it within 10 s. The
-longest gap is the longest time in which no request succeeded. The time of the slowest request includes all of its
+Five machines (network namespaces) run a cluster as docs/operating/operations.md describes, and everything is done with
+the commands on that page. Meanwhile clients send equal numbers of writes and linearizable reads to all members in turn,
+and try the next member if one refuses or does not answer. A request has failed if no member executed it within 10 s.
+The longest gap is the longest time in which no request succeeded. The time of the slowest request includes all of its
 attempts. A write is lost if it was acknowledged and a scan after the step does not show it. The exit status is 0 only
 if nothing is lost, and no request failed except while the majority was lost. It needs root, iproute2, nftables and
 e2fsprogs.

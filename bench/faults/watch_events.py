@@ -29,7 +29,7 @@ from bench.harness.cluster import QUICK_RESTARTS, LocalCluster, kill_now
 from bench.harness.results import CampaignResult
 from bench.load.retrying_client import RetryingClient
 from bench.load.steady import running
-from bench.load.watcher import ResumingWatcher
+from bench.load.watcher import FailoverWatcher
 from vaultdb.api.gateway.watches.ring import RING_EVENTS_MAX
 from vaultdb.errors import VaultError
 from vaultdb.limits import KIB
@@ -176,14 +176,14 @@ class WatcherGroup:
         """The time at which a watcher first noticed that the writer was done."""
         self.lag_s = 0.0
         """How long the watchers took to finish after the writer was done."""
-        self._steps: dict[ResumingWatcher, tuple[int | None, float]] = {}
+        self._steps: dict[FailoverWatcher, tuple[int | None, float]] = {}
         """The last revision that each watcher has reached, and when it got there."""
         self.is_over = False
         self._ranges = [RANGES[number % len(RANGES)] for number in range(watchers)]
         nodes = [("127.0.0.1", port) for port in ports]
         shares = [_LEAVE_SHARE] * (watchers - 1) + [_LEAVE_SHARE_OF_SLEEPER]
         self.watchers = [
-            ResumingWatcher(nodes, self._ranges[number][0], number, share, random.Random(rng.random()))
+            FailoverWatcher(nodes, self._ranges[number][0], number, share, random.Random(rng.random()))
             for number, share in enumerate(shares)
         ]
 
@@ -201,7 +201,7 @@ class WatcherGroup:
         while len(self._writer.history) < until and not self._writer.is_done.is_set():
             await asyncio.sleep(0.05)
 
-    def _is_over(self, watcher: ResumingWatcher) -> bool:
+    def _is_over(self, watcher: FailoverWatcher) -> bool:
         if not self._writer.is_done.is_set():
             return False
         watcher.leave_share = 0.0

@@ -1,5 +1,5 @@
 """Simulates an operator's machines. Each has its own disk, /etc and copy of the configuration file, and a service that
-runs its node. Everything else is done with `vaultdb` commands, as docs/operations.md describes.
+runs its node. Everything else is done with `vaultdb` commands, as docs/operating/operations.md describes.
 """
 
 from __future__ import annotations

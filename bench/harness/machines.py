@@ -49,7 +49,7 @@ def missing_requirement() -> str | None:
     return isolation.missing_requirement("strace", "cc") or network.missing_requirement()
 
 
-class MemberAddress(NamedTuple):
+class MachineAddress(NamedTuple):
     """The address at which clients reach a member."""
 
     host: str
@@ -97,11 +97,11 @@ class MachineCluster(deployment.Deployment):
     def host_of(self, node: int) -> str:
         return self.network.address(self.machine_of(node))
 
-    def addresses(self) -> dict[int, MemberAddress]:
+    def addresses(self) -> dict[int, MachineAddress]:
         """Return the addresses of the current members, by node. Some of them may be down."""
         ports = {node: self.ports(node) for node in sorted(self.members)}
         return {
-            node: MemberAddress(self.host_of(node), found["http"], found["native"]) for node, found in ports.items()
+            node: MachineAddress(self.host_of(node), found["http"], found["native"]) for node, found in ports.items()
         }
 
     def released(self) -> Path:

@@ -22,7 +22,7 @@ _BETWEEN_TRIES_S = 0.05
 _CHUNK_BYTES = 1 << 16
 
 
-class ResumingWatcher:
+class FailoverWatcher:
     """Watches `query`, reconnecting to the next node whenever a connection ends."""
 
     def __init__(

@@ -86,7 +86,7 @@ export class NodePage {
       text(value, node.status ? read(node.status, report.cluster, nowMs) : NONE);
       set(value, { "data-notable": Boolean(node.status && isNotable?.(node.status)) });
     }
-    const silence = node.contact === "down" ? `None is known: ${node.reason}.` : "The node has not told any.";
+    const silence = node.contact === "down" ? `None is known: ${node.reason}.` : "The node has not reported any.";
     parts.links(node.contact === "down" ? [] : (node.status?.links ?? []), silence);
     parts.processes(node.status?.processes ?? [], silence);
   }

@@ -1,4 +1,4 @@
-# Five nodes with encryption and tokens. docs/containers.md says how to create the ConfigMap and the Secret.
+# Five nodes with encryption and tokens. docs/operating/containers.md says how to create the ConfigMap and the Secret.
 apiVersion: v1
 kind: Service
 metadata: {name: vaultdb, labels: {app: vaultdb}}

@@ -1,4 +1,4 @@
-# Five nodes as a StatefulSet. docs/containers.md says how to create the configuration that it mounts.
+# Five nodes as a StatefulSet. docs/operating/containers.md says how to create the configuration that it mounts.
 apiVersion: v1
 kind: Service
 metadata: {name: vaultdb, labels: {app: vaultdb}}

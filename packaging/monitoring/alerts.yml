@@ -1,4 +1,4 @@
-# Alerts for VaultDB: docs/metrics.md explains how to use them. `code` is that of the finding in docs/health.md, and
+# Alerts for VaultDB: docs/operating/metrics.md explains how to use them. `code` is that of the finding in docs/operating/health.md, and
 # `vaultdb status` shows its details, with the command to type. Each cluster is a job whose name begins with "vaultdb".
 groups:
   - name: vaultdb-cluster
@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical, code: no_quorum}
         annotations:
           summary: "No node of {{ $labels.job }} answers; clients get no answer either, unless only Prometheus is cut off"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/health.md#findings
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
 
       - alert: VaultDBNoLeader
         expr: max by (job) (vaultdb_has_leader) == 0
@@ -17,7 +17,7 @@ groups:
         labels: {severity: critical, code: no_leader}
         annotations:
           summary: "{{ $labels.job }} has no leader; writes and linearizable reads are refused, stale reads continue"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/health.md#findings
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
 
       # Only the leader knows: a follower may have lost its own connections to the others.
       - alert: VaultDBQuorumAtRisk
@@ -26,14 +26,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Just enough voters of {{ $labels.job }} are up; if one more is lost, writes are refused"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/failures.md#processes
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/failures.md#processes
 
       - alert: VaultDBLeaderChanges
         expr: max by (job) (increase(vaultdb_leader_changes_total[10m])) > 3
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} keeps changing its leader; writes wait each time. A node is overloaded, or the network loses packets"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/failures.md#logs
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/failures.md#logs
 
       - alert: VaultDBTokenEnds
         expr: max by (job, part) (vaultdb_finding{code="token_ends"})
@@ -41,7 +41,7 @@ groups:
         labels: {severity: warning, code: token_ends}
         annotations:
           summary: "The token {{ $labels.part }} ends within 30 days; programs that use it are refused from then on"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/security.md#replacing-and-revoking-tokens
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/security.md#replacing-and-revoking-tokens
 
       - alert: VaultDBNoBackup
         expr: max by (job) (vaultdb_finding{code="no_backup"})
@@ -49,7 +49,7 @@ groups:
         labels: {severity: warning, code: no_backup}
         annotations:
           summary: "{{ $labels.job }} has had no verified backup for too long; later writes are lost if a majority of the disks is"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/backup.md#reporting-old-backups
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/backup.md#reporting-old-backups
 
       - alert: VaultDBReleasesDiffer
         expr: count by (job) (count by (job, version) (vaultdb_node_info)) > 1
@@ -57,7 +57,7 @@ groups:
         labels: {severity: warning, code: releases_differ}
         annotations:
           summary: "The nodes of {{ $labels.job }} run different releases; what only the newer one can do fails or is switched off"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/upgrading.md
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/upgrading.md
 
   - name: vaultdb-nodes
     rules:
@@ -67,7 +67,7 @@ groups:
         labels: {severity: warning, code: node_down}
         annotations:
           summary: "{{ $labels.instance }} does not answer; its clients have to use another node"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/failures.md#processes
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/failures.md#processes
 
       # Without a leader, no node serves, and a node without data waits for its turn.
       - alert: VaultDBNotServing
@@ -79,7 +79,7 @@ groups:
         labels: {severity: warning, code: not_serving}
         annotations:
           summary: "{{ $labels.instance }} does not serve; its clients have to use another node"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/health.md#when-a-member-is-healthy
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#when-a-member-is-healthy
 
       - alert: VaultDBNotAdmitted
         expr: vaultdb_finding{code="not_admitted"}
@@ -87,7 +87,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} is not admitted: the other nodes ignore it; its clients have to use another node"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/health.md#findings
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
 
       - alert: VaultDBBehind
         expr: vaultdb_member_lag_entries >= 5000 and vaultdb_member_connected == 1
@@ -95,21 +95,21 @@ groups:
         labels: {severity: warning, code: behind}
         annotations:
           summary: "{{ $labels.member }} is {{ $value }} entries behind; its reads wait until it has caught up"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/health.md#findings
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
 
       - alert: VaultDBFlapping
         expr: vaultdb_finding{code="flapping"}
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} was started more than twice in the last hour; each time, its clients lose their connections"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/failures.md#exit-codes
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/failures.md#exit-codes
 
       - alert: VaultDBRebuild
         expr: vaultdb_finding{code="rebuild"}
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} has lost data, and is being rebuilt or needs `vaultdb rebuild`"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/failures.md#rebuilding-without-an-operator
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/failures.md#rebuilding-without-an-operator
 
       - alert: VaultDBProcess
         expr: vaultdb_finding{code="process", severity="warning"}
@@ -117,21 +117,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.part }} process of {{ $labels.member }} hangs or has ended"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/failures.md#exit-codes
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/failures.md#exit-codes
 
       - alert: VaultDBProcessRestarted
         expr: increase(vaultdb_process_restarts_total[10m]) > 0
         labels: {severity: info, code: process}
         annotations:
           summary: "The {{ $labels.process }} process of {{ $labels.instance }} was restarted; the log of the node says why"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/failures.md#exit-codes
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/failures.md#exit-codes
 
       - alert: VaultDBInternalError
         expr: increase(vaultdb_http_requests_total{outcome="failed"}[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "Requests to {{ $labels.instance }} failed with an internal error; its log has the traceback"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/failures.md#logs
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/failures.md#logs
 
       - alert: VaultDBWrongAddress
         expr: vaultdb_finding{code="wrong_address"}
@@ -139,7 +139,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} has found wrong addresses; nodes that start with them may not find the others"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/operations.md#addresses
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/operations.md#addresses
 
   - name: vaultdb-machines
     rules:
@@ -148,7 +148,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.member }} is full; it refuses writes until there is room"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/disks.md#a-full-disk
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/disks.md#a-full-disk
 
       - alert: VaultDBDiskFills
         expr: vaultdb_finding{code="disk_fills"}
@@ -156,7 +156,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.member }} will be full soon; it will refuse writes then"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/disks.md#a-full-disk
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/disks.md#a-full-disk
 
       - alert: VaultDBSlowDisk
         expr: vaultdb_finding{code="slow_disk"}
@@ -164,7 +164,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Syncs of the disk of {{ $labels.member }} take much longer than they should; if it leads, every write waits for them"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/health.md#findings
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
 
       - alert: VaultDBSlowWrites
         expr: vaultdb_finding{code="slow_writes"}
@@ -172,7 +172,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "One write in a hundred at {{ $labels.member }} takes a second or longer; its clients wait"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/metrics.md#where-a-write-spends-its-time
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/metrics.md#where-a-write-spends-its-time
 
       - alert: VaultDBBadLink
         expr: vaultdb_finding{code="bad_link"}
@@ -180,7 +180,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The link from {{ $labels.member }} to {{ $labels.part }} is slow or loses packets; writes wait for it if one of the two leads"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/health.md#findings
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
 
       # A node tells its time at some moment of the scrape, which may take long.
       - alert: VaultDBClockOff
@@ -191,7 +191,7 @@ groups:
         labels: {severity: warning, code: clock_off}
         annotations:
           summary: "The clock of {{ $labels.instance }} differs by {{ $value | humanizeDuration }} from that of Prometheus; the times in its log are wrong, and it may refuse valid certificates"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/health.md#findings
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
 
       - alert: VaultDBCertificateEnds
         expr: vaultdb_finding{code="certificate", severity="warning"}
@@ -199,7 +199,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.member }} ends within 30 days; clients refuse to connect to it from then on"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/security.md#replacing-certificates-and-keys
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/security.md#replacing-certificates-and-keys
 
       - alert: VaultDBCertificateRefused
         expr: vaultdb_finding{code="certificate", severity="critical"}
@@ -207,4 +207,4 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The certificate of {{ $labels.member }} is not accepted; clients and browsers refuse to connect to it"
-          runbook_url: file:///usr/share/doc/vaultdb/docs/security.md#replacing-certificates-and-keys
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/security.md#replacing-certificates-and-keys

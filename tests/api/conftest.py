@@ -10,7 +10,7 @@ from werkzeug.routing import Rule
 
 from tests.api.frontends import FlaskFrontend, Frontend, HttpFrontend
 from tests.api.server import ApiServer
-from tests.api.siblings import Store
+from tests.api.siblings import MachineStore
 from tests.certificates import made_certificates
 
 
@@ -57,7 +57,7 @@ def tls_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
 
 
 @pytest.fixture
-def store(server: ApiServer) -> Iterator[Store]:
+def store(server: ApiServer) -> Iterator[MachineStore]:
     """The server's store, empty at first. It must survive the test."""
     assert server.siblings is not None
     server.siblings.store.reset()

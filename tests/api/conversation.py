@@ -17,7 +17,7 @@ READ_BYTES = 200_000
 """The approximate number of bytes that a connection receives at once."""
 
 
-class Client(asyncio.Transport):
+class MemoryTransport(asyncio.Transport):
     """The client's end. It keeps the bytes that it gets."""
 
     def __init__(self) -> None:
@@ -65,7 +65,7 @@ class Client(asyncio.Transport):
 class _Socket:
     """The part of a socket that http.client needs."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: MemoryTransport) -> None:
         self.sent = b""
         self._client = client
 
@@ -78,7 +78,7 @@ class _Socket:
     def close(self) -> None: ...
 
 
-class SlowClient(Client):
+class SlowTransport(MemoryTransport):
     """A client that reads one write at a time, which makes the server wait."""
 
     def __init__(self) -> None:
@@ -104,20 +104,20 @@ class SlowClient(Client):
         return await self._writes.get()
 
 
-class Conversation:
+class MemoryConnection:
     """An HTTP connection with an in-memory client. Use it in a running loop; the client disconnects on exit."""
 
     def __init__(
         self,
         handle: Callable[[HttpRequest], HttpAnswer | None],
         counters: ApiCounters | None = None,
-        client: Client | None = None,
+        client: MemoryTransport | None = None,
         connections: HttpConnections | None = None,
     ) -> None:
         """Pass the `connections` of another instance to connect to the same server."""
         settings = ApiSettings(connections_max=100, body_timeout_ms=_LONG_MS, idle_timeout_ms=_LONG_MS)
         self.connections = connections or HttpConnections(handle, settings, counters or ApiCounters())
-        self.client = client or Client()
+        self.client = client or MemoryTransport()
         self.connection = self.client.connection = self.connections()
         self.connection.connection_made(self.client)
         self.say = self.connection.data_received

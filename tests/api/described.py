@@ -57,7 +57,7 @@ def _check_texts(given: Mapping[str, str], described: Mapping[str, Any]) -> None
             check(int(text) if schema["type"] == "integer" else text, schema)
 
 
-class DescribedNode:
+class SchemaCheckedNode:
     """Call it to send a request to the first node. It returns the JSON of the response, or the items of a stream."""
 
     def __init__(self, cluster: LocalCluster, token: str) -> None:

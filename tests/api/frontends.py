@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any, NamedTuple, NoReturn, Protocol, cast
 from urllib.parse import unquote_to_bytes
 
-from tests.api.conversation import READ_BYTES, Client, Conversation, turns
+from tests.api.conversation import READ_BYTES, MemoryConnection, MemoryTransport, turns
 from tests.api.keys import StoreKeys
-from tests.api.siblings import Store
+from tests.api.siblings import MachineStore
 from tests.processes import PATIENCE_S
 from vaultdb.api.flask_app import create_app
 from vaultdb.api.gateway.backup import Backup
@@ -55,7 +55,7 @@ class Reply(NamedTuple):
 
 
 class Frontend(Protocol):
-    store: Store
+    store: MachineStore
 
     def request(
         self, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b""
@@ -65,7 +65,7 @@ class Frontend(Protocol):
 class FakeService:
     """`flask_app.Service` in ten lines."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: MachineStore) -> None:
         self.store = store
 
     def write(self, command: Command, *, queued: bool, once: IdempotencyKey | None = None) -> WriteResult:
@@ -160,7 +160,7 @@ class FlaskFrontend:
     """A WSGI server's part, no more: PATH_INFO decoded, bodies with their length."""
 
     def __init__(self) -> None:
-        self.store = Store()
+        self.store = MachineStore()
         self.app = create_app(FakeService(self.store))
 
     def request(
@@ -211,13 +211,13 @@ class HttpFrontend:
     """A node's own HTTP, from the bytes of a connection to the handler, without a socket."""
 
     def __init__(self) -> None:
-        self.store = Store()
+        self.store = MachineStore()
         service = FakeService(self.store)
         self.counters = ApiCounters()
         self.handler = HttpHandler(cast(Node, FakeLoopService(service)), create_app(service), self.counters)
 
     def request(self, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b"") -> Reply:
-        client = Client()
+        client = MemoryTransport()
         sender = http.client.HTTPConnection("127.0.0.1")
         sender.sock = client.socket
         sender.request(method, target, body or None, {**(headers or {}), "Connection": "close"})
@@ -230,15 +230,15 @@ class HttpFrontend:
         """What a client gets that goes away in the middle of its request."""
 
         async def send() -> bytes:
-            with Conversation(self.handler.handle, self.counters) as conversation:
+            with MemoryConnection(self.handler.handle, self.counters) as conversation:
                 conversation.say(request)
                 await turns()
                 return conversation.client.got
 
         return asyncio.run(send())
 
-    async def _exchange(self, client: Client) -> None:
-        with Conversation(self.handler.handle, self.counters, client) as conversation:
+    async def _exchange(self, client: MemoryTransport) -> None:
+        with MemoryConnection(self.handler.handle, self.counters, client) as conversation:
             for begin in range(0, len(client.socket.sent), READ_BYTES):
                 if not client.is_closed:
                     conversation.say(client.socket.sent[begin : begin + READ_BYTES])

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from tests.api.siblings import Store
+from tests.api.siblings import MachineStore
 from vaultdb.api.gateway.writes import decode_failure
 from vaultdb.api.model.idempotency import IdempotencyKey, IdempotencyKeys
 from vaultdb.api.model.levels import ConsistencyLevel
@@ -21,8 +21,8 @@ class StoreKeys:
 
     reveals_leases = True
 
-    def __init__(self, store: Store | None = None) -> None:
-        self.store = store or Store()
+    def __init__(self, store: MachineStore | None = None) -> None:
+        self.store = store or MachineStore()
         self.messages: list[tuple[str, int]] = []
         self.authors: list[str] = []
         """The token name that each write was proposed with."""

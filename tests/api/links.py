@@ -66,7 +66,7 @@ class ScriptedLink:
         self._on_writable()
 
 
-class Node:
+class ScriptedNode:
     """A gateway between two scripted links."""
 
     def __init__(self) -> None:
@@ -114,11 +114,11 @@ def read_one(gateway: Gateway, key: bytes, level: ConsistencyLevel = LINEARIZABL
     return asyncio.ensure_future(one())
 
 
-def scripted(test: Callable[[Node], Coroutine[Any, Any, None]]) -> Callable[[], None]:
+def scripted(test: Callable[[ScriptedNode], Coroutine[Any, Any, None]]) -> Callable[[], None]:
     """Run the test in an event loop, and check that no request is left in flight."""
 
     async def run() -> None:
-        node = Node()
+        node = ScriptedNode()
         await test(node)
         figures = node.gateway.stats()
         assert set(figures.values()) == {0}, f"left behind: {figures}"

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 from urllib.parse import unquote_to_bytes
 from wsgiref.util import setup_testing_defaults
 
-from tests.api.conversation import Conversation, SlowClient, turns
+from tests.api.conversation import MemoryConnection, SlowTransport, turns
 from tests.api.frontends import Reply
 from tests.processes import PATIENCE_S
 from vaultdb.api.flask_app import create_app
@@ -41,13 +41,13 @@ PAGE_ROWS = 100
 VIEWS = 64
 
 
-class View(NamedTuple):
+class FakeView(NamedTuple):
     data: dict[bytes, tuple[bytes, int]]
     applied: int
     revision: int
 
 
-class Memory:
+class FakeRangeStore:
     """The store: each write is one revision. `oldest` may be raised, as trimming does."""
 
     def __init__(self) -> None:
@@ -55,7 +55,7 @@ class Memory:
         self.revision = 0
         self.events: dict[int, list[Any]] = {}
         self.oldest = 1
-        self.views: dict[int, View] = {}
+        self.views: dict[int, FakeView] = {}
         self.released: list[int] = []
         self.next_view = 1
 
@@ -81,7 +81,7 @@ class Memory:
             if len(self.views) >= VIEWS:
                 return [self.revision, self.revision, ipc.BUSY_VIEWS, [], False, 0, b""]
             view, self.next_view = self.next_view, self.next_view + 1
-            self.views[view] = View(dict(self.data), self.revision, self.revision)
+            self.views[view] = FakeView(dict(self.data), self.revision, self.revision)
         if view not in self.views:
             return [self.revision, self.revision, ipc.NO_VIEW, [], False, 0, b""]
         data, applied, revision = self.views[view]
@@ -100,7 +100,7 @@ class Memory:
         return [applied, revision, view, rows, more, count, next_]
 
 
-class Link:
+class FakeLink:
     """A link to a fake sibling process that replies in a later iteration. `there` says whether it is reachable."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -139,8 +139,8 @@ class Link:
         self.there = False
 
 
-class Consensus(Link):
-    def __init__(self, loop: asyncio.AbstractEventLoop, memory: Memory) -> None:
+class FakeConsensusLink(FakeLink):
+    def __init__(self, loop: asyncio.AbstractEventLoop, memory: FakeRangeStore) -> None:
         super().__init__(loop)
         self.memory = memory
         self.age_ms = 0
@@ -154,10 +154,10 @@ class Consensus(Link):
                 self.say(ipc.READ_STATE, fields[0], self.memory.revision, self.age_ms)
 
 
-class Storage(Link):
+class FakeStorageLink(FakeLink):
     """A fake storage process. While `held` is set, it records queries without replying."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, memory: Memory) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, memory: FakeRangeStore) -> None:
         super().__init__(loop)
         self.memory = memory
         self.held = False
@@ -211,13 +211,13 @@ class Storage(Link):
         self.come_back()
 
 
-class World:
+class FakeRangeNode:
     """A real gateway over the fake processes. Create it in a running event loop."""
 
     def __init__(self, **settings: Any) -> None:
         loop = asyncio.get_running_loop()
-        self.memory = Memory()
-        self.consensus, self.storage = Consensus(loop, self.memory), Storage(loop, self.memory)
+        self.memory = FakeRangeStore()
+        self.consensus, self.storage = FakeConsensusLink(loop, self.memory), FakeStorageLink(loop, self.memory)
         self.counters = ApiCounters()
         self.gateway = Gateway(
             loop,
@@ -238,12 +238,12 @@ class World:
 
 
 def in_world(
-    test: Callable[[World], Coroutine[Any, Any, None]],
+    test: Callable[[FakeRangeNode], Coroutine[Any, Any, None]],
 ) -> Callable[[], None]:
     """Run the test in a loop. At its end no view is left in use, and no watch."""
 
     async def run() -> None:
-        world = World()
+        world = FakeRangeNode()
         await asyncio.wait_for(test(world), PATIENCE_S)
         gateway = world.gateway
         assert len(gateway.watches) == 0, "a watch was left behind"
@@ -261,19 +261,21 @@ def in_world(
 # Server-Sent Events, as a client reads them.
 
 
-class Sent(NamedTuple):
+class SseEvent(NamedTuple):
     kind: str
     id: int | None
     data: dict[str, Any]
 
 
-def events_of(text: bytes) -> list[Sent]:
+def events_of(text: bytes) -> list[SseEvent]:
     """Every whole event in the text."""
     found = []
     for block in text.decode().split("\n\n")[:-1]:
         fields = dict(line.split(": ", 1) for line in block.split("\n"))
         assert fields.keys() <= {"id", "event", "data"}, block
-        found.append(Sent(fields["event"], int(fields["id"]) if "id" in fields else None, json.loads(fields["data"])))
+        found.append(
+            SseEvent(fields["event"], int(fields["id"]) if "id" in fields else None, json.loads(fields["data"]))
+        )
     return found
 
 
@@ -282,7 +284,7 @@ class Watcher:
 
     def __init__(self, stream: Any) -> None:
         self.stream = stream
-        self.events: list[Sent] = []
+        self.events: list[SseEvent] = []
         self.pieces = 0
         self.ended = False
         self._task = asyncio.ensure_future(self._read())
@@ -296,7 +298,7 @@ class Watcher:
         self.ended = True
 
     @property
-    def changes(self) -> list[Sent]:
+    def changes(self) -> list[SseEvent]:
         return [event for event in self.events if event.kind == "change"]
 
     @property
@@ -321,7 +323,7 @@ class Watcher:
 # Both frontends over a world of their own.
 
 
-class Blocking:
+class BlockingService:
     """`flask_app.Service` for a node in another thread, as far as ranges need it."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, node: Node) -> None:
@@ -351,7 +353,7 @@ class Blocking:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(PATIENCE_S)
 
 
-class WorldFrontend:
+class RangeFrontend:
     """Runs a node in a thread, and sends it requests. `kind` selects the front end: "flask" or "http"."""
 
     def __init__(self, kind: str) -> None:
@@ -361,11 +363,11 @@ class WorldFrontend:
         self._thread.start()
         self.world = self.run(self._make())
         self.memory = self.world.memory
-        self.app = create_app(cast(Any, Blocking(self.loop, self.node)))
+        self.app = create_app(cast(Any, BlockingService(self.loop, self.node)))
         self.handler = HttpHandler(self.node, self.app, ApiCounters())
 
-    async def _make(self) -> World:
-        world = World()
+    async def _make(self) -> FakeRangeNode:
+        world = FakeRangeNode()
         self.node = cast(Node, world.gateway)
         return world
 
@@ -416,9 +418,9 @@ class WorldFrontend:
     def _http(self, method: str, target: str, headers: Mapping[str, str]) -> Iterator[Any]:
         lines = [f"{method} {target} HTTP/1.1", "Host: x", *(f"{name}: {value}" for name, value in headers.items())]
 
-        async def begin() -> tuple[Conversation, SlowClient]:
-            client = SlowClient()
-            conversation = Conversation(self.handler.handle, client=client)
+        async def begin() -> tuple[MemoryConnection, SlowTransport]:
+            client = SlowTransport()
+            conversation = MemoryConnection(self.handler.handle, client=client)
             conversation.say("\r\n".join((*lines, "\r\n")).encode())
             return conversation, client
 

@@ -26,7 +26,7 @@ from vaultdb.wire import ipc, sockets
 from vaultdb.wire.codec import pack, unpack
 
 
-class Store:
+class MachineStore:
     """The real state machine over a store in memory, where every write is committed at once.
 
     `failure` ends everything; `queue_is_full` makes ack=queued wait; `clock_ms` is the log time of the next write.
@@ -99,11 +99,11 @@ class Store:
         return Digest(self.applied, self.revision, len(self.data), digest)
 
 
-class Siblings:
+class FakeSiblings:
     """Consensus and storage of one node, over one store."""
 
     def __init__(
-        self, consensus_endpoint: str, storage_endpoint: str, store: Store, checkpoints: Path | None = None
+        self, consensus_endpoint: str, storage_endpoint: str, store: MachineStore, checkpoints: Path | None = None
     ) -> None:
         self.store = store
         self._checkpoints = checkpoints
@@ -191,12 +191,12 @@ class SiblingsThread:
         consensus_endpoint: str,
         storage_endpoint: str,
         checkpoints: Path | None = None,
-        store: Store | None = None,
+        store: MachineStore | None = None,
     ) -> None:
         """Pass the `store` of an earlier instance to keep its data."""
-        self.store = store or Store()
+        self.store = store or MachineStore()
         self._stop = threading.Event()
-        siblings = Siblings(consensus_endpoint, storage_endpoint, self.store, checkpoints)
+        siblings = FakeSiblings(consensus_endpoint, storage_endpoint, self.store, checkpoints)
         self._thread = threading.Thread(target=siblings.serve, args=(self._stop.is_set,), daemon=True)
         self._thread.start()
 
@@ -207,4 +207,4 @@ class SiblingsThread:
 
 
 if __name__ == "__main__":
-    Siblings(sys.argv[1], sys.argv[2], Store()).serve(lambda: False)
+    FakeSiblings(sys.argv[1], sys.argv[2], MachineStore()).serve(lambda: False)

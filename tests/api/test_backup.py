@@ -18,11 +18,11 @@ from typing import Any, cast
 import pytest
 from werkzeug.test import EnvironBuilder
 
-from tests.api.conversation import Conversation, SlowClient, turns
+from tests.api.conversation import MemoryConnection, SlowTransport, turns
 from tests.api.frontends import FakeLoopService, FakeService, Frontend
-from tests.api.links import Node, failure_of, scripted, turn
+from tests.api.links import ScriptedNode, failure_of, scripted, turn
 from tests.api.server import ApiServer
-from tests.api.siblings import Store
+from tests.api.siblings import MachineStore
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import limits
 from vaultdb.api.flask_app import create_app
@@ -110,9 +110,9 @@ def test_options_names_the_method(frontend: Frontend) -> None:
 
 
 def test_errors_before_the_stream_are_problems(fake_frontend: Frontend) -> None:
-    fake_frontend.store.failure = Busy("2 backups are under way")
+    fake_frontend.store.failure = Busy("2 backups are in progress")
     reply = fake_frontend.request("POST", "/cluster/backup")
-    assert (reply.status, reply.json["detail"]) == (429, "2 backups are under way")
+    assert (reply.status, reply.json["detail"]) == (429, "2 backups are in progress")
     assert "retry-after" in reply.headers
 
 
@@ -126,13 +126,13 @@ def test_a_stale_backup_needs_no_leader(fake_frontend: Frontend) -> None:
 # The question to storage.
 
 
-async def ask(node: Node, name: str = "backup-x", *, is_stale: bool = False) -> asyncio.Task[CheckpointInfo]:
+async def ask(node: ScriptedNode, name: str = "backup-x", *, is_stale: bool = False) -> asyncio.Task[CheckpointInfo]:
     task = asyncio.ensure_future(node.gateway.checkpoint(name, 60_000, is_stale=is_stale))
     await turn()
     return task
 
 
-async def confirm(node: Node, index: int) -> None:
+async def confirm(node: ScriptedNode, index: int) -> None:
     """Answer the linearizable read that comes first."""
     number, *_ = node.consensus.take(ipc.READ_INDEX)
     node.consensus.say(ipc.READ_STATE, number, index)
@@ -144,7 +144,7 @@ async def confirm(node: Node, index: int) -> None:
 
 
 @scripted
-async def test_the_checkpoint_is_asked_for_after_a_confirmed_read(node: Node) -> None:
+async def test_the_checkpoint_is_asked_for_after_a_confirmed_read(node: ScriptedNode) -> None:
     """Promise: whatever was acknowledged before the request is in the backup.
 
     Planted bug that this catches: a checkpoint that is asked for at once.
@@ -159,7 +159,7 @@ async def test_the_checkpoint_is_asked_for_after_a_confirmed_read(node: Node) ->
 
 
 @scripted
-async def test_a_stale_one_asks_nobody_else(node: Node) -> None:
+async def test_a_stale_one_asks_nobody_else(node: ScriptedNode) -> None:
     """Promise: it can be had without a quorum."""
     task = await ask(node, is_stale=True)
     assert node.consensus.sent == []
@@ -169,7 +169,7 @@ async def test_a_stale_one_asks_nobody_else(node: Node) -> None:
 
 
 @scripted
-async def test_an_older_state_than_was_confirmed_is_refused(node: Node) -> None:
+async def test_an_older_state_than_was_confirmed_is_refused(node: ScriptedNode) -> None:
     """Storage died in between and came back with less.
 
     Planted bug that this catches: a checkpoint whose index nobody compares.
@@ -182,7 +182,7 @@ async def test_an_older_state_than_was_confirmed_is_refused(node: Node) -> None:
 
 
 @scripted
-async def test_a_failed_checkpoint_says_why(node: Node) -> None:
+async def test_a_failed_checkpoint_says_why(node: ScriptedNode) -> None:
     task = await ask(node)
     await confirm(node, 7)
     number, _ = node.storage.take(ipc.CHECKPOINT)
@@ -191,7 +191,7 @@ async def test_a_failed_checkpoint_says_why(node: Node) -> None:
 
 
 @scripted
-async def test_a_new_storage_process_is_asked_under_another_name(node: Node) -> None:
+async def test_a_new_storage_process_is_asked_under_another_name(node: ScriptedNode) -> None:
     task = await ask(node)
     await confirm(node, 7)
     _, first = node.storage.take(ipc.CHECKPOINT)
@@ -205,7 +205,7 @@ async def test_a_new_storage_process_is_asked_under_another_name(node: Node) -> 
 
 
 @scripted
-async def test_without_an_answer_of_storage_it_is_unavailable(node: Node) -> None:
+async def test_without_an_answer_of_storage_it_is_unavailable(node: ScriptedNode) -> None:
     task = await ask(node)
     await confirm(node, 7)
     node.storage.take(ipc.CHECKPOINT)
@@ -214,7 +214,7 @@ async def test_without_an_answer_of_storage_it_is_unavailable(node: Node) -> Non
 
 
 @scripted
-async def test_a_stray_answer_is_counted(node: Node) -> None:
+async def test_a_stray_answer_is_counted(node: ScriptedNode) -> None:
     node.storage.say(ipc.CHECKPOINT_REPLY, 99, True, "backup-y-99", 7, 5)
     assert node.counters.stray == 1
 
@@ -227,7 +227,7 @@ class Source:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.store = Store()
+        self.store = MachineStore()
         self.failure: Exception | None = None
 
     async def checkpoint(self, name: str, timeout_ms: int, *, is_stale: bool) -> CheckpointInfo:  # noqa: ARG002
@@ -362,7 +362,7 @@ def test_without_any_checkpoint_there_is_nothing_to_delete(tmp_path: Path) -> No
 
 
 def sealed(directory: Path, size_bytes: int) -> tuple[Manifest, list[str]]:
-    store = Store()
+    store = MachineStore()
     store.files = {"000001.sst": b"x" * size_bytes}
     return store.make_checkpoint(directory), []
 
@@ -415,7 +415,7 @@ def handler_of(service: FakeLoopService) -> HttpHandler:
 class Watched(FakeService):
     """Its backup tells when it was closed."""
 
-    def __init__(self, store: Store, directory: Path) -> None:
+    def __init__(self, store: MachineStore, directory: Path) -> None:
         super().__init__(store)
         self.directory = directory
         self.closed = False
@@ -431,13 +431,13 @@ class Watched(FakeService):
 
 def test_a_broken_read_leaves_the_response_incomplete(tmp_path: Path) -> None:
     """The server then hangs up before Content-Length is reached; the checkpoint is given up."""
-    store = Store()
+    store = MachineStore()
     store.files = {"000001.sst": b"x" * 5_000}
     service = Watched(store, tmp_path / "made")
 
     async def story() -> bytes:
         handler = handler_of(FakeLoopService(service))
-        with Conversation(handler.handle) as conversation:
+        with MemoryConnection(handler.handle) as conversation:
             conversation.say(BACKUP)
             await asyncio.wait_for(conversation.client.ended.wait(), PATIENCE_S)
             return conversation.client.got
@@ -452,7 +452,7 @@ def test_a_broken_read_leaves_the_response_incomplete(tmp_path: Path) -> None:
 @pytest.mark.parametrize("ending", ["whole", "gone", "never read", "broken"])
 def test_flask_gives_the_checkpoint_up_however_it_ends(tmp_path: Path, ending: str) -> None:
     """Promise: under any WSGI server, which calls close() on what it was given (PEP 3333)."""
-    store = Store()
+    store = MachineStore()
     store.files = {"000001.sst": b"short" if ending != "broken" else b"x" * 5_000}
     service = Watched(store, tmp_path / "made")
     environ = EnvironBuilder("/cluster/backup", method="POST").get_environ()
@@ -483,8 +483,8 @@ def test_a_client_that_hangs_up_while_the_checkpoint_is_made_ends_that() -> None
             raise AssertionError
 
     async def story() -> None:
-        handler = handler_of(Slow(FakeService(Store())))
-        with Conversation(handler.handle) as conversation:
+        handler = handler_of(Slow(FakeService(MachineStore())))
+        with MemoryConnection(handler.handle) as conversation:
             conversation.say(BACKUP)
             await turns()
             assert ended == []
@@ -496,7 +496,7 @@ def test_a_client_that_hangs_up_while_the_checkpoint_is_made_ends_that() -> None
 
 def test_nothing_is_read_for_a_client_that_is_gone() -> None:
     """Planted bug that this catches: a stream that nobody watches, which is read to its end for nobody."""
-    store = Store()
+    store = MachineStore()
     store.files = {"000001.sst": bytes(64 * backups.CHUNK_BYTES)}
     read: list[int] = []
 
@@ -508,9 +508,9 @@ def test_nothing_is_read_for_a_client_that_is_gone() -> None:
             return made
 
     async def story() -> None:
-        client = SlowClient()
+        client = SlowTransport()
         handler = handler_of(Counting(FakeService(store)))
-        with Conversation(handler.handle, client=client) as conversation:
+        with MemoryConnection(handler.handle, client=client) as conversation:
             conversation.say(BACKUP)
             for _ in range(8):
                 assert await asyncio.wait_for(client.take(), PATIENCE_S)

@@ -172,7 +172,7 @@ def test_without_a_cluster_there_is_one_sentence() -> None:
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("loop", [[], ["--rate", "500"]], ids=["closed", "open"])
 def test_who_breaks_it_off_finds_nothing_left(address: str, number: signal.Signals, loop: list[str]) -> None:
-    """Planted bug: the calls that are under way go on while the keys are deleted."""
+    """Planted bug: the calls that are in progress go on while the keys are deleted."""
     command = [sys.executable, "-m", "vaultdb.cli", "bench", "put", "--seconds", "600", "--nodes", address, *loop]
     with Client(address) as client, subprocess.Popen(command, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None

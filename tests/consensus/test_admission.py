@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from vaultdb import versions
-from vaultdb.consensus.members.admission import Admission, ExclusionReason, Trust
+from vaultdb.consensus.members.admission import Admission, ExclusionReason, PeerTrust
 from vaultdb.consensus.members.durable_positions import PositionTable
 from vaultdb.consensus.members.upgrade import version_announcement
 from vaultdb.consensus.peers.format import Admin, Floor, Forward, Hello, Notice, PeerItem, Sender
@@ -139,8 +139,8 @@ def test_another_clusters_frames_mean_nothing_and_are_not_answered() -> None:
 
 def test_who_has_not_been_told_the_clusters_id_yet_is_judged_by_its_disk() -> None:
     made = admission()
-    assert made.trust_of(sender(1, cluster="")) is Trust.MEMBER
-    assert made.trust_of(sender(1, cluster="", disk=999)) is Trust.IGNORED
+    assert made.trust_of(sender(1, cluster="")) is PeerTrust.MEMBER
+    assert made.trust_of(sender(1, cluster="", disk=999)) is PeerTrust.IGNORED
 
 
 @pytest.mark.parametrize("known", [UNFORMED, roster()])
@@ -152,21 +152,21 @@ def test_a_stranger_without_a_cluster_may_not_even_ask(known: Roster) -> None:
 @pytest.mark.parametrize("membership", [NOBODY_YET, MEMBERS])
 def test_before_the_cluster_is_formed_everybody_who_could_belong_is_heard(membership: Membership) -> None:
     made = admission(UNFORMED, membership)
-    assert made.trust_of(sender(1)) is Trust.MEMBER
+    assert made.trust_of(sender(1)) is PeerTrust.MEMBER
 
 
 def test_a_member_that_is_not_bound_yet_is_heard_and_remembered_for_the_binding() -> None:
     made = admission(roster(unbound=(1,)))
-    assert made.trust_of(sender(1, disk=999)) is Trust.MEMBER
+    assert made.trust_of(sender(1, disk=999)) is PeerTrust.MEMBER
     assert made.log_ids == {0: log_id_text(100), 1: log_id_text(999)}
 
 
 def test_a_membership_changes_the_judgement_of_the_same_sender() -> None:
     """Planted bug: keeping what was judged by the membership before."""
     made = admission(roster(unbound=(1,)))
-    assert made.trust_of(sender(1, disk=999)) is Trust.MEMBER
+    assert made.trust_of(sender(1, disk=999)) is PeerTrust.MEMBER
     made.membership_changed(MEMBERS, INDEX + 1, roster())
-    assert made.trust_of(sender(1, disk=999)) is Trust.REQUESTS_ONLY
+    assert made.trust_of(sender(1, disk=999)) is PeerTrust.REQUESTS_ONLY
 
 
 def test_notices_are_sent_once_a_second_and_not_for_what_may_be_taken_back() -> None:
@@ -190,16 +190,18 @@ def test_who_is_taken_for_too_old_hears_it_at_once_and_says_again_what_it_unders
     in_use = roster()._replace(versions=versions.NEWEST)
     made.membership_changed(MEMBERS, INDEX, in_use, committed_roster=in_use)
     made.on_versions(sender(1), version_announcement(versions.NEWEST))
-    assert made.trust_of(sender(1)) is Trust.MEMBER
-    assert made.trust_of(sender(1, instance_id=LIFE - 1)) is Trust.IGNORED
-    assert made.trust_of(sender(1)) is Trust.IGNORED
+    assert made.trust_of(sender(1)) is PeerTrust.MEMBER
+    assert made.trust_of(sender(1, instance_id=LIFE - 1)) is PeerTrust.IGNORED
+    assert made.trust_of(sender(1)) is PeerTrust.IGNORED
     notice = made.notice_for(sender(1), 0, is_committed=False)
     assert notice is not None
     assert notice.reason == ExclusionReason.TOO_OLD
     others = [notice, notice._replace(reason=ExclusionReason.WIPED)]
-    assert [made.accepts(Trust.IGNORED, one) for one in others] == [True, False], "it may think the same of this node"
+    assert [made.accepts(PeerTrust.IGNORED, one) for one in others] == [True, False], (
+        "it may think the same of this node"
+    )
     made.on_versions(sender(1), version_announcement(versions.NEWEST))
-    assert made.trust_of(sender(1)) is Trust.MEMBER
+    assert made.trust_of(sender(1)) is PeerTrust.MEMBER
 
 
 def told(
@@ -268,9 +270,9 @@ def test_an_old_copy_is_unmasked_by_a_promise_that_is_heard_of_later() -> None:
     table = PositionTable()
     made = admission(durable_positions=table)
     old = sender(1)
-    assert made.trust_of(old) is Trust.MEMBER
+    assert made.trust_of(old) is PeerTrust.MEMBER
     table.record(old.log_id, old.instance_id + 1, old.start_term + 1, 1)
-    assert made.trust_of(old) is Trust.IGNORED
+    assert made.trust_of(old) is PeerTrust.IGNORED
 
 
 def test_a_removal_that_was_taken_back_silences_nobody() -> None:
@@ -298,4 +300,4 @@ def test_invented_senders_take_no_memory() -> None:
         made.trust_of(sender(src))
         made.notice_for(sender(src), src, is_committed=True)
     assert len(made.log_ids) < 1_000
-    assert made.trust_of(sender(1)) is Trust.MEMBER
+    assert made.trust_of(sender(1)) is PeerTrust.MEMBER

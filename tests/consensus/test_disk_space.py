@@ -332,7 +332,7 @@ def test_reads_go_on_after_a_leader_of_full_nodes_was_replaced(cluster: Cluster)
 
 
 def test_reads_go_on_at_a_node_that_was_the_first_to_see_the_full_disk(cluster: Cluster) -> None:
-    """One disk under all of them fills at once, with writes under way. Who looked first has dropped what the others
+    """One disk under all of them fills at once, with writes in progress. Who looked first has dropped what the others
     committed, and gets it when nobody can write any more.
 
     Planted bug: holding it back below a quarter of the reserve, so that its storage never gets to the read index.

@@ -52,7 +52,7 @@ def all_at_once(cluster: Cluster, payload: bytes = SEVERAL) -> None:
 
 
 def crowded(cluster: Cluster) -> Member:
-    """Returns the leader, right after all nodes had writes under way."""
+    """Returns the leader, right after all nodes had writes in progress."""
     all_at_once(cluster)
     leader = cluster.leader()
     assert leader is not None
@@ -98,7 +98,7 @@ def test_a_few_clients_do_not_wait_for_each_other(cluster: Cluster) -> None:
 
 
 def test_queued_proposals_do_not_wait(cluster: Cluster) -> None:
-    """One client can have many under way, and would wait for its own next ones."""
+    """One client can have many in progress, and would wait for its own next ones."""
     crowded(cluster)
     assert in_turn(cluster, cluster.members, queued=True) == [1, 2, 3, 4, 5]
 

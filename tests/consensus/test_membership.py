@@ -645,7 +645,7 @@ def grown(cluster: Cluster, leader: Member, node: NodeId) -> Member:
 
 def test_a_change_that_is_slow_to_commit_is_not_refused_and_then_made(cluster: Cluster) -> None:
     """The others' disks are stuck for longer than a request waits for a leader. Planted bug: the request meets its own
-    uncommitted entry and is told that another change is under way.
+    uncommitted entry and is told that another change is in progress.
     """
     leader = formed(cluster)
     grown(cluster, leader, 3)

@@ -11,7 +11,7 @@ import h11
 import httptools
 
 from bench.load import messages
-from tests.api.conversation import Conversation
+from tests.api.conversation import MemoryConnection
 from tests.fuzzing.target import cut, target
 from vaultdb.api.gateway.scans.cursors import CursorCodec, ScanCursor
 from vaultdb.api.http.endpoints import batches, cluster
@@ -97,7 +97,7 @@ class _Server:
 async def _served(pieces: Iterable[bytes]) -> tuple[list[Request], int]:
     """The requests that came whole, and how many were answered. How others are refused depends on what has come."""
     server = _Server()
-    with Conversation(server) as conversation:
+    with MemoryConnection(server) as conversation:
         for piece in pieces:
             if conversation.client.is_closed:
                 break

@@ -1,4 +1,4 @@
-"""A reference model of docs/data-model.md on plain dictionaries, without batching, storage or indexes.
+"""A reference model of docs/developing/data-model.md on plain dictionaries, without batching, storage or indexes.
 
 It is slow and knows no bound on expiries: it is here to be obviously right.
 """

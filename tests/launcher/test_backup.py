@@ -31,7 +31,7 @@ from tests.consensus.programs import NEWER
 from tests.launcher.conftest import NODE, PROJECT, free_ports
 from tests.launcher.fake_cluster import row
 from tests.storage.history.test_retention import Node
-from tests.storage.history.test_search import Desk, switch_times
+from tests.storage.history.test_search import HistoryHarness, switch_times
 from vaultdb import config as configuration
 from vaultdb import limits, versions
 from vaultdb.api.gateway.backup import Backup
@@ -636,7 +636,7 @@ def test_what_happened_after_the_backup_is_not_told(config: Config, tmp_path: Pa
     node = Node(tmp_path)
     node.rule(PrefixRule(b"risk/"))
     node.rest()
-    switch_times(Desk(node.engine), 5_000_000, 0)
+    switch_times(HistoryHarness(node.engine), 5_000_000, 0)
     node.write({b"risk/A": b"1"})
     node.clock_ms += 60_000
     last = node.write({b"risk/A": b"2"})
@@ -647,7 +647,7 @@ def test_what_happened_after_the_backup_is_not_told(config: Config, tmp_path: Pa
     manifest = checkpoint.seal(tmp_path / "source", manifest)
     restored = restore.restore(config, tmp_path / "source", manifest, 1_000, ignore)
     engine = Engine(config.node(0).database_dir, config.storage)
-    desk = Desk(engine)
+    desk = HistoryHarness(engine)
     assert [desk.value(b"risk/A", revision) for revision in (last, restored.revision)] == [[b"2", last]] * 2
     for revision in (last + 1, restored.revision - 1):
         assert desk.ask(ipc.VALUE, b"risk/A", b"risk/A\x00", revision).oldest == restored.revision + 1

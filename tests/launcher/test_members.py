@@ -167,7 +167,7 @@ class TestAsking:
         admin.change({"change": "remove", "id": 1})
         assert (len(first.asked), len(second.asked)) == (0, 1)
 
-    @pytest.mark.parametrize("failure", [Unknown("silence"), ChangeRefused("a change is under way")])
+    @pytest.mark.parametrize("failure", [Unknown("silence"), ChangeRefused("a change is in progress")])
     def test_where_it_may_have_happened_or_was_refused_nobody_else_is(
         self, pair: tuple[ClusterAdmin, FakeMembers, FakeMembers], failure: VaultError
     ) -> None:

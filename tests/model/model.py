@@ -1,7 +1,7 @@
 """The model: the keys, every revision that there has been, and which of them the node must still know.
 
 The model forgets nothing, so it has the right answer to every read. The node may refuse a read of the past, but only
-where `must_know` is false. These rules are those of docs/history.md.
+where `must_know` is false. These rules are those of docs/developing/history.md.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 Message = MutableMapping[str, Any]
 
 
-class Reader:
+class RecordedRequest:
     """One request, with the messages that the application sent in response."""
 
     def __init__(self, app: MonitorApp, target: str, *, method: str = "GET", **headers: str) -> None:
@@ -55,7 +55,7 @@ class Reader:
         return {"type": "http.disconnect"}
 
 
-class Stage:
+class AppUnderTest:
     def __init__(self) -> None:
         self.collector = Collector(configuration([1001, 1002, 1003, 1004, 1005]))
         self.app = MonitorApp(self.collector, load_page(PAGE_DIRECTORY))
@@ -72,12 +72,12 @@ class Stage:
         self.app.publish()
 
     async def get(self, target: str, **options: str) -> tuple[int, dict[str, str], bytes]:
-        return await Reader(self.app, target, **options).answer()
+        return await RecordedRequest(self.app, target, **options).answer()
 
 
-def staged(story: Callable[[Stage], Awaitable[None]]) -> None:
+def staged(story: Callable[[AppUnderTest], Awaitable[None]]) -> None:
     async def tell() -> None:
-        await story(Stage())
+        await story(AppUnderTest())
 
     asyncio.run(tell())
 
@@ -85,7 +85,7 @@ def staged(story: Callable[[Stage], Awaitable[None]]) -> None:
 def test_page_and_its_files() -> None:
     """Guards: every file that the page names is served with its type, a strict policy, and a working ETag."""
 
-    async def story(stage: Stage) -> None:
+    async def story(stage: AppUnderTest) -> None:
         for path in ("/", "/app.js", "/chart.js", "/style.css", "/favicon.svg", "/favicon.ico"):
             code, headers, body = await stage.get(path)
             assert (code, bool(body)) == (200, True), path
@@ -117,8 +117,8 @@ def test_page_is_self_contained() -> None:
 def test_refusals_are_problems(target: str, method: str, code: int, name: str) -> None:
     """Guards: errors are problem+json with a stable code."""
 
-    async def story(stage: Stage) -> None:
-        answered, headers, body = await Reader(stage.app, target, method=method).answer()
+    async def story(stage: AppUnderTest) -> None:
+        answered, headers, body = await RecordedRequest(stage.app, target, method=method).answer()
         assert (answered, headers["content-type"]) == (code, "application/problem+json")
         assert json.loads(body)["code"] == name
 
@@ -128,7 +128,7 @@ def test_refusals_are_problems(target: str, method: str, code: int, name: str) -
 def test_state_since_a_position() -> None:
     """Guards: polling gets each sample once; a position of another life, or nonsense, gets everything."""
 
-    async def story(stage: Stage) -> None:
+    async def story(stage: AppUnderTest) -> None:
         stage.poll()
         first = json.loads((await stage.get("/api/state"))[2])
         position = f"{first['incarnation']}.{first['version']}"
@@ -145,9 +145,9 @@ def test_state_since_a_position() -> None:
 def test_stream_follows_and_resumes() -> None:
     """Guards: one event a version, the first one full; a reader that returns with Last-Event-ID misses nothing."""
 
-    async def story(stage: Stage) -> None:
+    async def story(stage: AppUnderTest) -> None:
         stage.poll()
-        reader = Reader(stage.app, "/api/stream")
+        reader = RecordedRequest(stage.app, "/api/stream")
         running = asyncio.create_task(reader.run())
         start = await reader.messages.get()
         assert (b"content-type", b"text/event-stream") in start["headers"]
@@ -159,7 +159,7 @@ def test_stream_follows_and_resumes() -> None:
         await running
         stage.poll(term=4)
         stage.poll(term=4)
-        returned = Reader(stage.app, "/api/stream", last_event_id=position)
+        returned = RecordedRequest(stage.app, "/api/stream", last_event_id=position)
         running = asyncio.create_task(returned.run())
         await returned.messages.get()
         missed = (await returned.event())[1]
@@ -173,8 +173,8 @@ def test_stream_follows_and_resumes() -> None:
 def test_streams_are_bounded_and_released() -> None:
     """Guards: one stream too many is refused with 503 and Retry-After; a reader that leaves makes room."""
 
-    async def story(stage: Stage) -> None:
-        readers = [Reader(stage.app, "/api/stream") for _ in range(limits.STREAMS_MAX)]
+    async def story(stage: AppUnderTest) -> None:
+        readers = [RecordedRequest(stage.app, "/api/stream") for _ in range(limits.STREAMS_MAX)]
         running = [asyncio.create_task(reader.run()) for reader in readers]
         for reader in readers:
             await reader.messages.get()
@@ -182,7 +182,7 @@ def test_streams_are_bounded_and_released() -> None:
         assert (code, headers["retry-after"]) == (503, "1")
         readers[0].leave()
         await running[0]
-        late = Reader(stage.app, "/api/stream")
+        late = RecordedRequest(stage.app, "/api/stream")
         running[0] = asyncio.create_task(late.run())
         assert (await late.messages.get())["status"] == 200
         stage.app.close()

@@ -20,7 +20,7 @@ ELSEWHERE = "; its clients have to use another node"
 PORTS = [21001, 21002, 21003, 21004, 21005]
 
 
-class Script:
+class ScriptedCluster:
     """Five nodes with statuses set by the test, polled once a second."""
 
     def __init__(self, *, poll_ms: int = 1000) -> None:
@@ -82,17 +82,17 @@ class Script:
 
 
 @pytest.fixture
-def script() -> Script:
-    return Script()
+def script() -> ScriptedCluster:
+    return ScriptedCluster()
 
 
-def test_before_the_first_answer_nothing_is_claimed(script: Script) -> None:
+def test_before_the_first_answer_nothing_is_claimed(script: ScriptedCluster) -> None:
     """Guards: a monitor that has just started says that it waits, not that the cluster is down."""
     assert script.summary()["condition"] == "starting"
     assert [node["contact"] for node in script.report()["nodes"]] == ["unknown"] * 5
 
 
-def test_nodes_that_start_are_not_called_down(script: Script) -> None:
+def test_nodes_that_start_are_not_called_down(script: ScriptedCluster) -> None:
     """Guards: a monitor that starts with its cluster tells no losses; a node that stays away is down after a grace."""
     healthy = dict(script.answers)
     script.answers = dict.fromkeys(range(5), "refused")
@@ -104,7 +104,7 @@ def test_nodes_that_start_are_not_called_down(script: Script) -> None:
     assert script.poll(6) == [f"node4 is down (for 5s): refused{ELSEWHERE}"]
 
 
-def test_healthy_cluster(script: Script) -> None:
+def test_healthy_cluster(script: ScriptedCluster) -> None:
     """Guards the headline of the normal case."""
     assert script.poll() == ["node0 leads in term 3"]
     summary = script.summary()
@@ -113,7 +113,7 @@ def test_healthy_cluster(script: Script) -> None:
     assert script.poll(5) == []
 
 
-def test_leader_change_between_two_polls(script: Script) -> None:
+def test_leader_change_between_two_polls(script: ScriptedCluster) -> None:
     """Guards: a change faster than the polls is still told, from whom to whom and with the terms."""
     script.poll()
     script.elect(3, 5)
@@ -121,14 +121,14 @@ def test_leader_change_between_two_polls(script: Script) -> None:
     assert script.summary()["leader"] == "node3"
 
 
-def test_same_leader_in_a_new_term(script: Script) -> None:
+def test_same_leader_in_a_new_term(script: ScriptedCluster) -> None:
     """Guards: a re-election of the same node is not silent."""
     script.poll()
     script.elect(0, 4)
     assert script.poll() == ["node0 leads again, term 3 → 4"]
 
 
-def test_leader_killed_then_replaced(script: Script) -> None:
+def test_leader_killed_then_replaced(script: ScriptedCluster) -> None:
     """Guards the story of a killed leader: lost, no leader (writes refused), the new one and how long it took."""
     script.poll()
     script.answers[0] = "refused"
@@ -147,7 +147,7 @@ def test_leader_killed_then_replaced(script: Script) -> None:
     assert script.summary()["condition"] == "impaired"
 
 
-def test_paused_old_leader_does_not_hide_the_new_one(script: Script) -> None:
+def test_paused_old_leader_does_not_hide_the_new_one(script: ScriptedCluster) -> None:
     """Guards: of two nodes that say they lead, the higher term counts. Planted bug caught: first claim wins."""
     script.poll()
     old = script.answers[0]
@@ -157,7 +157,7 @@ def test_paused_old_leader_does_not_hide_the_new_one(script: Script) -> None:
     assert script.summary()["leader"] == "node4"
 
 
-def test_a_node_that_refuses_is_down_and_one_timeout_is_only_late(script: Script) -> None:
+def test_a_node_that_refuses_is_down_and_one_timeout_is_only_late(script: ScriptedCluster) -> None:
     """Guards: neither a slow answer nor a restart is a false alarm."""
     script.poll()
     script.answers[1], script.answers[2] = "refused", "no answer within 900 ms"
@@ -173,7 +173,7 @@ def test_a_node_that_refuses_is_down_and_one_timeout_is_only_late(script: Script
     assert [one["code"] for one in script.report()["findings"]] == ["quorum_at_risk", "node_down", "node_silent"]
 
 
-def test_node_comes_back(script: Script) -> None:
+def test_node_comes_back(script: ScriptedCluster) -> None:
     """Guards: the return is told with the time away, once."""
     script.poll()
     healthy = script.answers[3]
@@ -186,7 +186,7 @@ def test_node_comes_back(script: Script) -> None:
     assert script.poll() == []
 
 
-def test_no_quorum(script: Script) -> None:
+def test_no_quorum(script: ScriptedCluster) -> None:
     """Guards: with three of five gone the page says that writes are refused, whatever a stale answer claims."""
     script.poll()
     lonely = script.answers[0]
@@ -202,7 +202,7 @@ def test_no_quorum(script: Script) -> None:
     assert script.summary()["headline"] == "No node answers"
 
 
-def test_leader_reaches_nodes_that_the_monitor_does_not(script: Script) -> None:
+def test_leader_reaches_nodes_that_the_monitor_does_not(script: ScriptedCluster) -> None:
     """Guards: a monitor that is cut off from three nodes, the leader too, cries neither "no quorum" nor "no leader"."""
     script.poll()
     script.is_cut_off = True
@@ -213,7 +213,7 @@ def test_leader_reaches_nodes_that_the_monitor_does_not(script: Script) -> None:
     assert {one["code"] for one in script.report()["findings"]} == {"node_unreached"}
 
 
-def test_a_monitor_without_a_valid_token_says_so(script: Script) -> None:
+def test_a_monitor_without_a_valid_token_says_so(script: ScriptedCluster) -> None:
     """Planted: "no quorum"."""
     script.poll()
     for i in range(5):
@@ -227,7 +227,7 @@ def test_a_monitor_without_a_valid_token_says_so(script: Script) -> None:
     )
 
 
-def test_process_restart(script: Script) -> None:
+def test_process_restart(script: ScriptedCluster) -> None:
     """Guards: which process, why the old one ended, both pids. Also over polls in which it was not running."""
     script.poll()
     changed = status(2)
@@ -241,7 +241,7 @@ def test_process_restart(script: Script) -> None:
     assert script.poll(3) == []
 
 
-def test_reused_pid_is_a_restart(script: Script) -> None:
+def test_reused_pid_is_a_restart(script: ScriptedCluster) -> None:
     """Guards: identity is pid and creation time. Planted bug caught: comparing pids only."""
     script.poll()
     changed = status(2)
@@ -250,7 +250,7 @@ def test_reused_pid_is_a_restart(script: Script) -> None:
     assert script.poll() == ["node2: api restarted, pid 4023 → 4023, restart 1"]
 
 
-def test_whole_node_started_anew_is_one_event(script: Script) -> None:
+def test_whole_node_started_anew_is_one_event(script: ScriptedCluster) -> None:
     """Guards: a restarted node does not fill the list with one line a process."""
     script.poll()
     script.answers[1] = "refused"
@@ -261,7 +261,7 @@ def test_whole_node_started_anew_is_one_event(script: Script) -> None:
     assert script.poll() == ["node1 was restarted, with all its processes"]
 
 
-def test_a_node_that_answers_and_does_not_serve_is_not_up(script: Script) -> None:
+def test_a_node_that_answers_and_does_not_serve_is_not_up(script: ScriptedCluster) -> None:
     """Guards: "5 of 5 nodes up" while one answers every read with 503. Why and since when is told, and its return."""
     script.poll()
     reason = "no leader confirmed the read in time"
@@ -279,14 +279,14 @@ def test_a_node_that_answers_and_does_not_serve_is_not_up(script: Script) -> Non
     assert (script.summary()["nodes_up"], script.summary()["condition"]) == (5, "serving")
 
 
-def test_a_program_that_does_not_say_whether_it_serves_is_judged_by_its_leader(script: Script) -> None:
+def test_a_program_that_does_not_say_whether_it_serves_is_judged_by_its_leader(script: ScriptedCluster) -> None:
     """Guards: nodes of the first release are up on a newer page."""
     script.answers[2] = status(2, leader_id=None)
     script.poll()
     assert [node["up"] for node in script.report()["nodes"]] == [True, True, False, True, True]
 
 
-def test_candidates_and_stepping_down_are_told(script: Script) -> None:
+def test_candidates_and_stepping_down_are_told(script: ScriptedCluster) -> None:
     """Guards: changes of role of note, and not each return to follower."""
     script.poll()
     script.answers[4] = status(4, role="candidate", term=9, leader_id=None)
@@ -297,7 +297,7 @@ def test_candidates_and_stepping_down_are_told(script: Script) -> None:
     assert "node0 stepped down and is now a follower" in script.poll()
 
 
-def test_rates_come_from_counters_and_real_intervals(script: Script) -> None:
+def test_rates_come_from_counters_and_real_intervals(script: ScriptedCluster) -> None:
     """Guards: writes/s and reads/s per node and in sum, also when a poll was late."""
     script.poll()
     script.api(1, writes_total=5000 + 300, reads_total=9000 + 900)
@@ -308,7 +308,7 @@ def test_rates_come_from_counters_and_real_intervals(script: Script) -> None:
     assert script.summary()["writes_per_s"] == pytest.approx(200)
 
 
-def test_counter_reset_makes_a_gap_and_no_spike(script: Script) -> None:
+def test_counter_reset_makes_a_gap_and_no_spike(script: ScriptedCluster) -> None:
     """Guards: a restarted api gives no negative and no huge rate. Planted bug caught: incarnation not compared."""
     script.poll(2)
     script.api(1, incarnation=1, writes_total=90_000)
@@ -323,7 +323,7 @@ def test_counter_reset_makes_a_gap_and_no_spike(script: Script) -> None:
     assert node2 == [None, 0.0, 0.0, None, 0.0]
 
 
-def test_lag_is_counted_from_the_leader(script: Script) -> None:
+def test_lag_is_counted_from_the_leader(script: ScriptedCluster) -> None:
     """Guards: lag = the leader's commit index − own applied index, never negative, unknown without both."""
     script.answers[0] = status(0, commit_index=1500)
     script.answers[2] = status(2, applied_index=1600)
@@ -336,7 +336,7 @@ def test_lag_is_counted_from_the_leader(script: Script) -> None:
     assert script.report()["samples"][-1][3] == [None] * 5
 
 
-def test_old_data_keeps_its_age(script: Script) -> None:
+def test_old_data_keeps_its_age(script: ScriptedCluster) -> None:
     """Guards: last known figures stay, with their age and how long the node has been down."""
     script.poll()
     script.answers[1] = "refused"
@@ -352,7 +352,7 @@ def test_history_and_events_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None
     assert (limits.HISTORY_MS // limits.POLL_MS_MIN, limits.EVENTS_MAX) == (3600, 500)
     monkeypatch.setattr(limits, "HISTORY_MS", 90 * limits.POLL_MS_MIN)
     monkeypatch.setattr(limits, "EVENTS_MAX", 20)
-    script = Script(poll_ms=1)
+    script = ScriptedCluster(poll_ms=1)
     assert script.collector.poll_ms == limits.POLL_MS_MIN
     for turn in range(50):
         script.elect(turn % 5, 4 + turn)
@@ -362,7 +362,7 @@ def test_history_and_events_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None
     assert len(full["events"]) == limits.EVENTS_MAX
 
 
-def test_reports_since_a_version_hold_only_what_is_newer(script: Script) -> None:
+def test_reports_since_a_version_hold_only_what_is_newer(script: ScriptedCluster) -> None:
     """Guards: a page that follows the stream gets each sample and each event exactly once."""
     script.poll(3)
     first = script.report()
@@ -380,7 +380,7 @@ def test_reports_since_a_version_hold_only_what_is_newer(script: Script) -> None
 FIVE = [member(i) for i in range(5)]
 
 
-def test_a_node_that_joins_is_watched(script: Script) -> None:
+def test_a_node_that_joins_is_watched(script: ScriptedCluster) -> None:
     """Guards: who joined is on the page without a word in the configuration, as a learner, then as a voter."""
     script.tell(*FIVE, index=1)
     script.poll(2)
@@ -397,7 +397,7 @@ def test_a_node_that_joins_is_watched(script: Script) -> None:
     assert script.summary()["quorum"] == 4
 
 
-def test_a_node_that_was_removed_is_gone(script: Script) -> None:
+def test_a_node_that_was_removed_is_gone(script: ScriptedCluster) -> None:
     """Guards: neither its silence nor its late answer nor its own old word matter any more."""
     script.tell(*FIVE, index=1)
     script.poll()
@@ -412,14 +412,14 @@ def test_a_node_that_was_removed_is_gone(script: Script) -> None:
     assert (script.summary()["condition"], script.summary()["quorum"]) == ("serving", 3)
 
 
-def test_the_membership_at_the_start_is_no_event(script: Script) -> None:
+def test_the_membership_at_the_start_is_no_event(script: ScriptedCluster) -> None:
     """Guards: a monitor that starts late does not tell of what happened before."""
     script.tell(*FIVE[:3], member(7), index=40)
     assert script.poll() == ["node0 leads in term 3"]
     assert script.names() == ["node0", "node1", "node2", "node7"]
 
 
-def test_an_older_membership_changes_nothing(script: Script) -> None:
+def test_an_older_membership_changes_nothing(script: ScriptedCluster) -> None:
     """Guards: a follower that lags, or a removed node that is asked once more, does not bring old members back."""
     script.tell(*FIVE, member(5), index=9)
     script.poll()
@@ -431,7 +431,7 @@ def test_an_older_membership_changes_nothing(script: Script) -> None:
     assert script.names()[-1] == "node5"
 
 
-def test_a_change_that_was_taken_back_is_taken_back(script: Script) -> None:
+def test_a_change_that_was_taken_back_is_taken_back(script: ScriptedCluster) -> None:
     """Guards: a membership counts from its place in the log on, and goes with it when a new leader has another one."""
     script.tell(*FIVE, index=1)
     script.poll()
@@ -445,7 +445,7 @@ def test_a_change_that_was_taken_back_is_taken_back(script: Script) -> None:
     assert len(script.names()) == 5
 
 
-def test_a_joined_node_may_lead(script: Script) -> None:
+def test_a_joined_node_may_lead(script: ScriptedCluster) -> None:
     """Guards: the leader is found among the nodes that joined."""
     script.tell(*FIVE, member(5), index=9)
     script.poll()
@@ -457,7 +457,7 @@ def test_a_joined_node_may_lead(script: Script) -> None:
 
 
 @pytest.mark.parametrize("told_by", ["both", "one"])
-def test_two_clusters_of_one_name(script: Script, told_by: str) -> None:
+def test_two_clusters_of_one_name(script: ScriptedCluster, told_by: str) -> None:
     """Guards: a page that says "Serving" while nodes hold different data. One tells it alone when the members of its
     cluster are the only ones that are shown.
     """
@@ -473,7 +473,7 @@ def test_two_clusters_of_one_name(script: Script, told_by: str) -> None:
     assert script.summary()["headline"] == "There are 2 clusters with the same name but different data"
 
 
-def test_learners_make_no_quorum(script: Script) -> None:
+def test_learners_make_no_quorum(script: ScriptedCluster) -> None:
     """Guards: three voters of five are gone; two learners more do not change that. Planted bug: counting them."""
     learners = [member(i, role="learner") for i in (5, 6)]
     for i in (5, 6):
@@ -490,7 +490,7 @@ def test_learners_make_no_quorum(script: Script) -> None:
     assert script.summary()["condition"] == "no_quorum"
 
 
-def test_columns_follow_the_nodes(script: Script) -> None:
+def test_columns_follow_the_nodes(script: ScriptedCluster) -> None:
     """Guards: after a removal no line of a chart goes on with another node's values, and readers get all anew."""
     script.tell(*FIVE, index=1)
     script.poll(2)

@@ -15,7 +15,7 @@ def one(at_ms: int) -> ChartSample:
     return ChartSample(1, at_ms, (0,), (1.0,), (1.0,), (0,))
 
 
-class Watch:
+class HistoryFeeder:
     """Feeds a chart history once a second, or every `every_ms`."""
 
     def __init__(self) -> None:
@@ -34,7 +34,7 @@ class Watch:
 
 
 def test_an_outage_counts_from_its_first_look_to_its_last() -> None:
-    watch = Watch()
+    watch = HistoryFeeder()
     watch.see(1_800_000)
     watch.see(36_000, accepts=False)
     watch.see(1_764_000)
@@ -46,7 +46,7 @@ def test_an_outage_counts_from_its_first_look_to_its_last() -> None:
 
 def test_time_without_a_monitor_is_no_time_in_which_writes_were_accepted() -> None:
     """Nor one in which they were refused. Planted: the last look counts until the next one, however long that takes."""
-    watch = Watch()
+    watch = HistoryFeeder()
     watch.see(600_000)
     watch.now_ms += HOUR_MS // 2
     watch.see(600_000, accepts=False)
@@ -59,7 +59,7 @@ def test_time_without_a_monitor_is_no_time_in_which_writes_were_accepted() -> No
 
 def test_a_hundred_percent_means_always() -> None:
     """Planted: 99.9996 % is rounded to 100 %."""
-    watch = Watch()
+    watch = HistoryFeeder()
     watch.see(2 * HOUR_MS, every_ms=5_000)
     watch.see(10, accepts=False, every_ms=10)
     watch.see(10_000)

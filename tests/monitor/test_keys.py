@@ -30,7 +30,7 @@ def node() -> Iterator[FakeNode]:
     fake.stop()
 
 
-class Visitor:
+class KeyBrowser:
     """Sends requests to an in-memory monitor. With `tokens`, it has logged in with VISITOR."""
 
     def __init__(self, *ports: int, has_login: bool = True, writes: bool = False, address: str = "127.0.0.1") -> None:
@@ -77,9 +77,9 @@ def test_a_node_gets_the_token_of_the_visitor_and_no_other(
     no_token = (False, "none", 200)  # sent so that the monitor's certificate does not count
     for has_login, wanted, expected in (*told, no_token):
         node.token = wanted
-        assert Visitor(node.port, has_login=has_login).ask("GET", path)[0] == expected, (has_login, wanted)
+        assert KeyBrowser(node.port, has_login=has_login).ask("GET", path)[0] == expected, (has_login, wanted)
     asked = node.requests
-    assert Visitor(node.port).ask("GET", path, cookie="vaultdb-monitor=guessed")[0] == 401
+    assert KeyBrowser(node.port).ask("GET", path, cookie="vaultdb-monitor=guessed")[0] == 401
     assert node.requests == asked
 
 
@@ -88,9 +88,9 @@ def test_the_words_of_a_node_are_passed_on(node: FakeNode, silent_port: int) -> 
     problem = json.dumps({"detail": "this token may not read all keys"}).encode()
     for code in (401, 403, 503):
         node.raw = (code, problem)
-        answered, _, body = Visitor(silent_port, node.port).ask("GET", "/api/keys?prefix=")
+        answered, _, body = KeyBrowser(silent_port, node.port).ask("GET", "/api/keys?prefix=")
         assert (answered, body) == (code, problem)
-    answered, _, body = Visitor(silent_port).ask("GET", "/api/keys?prefix=")
+    answered, _, body = KeyBrowser(silent_port).ask("GET", "/api/keys?prefix=")
     assert (answered, json.loads(body)["detail"]) == (503, "no node answers; node0: connection refused")
 
 
@@ -107,7 +107,7 @@ def test_the_words_of_a_node_are_passed_on(node: FakeNode, silent_port: int) -> 
 )
 def test_pages_of_other_sites_get_nothing(node: FakeNode, has_login: bool, headers: dict[str, str]) -> None:
     """Promise: another site, or another port of this machine, can use no login of the visitor, and no open cluster."""
-    visitor = Visitor(node.port, has_login=has_login, writes=has_login)
+    visitor = KeyBrowser(node.port, has_login=has_login, writes=has_login)
     for method in ("GET", "PUT", "DELETE") if has_login else ("GET",):
         assert visitor.ask(method, "/api/key?key=a", if_match='"1"', **headers)[0] == 403
     assert node.requests == 0
@@ -116,12 +116,12 @@ def test_pages_of_other_sites_get_nothing(node: FakeNode, has_login: bool, heade
 
 def test_an_open_cluster_is_shown_on_the_machine_of_the_monitor_only(node: FakeNode) -> None:
     """Promise: who lets others look at the figures does not show them the values, too."""
-    assert Visitor(node.port, has_login=False, address="10.0.0.9").ask("GET", "/api/keys?prefix=")[0] == 403
-    visitor = Visitor(node.port, has_login=False)
+    assert KeyBrowser(node.port, has_login=False, address="10.0.0.9").ask("GET", "/api/keys?prefix=")[0] == 403
+    visitor = KeyBrowser(node.port, has_login=False)
     assert visitor.ask("GET", "/api/keys?prefix=", x_forwarded_for="10.0.0.9")[0] == 403
     assert node.requests == 0
     assert visitor.ask("GET", "/api/keys?prefix=")[0] == 200
-    assert Visitor(node.port, address="10.0.0.9").ask("GET", "/api/keys?prefix=")[0] == 200
+    assert KeyBrowser(node.port, address="10.0.0.9").ask("GET", "/api/keys?prefix=")[0] == 200
 
 
 @pytest.mark.parametrize(
@@ -139,16 +139,16 @@ def test_an_open_cluster_is_shown_on_the_machine_of_the_monitor_only(node: FakeN
 )
 def test_an_open_cluster_is_shown_at_known_names_only(node: FakeNode, host: str, expected: int) -> None:
     """Promise: a site whose name leads to this machine (DNS rebinding) reads no key where nobody has to log in."""
-    assert Visitor(node.port, has_login=False).ask("GET", "/api/keys?prefix=", host=host)[0] == expected
+    assert KeyBrowser(node.port, has_login=False).ask("GET", "/api/keys?prefix=", host=host)[0] == expected
 
 
 def test_changes_need_the_setting_a_login_and_a_revision(node: FakeNode) -> None:
     """Promise: without `monitor.writes` there are none, and none is made to a value that the visitor has not seen."""
-    for visitor in (Visitor(node.port), Visitor(node.port, has_login=False, writes=True)):
+    for visitor in (KeyBrowser(node.port), KeyBrowser(node.port, has_login=False, writes=True)):
         for method in ("PUT", "DELETE"):
             assert visitor.ask(method, "/api/key?key=a", if_match='"1"')[0] == 405
         assert visitor.ask("GET", "/api/key?key=a")[1]["allow"] == "GET"
-    writer = Visitor(node.port, writes=True)
+    writer = KeyBrowser(node.port, writes=True)
     assert writer.ask("GET", "/api/key?key=a")[1]["allow"] == "GET, PUT, DELETE"
     for condition in ({}, {"if_match": "*"}, {"if_match": '"1", "2"'}):
         assert writer.ask("DELETE", "/api/key?key=a", **condition)[0] == 400
@@ -157,7 +157,7 @@ def test_changes_need_the_setting_a_login_and_a_revision(node: FakeNode) -> None
 
 def test_a_change_without_an_answer_is_not_sent_to_another_node(node: FakeNode, silent_port: int) -> None:
     """Promise: the visitor hears that the outcome is unknown. Planted bug: the next node is asked, as for reads."""
-    answered, _, body = Visitor(silent_port, node.port, writes=True).ask("PUT", "/api/key?key=a", if_match='"1"')
+    answered, _, body = KeyBrowser(silent_port, node.port, writes=True).ask("PUT", "/api/key?key=a", if_match='"1"')
     told = json.loads(body)
     assert (answered, told["code"], told["outcome"]) == (504, "unknown_outcome", "unknown")
 
@@ -170,13 +170,13 @@ def test_a_ttl_is_told_or_the_key_is_not_shown(node: FakeNode, monkeypatch: pyte
         return Response(200, {"vaultdb-expires-at": "1250"}, told if target == "/status" else b"1")
 
     monkeypatch.setattr(StatusClient, "request", request)
-    assert Visitor(node.port).ask("GET", "/api/key?key=a")[1]["vaultdb-ttl-ms"] == "250"
+    assert KeyBrowser(node.port).ask("GET", "/api/key?key=a")[1]["vaultdb-ttl-ms"] == "250"
     told = b'{"consensus": null}'
-    assert Visitor(node.port).ask("GET", "/api/key?key=a")[0] == 503
+    assert KeyBrowser(node.port).ask("GET", "/api/key?key=a")[0] == 503
 
 
 @pytest.mark.parametrize(
     "query", ["", "key=", "key=a&key=b", "key=%ff", "&".join(["key=a", *("b=c" for _ in range(9))])]
 )
 def test_a_key_must_be_named_once(node: FakeNode, query: str) -> None:
-    assert Visitor(node.port).ask("GET", f"/api/key?{query}")[0] == 400
+    assert KeyBrowser(node.port).ask("GET", f"/api/key?{query}")[0] == 400

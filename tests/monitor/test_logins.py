@@ -21,7 +21,7 @@ from vaultdb.net import tokens
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
 
-class Page:
+class LoginApp:
     """The application, with a fake for the nodes' token check."""
 
     def __init__(self, *, has_tls: bool = False) -> None:
@@ -58,7 +58,7 @@ def test_figures_are_for_those_who_have_logged_in() -> None:
     """Promise: the page itself is for everybody, what it shows is not; logging out ends it."""
 
     async def story() -> None:
-        page = Page()
+        page = LoginApp()
         assert (await page.ask("GET", "/"))[0] == 200
         assert (await page.ask("GET", "/api/state"))[0] == 401
         assert (await page.ask("GET", "/api/stream"))[0] == 401
@@ -80,7 +80,7 @@ def test_a_token_is_judged_again_and_again(monkeypatch: pytest.MonkeyPatch) -> N
     """Promise: a revoked token sees no more soon; nodes that do not answer throw nobody out."""
 
     async def story() -> None:
-        page = Page(has_tls=True)
+        page = LoginApp(has_tls=True)
         _, cookie = await page.log_in("vault_good")
         assert cookie.endswith("; Secure")
         name = cookie.split("; ")[0]
@@ -101,7 +101,7 @@ def test_the_first_token_opens_the_page_while_no_node_answers(silent_port: int) 
     assert asyncio.run(_check_token(down, "vault_good")) is None
 
     async def story() -> None:
-        page = Page()
+        page = LoginApp()
         page.valid["vault_good"] = None
         assert (await page.log_in("vault_good"))[0] == 503
 
@@ -110,7 +110,7 @@ def test_the_first_token_opens_the_page_while_no_node_answers(silent_port: int) 
 
 def test_no_other_site_can_log_in_and_logins_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story() -> None:
-        page = Page()
+        page = LoginApp()
         assert (await page.ask("POST", "/api/login", {"token": "vault_good"}, content_type="text/plain"))[0] == 400
         assert (await page.ask("GET", "/api/login"))[0] == 405
         monkeypatch.setattr(limits, "LOGINS_MAX", 1)

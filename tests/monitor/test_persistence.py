@@ -10,12 +10,12 @@ from monitor import limits
 from monitor.events import MonitorEvent
 from monitor.persistence import EVENTS, KEPT_MS, StatePersister
 from monitor.store import MonitorStore
-from tests.monitor.test_collector import Script
+from tests.monitor.test_collector import ScriptedCluster
 
 DOWN = "node3 is down"
 
 
-class Lives(Script):
+class MonitorRuns(ScriptedCluster):
     """A scripted cluster, watched by one monitor after another. The store uses the script's clock."""
 
     def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -43,16 +43,16 @@ class Lives(Script):
     def restart(self, *, away_ms: int = 0) -> None:
         self.store.close()
         self.now_ms += away_ms
-        self.collector = Script().collector
+        self.collector = ScriptedCluster().collector
         self.begin()
 
 
 @pytest.fixture
-def lives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Lives:
-    return Lives(tmp_path, monkeypatch)
+def lives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MonitorRuns:
+    return MonitorRuns(tmp_path, monkeypatch)
 
 
-def test_charts_and_events_are_there_again(lives: Lives) -> None:
+def test_charts_and_events_are_there_again(lives: MonitorRuns) -> None:
     lives.watch(20)
     lives.elect(2, 9)
     lives.watch(20)
@@ -70,7 +70,7 @@ def test_charts_and_events_are_there_again(lives: Lives) -> None:
     assert lives.collector.history.availability(lives.wall_ms)[0].watched_ms == 39_000
 
 
-def test_a_finding_that_goes_on_is_no_news(lives: Lives) -> None:
+def test_a_finding_that_goes_on_is_no_news(lives: MonitorRuns) -> None:
     """Planted: the first answers of the other nodes end it, because node3 may just be starting."""
     lives.answers[3] = "refused"
     assert any(DOWN in text for text in lives.watch(20))
@@ -81,7 +81,7 @@ def test_a_finding_that_goes_on_is_no_news(lives: Lives) -> None:
     assert finding["since_ms"] < lives.wall_ms - 40_000
 
 
-def test_a_finding_that_ended_meanwhile_is_resolved(lives: Lives) -> None:
+def test_a_finding_that_ended_meanwhile_is_resolved(lives: MonitorRuns) -> None:
     lives.answers[3] = "refused"
     lives.watch(20)
     lives.answers[3] = lives.answers[4]
@@ -93,7 +93,7 @@ def test_a_finding_that_ended_meanwhile_is_resolved(lives: Lives) -> None:
     assert lives.watch(20) == []
 
 
-def test_a_new_leader_is_told_and_an_old_one_is_not(lives: Lives) -> None:
+def test_a_new_leader_is_told_and_an_old_one_is_not(lives: MonitorRuns) -> None:
     lives.watch(5)
     lives.restart()
     assert lives.watch(5) == []
@@ -102,14 +102,14 @@ def test_a_new_leader_is_told_and_an_old_one_is_not(lives: Lives) -> None:
     assert lives.watch(5) == ["node0 → node2 is the new leader, term 3 → 9"]
 
 
-def test_a_history_that_opens_late_keeps_the_events_in_it(lives: Lives, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_history_that_opens_late_keeps_the_events_in_it(lives: MonitorRuns, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted: the new monitor counts its events from 1, and replaces the old ones."""
     monkeypatch.setattr(limits, "STORE_WAIT_MS", 1)
     lives.watch(5)
     lives.elect(2, 9)
     old = lives.watch(5)
     predecessor = lives.store
-    lives.collector = Script().collector
+    lives.collector = ScriptedCluster().collector
     lives.begin()
     assert "locked" in lives.store.fault
     new = lives.watch(5)
@@ -122,7 +122,7 @@ def test_a_history_that_opens_late_keeps_the_events_in_it(lives: Lives, monkeypa
     assert set(old) <= set(texts[: -len(new)])
 
 
-def test_the_file_holds_as_many_events_as_the_page(lives: Lives, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_file_holds_as_many_events_as_the_page(lives: MonitorRuns, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted: a cluster that changes all the time fills the file in a week."""
     monkeypatch.setattr(limits, "EVENTS_MAX", 3)
     for term in range(4, 12):
@@ -132,7 +132,7 @@ def test_the_file_holds_as_many_events_as_the_page(lives: Lives, monkeypatch: py
     assert len(MonitorStore(lives.directory, KEPT_MS).load(EVENTS, MonitorEvent)) == 3
 
 
-def test_the_history_says_when_it_is_damaged_or_not_kept(lives: Lives, tmp_path: Path) -> None:
+def test_the_history_says_when_it_is_damaged_or_not_kept(lives: MonitorRuns, tmp_path: Path) -> None:
     lives.watch(5)
     lives.store.close()
     (tmp_path / "history.sqlite").write_bytes(b"?" * 10_000)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from monitor.server import run
-from monitor.token_source import TokenSource
+from monitor.token_source import MonitorTokenSource
 from tests.monitor.fakes import FakeCluster, FakeNode, configuration, status
 from tests.monitor.process import MonitorProcess
 from tests.monitor.waiting import eventually
@@ -82,7 +82,7 @@ def test_the_last_token_stays_while_the_file_has_none(tmp_path: Path, monkeypatc
     file = tmp_path / "token"
     file.touch(0o600)
     file.write_text("vault_first\n")
-    held = TokenSource(str(file))
+    held = MonitorTokenSource(str(file))
     file.write_text("")
     assert held.current() == "vault_first"
     file.unlink()

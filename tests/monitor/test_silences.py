@@ -22,7 +22,7 @@ from monitor.store import MonitorStore
 from tests.monitor.alerts.messages import finding
 from tests.monitor.fakes import FakeNode, configuration, status
 from tests.monitor.test_app import Message
-from tests.monitor.test_collector import Script
+from tests.monitor.test_collector import ScriptedCluster
 from vaultdb.config import SecuritySettings
 from vaultdb.health.rules import availability, machines
 from vaultdb.net import tokens
@@ -41,7 +41,7 @@ def store(tmp_path: Path) -> Iterator[MonitorStore]:
 
 def test_a_silence_covers_what_its_maintenance_causes(store: MonitorStore) -> None:
     """Planted: "Only 3 of 5 voters are up", because the two that are silenced are down."""
-    script, silences = Script(), Silences(store)
+    script, silences = ScriptedCluster(), Silences(store)
     script.answers[3] = script.answers[4] = "refused"
     script.poll(20)
     at_risk = finding(availability.QUORUM_AT_RISK, node="")
@@ -75,7 +75,7 @@ def test_a_silence_ends_in_time_and_outlives_the_monitor(store: MonitorStore, tm
     later.close()
 
 
-class Door:
+class SilenceApiClient:
     """Sends requests to /api/silences of a monitor whose only node is `node`."""
 
     def __init__(self, store: MonitorStore, node: FakeNode, *, root: str = "") -> None:
@@ -112,7 +112,7 @@ def node() -> Iterator[FakeNode]:
 
 
 def test_silences_are_begun_listed_and_ended(store: MonitorStore, node: FakeNode) -> None:
-    door = Door(store, node)
+    door = SilenceApiClient(store, node)
     code, told = door.ask("POST", {"node": "0", "duration_ms": HOUR_MS, "reason": "<b>disk</b>"}, **JSON)
     assert (code, told["unsaved"]) == (200, None)
     assert told == {**door.ask("GET")[1], "silences": told["silences"]}
@@ -125,7 +125,7 @@ def test_silences_are_begun_listed_and_ended(store: MonitorStore, node: FakeNode
 
 
 def test_the_silence_of_a_node_that_was_removed_can_be_ended(store: MonitorStore, node: FakeNode) -> None:
-    door, now_ms = Door(store, node), wall_ms()
+    door, now_ms = SilenceApiClient(store, node), wall_ms()
     door.silences.begin(Silence("gone", now_ms + HOUR_MS), now_ms)
     assert [one["node"] for one in door.ask("GET")[1]["silences"]] == ["gone"]
     assert door.ask("DELETE", {"node": "gone"}, **JSON)[1]["silences"] == []
@@ -144,7 +144,7 @@ def test_the_silence_of_a_node_that_was_removed_can_be_ended(store: MonitorStore
     ],
 )
 def test_bad_orders_are_refused(store: MonitorStore, node: FakeNode, body: object, code: int, sentence: str) -> None:
-    door = Door(store, node)
+    door = SilenceApiClient(store, node)
     answered, problem = door.ask("POST", body, **JSON)
     assert (answered, problem["outcome"]) == (code, "rejected")
     assert problem["detail"].startswith(sentence)
@@ -152,15 +152,18 @@ def test_bad_orders_are_refused(store: MonitorStore, node: FakeNode, body: objec
 
 
 def test_a_page_of_another_site_cannot_silence_anything(store: MonitorStore, node: FakeNode) -> None:
-    assert Door(store, node).ask("POST", {"node": None, "duration_ms": HOUR_MS}, content_type="text/plain")[0] == 400
+    assert (
+        SilenceApiClient(store, node).ask("POST", {"node": None, "duration_ms": HOUR_MS}, content_type="text/plain")[0]
+        == 400
+    )
     for sign in ({"origin": "http://evil.example"}, {"sec_fetch_site": "same-origin"}):  # its name may lead here
         headers = JSON | sign | {"host": "evil.example"}
-        assert Door(store, node).ask("POST", {"node": None, "duration_ms": HOUR_MS}, **headers)[0] == 403
+        assert SilenceApiClient(store, node).ask("POST", {"node": None, "duration_ms": HOUR_MS}, **headers)[0] == 403
 
 
 def test_only_a_token_for_members_may_silence(store: MonitorStore, node: FakeNode) -> None:
     """Planted: the token of a program that only reads figures hides an outage."""
-    door, order = Door(store, node, root="vault_root"), {"node": None, "duration_ms": HOUR_MS}
+    door, order = SilenceApiClient(store, node, root="vault_root"), {"node": None, "duration_ms": HOUR_MS}
     assert door.ask("GET")[0] == 401
     node.token = "vault_some"
     node.raw = (200, b'{"name": "scraper", "may": ["metrics"]}')

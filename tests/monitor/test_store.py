@@ -29,7 +29,7 @@ for number in range(1_000_000):
 """
 
 
-class Stores:
+class StoreOpener:
     """Opens one store after another on the same file."""
 
     def __init__(self, directory: Path) -> None:
@@ -48,13 +48,13 @@ class Stores:
 
 
 @pytest.fixture
-def stores(tmp_path: Path) -> Iterator[Stores]:
-    stores = Stores(tmp_path / "new" / "history")
+def stores(tmp_path: Path) -> Iterator[StoreOpener]:
+    stores = StoreOpener(tmp_path / "new" / "history")
     yield stores
     stores.close()
 
 
-def filled(stores: Stores, entries: int = 2_000) -> None:
+def filled(stores: StoreOpener, entries: int = 2_000) -> None:
     store = stores.next()
     for number in range(entries):
         store.put("event", f"{number:05}", wall_ms(), {"number": number, "text": "x" * 100})
@@ -62,7 +62,7 @@ def filled(stores: Stores, entries: int = 2_000) -> None:
     stores.close()
 
 
-def test_entries_are_there_again(stores: Stores) -> None:
+def test_entries_are_there_again(stores: StoreOpener) -> None:
     store = stores.next()
     for key in ("2", "1", "3"):
         store.put("event", key, wall_ms(), {"key": key})
@@ -75,7 +75,7 @@ def test_entries_are_there_again(stores: Stores) -> None:
 
 
 @pytest.mark.system
-def test_what_was_saved_survives_sigkill(stores: Stores) -> None:
+def test_what_was_saved_survives_sigkill(stores: StoreOpener) -> None:
     line = [sys.executable, "-c", WRITER, str(stores.file.parent)]
     with subprocess.Popen(line, stdout=subprocess.PIPE, text=True) as writer:
         assert writer.stdout is not None
@@ -90,7 +90,7 @@ def test_what_was_saved_survives_sigkill(stores: Stores) -> None:
 
 
 @pytest.mark.parametrize(("first", "pages"), [(10, 1), (30, 3), (2, 1)])
-def test_what_can_be_read_of_a_damaged_file_stays(stores: Stores, first: int, pages: int) -> None:
+def test_what_can_be_read_of_a_damaged_file_stays(stores: StoreOpener, first: int, pages: int) -> None:
     """Planted: reading stops at the damage, and what lies behind it is lost."""
     filled(stores)
     with stores.file.open("r+b") as file:
@@ -108,7 +108,7 @@ def test_what_can_be_read_of_a_damaged_file_stays(stores: Stores, first: int, pa
     assert (again.damage, len(again.load("event", dict[str, object]))) == ("", len(found))
 
 
-def test_a_file_that_is_no_database_is_moved_aside(stores: Stores) -> None:
+def test_a_file_that_is_no_database_is_moved_aside(stores: StoreOpener) -> None:
     stores.file.parent.mkdir(parents=True)
     stores.file.write_bytes(b"no database" * 1_000)
     store = stores.next()
@@ -117,7 +117,7 @@ def test_a_file_that_is_no_database_is_moved_aside(stores: Stores) -> None:
     assert stores.next().load("event", int) == [1]
 
 
-def test_a_full_disk_only_delays_what_is_written(stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_only_delays_what_is_written(stores: StoreOpener, monkeypatch: pytest.MonkeyPatch) -> None:
     """SQLite says the same when the file may not grow. Planted: what was refused is forgotten."""
     monkeypatch.setattr(limits, "STORE_BYTES_MAX", 64 * 4096)
     store = stores.next()
@@ -135,7 +135,7 @@ def test_a_full_disk_only_delays_what_is_written(stores: Stores, monkeypatch: py
     assert stores.next().load("event", str) == ["newer", "late"]
 
 
-def test_a_second_monitor_leaves_the_file_alone(stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_second_monitor_leaves_the_file_alone(stores: StoreOpener, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "STORE_WAIT_MS", 1)
     first = stores.next()
     second = MonitorStore(stores.file.parent, KEPT_MS)
@@ -147,7 +147,9 @@ def test_a_second_monitor_leaves_the_file_alone(stores: Stores, monkeypatch: pyt
     assert stores.next().load("event", str) == ["first"]
 
 
-def test_a_file_that_was_locked_at_the_start_is_written_later(stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_file_that_was_locked_at_the_start_is_written_later(
+    stores: StoreOpener, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Planted: a monitor that starts before its predecessor has ended keeps nothing in all its life."""
     monkeypatch.setattr(limits, "STORE_WAIT_MS", 1)
     first = stores.next()
@@ -162,7 +164,7 @@ def test_a_file_that_was_locked_at_the_start_is_written_later(stores: Stores, mo
     assert stores.next().load("event", str) == ["first", "second"]
 
 
-def test_old_entries_make_room_in_a_full_file(stores: Stores, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_old_entries_make_room_in_a_full_file(stores: StoreOpener, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted: the new entry is refused, and with it the deletion of the old ones."""
     monkeypatch.setattr(limits, "STORE_BYTES_MAX", 64 * 4096)
     store = stores.next()
@@ -176,14 +178,14 @@ def test_old_entries_make_room_in_a_full_file(stores: Stores, monkeypatch: pytes
     assert [text[0] for text in stores.next().load("event", str)] == ["y"]
 
 
-def test_what_is_no_text_is_left_out(stores: Stores) -> None:
+def test_what_is_no_text_is_left_out(stores: StoreOpener) -> None:
     store = stores.next()
     store.put("event", "1", wall_ms(), {"text": "half a pair: \ud800"})
     store.put("event", "2", wall_ms(), {"text": "whole"})
     assert stores.next().load("event", dict[str, str]) == [{"text": "whole"}]
 
 
-def test_others_cannot_read_the_file(stores: Stores) -> None:
+def test_others_cannot_read_the_file(stores: StoreOpener) -> None:
     """Although they may read the directory, which was there before."""
     stores.file.parent.mkdir(mode=0o755, parents=True)
     store = stores.next()

@@ -161,8 +161,8 @@ class TestLogAndVoteSafety:
         assert cluster.members[1].committed() == [b"x"]
 
     def test_a_ready_that_writes_nothing_does_not_vouch_for_the_vote(self) -> None:
-        """Its number is reported while the vote's write is still under way. Planted: any number that is not lower than
-        the vote's counts, and a heartbeat leaves.
+        """Its number is reported while the vote's write is still in progress. Planted: any number that is not lower
+        than the vote's counts, and a heartbeat leaves.
         """
         cluster = Cluster(1, nodes=2)
         cluster.elect(0)

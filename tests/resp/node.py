@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Any, TypeVar, cast
 
-from tests.api.conversation import Client
+from tests.api.conversation import MemoryTransport
 from tests.api.keys import StoreKeys
 from vaultdb import limits
 from vaultdb.api.gateway.watches.stream import WatchStream
@@ -105,6 +105,6 @@ class Connection:
         """`connections` lets several clients share the state of one port."""
         self.node = node or FakeNode()
         self.connections = connections or connections_of(self.node)
-        self.client = Client()
+        self.client = MemoryTransport()
         self.protocol: RedisConnection = self.connections()
         self.protocol.connection_made(self.client)

@@ -1,5 +1,5 @@
 """Sends random commands to VaultDB and to a real redis-server. The replies and error messages must be equal, except for
-the differences listed in docs/redis.md.
+the differences listed in docs/developing/redis.md.
 """
 
 from __future__ import annotations

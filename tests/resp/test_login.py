@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import cast
 
-from tests.api.auth.test_access import ROOT, Stage
+from tests.api.auth.test_access import ROOT, AuthNode
 from tests.processes import PATIENCE_S
 from tests.resp.node import Connection, FakeNode, connections_of
 from tests.resp.wire import encoded, replies_of
@@ -21,7 +21,7 @@ _LATER_NS = 10**10
 def connected(story: Callable[[Connection], Awaitable[None]]) -> None:
     async def tell() -> None:
         connections = connections_of(FakeNode())
-        connections.authenticator = Stage().door
+        connections.authenticator = AuthNode().door
         await story(Connection(connections=connections))
 
     asyncio.run(tell())
@@ -80,7 +80,7 @@ def as_desk(rights: str, story: Callable[[Connection, FakeNode], Awaitable[None]
     """Run `story` on a connection that is logged in with a token that has these rights."""
 
     async def tell() -> None:
-        stage = Stage()
+        stage = AuthNode()
         node = FakeNode(stage.store)
         stage.door._node = cast(Node, node)
         made = await stage.order(token_requests.CREATE, body=b'{"name": "desk", %s}' % rights.encode())

@@ -66,7 +66,7 @@ def test_a_stop_answers_what_was_sent_and_ends_idle_connections(own: ApiServer) 
     assert idle.ask("PING") == b"PONG"
     own.siblings.store.failure = Unknown("silence")
     writer.socket.sendall(encoded("SET", "k", "v") + encoded("PING"))
-    wait_until(lambda: own.request("GET", "/status").json["api"]["operations"] > 0, "the write is under way")
+    wait_until(lambda: own.request("GET", "/status").json["api"]["operations"] > 0, "the write is in progress")
     assert own.stop() == ExitCode.CLEAN
     assert str(writer.receive()).startswith("-UNKNOWN no answer came in time; the write may have happened")
     assert writer.receive() == b"PONG"

@@ -25,7 +25,7 @@ class Ambushes:
         self._world, self._network = surroundings.world, surroundings.network
 
     def freeze_leader(self, member: Member) -> None:
-        """It stands still, what was under way to it arrives, and it is alone when it wakes."""
+        """It stands still, what was in progress to it arrives, and it is alone when it wakes."""
         leader = self._nemesis.leader(member)
         if leader.is_up:
             leader.pause(self._world.between_ms(200.0, 1_200.0))

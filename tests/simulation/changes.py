@@ -64,7 +64,7 @@ class Administrator:
                 leader.before_turn(lambda: self._propose(leader, wanted))
 
     def _aim(self, leader: Member) -> None:
-        """The change is under way: cut the leader off, with those who come or alone."""
+        """The change is in progress: cut the leader off, with those who come or alone."""
         side = {leader.id}
         if self._world.chance(0.7):
             side |= {node for node in self._around.members if node not in leader.raft.membership.voters}

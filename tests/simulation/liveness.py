@@ -55,7 +55,7 @@ class Liveness:
         raise Violation(f"no {what} within {CONVERGENCE_MS} ms after healing: {'; '.join(nodes)}")
 
     def settled(self) -> list[Member]:
-        """The members, once one of them leads, the others follow, and nothing is under way; else nobody."""
+        """The members, once one of them leads, the others follow, and nothing is in progress; else nobody."""
         everybody = self._cluster.members
         leaders = [member for member in everybody.values() if member.is_leader]
         if not leaders:

@@ -162,7 +162,7 @@ class Member:
         )
 
     def crash(self) -> None:
-        self.world.note(f"n{self.id} crashes with {self.writer.pending} writes under way")
+        self.world.note(f"n{self.id} crashes with {self.writer.pending} writes in progress")
         self.is_up = False
         self.api.is_dead = True
         self.storage.life += 1

@@ -48,7 +48,7 @@ class TransferEndpoint(Protocol):
 
 
 class Transfers:
-    """All that are under way. `is_passable` says whether a link lets anything through."""
+    """All that are in progress. `is_passable` says whether a link lets anything through."""
 
     def __init__(
         self, world: World, parties: Mapping[NodeId, TransferEndpoint], is_passable: Callable[[NodeId, NodeId], bool]

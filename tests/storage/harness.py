@@ -48,7 +48,7 @@ def in_ms(milliseconds: float) -> int:
     return clock.deadline_after_ms(milliseconds)
 
 
-class Life:
+class ProcessHandle:
     """Holds the storage process that was started last."""
 
     def __init__(self) -> None:
@@ -72,7 +72,7 @@ class Life:
         return f"storage has ended with {code} and wrote:\n{written}"
 
 
-def receive(socket: zmq.Socket[bytes], what: str, life: Life) -> list[bytes]:
+def receive(socket: zmq.Socket[bytes], what: str, life: ProcessHandle) -> list[bytes]:
     """The next message, which may be the last of a process that has ended. Fails as soon as none can come."""
     deadline_ns = in_ms(PATIENCE_MS)
     while not socket.poll(_LOOK_MS):
@@ -83,10 +83,10 @@ def receive(socket: zmq.Socket[bytes], what: str, life: Life) -> list[bytes]:
     return socket.recv_multipart()
 
 
-class Consensus:
+class FakeConsensus:
     """The ROUTER that storage subscribes at."""
 
-    def __init__(self, context: zmq.Context[zmq.Socket[bytes]], endpoint: str, life: Life) -> None:
+    def __init__(self, context: zmq.Context[zmq.Socket[bytes]], endpoint: str, life: ProcessHandle) -> None:
         self.socket = bind_router(context, endpoint)
         self.subscriber = 0
         self.times: list[int] = []
@@ -151,10 +151,10 @@ class Consensus:
         assert try_send(self.socket, ipc.STORAGE, *frames)
 
 
-class Api:
+class FakeApi:
     """The DEALER that asks."""
 
-    def __init__(self, context: zmq.Context[zmq.Socket[bytes]], endpoint: str, life: Life) -> None:
+    def __init__(self, context: zmq.Context[zmq.Socket[bytes]], endpoint: str, life: ProcessHandle) -> None:
         self.socket = connect_dealer(context, endpoint, ipc.API)
         self.batch = 0
         self._life = life
@@ -227,9 +227,9 @@ class StorageNode:
         self.node = config.load(self.config_path, environment={}).node(0)
         os.close(make_private_dir(self.node.runtime_dir, levels=2))
         self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-        self.life = Life()
-        self.consensus = Consensus(self.context, self.node.consensus_endpoint, self.life)
-        self.api = Api(self.context, self.node.storage_endpoint, self.life)
+        self.life = ProcessHandle()
+        self.consensus = FakeConsensus(self.context, self.node.consensus_endpoint, self.life)
+        self.api = FakeApi(self.context, self.node.storage_endpoint, self.life)
 
     @property
     def child(self) -> subprocess.Popen[str] | None:
@@ -265,7 +265,7 @@ class StorageNode:
     def replace_consensus(self) -> None:
         """As if the consensus process had crashed and come back."""
         self.consensus.socket.close(0)
-        self.consensus = Consensus(self.context, self.node.consensus_endpoint, self.life)
+        self.consensus = FakeConsensus(self.context, self.node.consensus_endpoint, self.life)
 
     def close(self) -> None:
         if self.child is not None and self.child.poll() is None:

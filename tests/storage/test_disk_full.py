@@ -33,7 +33,7 @@ RESERVE_BYTES = 4 * limits.MIB
 VALUE_BYTES = 50_000
 
 
-class Failing(Engine):
+class FailingEngine(Engine):
     """As after a flush or compaction that failed, or while RocksDB holds back writes."""
 
     failed = False
@@ -54,7 +54,7 @@ class Failing(Engine):
 
 
 def test_entries_wait_while_rocksdb_would_freeze_or_fail(tmp_path: Path) -> None:
-    engine = Failing(tmp_path / "db", SMALL)
+    engine = FailingEngine(tmp_path / "db", SMALL)
     disk_space = FullDisk(tmp_path, 1_000)
     health = WriteThrottle(engine, disk_space)
     health.update(0)
@@ -73,7 +73,7 @@ def test_entries_wait_while_rocksdb_would_freeze_or_fail(tmp_path: Path) -> None
 
 def test_entries_are_taken_in_small_bites_while_rocksdb_slows_writes_down(tmp_path: Path) -> None:
     """Planted bug: taking none, until the compaction has ended; what was committed meanwhile is answered with 504."""
-    engine = Failing(tmp_path / "db", SMALL)
+    engine = FailingEngine(tmp_path / "db", SMALL)
     health = WriteThrottle(engine, plenty_of_room(tmp_path))
     health.update(0)
     assert (health.accepts_writes, health.iteration_bytes_max) == (True, ITERATION_BYTES_MAX)
@@ -127,7 +127,7 @@ def test_entries_that_came_meanwhile_are_applied_in_order_once_rocksdb_takes_wri
     would have been the cure was never installed.
     """
     node = StorageNode(flush_interval_ms=3_600_000)
-    engine = Failing(node.node.database_dir, node.node.config.storage)
+    engine = FailingEngine(node.node.database_dir, node.node.config.storage)
     storage = StorageProcess(node.node, engine, node.context)
 
     def turn_until(condition: Callable[[], object], what: str) -> None:
@@ -156,7 +156,7 @@ def test_entries_that_came_meanwhile_are_applied_in_order_once_rocksdb_takes_wri
         node.close()
 
 
-class Refusing(Engine):
+class RefusingEngine(Engine):
     """It takes no write: a flush has failed since anybody looked."""
 
     refuses = False
@@ -169,7 +169,7 @@ class Refusing(Engine):
 
 def test_what_a_full_disk_refuses_is_applied_later_and_answered_once(tmp_path: Path) -> None:
     """Planted bug: results that are kept; the command is answered for the write that failed, and for the other."""
-    engine = Refusing(tmp_path / "db", SMALL)
+    engine = RefusingEngine(tmp_path / "db", SMALL)
     machine = StateMachine(engine)
     applier = Applier(machine, 0, StorageCounters())
     payloads = [entry(commands.put([(b"k", b"%d" % number)]), request=number) for number in (1, 2)]
@@ -217,7 +217,7 @@ def entries(first: int, count: int) -> list[bytes]:
     ]
 
 
-class Unnoticed(Engine):
+class SilentlyFailingEngine(Engine):
     """A flush fails right after everybody has looked."""
 
     refused = 0
@@ -241,7 +241,7 @@ def test_a_write_that_meets_the_failed_flush_first_is_taken_back(node: StorageNo
 
     Planted bugs: ending, as for any failed write; a machine that goes on from what it could not write.
     """
-    engine = Unnoticed(node.node.database_dir, node.node.config.storage)
+    engine = SilentlyFailingEngine(node.node.database_dir, node.node.config.storage)
     storage = StorageProcess(node.node, engine, node.context)
 
     def turn_until(condition: Callable[[], object], what: str) -> None:

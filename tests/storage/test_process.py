@@ -12,7 +12,7 @@ import zmq
 
 from tests.processes import wait_until
 from tests.storage.databases import entry
-from tests.storage.harness import API_INSTANCE, PATIENCE_MS, Api, StorageNode, in_ms
+from tests.storage.harness import API_INSTANCE, PATIENCE_MS, FakeApi, StorageNode, in_ms
 from vaultdb import limits
 from vaultdb.errors import ExitCode
 from vaultdb.kv import commands
@@ -47,7 +47,7 @@ def of_another_node(*of: commands.Command) -> bytes:
     return entry(*of, origin=1, instance_id=API_INSTANCE)
 
 
-def greet(api: Api) -> None:
+def greet(api: FakeApi) -> None:
     """Storage can send to the api only once it has heard it."""
     api.status()
 
@@ -313,7 +313,7 @@ def test_results_wait_for_an_api_that_connects_late(node: StorageNode) -> None:
     node.start()
     node.consensus.stream(1, [own(put(b"a", b"1"), put(b"b", b"1"))])
     node.consensus.expect_applied(1)
-    node.api = Api(node.context, node.node.storage_endpoint, node.life)
+    node.api = FakeApi(node.context, node.node.storage_endpoint, node.life)
     results = node.api.results()
     assert [revision for _, _, revision, _ in results] == [1, 2]
     assert node.api.status()["counters"]["results_dropped_total"] == 0

@@ -108,7 +108,9 @@ def all_pids(cluster: LocalCluster) -> list[dict[str, int]]:
 
 
 def without_storage(pids: list[dict[str, int]]) -> list[dict[str, int]]:
-    """A flush that was under way when the last block went fails; once there is room storage opens its database anew."""
+    """A flush that was in progress when the last block went fails; once there is room storage opens its database
+    anew.
+    """
     return [{name: pid for name, pid in node.items() if name != "storage"} for node in pids]
 
 

@@ -1,4 +1,4 @@
-"""The programs of examples/ over three real nodes: what docs/recipes.md promises of each."""
+"""The programs of examples/ over three real nodes: what docs/developing/recipes.md promises of each."""
 
 from __future__ import annotations
 
@@ -58,8 +58,8 @@ def client(nodes: list[str]) -> Client[str]:
 
 @contextlib.contextmanager
 def leader_killed(cluster: LocalCluster) -> Iterator[threading.Event]:
-    """The leader is killed once the work is under way. The event: another one leads. At the end the dead one is started
-    again.
+    """The leader is killed once the work is in progress. The event: another one leads. At the end the dead one is
+    started again.
     """
     over = threading.Event()
     leader = cluster.leader()

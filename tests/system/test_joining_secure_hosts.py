@@ -65,7 +65,7 @@ def test_a_node_that_was_away_lets_in_a_leader_that_joined_meanwhile(cluster: Se
 
 
 def _join(cluster: SecureHostCluster) -> str:
-    """As docs/security.md has it. Return the token once the new node has the data."""
+    """As docs/operating/security.md has it. Return the token once the new node has the data."""
     host = cluster.network.address(NEW)
     cluster.copy_keys(cluster.administer("config", "keys", "node3", "--host", host, "--config", "production.toml"), NEW)
     with cluster.on_client_host():

@@ -114,7 +114,7 @@ def _turned_away(cluster: SecureHostCluster, node: int, key: str) -> bool:
 
 
 def test_all_keys_are_replaced_under_load_and_no_request_fails(shared: SecureHostCluster) -> None:
-    """One node after the other, as docs/security.md has it; nothing is copied to the others."""
+    """One node after the other, as docs/operating/security.md has it; nothing is copied to the others."""
     nodes = [f"{shared.network.address(node)}:11000" for node in range(NODES)]
     failures: list[VaultError] = []
     written = 0

@@ -86,7 +86,9 @@ def test_a_node_joins_with_keys_of_its_own(own_cluster: EncryptedCluster) -> Non
 
 
 def test_a_cluster_that_runs_becomes_secure_by_a_short_stop() -> None:
-    """As docs/security.md has it, and back again. Planted bug: data that knows whether it was made with keys."""
+    """As docs/operating/security.md has it, and back again. Planted bug: data that knows whether it was made with
+    keys.
+    """
     with EncryptedCluster(3, {}) as cluster:
         plain, secure = list(cluster.settings), cluster.settings_with(TLS | CURVE)
         assert cluster.put(0, "before", "in the clear").status == 200

@@ -233,7 +233,7 @@ def test_a_slow_transfer_does_not_make_the_log_grow_and_ends_once_writes_pause()
             sizes.append(figures(cluster, leader)["log_bytes"])
             pause.wait(0.2)
         transfers = figures(cluster, follower)["transfers"]
-        assert [transfer["role"] for transfer in transfers] == ["receiving"], "it is still under way"
+        assert [transfer["role"] for transfer in transfers] == ["receiving"], "it is still in progress"
         cluster.digests(among=cluster.founders, within_ms=180_000)
         assert max(sizes) < 2 * disk_bytes_max, "a second's writes come on top of the limit"
         assert figures(cluster, leader)["counters"]["snapshots_offered_total"] > 1

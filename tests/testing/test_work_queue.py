@@ -1,4 +1,4 @@
-"""What docs/recipes.md promises of examples/work_queue.py, on a node in memory."""
+"""What docs/developing/recipes.md promises of examples/work_queue.py, on a node in memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The client library: `Client` and `AsyncClient`, and the types that they use (docs/client.md).
+"""The client library: `Client` and `AsyncClient`, and the types that they use (docs/developing/client.md).
 
     blocking.py, asynchronous.py   the two clients; base.py has what they share
     values.py, codecs.py           results, and the conversion of values to bytes

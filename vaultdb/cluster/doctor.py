@@ -356,7 +356,9 @@ def _releases(views: Sequence[ProbedNode], cluster: ClusterObservation, here: Co
     different = [(view, version) for view, version in reported if version != __version__]
     for view, version in different:
         command = remedies.reinstall(cluster, view.observation).command if view.node.name in here else ""
-        message = f"{view.node.name} runs {version}, and {__version__} is installed here; see docs/upgrading.md"
+        message = (
+            f"{view.node.name} runs {version}, and {__version__} is installed here; see docs/operating/upgrading.md"
+        )
         yield DoctorCheck("release", CheckLevel.WARNING, message, command)
     if not different:
         yield DoctorCheck("release", CheckLevel.OK, __version__)

@@ -57,7 +57,7 @@ def check_keys(node: NodeConfig) -> None:
         certificates_of(security, node.name)
         load_peer_keys(node)
     except ConfigInvalid as error:
-        advice = f"to create new keys, use `vaultdb config keys {node.name}` (docs/security.md)"
+        advice = f"to create new keys, use `vaultdb config keys {node.name}` (docs/operating/security.md)"
         raise ConfigInvalid(error.source, [*error.faults, advice]) from error
 
 

@@ -305,7 +305,7 @@ class SecuritySettings:
     peers_file: FileName = ""
     """The public keys of the founding members, with a name and a key on each line. Later, the membership holds them."""
     tokens: bool = False
-    """Whether every request needs a token, which determines its rights (docs/security.md)."""
+    """Whether every request needs a token, which determines its rights (docs/operating/security.md)."""
     root_token_sha256: Digest = ""
     """The SHA-256 of the root token, which has all rights regardless of the stored tokens, or empty if there is none.
     `config init --secure` creates one.

@@ -75,7 +75,7 @@ class Availability:
                 " its data directory and start it again"
             )
         if raft.leader == NOBODY:
-            return "no leader is known; an election is under way"
+            return "no leader is known; an election is in progress"
         if self._disk_speed.is_stalled:
             return self._disk_speed.description
         if raft.transferring != NOBODY:

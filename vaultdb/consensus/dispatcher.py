@@ -10,7 +10,7 @@ from vaultdb.consensus.disk_space import DiskSpaceMonitor
 from vaultdb.consensus.fitness import REPORT, LeaderFitness
 from vaultdb.consensus.interfaces import Peers
 from vaultdb.consensus.members.administration import AdminRequests
-from vaultdb.consensus.members.admission import Admission, ExclusionReason, Trust
+from vaultdb.consensus.members.admission import Admission, ExclusionReason, PeerTrust
 from vaultdb.consensus.members.data_loss import DataLossDetector
 from vaultdb.consensus.members.durable_positions import PositionTable
 from vaultdb.consensus.members.key_exchange import KeyExchange
@@ -94,12 +94,12 @@ class FrameDispatcher:
             Offer: lambda sender, item, _: handlers.on_offer(sender, item),
             Fetch: lambda sender, item, _: handlers.on_fetch(sender, item),
             PublicKeys: lambda sender, item, _: handlers.keys.on_public_keys(
-                sender.src, item, is_member=admission.trust_of(sender) is Trust.MEMBER
+                sender.src, item, is_member=admission.trust_of(sender) is PeerTrust.MEMBER
             ),
             Hello: lambda sender, item, _: handlers.addresses.on_hello(
                 sender.src,
                 PeerAddress(item.host, item.port),
-                is_member=admission.trust_of(sender) is Trust.MEMBER,
+                is_member=admission.trust_of(sender) is PeerTrust.MEMBER,
             ),
         }
 
@@ -113,7 +113,7 @@ class FrameDispatcher:
             if fitting is not None:
                 handle = self._handlers.get(type(fitting), self._on_raft_message)
                 handle(sender, fitting, now_ns)
-        if trust is not Trust.MEMBER:
+        if trust is not PeerTrust.MEMBER:
             # Messages in this iteration may have rolled back the membership by which the sender was assessed.
             is_committed = self._raft.is_membership_committed and self._raft.membership is admission.membership
             notice = admission.notice_for(sender, now_ns, is_committed=is_committed)

@@ -109,9 +109,9 @@ class Observer:
         program = shlex.join(command_line.absolute_program())
         return cls(name, program, command_line.options(), token_file, is_command=False, is_packaged=is_packaged())
 
-    def command(self, *named_leaders: str) -> str:
+    def command(self, *words: str) -> str:
         """Return a shell command line that runs VaultDB on this cluster with the given arguments."""
-        return f"{self.program} {shlex.join([*named_leaders, *self.options])}"
+        return f"{self.program} {shlex.join([*words, *self.options])}"
 
 
 @dataclass(frozen=True)

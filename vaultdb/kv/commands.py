@@ -146,14 +146,14 @@ class SessionOpen(NamedTuple):
     ttl_ms: int
 
 
-class SessionCommand(NamedTuple):
+class SessionControl(NamedTuple):
     """SESSION_KEEP or SESSION_CLOSE."""
 
     kind: Literal[10, 11]
     session: bytes
 
 
-Command = Put | Delete | Txn | Increment | DeleteRange | LeaseGrant | LeaseCommand | SessionOpen | SessionCommand
+Command = Put | Delete | Txn | Increment | DeleteRange | LeaseGrant | LeaseCommand | SessionOpen | SessionControl
 """A command as the api builds it. Every one starts with its kind."""
 
 KIND_FIELD: Final = 0
@@ -330,14 +330,14 @@ def session_open(session: bytes, ttl_ms: int) -> SessionOpen:
     return SessionOpen(SESSION_OPEN, session, ttl_ms)
 
 
-def session_keep(session: bytes) -> SessionCommand:
+def session_keep(session: bytes) -> SessionControl:
     _check_session(session)
-    return SessionCommand(SESSION_KEEP, session)
+    return SessionControl(SESSION_KEEP, session)
 
 
-def session_close(session: bytes) -> SessionCommand:
+def session_close(session: bytes) -> SessionControl:
     _check_session(session)
-    return SessionCommand(SESSION_CLOSE, session)
+    return SessionControl(SESSION_CLOSE, session)
 
 
 def end_of_prefix(prefix: bytes) -> bytes:

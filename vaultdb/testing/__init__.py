@@ -1,4 +1,4 @@
-"""Tools to test programs that use VaultDB: an in-memory node, and a real one (docs/testing.md).
+"""Tools to test programs that use VaultDB: an in-memory node, and a real one (docs/developing/testing.md).
 
 Everything is imported lazily, because pytest imports this package in every run where VaultDB is installed.
 """

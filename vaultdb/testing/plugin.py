@@ -1,4 +1,6 @@
-"""Fixtures for pytest, which loads this plugin automatically where VaultDB is installed (docs/testing.md)."""
+"""Fixtures for pytest, which loads this plugin automatically where VaultDB is installed
+(docs/developing/testing.md).
+"""
 
 from __future__ import annotations
 

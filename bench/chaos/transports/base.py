@@ -15,7 +15,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from bench.chaos.cluster import MemberAddress
+from bench.chaos.cluster import MachineAddress
 from vaultdb.client import AsyncClient
 from vaultdb.errors import Rejected, Unknown, VaultError
 
@@ -102,7 +102,7 @@ def text_or_none(value: bytes | None) -> str | None:
 class OpTransport(ABC):
     """One client's connections to the cluster. It executes one request at a time."""
 
-    def __init__(self, addresses: Sequence[MemberAddress], rng: random.Random) -> None:
+    def __init__(self, addresses: Sequence[MachineAddress], rng: random.Random) -> None:
         self.addresses = addresses
         self.rng = rng
 
@@ -119,9 +119,9 @@ class OpTransport(ABC):
 class DirectTransport(OpTransport):
     """Keeps one connection to each node, and chooses a node for each request."""
 
-    def __init__(self, addresses: Sequence[MemberAddress], rng: random.Random) -> None:
+    def __init__(self, addresses: Sequence[MachineAddress], rng: random.Random) -> None:
         super().__init__(addresses, rng)
-        self._avoid_until: dict[MemberAddress, float] = {}
+        self._avoid_until: dict[MachineAddress, float] = {}
         self._retries_writes = rng.random() < 0.5
         """Whether the client gives each write an idempotency key, and retries it until the outcome is known. Otherwise
         it gives up with Unknown.
@@ -129,7 +129,7 @@ class DirectTransport(OpTransport):
         self._idempotency_keys = (f"{rng.getrandbits(64):x}-{count}" for count in itertools.count())
         self._last_node = addresses[0]
 
-    async def _choose_node(self) -> MemberAddress:
+    async def _choose_node(self) -> MachineAddress:
         """Returns a node that has not failed lately. If all have, waits for a moment and returns any of them."""
         now = asyncio.get_running_loop().time()
         available = [address for address in self.addresses if self._avoid_until.get(address, 0) <= now]
@@ -138,7 +138,7 @@ class DirectTransport(OpTransport):
         return self.rng.choice(available or self.addresses)
 
     async def send_with_retries(
-        self, attempt: Callable[[MemberAddress, str | None], Awaitable[Any]], *, is_write: bool, same_node: bool
+        self, attempt: Callable[[MachineAddress, str | None], Awaitable[Any]], *, is_write: bool, same_node: bool
     ) -> Any:
         """Calls `attempt` with a node and an idempotency key, and returns the reply. Retries only a write that has an
         idempotency key, and only after an attempt with an unknown outcome.

@@ -1,4 +1,4 @@
-"""Transports that use the Python client, from an event loop or from threads (docs/client.md)."""
+"""Transports that use the Python client, from an event loop or from threads (docs/developing/client.md)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack, asynccontextmanager
 from typing import Any, TypeVar
 
-from bench.chaos.cluster import MemberAddress
+from bench.chaos.cluster import MachineAddress
 from bench.chaos.transports.base import REQUEST_TIMEOUT_S, OpResult, OpTransport, SendableOp, to_text
 from vaultdb.client import AsyncClient, Client, Codec, Entry, Event, Lock
 from vaultdb.client.batches import BatchBuilder
@@ -22,7 +22,7 @@ _CODEC = Codec("text or base64", str.encode, to_text)
 class AsyncClientTransport(OpTransport):
     """Uses AsyncClient, which chooses nodes and retries by itself."""
 
-    def __init__(self, addresses: Sequence[MemberAddress], rng: random.Random) -> None:
+    def __init__(self, addresses: Sequence[MachineAddress], rng: random.Random) -> None:
         super().__init__(addresses, rng)
         self.client = self._make_client(_nodes(addresses))
 
@@ -118,5 +118,5 @@ class _ThreadedWatch:
         return event
 
 
-def _nodes(addresses: Sequence[MemberAddress]) -> str:
+def _nodes(addresses: Sequence[MachineAddress]) -> str:
     return ",".join(f"{address.host}:{address.http}" for address in addresses)

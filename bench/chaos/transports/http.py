@@ -1,4 +1,4 @@
-"""The HTTP transport (docs/http.md)."""
+"""The HTTP transport (docs/developing/http.md)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import json
 import random
 from collections.abc import Mapping, Sequence
 
-from bench.chaos.cluster import MemberAddress
+from bench.chaos.cluster import MachineAddress
 from bench.chaos.transports.base import (
     ATTEMPT_TIMEOUT_S,
     CONNECT_TIMEOUT_S,
@@ -22,9 +22,9 @@ from vaultdb.errors import Unavailable, Unknown, VaultError
 
 
 class HttpOpTransport(DirectTransport):
-    def __init__(self, addresses: Sequence[MemberAddress], rng: random.Random) -> None:
+    def __init__(self, addresses: Sequence[MachineAddress], rng: random.Random) -> None:
         super().__init__(addresses, rng)
-        self._connections: dict[MemberAddress, Connection] = {}
+        self._connections: dict[MachineAddress, Connection] = {}
 
     async def execute(self, request: SendableOp) -> OpResult:
         return await request.via_http(self._send)
@@ -40,7 +40,7 @@ class HttpOpTransport(DirectTransport):
     ) -> HttpOpReply:
         data = body if isinstance(body, bytes) else json.dumps(body).encode()
 
-        async def attempt(node: MemberAddress, idempotency_key: str | None) -> HttpOpReply:
+        async def attempt(node: MachineAddress, idempotency_key: str | None) -> HttpOpReply:
             key_header = {} if idempotency_key is None else {"Idempotency-Key": idempotency_key}
             connection = self._connections.get(node)
             if connection is None:

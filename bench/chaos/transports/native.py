@@ -1,4 +1,4 @@
-"""The transport for the native port, which speaks RESP 3 (docs/protocol.md)."""
+"""The transport for the native port, which speaks RESP 3 (docs/developing/protocol.md)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 
 import hiredis
 
-from bench.chaos.cluster import MemberAddress
+from bench.chaos.cluster import MachineAddress
 from bench.chaos.transports.base import (
     ATTEMPT_TIMEOUT_S,
     CONNECT_TIMEOUT_S,
@@ -28,15 +28,15 @@ _CHUNK_BYTES = 1 << 16
 class NativeOpTransport(DirectTransport):
     """Sends one RESP 3 command at a time."""
 
-    def __init__(self, addresses: Sequence[MemberAddress], rng: random.Random) -> None:
+    def __init__(self, addresses: Sequence[MachineAddress], rng: random.Random) -> None:
         super().__init__(addresses, rng)
-        self._connections: dict[MemberAddress, NativeSocket] = {}
+        self._connections: dict[MachineAddress, NativeSocket] = {}
 
     async def execute(self, request: SendableOp) -> OpResult:
         return await request.via_native(self._send)
 
     async def _send(self, *words: str | int | bytes, same_node: bool = False) -> Any:
-        async def attempt(node: MemberAddress, idempotency_key: str | None) -> Any:
+        async def attempt(node: MachineAddress, idempotency_key: str | None) -> Any:
             connection = self._connections.get(node)
             if connection is None:
                 connection = self._connections[node] = await NativeSocket.open(node)
@@ -81,7 +81,7 @@ class NativeSocket:
     )
 
     @classmethod
-    async def open(cls, node: MemberAddress) -> NativeSocket:
+    async def open(cls, node: MachineAddress) -> NativeSocket:
         """Connects to a node. Raises Unavailable."""
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):

@@ -44,7 +44,7 @@ class ReceivedAlert(NamedTuple):
     subject: tuple[str, str, str]
 
 
-class WebhookReceiver:
+class AlertCollector:
     """An HTTP server that records the monitor's alerts. It must be created on the monitor's host."""
 
     def __init__(self) -> None:
@@ -102,7 +102,7 @@ class MonitoredCluster(MachineCluster):
         super().start()
         self.give_token()
         with self.on_client_host():
-            self.receiver = WebhookReceiver()
+            self.receiver = AlertCollector()
             self._services.callback(self.receiver.close)
             self._services.enter_context(self._monitor())
         self._cookie = self._log_in()

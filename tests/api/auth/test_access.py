@@ -9,10 +9,10 @@ from typing import Any, cast
 
 import pytest
 
-from tests.api.conversation import Conversation, turns
+from tests.api.conversation import MemoryConnection, turns
 from tests.api.frontends import FakeService
 from tests.api.keys import StoreKeys
-from tests.api.siblings import Store
+from tests.api.siblings import MachineStore
 from vaultdb import limits
 from vaultdb.api.auth import authenticator as doors
 from vaultdb.api.auth import token_admin, token_table
@@ -120,7 +120,7 @@ def test_the_right_to_purge_is_for_chosen_prefixes() -> None:
     assert not DESK.covers(purger)
 
 
-class Stage(StoreKeys):
+class AuthNode(StoreKeys):
     """A door over the real state machine; `applied` is what storage would mark."""
 
     def __init__(self, *, has_marks: bool = True) -> None:
@@ -181,18 +181,18 @@ class Stage(StoreKeys):
         return {"consensus": {"awaited_cluster_id": self.awaited_cluster_id}}
 
 
-def staged(story: Callable[[Stage], Awaitable[None]], **options: bool) -> None:
+def staged(story: Callable[[AuthNode], Awaitable[None]], **options: bool) -> None:
     async def tell() -> None:
-        await story(Stage(**options))
+        await story(AuthNode(**options))
 
     asyncio.run(tell())
 
 
 def test_the_right_to_purge_needs_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(stage: Stage) -> None:
+    async def story(stage: AuthNode) -> None:
         token, role = b'{"name": "dpo", "purge": ["a/"]}', b'{"purge": ["a/"]}'
         with monkeypatch.context() as before:
-            before.setattr(Stage, "commands_in_use", 4)
+            before.setattr(AuthNode, "commands_in_use", 4)
             await stage.make()
             for operation, body in ((token_requests.CREATE, token), (token_requests.SET_ROLE, role)):
                 with pytest.raises(ChangeRefused, match="vaultdb cluster upgrade"):
@@ -207,7 +207,7 @@ def test_the_right_to_purge_needs_the_upgrade(monkeypatch: pytest.MonkeyPatch) -
 def test_a_revoked_token_is_refused_at_once(has_marks: bool) -> None:
     """Promise: on a node that has applied the revocation, with or without shared memory."""
 
-    async def story(stage: Stage) -> None:
+    async def story(stage: AuthNode) -> None:
         token = await stage.make()
         assert await stage.enter(token) == "desk"
         assert await stage.enter(ROOT) == "root"
@@ -220,7 +220,7 @@ def test_a_revoked_token_is_refused_at_once(has_marks: bool) -> None:
 
 
 def test_writes_have_the_name_of_their_token() -> None:
-    async def story(stage: Stage) -> None:
+    async def story(stage: AuthNode) -> None:
         visitor = await stage.door.refresh_and_authenticate({b"authorization": f"Bearer {ROOT}".encode()}, "1.2.3.4")
         allowed = commands.put([(b"a", b"")])
         forbidden: Any = [99]
@@ -232,7 +232,7 @@ def test_writes_have_the_name_of_their_token() -> None:
 
 
 def test_nobody_is_asked_while_the_tokens_are_the_same() -> None:
-    async def story(stage: Stage) -> None:
+    async def story(stage: AuthNode) -> None:
         token = await stage.make()
         await stage.enter(token)
         before = stage.reads
@@ -249,7 +249,7 @@ def test_nobody_is_asked_while_the_tokens_are_the_same() -> None:
 def test_a_node_that_is_cut_off_takes_no_token_after_a_while() -> None:
     """Promise: whoever was revoked elsewhere gets in here for `cut_off_ms` at most."""
 
-    async def story(stage: Stage) -> None:
+    async def story(stage: AuthNode) -> None:
         assert await stage.enter(ROOT) == "root"
         stage.confirmed_ns -= 59_000 * 1_000_000
         assert await stage.enter(ROOT) == "root"
@@ -263,7 +263,7 @@ def test_a_node_that_is_cut_off_takes_no_token_after_a_while() -> None:
 
 @pytest.mark.parametrize("awaited", [None, "ab" * 16])
 def test_without_a_leader_only_the_root_token_may_inspect_a_node(awaited: str | None) -> None:
-    async def story(stage: Stage) -> None:
+    async def story(stage: AuthNode) -> None:
         desk = await stage.make()
         stage.confirmed_ns -= 61_000 * 1_000_000
         stage.awaited_cluster_id = awaited
@@ -277,7 +277,7 @@ def test_without_a_leader_only_the_root_token_may_inspect_a_node(awaited: str | 
 
 
 def test_a_token_expires_by_the_clock_on_the_wall(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(stage: Stage) -> None:
+    async def story(stage: AuthNode) -> None:
         made = await stage.order(token_requests.CREATE, body=b'{"name": "day", "read": ["a/"], "ttl_ms": 86400000}')
         assert await stage.enter(made["token"]) == "day"
         monkeypatch.setattr(doors, "wall_ms", lambda: made["expires_ms"])
@@ -290,7 +290,7 @@ def test_a_token_expires_by_the_clock_on_the_wall(monkeypatch: pytest.MonkeyPatc
 def test_an_address_that_is_refused_often_must_wait() -> None:
     """Promise: 429 for guesses, while valid tokens from there are still taken."""
 
-    async def story(stage: Stage) -> None:
+    async def story(stage: AuthNode) -> None:
         for _ in range(BURST):
             with pytest.raises(Unauthorized):
                 await stage.enter("vault_guessed")
@@ -338,7 +338,7 @@ def test_a_token_has_the_rights_that_its_role_has_now() -> None:
     with.
     """
 
-    async def story(stage: Stage) -> None:
+    async def story(stage: AuthNode) -> None:
         async def read(key: bytes) -> bool:
             headers = {b"authorization": b"Bearer " + made["token"].encode()}
             return (await stage.door.refresh_and_authenticate(headers, "1.2.3.4")).rights.may_read(key)
@@ -363,7 +363,7 @@ def test_a_token_has_the_rights_that_its_role_has_now() -> None:
 def test_a_connection_stays_when_the_role_of_its_token_changes() -> None:
     """Promise: clients of Redis' protocol need not log in again. Caught: they got NOAUTH with a valid token."""
 
-    async def story(stage: Stage) -> None:
+    async def story(stage: AuthNode) -> None:
         await stage.order(token_requests.SET_ROLE, "trader", b'{"read": ["a/"]}')
         made = await stage.order(token_requests.CREATE, body=b'{"name": "ann", "role": "trader"}')
         login = RedisLogin(stage.door, "1.2.3.4")
@@ -384,15 +384,15 @@ def test_a_connection_stays_when_the_role_of_its_token_changes() -> None:
 def test_only_a_token_that_may_write_everything_learns_the_lease_of_a_key() -> None:
     """Promise: others cannot end leases, and with them keys, of which they have read one."""
 
-    async def story(stage: Stage) -> None:
+    async def story(stage: AuthNode) -> None:
         granted = [commands.lease_grant(7, 60_000), commands.put([(b"a/1", b"v")], lease=7)]
         for command in granted:
             await write(stage, command)
-        handler = HttpHandler(cast(Node, stage), create_app(FakeService(Store())), ApiCounters(), stage.door)
+        handler = HttpHandler(cast(Node, stage), create_app(FakeService(MachineStore())), ApiCounters(), stage.door)
         for token, learns in ((await stage.make(), False), (ROOT, True)):
             await stage.enter(token)
             request = f"GET /key/a/1 HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {token}\r\n\r\n"
-            with Conversation(handler.handle) as conversation:
+            with MemoryConnection(handler.handle) as conversation:
                 conversation.say(request.encode())
                 await turns()
                 assert conversation.client.statuses == [200]
@@ -404,7 +404,7 @@ def test_only_a_token_that_may_write_everything_learns_the_lease_of_a_key() -> N
 def test_a_role_gives_nothing_that_who_sets_it_lacks() -> None:
     """Nor does a token that is made with one."""
 
-    async def story(stage: Stage) -> None:
+    async def story(stage: AuthNode) -> None:
         await stage.order(token_requests.SET_ROLE, "all", b'{"read": [""]}')
         clerk = token_table.AccessToken("clerk", "", Rights(read=(b"a/",), may=frozenset({"tokens"})), 0, 0)
         for operation, name, body in (
@@ -428,7 +428,7 @@ def test_what_no_role_can_be(name: str, body: bytes, said: str) -> None:
 
 
 def test_names_are_taken_once_and_tokens_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(stage: Stage) -> None:
+    async def story(stage: AuthNode) -> None:
         await stage.make()
         with pytest.raises(Conflict):
             await stage.make()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.api.links import Node, failure_of, scripted, turn
+from tests.api.links import ScriptedNode, failure_of, scripted, turn
 from vaultdb.api.gateway import gateway
 from vaultdb.api.model.admin import ANY_MEMBER, AdminRequest
 from vaultdb.errors import Busy, ChangeRefused, Unavailable, Unknown
@@ -16,7 +16,7 @@ TRANSFER = AdminRequest("transfer", ANY_MEMBER)
 
 
 @scripted
-async def test_a_request_is_one_message_and_its_document_the_answer(node: Node) -> None:
+async def test_a_request_is_one_message_and_its_document_the_answer(node: ScriptedNode) -> None:
     asked = asyncio.ensure_future(node.gateway.admin(CHANGE))
     await turn()
     number, deadline_ns, operation, argument = node.consensus.take(ipc.ADMIN)
@@ -29,7 +29,7 @@ async def test_a_request_is_one_message_and_its_document_the_answer(node: Node) 
 
 
 @scripted
-async def test_a_refusal_keeps_its_class(node: Node) -> None:
+async def test_a_refusal_keeps_its_class(node: ScriptedNode) -> None:
     """Promise: 409, 503 and 504 of the leader stay apart on the way to who asked."""
     for code, kind in (
         ("change_refused", ChangeRefused),
@@ -47,7 +47,7 @@ async def test_a_refusal_keeps_its_class(node: Node) -> None:
 
 
 @scripted
-async def test_past_its_deadline_an_order_is_unknown_and_a_question_unavailable(node: Node) -> None:
+async def test_past_its_deadline_an_order_is_unknown_and_a_question_unavailable(node: ScriptedNode) -> None:
     """Promise: what was sent and may have happened is never told as a no."""
     for request, kind in ((CHANGE, Unknown), (TRANSFER, Unknown), (QUESTION, Unavailable)):
         asked = asyncio.ensure_future(node.gateway.admin(request))
@@ -60,7 +60,7 @@ async def test_past_its_deadline_an_order_is_unknown_and_a_question_unavailable(
 
 
 @scripted
-async def test_an_order_that_was_not_sent_is_unavailable(node: Node) -> None:
+async def test_an_order_that_was_not_sent_is_unavailable(node: ScriptedNode) -> None:
     node.consensus.there = False
     asked = asyncio.ensure_future(node.gateway.admin(CHANGE))
     await turn()
@@ -69,7 +69,7 @@ async def test_an_order_that_was_not_sent_is_unavailable(node: Node) -> None:
 
 
 @scripted
-async def test_an_order_is_never_sent_twice_and_a_question_is_asked_again(node: Node) -> None:
+async def test_an_order_is_never_sent_twice_and_a_question_is_asked_again(node: ScriptedNode) -> None:
     """Promise: consensus restarts amid a change: nobody repeats it. Planted bug: a change with a resend_after_ns."""
     order = asyncio.ensure_future(node.gateway.admin(CHANGE))
     question = asyncio.ensure_future(node.gateway.admin(QUESTION))
@@ -87,7 +87,7 @@ async def test_an_order_is_never_sent_twice_and_a_question_is_asked_again(node: 
 
 
 @scripted
-async def test_requests_under_way_are_bounded(node: Node) -> None:
+async def test_requests_under_way_are_bounded(node: ScriptedNode) -> None:
     asked = [asyncio.ensure_future(node.gateway.admin(QUESTION)) for _ in range(gateway.ADMIN_REQUESTS_MAX)]
     await turn()
     assert isinstance(await failure_of(node.gateway.admin(QUESTION)), Busy)
@@ -102,7 +102,7 @@ async def test_requests_under_way_are_bounded(node: Node) -> None:
 
 
 @scripted
-async def test_a_stopping_node_ends_orders_as_unknown_and_takes_no_more(node: Node) -> None:
+async def test_a_stopping_node_ends_orders_as_unknown_and_takes_no_more(node: ScriptedNode) -> None:
     order = asyncio.ensure_future(node.gateway.admin(CHANGE))
     await turn()
     node.gateway.close()

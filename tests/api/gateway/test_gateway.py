@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.api.links import ME, SETTINGS, Node, ScriptedLink, failure_of, scripted, turn
+from tests.api.links import ME, SETTINGS, ScriptedLink, ScriptedNode, failure_of, scripted, turn
 from tests.processes import PATIENCE_S
 from vaultdb import limits
 from vaultdb.api.gateway import writes as writing
@@ -34,7 +34,7 @@ from vaultdb.wire.codec import pack, unpack
 
 
 @scripted
-async def test_writes_of_one_turn_are_one_message(node: Node) -> None:
+async def test_writes_of_one_turn_are_one_message(node: ScriptedNode) -> None:
     """Promise: what is done once per message is not done once per request."""
     futures = [node.write(b"k%d" % i) for i in range(50)]
     await turn()
@@ -50,7 +50,7 @@ async def test_writes_of_one_turn_are_one_message(node: Node) -> None:
 
 
 @scripted
-async def test_authors_are_named_where_they_change(node: Node) -> None:
+async def test_authors_are_named_where_they_change(node: ScriptedNode) -> None:
     for by in ("", "ada", "ada", "bob", ""):
         node.gateway.propose([commands.delete([b"k"])], lambda _: None, by=by)
     await turn()
@@ -61,7 +61,7 @@ async def test_authors_are_named_where_they_change(node: Node) -> None:
 
 
 @scripted
-async def test_queued_writes_travel_apart(node: Node) -> None:
+async def test_queued_writes_travel_apart(node: ScriptedNode) -> None:
     plain, queued = node.write(), node.write(queued=True)
     await turn()
     first, second = node.consensus.sent
@@ -75,7 +75,7 @@ async def test_queued_writes_travel_apart(node: Node) -> None:
 
 
 @scripted
-async def test_a_full_queue_waits_for_the_commit(node: Node) -> None:
+async def test_a_full_queue_waits_for_the_commit(node: ScriptedNode) -> None:
     """Promise: QUEUED with accepted false leaves the answer to the commit."""
     future = node.write(queued=True)
     await turn()
@@ -87,7 +87,7 @@ async def test_a_full_queue_waits_for_the_commit(node: Node) -> None:
 
 
 @scripted
-async def test_large_writes_are_split_below_the_message_limit(node: Node) -> None:
+async def test_large_writes_are_split_below_the_message_limit(node: ScriptedNode) -> None:
     """Promise: no PROPOSE carries more than BATCH_BYTES_MAX, and none is lost at the cuts."""
     pairs = [(b"k%d" % i, b"x" * limits.VALUE_BYTES_MAX) for i in range(11)]
     futures = [write(node.gateway, commands.put(pairs[i : i + 2])) for i in range(0, 11, 2)]
@@ -101,7 +101,7 @@ async def test_large_writes_are_split_below_the_message_limit(node: Node) -> Non
 
 
 @scripted
-async def test_writes_that_belong_together_are_not_cut_apart(node: Node) -> None:
+async def test_writes_that_belong_together_are_not_cut_apart(node: ScriptedNode) -> None:
     """Promise: they are carried out in their order, or none of them: one message has them all. Planted bug: counting
     each by its own size.
     """
@@ -119,7 +119,7 @@ async def test_writes_that_belong_together_are_not_cut_apart(node: Node) -> None
 
 
 @scripted
-async def test_writes_that_no_message_has_room_for_are_cut_apart(node: Node) -> None:
+async def test_writes_that_no_message_has_room_for_are_cut_apart(node: ScriptedNode) -> None:
     """Promise: a batch of any size is carried out in its order, and told as a whole."""
     value = b"x" * limits.VALUE_BYTES_MAX
     together = write_all(node.gateway, [commands.put([(b"%d" % i, value)]) for i in range(9)])
@@ -141,7 +141,7 @@ async def test_writes_that_no_message_has_room_for_are_cut_apart(node: Node) -> 
 
 
 @scripted
-async def test_the_log_time_is_asked_for(node: Node) -> None:
+async def test_the_log_time_is_asked_for(node: ScriptedNode) -> None:
     asked = asyncio.ensure_future(node.gateway.log_time_ms())
     await turn()
     [number] = node.consensus.take(ipc.STATUS)
@@ -150,7 +150,7 @@ async def test_the_log_time_is_asked_for(node: Node) -> None:
 
 
 @scripted
-async def test_reads_of_one_turn_ask_once(node: Node) -> None:
+async def test_reads_of_one_turn_ask_once(node: ScriptedNode) -> None:
     """Promise: one READ_INDEX and one READ for all reads of a turn, and another for what had no room in the answer."""
     count = 20
     futures = [node.read(b"k%d" % i) for i in range(count)]
@@ -170,7 +170,7 @@ async def test_reads_of_one_turn_ask_once(node: Node) -> None:
 
 
 @scripted
-async def test_a_read_never_uses_an_index_asked_for_before_it_came(node: Node) -> None:
+async def test_a_read_never_uses_an_index_asked_for_before_it_came(node: ScriptedNode) -> None:
     """Promise: linearizable. Catches: a later read joining the batch whose question is already on its way."""
     early = node.read(b"a")
     await turn()
@@ -192,7 +192,7 @@ async def test_a_read_never_uses_an_index_asked_for_before_it_came(node: Node) -
 
 
 @scripted
-async def test_stale_reads_ask_storage_alone(node: Node) -> None:
+async def test_stale_reads_ask_storage_alone(node: ScriptedNode) -> None:
     """Promise: stale reads go on without consensus."""
     node.consensus.there = False
     futures = [node.read(b"k", STALE) for _ in range(3)]
@@ -204,7 +204,7 @@ async def test_stale_reads_ask_storage_alone(node: Node) -> None:
 
 
 @scripted
-async def test_a_rejection_keeps_its_class_sentence_and_retry_after(node: Node) -> None:
+async def test_a_rejection_keeps_its_class_sentence_and_retry_after(node: ScriptedNode) -> None:
     """Promise: rejected is told as raised on the other side; an unknown code counts as unavailable."""
     for code, kind in (("busy", Busy), ("not_leader", NotLeader), ("too_new", Unavailable)):
         write, read = node.write(), node.read(b"k")
@@ -222,7 +222,7 @@ async def test_a_rejection_keeps_its_class_sentence_and_retry_after(node: Node) 
 
 
 @scripted
-async def test_a_command_that_the_state_machine_refuses_advises_the_upgrade(node: Node) -> None:
+async def test_a_command_that_the_state_machine_refuses_advises_the_upgrade(node: ScriptedNode) -> None:
     future = node.write()
     await turn()
     payload = node.consensus.take(ipc.PROPOSE)[3]
@@ -233,7 +233,7 @@ async def test_a_command_that_the_state_machine_refuses_advises_the_upgrade(node
 
 
 @scripted
-async def test_sent_and_unanswered_is_unknown(node: Node) -> None:
+async def test_sent_and_unanswered_is_unknown(node: ScriptedNode) -> None:
     """Promise: after PROPOSE went out, a deadline never claims that nothing happened."""
     future = node.write()
     await turn()
@@ -247,7 +247,7 @@ async def test_sent_and_unanswered_is_unknown(node: Node) -> None:
 
 
 @scripted
-async def test_never_sent_is_unavailable(node: Node) -> None:
+async def test_never_sent_is_unavailable(node: ScriptedNode) -> None:
     """Promise: a write that did not leave this process is rejected, and does not leave it later."""
     node.consensus.there = False
     future = node.write()
@@ -259,7 +259,7 @@ async def test_never_sent_is_unavailable(node: Node) -> None:
 
 
 @scripted
-async def test_what_waited_goes_out_in_order_when_the_process_is_back(node: Node) -> None:
+async def test_what_waited_goes_out_in_order_when_the_process_is_back(node: ScriptedNode) -> None:
     """Promise: requests wait for a restarting process within their deadline."""
     node.consensus.there = False
     futures = []
@@ -274,7 +274,7 @@ async def test_what_waited_goes_out_in_order_when_the_process_is_back(node: Node
 
 
 @scripted
-async def test_a_proposal_is_never_sent_twice(node: Node) -> None:
+async def test_a_proposal_is_never_sent_twice(node: ScriptedNode) -> None:
     """Promise: no write is applied twice by us. Catches: resending every open batch when the process is lost."""
     future = node.write()
     await turn()
@@ -288,7 +288,7 @@ async def test_a_proposal_is_never_sent_twice(node: Node) -> None:
 
 
 @scripted
-async def test_what_died_with_consensus_is_unknown_soon(node: Node) -> None:
+async def test_what_died_with_consensus_is_unknown_soon(node: ScriptedNode) -> None:
     """Promise: a client need not wait for the whole time-out to send it again under its name."""
     future = node.write()
     await turn()
@@ -301,7 +301,7 @@ async def test_what_died_with_consensus_is_unknown_soon(node: Node) -> None:
 
 
 @scripted
-async def test_results_may_come_after_consensus_died(node: Node) -> None:
+async def test_results_may_come_after_consensus_died(node: ScriptedNode) -> None:
     """Promise: a committed write is done, whatever became of the process that proposed it."""
     future = node.write()
     await turn()
@@ -312,7 +312,7 @@ async def test_results_may_come_after_consensus_died(node: Node) -> None:
 
 
 @scripted
-async def test_a_read_survives_the_restart_of_storage(node: Node) -> None:
+async def test_a_read_survives_the_restart_of_storage(node: ScriptedNode) -> None:
     """Promise: reads sent to a storage process that died are asked again, under a fresh number, at the same index."""
     future = node.read(b"k")
     await turn()
@@ -332,7 +332,7 @@ async def test_a_read_survives_the_restart_of_storage(node: Node) -> None:
 
 
 @scripted
-async def test_a_question_is_asked_afresh_when_consensus_restarts(node: Node) -> None:
+async def test_a_question_is_asked_afresh_when_consensus_restarts(node: ScriptedNode) -> None:
     """Promise: as above for READ_INDEX, and an answer to the lost question is not used."""
     future = node.read(b"k")
     await turn()
@@ -350,7 +350,7 @@ async def test_a_question_is_asked_afresh_when_consensus_restarts(node: Node) ->
 
 
 @scripted
-async def test_silence_is_asked_again(node: Node) -> None:
+async def test_silence_is_asked_again(node: ScriptedNode) -> None:
     """Promise: a lost answer costs a second, not the request."""
     future = node.read(b"k", STALE)
     await turn()
@@ -364,7 +364,7 @@ async def test_silence_is_asked_again(node: Node) -> None:
 
 
 @scripted
-async def test_a_read_that_waits_for_a_revision_is_asked_once(node: Node) -> None:
+async def test_a_read_that_waits_for_a_revision_is_asked_once(node: ScriptedNode) -> None:
     """Promise: storage keeps one question of it. Planted bug: asked again every second; storage keeps every copy."""
     future = node.read(b"k", ConsistencyLevel("session", min_revision=9))
     await turn()
@@ -379,7 +379,7 @@ async def test_a_read_that_waits_for_a_revision_is_asked_once(node: Node) -> Non
 
 
 @scripted
-async def test_reads_that_time_out_are_unavailable(node: Node) -> None:
+async def test_reads_that_time_out_are_unavailable(node: ScriptedNode) -> None:
     """Promise: a failed read is 503 whichever process was silent."""
     linearizable, stale = node.read(b"k"), node.read(b"k", STALE)
     node.storage.there = False
@@ -390,7 +390,7 @@ async def test_reads_that_time_out_are_unavailable(node: Node) -> None:
 
 
 @scripted
-async def test_answers_to_a_former_instance_are_ignored(node: Node) -> None:
+async def test_answers_to_a_former_instance_are_ignored(node: ScriptedNode) -> None:
     """Promise: request numbers start anew with each process; what belongs to a predecessor is recognised."""
     write, read = node.write(), node.read(b"k", STALE)
     await turn()
@@ -414,7 +414,7 @@ def test_nonsense_from_a_sibling_is_a_broken_invariant(frame: bytes) -> None:
     """Promise: our own processes speak our own protocol; otherwise it is a bug, and bugs crash with their numbers."""
 
     async def run() -> None:
-        node = Node()
+        node = ScriptedNode()
         with pytest.raises(BrokenInvariant):
             node.storage.say_bytes(frame)
 
@@ -426,7 +426,7 @@ def test_operations_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "API_REQUESTS_MAX", 4)
 
     @scripted
-    async def run(node: Node) -> None:
+    async def run(node: ScriptedNode) -> None:
         futures: list[asyncio.Future[Any]] = [node.write(), node.write(), node.read(b"k"), node.write()]
         for request in (node.write, lambda: node.read(b"k")):
             with pytest.raises(Busy, match="4 operations"):
@@ -449,7 +449,7 @@ def test_a_queue_that_is_not_worked_off_in_time_is_cut(monkeypatch: pytest.Monke
     monkeypatch.setattr(limits, "API_ADMITTED_REQUESTS_MIN", 3)
 
     @scripted
-    async def run(node: Node) -> None:
+    async def run(node: ScriptedNode) -> None:
         first = node.write()
         await turn()
         [request] = node.requests_of(node.consensus.take(ipc.PROPOSE)[3])
@@ -476,7 +476,7 @@ def test_a_queue_that_is_not_worked_off_in_time_is_cut(monkeypatch: pytest.Monke
 
 
 @scripted
-async def test_several_keys_are_one_operation(node: Node) -> None:
+async def test_several_keys_are_one_operation(node: ScriptedNode) -> None:
     """Promise: who reads them is not refused because they are many."""
     asked = read(node.gateway, [b"k"] * (limits.API_REQUESTS_MAX + 1), STALE)
     assert node.gateway.operations == 1
@@ -489,7 +489,7 @@ def test_bytes_of_writes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "API_OUTBOX_BYTES_MAX", 10_000)
 
     @scripted
-    async def run(node: Node) -> None:
+    async def run(node: ScriptedNode) -> None:
         first = node.write(value=b"x" * 9_000)
         with pytest.raises(Busy, match="10000"):
             await node.write(value=b"x" * 1_000)
@@ -506,7 +506,7 @@ def test_bytes_of_writes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @scripted
-async def test_status_says_null_for_who_is_silent(node: Node) -> None:
+async def test_status_says_null_for_who_is_silent(node: ScriptedNode) -> None:
     """Promise: the status page does not hang on a dead process."""
     node.storage.there = False
     status = asyncio.ensure_future(node.gateway.process_statuses())
@@ -518,7 +518,7 @@ async def test_status_says_null_for_who_is_silent(node: Node) -> None:
 
 
 @scripted
-async def test_digest_and_its_bound(node: Node) -> None:
+async def test_digest_and_its_bound(node: ScriptedNode) -> None:
     """Promise: at most DIGESTS_MAX scans at once, and one that dies with storage is asked again."""
     digests = [asyncio.ensure_future(node.gateway.digest()) for _ in range(DIGESTS_MAX)]
     await turn()
@@ -532,7 +532,7 @@ async def test_digest_and_its_bound(node: Node) -> None:
 
 
 @scripted
-async def test_ready_is_a_linearizable_read(node: Node) -> None:
+async def test_ready_is_a_linearizable_read(node: ScriptedNode) -> None:
     ready = asyncio.ensure_future(node.gateway.ready())
     await turn()
     node.consensus.say(ipc.READ_STATE, node.consensus.take(ipc.READ_INDEX)[0], 3)
@@ -549,7 +549,7 @@ async def test_ready_is_a_linearizable_read(node: Node) -> None:
 
 
 @scripted
-async def test_a_stale_read_of_a_node_without_any_state_is_refused(node: Node) -> None:
+async def test_a_stale_read_of_a_node_without_any_state_is_refused(node: ScriptedNode) -> None:
     """Promise: "no such key" is said by a node that has keys only, and the reason is that of /health/ready.
 
     Catches: a node that waits to be taken in, and has applied nothing, answers 404.
@@ -569,7 +569,7 @@ async def test_a_stale_read_of_a_node_without_any_state_is_refused(node: Node) -
 
 
 @scripted
-async def test_close_ends_everything(node: Node) -> None:
+async def test_close_ends_everything(node: ScriptedNode) -> None:
     """Promise: a stopping node leaves nobody waiting, and tells unknown from rejected."""
     sent = node.write()
     await turn()
@@ -590,7 +590,7 @@ async def test_close_ends_everything(node: Node) -> None:
 
 
 @scripted
-async def test_a_client_that_gave_up_disturbs_nobody(node: Node) -> None:
+async def test_a_client_that_gave_up_disturbs_nobody(node: ScriptedNode) -> None:
     """Promise: a cancelled request leaves the others of its batch alone."""
     gone, stays = node.write(), node.write()
     read_gone, read_stays = node.read(b"a"), node.read(b"b")
@@ -612,7 +612,7 @@ def test_every_rejection_code_is_known() -> None:
 
 
 @scripted
-async def test_named_writes_travel_with_their_name(node: Node) -> None:
+async def test_named_writes_travel_with_their_name(node: ScriptedNode) -> None:
     """Promise: the name and the fingerprint of the command stand beside it; another value, another fingerprint."""
     key, session = IdempotencyKey(key=b"order-1"), IdempotencyKey(session=b"\xab", sequence=7, lowest=5)
     given = [(b"v", key), (b"w", key), (b"v", session)]
@@ -630,7 +630,7 @@ async def test_named_writes_travel_with_their_name(node: Node) -> None:
 
 
 @scripted
-async def test_a_failure_keeps_all_that_was_said_of_it(node: Node) -> None:
+async def test_a_failure_keeps_all_that_was_said_of_it(node: ScriptedNode) -> None:
     """Promise: what the state machine answers instead of a change arrives as an error of its own class."""
     futures = [node.write() for _ in FAILURES]
     await turn()
@@ -654,7 +654,7 @@ def test_every_failure_of_the_state_machine_is_known() -> None:
 
 
 @scripted
-async def test_no_write_is_larger_than_it_was_charged_for(node: Node) -> None:
+async def test_no_write_is_larger_than_it_was_charged_for(node: ScriptedNode) -> None:
     """Promise: the limits on messages and on what waits hold for every kind of command, named or not."""
     key, once = b"k", IdempotencyKey(key=b"i" * 255)
     made = [
@@ -683,7 +683,7 @@ async def test_no_write_is_larger_than_it_was_charged_for(node: Node) -> None:
 
 
 @scripted
-async def test_a_burst_leaves_in_one_message(node: Node) -> None:
+async def test_a_burst_leaves_in_one_message(node: ScriptedNode) -> None:
     """Promise: as long as each turn brings more, up to a bound; and what comes alone leaves after one look."""
 
     def begin(count: int) -> None:
@@ -712,7 +712,7 @@ async def test_a_burst_leaves_in_one_message(node: Node) -> None:
 
 
 @scripted
-async def test_a_burst_does_not_wait_for_long_turns(node: Node) -> None:
+async def test_a_burst_does_not_wait_for_long_turns(node: ScriptedNode) -> None:
     """Promise: who came first waits for company for a moment, however slowly that comes. Planted bug: for
     BATCH_CALLS_MAX turns of some milliseconds, each of which brings one more.
     """
@@ -736,7 +736,7 @@ def _slow_clock(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("_slow_clock")
 @scripted
-async def test_reads_wait_for_the_question_under_way(node: Node) -> None:
+async def test_reads_wait_for_the_question_under_way(node: ScriptedNode) -> None:
     """Promise: one question for all that came meanwhile. Where its answer takes long, they are not held up by it."""
     found: list[tuple[str, Any]] = []
 
@@ -773,7 +773,7 @@ async def test_reads_wait_for_the_question_under_way(node: Node) -> None:
 
 
 @scripted
-async def test_who_asks_for_all_about_a_key_gets_it_from_storage_or_learns_why_not(node: Node) -> None:
+async def test_who_asks_for_all_about_a_key_gets_it_from_storage_or_learns_why_not(node: ScriptedNode) -> None:
     found = [node.read(b"k") for _ in range(2)]
     await turn()
     (question, _, _) = node.consensus.take(ipc.READ_INDEX)
@@ -785,7 +785,7 @@ async def test_who_asks_for_all_about_a_key_gets_it_from_storage_or_learns_why_n
 
 
 @scripted
-async def test_reads_that_are_refused_are_counted(node: Node) -> None:
+async def test_reads_that_are_refused_are_counted(node: ScriptedNode) -> None:
     """Promise: with each of their keys. They are the slowest ones, and those that a histogram is looked at for."""
     asked = [read(node.gateway, keys, LINEARIZABLE) for keys in ([b"k"], [b"k", b"l"])]
     await turn()
@@ -859,7 +859,7 @@ def test_storage_is_asked_for_the_keys_that_are_not_known(
 
 
 @scripted
-async def test_single_keys_and_several_share_a_question_of_their_level(node: Node) -> None:
+async def test_single_keys_and_several_share_a_question_of_their_level(node: ScriptedNode) -> None:
     levels = (LINEARIZABLE, ConsistencyLevel("bounded", 100), STALE)
     asked: list[asyncio.Future[Any]] = []
     for level in levels:
@@ -876,7 +876,7 @@ async def test_single_keys_and_several_share_a_question_of_their_level(node: Nod
 
 
 @scripted
-async def test_several_keys_end_with_what_had_room_or_with_an_error(node: Node) -> None:
+async def test_several_keys_end_with_what_had_room_or_with_an_error(node: ScriptedNode) -> None:
     keys = [b"a", b"b", b"c"]
     some, refused, late = (
         read(node.gateway, keys, level) for level in (STALE, LINEARIZABLE, ConsistencyLevel("session", -1, 7))
@@ -893,7 +893,7 @@ async def test_several_keys_end_with_what_had_room_or_with_an_error(node: Node) 
 
 
 @scripted
-async def test_several_keys_of_a_node_without_a_state_are_refused(node: Node) -> None:
+async def test_several_keys_of_a_node_without_a_state_are_refused(node: ScriptedNode) -> None:
     """Planted bug: none of them is there."""
     asked = read(node.gateway, [b"a", b"b"], STALE)
     await turn()
@@ -949,7 +949,7 @@ def test_a_count_for_monitoring_is_no_client_read(is_monitoring: bool) -> None:
 
 
 @scripted
-async def test_a_caller_that_fails_costs_the_others_nothing(node: Node) -> None:
+async def test_a_caller_that_fails_costs_the_others_nothing(node: ScriptedNode) -> None:
     """Promise: all others that read or write in the same turn get their answers, and then the loop hears of the fault.
     Planted bug: the callbacks in a plain loop.
     """

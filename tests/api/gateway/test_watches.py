@@ -11,7 +11,7 @@ from typing import Any, cast
 
 import pytest
 
-from tests.api.ranges import Watcher, World, events_of, in_world
+from tests.api.ranges import FakeRangeNode, Watcher, events_of, in_world
 from vaultdb import limits
 from vaultdb.api.gateway.watches import changes as watch_history
 from vaultdb.api.gateway.watches import hub as watches
@@ -29,7 +29,7 @@ from vaultdb.wire import ipc
 ALL = Range()
 
 
-async def watch(world: World, plan: WatchSpec) -> Watcher:
+async def watch(world: FakeRangeNode, plan: WatchSpec) -> Watcher:
     stream = await world.gateway.watches.open(plan, sse)
     return Watcher(stream)
 
@@ -75,7 +75,7 @@ def test_every_watch_sees_all_that_matches_wherever_it_begins(monkeypatch: pytes
     monkeypatch.setattr(watch_stream, "CHUNK_BYTES", 300)
 
     @in_world
-    async def run(world: World) -> None:
+    async def run(world: FakeRangeNode) -> None:
         rng = random.Random(7)
 
         def write() -> None:
@@ -104,7 +104,7 @@ def test_every_watch_sees_all_that_matches_wherever_it_begins(monkeypatch: pytes
 
 
 @in_world
-async def test_one_question_and_one_serialisation_serve_all(world: World) -> None:
+async def test_one_question_and_one_serialisation_serve_all(world: FakeRangeNode) -> None:
     """Promise: what is done once per range is not done once per watch. Planted bug that this catches: a text that is
     made and not kept.
     """
@@ -126,7 +126,7 @@ async def test_one_question_and_one_serialisation_serve_all(world: World) -> Non
 
 
 @in_world
-async def test_progress_is_told_when_nothing_matches_and_is_true(world: World) -> None:
+async def test_progress_is_told_when_nothing_matches_and_is_true(world: FakeRangeNode) -> None:
     """Promise: a mark R is sent only when everything up to R that matches was sent. Planted bug that this catches: a
     mark of where the ring is, sent while a change waits for its turn.
     """
@@ -159,7 +159,7 @@ def test_a_watch_that_matches_little_of_a_long_past_is_told_how_far_it_is(monkey
     monkeypatch.setattr(watch_stream, "PROGRESS_S", 0)
 
     @in_world
-    async def run(world: World) -> None:
+    async def run(world: FakeRangeNode) -> None:
         for number in range(1, 5_001):
             world.write((b"a" if number % 1_700 == 0 else b"x", b"v"))
         watcher = await watch(world, WatchSpec(Range(b"a", b"b"), 0))
@@ -173,7 +173,7 @@ def test_a_watch_that_matches_little_of_a_long_past_is_told_how_far_it_is(monkey
 
 
 @in_world
-async def test_a_revision_is_one_event(world: World) -> None:
+async def test_a_revision_is_one_event(world: FakeRangeNode) -> None:
     """Promise: atomic. Planted bug that this catches: an event for each key."""
     watcher = await watch(world, WatchSpec(Range(b"k", b"l")))
     world.write(*((b"k%d" % number, b"v") for number in range(2_000)), (b"z", b"v"))
@@ -183,7 +183,7 @@ async def test_a_revision_is_one_event(world: World) -> None:
 
 
 @in_world
-async def test_previous_is_of_this_watch(world: World) -> None:
+async def test_previous_is_of_this_watch(world: FakeRangeNode) -> None:
     """Promise: a subscriber of one prefix detects a gap. Planted bug that this catches: the revision before, of the
     store or of another watch of the same range.
     """
@@ -205,7 +205,7 @@ async def test_previous_is_of_this_watch(world: World) -> None:
 
 
 @in_world
-async def test_storage_restarts(world: World) -> None:
+async def test_storage_restarts(world: FakeRangeNode) -> None:
     """Promise: a restart of storage is a delay for a watch, and no more; also when it comes back at an older state and
     applies the same entries again.
     """
@@ -228,7 +228,7 @@ async def test_storage_restarts(world: World) -> None:
 
 
 @in_world
-async def test_what_was_told_before_is_not_told_again(world: World) -> None:
+async def test_what_was_told_before_is_not_told_again(world: FakeRangeNode) -> None:
     """Promise: unique. Planted bug that this catches: the ring begun anew at an event of the past."""
     watcher = await watch(world, WatchSpec(ALL))
     world.write((b"k", b"1"))
@@ -244,7 +244,7 @@ async def test_what_was_told_before_is_not_told_again(world: World) -> None:
 
 
 @in_world
-async def test_a_gap_ends_the_watches_that_have_it_and_no_other(world: World) -> None:
+async def test_a_gap_ends_the_watches_that_have_it_and_no_other(world: FakeRangeNode) -> None:
     """Promise: after a snapshot was installed, `compacted`, and never silently the events behind it."""
     watcher = await watch(world, WatchSpec(ALL))
     world.write((b"k", b"v"))
@@ -269,7 +269,7 @@ def test_one_that_falls_out_of_the_ring_goes_on_by_itself(monkeypatch: pytest.Mo
     monkeypatch.setattr(watch_tail, "RING_EVENTS_MAX", 50)
 
     @in_world
-    async def run(world: World) -> None:
+    async def run(world: FakeRangeNode) -> None:
         stream = await world.gateway.watches.open(WatchSpec(ALL), sse)
         slow = stream.chunks()
         events = events_of(await anext(slow))
@@ -298,7 +298,7 @@ def test_conflation_gives_a_slow_reader_the_latest_of_each_key(monkeypatch: pyte
     monkeypatch.setattr(watches, "BEGIN_BACK", 10)
 
     @in_world
-    async def run(world: World) -> None:
+    async def run(world: FakeRangeNode) -> None:
         for number in range(1_000):
             world.write((b"k%d" % (number % 3), b"%d" % number))
         stream = await world.gateway.watches.open(WatchSpec(ALL, 1_000 - back, conflate=True), sse)
@@ -340,7 +340,7 @@ def test_one_that_never_gets_into_step_is_dropped_with_a_reason(monkeypatch: pyt
     monkeypatch.setattr(watches, "BEGIN_BACK", 10)
 
     @in_world
-    async def run(world: World) -> None:
+    async def run(world: FakeRangeNode) -> None:
         for _ in range(2_000):
             world.write((b"k", b"v"))
         watcher = await watch(world, WatchSpec(ALL, 0))
@@ -357,7 +357,7 @@ def test_watches_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "WATCHES_MAX", 3)
 
     @in_world
-    async def run(world: World) -> None:
+    async def run(world: FakeRangeNode) -> None:
         opened = [await world.gateway.watches.open(WatchSpec(ALL), sse) for _ in range(3)]
         with pytest.raises(Busy, match="3 watches"):
             await world.gateway.watches.open(WatchSpec(ALL), sse)
@@ -374,7 +374,7 @@ def test_frames_are_bounded_over_all_channels(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(watch_tail, "MATCHES_MAX", 100)
 
     @in_world
-    async def run(world: World) -> None:
+    async def run(world: FakeRangeNode) -> None:
         watchers = [await watch(world, WatchSpec(Range(b"", b"z%d" % number))) for number in range(30)]
         for watcher in watchers:
             await watcher.until(has(watcher, 0))
@@ -392,7 +392,7 @@ def test_frames_are_bounded_over_all_channels(monkeypatch: pytest.MonkeyPatch) -
 
 
 @in_world
-async def test_the_fan_out_leaves_turns_to_others(world: World) -> None:
+async def test_the_fan_out_leaves_turns_to_others(world: FakeRangeNode) -> None:
     """Promise: however many watches there are, what else the loop has to do is not held up by all of them at once."""
     watchers = [await watch(world, WatchSpec(ALL)) for _ in range(10 * watches.WAKES_PER_SLICE)]
     await watchers[-1].until(lambda: all(watcher.events for watcher in watchers))
@@ -416,7 +416,7 @@ def test_the_fan_out_does_not_rest_for_long_after_the_process_was_stopped(monkey
     monkeypatch.setattr(watches, "monotonic_ns", lambda: next(minutes))
 
     @in_world
-    async def run(world: World) -> None:
+    async def run(world: FakeRangeNode) -> None:
         world.gateway.watches._is_busy = lambda: True
         watchers = [await watch(world, WatchSpec(ALL)) for _ in range(2 * watches.WAKES_PER_SLICE)]
         await watchers[-1].until(lambda: all(watcher.events for watcher in watchers))
@@ -440,7 +440,7 @@ def test_marks_go_on_behind_a_storage_that_does_not_answer(monkeypatch: pytest.M
         return len(watcher.events) > 3
 
     @in_world
-    async def run(world: World) -> None:
+    async def run(world: FakeRangeNode) -> None:
         for _ in range(1_000):
             world.write((b"k", b"v"))
         streams = [
@@ -462,7 +462,7 @@ def test_marks_go_on_behind_a_storage_that_does_not_answer(monkeypatch: pytest.M
 
 
 @in_world
-async def test_nobody_left_means_that_nobody_reads(world: World) -> None:
+async def test_nobody_left_means_that_nobody_reads(world: FakeRangeNode) -> None:
     """Promise: without a watch, storage is not asked. Planted bug that this catches: looking whether a watch is left
     only when one leaves, while another is being opened that fails then.
     """
@@ -479,7 +479,7 @@ async def test_nobody_left_means_that_nobody_reads(world: World) -> None:
 
 
 @in_world
-async def test_an_empty_answer_that_comes_early_is_no_reason_to_hurry(world: World) -> None:
+async def test_an_empty_answer_that_comes_early_is_no_reason_to_hurry(world: FakeRangeNode) -> None:
     """Promise: whatever storage answers, it is asked a few times a second. Planted bug that this catches: asking again
     at once after an answer with nothing.
     """
@@ -534,7 +534,7 @@ def test_one_event_of_many_keys_and_thousands_of_watches(last: bytes | None) -> 
 
 
 @in_world
-async def test_the_changes_of_an_event_are_found_in_whatever_order_they_were_written(world: World) -> None:
+async def test_the_changes_of_an_event_are_found_in_whatever_order_they_were_written(world: FakeRangeNode) -> None:
     """Promise: complete. Planted bug that this catches: looking for a range in keys that are in no order."""
     watcher = await watch(world, WatchSpec(Range(b"b", b"d")))
     await watcher.until(lambda: watcher.events)
@@ -547,7 +547,7 @@ async def test_the_changes_of_an_event_are_found_in_whatever_order_they_were_wri
 
 
 @in_world
-async def test_nobody_hears_of_keys_that_the_cluster_keeps_for_itself(world: World) -> None:
+async def test_nobody_hears_of_keys_that_the_cluster_keeps_for_itself(world: FakeRangeNode) -> None:
     watcher = await watch(world, WatchSpec(Range()))
     await watcher.until(lambda: watcher.events)
     world.write((limits.KEYS_END + b"own", b"1"))
@@ -576,7 +576,7 @@ def test_what_is_serialised_is_bounded_over_all_ranges(monkeypatch: pytest.Monke
     monkeypatch.setattr(watch_tail, "RING_EVENTS_MAX", 5)
 
     @in_world
-    async def run(world: World) -> None:
+    async def run(world: FakeRangeNode) -> None:
         hub = world.gateway.watches
         sizes = (300, 10_000, 100_000)
         watchers = [await watch(world, WatchSpec(Range(b"", b"z%d" % number))) for number in range(20)]
@@ -607,7 +607,7 @@ def test_a_large_change_is_handed_out_in_slices_and_to_a_few_ranges_at_a_time(
     monkeypatch.setattr(watch_stream, "PROGRESS_S", 3_600)  # on a busy machine, progress would come before the change
 
     @in_world
-    async def run(world: World) -> None:
+    async def run(world: FakeRangeNode) -> None:
         hub = world.gateway.watches
         stalled = [
             await hub.open(WatchSpec(Range(b"", b"z%d" % number), conflate=conflate), sse) for number in range(3)
@@ -641,7 +641,7 @@ def test_a_large_change_is_handed_out_in_slices_and_to_a_few_ranges_at_a_time(
 
 
 @in_world
-async def test_one_that_takes_a_large_change_too_slowly_is_cut_off_when_others_wait(world: World) -> None:
+async def test_one_that_takes_a_large_change_too_slowly_is_cut_off_when_others_wait(world: FakeRangeNode) -> None:
     """Promise: an event that a client counts is whole, and room for large ones comes free. Planted bug that this
     catches: a slow reader that holds the room for as long as it takes a little.
     """
@@ -672,7 +672,7 @@ def test_a_reader_that_fails_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> N
         raise ArithmeticError("a bug")
 
     @in_world
-    async def run(world: World) -> None:
+    async def run(world: FakeRangeNode) -> None:
         told: list[dict[str, object]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
         watcher = await watch(world, WatchSpec(ALL))
@@ -688,7 +688,7 @@ def test_a_reader_that_fails_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @in_world
-async def test_a_stop_ends_every_watch_at_once(world: World) -> None:
+async def test_a_stop_ends_every_watch_at_once(world: FakeRangeNode) -> None:
     """Promise: a stopping node is not held up by its watches, also not by those that wait for a page of the past."""
     for _ in range(3_000):
         world.write((b"k", b"v"))
@@ -707,7 +707,7 @@ async def test_a_stop_ends_every_watch_at_once(world: World) -> None:
         await world.gateway.watches.open(WatchSpec(ALL), sse)
 
 
-async def watch_at(world: World, position: int) -> Watcher:
+async def watch_at(world: FakeRangeNode, position: int) -> Watcher:
     """Without asking storage for the present revision."""
     hub = world.gateway.watches
     stream = watch_stream.WatchStream(

@@ -12,7 +12,7 @@ from typing import Any, cast
 
 import pytest
 
-from tests.api.conversation import Client, Conversation, turns
+from tests.api.conversation import MemoryConnection, MemoryTransport, turns
 from tests.api.keys import StoreKeys
 from vaultdb import limits
 from vaultdb.api.gateway.counters import ApiCounters
@@ -47,7 +47,7 @@ class Asked:
         request.connection.reply(request, OK)
 
 
-class HalfClosed(Client):
+class HalfClosed(MemoryTransport):
     """It notes the end of the answers apart from the end of the connection."""
 
     has_all = False
@@ -68,7 +68,7 @@ class HalfClosed(Client):
 )
 def test_an_answer_has_the_status_the_date_and_its_own_headers(request_: bytes, body: bytes, closes: bool) -> None:
     async def story() -> None:
-        with Conversation(lambda _: OK) as conversation:
+        with MemoryConnection(lambda _: OK) as conversation:
             conversation.say(request_)
             got = conversation.client.got
             assert got.startswith(b"HTTP/1.1 200 OK\r\ndate: ")
@@ -84,7 +84,7 @@ def test_a_client_that_takes_nothing_gets_no_more_to_take() -> None:
 
     async def story() -> None:
         asked = Asked()
-        with Conversation(asked) as conversation:
+        with MemoryConnection(asked) as conversation:
             conversation.connection.pause_writing()
             conversation.say(GET)
             assert (asked.requests, conversation.client.got) == ([], b"")
@@ -101,7 +101,7 @@ def test_the_connection_ends_with_a_stream_if_nothing_can_follow(behind: bytes) 
 
     async def story() -> None:
         asked = Asked()
-        with Conversation(asked) as conversation:
+        with MemoryConnection(asked) as conversation:
             conversation.say(GET)
             (request,) = asked.requests
 
@@ -123,7 +123,7 @@ def bytes_held_for_a_chunked_body() -> int:
     async def story() -> int:
         head = PUT.replace(b"Content-Length: 1", b"Transfer-Encoding: chunked")[:-1]
         asked = Asked()
-        with Conversation(asked) as conversation:
+        with MemoryConnection(asked) as conversation:
             conversation.say(head)
             (request,) = asked.requests
             request.connection.receive(request, BatchPlan(None))
@@ -153,7 +153,7 @@ def test_a_client_that_sent_ahead_of_the_last_answer_gets_it() -> None:
     async def story() -> None:
         asked = Asked()
         client = HalfClosed()
-        with Conversation(asked, client=client) as conversation:
+        with MemoryConnection(asked, client=client) as conversation:
             conversation.say(GET + GET)
             conversation.connections.begin_shutdown()
             asked.answer()
@@ -162,7 +162,7 @@ def test_a_client_that_sent_ahead_of_the_last_answer_gets_it() -> None:
             asked.answer()
             assert (client.statuses, client.is_closed) == ([200] * 3, True)
         client = HalfClosed()
-        with Conversation(lambda _: OK, client=client) as conversation:
+        with MemoryConnection(lambda _: OK, client=client) as conversation:
             conversation.connections.begin_shutdown()
             conversation.connection.pause_writing()
             conversation.say(GET + GET)
@@ -179,7 +179,7 @@ def test_a_client_that_hung_up_is_written_nothing() -> None:
 
     async def story() -> None:
         asked = Asked()
-        with Conversation(asked) as conversation:
+        with MemoryConnection(asked) as conversation:
             conversation.say(GET)
             (request,) = asked.requests
             conversation.client.is_closed = True
@@ -194,7 +194,7 @@ def test_a_client_that_hung_up_is_written_nothing() -> None:
 def test_only_the_newest_request_of_a_stopping_server_is_the_last() -> None:
     async def story() -> None:
         asked = Asked()
-        with Conversation(asked) as conversation:
+        with MemoryConnection(asked) as conversation:
             conversation.say(GET + GET)
             conversation.connections.begin_shutdown()
             asked.answer()
@@ -212,7 +212,7 @@ def test_a_client_that_sends_ahead_is_read_no_further() -> None:
 
     async def story() -> None:
         asked = Asked()
-        with Conversation(asked) as conversation:
+        with MemoryConnection(asked) as conversation:
             conversation.say(GET)
             assert conversation.client.is_read, "nobody would notice that the client goes away"
             conversation.say(GET)
@@ -244,7 +244,7 @@ def test_pipelined_requests_are_parsed_in_bounded_batches(replies: str) -> None:
 
     async def story() -> None:
         batch_max = PIPELINED_MAX + PIECE_BYTES // len(PUT)
-        with Conversation(handle) as conversation:
+        with MemoryConnection(handle) as conversation:
             conversation.say(b"".join(PUT.replace(b"1\r\n\r\nv", b"4\r\n\r\n" + body) for body in bodies))
             assert len(handled) <= batch_max
             for _ in range(2 * len(bodies)):
@@ -266,7 +266,7 @@ def test_no_pipelined_request_is_executed_after_the_last_answer() -> None:
             handled.append(request)
             return OK
 
-        with Conversation(handle) as conversation:
+        with MemoryConnection(handle) as conversation:
             conversation.say(GET * 500 + GET.replace(b"Host", b"Connection: close\r\nHost") + PUT * 500)
             await turns()
             assert conversation.client.statuses == [200] * len(handled) == [200] * 501
@@ -280,7 +280,7 @@ def test_a_body_is_read_once_the_handler_wants_it() -> None:
 
     async def story() -> None:
         asked = Asked()
-        with Conversation(asked) as conversation:
+        with MemoryConnection(asked) as conversation:
             conversation.say(PUT.replace(b"Host", b"Expect: 100-continue\r\nHost")[:-1])
             assert not conversation.client.is_read
             (request,) = asked.requests
@@ -304,14 +304,14 @@ class Keys(StoreKeys):
 
 
 @contextmanager
-def conversation_with(node: Keys, counters: ApiCounters) -> Iterator[Conversation]:
+def conversation_with(node: Keys, counters: ApiCounters) -> Iterator[MemoryConnection]:
     def no_flask(*_: Any) -> Any:
         raise AssertionError("not for Flask")
 
     handler = HttpHandler(cast(Node, node), no_flask, counters)
     settings = ApiSettings(connections_max=100, body_timeout_ms=60_000, idle_timeout_ms=60_000)
     connections = HttpConnections(handler.handle, settings, counters, None, handler.request_cache)
-    with Conversation(handler.handle, connections=connections) as conversation:
+    with MemoryConnection(handler.handle, connections=connections) as conversation:
         yield conversation
 
 
@@ -415,7 +415,7 @@ def test_a_node_without_memory_does_not_blame_the_request(monkeypatch: pytest.Mo
         raise MemoryError
 
     async def story() -> None:
-        with Conversation(lambda _: OK) as conversation:
+        with MemoryConnection(lambda _: OK) as conversation:
             conversation.say(PUT)
             assert conversation.client.got.startswith(b"HTTP/1.1 503 ")
 

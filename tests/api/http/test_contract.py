@@ -10,7 +10,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from tests.api.frontends import FakeService, FlaskFrontend, Frontend, HttpFrontend, Reply
-from tests.api.siblings import Store
+from tests.api.siblings import MachineStore
 from vaultdb import limits
 from vaultdb.api.flask_app import create_app
 from vaultdb.errors import BadRequest, Busy, NotLeader, Unavailable, Unknown, VaultError
@@ -522,7 +522,7 @@ def test_a_fault_of_the_one_who_lets_in_is_an_internal_error() -> None:
     def enter(*_: object) -> Any:
         raise ZeroDivisionError("secret")
 
-    client = create_app(FakeService(Store()), enter).test_client()
+    client = create_app(FakeService(MachineStore()), enter).test_client()
     for path in ("/status", "/nope"):
         answer = client.get(path)
         assert (answer.status_code, json.loads(answer.data)["code"]) == (500, "internal_error")

@@ -10,9 +10,9 @@ from typing import Any, cast
 
 import pytest
 
-from tests.api.conversation import Conversation, turns
+from tests.api.conversation import MemoryConnection, turns
 from tests.api.frontends import FakeLoopService, FakeService
-from tests.api.siblings import Store
+from tests.api.siblings import MachineStore
 from tests.processes import PATIENCE_S
 from vaultdb.api.flask_app import create_app
 from vaultdb.api.gateway.counters import ApiCounters
@@ -27,7 +27,7 @@ class SlowService(FakeLoopService):
     """Its status, ready and digest take until `go_on`."""
 
     def __init__(self) -> None:
-        super().__init__(FakeService(Store()))
+        super().__init__(FakeService(MachineStore()))
         self.go_on = asyncio.Event()
 
     async def status(self) -> dict[str, Any]:
@@ -49,7 +49,7 @@ def handler_of(service: FakeLoopService) -> HttpHandler:
 
 async def get(handler: HttpHandler, path: str, method: str = "GET") -> int:
     """The status of the answer."""
-    with Conversation(handler.handle) as conversation:
+    with MemoryConnection(handler.handle) as conversation:
         conversation.say(f"{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
         await asyncio.wait_for(conversation.client.ended.wait(), PATIENCE_S)
         (status,) = conversation.client.statuses
@@ -87,7 +87,7 @@ def test_a_refused_write_does_not_stay_in_memory() -> None:
     async def main() -> None:
         service = SlowService()
         handler = handler_of(service)
-        with Conversation(noted) as conversation:
+        with MemoryConnection(noted) as conversation:
             noting.append(handler.handle)
             service.refusal = Busy("too much")
             conversation.say(b"PUT /key/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nConnection: close\r\n\r\nx")

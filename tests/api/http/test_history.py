@@ -14,9 +14,9 @@ from urllib.parse import quote
 import pytest
 
 from tests.api.frontends import Reply
-from tests.api.ranges import WorldFrontend
+from tests.api.ranges import RangeFrontend
 from tests.storage.db.test_event_history import settings
-from tests.storage.history.test_search import Desk, switch_times
+from tests.storage.history.test_search import HistoryHarness, switch_times
 from vaultdb import limits
 from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
 from vaultdb.api.auth.rights import Rights
@@ -33,10 +33,10 @@ from vaultdb.storage.history.reader import parse_query
 from vaultdb.wire import ipc
 
 
-class Stage:
+class HistoryFrontend:
     """A frontend whose storage has a past. `waited_for`: the index that the last question had to wait for."""
 
-    def __init__(self, frontend: WorldFrontend, desk: Desk) -> None:
+    def __init__(self, frontend: RangeFrontend, desk: HistoryHarness) -> None:
         self.frontend = frontend
         self.desk = desk
         self.waited_for = -1
@@ -60,15 +60,15 @@ class Stage:
 
 
 @pytest.fixture(params=["flask", "http"])
-def stage(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Stage]:
+def stage(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[HistoryFrontend]:
     engine = Engine(tmp_path / "db", settings(revisions=20))
-    frontend = WorldFrontend(request.param)
-    yield Stage(frontend, Desk(engine))
+    frontend = RangeFrontend(request.param)
+    yield HistoryFrontend(frontend, HistoryHarness(engine))
     frontend.close()
     engine.close()
 
 
-def test_a_key_is_read_as_it_was(stage: Stage) -> None:
+def test_a_key_is_read_as_it_was(stage: HistoryFrontend) -> None:
     stage.desk.write({b"a": b"1"})
     stage.desk.write({b"a": b"\xff"})
     stage.desk.write({b"a": None})
@@ -84,7 +84,7 @@ def test_a_key_is_read_as_it_was(stage: Stage) -> None:
         assert (gone.status, gone.json["detail"]) == (404, f'there was no key "a" at revision {revision}')
 
 
-def test_a_read_of_the_past_waits_as_every_other_one(stage: Stage) -> None:
+def test_a_read_of_the_past_waits_as_every_other_one(stage: HistoryFrontend) -> None:
     """Planted bug: storage is asked without an index, and tells a node's own past."""
     stage.desk.write({b"a": b"1"})
     for _ in range(3):
@@ -96,7 +96,7 @@ def test_a_read_of_the_past_waits_as_every_other_one(stage: Stage) -> None:
         assert stage.waited_for == 0
 
 
-def test_what_is_not_kept_is_refused_and_the_oldest_is_named(stage: Stage) -> None:
+def test_what_is_not_kept_is_refused_and_the_oldest_is_named(stage: HistoryFrontend) -> None:
     for number in range(50):
         stage.desk.write({b"loud": b"%d" % number})
     changed = stage.desk.write({b"loud": b"x", b"quiet": b"1"})
@@ -111,7 +111,7 @@ def test_what_is_not_kept_is_refused_and_the_oldest_is_named(stage: Stage) -> No
     assert stage.get(f"/history?key=none&revision={oldest}").json["changes"] == []
 
 
-def test_the_history_of_a_key(stage: Stage) -> None:
+def test_the_history_of_a_key(stage: HistoryFrontend) -> None:
     stage.desk.write({b"a": b"1"})
     stage.desk.write({b"b": b"1"})
     stage.desk.write({b"a": None})
@@ -133,7 +133,7 @@ def test_the_history_of_a_key(stage: Stage) -> None:
     assert not rest["more"]
 
 
-def test_a_time_of_day_takes_the_place_of_a_revision(stage: Stage) -> None:
+def test_a_time_of_day_takes_the_place_of_a_revision(stage: HistoryFrontend) -> None:
     """1767225600 is the new year of 2026; log time is 1000 ms and the revision here."""
     stage.desk.write({b"a": b"0"})
     assert "knows no times" in stage.get("/key/a?at=2026-01-01T00:00:02Z").json["detail"]
@@ -155,7 +155,7 @@ def test_a_time_of_day_takes_the_place_of_a_revision(stage: Stage) -> None:
     assert (told["from_revision"], told["to_revision"], len(told["keys"])) == (2, 3, 1)
 
 
-def test_the_differences_of_a_range_page_by_page(stage: Stage) -> None:
+def test_the_differences_of_a_range_page_by_page(stage: HistoryFrontend) -> None:
     stage.desk.write({b"r/a": b"1", b"r/b": b"1", b"r/c": b"same", b"s": b"1"})
     stage.desk.write({b"r/a": b"2", b"r/b": None, b"r/c": b"same", b"r/\xff": b"new", b"s": b"2"})
     query = "/diff?prefix=r/&from_revision=1&limit=1"
@@ -174,7 +174,7 @@ def test_the_differences_of_a_range_page_by_page(stage: Stage) -> None:
     ]
 
 
-def test_a_range_as_it_was_comes_in_pages_which_any_node_continues(stage: Stage) -> None:
+def test_a_range_as_it_was_comes_in_pages_which_any_node_continues(stage: HistoryFrontend) -> None:
     """Planted bugs: the rest of a page that storage gave at once is lost; the next page is of the current state."""
     stage.desk.write({b"r/a": b"1", b"r/b": b"1", b"r/\xff": b"1", b"s": b"1"})
     stage.desk.write({b"r/a": b"2", b"r/b": None, b"r/c": b"new"})
@@ -200,7 +200,7 @@ def test_a_range_as_it_was_comes_in_pages_which_any_node_continues(stage: Stage)
     assert json.loads(last) == {"count": 4, "more": False, "cursor": None}
 
 
-def test_a_range_is_refused_if_one_key_is_not_known(stage: Stage) -> None:
+def test_a_range_is_refused_if_one_key_is_not_known(stage: HistoryFrontend) -> None:
     stage.desk.write({b"a": b"1", b"b": b"1"})
     for _ in range(30):
         stage.desk.write({b"other": b"x"})
@@ -252,18 +252,18 @@ def test_a_cursor_that_somebody_made_up_is_refused() -> None:
         ("/diff?from_revision=0&prefix=b&cursor=YQ", "another range"),
     ],
 )
-def test_bad_questions_are_refused_by_name(stage: Stage, target: str, named: str) -> None:
+def test_bad_questions_are_refused_by_name(stage: HistoryFrontend, target: str, named: str) -> None:
     stage.desk.write({b"a": b"1"})
     reply = stage.get(target)
     assert reply.status == 400
     assert named in reply.json["detail"]
 
 
-def test_if_match_does_not_go_with_a_revision(stage: Stage) -> None:
+def test_if_match_does_not_go_with_a_revision(stage: HistoryFrontend) -> None:
     assert stage.get("/key/a?revision=0", **{"If-Match": '"1"'}).status == 400
 
 
-def test_questions_are_bounded(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_questions_are_bounded(stage: HistoryFrontend, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stage.frontend.world.gateway._history._limit, "in_flight", QUERIES_MAX)
     assert stage.get("/history?key=a").status == 429
 
@@ -306,7 +306,7 @@ def test_the_past_takes_the_rights_of_the_present(target: str, may: bool) -> Non
     assert bool(asked) == may
 
 
-def test_a_time_may_be_in_lower_case_and_is_rounded_down(stage: Stage) -> None:
+def test_a_time_may_be_in_lower_case_and_is_rounded_down(stage: HistoryFrontend) -> None:
     switch_times(stage.desk, 10_000, 0)
     stage.desk.write({b"a": b"1"}, {b"a": b"2"})
     assert stage.get("/key/a?at=1970-01-01t00:00:11.0019z").json == {"a": "1"}

@@ -9,11 +9,11 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.api.conversation import Conversation, turns
+from tests.api.conversation import MemoryConnection, turns
 from tests.api.frontends import FlaskFrontend, HttpFrontend
 from tests.api.raw_http import exchange, put, rest_of, statuses
 from tests.api.server import ApiServer
-from tests.api.siblings import Store
+from tests.api.siblings import MachineStore
 from vaultdb import limits
 from vaultdb.api.http.server.handler import HttpHandler
 from vaultdb.errors import Unavailable
@@ -33,7 +33,7 @@ pytestmark = [pytest.mark.system, pytest.mark.usefixtures("store")]
         b"PUT /key/k HTTP/1.1\r\nHost: x\r\nContent-Le",
     ],
 )
-def test_a_truncated_request_changes_nothing(server: ApiServer, store: Store, request_: bytes) -> None:
+def test_a_truncated_request_changes_nothing(server: ApiServer, store: MachineStore, request_: bytes) -> None:
     """Promise: a request that did not arrive whole did not happen. Catches: taking what came for the whole body."""
     exchange(server, request_)
     assert server.request("GET", "/key/k").status == 404
@@ -69,7 +69,7 @@ def test_a_truncated_body_changes_nothing_in_either_frontend() -> None:
         ": x\r\n",
     ],
 )
-def test_contradictory_framing_is_400(server: ApiServer, store: Store, headers: str) -> None:
+def test_contradictory_framing_is_400(server: ApiServer, store: MachineStore, headers: str) -> None:
     """Promise: where two readers could disagree about a request's end, it is refused and the connection closed."""
     received = exchange(server, put("k", headers, b"zz"), then_close=False)
     assert statuses(received) == [400]
@@ -78,14 +78,14 @@ def test_contradictory_framing_is_400(server: ApiServer, store: Store, headers: 
     assert store.data == {}
 
 
-def test_bytes_behind_the_body_are_the_next_request(server: ApiServer, store: Store) -> None:
+def test_bytes_behind_the_body_are_the_next_request(server: ApiServer, store: MachineStore) -> None:
     """Promise: too short a Content-Length sets just that; the rest is no HTTP and ends the connection unanswered."""
     received = exchange(server, put("k", "Content-Length: 2\r\n", b"valuable"))
     assert statuses(received) == [200]
     assert store.data == {b"k": (b"va", 1)}
 
 
-def test_garbage_never_replaces_the_answer_to_a_write(server: ApiServer, store: Store) -> None:
+def test_garbage_never_replaces_the_answer_to_a_write(server: ApiServer, store: MachineStore) -> None:
     """Promise: an applied write is not answered with an error that belongs to what follows it.
 
     Catches: writing the 400 at once, in front of the pending answer.
@@ -103,7 +103,7 @@ def test_garbage_never_replaces_the_answer_to_a_write(server: ApiServer, store: 
         assert store.data == {b"k": (b"v", 1)}
 
 
-def test_oversize_by_length_is_413_before_the_body(server: ApiServer, store: Store) -> None:
+def test_oversize_by_length_is_413_before_the_body(server: ApiServer, store: MachineStore) -> None:
     """Promise: an announced size over the limit is refused at once, without reading the body."""
     with closing(server.connect()) as client:
         client.sendall(put("k", f"Content-Length: {limits.VALUE_BYTES_MAX + 1}\r\n", b""))
@@ -111,7 +111,7 @@ def test_oversize_by_length_is_413_before_the_body(server: ApiServer, store: Sto
     assert store.data == {}
 
 
-def test_oversize_is_still_413_while_the_body_comes(server: ApiServer, store: Store) -> None:
+def test_oversize_is_still_413_while_the_body_comes(server: ApiServer, store: MachineStore) -> None:
     """Promise: a client that sends without listening gets its 413, not a reset. Catches: closing with unread input."""
     for size in (limits.VALUE_BYTES_MAX + 1, 2 * limits.VALUE_BYTES_MAX):
         received = exchange(server, put("k", f"Content-Length: {size}\r\n", b"x" * size), then_close=False)
@@ -119,7 +119,7 @@ def test_oversize_is_still_413_while_the_body_comes(server: ApiServer, store: St
     assert store.data == {}
 
 
-def test_expect_continue_is_not_encouraged_when_too_large(server: ApiServer, store: Store) -> None:
+def test_expect_continue_is_not_encouraged_when_too_large(server: ApiServer, store: MachineStore) -> None:
     """Promise: a polite client is told before it sends; one within the limit is asked to go on."""
     with closing(server.connect()) as client:
         headers = f"Content-Length: {limits.VALUE_BYTES_MAX + 1}\r\nExpect: 100-continue\r\n"
@@ -133,7 +133,7 @@ def test_expect_continue_is_not_encouraged_when_too_large(server: ApiServer, sto
     assert store.data == {b"k": (b"v", 1)}
 
 
-def test_oversize_chunked_is_413_when_the_limit_passes(server: ApiServer, store: Store) -> None:
+def test_oversize_chunked_is_413_when_the_limit_passes(server: ApiServer, store: MachineStore) -> None:
     """Promise: without a length the limit still holds, as soon as it is passed."""
     chunk = b"10000\r\n" + b"x" * 65536 + b"\r\n"
     body = chunk * (limits.VALUE_BYTES_MAX // 65536 + 1)
@@ -142,7 +142,7 @@ def test_oversize_chunked_is_413_when_the_limit_passes(server: ApiServer, store:
     assert store.data == {}
 
 
-def test_the_last_piece_of_a_body_counts_too(server: ApiServer, store: Store) -> None:
+def test_the_last_piece_of_a_body_counts_too(server: ApiServer, store: MachineStore) -> None:
     """Promise: the limit of a route holds when the end of the body comes with what exceeds it."""
     with closing(server.connect()) as client:
         client.sendall(b"POST /key/k/increment HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n \r\n")
@@ -152,7 +152,7 @@ def test_the_last_piece_of_a_body_counts_too(server: ApiServer, store: Store) ->
     assert store.data == {}
 
 
-def test_chunked_at_the_limit_is_taken_and_trailers_are_no_headers(server: ApiServer, store: Store) -> None:
+def test_chunked_at_the_limit_is_taken_and_trailers_are_no_headers(server: ApiServer, store: MachineStore) -> None:
     """Promise: chunked bodies work; a trailer cannot smuggle in a header. Catches: trailers read as headers."""
     chunk = b"10000\r\n" + b"x" * 65536 + b"\r\n"
     body = chunk * (limits.VALUE_BYTES_MAX // 65536) + b"0\r\n\r\n"
@@ -164,7 +164,7 @@ def test_chunked_at_the_limit_is_taken_and_trailers_are_no_headers(server: ApiSe
     assert store.data[b"t"][0] == b"v"
 
 
-def test_framing_without_end_is_bounded(server: ApiServer, store: Store) -> None:
+def test_framing_without_end_is_bounded(server: ApiServer, store: MachineStore) -> None:
     """Promise: tiny chunks with long extensions, or endless trailers, do not get around the limits."""
     with closing(server.connect()) as client:
         client.sendall(put("k", "Transfer-Encoding: chunked\r\n", b""))
@@ -196,7 +196,7 @@ def test_headers_over_the_limit_are_431(server: ApiServer, in_one_piece: bool) -
     assert statuses(received) == [200]
 
 
-def test_slow_senders_get_408_and_block_nobody(server: ApiServer, store: Store) -> None:
+def test_slow_senders_get_408_and_block_nobody(server: ApiServer, store: MachineStore) -> None:
     """Promise: however many clients dawdle over headers or body, others are served, and the dawdlers end with 408."""
     slow = []
     for i in range(60):
@@ -216,7 +216,7 @@ def test_slow_senders_get_408_and_block_nobody(server: ApiServer, store: Store) 
     assert b"k" not in store.data
 
 
-def test_a_trickle_does_not_extend_the_deadline(server: ApiServer, store: Store) -> None:
+def test_a_trickle_does_not_extend_the_deadline(server: ApiServer, store: MachineStore) -> None:
     """Promise: the deadline is for the part, not for the next byte. Catches: a deadline renewed by every byte."""
     with closing(server.connect()) as client:
         client.sendall(put("k", "Content-Length: 100000\r\n", b""))
@@ -232,14 +232,14 @@ def test_a_trickle_does_not_extend_the_deadline(server: ApiServer, store: Store)
     assert store.data == {}
 
 
-def test_a_silent_connection_is_closed(server: ApiServer, store: Store) -> None:
+def test_a_silent_connection_is_closed(server: ApiServer, store: MachineStore) -> None:
     """Promise: a connection that never asks anything does not stay."""
     with closing(server.connect()) as client:
         assert rest_of(client) == b""
     assert store.data == {}
 
 
-def test_connections_over_the_maximum_are_told_and_room_comes_back(server: ApiServer, store: Store) -> None:
+def test_connections_over_the_maximum_are_told_and_room_comes_back(server: ApiServer, store: MachineStore) -> None:
     """Promise: connections_max holds; the one over it gets 503 with a sentence, not silence; those inside go on."""
     clients = [server.connect() for _ in range(200)]
     try:
@@ -298,7 +298,7 @@ def test_garbage_bytes(server: ApiServer, seed: int) -> None:
     ],
 )
 def test_a_wrong_head_is_refused_with_its_reason(
-    server: ApiServer, store: Store, request_: bytes, status: int, phrase: str
+    server: ApiServer, store: MachineStore, request_: bytes, status: int, phrase: str
 ) -> None:
     """Promise: no request without exactly one Host, of another version, or with an unknown method is carried out, and
     the answer says which of these it was (RFC 9112, 3.2; RFC 9110, 9.1).
@@ -317,7 +317,7 @@ def test_a_right_host_is_taken(server: ApiServer, host: str) -> None:
     assert statuses(exchange(server, request)) == [200]
 
 
-def test_tls_and_http2_prefaces_are_400(server: ApiServer, store: Store) -> None:
+def test_tls_and_http2_prefaces_are_400(server: ApiServer, store: MachineStore) -> None:
     """Promise: the wrong protocol is answered, not left hanging."""
     for preface in (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"):
         assert statuses(exchange(server, preface, then_close=False)) == [400]
@@ -332,7 +332,7 @@ def test_a_client_of_redis_is_told_that_it_has_the_wrong_port(server: ApiServer,
     assert told.endswith(b"\r\n")
 
 
-def test_pipelined_requests_are_answered_in_order(server: ApiServer, store: Store) -> None:
+def test_pipelined_requests_are_answered_in_order(server: ApiServer, store: MachineStore) -> None:
     """Promise: requests sent ahead are answered one by one, in order, slow and fast frontend mixed."""
     requests = b"".join(
         put(f"k{i}", "Content-Length: 1\r\n", b"v")
@@ -345,7 +345,7 @@ def test_pipelined_requests_are_answered_in_order(server: ApiServer, store: Stor
     assert [store.data[b"k%d" % i][1] for i in range(10)] == list(range(1, 11))
 
 
-def test_any_number_of_pipelined_requests_is_answered(server: ApiServer, store: Store) -> None:
+def test_any_number_of_pipelined_requests_is_answered(server: ApiServer, store: MachineStore) -> None:
     writes = b"".join(put(f"k{i}", "Content-Length: 1\r\n", b"v") for i in range(300))
     received = exchange(server, writes + b"GET /health/live HTTP/1.1\r\nHost: x\r\n\r\n" * 500)
     assert statuses(received) == [200] * 800
@@ -364,14 +364,14 @@ def test_whitespace_around_a_header_value_is_not_part_of_it(server: ApiServer, s
     assert b"idempotent-replayed: true\r\n" in received
 
 
-def test_half_closed_client_gets_its_answer(server: ApiServer, store: Store) -> None:
+def test_half_closed_client_gets_its_answer(server: ApiServer, store: MachineStore) -> None:
     """Promise: a client that has sent all and closed its side still learns the outcome."""
     for _ in range(20):
         assert statuses(exchange(server, put("k", "Content-Length: 1\r\n", b"v"))) == [200]
     assert store.revision == 20
 
 
-def test_rejections_do_not_close_good_connections(server: ApiServer, store: Store) -> None:
+def test_rejections_do_not_close_good_connections(server: ApiServer, store: MachineStore) -> None:
     """Promise: an error is an answer; the connection goes on when the request had arrived whole."""
     store.failure = Unavailable("no quorum")
     with closing(server.connect()) as client:
@@ -380,7 +380,7 @@ def test_rejections_do_not_close_good_connections(server: ApiServer, store: Stor
             assert statuses(client.recv(65536)) == [503]
 
 
-def test_a_body_in_pieces_keeps_the_connection(server: ApiServer, store: Store) -> None:
+def test_a_body_in_pieces_keeps_the_connection(server: ApiServer, store: MachineStore) -> None:
     """Promise: a request that took its time is answered like any other, and the connection goes on."""
     with closing(server.connect()) as client:
         for i in range(3):
@@ -404,10 +404,11 @@ def test_bodies_under_way_are_bounded_in_sum(monkeypatch: pytest.MonkeyPatch, pi
     fitting = 300_000 // piece_bytes
 
     async def fill(handler: HttpHandler) -> None:
-        connections = Conversation(handler.handle).connections
+        connections = MemoryConnection(handler.handle).connections
         with ExitStack() as stack:
             senders = [
-                stack.enter_context(Conversation(handler.handle, connections=connections)) for _ in range(fitting + 1)
+                stack.enter_context(MemoryConnection(handler.handle, connections=connections))
+                for _ in range(fitting + 1)
             ]
             for sender in senders:
                 sender.say(put("k", "Transfer-Encoding: chunked\r\n", piece))

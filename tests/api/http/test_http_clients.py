@@ -10,7 +10,7 @@ import pytest
 from tests.api.frontends import Frontend
 from tests.api.raw_http import exchange, put, rest_of, statuses
 from tests.api.server import ApiServer
-from tests.api.siblings import Store
+from tests.api.siblings import MachineStore
 from vaultdb import limits
 
 OFFER = "Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABk\r\n"
@@ -29,7 +29,7 @@ class TestUpgrades:
         ids=["length", "chunks"],
     )
     def test_a_body_behind_an_offer_is_read(
-        self, server: ApiServer, store: Store, piece_bytes: int, framing: str, body: bytes
+        self, server: ApiServer, store: MachineStore, piece_bytes: int, framing: str, body: bytes
     ) -> None:
         """Promise: the write is done, whole, and the connection goes on. Planted bug: an empty value in its place."""
         data = put("k", f"{OFFER}{framing}\r\n", body) * 2
@@ -54,13 +54,13 @@ class TestUpgrades:
         ids=["websocket", "two and close", "unconnected"],
     )
     @pytest.mark.parametrize("version", ["1.1", "1.0"])
-    def test_whatever_is_offered(self, server: ApiServer, store: Store, headers: str, version: str) -> None:
+    def test_whatever_is_offered(self, server: ApiServer, store: MachineStore, headers: str, version: str) -> None:
         request = put("k", f"{headers}Content-Length: 5\r\n", b"value").replace(b"HTTP/1.1", f"HTTP/{version}".encode())
         assert statuses(exchange(server, request)) == [200]
         assert store.data == {b"k": (b"value", 1)}
 
     @pytest.mark.system
-    def test_bounds_hold_behind_an_offer(self, server: ApiServer, store: Store) -> None:
+    def test_bounds_hold_behind_an_offer(self, server: ApiServer, store: MachineStore) -> None:
         """Promise: an offer gets no request around a check. Planted bug: a head that is not looked at again."""
         for request, expected in (
             (put("k", OFFER + "Content-Length: 1\r\nContent-Length: 2\r\n", b"vv"), [400]),
@@ -113,7 +113,7 @@ class TestCodings:
 class TestVersion10:
     """Its clients know neither chunks nor `100 Continue` (RFC 9112, 6.1; RFC 9110, 10.1.1). Streams: tests/clients."""
 
-    def test_no_100_continue(self, server: ApiServer, store: Store) -> None:
+    def test_no_100_continue(self, server: ApiServer, store: MachineStore) -> None:
         for version, expected in ((b"1.0", [200]), (b"1.1", [100, 200])):
             with closing(server.connect()) as client:
                 head = put("k", "Expect: 100-continue\r\nConnection: close\r\nContent-Length: 1\r\n", b"")
@@ -123,7 +123,7 @@ class TestVersion10:
                 assert statuses(rest_of(client)) == expected
         assert store.data == {b"k": (b"v", 2)}
 
-    def test_the_connection_ends_with_the_answer(self, server: ApiServer, store: Store) -> None:
+    def test_the_connection_ends_with_the_answer(self, server: ApiServer, store: MachineStore) -> None:
         """Promise: a client that asked to keep it is told that it is not kept."""
         received = exchange(server, b"GET /health/live HTTP/1.0\r\nConnection: keep-alive\r\n\r\n", then_close=False)
         assert statuses(received) == [200]
@@ -132,7 +132,7 @@ class TestVersion10:
 
 
 @pytest.mark.system
-def test_a_refusal_comes_in_place_of_100_continue(server: ApiServer, store: Store) -> None:
+def test_a_refusal_comes_in_place_of_100_continue(server: ApiServer, store: MachineStore) -> None:
     """Promise: a client that waits before it sends a large body need not send it; the connection does not go on, as
     nobody could tell whether the body comes.
     """
@@ -157,7 +157,7 @@ class TestTargets:
         ],
     )
     def test_one_that_would_be_misread_is_refused(
-        self, server: ApiServer, store: Store, target: str, status: int, phrase: str
+        self, server: ApiServer, store: MachineStore, target: str, status: int, phrase: str
     ) -> None:
         """Promise: no key is cut off at a # that its sender took for a part of it."""
         request = f"PUT {target} HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nConnection: close\r\n\r\nv".encode()
@@ -176,13 +176,13 @@ class TestTargets:
             ("http://elsewhere:1/key/a", b"a"),
         ],
     )
-    def test_clients_encode_differently(self, server: ApiServer, store: Store, target: str, key: bytes) -> None:
+    def test_clients_encode_differently(self, server: ApiServer, store: MachineStore, target: str, key: bytes) -> None:
         """Promise: a key is the same however much of it is percent-encoded, and with a proxy in front."""
         request = f"PUT {target} HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nv".encode()
         assert statuses(exchange(server, request)) == [200]
         assert store.data == {key: (b"v", 1)}
 
-    def test_one_with_a_host(self, server: ApiServer, store: Store) -> None:
+    def test_one_with_a_host(self, server: ApiServer, store: MachineStore) -> None:
         """Promise: its host counts, and not the Host header (RFC 9112, 3.2.2); without a path it asks for /."""
         request = b"PUT http://a:1/key/k HTTP/1.1\r\nHost: %b\r\nOrigin: http://%b\r\nContent-Length: 1\r\n\r\nv"
         assert statuses(exchange(server, request % (b"b:1", b"a:1"))) == [200]
@@ -192,7 +192,7 @@ class TestTargets:
             received = exchange(server, b"GET " + target + b" HTTP/1.1\r\nHost: a\r\n\r\n")
             assert json.loads(received.split(b"\r\n\r\n", 1)[1])["name"] == "VaultDB"
 
-    def test_options_of_the_server(self, server: ApiServer, store: Store) -> None:
+    def test_options_of_the_server(self, server: ApiServer, store: MachineStore) -> None:
         received = exchange(server, b"OPTIONS * HTTP/1.1\r\nHost: x\r\n\r\n")
         assert statuses(received) == [204]
         assert b"allow: DELETE, GET, HEAD, OPTIONS, POST, PUT\r\n" in received

@@ -22,7 +22,7 @@ from schemathesis.specs.openapi.checks import (
 )
 
 from bench.harness.cluster import LocalCluster
-from tests.api.described import DOCUMENT, DescribedNode, check, resolved
+from tests.api.described import DOCUMENT, SchemaCheckedNode, check, resolved
 from tests.api.frontends import FlaskFrontend
 from tests.api.server import ApiServer
 from tests.processes import wait_until
@@ -147,7 +147,7 @@ def test_an_undescribed_field_is_noticed() -> None:
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[DescribedNode]:
+def node(tmp_path: Path) -> Iterator[SchemaCheckedNode]:
     root = tokens.generate()
     with tokens.new_file(tmp_path / "root.token") as file:
         file.write(root)
@@ -158,11 +158,11 @@ def node(tmp_path: Path) -> Iterator[DescribedNode]:
         "backup.target_dir": str(tmp_path),
     }
     with LocalCluster(1, settings=settings) as cluster:
-        yield DescribedNode(cluster, root)
+        yield SchemaCheckedNode(cluster, root)
 
 
 @pytest.mark.system
-def test_a_real_node_answers_as_described(node: DescribedNode) -> None:
+def test_a_real_node_answers_as_described(node: SchemaCheckedNode) -> None:
     """Every operation succeeds once, and nothing in any request or response is missing from the description."""
     for story in (_keys, _transactions, _ranges_and_history, _tokens, _cluster):
         story(node)
@@ -170,7 +170,7 @@ def test_a_real_node_answers_as_described(node: DescribedNode) -> None:
     assert DOCUMENT["components"]["headers"].keys() - node.headers_seen == {"Allow", "Retry-After"}
 
 
-def _keys(ask: DescribedNode) -> None:
+def _keys(ask: SchemaCheckedNode) -> None:
     lease = ask("POST /lease", {"ttl_ms": 600_000}, status=201)["lease"]
     session = ask("POST /session", {"ttl_ms": 600_000}, status=201)["session"]
     for _ in range(2):
@@ -194,7 +194,7 @@ def _keys(ask: DescribedNode) -> None:
     ask(f"DELETE /session/{session}")
 
 
-def _transactions(ask: DescribedNode) -> None:
+def _transactions(ask: SchemaCheckedNode) -> None:
     operations: list[dict[str, Any]] = [
         {"put": "t", "value": "1", "ttl_ms": 600_000},
         {"put": "u", "value_base64": "/w=="},
@@ -218,7 +218,7 @@ def _transactions(ask: DescribedNode) -> None:
         ask("POST /batch", {"operations": [*operations, *failing]}, {"Idempotency-Key": "batch"})
 
 
-def _ranges_and_history(ask: DescribedNode) -> None:
+def _ranges_and_history(ask: SchemaCheckedNode) -> None:
     cursor = ask("GET /keys?limit=1")["cursor"]
     for query in (f"cursor={cursor}", "keys_only=true", "count=true", "at_revision=5"):
         ask(f"GET /keys?{query}")
@@ -239,7 +239,7 @@ def _ranges_and_history(ask: DescribedNode) -> None:
     ask("DELETE /keys?prefix=t")
 
 
-def _tokens(ask: DescribedNode) -> None:
+def _tokens(ask: SchemaCheckedNode) -> None:
     ask("PUT /auth/roles/desk", {"read": ["a"], "write": ["a"], "purge": ["a"], "may": ["metrics"]})
     made = ask("POST /auth/tokens", {"name": "one", "role": "desk", "ttl_ms": 600_000}, status=201)
     ask("PUT /key/n", b"1", tokens.headers(made["token"]), status=403)
@@ -250,7 +250,7 @@ def _tokens(ask: DescribedNode) -> None:
     ask("DELETE /auth/roles/desk")
 
 
-def _cluster(ask: DescribedNode) -> None:
+def _cluster(ask: SchemaCheckedNode) -> None:
     ask("PUT /log-level", {"level": "info"})
     ask("POST /cluster/leader", {"id": 0})
     ask("POST /cluster/version", {})

@@ -9,7 +9,7 @@ from urllib.parse import quote
 import pytest
 
 from tests.api.http.test_contract import problem
-from tests.api.ranges import Sent, WorldFrontend, events_of
+from tests.api.ranges import RangeFrontend, SseEvent, events_of
 from vaultdb import limits
 from vaultdb.api.model.scans import PAGE_KEYS_MAX
 
@@ -17,18 +17,18 @@ NDJSON = {"Accept": "application/x-ndjson"}
 
 
 @pytest.fixture(params=["flask", "http"])
-def frontend(request: pytest.FixtureRequest) -> Iterator[WorldFrontend]:
-    frontend = WorldFrontend(request.param)
+def frontend(request: pytest.FixtureRequest) -> Iterator[RangeFrontend]:
+    frontend = RangeFrontend(request.param)
     yield frontend
     frontend.close()
 
 
-def fill(frontend: WorldFrontend, count: int, prefix: bytes = b"k") -> None:
+def fill(frontend: RangeFrontend, count: int, prefix: bytes = b"k") -> None:
     for number in range(count):
         frontend.write((b"%s%04d" % (prefix, number), b"v%d" % number))
 
 
-async def forget_views(frontend: WorldFrontend) -> None:
+async def forget_views(frontend: RangeFrontend) -> None:
     frontend.memory.views.clear()
 
 
@@ -37,7 +37,7 @@ def keys_of(body: bytes) -> list[str]:
 
 
 class TestPages:
-    def test_a_page_tells_state_rows_and_that_there_is_no_more(self, frontend: WorldFrontend) -> None:
+    def test_a_page_tells_state_rows_and_that_there_is_no_more(self, frontend: RangeFrontend) -> None:
         frontend.write((b"a", b"1"), (b"b", b'"q"\n'))
         frontend.write((b"c", b"3"))
         reply = frontend.request("GET", "/keys")
@@ -60,7 +60,7 @@ class TestPages:
     @pytest.mark.parametrize("limit", [pytest.param(1, marks=pytest.mark.long), 7, 150, 10_000])
     @pytest.mark.parametrize("reverse", [False, True])
     def test_pages_follow_one_another_without_gap_or_overlap(
-        self, frontend: WorldFrontend, query: str, limit: int, reverse: bool
+        self, frontend: RangeFrontend, query: str, limit: int, reverse: bool
     ) -> None:
         """Promise: all pages show the state of the first one, whatever is written meanwhile."""
         fill(frontend, 220)
@@ -87,12 +87,12 @@ class TestPages:
         assert found == (whole[::-1] if reverse else whole)
         assert not frontend.memory.views
 
-    def test_a_page_of_more_than_storage_gives_at_once(self, frontend: WorldFrontend) -> None:
+    def test_a_page_of_more_than_storage_gives_at_once(self, frontend: RangeFrontend) -> None:
         fill(frontend, 450)
         page = frontend.request("GET", "/keys?limit=420").json
         assert (len(page["keys"]), page["more"]) == (420, True)
 
-    def test_a_page_has_fewer_keys_rather_than_more_bytes(self, frontend: WorldFrontend) -> None:
+    def test_a_page_has_fewer_keys_rather_than_more_bytes(self, frontend: RangeFrontend) -> None:
         """Promise: an answer is bounded, whatever the values are."""
         for number in range(300):
             frontend.write((b"k%03d" % number, b"x" * 20_000))
@@ -100,7 +100,7 @@ class TestPages:
         assert page["more"]
         assert len(page["keys"]) < 300
 
-    def test_what_is_asked_for(self, frontend: WorldFrontend) -> None:
+    def test_what_is_asked_for(self, frontend: RangeFrontend) -> None:
         fill(frontend, 5)
         only = frontend.request("GET", "/keys?keys_only=true&limit=2").json
         assert only["keys"] == [{"key": "k0000", "revision": 1}, {"key": "k0001", "revision": 2}]
@@ -112,7 +112,7 @@ class TestPages:
         assert frontend.request("GET", "/keys?count=true&revision_at_least=3").json == {"revision": 5, "count": 3}
         assert frontend.request("GET", "/keys?prefix=none").json["keys"] == []
 
-    def test_bytes_that_are_no_text_come_as_base64(self, frontend: WorldFrontend) -> None:
+    def test_bytes_that_are_no_text_come_as_base64(self, frontend: RangeFrontend) -> None:
         frontend.write(("é/ü".encode(), b"\xff\x00"))
         row = frontend.request("GET", "/keys?prefix=" + quote("é")).json["keys"][0]
         assert row == {"key": "é/ü", "value_base64": "/wA=", "revision": 1}
@@ -142,15 +142,15 @@ class TestPages:
             ("consistency=bounded&max_staleness_ms=x", "max_staleness_ms"),
         ],
     )
-    def test_what_makes_no_sense_is_400(self, frontend: WorldFrontend, query: str, phrase: str) -> None:
+    def test_what_makes_no_sense_is_400(self, frontend: RangeFrontend, query: str, phrase: str) -> None:
         assert phrase in problem(frontend.request("GET", "/keys?" + quote(query, safe="=&%")), 400, "bad_request")
 
-    def test_limits_of_the_range(self, frontend: WorldFrontend) -> None:
+    def test_limits_of_the_range(self, frontend: RangeFrontend) -> None:
         key = "k" * limits.KEY_BYTES_MAX
         assert frontend.request("GET", f"/keys?prefix={key}").status == 200
         problem(frontend.request("GET", f"/keys?prefix={key}k"), 413, "too_large")
 
-    def test_a_cursor_that_was_changed_is_400(self, frontend: WorldFrontend) -> None:
+    def test_a_cursor_that_was_changed_is_400(self, frontend: RangeFrontend) -> None:
         fill(frontend, 3)
         cursor: str = frontend.request("GET", "/keys?limit=1").json["cursor"]
         for place in range(0, len(cursor), 7):
@@ -159,15 +159,15 @@ class TestPages:
         problem(frontend.request("GET", f"/keys?cursor={cursor}&prefix=k"), 400, "bad_request")
         assert frontend.request("GET", f"/keys?cursor={cursor}").status == 200
 
-    def test_a_cursor_whose_view_is_gone_is_410(self, frontend: WorldFrontend) -> None:
+    def test_a_cursor_whose_view_is_gone_is_410(self, frontend: RangeFrontend) -> None:
         fill(frontend, 3)
         cursor = frontend.request("GET", "/keys?limit=1").json["cursor"]
         frontend.run(forget_views(frontend))
         detail = problem(frontend.request("GET", f"/keys?cursor={cursor}"), 410, "cursor_expired")
         assert "begin again" in detail
 
-    def test_a_cursor_of_another_node_is_410(self, frontend: WorldFrontend) -> None:
-        other = WorldFrontend("http")
+    def test_a_cursor_of_another_node_is_410(self, frontend: RangeFrontend) -> None:
+        other = RangeFrontend("http")
         try:
             fill(other, 3, b"other")
             cursor = other.request("GET", "/keys?limit=1").json["cursor"]
@@ -179,7 +179,7 @@ class TestPages:
         )
         problem(frontend.request("GET", f"/keys?cursor={cursor}"), 410, "cursor_expired")
 
-    def test_pages_behind_a_cursor_tell_the_level_of_the_first(self, frontend: WorldFrontend) -> None:
+    def test_pages_behind_a_cursor_tell_the_level_of_the_first(self, frontend: RangeFrontend) -> None:
         """Promise: every page says what it is; its age nobody knows any more."""
         fill(frontend, 3)
         for query, level in (("", "linearizable"), ("&consistency=stale", "stale")):
@@ -192,7 +192,7 @@ class TestPages:
     @pytest.mark.parametrize("reverse", [False, True])
     @pytest.mark.parametrize("headers", [{}, NDJSON])
     def test_rare_rows_are_found_however_far_apart(
-        self, frontend: WorldFrontend, headers: dict[str, str], reverse: bool
+        self, frontend: RangeFrontend, headers: dict[str, str], reverse: bool
     ) -> None:
         """Promise: whatever storage finds at once, nothing is left out. Planted bug: a page without rows is the end."""
         fill(frontend, 950)
@@ -204,7 +204,7 @@ class TestPages:
         assert [row["key"] for row in rows] == (expected[::-1] if reverse else expected)
         assert not frontend.memory.views
 
-    def test_methods(self, frontend: WorldFrontend) -> None:
+    def test_methods(self, frontend: RangeFrontend) -> None:
         fill(frontend, 2)
         head, get = frontend.request("HEAD", "/keys"), frontend.request("GET", "/keys")
         assert (head.status, head.body, head.stable_headers) == (200, b"", get.stable_headers)
@@ -218,7 +218,7 @@ class TestStreams:
         return [json.loads(line) for line in body.splitlines()]
 
     @pytest.mark.parametrize("reverse", [False, True])
-    def test_a_stream_is_the_whole_range_of_one_state(self, frontend: WorldFrontend, reverse: bool) -> None:
+    def test_a_stream_is_the_whole_range_of_one_state(self, frontend: RangeFrontend, reverse: bool) -> None:
         fill(frontend, 1_234)
         with frontend.open("GET", f"/keys?reverse={'true' if reverse else 'false'}", NDJSON) as (
             status,
@@ -237,20 +237,20 @@ class TestStreams:
         expected = [{"key": f"k{n:04}", "value": f"v{n}", "revision": n + 1} for n in range(1234)]
         assert rows == (expected[::-1] if reverse else expected)
 
-    def test_a_stream_with_a_limit_ends_with_a_cursor(self, frontend: WorldFrontend) -> None:
+    def test_a_stream_with_a_limit_ends_with_a_cursor(self, frontend: RangeFrontend) -> None:
         fill(frontend, 300)
         *_, last = self.lines(frontend.request("GET", "/keys?limit=250", NDJSON).body)
         assert (last["count"], last["more"]) == (250, True)
         assert len(frontend.request("GET", f"/keys?cursor={last['cursor']}").json["keys"]) == 50
         assert not frontend.memory.views
 
-    def test_an_empty_range(self, frontend: WorldFrontend) -> None:
+    def test_an_empty_range(self, frontend: RangeFrontend) -> None:
         assert self.lines(frontend.request("GET", "/keys?prefix=none", NDJSON).body) == [
             {"revision": 0},
             {"count": 0, "more": False, "cursor": None},
         ]
 
-    def test_a_view_that_is_lost_ends_the_stream_with_an_error(self, frontend: WorldFrontend) -> None:
+    def test_a_view_that_is_lost_ends_the_stream_with_an_error(self, frontend: RangeFrontend) -> None:
         """Promise: a stream without its last line is not whole, and says why. Planted bug that this catches: a stream
         that goes on in a new view.
         """
@@ -262,7 +262,7 @@ class TestStreams:
         last = self.lines(body)[-1]
         assert last["error"]["code"] == "cursor_expired"  # type: ignore[index]
 
-    def test_a_client_that_goes_away_frees_the_view(self, frontend: WorldFrontend) -> None:
+    def test_a_client_that_goes_away_frees_the_view(self, frontend: RangeFrontend) -> None:
         fill(frontend, 1_000)
         with frontend.open("GET", "/keys", NDJSON) as (_, _, chunks):
             next(chunks)
@@ -285,7 +285,7 @@ class TestStreams:
             ("application/x-ndjson;q=0", False),
         ],
     )
-    def test_accept_chooses(self, frontend: WorldFrontend, accept: str, is_streamed: bool) -> None:
+    def test_accept_chooses(self, frontend: RangeFrontend, accept: str, is_streamed: bool) -> None:
         reply = frontend.request("GET", "/keys", {"Accept": accept})
         assert (reply.headers["content-type"] == "application/x-ndjson") == is_streamed
 
@@ -303,7 +303,7 @@ class TestLevels:
     )
     @pytest.mark.parametrize("path", ["/key/k0000", "/keys"])
     def test_each_asks_whom_it_must_and_says_what_it_is(
-        self, frontend: WorldFrontend, path: str, query: str, level: str, staleness: str | None, asked: list[int]
+        self, frontend: RangeFrontend, path: str, query: str, level: str, staleness: str | None, asked: list[int]
     ) -> None:
         fill(frontend, 3)
         frontend.world.consensus.age_ms = int(staleness or 0)
@@ -315,7 +315,7 @@ class TestLevels:
         (question,) = frontend.world.storage.sent
         assert question[4] == (2 if "min_revision" in query else 0)
 
-    def test_too_stale_is_503(self, frontend: WorldFrontend) -> None:
+    def test_too_stale_is_503(self, frontend: RangeFrontend) -> None:
         frontend.world.consensus.refusal = ("too_stale", "no leader was heard for 900 ms")
         for path in ("/key/k", "/keys"):
             reply = frontend.request("GET", f"{path}?consistency=bounded&max_staleness_ms=250")
@@ -324,13 +324,13 @@ class TestLevels:
 
 
 class TestWatches:
-    def read(self, chunks: Iterator[bytes], count: int) -> list[Sent]:
-        found: list[Sent] = []
+    def read(self, chunks: Iterator[bytes], count: int) -> list[SseEvent]:
+        found: list[SseEvent] = []
         while len(found) < count:
             found += events_of(next(chunks))
         return found
 
-    def test_a_watch_from_a_revision_shows_what_followed_and_goes_on(self, frontend: WorldFrontend) -> None:
+    def test_a_watch_from_a_revision_shows_what_followed_and_goes_on(self, frontend: RangeFrontend) -> None:
         """Promise: one event per revision, with all its keys that match, in order, each with the one before it."""
         frontend.write((b"a", b"1"))
         frontend.write((b"a", b"2"), (b"b", b"2"), (b"z", b"2"))
@@ -342,23 +342,23 @@ class TestWatches:
             begin, two, four = self.read(chunks, 3)
             frontend.write((b"a", b"\xff"))
             (five,) = self.read(chunks, 1)
-        assert begin == Sent("progress", 1, {"revision": 1, "previous": 1})
+        assert begin == SseEvent("progress", 1, {"revision": 1, "previous": 1})
         changes = [{"key": "a", "value": "2"}, {"key": "b", "value": "2"}]
-        assert two == Sent("change", 2, {"revision": 2, "previous": 1, "time_ms": 1_002, "changes": changes})
+        assert two == SseEvent("change", 2, {"revision": 2, "previous": 1, "time_ms": 1_002, "changes": changes})
         deleted = [{"key": "b", "deleted": True}]
-        assert four == Sent("change", 4, {"revision": 4, "previous": 2, "time_ms": 1_004, "changes": deleted})
+        assert four == SseEvent("change", 4, {"revision": 4, "previous": 2, "time_ms": 1_004, "changes": deleted})
         assert five.data["changes"] == [{"key": "a", "value_base64": "/w=="}]
         assert (five.id, five.data["previous"]) == (5, 4)
 
-    def test_without_a_position_it_begins_now(self, frontend: WorldFrontend) -> None:
+    def test_without_a_position_it_begins_now(self, frontend: RangeFrontend) -> None:
         frontend.write((b"a", b"1"))
         with frontend.open("GET", "/watch") as (_, headers, chunks):
             assert headers["vaultdb-revision"] == "1"
-            assert self.read(chunks, 1) == [Sent("progress", 1, {"revision": 1, "previous": 1})]
+            assert self.read(chunks, 1) == [SseEvent("progress", 1, {"revision": 1, "previous": 1})]
             frontend.write((b"b", b"2"))
             assert self.read(chunks, 1)[0].data["changes"] == [{"key": "b", "value": "2"}]
 
-    def test_last_event_id_wins_and_resumes_behind_it(self, frontend: WorldFrontend) -> None:
+    def test_last_event_id_wins_and_resumes_behind_it(self, frontend: RangeFrontend) -> None:
         """Planted bug that this catches: resuming at the id instead of behind it."""
         for number in range(5):
             frontend.write((b"a", b"%d" % number))
@@ -367,7 +367,7 @@ class TestWatches:
         assert (begin.id, first.id, second.id) == (3, 4, 5)
         assert (first.data["previous"], second.data["previous"]) == (3, 4)
 
-    def test_one_key_and_keys_only(self, frontend: WorldFrontend) -> None:
+    def test_one_key_and_keys_only(self, frontend: RangeFrontend) -> None:
         frontend.write((b"a", b"1"), (b"aa", b"1"))
         frontend.write((b"a", None))
         with frontend.open("GET", "/watch?key=a&keys_only=true&from_revision=1") as (_, _, chunks):
@@ -375,7 +375,7 @@ class TestWatches:
         assert one.data["changes"] == [{"key": "a"}]
         assert two.data["changes"] == [{"key": "a", "deleted": True}]
 
-    def test_what_is_gone_is_said_to_be_gone(self, frontend: WorldFrontend) -> None:
+    def test_what_is_gone_is_said_to_be_gone(self, frontend: RangeFrontend) -> None:
         for number in range(9):
             frontend.write((b"a", b"%d" % number))
         frontend.memory.trim_below(5)
@@ -387,7 +387,7 @@ class TestWatches:
         with frontend.open("GET", "/watch?from_revision=5") as (_, _, chunks):
             assert [event.id for event in self.read(chunks, 6)] == [4, 5, 6, 7, 8, 9]
 
-    def test_only_who_comes_back_with_the_id_of_compacted_is_told_to_stop(self, frontend: WorldFrontend) -> None:
+    def test_only_who_comes_back_with_the_id_of_compacted_is_told_to_stop(self, frontend: RangeFrontend) -> None:
         """Promise: 204 ends an EventSource, which would ask for what is gone for ever; a program that resumes behind a
         revision is told `compacted` each time.
         """
@@ -418,22 +418,22 @@ class TestWatches:
         ],
     )
     def test_what_makes_no_sense_is_400(
-        self, frontend: WorldFrontend, query: str, headers: dict[str, str], phrase: str
+        self, frontend: RangeFrontend, query: str, headers: dict[str, str], phrase: str
     ) -> None:
         frontend.write((b"a", b"1"))
         assert phrase in problem(frontend.request("GET", "/watch?" + query, headers), 400, "bad_request")
 
-    def test_from_the_next_revision_on_is_allowed(self, frontend: WorldFrontend) -> None:
+    def test_from_the_next_revision_on_is_allowed(self, frontend: RangeFrontend) -> None:
         frontend.write((b"a", b"1"))
         with frontend.open("GET", "/watch?from_revision=2") as (_, _, chunks):
             assert self.read(chunks, 1)[0].id == 1
 
-    def test_head_tells_the_headers_and_ends(self, frontend: WorldFrontend) -> None:
+    def test_head_tells_the_headers_and_ends(self, frontend: RangeFrontend) -> None:
         reply = frontend.request("HEAD", "/watch")
         assert (reply.status, reply.body) == (200, b"")
         assert reply.headers["content-type"] == "text/event-stream"
 
-    def test_a_client_that_goes_away_leaves_nothing(self, frontend: WorldFrontend) -> None:
+    def test_a_client_that_goes_away_leaves_nothing(self, frontend: RangeFrontend) -> None:
         with frontend.open("GET", "/watch") as (_, _, chunks):
             next(chunks)
 
@@ -442,6 +442,6 @@ class TestWatches:
 
         assert frontend.run(watches()) == 0
 
-    def test_without_a_leader_it_is_refused(self, frontend: WorldFrontend) -> None:
+    def test_without_a_leader_it_is_refused(self, frontend: RangeFrontend) -> None:
         frontend.world.consensus.refusal = ("unavailable", "there is no leader")
         problem(frontend.request("GET", "/watch"), 503, "unavailable")

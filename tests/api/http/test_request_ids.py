@@ -14,8 +14,7 @@ from structlog.testing import capture_logs
 from tests.api.conversation import Conversation, turns
 from tests.api.frontends import FlaskFrontend
 from tests.api.http.test_connection import GET, PUT, STALE, Keys
-from tests.api.links import Node as ScriptedNode
-from tests.api.links import scripted, turn
+from tests.api.links import ScriptedNode, scripted, turn
 from vaultdb.api.gateway import reads, stages, writes
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.server import slow_log

@@ -10,7 +10,7 @@ from typing import cast
 import pytest
 
 from tests.api.frontends import FakeLoopService, FakeService
-from tests.api.siblings import Store
+from tests.api.siblings import MachineStore
 from tests.monitor.fakes import FakeCluster, configuration, status
 from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.routing import dispatch, routes
@@ -46,7 +46,7 @@ def test_any_node_judges_the_whole_cluster(cluster: FakeCluster) -> None:
 @pytest.mark.parametrize(("shown", "token"), [(b"Bearer vault_a", "vault_a"), (b"Basic vault_a", ""), (None, "")])
 def test_the_route_passes_the_token_on(shown: bytes | None, token: str) -> None:
     planned = routes.plan("GET", b"/cluster/health", b"", {} if shown is None else {b"authorization": shown})
-    answer = asyncio.run(dispatch.execute(cast(Node, FakeLoopService(FakeService(Store()))), planned, b""))
+    answer = asyncio.run(dispatch.execute(cast(Node, FakeLoopService(FakeService(MachineStore()))), planned, b""))
     assert isinstance(answer, HttpResponse)
     assert json.loads(answer.body)["token"] == token
 

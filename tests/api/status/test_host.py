@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from vaultdb.api.status.host import DiskTrend, SlowWrites
+from vaultdb.api.status.host import DiskTrend, SlowWriteDetector
 from vaultdb.limits import GIB, MIB
 from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.runtime.histograms import Histogram
@@ -12,7 +12,7 @@ from vaultdb.runtime.histograms import Histogram
 
 def test_the_slowest_hundredth_of_the_writes() -> None:
     """Only those of the last minute count, and only if there were enough."""
-    writes, times = SlowWrites(), Histogram()
+    writes, times = SlowWriteDetector(), Histogram()
 
     def observed(now_ms: int) -> tuple[float | None, int | None]:
         writes.observe(times.counts, now_ms)

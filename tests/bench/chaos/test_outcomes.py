@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from bench.chaos.cluster import MemberAddress
+from bench.chaos.cluster import MachineAddress
 from bench.chaos.record import DONE, REFUSED, UNKNOWN, ClientRecord
 from bench.chaos.transports.base import DirectTransport
 from bench.chaos.transports.http import HttpOpTransport
@@ -72,7 +72,7 @@ def record_request(
     async def run() -> None:
         server = await asyncio.start_server(node, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
-        transport = kind([MemberAddress("127.0.0.1", port, port)], random.Random(1))
+        transport = kind([MachineAddress("127.0.0.1", port, port)], random.Random(1))
         transport._retries_writes = retries_writes
         await record.invoke(transport, request, WorkloadState(1, random.Random(1)))
         await transport.close()
@@ -139,6 +139,6 @@ def test_a_request_to_an_unreachable_node_counts_as_refused() -> None:
         port = held.getsockname()[1]
         for kind in (HttpOpTransport, NativeOpTransport):
             record = ClientRecord("x")
-            transport = kind([MemberAddress("127.0.0.1", port, port)], random.Random(1))
+            transport = kind([MachineAddress("127.0.0.1", port, port)], random.Random(1))
             asyncio.run(record.invoke(transport, PutOp("register/1", "new"), WorkloadState(1, random.Random(1))))
             assert (record.operations, record.outcomes["Put", REFUSED]) == ([], 1)

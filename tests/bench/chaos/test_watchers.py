@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from bench.chaos.cluster import MemberAddress
+from bench.chaos.cluster import MachineAddress
 from bench.chaos.transports.registry import TRANSPORTS, VAULTDB_TRANSPORTS
 from bench.chaos.watchers import WATCHERS
 from bench.checkers.watches import CHANGE, WatchSegment
@@ -16,7 +16,7 @@ from bench.harness.cluster import LocalCluster
 pytestmark = pytest.mark.system
 
 
-async def watch_until(name: str, address: MemberAddress, revision: int) -> list[WatchSegment]:
+async def watch_until(name: str, address: MachineAddress, revision: int) -> list[WatchSegment]:
     watcher = WATCHERS[name](TRANSPORTS[name]([address], random.Random(1)))
     watcher.position = revision - 3
 
@@ -30,7 +30,7 @@ async def watch_until(name: str, address: MemberAddress, revision: int) -> list[
 def test_binary_values_are_recorded_alike() -> None:
     """Planted bug: a watcher that mistakes a binary value for a deletion, or crashes on it."""
     with LocalCluster(1) as node:
-        address = MemberAddress("127.0.0.1", node.ports(0)["http"], node.ports(0)["native"])
+        address = MachineAddress("127.0.0.1", node.ports(0)["http"], node.ports(0)["native"])
         loop = asyncio.new_event_loop()
         values: dict[str, list[str | None]] = {}
         for name in VAULTDB_TRANSPORTS:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from bench.chaos.cluster import MemberAddress
+from bench.chaos.cluster import MachineAddress
 from bench.chaos.record import ClientRecord
 from bench.chaos.transports.registry import TRANSPORTS
 from bench.chaos.workload.base import WorkloadState
@@ -46,7 +46,7 @@ def test_every_operation_matches_its_model(node: LocalCluster, name: str) -> Non
     record, workload = ClientRecord(name), LongTtlState(1, rng)
 
     async def invoke_all() -> None:
-        transport = TRANSPORTS[name]([MemberAddress("127.0.0.1", ports["http"], ports["native"])], rng)
+        transport = TRANSPORTS[name]([MachineAddress("127.0.0.1", ports["http"], ports["native"])], rng)
         for operation in OPERATIONS * _REPETITIONS:
             if name in operation.transports:
                 await record.invoke(transport, operation.generate(workload), workload)

@@ -38,7 +38,7 @@ def test_a_matching_history_passes() -> None:
 )
 def test_a_different_history_is_reported(changes: list[tuple[int, str | None]]) -> None:
     (violation,) = check(STATES, [KeyHistoryResult("a", 4, changes, 3)])
-    assert "the history of a up to revision 4 is told as" in violation.message
+    assert "the history of a up to revision 4 is reported as" in violation.message
 
 
 def test_revision_times_are_monotonic_and_the_same_on_all_nodes() -> None:
@@ -48,7 +48,7 @@ def test_revision_times_are_monotonic_and_the_same_on_all_nodes() -> None:
     (back,) = check(STATES, [timed(2, 5), timed(3, 4)])
     assert back.message.startswith("revision 3 was written at")
     (differs,) = check(STATES, [timed(2, 5), timed(2, 6)])
-    assert differs.message.startswith("the time of revision 2 is told as")
+    assert differs.message.startswith("the time of revision 2 is reported as")
 
 
 def test_differences_are_those_of_the_two_states() -> None:
@@ -56,7 +56,7 @@ def test_differences_are_those_of_the_two_states() -> None:
     assert [*check(STATES, [DiffResult("ab", 2, 3, right), DiffResult("ab", 0, 3, [])])] == []
     for wrong in ([], [("a", ("1", 1), (None, 0))], [*right, ("b", (None, 0), ("1", 3))]):
         (violation,) = check(STATES, [DiffResult("ab", 2, 3, wrong)])
-        assert violation.message.startswith("the differences between the revisions 2 and 3 are told as")
+        assert violation.message.startswith("the differences between the revisions 2 and 3 are reported as")
 
 
 def test_silent_revisions_are_limited() -> None:

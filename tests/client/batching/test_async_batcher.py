@@ -181,7 +181,7 @@ def test_joint_puts_of_the_same_key_are_a_batch() -> None:
 
 
 def test_a_node_that_says_nothing_keeps_no_others_waiting() -> None:
-    """Planted: calls wait until what is under way has ended, which may take all the time that they have."""
+    """Planted: calls wait until what is in progress has ended, which may take all the time that they have."""
     asked = asyncio.run(sent(lambda client: [client.increment(f"k{number}") for number in range(10)], 3))
     assert [type(request) for request in asked] == [Increment, Increment, Batch]
 

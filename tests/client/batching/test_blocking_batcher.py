@@ -54,11 +54,11 @@ class GatedPool(BlockingConnectionPool):
 
 
 def begun(client: Client[bytes], slow: GatedPool, pool: ThreadPoolExecutor) -> Sequence[Future[int]]:
-    """So many increments: two are under way, and the others wait for them."""
+    """So many increments: two are in progress, and the others wait for them."""
     calls: list[Future[int]] = []
     for number in range(CALLS):
         calls.append(pool.submit(client.increment, str(number)))
-        wait_until(lambda: len(slow.asked) + slow.waiting == len(calls), "it waits, or is under way")
+        wait_until(lambda: len(slow.asked) + slow.waiting == len(calls), "it waits, or is in progress")
     return calls
 
 
@@ -118,7 +118,7 @@ def test_who_sends_for_others_and_is_interrupted_takes_none_along(client: Client
 
 
 def test_a_node_that_says_nothing_keeps_no_others_waiting() -> None:
-    """Planted: calls wait until what is under way has ended, which may take all the time that they have."""
+    """Planted: calls wait until what is in progress has ended, which may take all the time that they have."""
     client = Client("127.0.0.1")
     slow = GatedPool(client)
     with ThreadPoolExecutor(CALLS) as pool:

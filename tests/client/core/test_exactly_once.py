@@ -88,7 +88,7 @@ class World:
             self._pass(1_000 * step.timeout_s)
             if step.write_id is not None:
                 self._late.append(step.write_id)
-            raise Unknown("under way")
+            raise Unknown("in progress")
         if isinstance(step.request, ListMembers):
             return led_by("node1")
         if isinstance(step.request, OpenSession):

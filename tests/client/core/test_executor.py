@@ -219,7 +219,7 @@ def test_calls_at_the_same_time_spread() -> None:
 
 @pytest.mark.parametrize(("level", "nodes"), [(LINEARIZABLE, 1), (STALE, 2)])
 def test_stale_reads_do_not_all_wait_for_one_node(level: ReadLevel, nodes: int) -> None:
-    """Promise: a node that hangs, leader or not, does not hold them up: a client has two under way."""
+    """Promise: a node that hangs, leader or not, does not hold them up: a client has two in progress."""
     cluster = Cluster(answering(NodeReply(KeyState(b"", 1), 1)))
     reads = [cluster.executor.read(Get("k", level), 30) for _ in range(2)]
     assert len({next(read).port.node for read in reads}) == nodes  # type: ignore[union-attr]

@@ -25,7 +25,7 @@ DOWN = finding("node_down")
 MILD = finding("receiving_snapshot", Severity.INFO)
 
 
-class Monitor:
+class BatchingMonitor:
     """Evaluates once a second. Its messages are delivered unless the receiver `is_away`."""
 
     directory = Path()
@@ -70,34 +70,34 @@ class Monitor:
 
 @pytest.fixture(autouse=True)
 def _file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Monitor, "directory", tmp_path)
+    monkeypatch.setattr(BatchingMonitor, "directory", tmp_path)
 
 
 def test_findings_that_begin_or_end_together_are_one_message() -> None:
     """Promise: once for the beginning, and once for the end. Planted bug: a message for each finding."""
-    monitor = Monitor()
+    monitor = BatchingMonitor()
     assert monitor.see(DOWN) == []
     assert monitor.see(DOWN, BAD, seconds=20) == [(AlertEvent.BEGUN, ["disk_full", "node_down"])]
     assert monitor.see(seconds=20) == [(AlertEvent.ENDED, ["disk_full", "node_down"])]
 
 
 def test_a_later_finding_is_another_message() -> None:
-    monitor = Monitor()
+    monitor = BatchingMonitor()
     assert monitor.see(DOWN, seconds=10) == [(AlertEvent.BEGUN, ["node_down"])]
     assert monitor.see(DOWN, BAD, seconds=10) == [(AlertEvent.BEGUN, ["disk_full"])]
     assert monitor.see(DOWN, seconds=20) == [(AlertEvent.ENDED, ["disk_full"])]
 
 
 def test_what_is_not_severe_enough_is_not_told() -> None:
-    monitor = Monitor(Severity.CRITICAL)
+    monitor = BatchingMonitor(Severity.CRITICAL)
     assert monitor.see(DOWN, MILD, seconds=10) == []
     assert monitor.see(seconds=20) == []
-    assert Monitor(Severity.INFO).see(MILD, seconds=10) == [(AlertEvent.BEGUN, ["receiving_snapshot"])]
+    assert BatchingMonitor(Severity.INFO).see(MILD, seconds=10) == [(AlertEvent.BEGUN, ["receiving_snapshot"])]
 
 
 def test_a_finding_that_becomes_severe_is_told_then() -> None:
     """A certificate that ends soon becomes one that has ended. Planted bug: only what has just begun is looked at."""
-    monitor = Monitor(Severity.CRITICAL)
+    monitor = BatchingMonitor(Severity.CRITICAL)
     assert monitor.see(finding("certificate"), seconds=10) == []
     assert monitor.see(finding("certificate", Severity.CRITICAL), seconds=10) == [(AlertEvent.BEGUN, ["certificate"])]
     assert monitor.see(finding("certificate"), seconds=10) == []
@@ -106,7 +106,7 @@ def test_a_finding_that_becomes_severe_is_told_then() -> None:
 
 def test_the_last_words_of_a_process_stay_here() -> None:
     """An error that ends a process may quote a key. Planted bug: the finding as the page has it."""
-    monitor = Monitor()
+    monitor = BatchingMonitor()
     words = replace(finding(members.PROCESS), why="KeyError: 'customers/ann'", since_ms=None)
     monitor.lasting.update([words], NOW_MS)
     monitor.digest.update(monitor.lasting, 0, NOW_MS)
@@ -117,7 +117,7 @@ def test_the_last_words_of_a_process_stay_here() -> None:
 
 def test_what_comes_of_one_fault_is_one_message() -> None:
     """Although the judge reports some of it later. Planted bug: each message waits equally long."""
-    monitor = Monitor()
+    monitor = BatchingMonitor()
     lost = finding(availability.NO_QUORUM, Severity.CRITICAL)
     assert monitor.see(lost, DOWN, seconds=10) == [(AlertEvent.BEGUN, ["no_quorum", "node_down"])]
 
@@ -126,7 +126,7 @@ def test_the_loss_of_the_quorum_resolves_nothing_and_the_recovery_pages_nobody()
     at_risk = finding(availability.QUORUM_AT_RISK, node="")
     lost = finding(availability.NO_QUORUM, Severity.CRITICAL, node="")
     electing = finding(availability.NO_LEADER, Severity.CRITICAL, node="")
-    monitor = Monitor()
+    monitor = BatchingMonitor()
     assert monitor.see(at_risk, seconds=20) == [(AlertEvent.BEGUN, ["quorum_at_risk"])]
     assert monitor.see(lost, seconds=20) == [(AlertEvent.BEGUN, ["no_quorum"])]
     assert monitor.see(electing, seconds=4) == []
@@ -135,14 +135,14 @@ def test_the_loss_of_the_quorum_resolves_nothing_and_the_recovery_pages_nobody()
 
 
 def test_a_short_finding_is_told_with_its_end() -> None:
-    monitor = Monitor()
+    monitor = BatchingMonitor()
     assert monitor.see(BAD) == []
     assert monitor.see(seconds=20) == [(AlertEvent.BEGUN, ["disk_full"]), (AlertEvent.ENDED, ["disk_full"])]
 
 
 def test_after_a_restart_what_goes_on_is_not_told_again_and_what_ended_is_resolved() -> None:
     """Planted: an incident that stays open for ever, because the monitor that opened it is gone."""
-    monitor = Monitor()
+    monitor = BatchingMonitor()
     assert monitor.see(DOWN, BAD, seconds=20) == [(AlertEvent.BEGUN, ["disk_full", "node_down"])]
     monitor.restart(DOWN, BAD)
     assert monitor.see(DOWN, seconds=20) == [(AlertEvent.ENDED, ["disk_full"])]
@@ -152,7 +152,7 @@ def test_after_a_restart_what_goes_on_is_not_told_again_and_what_ended_is_resolv
 
 def test_a_message_that_did_not_arrive_before_the_restart_is_made_up_for() -> None:
     """Planted: what was only going to be told counts as told."""
-    monitor = Monitor()
+    monitor = BatchingMonitor()
     monitor.is_away = True
     assert monitor.see(DOWN, seconds=10) == [(AlertEvent.BEGUN, ["node_down"])]
     monitor.restart(DOWN)
@@ -169,7 +169,7 @@ def test_a_message_that_did_not_arrive_before_the_restart_is_made_up_for() -> No
 
 def test_what_begins_again_before_its_end_has_arrived_stays_open() -> None:
     """The receiver never heard of the end, so it has one incident, and closes it once."""
-    monitor = Monitor()
+    monitor = BatchingMonitor()
     monitor.see(DOWN, seconds=10)
     monitor.is_away = True
     monitor.see(seconds=20)
@@ -182,7 +182,7 @@ def test_what_begins_again_before_its_end_has_arrived_stays_open() -> None:
 
 def test_what_begins_again_before_its_end_is_sent_has_not_ended() -> None:
     """Planted: the message of the end is sent last, and closes the incident of a fault that holds."""
-    monitor = Monitor()
+    monitor = BatchingMonitor()
     monitor.see(BAD, seconds=10)
     assert monitor.see(seconds=6) == []
     assert monitor.see(BAD, seconds=20) == []
@@ -190,7 +190,7 @@ def test_what_begins_again_before_its_end_is_sent_has_not_ended() -> None:
 
 
 def test_an_end_that_is_owed_is_taken_back_when_the_finding_holds_again() -> None:
-    monitor = Monitor()
+    monitor = BatchingMonitor()
     monitor.see(DOWN, seconds=10)
     monitor.is_away = True
     assert monitor.see(seconds=20) == [(AlertEvent.ENDED, ["node_down"])]
@@ -202,7 +202,7 @@ def test_an_end_that_is_owed_is_taken_back_when_the_finding_holds_again() -> Non
 
 def test_a_receiver_that_was_out_of_the_configuration_is_told_of_the_next_outage() -> None:
     """Planted: what it was told before still counts as told, although it ended meanwhile."""
-    monitor = Monitor()
+    monitor = BatchingMonitor()
     monitor.see(DOWN, seconds=10)
     monitor.receiver = "another"
     monitor.restart(DOWN)
@@ -215,7 +215,7 @@ def test_a_receiver_that_was_out_of_the_configuration_is_told_of_the_next_outage
 
 def test_what_is_silenced_is_told_afterwards_if_it_still_holds() -> None:
     """But the end of what was told before is told at once, or an incident would stay open."""
-    monitor = Monitor()
+    monitor = BatchingMonitor()
     monitor.see(DOWN, seconds=10)
     monitor.is_silenced = True
     assert monitor.see(BAD, seconds=20) == [(AlertEvent.ENDED, ["node_down"])]

@@ -15,7 +15,7 @@ from vaultdb.health.findings import Severity
 from vaultdb.runtime import logs
 
 
-class Receiver:
+class FlakyReceiver:
     """Fails with `faults` in turn."""
 
     name = "test"
@@ -57,12 +57,12 @@ def clock() -> Clock:
     return Clock()
 
 
-def courier_to(receiver: Receiver, clock: Clock) -> AlertSender:
+def courier_to(receiver: FlakyReceiver, clock: Clock) -> AlertSender:
     return AlertSender(receiver, sleep_ms=clock.sleep_ms, wall_ms=clock.wall_ms)
 
 
 def test_it_tries_again_with_growing_pauses(clock: Clock) -> None:
-    receiver = Receiver(*[DeliveryFailed("away")] * 8)
+    receiver = FlakyReceiver(*[DeliveryFailed("away")] * 8)
     courier = courier_to(receiver, clock)
     first, second = begun(), ended()
     courier.enqueue(first)
@@ -81,7 +81,7 @@ def test_it_tries_again_with_growing_pauses(clock: Clock) -> None:
 
 def test_it_gives_up_after_a_day(clock: Clock) -> None:
     """Bounded in time, and the log has what the message would have said."""
-    receiver = Receiver(*[DeliveryFailed("away")] * 10_000)
+    receiver = FlakyReceiver(*[DeliveryFailed("away")] * 10_000)
     courier = courier_to(receiver, clock)
     courier.enqueue(begun())
     with capture_logs() as lines:
@@ -93,7 +93,7 @@ def test_it_gives_up_after_a_day(clock: Clock) -> None:
 
 
 def test_a_final_refusal_does_not_hold_up_the_others(clock: Clock) -> None:
-    receiver = Receiver(DeliveryFailed("it answers with HTTP status 404", is_final=True))
+    receiver = FlakyReceiver(DeliveryFailed("it answers with HTTP status 404", is_final=True))
     courier = courier_to(receiver, clock)
     courier.enqueue(begun())
     courier.enqueue(ended())
@@ -108,7 +108,7 @@ def test_a_final_refusal_does_not_hold_up_the_others(clock: Clock) -> None:
 def test_one_message_that_is_always_refused_does_not_hold_up_the_others(clock: Clock) -> None:
     """Planted bug: the receiver answers 500 to something in it, and nothing else arrives for a day."""
     bad, good, last = begun(finding(node="node1")), begun(finding(node="node2")), ended()
-    receiver = Receiver()
+    receiver = FlakyReceiver()
     courier = courier_to(receiver, clock)
 
     def send(message: AlertMessage) -> None:
@@ -130,7 +130,7 @@ def test_one_message_that_is_always_refused_does_not_hold_up_the_others(clock: C
 @pytest.mark.parametrize("tries", [20, 21])
 def test_the_order_is_kept_when_the_receiver_was_away(clock: Clock, tries: int) -> None:
     """Planted bug: the end of a finding arrives before its beginning, and an incident stays open."""
-    receiver = Receiver(*[DeliveryFailed("away")] * tries)
+    receiver = FlakyReceiver(*[DeliveryFailed("away")] * tries)
     courier = courier_to(receiver, clock)
     first, second = begun(), ended()
     courier.enqueue(first)
@@ -143,7 +143,7 @@ def test_the_order_is_kept_when_the_receiver_was_away(clock: Clock, tries: int) 
 
 @pytest.mark.parametrize("tries", [20, 21])
 def test_an_accepted_mail_is_not_repeated_to_restore_the_order(clock: Clock, tries: int) -> None:
-    receiver = Receiver(*[DeliveryFailed("away")] * tries)
+    receiver = FlakyReceiver(*[DeliveryFailed("away")] * tries)
     receiver.needs_order = False
     courier = courier_to(receiver, clock)
     for message in (begun(), ended(), begun(finding(node="node1"))):
@@ -155,7 +155,7 @@ def test_an_accepted_mail_is_not_repeated_to_restore_the_order(clock: Clock, tri
 
 def test_a_newer_message_that_fails_for_good_is_tried_once(clock: Clock) -> None:
     away = [DeliveryFailed("away")] * 7
-    receiver = Receiver(*away, DeliveryFailed("not confirmed", is_final=True), *away)
+    receiver = FlakyReceiver(*away, DeliveryFailed("not confirmed", is_final=True), *away)
     courier = courier_to(receiver, clock)
     courier.enqueue(begun())
     courier.enqueue(ended())
@@ -165,7 +165,7 @@ def test_a_newer_message_that_fails_for_good_is_tried_once(clock: Clock) -> None
 
 
 def test_no_request_is_made_before_retry_after_has_passed(clock: Clock) -> None:
-    receiver = Receiver(*[DeliveryFailed("busy", retry_after_ms=90_000)] * 9)
+    receiver = FlakyReceiver(*[DeliveryFailed("busy", retry_after_ms=90_000)] * 9)
     courier = courier_to(receiver, clock)
     courier.enqueue(begun())
     courier.enqueue(ended())
@@ -177,7 +177,7 @@ def test_no_request_is_made_before_retry_after_has_passed(clock: Clock) -> None:
 
 def test_the_oldest_go_when_too_many_wait(clock: Clock) -> None:
     """Bounded in memory, and never in silence."""
-    courier = courier_to(Receiver(), clock)
+    courier = courier_to(FlakyReceiver(), clock)
     with capture_logs() as lines:
         for number in range(limits.ALERTS_QUEUED_MAX + 2):
             courier.enqueue(begun(finding(node=f"node{number}")))

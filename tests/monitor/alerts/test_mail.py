@@ -127,7 +127,7 @@ def test_the_content_is_ascii_with_doubled_dots_and_a_stable_id(mail_server: Sta
     assert "\n..b" in server.letters[0]
 
 
-class Monitor:
+class MailingMonitor:
     """Runs the alerts of a monitor, whose only receivers are those of `settings_for`."""
 
     def __init__(self, server: MailServer, directory: Path, lasting: FindingTracker) -> None:
@@ -149,7 +149,7 @@ class Monitor:
 def test_a_deferred_recipient_is_retried_alone(mail_server: Start, tmp_path: Path) -> None:
     """The other recipient gets no second copy, and does not wait for later alerts."""
     server = mail_server(**{"b@example.com": "451 greylisted"})
-    monitor = Monitor(server, tmp_path, FindingTracker())
+    monitor = MailingMonitor(server, tmp_path, FindingTracker())
     monitor.see("node1")
     monitor.see("node1", "node2")
     wait_until(lambda: len(server.recipients) == 2 and "rcpt TO:<b@example.com>" in server.commands, "b is deferred")
@@ -170,7 +170,7 @@ def test_what_the_last_release_announced_to_all_recipients_stays_open(mail_serve
     store.close()
     lasting.restore([finding()], NOW_MS)
     server = mail_server()
-    monitor = Monitor(server, tmp_path, lasting)
+    monitor = MailingMonitor(server, tmp_path, lasting)
     monitor.see("node3")
     monitor.see()
     wait_until(lambda: len(server.letters) >= 2, "both have a mail")

@@ -66,7 +66,7 @@ tests:
           - exp_labels: {job: vaultdb, instance: b, code: bad_link, severity: warning, member: b, part: a}
             exp_annotations:
               summary: The link from b to a is slow or loses packets; writes wait for it if one of the two leads
-              runbook_url: file:///usr/share/doc/vaultdb/docs/health.md#findings
+              runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
 
   - name: A cluster without a leader is one alert, not one for each node
     interval: 5s
@@ -131,8 +131,8 @@ tests:
           - exp_labels: {job: vaultdb, instance: ahead, severity: warning, code: clock_off}
             exp_annotations:
               summary: The clock of ahead differs by 30s from that of Prometheus; the times in its log are wrong, and it may refuse valid certificates
-              runbook_url: file:///usr/share/doc/vaultdb/docs/health.md#findings
+              runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
           - exp_labels: {job: vaultdb, instance: behind, severity: warning, code: clock_off}
             exp_annotations:
               summary: The clock of behind differs by 30s from that of Prometheus; the times in its log are wrong, and it may refuse valid certificates
-              runbook_url: file:///usr/share/doc/vaultdb/docs/health.md#findings
+              runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings

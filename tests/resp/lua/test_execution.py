@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.api.auth.test_access import Stage
+from tests.api.auth.test_access import AuthNode
 from tests.processes import PATIENCE_S
 from tests.resp.node import Connection, FakeNode, connections_of
 from tests.resp.wire import Request, encoded, replies_of
@@ -31,7 +31,7 @@ CHAIN = "local key, n = ARGV[1], -1 while key do key, n = redis.call('get', key)
 NO_SCRIPT = "-NOSCRIPT No matching script. Please use EVAL."
 
 
-class SecureNode(FakeNode, Stage):
+class SecureNode(FakeNode, AuthNode):
     pass
 
 

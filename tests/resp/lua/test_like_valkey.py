@@ -1,4 +1,6 @@
-"""Generated scripts get the same replies here as from a real Valkey 9. docs/redis.md lists the exceptions."""
+"""Generated scripts get the same replies here as from a real Valkey 9. docs/developing/redis.md lists the
+exceptions.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The VAULT.* commands as docs/protocol.md specifies them, on the real state machine."""
+"""The VAULT.* commands as docs/developing/protocol.md specifies them, on the real state machine."""
 
 from __future__ import annotations
 

@@ -7,8 +7,8 @@ from typing import Any, cast
 
 import hiredis
 
-from tests.api.conversation import Client
-from tests.api.ranges import World, in_world
+from tests.api.conversation import MemoryTransport
+from tests.api.ranges import FakeRangeNode, in_world
 from tests.resp.node import IDENTITY
 from tests.resp.wire import encoded, shown
 from vaultdb.api.gateway.watches.stream import CHUNK_BYTES
@@ -21,12 +21,12 @@ from vaultdb.runtime.clock import monotonic_ns
 _MORE = object()
 
 
-class Reader(Client):
+class Reader(MemoryTransport):
     """A client that can stop reading, as if its socket buffer were full. `answers` and `pushes` are what it has
     received.
     """
 
-    def __init__(self, world: World, protocol: int = 3) -> None:
+    def __init__(self, world: FakeRangeNode, protocol: int = 3) -> None:
         super().__init__()
         gateway = world.gateway
         self.connections = RedisConnections(
@@ -91,7 +91,7 @@ async def end(client: Reader) -> None:
 
 
 @in_world
-async def test_a_watch_pushes_every_change_and_resumes_without_a_gap(world: World) -> None:
+async def test_a_watch_pushes_every_change_and_resumes_without_a_gap(world: FakeRangeNode) -> None:
     """Promise: a watch delivers every matching change exactly once, from any revision and on any connection."""
     first = Reader(world)
     for number in range(5):
@@ -113,7 +113,7 @@ async def test_a_watch_pushes_every_change_and_resumes_without_a_gap(world: Worl
 
 
 @in_world
-async def test_a_connection_has_many_watches_beside_its_commands(world: World) -> None:
+async def test_a_connection_has_many_watches_beside_its_commands(world: FakeRangeNode) -> None:
     client = Reader(world)
     await client.ask("VAULT.WATCH", "one", "KEY", "k")
     await client.ask("VAULT.WATCH", "two", "START", "a", "END", "c", "KEYS")
@@ -136,7 +136,7 @@ async def test_a_connection_has_many_watches_beside_its_commands(world: World) -
 
 
 @in_world
-async def test_a_watch_that_is_reset_before_its_first_push_leaves_nothing(world: World) -> None:
+async def test_a_watch_that_is_reset_before_its_first_push_leaves_nothing(world: FakeRangeNode) -> None:
     """Caught: its task was cancelled before it had started, so the watch never released its id and its slot."""
     client = Reader(world)
     client.protocol.data_received(encoded("VAULT.WATCH", "w") + encoded("RESET") + encoded("HELLO", 3))
@@ -147,7 +147,7 @@ async def test_a_watch_that_is_reset_before_its_first_push_leaves_nothing(world:
 
 
 @in_world
-async def test_an_end_says_why(world: World) -> None:
+async def test_an_end_says_why(world: FakeRangeNode) -> None:
     """`compacted` means that the next changes are gone, and `dropped` that the watch can be resumed."""
     client = Reader(world)
     for _ in range(2_000):
@@ -165,7 +165,7 @@ async def test_an_end_says_why(world: World) -> None:
 
 
 @in_world
-async def test_nothing_comes_between_the_pieces_of_a_large_change(world: World) -> None:
+async def test_nothing_comes_between_the_pieces_of_a_large_change(world: FakeRangeNode) -> None:
     """Promise: replies and other watches wait for the end of a push, and a watch that is ended meanwhile completes it.
     Planted bug: replies are written immediately.
     """
@@ -176,7 +176,7 @@ async def test_nothing_comes_between_the_pieces_of_a_large_change(world: World) 
     client.stops_within = True
     world.write((b"large", value))
     await until(lambda: not client.stops_within)
-    client.protocol.dispatcher.is_write_paused = False  # as if the answers were under way already
+    client.protocol.dispatcher.is_write_paused = False  # as if the answers were in progress already
     client.send("PING")
     client.send("VAULT.UNWATCH", "w")
     client.send("VAULT.UNWATCH", "other")
@@ -190,7 +190,7 @@ async def test_nothing_comes_between_the_pieces_of_a_large_change(world: World) 
 
 
 @in_world
-async def test_a_client_that_does_not_read_is_cut_off(world: World) -> None:
+async def test_a_client_that_does_not_read_is_cut_off(world: FakeRangeNode) -> None:
     """Promise: no data piles up for the client, and it is eventually disconnected."""
     client = Reader(world)
     await client.ask("VAULT.WATCH", "w")
@@ -210,7 +210,7 @@ async def test_a_client_that_does_not_read_is_cut_off(world: World) -> None:
 
 
 @in_world
-async def test_version_2_has_no_pushes(world: World) -> None:
+async def test_version_2_has_no_pushes(world: FakeRangeNode) -> None:
     client = Reader(world, protocol=2)
     assert "HELLO 3" in str(await client.ask("VAULT.WATCH", "w"))
     await client.ask("HELLO", 3)
@@ -221,7 +221,7 @@ async def test_version_2_has_no_pushes(world: World) -> None:
 
 
 @in_world
-async def test_a_slow_reader_may_have_the_latest_only(world: World) -> None:
+async def test_a_slow_reader_may_have_the_latest_only(world: FakeRangeNode) -> None:
     client = Reader(world)
     await client.ask("VAULT.WATCH", "w", "CONFLATE")
     await until(lambda: client.pushes)
@@ -237,7 +237,7 @@ async def test_a_slow_reader_may_have_the_latest_only(world: World) -> None:
 
 
 @in_world
-async def test_authors_are_included_only_on_request(world: World) -> None:
+async def test_authors_are_included_only_on_request(world: FakeRangeNode) -> None:
     """Both watches cover the same range, and must not share their encoded events."""
     for by in ("ann", TTL_EXPIRED, [LEASE_REVOKED, "bob"]):
         world.memory.events[world.memory.write((b"a", None))].append(by)

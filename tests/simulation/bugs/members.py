@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.simulation.bugs.planting import FOLLOWERS, LOST, STALE, TWO_LEADERS, Patches, bug, lost_disks, voters_change
-from vaultdb.consensus.members.admission import Admission, ExclusionReason, Trust, _Assessment
+from vaultdb.consensus.members.admission import Admission, ExclusionReason, PeerTrust, _Assessment
 from vaultdb.consensus.members.durable_positions import PositionTable
 from vaultdb.consensus.peers.format import Sender
 from vaultdb.errors import ChangeRefused
@@ -87,7 +87,9 @@ def a_wiped_disk_is_trusted(patches: Patches) -> None:
 
     def judge(self: Admission, sender: Sender) -> _Assessment:
         judged = original(self, sender)
-        return judged._replace(trust=Trust.MEMBER, reason=None) if judged.reason is ExclusionReason.WIPED else judged
+        return (
+            judged._replace(trust=PeerTrust.MEMBER, reason=None) if judged.reason is ExclusionReason.WIPED else judged
+        )
 
     patches.setattr(Admission, "_assess", judge)
 

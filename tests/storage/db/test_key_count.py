@@ -33,7 +33,7 @@ def test_keys_are_counted_once_however_often_they_are_written(tmp_path: Path) ->
 
 
 def test_what_was_there_before_is_counted_while_it_changes(tmp_path: Path) -> None:
-    """Planted: keys that are written while the pass is under way, and counted twice or not at all."""
+    """Planted: keys that are written while the pass is in progress, and counted twice or not at all."""
     engine = Engine(tmp_path / "db", SMALL)
     engine.write(written(*range(5_000)), AppliedPosition(1, 1, 0))
     engine.flush()

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.storage.history.test_retention import KEYS, Node
-from tests.storage.history.test_search import Desk
+from tests.storage.history.test_search import HistoryHarness
 from vaultdb import limits
 from vaultdb.kv.retention import PrefixRule
 from vaultdb.storage.db.layout import KEYSPACE_END, RETAINED
@@ -56,7 +56,7 @@ def test_a_purge_takes_turns_and_nobody_is_told_meanwhile(node: Node, is_kept: b
         node.rule(PrefixRule(b"b/"))
         node.rest()
     fill(node)
-    desk = Desk(node.engine)
+    desk = HistoryHarness(node.engine)
     desk.begin(ipc.VERSIONS, KEY, KEY + b"\x00", ipc.NOW)
     purge(node)
     desk.begin(ipc.VALUE, KEY, KEY + b"\x00", node.engine.position().revision - 5)
@@ -80,7 +80,7 @@ def test_a_purge_takes_turns_and_nobody_is_told_meanwhile(node: Node, is_kept: b
 def test_questions_that_wait_for_a_purge_end_at_their_deadline(node: Node) -> None:
     fill(node)
     purge(node)
-    desk = Desk(node.engine)
+    desk = HistoryHarness(node.engine)
     desk.begin(ipc.VALUE, KEY, KEY + b"\x00", 3)
     desk.past.advance(1 << 62)
     assert not desk.past.busy

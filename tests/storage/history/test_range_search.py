@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.storage.history.test_search import KEYS, Desk, desk, filled
+from tests.storage.history.test_search import KEYS, HistoryHarness, desk, filled
 from vaultdb import limits
 from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.machine import AppliedPosition
@@ -17,7 +17,7 @@ from vaultdb.wire import ipc
 __all__ = ["desk", "filled"]
 
 
-def pages(desk: Desk, prefix: bytes, revision: int, rows_max: int) -> tuple[list[Any], int | None]:
+def pages(desk: HistoryHarness, prefix: bytes, revision: int, rows_max: int) -> tuple[list[Any], int | None]:
     """All rows, or those before a page that was refused, and the revision that this one named."""
     found: list[Any] = []
     start, end = prefix, end_of_prefix(prefix)
@@ -35,7 +35,7 @@ def pages(desk: Desk, prefix: bytes, revision: int, rows_max: int) -> tuple[list
 @pytest.mark.parametrize("looked_at", [2, 10_000])
 @pytest.mark.parametrize("prefix", [b"", b"b/", b"c\xff", b"none"])
 def test_a_range_is_what_it_was_at_every_revision_that_is_kept(
-    filled: Desk, monkeypatch: pytest.MonkeyPatch, prefix: bytes, looked_at: int, rows_max: int
+    filled: HistoryHarness, monkeypatch: pytest.MonkeyPatch, prefix: bytes, looked_at: int, rows_max: int
 ) -> None:
     """Planted bugs: a key that was deleted since is missing; one that was created since is there; a page ends before a
     key that was put back; a key whose value is not kept is left out.
@@ -60,7 +60,7 @@ def test_a_range_is_what_it_was_at_every_revision_that_is_kept(
     assert refused < (current - oldest) // 2
 
 
-def test_pages_are_bounded_by_their_bytes(desk: Desk) -> None:
+def test_pages_are_bounded_by_their_bytes(desk: HistoryHarness) -> None:
     """Half of the keys have changed since, so their values come from the history."""
     values = {b"k%d" % number: bytes([number]) * (ANSWER_BYTES_MAX // 2) for number in range(6)}
     for key, value in values.items():
@@ -77,7 +77,7 @@ def test_pages_are_bounded_by_their_bytes(desk: Desk) -> None:
     assert found == values
 
 
-def test_keys_with_a_ttl_are_there_and_those_of_the_cluster_are_not(desk: Desk) -> None:
+def test_keys_with_a_ttl_are_there_and_those_of_the_cluster_are_not(desk: HistoryHarness) -> None:
     desk.write({limits.TOKENS_KEY: b"secret", b"a": b"1"})
     desk.engine.write({b"b": (b"2", 2, 5_000, 0)}, AppliedPosition(2, 2, 1_000), events=[(2, 1_002, [b"b", b"2"])])
     assert desk.ask(ipc.KEYS, b"", b"", 2).rows == [[b"a", b"1", 1], [b"b", b"2", 2]]

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.storage.history.test_retention import KEYS, Node
-from tests.storage.history.test_search import Desk, switch_times
+from tests.storage.history.test_search import HistoryHarness, switch_times
 from vaultdb import limits
 from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.retention import PrefixRule
@@ -30,13 +30,13 @@ def node(tmp_path: Path) -> Iterator[Node]:
     made.close()
 
 
-def asking(node: Node) -> Desk:
-    desk = Desk(node.engine)
+def asking(node: Node) -> HistoryHarness:
+    desk = HistoryHarness(node.engine)
     desk.states = node.states
     return desk
 
 
-def filled(node: Node) -> tuple[Desk, int]:
+def filled(node: Node) -> tuple[HistoryHarness, int]:
     """Returns the first revision that the rule keeps, too."""
     source = random.Random(5)
     node.write(dict.fromkeys(KEYS, b"0"))
@@ -51,7 +51,7 @@ def filled(node: Node) -> tuple[Desk, int]:
     return asking(node), since
 
 
-def pages(desk: Desk, what: int, *revisions: int, rows_max: int) -> list[Any]:
+def pages(desk: HistoryHarness, what: int, *revisions: int, rows_max: int) -> list[Any]:
     start, found = PREFIX, []
     while True:
         told = desk.ask(what, start, end_of_prefix(PREFIX), *revisions, rows_max)

@@ -27,7 +27,7 @@ KEYS = [b"a", b"ab", b"b/1", b"b/2", b"b0", b"c\xff", b"c\xff\x00"]
 State = dict[bytes, list[Any]]
 
 
-class Told(NamedTuple):
+class Reply(NamedTuple):
     batch: int
     applied_index: int
     revision: int
@@ -37,12 +37,12 @@ class Told(NamedTuple):
     purges: list[Any]
 
 
-class Desk:
+class HistoryHarness:
     """An engine with its past, and every state that it had."""
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
-        self.answers: list[Told] = []
+        self.answers: list[Reply] = []
         self.past = HistoryReader(engine, self._reply)
         self.states: list[State] = [{}]
         self.turns = 0
@@ -50,7 +50,7 @@ class Desk:
     def _reply(self, sender: bytes, message: list[Any]) -> None:
         kind, instance_id, *rest = message
         assert (sender, kind, instance_id) == (b"api", ipc.HISTORY_REPLY, 7)
-        self.answers.append(Told(*rest))
+        self.answers.append(Reply(*rest))
 
     def write(self, *changes: dict[bytes, bytes | None]) -> int:
         """Several revisions in one write."""
@@ -74,7 +74,7 @@ class Desk:
     ) -> None:
         self.past.begin(HistoryQuery(0, 0, NEVER_NS, b"api", 7, 1, what, start, end, revision, until, rows_max))
 
-    def ask(self, what: int, start: bytes, end: bytes, revision: int, *options: int) -> Told:
+    def ask(self, what: int, start: bytes, end: bytes, revision: int, *options: int) -> Reply:
         self.begin(what, start, end, revision, *options)
         while self.past.busy:
             self.past.advance(0)
@@ -88,13 +88,13 @@ class Desk:
 
 
 @pytest.fixture
-def desk(tmp_path: Path) -> Iterator[Desk]:
+def desk(tmp_path: Path) -> Iterator[HistoryHarness]:
     engine = Engine(tmp_path / "db", settings())
-    yield Desk(engine)
+    yield HistoryHarness(engine)
     engine.close()
 
 
-def fill(desk: Desk, source: random.Random, revisions: int) -> None:
+def fill(desk: HistoryHarness, source: random.Random, revisions: int) -> None:
     """Keys are set, deleted and set again, alone and together, in writes of one revision or several."""
     left = revisions
     while left:
@@ -109,16 +109,16 @@ def fill(desk: Desk, source: random.Random, revisions: int) -> None:
 
 
 @pytest.fixture(params=[1_000_000, 40], ids=["whole", "trimmed"])
-def filled(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Desk]:
+def filled(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[HistoryHarness]:
     monkeypatch.setattr(past_module, "_SLICE_ROWS_MAX", 3)
     engine = Engine(tmp_path / "db", settings(revisions=request.param))
-    desk = Desk(engine)
+    desk = HistoryHarness(engine)
     fill(desk, random.Random(request.param), 120)
     yield desk
     engine.close()
 
 
-def check_state(desk: Desk, key: bytes, revision: int, told: Any) -> None:
+def check_state(desk: HistoryHarness, key: bytes, revision: int, told: Any) -> None:
     """It is what the key was, or the history does not have it: then the next change is named."""
     if isinstance(told, int):
         oldest = desk.engine.history.extent.oldest
@@ -131,11 +131,11 @@ def check_state(desk: Desk, key: bytes, revision: int, told: Any) -> None:
         assert told == desk.states[revision].get(key), (key, revision)
 
 
-def _changes(desk: Desk, key: bytes, revision: int) -> bool:
+def _changes(desk: HistoryHarness, key: bytes, revision: int) -> bool:
     return any(key in event[2][::2] for event in desk.engine.history.read(revision, 1))
 
 
-def test_a_value_is_what_it_was_at_every_revision_that_is_kept(filled: Desk) -> None:
+def test_a_value_is_what_it_was_at_every_revision_that_is_kept(filled: HistoryHarness) -> None:
     """Planted bugs: the first change at or after the revision; a deleted key that is told with its last value."""
     oldest, current = filled.engine.history.extent.oldest, len(filled.states) - 1
     known = 0
@@ -147,7 +147,7 @@ def test_a_value_is_what_it_was_at_every_revision_that_is_kept(filled: Desk) -> 
     assert known > (current - oldest) * len(KEYS) // 2
 
 
-def test_what_is_not_kept_is_refused_with_the_oldest_revision(filled: Desk) -> None:
+def test_what_is_not_kept_is_refused_with_the_oldest_revision(filled: HistoryHarness) -> None:
     """Planted bug: the present value for a revision before the history. After a restore it may be another one."""
     oldest = filled.engine.history.extent.oldest
     for revision in (*range(oldest - 1), filled.engine.position().revision + 1):
@@ -157,7 +157,7 @@ def test_what_is_not_kept_is_refused_with_the_oldest_revision(filled: Desk) -> N
 
 def test_a_key_whose_value_is_older_than_the_history_is_known_as_long_as_it_stays(tmp_path: Path) -> None:
     engine = Engine(tmp_path / "db", settings(revisions=10))
-    desk = Desk(engine)
+    desk = HistoryHarness(engine)
     desk.write({b"quiet": b"1"})
     for _ in range(30):
         desk.write({b"loud": b"x"})
@@ -171,7 +171,7 @@ def test_a_key_whose_value_is_older_than_the_history_is_known_as_long_as_it_stay
     engine.close()
 
 
-def test_after_a_restore_only_the_new_past_is_told(desk: Desk) -> None:
+def test_after_a_restore_only_the_new_past_is_told(desk: HistoryHarness) -> None:
     """A restore moves the revision and ends the history. The revisions in between were others' in the old cluster."""
     desk.write({b"a": b"1"})
     index, revision, _ = desk.engine.position()
@@ -184,7 +184,7 @@ def test_after_a_restore_only_the_new_past_is_told(desk: Desk) -> None:
 
 
 @pytest.mark.parametrize("rows_max", [1, 2, 1_000])
-def test_the_versions_of_a_key_come_page_by_page(filled: Desk, rows_max: int) -> None:
+def test_the_versions_of_a_key_come_page_by_page(filled: HistoryHarness, rows_max: int) -> None:
     """Planted bug: the row that did not fit is missing in the next page."""
     oldest = filled.engine.history.extent.oldest
     for key in KEYS:
@@ -207,7 +207,7 @@ def test_the_versions_of_a_key_come_page_by_page(filled: Desk, rows_max: int) ->
 
 @pytest.mark.parametrize("rows_max", [1, 3, 1_000])
 @pytest.mark.parametrize("prefix", [b"", b"b/", b"b", b"c\xff", b"none"])
-def test_the_differences_are_those_of_the_two_states(filled: Desk, prefix: bytes, rows_max: int) -> None:
+def test_the_differences_are_those_of_the_two_states(filled: HistoryHarness, prefix: bytes, rows_max: int) -> None:
     """Planted bugs: a key that was dropped from a page and never comes; one of another prefix that comes, too."""
     oldest, current = filled.engine.history.extent.oldest, len(filled.states) - 1
     for begin, until in ((oldest - 1, current), (oldest + 5, oldest + 20), (current - 1, current), (current, current)):
@@ -228,27 +228,27 @@ def test_the_differences_are_those_of_the_two_states(filled: Desk, prefix: bytes
             assert after == filled.states[until].get(key)
 
 
-def test_the_present_state_tells_what_a_key_is_bound_to(desk: Desk) -> None:
+def test_the_present_state_tells_what_a_key_is_bound_to(desk: HistoryHarness) -> None:
     desk.write({b"a": b"1"})
     engine = desk.engine
     engine.write({b"a": (b"2", 2, 5_000, 0)}, AppliedPosition(2, 2, 1_000), events=[(2, 1_002, [b"a", b"2"])])
     assert desk.ask(ipc.DIFFERENCES, b"", b"", 1).rows == [[b"a", [b"1", 1], [b"2", 2, 5_000, 0]]]
 
 
-def test_keys_of_the_cluster_itself_are_never_told(desk: Desk) -> None:
+def test_keys_of_the_cluster_itself_are_never_told(desk: HistoryHarness) -> None:
     """The hashes of tokens are among them. Planted bug: the range of all keys without its end."""
     desk.write({limits.TOKENS_KEY: b"secret", b"a": b"1"})
     assert [row[0] for row in desk.ask(ipc.DIFFERENCES, b"", b"", 0).rows] == [b"a"]
 
 
-def switch_times(desk: Desk, behind_ms: int, least_ms: int) -> None:
+def switch_times(desk: HistoryHarness, behind_ms: int, least_ms: int) -> None:
     """As kv/recorded_time.py does from the next revision on."""
     index, revision, clock_ms = desk.engine.position()
     row = {rows.time_from(revision + 1): rows.TimeRow(behind_ms, least_ms).packed()}
     desk.engine.write({}, AppliedPosition(index + 1, revision, clock_ms), row)
 
 
-def moment(desk: Desk, time_ms: int) -> Any:
+def moment(desk: HistoryHarness, time_ms: int) -> Any:
     """The revision; or a list, of the first one whose time is known, and that time."""
     told = desk.ask(ipc.REVISION_AT_TIME, b"", b"", time_ms)
     return told.rows[0][0] if told.rows else told.next
@@ -259,7 +259,7 @@ def test_a_time_names_the_last_revision_that_is_not_later(tmp_path: Path) -> Non
     takes the times of another leader's clock.
     """
     engine = Engine(tmp_path / "db", settings(revisions=50))
-    desk = Desk(engine)
+    desk = HistoryHarness(engine)
     assert moment(desk, 5_000) is None
     for _ in range(4):
         desk.write({b"a": b"1"}, {b"b": b"1"}, {b"a": None})
@@ -286,7 +286,7 @@ def test_a_time_names_the_last_revision_that_is_not_later(tmp_path: Path) -> Non
     engine.close()
 
 
-def test_a_time_about_which_the_clocks_of_leaders_disagree_is_refused(desk: Desk) -> None:
+def test_a_time_about_which_the_clocks_of_leaders_disagree_is_refused(desk: HistoryHarness) -> None:
     """Planted bug: a leader was six hours ahead for a moment, and what was written afterwards has no time of its own
     until then. So the answer is the state from before.
     """
@@ -304,7 +304,7 @@ def test_a_time_about_which_the_clocks_of_leaders_disagree_is_refused(desk: Desk
 
 
 @pytest.mark.sources
-def test_no_search_passes_over_what_was_deleted(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_search_passes_over_what_was_deleted(desk: HistoryHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """RocksDB visits deleted rows one by one. Planted bugs: to look for a deleted key in the view goes on through all
     that were deleted behind it; a walk back leaves the history, where everything trimmed was.
     """
@@ -329,7 +329,7 @@ def test_no_search_passes_over_what_was_deleted(desk: Desk, monkeypatch: pytest.
     view.close()
 
 
-def test_large_values_make_small_pages(desk: Desk) -> None:
+def test_large_values_make_small_pages(desk: HistoryHarness) -> None:
     for number in range(6):
         desk.write({b"k%d" % number: bytes(ANSWER_BYTES_MAX // 2)})
     start, found = b"", []
@@ -346,7 +346,7 @@ def test_large_values_make_small_pages(desk: Desk) -> None:
 def test_a_question_is_divided_into_turns_and_keeps_its_state(tmp_path: Path) -> None:
     """What is written and trimmed meanwhile changes no answer. Planted bug: the whole history in one turn."""
     engine = Engine(tmp_path / "db", settings(revisions=5_000))
-    desk = Desk(engine)
+    desk = HistoryHarness(engine)
     desk.write({b"a": b"old"})
     for _ in range(4_000):
         desk.write({b"b": b"x"})
@@ -366,7 +366,7 @@ def test_a_question_is_divided_into_turns_and_keeps_its_state(tmp_path: Path) ->
     engine.close()
 
 
-def test_a_question_that_nobody_waits_for_ends(desk: Desk) -> None:
+def test_a_question_that_nobody_waits_for_ends(desk: HistoryHarness) -> None:
     desk.write({b"a": b"1"})
     desk.past.begin(HistoryQuery(0, 0, 5, b"api", 7, 1, ipc.VALUE, b"b", b"b\x00", 0, ipc.NOW, 1))
     desk.past.advance(5)
@@ -374,7 +374,7 @@ def test_a_question_that_nobody_waits_for_ends(desk: Desk) -> None:
     assert desk.answers == []
 
 
-def test_with_too_many_questions_the_next_is_refused(desk: Desk) -> None:
+def test_with_too_many_questions_the_next_is_refused(desk: HistoryHarness) -> None:
     desk.write({b"a": b"1"})
     for _ in range(QUERIES_MAX + 1):
         desk.begin(ipc.VALUE, b"b", b"b\x00", 0)

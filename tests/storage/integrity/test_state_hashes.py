@@ -56,7 +56,7 @@ def test_it_can_be_turned_off_and_takes_turns(tmp_path: Path) -> None:
     hashes.begin(0)
     hashes.advance(0)
     hashes.advance(1)  # too early for the next slice
-    hashes.begin(1)  # one is under way
+    hashes.begin(1)  # one is in progress
     assert (off.statistics(), hashes.statistics()) == ([], [])
     for second in range(1, 10):
         hashes.advance(second * NS_PER_S)

@@ -31,7 +31,7 @@ class Changes(NamedTuple):
         return [revision for revision, _, _ in self.events]
 
 
-class Desk:
+class PollHarness:
     def __init__(self, path: Path) -> None:
         self.engine = open_engine(path)
         self.answers: list[tuple[bytes, int, Changes]] = []
@@ -75,13 +75,13 @@ def put(key: bytes, value: bytes) -> commands.Command:
 
 
 @pytest.fixture
-def desk(tmp_path: Path) -> Iterator[Desk]:
-    made = Desk(tmp_path / "db")
+def desk(tmp_path: Path) -> Iterator[PollHarness]:
+    made = PollHarness(tmp_path / "db")
     yield made
     made.engine.close()
 
 
-def test_what_is_there_is_answered_at_once(desk: Desk) -> None:
+def test_what_is_there_is_answered_at_once(desk: PollHarness) -> None:
     desk.apply(put(b"a", b"1"), put(b"b", b"2"), commands.delete([b"a", b"none"]))
     desk.ask(1)
     desk.ask(3, batch=2)
@@ -91,7 +91,7 @@ def test_what_is_there_is_answered_at_once(desk: Desk) -> None:
     ]  # fmt: skip
 
 
-def test_what_comes_next_is_answered_when_it_is_applied_and_not_before(desk: Desk) -> None:
+def test_what_comes_next_is_answered_when_it_is_applied_and_not_before(desk: PollHarness) -> None:
     """Planted bug: answering whoever waits whenever anything is applied; it asks again, in vain, for every entry."""
     desk.ask(1, batch=1)
     desk.ask(2, batch=2)
@@ -106,7 +106,7 @@ def test_what_comes_next_is_answered_when_it_is_applied_and_not_before(desk: Des
     assert desk.answered() == []
 
 
-def test_at_its_deadline_it_is_answered_with_nothing(desk: Desk) -> None:
+def test_at_its_deadline_it_is_answered_with_nothing(desk: PollHarness) -> None:
     desk.apply(put(b"a", b"1"))
     desk.ask(2, deadline_ns=10)
     assert desk.polls.next_ns == 10
@@ -119,7 +119,7 @@ def test_at_its_deadline_it_is_answered_with_nothing(desk: Desk) -> None:
     assert desk.answered() == [Changes(1, 1, 1, [])]
 
 
-def test_what_was_trimmed_is_told_at_once_and_nothing_is_sent(desk: Desk) -> None:
+def test_what_was_trimmed_is_told_at_once_and_nothing_is_sent(desk: PollHarness) -> None:
     """Planted bug: sending from the oldest on what is there; the gap is then for the client to notice."""
     desk.apply(*(put(b"a", b"%d" % number) for number in range(5)))
     index, revision, clock_ms = desk.engine.position()
@@ -133,7 +133,7 @@ def test_what_was_trimmed_is_told_at_once_and_nothing_is_sent(desk: Desk) -> Non
     assert desk.answered() == [Changes(1, 106, 106, [[106, 50, [b"a", b"new"]]])]
 
 
-def test_it_comes_in_pages_of_the_bytes_asked_for_and_never_of_more_than_a_row(desk: Desk) -> None:
+def test_it_comes_in_pages_of_the_bytes_asked_for_and_never_of_more_than_a_row(desk: PollHarness) -> None:
     for number in range(6):
         desk.apply(put(b"%d" % number, bytes(400_000)))
     desk.ask(1, bytes_max=1)
@@ -142,7 +142,7 @@ def test_it_comes_in_pages_of_the_bytes_asked_for_and_never_of_more_than_a_row(d
     assert [changes.revisions for changes in desk.answered()] == [[1], [2, 3], [2, 3]]
 
 
-def test_only_a_few_wait_at_a_time(desk: Desk) -> None:
+def test_only_a_few_wait_at_a_time(desk: PollHarness) -> None:
     """Planted bugs: keeping all; whoever asks again and again without waiting fills the memory. Answering the one that
     is too many: when the others are of watches that ended, the one that lives asks again at once, and again.
     """
@@ -154,7 +154,7 @@ def test_only_a_few_wait_at_a_time(desk: Desk) -> None:
     assert [changes.batch for changes in desk.answered()] == list(range(1, POLLS_MAX + 1))
 
 
-def test_a_predecessor_is_not_answered_any_more(desk: Desk) -> None:
+def test_a_predecessor_is_not_answered_any_more(desk: PollHarness) -> None:
     desk.ask(1, batch=1, instance_id=6)
     desk.ask(1, batch=2, instance_id=7)
     desk.ask(1, batch=3, instance_id=7)

@@ -43,7 +43,7 @@ class Page(NamedTuple):
         return [key for key, _, _ in self.rows]
 
 
-class Desk:
+class ScanHarness:
     """Scans over an engine, at a time that the test sets."""
 
     def __init__(self, engine: Engine) -> None:
@@ -76,7 +76,7 @@ class Desk:
         self.scans.begin(scan, self.now_ns)
 
     def turns(self) -> int:
-        """Until nothing is under way; how many it took."""
+        """Until nothing is in progress; how many it took."""
         turns = 0
         while self.scans.busy:
             self.scans.advance(self.now_ns)
@@ -115,8 +115,8 @@ def engine(tmp_path: Path) -> Iterator[Engine]:
 
 
 @pytest.fixture
-def desk(engine: Engine) -> Iterator[Desk]:
-    made = Desk(engine)
+def desk(engine: Engine) -> Iterator[ScanHarness]:
+    made = ScanHarness(engine)
     yield made
     made.scans.close()
 
@@ -131,7 +131,7 @@ def fill(engine: Engine, changes: Changes) -> None:
 
 
 @pytest.mark.parametrize("flags", [0, ipc.REVERSE])
-def test_a_page_ends_at_its_last_row_and_says_whether_there_are_more(desk: Desk, flags: int) -> None:
+def test_a_page_ends_at_its_last_row_and_says_whether_there_are_more(desk: ScanHarness, flags: int) -> None:
     """Planted bug: `more` whenever the page is full; a client asks once more for nothing."""
     fill(desk.engine, number_keys(5))
     keys = sorted(number_keys(5), reverse=bool(flags))
@@ -142,7 +142,7 @@ def test_a_page_ends_at_its_last_row_and_says_whether_there_are_more(desk: Desk,
     assert [(len(page.keys), page.more) for page in desk.pages(keys_max=4, flags=flags)] == [(4, True), (1, False)]
 
 
-def test_an_empty_range_is_one_empty_page(desk: Desk) -> None:
+def test_an_empty_range_is_one_empty_page(desk: ScanHarness) -> None:
     assert desk.page() == Page(1, 0, 0, 0, [], False, 0)
     fill(desk.engine, {b"b": (b"1", 1)})
     for start, end in ((b"c", b""), (b"", b"b"), (b"b", b"b"), (b"c", b"a"), (b"b\0", b"c")):
@@ -151,7 +151,7 @@ def test_an_empty_range_is_one_empty_page(desk: Desk) -> None:
             assert (page.rows, page.more, page.found) == ([], False, 0), (start, end, flags)
 
 
-def test_a_prefix_ends_where_the_next_one_begins_and_the_last_with_the_data(desk: Desk) -> None:
+def test_a_prefix_ends_where_the_next_one_begins_and_the_last_with_the_data(desk: ScanHarness) -> None:
     """Keys of any bytes, up to those next to other kinds of rows."""
     keys = [b"\0", b"a", b"a/", b"a/1", b"a/\xff", b"a0", b"\xfe", b"\xff", b"\xff\0", b"\xff\xff", b"\xff" * 40]
     desk.engine.write(
@@ -169,7 +169,7 @@ def test_a_prefix_ends_where_the_next_one_begins_and_the_last_with_the_data(desk
 
 
 @pytest.mark.parametrize("flags", [0, ipc.REVERSE])
-def test_a_page_has_its_bytes_at_most_or_one_row(desk: Desk, flags: int) -> None:
+def test_a_page_has_its_bytes_at_most_or_one_row(desk: ScanHarness, flags: int) -> None:
     """Planted bug: counting rows only; a page of large values is larger than a message may be."""
     sizes = [10, PAGE_BYTES - 100, 200, PAGE_BYTES * 3, 1, 1, PAGE_BYTES, 5]
     fill(desk.engine, {b"%d" % number: (bytes(size), 1) for number, size in enumerate(sizes)})
@@ -181,7 +181,7 @@ def test_a_page_has_its_bytes_at_most_or_one_row(desk: Desk, flags: int) -> None
     assert seen == sorted((b"%d" % number for number in range(len(sizes))), reverse=bool(flags))
 
 
-def test_keys_only_and_deadlines(desk: Desk) -> None:
+def test_keys_only_and_deadlines(desk: ScanHarness) -> None:
     changes: Changes = {
         b"plain": (b"1", 5), b"short": (b"2", 6, 1_234, 0), b"leased": (b"3", 7, 0, 99), b"large": (bytes(1 << 20), 8),
     }  # fmt: skip
@@ -193,7 +193,7 @@ def test_keys_only_and_deadlines(desk: Desk) -> None:
     assert desk.engine.read(list(changes)) == list(changes.values())
 
 
-def test_only_what_was_written_since(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_what_was_written_since(desk: ScanHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """The last page says so, though rows that are not wanted follow."""
     monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
     fill(desk.engine, {b"%03d" % number: (b"v", number) for number in range(100)})
@@ -208,7 +208,7 @@ def test_only_what_was_written_since(desk: Desk, monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("flags", [0, ipc.REVERSE, ipc.KEYS_ONLY])
-def test_all_pages_show_one_instant_however_much_is_written(desk: Desk, flags: int) -> None:
+def test_all_pages_show_one_instant_however_much_is_written(desk: ScanHarness, flags: int) -> None:
     """Planted bug: pages that are read from the state as it is now. Keys that moved are there twice, or not at all."""
     source = random.Random(3)
     before: Changes = {b"%04d" % number: (b"old", 1) for number in range(0, 2_000, 2)}
@@ -249,7 +249,7 @@ def test_pages_are_what_sorting_gives(
     """Slices, pages and filters in every combination; slices of three keys, so that all borders meet."""
     monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", 3)
     engine = open_engine(tmp_path_factory.mktemp("db"))
-    desk = Desk(engine)
+    desk = ScanHarness(engine)
     try:
         revisions = {key: sum(key) % 5 for key in keys}
         fill(engine, {key: (key, revision) for key, revision in revisions.items()})
@@ -270,7 +270,7 @@ def test_pages_are_what_sorting_gives(
 
 @pytest.mark.parametrize("flags", [0, ipc.KEYS_ONLY, ipc.REVERSE])
 def test_rows_that_are_rare_are_looked_for_in_pages_of_a_second(
-    desk: Desk, monkeypatch: pytest.MonkeyPatch, flags: int
+    desk: ScanHarness, monkeypatch: pytest.MonkeyPatch, flags: int
 ) -> None:
     """Planted bugs: a page that must have rows: over a large range every question ends at its deadline, without an
     answer. And a next page that begins behind the last row: the same keys are looked at again for ever.
@@ -302,7 +302,9 @@ def test_rows_that_are_rare_are_looked_for_in_pages_of_a_second(
     assert desk.answers[0].more, "half of the time until the deadline"
 
 
-def test_a_count_takes_many_turns_and_pages_are_served_in_between(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_count_takes_many_turns_and_pages_are_served_in_between(
+    desk: ScanHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Planted bug: counting in one go; nobody else is answered before it has ended."""
     monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", 50)
     fill(desk.engine, number_keys(1_000))
@@ -315,7 +317,7 @@ def test_a_count_takes_many_turns_and_pages_are_served_in_between(desk: Desk, mo
     assert counted == Page(1, 1, 1, 0, [], False, 1_000)
 
 
-def test_a_count_is_of_the_instant_it_began(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_count_is_of_the_instant_it_began(desk: ScanHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
     fill(desk.engine, number_keys(100))
     desk.begin(flags=ipc.COUNT_ONLY)
@@ -325,7 +327,7 @@ def test_a_count_is_of_the_instant_it_began(desk: Desk, monkeypatch: pytest.Monk
     assert [page.found for page in desk.answers] == [100]
 
 
-def test_an_unknown_view_is_told(desk: Desk) -> None:
+def test_an_unknown_view_is_told(desk: ScanHarness) -> None:
     fill(desk.engine, number_keys(3))
     assert desk.page(view=99, flags=ipc.KEEP) == Page(1, 1, 1, ipc.NO_VIEW, [], False, 0)
     view = desk.page(keys_max=1, flags=ipc.KEEP).view
@@ -336,7 +338,7 @@ def test_an_unknown_view_is_told(desk: Desk) -> None:
     assert desk.counters.scans_refused_total == 2
 
 
-def test_a_view_is_kept_only_if_it_is_asked_for_and_something_is_left(desk: Desk) -> None:
+def test_a_view_is_kept_only_if_it_is_asked_for_and_something_is_left(desk: ScanHarness) -> None:
     fill(desk.engine, number_keys(3))
     assert desk.page(keys_max=1).view == 0
     assert desk.page(flags=ipc.KEEP).view == 0
@@ -346,7 +348,7 @@ def test_a_view_is_kept_only_if_it_is_asked_for_and_something_is_left(desk: Desk
     assert desk.scans.statistics()["views"] == 0
 
 
-def test_an_idle_view_is_dropped_and_one_in_use_is_not(desk: Desk) -> None:
+def test_an_idle_view_is_dropped_and_one_in_use_is_not(desk: ScanHarness) -> None:
     fill(desk.engine, number_keys(10))
     idle, used = (desk.page(keys_max=1, flags=ipc.KEEP).view for _ in range(2))
     for second in (20, 40):
@@ -357,7 +359,7 @@ def test_an_idle_view_is_dropped_and_one_in_use_is_not(desk: Desk) -> None:
     assert desk.scans.statistics()["views_dropped_total"] == 1
 
 
-def test_a_view_that_is_always_in_use_is_dropped_when_it_is_old(desk: Desk) -> None:
+def test_a_view_that_is_always_in_use_is_dropped_when_it_is_old(desk: ScanHarness) -> None:
     """Planted bug: one page every 29 s keeps all that is deleted or written over on the disk, for ever."""
     fill(desk.engine, number_keys(1_000))
     page = desk.page(keys_max=1, flags=ipc.KEEP)
@@ -370,7 +372,7 @@ def test_a_view_that_is_always_in_use_is_dropped_when_it_is_old(desk: Desk) -> N
     assert desk.page(view=page.view, keys_max=1, flags=ipc.KEEP).view == ipc.NO_VIEW
 
 
-def test_no_view_is_kept_while_the_disk_is_full(desk: Desk) -> None:
+def test_no_view_is_kept_while_the_disk_is_full(desk: ScanHarness) -> None:
     """Planted bug: what compactions cannot delete for the sake of views keeps the disk full."""
     fill(desk.engine, number_keys(10))
     page = desk.page(keys_max=1, flags=ipc.KEEP)
@@ -380,7 +382,7 @@ def test_no_view_is_kept_while_the_disk_is_full(desk: Desk) -> None:
     assert desk.page(view=page.view, keys_max=1, flags=ipc.KEEP).view == ipc.NO_VIEW
 
 
-def test_one_view_too_many_takes_the_place_of_the_idlest_or_is_refused(desk: Desk) -> None:
+def test_one_view_too_many_takes_the_place_of_the_idlest_or_is_refused(desk: ScanHarness) -> None:
     """Planted bug: the limit forgotten; views pile up, each with memory of its own."""
     fill(desk.engine, number_keys(10))
     views = []
@@ -399,7 +401,7 @@ def test_one_view_too_many_takes_the_place_of_the_idlest_or_is_refused(desk: Des
 
 
 def test_views_that_keep_much_memory_make_room_for_each_other(engine: Engine) -> None:
-    desk = Desk(engine)
+    desk = ScanHarness(engine)
     desk.scans = ScanScheduler(engine, desk.counters, desk._reply, FIRST_VIEW, 1, lambda: True)
     fill(engine, number_keys(1_000))
     first = desk.page(keys_max=1, flags=ipc.KEEP).view
@@ -413,7 +415,7 @@ def test_views_that_keep_much_memory_make_room_for_each_other(engine: Engine) ->
     desk.scans.close()
 
 
-def test_a_scan_past_its_deadline_is_given_up(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_scan_past_its_deadline_is_given_up(desk: ScanHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
     fill(desk.engine, number_keys(100))
     view = desk.page(keys_max=1, flags=ipc.KEEP).view
@@ -429,7 +431,7 @@ def test_a_scan_past_its_deadline_is_given_up(desk: Desk, monkeypatch: pytest.Mo
     assert desk.scans.statistics()["views"] == 1, "who asked for a page of the one that was there may ask again"
 
 
-def test_a_released_view_serves_the_scan_that_is_using_it(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_released_view_serves_the_scan_that_is_using_it(desk: ScanHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
     fill(desk.engine, number_keys(100))
     view = desk.page(keys_max=1, flags=ipc.KEEP).view
@@ -440,7 +442,7 @@ def test_a_released_view_serves_the_scan_that_is_using_it(desk: Desk, monkeypatc
     assert [(len(page.rows), page.more, page.view) for page in desk.answers] == [(50, True, 0)]
 
 
-def test_too_many_scans_at_once_are_refused(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_scans_at_once_are_refused(desk: ScanHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scans_module, "_SCANS_MAX", 2)
     for _ in range(3):
         desk.begin()
@@ -457,7 +459,7 @@ def test_a_damaged_block_is_no_end(tmp_path: Path, flags: int) -> None:
     file = max(sst_files(tmp_path / "db"), key=lambda sst: sst.stat().st_size)
     flip_byte(file, file.stat().st_size // 3)
     engine = open_engine(tmp_path / "db")
-    desk = Desk(engine)
+    desk = ScanHarness(engine)
     with pytest.raises(CorruptData):
         list(desk.pages(flags=flags))
     desk.scans.close()

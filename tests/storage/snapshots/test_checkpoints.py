@@ -33,7 +33,7 @@ pytestmark = pytest.mark.sources
 NEVER_MS = 3_600_000
 
 
-class Bench:
+class CheckpointHarness:
     """An engine, its flusher, and checkpoints of it; the test turns the loop."""
 
     def __init__(self, directory: Path, disk_space: DiskSpace) -> None:
@@ -66,8 +66,8 @@ class Bench:
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Iterator[Bench]:
-    made = Bench(tmp_path, plenty_of_room(tmp_path))
+def bench(tmp_path: Path) -> Iterator[CheckpointHarness]:
+    made = CheckpointHarness(tmp_path, plenty_of_room(tmp_path))
     yield made
     made.close()
 
@@ -76,7 +76,7 @@ def names(directory: Path) -> list[str]:
     return sorted(path.name for path in directory.iterdir()) if directory.exists() else []
 
 
-def test_an_empty_database_has_a_checkpoint_too(bench: Bench) -> None:
+def test_an_empty_database_has_a_checkpoint_too(bench: CheckpointHarness) -> None:
     bench.ask("first")
     assert bench.turn_until_answered() == [ipc.CHECKPOINT_REPLY, 7, 1, True, "first", 0, 0]
     directory = bench.directory / "checkpoints" / "first"
@@ -87,7 +87,7 @@ def test_an_empty_database_has_a_checkpoint_too(bench: Bench) -> None:
     copy.close()
 
 
-def test_the_position_told_is_exactly_that_of_the_copy(bench: Bench) -> None:
+def test_the_position_told_is_exactly_that_of_the_copy(bench: CheckpointHarness) -> None:
     """Writes come in all the time.
 
     Planted bug: telling the position at which the checkpoint was asked for; entries would be applied twice.
@@ -115,7 +115,7 @@ def test_the_position_told_is_exactly_that_of_the_copy(bench: Bench) -> None:
 
 
 def test_nearly_everything_is_flushed_before_the_loop_stands_still(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
+    bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bug: no flush before the checkpoint, which then flushes the whole memtable in the loop."""
     unflushed: list[int] = []
@@ -134,7 +134,7 @@ def test_nearly_everything_is_flushed_before_the_loop_stands_still(
 
 
 def test_while_it_would_have_to_wait_for_compactions_it_is_not_begun(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
+    bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """RocksDB lets a checkpoint wait until level 0 has room for another file. Planted bug: the process stands still
     meanwhile, is killed for its silence, and is ordered to make it again.
@@ -156,7 +156,7 @@ def test_while_it_would_have_to_wait_for_compactions_it_is_not_begun(
     assert bench.turn_until_answered()[3]
 
 
-def test_several_are_made_one_after_the_other_and_too_many_are_refused(bench: Bench) -> None:
+def test_several_are_made_one_after_the_other_and_too_many_are_refused(bench: CheckpointHarness) -> None:
     for number in range(checkpoints._REQUESTS_MAX + 1):
         bench.ask(f"c{number}", batch=number)
     assert bench.answers == [[ipc.CHECKPOINT_REPLY, 7, 8, False, "8 checkpoints are waiting to be made already", 0, 0]]
@@ -167,14 +167,14 @@ def test_several_are_made_one_after_the_other_and_too_many_are_refused(bench: Be
 
 
 @pytest.mark.parametrize("name", ["", "..", "../up", "a/b", "a.b", "making.x", "x" * 200])
-def test_only_plain_names_are_taken(bench: Bench, name: str) -> None:
+def test_only_plain_names_are_taken(bench: CheckpointHarness, name: str) -> None:
     bench.ask(name)
     assert bench.answers[0][3] is False
     assert "cannot be the name" in bench.answers[0][4]
     assert not bench.checkpoints.busy
 
 
-def test_a_name_is_used_once(bench: Bench) -> None:
+def test_a_name_is_used_once(bench: CheckpointHarness) -> None:
     bench.ask("one")
     bench.turn_until_answered()
     bench.ask("one", batch=2)
@@ -193,7 +193,7 @@ def test_what_a_predecessor_left_unfinished_is_removed(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("error", [IoFailed("No space left on device"), OSError(28, "No space left on device")])
 def test_a_failure_is_answered_and_leaves_nothing(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch, error: Exception
+    bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     def fail(_engine: Engine, path: Path) -> AppliedPosition:
         path.mkdir()
@@ -212,7 +212,9 @@ def test_a_failure_is_answered_and_leaves_nothing(
     assert bench.turn_until_answered(2)[3] is True
 
 
-def test_a_failure_to_seal_is_answered_and_leaves_nothing(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failure_to_seal_is_answered_and_leaves_nothing(
+    bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(*_arguments: object) -> None:
         raise OSError(28, "No space left on device", "manifest.json.new")
 
@@ -224,7 +226,7 @@ def test_a_failure_to_seal_is_answered_and_leaves_nothing(bench: Bench, monkeypa
     assert names(bench.directory / "checkpoints") == []
 
 
-def test_closing_waits_for_no_long_hashing(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closing_waits_for_no_long_hashing(bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """A stop has a deadline. What was given up has no manifest, and goes at the next start.
 
     Planted bug: waiting for the sealing to its end.
@@ -250,7 +252,7 @@ def test_closing_waits_for_no_long_hashing(bench: Bench, monkeypatch: pytest.Mon
     assert names(bench.directory / "checkpoints") == []
 
 
-def test_damage_that_is_met_is_no_mere_failure(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_damage_that_is_met_is_no_mere_failure(bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(_engine: Engine, _path: Path) -> AppliedPosition:
         raise CorruptData("000012.sst")
 
@@ -261,7 +263,7 @@ def test_damage_that_is_met_is_no_mere_failure(bench: Bench, monkeypatch: pytest
 
 
 def test_without_room_it_is_refused_at_once(tmp_path: Path) -> None:
-    made = Bench(tmp_path, FullDisk(tmp_path, 1_000))
+    made = CheckpointHarness(tmp_path, FullDisk(tmp_path, 1_000))
     made.engine.write({b"a": (b"1", 1)}, AppliedPosition(1, 1, 1))
     made.ask("one")
     assert made.turn_until_answered()[3:] == [False, "less than 1000 bytes are free on the disk", 0, 0]

@@ -4,9 +4,9 @@ Authentication maps a token to a `Principal`, which holds the node restricted to
 (authorized_node.py).
 
 All tokens are stored in one value of the replicated state (token_table.py), and this module caches the copy that was
-read last. Storage marks each change in shared memory before it replies to any request (wire/applied.py), so one check
-of that value's mark shows whether the copy is current: a revoked token stops working on every node that has applied the
-revocation. If the mark has moved, the tokens are first read from storage again.
+read last. Storage marks each change in shared memory before it replies to any request (wire/applied_table.py), so one
+check of that value's mark shows whether the copy is current: a revoked token stops working on every node that has
+applied the revocation. If the mark has moved, the tokens are first read from storage again.
 
 A node without contact to a leader cannot learn of revocations, so it accepts no token after `security.cut_off_ms`. The
 root token cannot be revoked, so it still works for the requests that an operator needs to diagnose and repair such a

@@ -196,7 +196,7 @@ class BackupManager:
         Raises Busy while BACKUPS_MAX backups are running, Unavailable, or another Rejected.
         """
         if len(self._names) >= BACKUPS_MAX:
-            raise Busy(f"{BACKUPS_MAX} backups are under way on this node already")
+            raise Busy(f"{BACKUPS_MAX} backups are in progress on this node already")
         name = PREFIX + secrets.token_hex(8)
         self._names.add(name)
         try:

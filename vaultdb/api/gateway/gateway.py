@@ -127,7 +127,7 @@ class Gateway(AwaitableKeys):
             is_busy=lambda: self.operations > 0,
             watches_max=min(limits.WATCHES_MAX, settings.connections_max * 3 // 4),
         )
-        self._admin_limit = ConcurrencyLimit(ADMIN_REQUESTS_MAX, "requests about the members are under way")
+        self._admin_limit = ConcurrencyLimit(ADMIN_REQUESTS_MAX, "requests about the members are in progress")
         self._digest_limit = ConcurrencyLimit(DIGESTS_MAX, "state hashes are being computed")
         self.closed = False
         self._handlers: dict[int, Callable[..., None]] = {
@@ -322,7 +322,7 @@ class Gateway(AwaitableKeys):
             return partial(Unavailable, "this node is stopping")
         operations = self.operations
         if operations + count > limits.API_REQUESTS_MAX:
-            return partial(Busy, f"{limits.API_REQUESTS_MAX} operations are under way already")
+            return partial(Busy, f"{limits.API_REQUESTS_MAX} operations are in progress already")
         if operations >= self._operations_max:
             return partial(Busy, "this node has more to do than it gets done in time")
         return None

@@ -31,7 +31,7 @@ class HistoryClient:
         self._storage = storage
         self._reads = reads
         self._timeout_ms = timeout_ms
-        self._limit = ConcurrencyLimit(QUERIES_MAX, "questions about the past are under way on this node")
+        self._limit = ConcurrencyLimit(QUERIES_MAX, "history queries are in progress on this node")
 
     async def read(self, spec: HistorySpec) -> HistoryResult:
         """Read an earlier value of a key, the list of its versions, or the differences in a range between two
@@ -130,7 +130,7 @@ def _check(spec: HistorySpec, found: HistoryReply) -> None:
     discarded.
     """
     if found.is_busy:
-        raise Busy("too many questions about the past are under way on this node already")
+        raise Busy("too many history queries are in progress on this node already")
     if spec.what == ipc.REVISION_AT_TIME:
         return
     latest = max(spec.revision, spec.until)

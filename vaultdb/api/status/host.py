@@ -64,7 +64,7 @@ WRITES_MIN = 100
 SLOW_MS = 1_000
 
 
-class SlowWrites:
+class SlowWriteDetector:
     """Tracks the 99th percentile of write latency over the last minute, and since when it has been too high."""
 
     def __init__(self) -> None:
@@ -151,7 +151,7 @@ class HostMonitor:
         self._expiring_tokens = expiring_tokens
         self._disk = DiskTrend(node.config.disk.reserve_bytes)
         self._writes = writes
-        self._slow_writes = SlowWrites()
+        self._slow_writes = SlowWriteDetector()
         self._backup = LastBackup(node.config.backup, loop)
         self._next_sample_ns = 0
 

@@ -100,7 +100,7 @@ METRIC_FIELDS = (
     MetricField("vaultdb_reads_total", "api.reads_total", "Reads of one key that clients asked this node for."),
     MetricField("vaultdb_cached_reads_total", "api.cached_reads",
         "Reads of one key that the api answered from its cache."),
-    MetricField("vaultdb_operations", "api.operations", "Writes and reads of one key that are under way."),
+    MetricField("vaultdb_operations", "api.operations", "Writes and reads of one key that are in progress."),
     MetricField("vaultdb_watches", "api.watches", "Open watches."),
     MetricField("vaultdb_scans", "api.scans", "Scans that are being streamed."),
     MetricField("vaultdb_connections", "api.connections", "Open HTTP connections."),
@@ -176,7 +176,7 @@ def _findings(status: Fields) -> Iterator[Metric]:
     )
     yield _metric(
         "vaultdb_finding",
-        "1 for each finding that this node has without asking the others; see docs/health.md.",
+        "1 for each finding that this node has without asking the others; see docs/operating/health.md.",
         [({"code": one.code, "severity": one.severity, "member": one.node, "part": one.part}, 1) for one in findings],
     )
     names = {row["id"]: row["name"] or str(row["id"]) for row in _field(status, "consensus.membership.members") or ()}
@@ -227,7 +227,7 @@ def _cluster(status: Fields) -> Iterator[Metric]:
 def _processes(status: Fields) -> Iterator[Metric]:
     yield _metric(
         "vaultdb_process_answers",
-        "1 for each process that told its figures in time; those of the others are missing here.",
+        "1 for each process that reported its figures in time; those of the others are missing here.",
         [({"process": name}, status.get(name) is not None) for name in ("consensus", "storage")],
     )
     rows = [({"process": row["name"]}, row) for row in status.get("processes") or ()]

@@ -85,7 +85,8 @@ def _write(path: Path, text: str, *, secure: bool, force: bool) -> None:
 def make_keys(options: ClusterOptions, names: tuple[str, ...], host: str | None, new_authority: bool) -> None:
     """Create new certificates and keys for each NODE, or for all, at the paths in the [security] section.
 
-    NODE can also be `monitor` or `client`. docs/security.md says how to switch to them while the cluster runs.
+    NODE can also be `monitor` or `client`. docs/operating/security.md says how to switch to them while the cluster
+    runs.
     """
     from vaultdb.cluster.provisioning import credentials
 

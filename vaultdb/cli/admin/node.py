@@ -114,7 +114,10 @@ def _test_alerts(configuration: Config) -> int:
         click.echo(f"{outcome.receiver}: {(outcome.fault and f'did not arrive: {outcome.fault}') or 'arrived'}")
         outcomes.append(outcome)
     if not outcomes:
-        click.echo("Error: the configuration has no receivers of alerts; docs/alerts.md shows how to add one", err=True)
+        click.echo(
+            "Error: the configuration has no receivers of alerts; docs/operating/alerts.md shows how to add one",
+            err=True,
+        )
     return 0 if outcomes and not any(outcome.fault for outcome in outcomes) else 1
 
 

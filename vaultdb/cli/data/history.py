@@ -48,7 +48,9 @@ def history(client: Client[bytes], words: tuple[str, ...], limit: int | None, as
         raise click.UsageError("Write one KEY, or purge KEY.")
     if subcommand:
         client.purge(key)
-        click.echo(f"Erased the earlier values of {key}. Copies may remain on the disks: see docs/history.md.")
+        click.echo(
+            f"Erased the earlier values of {key}. Copies may remain on the disks: see docs/developing/history.md."
+        )
         return
     changes = client.history(key, limit=limit)
     if not changes and not changes.purges:

@@ -1,4 +1,4 @@
-"""The JSON form of `vaultdb txn`: the request and the response of POST /txn (docs/writes.md).
+"""The JSON form of `vaultdb txn`: the request and the response of POST /txn (docs/developing/writes.md).
 
 The request is parsed by the server's own parser, and the resulting command is converted to the client's operations.
 """

@@ -24,8 +24,8 @@ class Bounded(NamedTuple):
 
 
 Read = Literal["linearizable", "session", "stale"] | Bounded
-"""The consistency level of a read (docs/reads.md). A read with `session` includes everything that this client wrote or
-saw, on any node.
+"""The consistency level of a read (docs/developing/reads.md). A read with `session` includes everything that this
+client wrote or saw, on any node.
 """
 
 LEVELS = ("linearizable", "session", "stale")
@@ -223,8 +223,8 @@ Request = ReadRequest | WriteRequest
 
 
 class WriteId(NamedTuple):
-    """Identifies a write across retries by its session and sequence number (docs/data-model.md). A batch uses one
-    number per operation, starting at `sequence`.
+    """Identifies a write across retries by its session and sequence number (docs/developing/data-model.md). A batch
+    uses one number per operation, starting at `sequence`.
     """
 
     session: str

@@ -203,7 +203,7 @@ def _unknown(message: str, cause: BaseException | None) -> Unknown:
     return error
 
 
-class WatchStream:
+class AsyncWatchStream:
     """The event stream of a watch on one node."""
 
     def __init__(self, connection: AsyncConnection) -> None:
@@ -356,7 +356,7 @@ class AsyncConnectionPool:
             async with asyncio.timeout_at(deadline):
                 await state.http_slots.acquire()
         except TimeoutError as error:
-            raise Unavailable(f"{HTTP_CALLS_MAX} other calls of this client are under way") from error
+            raise Unavailable(f"{HTTP_CALLS_MAX} other calls of this client are in progress") from error
         idle = state.idle.setdefault(port, deque())
         connection = None
         try:
@@ -385,9 +385,9 @@ class AsyncConnectionPool:
         deadline = asyncio.get_running_loop().time() + timeout_s
         connection = await self._connect(port, deadline)
         await connection.handshake(connection.wire.encoded(watch, None), connection.wire.is_watching, deadline)
-        return NodeReply(WatchStream(connection), 0)
+        return NodeReply(AsyncWatchStream(connection), 0)
 
-    async def receive(self, stream: WatchStream, timeout_s: float) -> Sequence[RawEvent]:
+    async def receive(self, stream: AsyncWatchStream, timeout_s: float) -> Sequence[RawEvent]:
         return await stream.receive(timeout_s)
 
     async def close(self) -> None:

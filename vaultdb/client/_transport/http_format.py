@@ -1,4 +1,6 @@
-"""Encodes the client's requests as HTTP, and decodes the responses (docs/http.md). This module does no I/O."""
+"""Encodes the client's requests as HTTP, and decodes the responses (docs/developing/http.md). This module does no
+I/O.
+"""
 
 from __future__ import annotations
 

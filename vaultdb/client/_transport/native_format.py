@@ -1,5 +1,5 @@
-"""Encodes the client's requests as VAULT.* commands in the Redis protocol, and decodes the replies (docs/protocol.md).
-This module does no I/O.
+"""Encodes the client's requests as VAULT.* commands in the Redis protocol, and decodes the replies
+(docs/developing/protocol.md). This module does no I/O.
 
 hiredis packs the commands and parses the replies, in C.
 """

@@ -26,7 +26,7 @@ def for_this_machine(data_dir: Path) -> str:
 
 
 SECURITY = """\
-[security]                          # see docs/security.md; {name} stands for the node's name
+[security]                          # see docs/operating/security.md; {name} stands for the node's name
 cert_file = "keys/{name}.crt"       # relative to this file; reloaded when they change
 key_file = "keys/{name}.key"
 ca_file = "keys/ca.crt"             # the authorities that clients trust

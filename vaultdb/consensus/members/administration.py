@@ -249,7 +249,7 @@ class AdminRequests:
             return  # the change in progress may be this one, so wait for its outcome
         if in_progress or raft.transferring != NOBODY:
             if now_ns >= request.refuse_at_ns:
-                raise ChangeRefused("another change of the members or of the leader is under way")
+                raise ChangeRefused("another change of the members or of the leader is in progress")
             return
         if (request.is_retry or request.term) and changes.reuses_node_id(request.argument, view.roster):
             # It may have been executed and then undone. The node's log id would be retired, so it could never take

@@ -42,12 +42,12 @@ _SENDERS_MAX = 256
 _FORGET_AFTER_NS = 10 * NS_PER_S
 """A refused or foreign sender is forgotten after this long without a frame from it."""
 RECOVERY_HINT = (
-    "`vaultdb recover` goes on with what one node still has, `vaultdb restore` with a backup (docs/backup.md)"
+    "`vaultdb recover` goes on with what one node still has, `vaultdb restore` with a backup (docs/operating/backup.md)"
 )
 """The advice for a cluster that has permanently lost a majority, and so can neither remove nor add members."""
 
 
-class Trust(Enum):
+class PeerTrust(Enum):
     """Says which messages this node accepts from a sender."""
 
     MEMBER = "member"
@@ -74,12 +74,12 @@ _CERTAIN = frozenset({ExclusionReason.OLD_COPY, ExclusionReason.TOO_OLD})
 They do not depend on that membership, since the format versions in use are always committed. A peer whose version
 announcement was missed repeats it when it is told; until then, its vote may be the one that is missing.
 """
-_ACCEPTED_ITEMS: dict[Trust, frozenset[type[PeerItem]]] = {
-    Trust.REQUESTS_ONLY: frozenset(
+_ACCEPTED_ITEMS: dict[PeerTrust, frozenset[type[PeerItem]]] = {
+    PeerTrust.REQUESTS_ONLY: frozenset(
         {VoteRequest, Append, Heartbeat, InstallSnapshot, Offer, TimeoutNow, Hello, VersionAnnouncement, PublicKeys}
     ),
-    Trust.IGNORED: frozenset({Hello, VersionAnnouncement}),
-    Trust.FOREIGN: frozenset(),
+    PeerTrust.IGNORED: frozenset({Hello, VersionAnnouncement}),
+    PeerTrust.FOREIGN: frozenset(),
 }
 _CAMPAIGN_ITEMS = frozenset({VoteRequest, TimeoutNow})
 """The messages that a node ignores while the cluster has excluded it, so that it neither votes nor campaigns."""
@@ -89,7 +89,7 @@ class _Assessment(NamedTuple):
     """How far a sender is trusted, and the reason to report to it if it is excluded."""
 
     sender: Sender
-    trust: Trust
+    trust: PeerTrust
     reason: ExclusionReason | None
 
 
@@ -203,14 +203,14 @@ class Admission:
 
     # Senders.
 
-    def trust_of(self, sender: Sender) -> Trust:
+    def trust_of(self, sender: Sender) -> PeerTrust:
         """Return how far `sender` is trusted. The result is cached while the sender's identity stays the same."""
         assessment = self._assessments.get(sender.src)
         if assessment is None or assessment.sender != sender or self._is_found_stale(assessment):
             if len(self._assessments) >= _SENDERS_MAX:
                 self._forget_senders()
             assessment = self._assessments[sender.src] = self._assess(sender)
-            if assessment.trust in (Trust.MEMBER, Trust.REQUESTS_ONLY):
+            if assessment.trust in (PeerTrust.MEMBER, PeerTrust.REQUESTS_ONLY):
                 self._log_ids[sender.src] = log_id_text(sender.log_id)
         return assessment.trust
 
@@ -221,14 +221,14 @@ class Admission:
         """
         self.peer_versions.on_announcement(sender, announcement)
         self._assessments.pop(sender.src, None)
-        if self.trust_of(sender) is not Trust.IGNORED:
+        if self.trust_of(sender) is not PeerTrust.IGNORED:
             check_announcement(announcement)
 
     def _is_found_stale(self, assessment: _Assessment) -> bool:
         """Return whether a sender that was trusted so far has turned out to run on an old copy of its data
         directory.
         """
-        return assessment.trust is not Trust.IGNORED and self._durable_positions.is_ahead_of(assessment.sender)
+        return assessment.trust is not PeerTrust.IGNORED and self._durable_positions.is_ahead_of(assessment.sender)
 
     def _forget_senders(self) -> None:
         """Clear the per-sender state. No cluster has this many nodes, so the ids must be made up."""
@@ -238,12 +238,12 @@ class Admission:
         self._next_notice_ns.clear()
         self._log_ids = {self._me.src: log_id_text(self._me.log_id)}
 
-    def accepts(self, trust: Trust, item: PeerItem) -> bool:
+    def accepts(self, trust: PeerTrust, item: PeerItem) -> bool:
         """Return whether `item` is accepted from a sender with this level of trust, and count it if it is not."""
-        if trust is Trust.MEMBER and self._notice is None:
+        if trust is PeerTrust.MEMBER and self._notice is None:
             return True
-        is_accepted = trust is Trust.MEMBER or type(item) in _ACCEPTED_ITEMS[trust]
-        if trust is Trust.IGNORED and type(item) is Notice and item.reason == ExclusionReason.TOO_OLD:
+        is_accepted = trust is PeerTrust.MEMBER or type(item) in _ACCEPTED_ITEMS[trust]
+        if trust is PeerTrust.IGNORED and type(item) is Notice and item.reason == ExclusionReason.TOO_OLD:
             # This only triggers a version announcement, and two nodes may each consider the other too old.
             is_accepted = True
         if self.is_silenced and type(item) in _CAMPAIGN_ITEMS:
@@ -258,10 +258,14 @@ class Admission:
         depends on a membership that is not committed yet.
         """
         assessment = self._assessments.get(sender.src)
-        if assessment is None or assessment.trust is Trust.MEMBER or now_ns < self._next_notice_ns.get(sender.src, 0):
+        if (
+            assessment is None
+            or assessment.trust is PeerTrust.MEMBER
+            or now_ns < self._next_notice_ns.get(sender.src, 0)
+        ):
             return None
         self._next_notice_ns[sender.src] = now_ns + _NOTICE_INTERVAL_NS
-        if assessment.trust is Trust.FOREIGN:
+        if assessment.trust is PeerTrust.FOREIGN:
             self._foreign[sender.src] = (sender.cluster_id, now_ns)
             ids = {"its_cluster_id": sender.cluster_id, "cluster_id": self._cluster_id}
             self._foreign_condition.report(True, now_ns, sender.src, src=sender.src, **ids)
@@ -306,23 +310,23 @@ class Admission:
         src, log_id = sender.src, log_id_text(sender.log_id)
         member = roster.members.get(src)
         if self._cluster_id and sender.cluster_id not in ("", self._cluster_id):
-            return _Assessment(sender, Trust.FOREIGN, None)
+            return _Assessment(sender, PeerTrust.FOREIGN, None)
         if self._missing_versions(sender):
-            return _Assessment(sender, Trust.IGNORED, ExclusionReason.TOO_OLD)
+            return _Assessment(sender, PeerTrust.IGNORED, ExclusionReason.TOO_OLD)
         if self._durable_positions.is_ahead_of(sender):
-            return _Assessment(sender, Trust.IGNORED, ExclusionReason.OLD_COPY)
+            return _Assessment(sender, PeerTrust.IGNORED, ExclusionReason.OLD_COPY)
         if log_id in roster.retired:
-            trust = Trust.IGNORED if log_id in self._retired else Trust.REQUESTS_ONLY
+            trust = PeerTrust.IGNORED if log_id in self._retired else PeerTrust.REQUESTS_ONLY
             return _Assessment(sender, trust, ExclusionReason.REMOVED)
         # A leader or candidate knows the cluster id once members have changed or log ids were bound.
-        newer = Trust.REQUESTS_ONLY if sender.cluster_id else Trust.IGNORED
+        newer = PeerTrust.REQUESTS_ONLY if sender.cluster_id else PeerTrust.IGNORED
         if nodes and src not in nodes:
             # A different log id may belong to a member that was added after the end of this node's log.
             was_member = member is not None and member.log_id == log_id
             return _Assessment(sender, newer, ExclusionReason.REMOVED if was_member else None)
         if member is not None and member.log_id not in ("", log_id):
             return _Assessment(sender, newer, ExclusionReason.WIPED)
-        return _Assessment(sender, Trust.MEMBER, None)
+        return _Assessment(sender, PeerTrust.MEMBER, None)
 
     def _missing_versions(self, sender: Sender) -> str:
         """Describe the format versions in use that the sender's program lacks, or return "" if it has all."""

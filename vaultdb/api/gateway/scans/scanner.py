@@ -64,7 +64,7 @@ class Scanner:
         self.cursors = CursorCodec()
         self._timeout_ms = timeout_ms
         self._page_limit = ConcurrencyLimit(PAGES_MAX, "pages are being read")
-        self._stream_limit = ConcurrencyLimit(STREAMS_MAX, "streams and counts of keys are under way on this node")
+        self._stream_limit = ConcurrencyLimit(STREAMS_MAX, "streams and counts of keys are in progress on this node")
         self.stopping = False
 
     @property

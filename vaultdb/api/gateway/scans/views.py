@@ -69,7 +69,7 @@ class ViewRegistry:
         if page.view == ipc.NO_VIEW:
             raise CursorExpired("the view of this cursor is not kept any more; begin again without it")
         if page.view < 0:
-            raise Busy("too many scans are under way on this node already")
+            raise Busy("too many scans are in progress on this node already")
         return page
 
     def on_page(self, number: int, *fields: Any) -> None:

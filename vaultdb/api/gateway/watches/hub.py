@@ -81,7 +81,7 @@ class WatchHub:
         if self.stopping:
             raise Unavailable("this node is stopping")
         if len(self._watches) + self._opening >= self._watches_max:
-            raise Busy(f"{self._watches_max} watches are under way on this node already")
+            raise Busy(f"{self._watches_max} watches are in progress on this node already")
         self._opening += 1
         try:
             watch = self._begin(spec, await self._revision(), encoder)

@@ -283,7 +283,7 @@ def _ended_response(command: Command, result: WriteResult) -> HttpResponse:
 def _kind_and_name(command: Command) -> tuple[str, str]:
     if isinstance(command, commands.LeaseGrant | commands.LeaseCommand):
         return "lease", format_lease(command.lease)
-    assert isinstance(command, commands.SessionOpen | commands.SessionCommand)
+    assert isinstance(command, commands.SessionOpen | commands.SessionControl)
     return "session", command.session.hex()
 
 

@@ -327,7 +327,7 @@ class HttpConnection(asyncio.Protocol):
         self._shared.unfinished_bytes += len(self._body) - self._charged_bytes
         self._charged_bytes = len(self._body)
         if self._shared.unfinished_bytes > limits.API_OUTBOX_BYTES_MAX:
-            raise Busy(f"bodies under way are over the limit of {limits.API_OUTBOX_BYTES_MAX} bytes")
+            raise Busy(f"bodies in progress are over the limit of {limits.API_OUTBOX_BYTES_MAX} bytes")
 
     def _dispatch_cached(self, key: bytes, cached_plan: CachedPlan, body: bytes) -> None:
         """Dispatch a request that was found in the request cache. This is the hot path of most requests."""

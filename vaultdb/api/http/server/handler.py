@@ -279,7 +279,7 @@ class HttpHandler:
         node, plan, path, _ = planned
         if not isinstance(plan, InfoPlan) or request.method == "OPTIONS":  # OPTIONS is cheap, and may have any path
             return await dispatch.execute(node, plan, request.body)
-        limit = ConcurrencyLimit(INFO_REQUESTS_MAX, f"requests for {path.decode()} are under way")
+        limit = ConcurrencyLimit(INFO_REQUESTS_MAX, f"requests for {path.decode()} are in progress")
         with self._info_limits.setdefault(path, limit):
             return await dispatch.execute(node, plan, request.body)
 

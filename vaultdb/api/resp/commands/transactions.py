@@ -60,7 +60,7 @@ async def _exec(node: Node, session: RedisSession, _: Arguments) -> Reply:
 
 COMMANDS = (
     SessionCommand("multi", "Begin a transaction", _multi, group="transactions", is_queued=False),
-    NodeCommand("exec", "Carry out the transaction", _exec, group="transactions", writes=True, is_queued=False),
+    NodeCommand("exec", "Execute the transaction", _exec, group="transactions", writes=True, is_queued=False),
     SessionCommand("discard", "Forget the transaction",
         _discard, group="transactions", is_queued=False, runs_alone=True),
     SessionCommand("unwatch", "Forget the watched keys", _unwatch, group="transactions", runs_alone=True),

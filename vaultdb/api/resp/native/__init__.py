@@ -1,4 +1,4 @@
-"""The VAULT.* commands, which offer the features that Redis lacks. docs/protocol.md specifies them.
+"""The VAULT.* commands, which offer the features that Redis lacks. docs/developing/protocol.md specifies them.
 
 reads.py, writes.py, watches.py   the commands
 exactly_once.py                   VAULT.ONCE and VAULT.IDEMPOTENT, which wrap another command

@@ -42,7 +42,7 @@ def exactly_once_commands(lookup_command: Callable[[Arguments], RedisCommand]) -
             if writes_keys and inner_plan is None and idempotency_key.key:
                 return None
             hint = "; VAULT.IDEMPOTENT takes it" if idempotency_key.session and writes_keys else ""
-            raise BadRequest(f"{inner.name.upper()} cannot be carried out exactly once{hint}")
+            raise BadRequest(f"{inner.name.upper()} cannot be executed exactly once{hint}")
 
         async def handler(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
             """Execute a wrapped command that is not a single command of the state machine: a batch, or a write that

@@ -72,7 +72,7 @@ async def _watch(node: Node, session: RedisSession, arguments: Arguments) -> Rep
     id_, options = arguments[0], grammar.parse_options(arguments[1:], _WATCH)
     if session.protocol < _PROTOCOL:
         raise BadRequest(
-            f"watches are told by pushes, which version {_PROTOCOL} of the protocol has: HELLO {_PROTOCOL}"
+            f"watches are delivered as pushes, which version {_PROTOCOL} of the protocol has: HELLO {_PROTOCOL}"
         )
     if not 1 <= len(id_) <= ID_BYTES_MAX:
         raise BadRequest(f"the id has {len(id_)} bytes; it has 1 to {ID_BYTES_MAX}")

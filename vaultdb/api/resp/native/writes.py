@@ -169,7 +169,7 @@ def plan_session(arguments: Arguments, idempotency_key: IdempotencyKey | None = 
     idempotency key, if there is one.
     """
     action, argument = arguments[0].upper(), arguments[1]
-    command: commands.SessionOpen | commands.SessionCommand
+    command: commands.SessionOpen | commands.SessionControl
     if action == b"OPEN":
         command = open_session(idempotency_key, grammar.integer("the ttl", argument))
     elif action in (b"KEEP", b"CLOSE"):
