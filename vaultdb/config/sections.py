@@ -97,7 +97,7 @@ class RaftSettings:
     """
     lease_promise_ms: Ms = 90
     """How long followers promise to vote for no other leader while reads are arriving. It can delay the replacement of
-    a dead leader by this much, and heartbeats are then sent at a third of it.
+    a dead leader by this much, and heartbeats are then sent three times in each such period.
 
     To lower `election_timeout_min_ms` below this value, first restart all nodes with a shorter promise: after a
     restart, a node withholds its vote only for `election_timeout_min_ms`.
