@@ -48,15 +48,14 @@ _NUMBER_BYTES = 4
 
 def _inherited(environment: Mapping[str, str]) -> list[object]:
     """Return the state that a fork would take from the server instead of from the calling thread."""
-    namespaces = [os.readlink(f"/proc/thread-self/ns/{kind}") for kind in ("net", "mnt")]
     variables = {name: value for name, value in environment.items() if name.startswith(_READ_AT_START)}
-    return [os.geteuid(), namespaces, variables]
+    return [os.geteuid(), os.readlink("/proc/thread-self/ns/net"), variables]
 
 
 _INHERITED = _inherited(os.environ)
 _lock = threading.Lock()
-_servers: list[tuple[subprocess.Popen[bytes], socket.socket]] = []
-"""This process's server and the connection to it, once it has been started."""
+_servers: dict[str, tuple[subprocess.Popen[bytes], socket.socket]] = {}
+"""This process's servers and the connections to them, by mount namespace. Some tests enter a new one for good."""
 
 
 def _can_fork(command: Any, options: Mapping[str, Any]) -> bool:
@@ -74,14 +73,15 @@ def _can_fork(command: Any, options: Mapping[str, Any]) -> bool:
 
 def _connection() -> socket.socket:
     """Return the connection to the server, which starts on first use and exits when the connection is closed."""
+    namespace = os.readlink("/proc/thread-self/ns/mnt")
     with _lock:
-        if not _servers:
+        if namespace not in _servers:
             ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
             with theirs:
                 server = RealPopen([sys.executable, "-m", __name__], cwd=ROOT, stdin=theirs, stdout=subprocess.DEVNULL)
-            _servers.append((server, ours))
+            _servers[namespace] = server, ours
             atexit.register(ours.close)
-        return _servers[0][1]
+        return _servers[namespace][1]
 
 
 class Popen(RealPopen):  # type: ignore[type-arg]

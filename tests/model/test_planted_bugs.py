@@ -32,6 +32,13 @@ from vaultdb.storage.history.time_search import TimeSearch
 pytestmark = pytest.mark.sources
 
 SEEDS = range(1, 41)
+FIRST_SEEDS = {
+    "a rule keeps one change too few": 4,
+    "a resumed watch gets purged values": 9,
+    "messages appear as keys": 4,
+    "two unknown states count as equal": 5,
+}
+"""Seeds that are known to find a rare bug, and are tried first to save time."""
 
 
 class Bug(NamedTuple):
@@ -90,14 +97,14 @@ BUGS = {
 }  # fmt: skip
 
 
-def find(bug: Bug, monkeypatch: pytest.MonkeyPatch) -> Failure:
+def find(bug: Bug, monkeypatch: pytest.MonkeyPatch, first_seed: int = 1) -> Failure:
     source = textwrap.dedent(inspect.getsource(bug.function))
     assert source.count(bug.right) == 1, f"{bug.function.__qualname__} has changed, so this bug must be adapted"
     defined: dict[str, Any] = {}
     exec(source.replace(bug.right, bug.wrong), bug.function.__globals__, defined)
     monkeypatch.setattr(bug.function, "__code__", defined[bug.function.__name__].__code__)
     others = [one.__name__ for one in (*READERS, *FOLLOWERS) if one.__name__ != bug.reader]
-    for seed in SEEDS:
+    for seed in sorted(SEEDS, key=lambda seed: seed != first_seed):
         try:
             run(seed, without=[*others, "revert"])  # A revert reads the past too.
         except Failure as failure:
@@ -124,4 +131,4 @@ def test_a_bug_can_still_be_planted(name: str) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert "To repeat it" in str(find(BUGS[name], monkeypatch))
+    assert "To repeat it" in str(find(BUGS[name], monkeypatch, FIRST_SEEDS.get(name, 1)))

@@ -31,7 +31,7 @@ def pages(desk: HistoryHarness, prefix: bytes, revision: int, rows_max: int) -> 
         start = told.next
 
 
-@pytest.mark.parametrize("rows_max", [1, 3, 1_000])
+@pytest.mark.parametrize("rows_max", [pytest.param(1, marks=pytest.mark.long), 3, 1_000])
 @pytest.mark.parametrize("looked_at", [2, 10_000])
 @pytest.mark.parametrize("prefix", [b"", b"b/", b"c\xff", b"none"])
 def test_a_range_is_what_it_was_at_every_revision_that_is_kept(
