@@ -20,6 +20,7 @@ import pytest
 
 from bench.harness.network import Network
 from tests.documentation.pages import blocks
+from tests.health import builders
 from tests.packaging import machines
 from tests.packaging.machines import Machine
 from tests.processes import wait_until
@@ -378,3 +379,30 @@ def test_advice_under_systemd(package: Path, tmp_path: Path) -> None:
             last.run("systemctl", "restart", "vaultdb")
             wait_until_well()
         assert "node2" in follow("flapping")
+
+
+def test_advised_system_tools_run(host: Host, package: Path) -> None:
+    """`timedatectl set-ntp` is left out, because it would set the clock of the machine that runs the tests."""
+    host.install(package)
+    host.configure()
+    disk = {"sync": {"typical_ms": 300.0, "since_ms": builders.NOW_MS - 61_000}, "disk_full": True}
+    link = {"id": 2, "connected": True, "lost_percent": 20, "bad_ms": 9_000}
+    status = builders.answer(1, consensus=disk | {"peers": [link]})
+    findings = builders.findings_by_code(builders.observed(1, status, host="vault1"))
+    for code, shows in (("slow_disk", ""), ("disk_full", "Avail"), ("bad_link", "0% packet loss")):
+        command = findings[code].order.command.replace("-c 100", "-c 2")
+        assert shows in host.run("bash", "-o", "pipefail", "-c", SUDO + command), command
+
+    def doctor(check: str, *prefix: str) -> str:
+        options = ["--json", "--config", CONFIGURATION, "--set", "backup.target_dir=/root/backups"]
+        checks = json.loads(host.command(*prefix, "vaultdb", "doctor", *options).stdout)["checks"]
+        return next(one["command"] for one in checks if one["name"] == check and one["command"])
+
+    host.run("systemd-run", "python3", "-m", "http.server", "--bind", host.address, "11000")
+    wait_until(lambda: ":11000" in host.run("ss", "-ltn"), "another program has the port")
+    assert "python3" in host.run("sh", "-c", SUDO + doctor("ports"))
+    host.run("mkdir", "-m", "700", "-p", "/root/backups")
+    assert "backups" in host.run("sh", "-c", doctor("backups", "runuser", "-u", "vaultdb", "--"))
+    host.run("install", "-d", "-m", "700", "-o", "vaultdb", "/var/lib/vaultdb/node0")
+    as_owner = doctor("data", "runuser", "-u", "nobody", "--").replace("sudo -u vaultdb", "runuser -u vaultdb --")
+    assert re.search(r"ok +data", host.command("sh", "-c", as_owner).stdout)

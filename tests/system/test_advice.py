@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -18,8 +19,12 @@ import pytest
 from bench.harness.encrypted import CURVE, TLS, EncryptedCluster
 from tests.monitor.alerts.receivers import WebReceiver
 from tests.processes import PATIENCE_S, wait_until
+from vaultdb import __version__, config
+from vaultdb.cluster import health
 from vaultdb.cluster.provisioning.authority import CertificateAuthority
 from vaultdb.errors import Unavailable, Unknown
+from vaultdb.health import remedies
+from vaultdb.health.observations import Observer
 from vaultdb.net import tokens
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
@@ -211,3 +216,25 @@ def test_advice_about_certificates_and_tokens(secure_site: Site) -> None:
         wait_until(lambda: bool(receiver.bodies), "the monitor misses its token")
     site.token = site.follow(receiver.bodies[0]["findings"][0]["command"]).strip()
     assert site.status(0)["ready"]
+
+
+@pytest.mark.long
+def test_advice_for_a_new_node_for_tokens_and_for_releases(site: Site) -> None:
+    site.launch("start", "--detach", "--nodes", "2")
+    site.spawn(site.command("node", "--id", "2"))
+    site.follow(site.advice("not_a_member", None))
+    site.wait_until_well()
+
+    # The other findings appear only after a day, so their commands are built directly, for this cluster.
+    words = site.command()
+    observer = Observer(program=shlex.join(words[:2]), options=tuple(words[2:]))
+    loaded = config.load(site.config_path, overrides=site.settings[1::2])
+    cluster = health.check(loaded, observer, everywhere=True).view.observation(observer)
+    assert __version__ in site.follow(remedies.version(cluster, cluster.nodes[0]).command)
+    if site.token:
+        site.launch("token", "create", "expiring", "--may", "metrics")
+        assert "expiring" in site.follow(observer.command("token", "list"))
+    supervisor = site.pids(0)["supervisor"]
+    site.follow(remedies.reinstall(cluster, cluster.nodes[0]).command)
+    site.wait_until_well()
+    assert site.pids(0)["supervisor"] != supervisor
