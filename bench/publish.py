@@ -30,7 +30,9 @@ from bench.perf.ycsb.main import sync_p50_ms
 PAGES = {name: ROOT / f"docs/measurements/{name}.md" for name in ("benchmarks", "reliability")}
 MACHINE = re.compile(r"^Machine: (?:.+\n)+", re.MULTILINE)
 _SELF_UPDATING = {"ycsb", "scorecard"}
-"""These write to the page themselves: ycsb also draws a chart, and the scorecard saves each row as it is measured."""
+"""The benchmarks that update the page in docs/measurements themselves. ycsb does so because it also draws a chart, and
+the scorecard because it saves each row as soon as it is measured.
+"""
 
 
 def commands(section: str) -> list[list[str]]:

@@ -61,8 +61,8 @@ class TrackedNode:
     contact_since_ns: int = 0
     status: NodeStatus | None = None
     first_failure_ns: int | None = None
-    """The time of the first failed poll of a node that had never answered, or None. The grace period for a starting
-    node counts from it.
+    """For a node that has never answered, the time of its first failed poll, or None if no poll has failed. Such a node
+    is assumed to be starting for a grace period after this time.
     """
     answered_ns: int | None = None
     failures: int = 0
@@ -120,14 +120,16 @@ class TrackedNode:
             self.contact, self.contact_since_ns = contact, now_ns
 
     def remember_processes(self, status: NodeStatus) -> None:
-        """Update `known_processes` from `status`. A process that is down and has no pid keeps its previous entry."""
+        """Update `known_processes` from `status`. A process that is down and has no pid keeps the entry from when it
+        last ran.
+        """
         if status.processes:
             latest = {p.name: p if p.pid is not None else self.known_processes.get(p.name) for p in status.processes}
             self.known_processes = {name: process for name, process in latest.items() if process is not None}
 
     def update_rates(self, status: NodeStatus, now_ns: int) -> None:
-        """Compute the rates since the previous status. They are None after a restart of the api, which resets its
-        counters.
+        """Compute the node's request rates since its previous status. The rates are None after a restart of its api
+        process, which resets the counters.
         """
         before, answered_ns = self.status, self.answered_ns
         if (
@@ -163,7 +165,7 @@ class Collector:
         self.leaderless_since_ns: int | None = None
         self.tracker = FindingTracker()
         self.cluster = ClusterObservation((), 0)
-        """The input of the latest health evaluation."""
+        """The state of all nodes on which the health rules were last run."""
         self.events = EventLog()
         self.history = ChartHistory(self.poll_ms)
         self._meter = LoadMeter()
@@ -181,7 +183,7 @@ class Collector:
         self.last_leader = leader
 
     def add_event(self, event: EventDetails) -> None:
-        """Queue an event. The next `finish_round` adds it to the event log."""
+        """Queue an event. It is added to the event log after the current poll of the nodes, by `finish_round`."""
         self._pending_events.append(event)
 
     def record_poll(self, observation: NodeObservation, now_ns: int) -> None:
@@ -204,8 +206,8 @@ class Collector:
         node.set_contact(Contact.UP, now_ns)
 
     def _record_failure(self, node: TrackedNode, observation: NodeObservation, now_ns: int) -> None:
-        """Count a failed poll. A refused connection or token marks the node as down at once; other failures must
-        repeat.
+        """Count a failed poll. A refused connection or a rejected token marks the node as down at once. Other failures
+        do so only when they repeat.
         """
         node.failures += 1
         node.writes_per_s = node.reads_per_s = None
@@ -269,7 +271,7 @@ class Collector:
         return max(0, leader.status.commit_index - node.status.applied_index)
 
     def samples_since(self, version: int) -> list[ChartSample]:
-        """Return the samples that are newer than `version`, the oldest first."""
+        """Return the chart samples that were added after this `version` of the monitor's state, the oldest first."""
         newer: list[ChartSample] = []
         for sample in reversed(self._samples):
             if sample.version <= version:
@@ -282,8 +284,8 @@ class Collector:
         self.node_ids = tuple(self._by_id)
 
     def _update_membership(self) -> None:
-        """Update the list of nodes from the membership that the leader reports or, if no leader answers, from the
-        newest one that any node reports. A membership older than the current one is ignored.
+        """Update the list of nodes from the membership that the leader reports. If no leader answers, use the newest
+        membership that any node reports. A membership that is older than the one already applied is ignored.
         """
         reported = [
             (status.leads, (status.term or 0, status.membership.index), status.membership)

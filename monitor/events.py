@@ -56,7 +56,7 @@ class MonitorEvent:
     """The version of the monitor's state (`Collector.version`) in which the event first appeared."""
     number: int
     at_ms: int
-    """The monitor's wall clock when the event was noticed."""
+    """The time at which the event was noticed, by the monitor's wall clock."""
     news: EventDetails
 
 
@@ -68,7 +68,9 @@ class EventLog:
         self._count = 0
 
     def restore(self, events: Iterable[MonitorEvent], *, after: int = 0) -> None:
-        """Load the events of the previous run. New events are numbered above these and above `after`."""
+        """Load the events of the previous run. New events get numbers that are higher than those of the loaded events,
+        and higher than `after`.
+        """
         for event in events:
             self._count = event.number
             self._events.append(replace(event, version=FIRST_VERSION))
@@ -79,7 +81,7 @@ class EventLog:
         self._events.append(MonitorEvent(version, self._count, at_ms, details))
 
     def since(self, version: int) -> list[MonitorEvent]:
-        """Return the events that appeared after `version`, the oldest first."""
+        """Return the events that were added after this `version` of the monitor's state, the oldest first."""
         return [event for event in self._events if event.version > version]
 
 

@@ -57,7 +57,9 @@ class HistoryBucket:
     step_ms: int
     watched_ms: int = 0
     accepted_ms: int = 0
-    """The part of `watched_ms`, the time in which the monitor was polling, during which the cluster accepted writes."""
+    """How long the cluster accepted writes in this interval. Only the time in which the monitor was polling
+    (`watched_ms`) counts.
+    """
     means: dict[str, Mean] = field(default_factory=dict)
     """The mean of each chart value. For example, the key "writes_per_s 3" is the write rate of the node with id 3."""
 
@@ -92,7 +94,7 @@ def _values(sample: ChartSample) -> Iterator[tuple[str, float | None]]:
 
 
 class BucketSeries:
-    """The buckets of one size, the oldest first."""
+    """The chart data at one resolution: a sequence of time buckets of equal length, the oldest first."""
 
     def __init__(self, step_ms: int, kept_ms: int) -> None:
         self.step_ms = step_ms
@@ -163,11 +165,13 @@ class ChartHistory:
             series.at(sample.at_ms).add(sample)
 
     def newest(self) -> list[HistoryBucket]:
-        """Return the last two buckets of each series, which are the only ones that recent polls can have changed."""
+        """Return the last two time buckets of each resolution. Recent polls cannot have changed any other buckets."""
         return [step for series in self.series for step in (*series.steps,)[-2:]]
 
     def since(self, begin_ms: int) -> BucketSeries:
-        """Return the series with the smallest buckets that reaches back to `begin_ms`."""
+        """Return the chart data with the finest resolution that still reaches back to `begin_ms`. If none does, return
+        the coarsest.
+        """
         newest_ms = max((series.steps[-1].at_ms for series in self.series if series.steps), default=0)
         fitting = [series for series in self.series if newest_ms - begin_ms <= series.kept_ms]
         return (fitting or self.series[-1:])[0]
@@ -185,8 +189,8 @@ class ChartHistory:
 
 
 def describe_availability(windows: Sequence[AvailabilityWindow]) -> str:
-    """Format the availability in the last hour, day and week as one line. A period is left out if the monitor has
-    observed no more of it than of the next shorter one.
+    """Format the availability in the last hour, day and week as one line. A period is left out if it would repeat the
+    figure of the next shorter period, because the monitor has not been watching for longer than that.
     """
     shorter = [0, *(window.watched_ms for window in windows)]
     informative = [window for window, before in zip(windows, shorter, strict=False) if window.watched_ms > before]

@@ -35,14 +35,16 @@ _ROUTES = {"/api/keys": "/keys", "/api/key/history": "/history", "/api/key/token
 PATHS = frozenset((VALUE, *_ROUTES))
 
 _NO_TOKEN = "none"
-"""A placeholder token for clusters that require none. A request without a token could get the rights of the monitor's
-certificate.
+"""A placeholder token that is sent to clusters that require no tokens. Without it, a forwarded request could get the
+rights of the monitor's own client certificate.
 """
 _FORWARDED_HEADERS = ("content-type", "etag", "retry-after", "vaultdb-revision", "vaultdb-lease")
 _PROXY_HEADERS = (b"forwarded", b"x-forwarded-for", b"x-real-ip", b"via")
 """Headers which show that a request came through a proxy, so that the client may not be local."""
 _SAME_SITE_VALUES = (b"same-origin", b"none")
-"""The values of Sec-Fetch-Site for the monitor's page, or for no page at all."""
+"""The values of the header Sec-Fetch-Site which mean that a request comes from the monitor's own page, or from no web
+page at all.
+"""
 
 
 class KeyProxy:

@@ -18,14 +18,16 @@ HOUR_MS = 60 * 60 * 1000
 WEEK_MS = 7 * 24 * HOUR_MS
 """How long events and chart data are kept."""
 STEPS_MS = ((15_000, 6 * HOUR_MS), (5 * 60_000, WEEK_MS))
-"""The (bucket size, retention time) of each series of chart data beyond HISTORY_MS, the finest first."""
+"""The (bucket size, retention time) of each resolution at which chart data older than HISTORY_MS is kept, the finest
+first.
+"""
 WATCH_GAP_MS = 5_000
-"""If two polls are further apart than two polling intervals plus this time, the gap is left out of the availability
-figures.
+"""The tolerated delay of a poll. If two polls are further apart than two polling intervals plus this time, the gap is
+left out of the availability figures.
 """
 WATCHED_ENOUGH = 0.99
-"""If the monitor has observed less than this fraction of the last hour, day or week, the page shows the observed time
-next to the availability.
+"""The fraction of the last hour, day or week that the monitor should have observed. If it has observed less, the page
+shows the observed time next to the availability.
 """
 STORE_BYTES_MAX = 64 * 1024 * 1024
 """The maximum size of the monitor's SQLite file. Five nodes need about 3 MB."""
@@ -47,7 +49,7 @@ make that six times larger.
 """
 KEY_VALUE_BYTES_MAX = 1024 * 1024
 SEND_TIMEOUT_MS = 10_000
-"""A client of the event stream is disconnected if a send blocks for this long."""
+"""How long a send on the event stream may block before the client is disconnected."""
 TIMEOUTS_UNTIL_DOWN = 2
 """The number of consecutive failed polls after which a node is down. A refused connection counts at once."""
 STARTING_GRACE_MS = 3000
@@ -56,17 +58,17 @@ SILENCE_MS_MIN = 60_000
 SILENCE_MS_MAX = WEEK_MS
 REASON_CHARACTERS_MAX = 200
 ALERTS_GATHER_MS = 1_000
-"""Health problems that start within this time are sent as one alert.
+"""How long alerts about new health problems are collected into one message.
 
-It takes 8 s until a frozen node is recognized as a problem, and the alert should arrive within 10 s.
+The time is short because it takes 8 s to recognize a frozen node as a problem, and the alert should arrive within 10 s.
 """
 ALERTS_GATHER_ENDS_MS = 2_000
 """How long alerts about resolved problems are collected into one message. They are less urgent than alerts about new
-ones.
+problems.
 """
 ALERTS_TOGETHER_MS = 6_000
-"""An alert is held back until its newest problem is this old. One failure can cause several problems that are reported
-with different delays, and they should share one message.
+"""The age that the newest problem in an alert must reach before the alert is sent. One failure can cause several
+problems that are reported with different delays, and they should share one message.
 """
 ALERTS_QUEUED_MAX = 100
 """The most messages that are queued for one receiver. When the queue is full, the oldest is dropped."""

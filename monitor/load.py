@@ -40,7 +40,7 @@ class _TimedStatus(NamedTuple):
 
 
 _Span = tuple[_TimedStatus, _TimedStatus]
-"""The oldest and the newest status of one node within the window."""
+"""The oldest and the newest status that one node reported in the last `limits.LOAD_MS`."""
 
 
 class LoadMeter:
@@ -72,8 +72,8 @@ class LoadMeter:
 
 
 def quantile_ms(counts: Sequence[int], share: float) -> float | None:
-    """Estimate the quantile `share` of a histogram by linear interpolation within its bucket. Return None if it is
-    empty.
+    """Estimate a quantile of a latency histogram, by linear interpolation within the bucket that contains it. `share`
+    is the quantile as a fraction, such as 0.99. Return None if the histogram is empty.
     """
     rank, below = share * sum(counts), 0
     for bucket, count in enumerate(counts):

@@ -58,7 +58,9 @@ def history_report(collector: Collector, minutes: int, wall_ms: int) -> dict[str
 
 
 def _availability(collector: Collector, wall_ms: int) -> dict[str, Any]:
-    """Return for how much of the watched time writes were accepted, in the last hour, day and week."""
+    """Return the fraction of the time in which the cluster accepted writes, for the last hour, day and week. Only the
+    time in which the monitor was polling counts.
+    """
     windows = collector.history.availability(wall_ms)
     return {
         "sentence": describe_availability(windows),
@@ -220,7 +222,9 @@ def _sample(sample: ChartSample, node_ids: tuple[int, ...]) -> list[Any]:
 
 
 def _short(rates: tuple[float | None, ...]) -> list[float | None]:
-    """Round rates to one decimal. A chart shows no more, and every new client receives the whole history."""
+    """Round rates to one decimal. A chart cannot show more precision, and shorter numbers matter because every new
+    client receives the whole history.
+    """
     return [None if rate is None else round(rate, 1) for rate in rates]
 
 

@@ -36,9 +36,7 @@ from vaultdb.runtime.supervisor_link import SupervisorLink
 
 PAGE_DIRECTORY = Path(__file__).parent / "page"
 LEADERLESS_SPEED_UP = 4
-"""While there is no leader, the nodes are polled this many times as often, so that the next leader is noticed
-quickly.
-"""
+"""The factor by which polling speeds up while there is no leader, so that the next leader is noticed quickly."""
 
 
 def run(config: Config, supervision: SupervisorLink) -> int:
@@ -141,7 +139,7 @@ async def _serve(config: Config, supervision: SupervisorLink, listeners: list[so
 
 
 async def _check_token(collector: Collector, token: str) -> bool | None:
-    """Return whether the nodes let this token read their status, or None if no node decided.
+    """Return whether the nodes let this token read their status, or None if no node answered the question.
 
     The root token is also accepted while the cluster is down.
     """
@@ -206,8 +204,8 @@ def _update_clients(
 
 
 async def _poll_round(components: _Components, clients: dict[NodeAddress, StatusClient], *, sample: bool) -> None:
-    """Poll all nodes in parallel, and update the page and the alerts once all have answered or SETTLE_MS has passed. If
-    some polls take longer, update them again when those have ended.
+    """Poll all nodes in parallel. Update the page and the alerts once all nodes have answered or SETTLE_MS has passed.
+    If some polls take longer, update the page and the alerts again when those polls have ended.
     """
     polls = {asyncio.create_task(_poll(components.collector, client)) for client in clients.values()}
     _, late = await asyncio.wait(polls, timeout=limits.SETTLE_MS / 1000)

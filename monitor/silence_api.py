@@ -77,7 +77,9 @@ class SilenceApi:
         self._silences.begin(Silence(node, now_ms + duration_ms, reason, token_name), now_ms)
 
     def _node_name(self, wanted: object) -> str:
-        """Resolve a node's name or id to its name, or None to "" for all nodes. Raises NotFound."""
+        """Return the name of the node that `wanted` identifies by name or id. If `wanted` is None, return "", which
+        stands for all nodes. Raises NotFound.
+        """
         if wanted is None:
             return ""
         names = [view.address.name for view in self._collector.nodes]

@@ -52,7 +52,7 @@ class MonitorStore:
         self.fault = ""
         """The reason why the file cannot be written, or empty if it can."""
         self.damage = ""
-        """A description of the damage found when the file was opened, or empty."""
+        """A description of the damage that was found when the file was opened, or empty if the file was intact."""
         self._kept_ms = kept_ms
         self._path = directory / "history.sqlite"
         self._connection: sqlite3.Connection | None = None
@@ -68,7 +68,9 @@ class MonitorStore:
         self._open()
 
     def load(self, kind: str, shape: type[T]) -> list[T]:
-        """Return the stored entries of one kind as `shape`, sorted by key. Expired and invalid entries are dropped."""
+        """Return the stored entries of one kind, converted to the type `shape` and sorted by key. Expired and invalid
+        entries are dropped.
+        """
         adapter, loaded, lost = TypeAdapter(shape), [], 0
         now_ms = wall_ms()
         for key, row in self._loaded.pop(kind, {}).items():
@@ -85,7 +87,9 @@ class MonitorStore:
         return loaded
 
     def put(self, kind: str, key: str, at_ms: int, value: Any, *, soon: bool = True) -> None:
-        """Add or replace an entry. With `soon`, it is saved at the next tick rather than at the next periodic save."""
+        """Add or replace an entry. With `soon`, it is saved by the next call of `tick`, without waiting for the next
+        periodic save.
+        """
         try:
             row = _Row(at_ms, to_json(value).decode())
         except ValueError as error:  # a lone surrogate in a string
@@ -152,7 +156,7 @@ class MonitorStore:
             self._replace_damaged_file()
 
     def _replace_damaged_file(self) -> None:
-        """Move the damaged file aside, and put what was read into a new one."""
+        """Move the damaged file aside, and write the entries that could still be read to a new file."""
         path, aside = self._path, self._path.with_suffix(".damaged")
         rows = {(kind, key): row for kind, found in self._loaded.items() for key, row in found.items()}
         self._log.error(
@@ -207,7 +211,9 @@ class MonitorStore:
             transaction.executemany("INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?)", rows)
 
     def _requeue(self, changes: dict[tuple[str, str], _Row | None]) -> None:
-        """Put unwritten changes back into the buffer, except those that have expired or been replaced by newer ones."""
+        """Put changes that could not be written back into the buffer, except those that have expired or that a newer
+        change has replaced.
+        """
         now_ms = wall_ms()
         with self._changes_lock:
             newer, self._changes = self._changes, {}

@@ -8,7 +8,7 @@ from vaultdb.runtime.logs import logger
 
 
 class MonitorTokenSource:
-    """Holds the token from `tokens.find`, and reloads it on each use."""
+    """Holds the token with which the monitor polls the nodes, and reloads it on each use."""
 
     def __init__(self, configured_file: str) -> None:
         """Read the token for the first time. Raises ConfigInvalid."""

@@ -1,4 +1,4 @@
-"""uvicorn as the monitor runs it: with TLS if there are certificates."""
+"""Adapts the uvicorn web server for the monitor. It uses TLS if certificates are configured."""
 
 from __future__ import annotations
 

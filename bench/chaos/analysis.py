@@ -1,4 +1,6 @@
-"""Passes the history of a run to the checkers, and declares the run void if it had too few operations or faults."""
+"""Passes the history of a run to the checkers. A run with too few operations or faults proves nothing, and fails as
+"void".
+"""
 
 from __future__ import annotations
 

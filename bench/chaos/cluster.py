@@ -33,7 +33,9 @@ caches are too small to hold all data.
 
 
 class OperatedCluster(MachineCluster):
-    """A cluster on separate hosts that a nemesis can inject faults into. Nodes 0 to 4 are the initial members."""
+    """A cluster on separate hosts into which faults can be injected. A simulated operator restarts its services and
+    changes its members. Nodes 0 to 4 are the initial members.
+    """
 
     def __init__(self, *, is_new: bool = False, settings: dict[str, str] | None = None) -> None:
         """If `is_new` is true, the cluster is created by the code in this checkout. Otherwise an earlier release

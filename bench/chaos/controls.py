@@ -82,7 +82,7 @@ _EXPECTED_MESSAGES = {
     "a history without a change": "the history of",
     "differences without a key": "the differences between",
 }
-"""Planted bug → a fragment of the violation message that reports it."""
+"""Maps each planted bug to a fragment of the message with which a checker reports it."""
 
 
 def with_planted_bug(name: str, transport: OpTransport) -> OpTransport:

@@ -23,7 +23,7 @@ from vaultdb.errors import VaultError
 from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
 
 _HEAL_TIMEOUT_MS = 300_000
-"""The time limit for healing. Only a hang exceeds it."""
+"""The time limit for the cluster to recover after all faults are undone. Only a hang exceeds it."""
 _TEND_INTERVAL_MS = 1_000
 _POLL_MS = 200
 
@@ -101,7 +101,7 @@ class ChaosNemesis:
             self._log_event(text)
 
     def _undo_until(self, at_ns: int) -> None:
-        """Ends the faults that are due by `at_ns`, each at its time, and returns at `at_ns`."""
+        """Waits until `at_ns`, and meanwhile undoes each active fault when its scheduled duration is over."""
         while True:
             active = min(self._active_faults, key=lambda fault: fault.until_ns, default=None)
             due_ns = at_ns if active is None else min(at_ns, active.until_ns)

@@ -26,7 +26,9 @@ class MembershipCommand:
     process: subprocess.Popen[str]
     output: str = ""
     keeps_node_down: bool = False
-    """Whether the command needs the node to stay stopped. It prints a line when the node may be started again."""
+    """Whether the command needs the node to stay stopped. Such a command prints a line when the node may be started
+    again.
+    """
 
     def read_output(self) -> None:
         assert self.process.stdout is not None
@@ -45,7 +47,7 @@ class ChaosOperator:
     def __init__(self, cluster: MachineCluster) -> None:
         self._cluster = cluster
         self._changes: dict[int, MembershipCommand] = {}
-        """Node → the running command that changes its membership."""
+        """Maps each node whose membership is being changed to the running command that makes the change."""
         self.failures: list[str] = []
         """A message for each node that exited with an error that a restart cannot fix."""
 

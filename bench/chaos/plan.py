@@ -18,16 +18,18 @@ QUIET_S = 3.0
 _FOCUSED_KINDS = (1, 2)
 _FOCUSED_CHANCE = 0.4
 _FOCUSED_PACE = 0.5
-"""The factor that shortens the time between faults in a focused round, a burst that repeats only one or two kinds."""
+"""The factor by which the time between faults is multiplied in a burst that repeats only one or two kinds of faults."""
 _BREAK_QUORUM_CHANCE = 0.15
 
 
 class FaultKind(NamedTuple):
-    """The properties of a kind of fault that the planner needs."""
+    """The properties of a kind of fault that are needed to schedule it."""
 
     name: str
     targets: Sequence[str]
-    """The possible targets, such as "the leader". The nemesis resolves them to nodes when the fault starts."""
+    """The possible targets of the fault, such as "the leader". A target is resolved to actual nodes only when the fault
+    starts.
+    """
     lasts_s: tuple[float, float]
 
 
@@ -39,12 +41,12 @@ class FaultStep(NamedTuple):
     may_break_quorum: bool
     """Whether the fault may take out a majority together with the faults that are already active."""
     seed: int
-    """The seed for all other random choices of the fault."""
+    """The seed for the random choices that the fault makes while it runs, such as which process to kill."""
 
 
 def steps(seed: int, kinds: Sequence[FaultKind], every_s: float) -> Iterator[FaultStep]:
-    """Yields an endless schedule of faults, in order of time. A longer run starts like a shorter one with the same
-    seed.
+    """Yields an endless schedule of faults, in order of time. The schedule depends on the seed but not on the length of
+    the run.
     """
     rng = random.Random(seed)
     deck: list[FaultKind] = []

@@ -22,17 +22,21 @@ class ClientRecord:
 
     transport: str
     operations: list[RecordedOp] = field(default_factory=list)
-    """The history. It omits refused requests and reads without a reply, since they constrain nothing."""
+    """The recorded operations. Refused requests and reads without a reply are omitted, since they say nothing about the
+    store's state.
+    """
     outcomes: Counter[tuple[str, str]] = field(default_factory=Counter)
-    """(kind of operation, outcome) → count."""
+    """The number of requests for each pair of a kind of operation and an outcome."""
     errors: Counter[str] = field(default_factory=Counter)
-    """Error code → count. It omits errors that are regular outputs (`OUTPUT_ERROR_CODES`)."""
+    """The number of errors by error code. Errors that are regular results, such as a failed precondition, are not
+    counted (`OUTPUT_ERROR_CODES`).
+    """
     examples: dict[str, str] = field(default_factory=dict)
     """Error code → the first message that had this code."""
     lock_holds: list[LockHold] = field(default_factory=list)
     history_results: list[KeyHistoryResult | DiffResult] = field(default_factory=list)
     segments: list[Sequence[WatchSegment]] = field(default_factory=list)
-    """The events that each watcher received, as one segment per connection."""
+    """The events that each watcher received, grouped by the connection on which they arrived."""
 
     async def invoke(self, transport: OpTransport, request: WorkloadOp, workload: WorkloadState) -> None:
         """Sends a request and records its outcome."""

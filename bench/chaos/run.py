@@ -30,11 +30,11 @@ _RATE = 300.0
 _CLIENTS = 8
 """The number of clients per transport."""
 _PROBE_CLIENT, _NEMESIS_CLIENT = 900, 901
-"""The client ids under which the final check of the healed cluster, and the nemesis's own writes, appear in the
-history.
+"""The client ids in the recorded history for the final check of the healed cluster, and for the writes that the fault
+injector (nemesis) makes itself.
 """
 _FILLER_PREFIX = "nemesis/"
-"""The prefix of the keys that the nemesis writes."""
+"""The prefix of the keys that the fault injector (nemesis) writes to fill the nodes' logs."""
 
 
 class StoreUnderTest(NamedTuple):
@@ -50,7 +50,7 @@ STORES = {"vaultdb": StoreUnderTest(lambda seed: OperatedCluster(is_new=seed % 2
 
 @dataclass
 class ChaosRun:
-    """The recorded data of a run: client histories, nemesis events and the final revision."""
+    """The recorded data of a run: the clients' histories, the injected faults and the final revision."""
 
     seed: int
     start_ns: int
@@ -73,7 +73,9 @@ class ChaosRun:
         return sorted([*recorded, *self._filler_writes()], key=lambda op: op.invoked_ns)
 
     def _filler_writes(self) -> list[RecordedOp]:
-        """Returns the writes with which the nemesis fills logs, reconstructed from watch events."""
+        """Returns the writes that the fault injector made to fill the nodes' logs. They are reconstructed from watch
+        events.
+        """
         writes = {
             PutOp(key, value)
             for trace in self.traces()
@@ -95,8 +97,8 @@ class ChaosRun:
 
     @property
     def fault_count(self) -> int:
-        """The number of faults that were injected. Their events are recognized by the duration at the end of the
-        text.
+        """The number of faults that were injected. The event for an injection is recognized by its text, which ends
+        with the fault's duration.
         """
         return sum(event.text.endswith(" s)") for event in self.events)
 

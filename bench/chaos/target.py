@@ -18,7 +18,7 @@ class FaultableCluster(Protocol):
 
     @property
     def changing(self) -> Collection[int]:
-        """The nodes that are joining or leaving, which do not count as healthy."""
+        """The nodes that are joining or leaving the cluster. They do not count as healthy."""
         ...
 
     def machine_of(self, node: int) -> int:

@@ -100,8 +100,9 @@ class RevisionAttributor:
         self._pending.end(writer.invoked_ns)
 
     def _match_pending(self, revision: int, watched: Changes) -> Changes | None:
-        """Looks for operations that returned no revision and would make exactly the `watched` changes. Records them as
-        candidates for having created `revision` and returns their changes, or returns None if there are none.
+        """Looks for operations that returned no revision and would make exactly the changes that watchers saw
+        (`watched`). Records these operations as candidates for having created `revision`, and returns their changes.
+        Returns None if no operation fits.
         """
         key, value = next(iter(watched.items()))
         candidates: list[RecordedOp] = []
@@ -159,8 +160,8 @@ class _PendingOps:
                 heapq.heappush(self._returns, (operation.returned_ns, id(operation), operation))
 
     def end(self, at_ns: int) -> None:
-        """Drops the operations that returned before `at_ns`, the time at which the write that created the current
-        revision was invoked. They cannot have created a later revision.
+        """Drops the operations that returned before `at_ns`. The caller passes the invocation time of the write that
+        created the current revision, so the dropped operations cannot have created a later revision.
         """
         while self._returns and self._returns[0][0] < at_ns:
             _, op_id, operation = heapq.heappop(self._returns)

@@ -12,15 +12,15 @@ State = Mapping[str, str]
 `binding(key)`, with the name of that lease.
 """
 Changes = Mapping[str, str | None]
-"""Key → new value, or None if it is deleted. Empty if the command changed nothing."""
+"""The changes that a command makes: a map from each changed key to its new value, or to None if the key is deleted."""
 
 
 class ModelCommand(Protocol):
     """A request, modelled as a pure function of the state. Equivalent commands must compare equal.
 
-    The output must reveal whether the command changed anything: no two states give the same output, one with changes
-    and one without. The state has no revisions. A condition on the revision of a key is expressed as one on its value,
-    so every write that such a condition may meet must write a unique value.
+    The output must reveal whether the command changed anything: the same output must not occur both with and without
+    changes. The state has no revisions, so a condition on a key's revision is modelled as a condition on its value.
+    Every write to a key that such conditions test must therefore write a unique value.
     """
 
     @property
@@ -62,8 +62,8 @@ class RecordedOp:
     revision: int | None = None
     """The revision that a read saw or that a write created, or None if the store did not report it."""
     age_ns_max: int | None = 0
-    """How stale a read may be: it sees every write that was acknowledged at least this long before it was invoked. 0
-    for a linearizable read, None for one that may see any earlier state.
+    """How stale a read may be. The read must see every write that was acknowledged at least this long before the read
+    was invoked. The value is 0 for a linearizable read, and None for a read that may see any earlier state.
     """
     revision_min: int = 0
     """The lowest revision that a read may see."""

@@ -136,15 +136,15 @@ class _Configuration(NamedTuple):
     """A bit set of the operations of unknown outcome that are linearized."""
     state: int
     needs: _Needs
-    """The key set of each operation of unknown outcome that was linearized since the last operation with a reply. The
-    next operation with a reply must touch each of these sets; otherwise the unknown one could just as well come after
-    it.
+    """The set of keys of each operation of unknown outcome that was linearized since the last operation with a reply.
+    The next operation with a reply must touch a key in each of these sets. Otherwise the operation of unknown outcome
+    could just as well be linearized later, so this order need not be searched.
     """
 
 
 class _Frontier(NamedTuple):
-    """Limits which operations of unknown outcome the search tries before the next operation with a reply: those that
-    were invoked by `until_ns` and touch that operation's keys.
+    """Limits which operations of unknown outcome the search tries next. They must have been invoked by `until_ns`, and
+    must affect the keys of an operation with a reply that may come next.
     """
 
     until_ns: int
@@ -153,7 +153,9 @@ class _Frontier(NamedTuple):
 
 
 class _LinearizationSearch:
-    """A depth-first search. An operation may come next if it was invoked before any of the remaining ones returned."""
+    """A depth-first search for a linearization. An operation may come next in the order if it was invoked before any of
+    the remaining operations returned.
+    """
 
     def __init__(self, operations: Iterable[RecordedOp], initial: State) -> None:
         ordered = sorted(operations, key=_earliest_ns)
@@ -163,12 +165,13 @@ class _LinearizationSearch:
         self._returns = [operation.returned_ns or 0 for operation in self._completed]
         self._states = _StateCache(initial)
         self._visited: dict[tuple[int, int, int, _Needs], list[int]] = {}
-        """The search nodes visited so far. Those that differ only in `used` share a key, whose value lists their `used`
-        bit sets.
+        """The search nodes visited so far. The key has all fields of a node except `used`, the bit set of the
+        linearized operations of unknown outcome. The value lists the `used` sets that were visited with that key.
         """
         self._stack: list[tuple[_Configuration, _Frontier | None]] = [(_Configuration(0, 0, 0, 0, frozenset()), None)]
-        """The search nodes still to expand. A node paired with None is extended by operations that got a reply, and a
-        node paired with a _Frontier by operations of unknown outcome.
+        """The search nodes that are still to be expanded. If a node is paired with None, operations that got a reply
+        are tried next. If it is paired with a _Frontier, operations of unknown outcome are tried next, within the
+        limits that the _Frontier sets.
         """
 
     def run(self, steps_max: int) -> Verdict:
@@ -236,8 +239,9 @@ class _LinearizationSearch:
             self._stack.append((config, None))
 
     def _is_new(self, config: _Configuration) -> bool:
-        """Marks the search node as visited and returns True. Returns False instead if a visited node has got equally
-        far using only a subset of this node's operations of unknown outcome.
+        """Marks the search node as visited and returns True. Returns False instead if the node is redundant: a visited
+        node has reached the same state with the same completed operations, and needed only a subset of this node's
+        operations of unknown outcome.
         """
         first, done, used, state, needs = config
         same = self._visited.setdefault((first, done, state, needs), [])
@@ -255,14 +259,16 @@ class _UnknownOps:
         self.operations = operations
         last: dict[ModelCommand, int] = {}
         self._before = [0] * len(operations)
-        """For each operation, the bit of the last equal operation that was invoked before it, or 0."""
+        """For each operation, a bit mask that selects the last identical request invoked before it, or 0 if there is
+        none.
+        """
         for number, operation in enumerate(operations):
             if operation.command in last:
                 self._before[number] = 1 << last[operation.command]
             last[operation.command] = number
 
     def ready(self, used: int, latest_ns: int) -> Iterator[tuple[int, RecordedOp]]:
-        """Yields the number and the operation for each one that is not in the bit set `used` and was invoked by
+        """Yields (index, operation) for each operation that is not in the bit set `used` and was invoked by
         `latest_ns`. Of several equal operations, only the earliest is yielded.
         """
         for number, operation in enumerate(self.operations):

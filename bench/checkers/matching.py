@@ -32,8 +32,8 @@ def unmatched(choices: Mapping[Left, Sequence[Right]]) -> list[Left]:
 def _augmenting_path(
     start: Left, choices: Mapping[Left, Sequence[Right]], owner: Mapping[Right, Left]
 ) -> dict[Right, Left]:
-    """Searches for an augmenting path from `start`. Returns the item from which each visited choice was reached. If
-    there is a free choice, it is the last entry.
+    """Searches for an augmenting path from the item `start`. Returns a map from each visited partner to the item from
+    which the search reached it. If the search found a partner that is still free, that partner is the last key.
     """
     wanted_by: dict[Right, Left] = {}
     queue = [start]

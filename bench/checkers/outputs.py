@@ -12,7 +12,7 @@ from bench.checkers.replay import HistoryReplay
 from bench.checkers.violations import format_value
 
 _LOOK_BACK_MAX = 1_000
-"""The number of earlier states that are searched for one that explains a wrong output."""
+"""The number of earlier states that are searched for a state in which a wrong output would have been correct."""
 _SHOWN_MAX = 3
 
 
@@ -87,8 +87,8 @@ class OutputChecker:
         return first, min([replay.states.last, *(revision - 1 for revision in self._lowest[index : index + 1])])
 
     def _fits_any_revision(self, operation: RecordedOp) -> bool:
-        """Returns whether the output of an operation that reported no revision is correct at some revision that it can
-        have seen, and the operation changes nothing there.
+        """For an operation that reported no revision, returns whether there is a revision that it can have seen, at
+        which its output is correct and it changes nothing.
         """
         states, command = self._account.states, operation.command
         for revision in states.change_points(command.keys, *self._window(operation)):

@@ -27,13 +27,15 @@ class HistoryReplay:
     changes: dict[int, Changes] = field(default_factory=dict)
     """The keys and values that each revision changed, as a watch would report them."""
     writers: dict[int, RecordedOp] = field(default_factory=dict)
-    """Revision → the operation that created it and returned its number."""
+    """Maps a revision to the operation that created it, if that operation's reply reported the revision."""
     candidates: dict[int, list[RecordedOp]] = field(default_factory=dict)
-    """For each revision that no reply claims, the operations that may have created it. None of them returned a
-    revision.
+    """Maps each revision that no write reported as its own to the operations that may have created it. None of these
+    operations returned a revision.
     """
     may_be_expiry: set[int] = field(default_factory=set)
-    """The revisions in `candidates` that could also be the expiry of leases."""
+    """The revisions in `candidates` that could also have been created by the expiry of leases, rather than by an
+    operation.
+    """
     expiries: list[ExpiryRevision] = field(default_factory=list)
     violations: list[ConsistencyViolation] = field(default_factory=list)
 

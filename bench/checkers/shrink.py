@@ -11,17 +11,17 @@ from bench.checkers.linearizability import Verdict, search
 from bench.checkers.violations import ConsistencyViolation, operation_span
 
 _STEPS_MAX = 20_000
-"""The step limit of each linearizability search. A search that exceeds it proves nothing, so the operations that it
-tried to do without stay in the counterexample.
+"""The step limit of each linearizability search. A search that exceeds the limit proves nothing, so the operations
+whose removal it was testing stay in the counterexample.
 """
 
 
 def counterexample(operations: Sequence[RecordedOp], initial: State | None = None) -> ConsistencyViolation:
-    """Returns a small counterexample for a partition that is not linearizable.
+    """Returns a small counterexample for a group of operations that is not linearizable.
 
-    The wrong output is the last one in the shortest prefix of the history that is not linearizable. As many earlier
-    operations as possible are then turned into unknown ones. That only allows more orders, so the remaining operations
-    are a violation by themselves.
+    The output that is reported as wrong is the last output in the shortest prefix of the history that is not
+    linearizable. As many earlier operations as possible are then treated as if their outcome were unknown. That only
+    allows more orders, so the remaining operations are a violation by themselves.
     """
     returns = sorted(op.returned_ns for op in operations if op.returned_ns is not None)
     wrong_from = bisect_left(returns, True, key=lambda at_ns: _is_violation(_prefix(operations, at_ns), initial))

@@ -98,7 +98,9 @@ class RevisionObservations:
         self._highest = list(accumulate(ordered, _higher))
 
     def before(self, at_ns: int) -> RevisionObservation:
-        """Returns the observation of the highest revision before `at_ns`."""
+        """Returns the highest revision that any client or watcher had seen before `at_ns`, with the time and the
+        operation that saw it.
+        """
         index = bisect_left(self._instants, at_ns)
         return self._highest[index - 1] if index else RevisionObservation(0, 0, None)
 

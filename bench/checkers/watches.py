@@ -46,7 +46,9 @@ class WatchFrame:
     kind: str
     id: int | None
     revision: int = 0
-    """The revision of a change or progress mark. For `compacted`, the oldest revision that still exists."""
+    """For a change or a progress notification, its revision. For a `compacted` event, the oldest revision that still
+    exists.
+    """
     previous: int = 0
     changes: Changes = field(default_factory=dict)
     at_ns: int = 0
@@ -103,7 +105,7 @@ class WatchTrace:
 class PropertyFailure(NamedTuple):
     message: str
     frame: WatchFrame | None
-    """The frame that reveals the failure, if any."""
+    """The watch event that reveals the failure, or None if no single event does."""
 
 
 def ordered(trace: WatchTrace) -> list[PropertyFailure]:
@@ -135,7 +137,9 @@ def atomic(trace: WatchTrace) -> list[PropertyFailure]:
 
 
 def reliable(trace: WatchTrace) -> list[PropertyFailure]:
-    """Checks that every matching revision in a range without an announced gap was delivered, in any order."""
+    """Checks that every revision that changed a watched key was delivered, in any order. Revisions in a gap that a
+    `compacted` event announced are exempt.
+    """
     delivered = {frame.revision for frame in trace.change_events}
     failures = []
     for after, last in _gapless_ranges(trace):
@@ -188,7 +192,7 @@ def bookmarkable(trace: WatchTrace) -> list[PropertyFailure]:
 
 
 def progress(trace: WatchTrace) -> list[PropertyFailure]:
-    """Checks on each connection that a progress mark arrives only after all changes up to its revision."""
+    """Checks on each connection that a progress notification arrives only after all changes up to its revision."""
     failures = []
     for segment in trace.segments:
         after, delivered = segment.first_position, set[int]()
@@ -258,7 +262,9 @@ PROPERTIES: Sequence[Callable[[WatchTrace], list[PropertyFailure]]] = (
 
 
 def violations(trace: WatchTrace) -> list[ConsistencyViolation]:
-    """Returns the first violations of every broken property, with the last frames before each of them."""
+    """Returns the first few violations of each watch guarantee that was broken. Each violation includes the events that
+    preceded it.
+    """
     reported = []
     for check in PROPERTIES:
         failures = check(trace)
@@ -277,8 +283,8 @@ def violation_messages(trace: WatchTrace) -> list[str]:
 
 
 def _spans(trace: WatchTrace, wrong: WatchFrame | None) -> list[TimelineSpan]:
-    """Returns spans for the wrong frame and those before it. Each span lasts as long as the watcher waited for the
-    frame.
+    """Returns the timeline spans for the offending watch event and the events before it. Each span lasts as long as the
+    watcher waited for its event.
     """
     frames = [frame for segment in trace.segments for frame in segment.frames if frame.at_ns]
     index = next((index for index, frame in enumerate(frames) if frame is wrong), -1)

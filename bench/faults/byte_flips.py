@@ -73,10 +73,12 @@ class FlipOutcome(StrEnum):
     REFUSED = "refused"
     """The node did not start, or exited while it was being read, and reported the reason."""
     OLDER = "older"
-    """The node refused to start because its log does not reach back to the state that its database opened.
+    """The node refused to start because its database opened in an older state, and its log no longer has the entries
+    that follow that state.
 
-    If the length of a record in a MANIFEST is damaged, RocksDB treats it as a torn end, opens the state before it and
-    starts a new MANIFEST. Restoring the byte therefore does not help. If the log does reach back, the flip is harmless.
+    If the length of a record in a MANIFEST is damaged, RocksDB treats the record as a torn write, opens the state
+    before it and starts a new MANIFEST. Restoring the byte therefore does not help. If the log still has the entries,
+    the flip is harmless.
     """
     SILENCED = "silenced"
     """The node runs, but the others ignore it because it lacks entries that it had acknowledged."""
@@ -204,7 +206,8 @@ class NodeFlips:
         return kind, _flip_byte(path, start, len(content), rng)
 
     def _start_and_read(self, node: int, goal: int) -> tuple[FlipOutcome, str]:
-        """Start the node, wait until it has applied the index `goal`, and read all fixed keys from it.
+        """Start the node, wait until it has applied the log index `goal`, and read from it all keys that were written
+        at the start of the run.
 
         Returns the outcome, and the node's error message or the wrong values.
         """

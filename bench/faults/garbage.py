@@ -195,7 +195,9 @@ class GarbageSender:
 
 
 def _names_address(frame: bytes) -> bool:
-    """Return whether a node would accept the frame as a HELLO, and might connect to the address in it."""
+    """Return whether a node would accept the frame as a peer's handshake (HELLO), and so might connect to the address
+    in it.
+    """
     try:
         return any(isinstance(item, peers.Hello) for item in peers.decode(frame).items)
     except BadRequest:

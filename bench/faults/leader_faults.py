@@ -138,7 +138,9 @@ class FaultRounds:
         )
 
     def _wait_for_success(self, name: str) -> None:
-        """Wait until a request of each load that starts now has succeeded. Reports a fault if that takes too long."""
+        """Wait until each load has had a success with a request that started after this call. Record a violation if
+        that takes too long.
+        """
         now_ns, deadline_ns = monotonic_ns(), deadline_after_ms(_GIVE_UP_MS)
         while any(load.gap_ms(now_ns) is None for load in self.loads):
             if ms_until(deadline_ns) < 0:

@@ -33,7 +33,9 @@ class LeaderKill(NamedTuple):
 
 
 class KillCampaign(NamedTuple):
-    """The kills of a run, its loads with their statistics, and the keys that were lost."""
+    """The result of a run: the kills of leaders, the writer and reader with their statistics, and the keys that were
+    lost.
+    """
 
     kills: list[LeaderKill]
     writer: Writer

@@ -38,7 +38,9 @@ _KILLED_WITHIN_MS = 60
 time.
 """
 _SETTLE_MS = 500
-"""Time after a step that still counts as part of it, since its effects may come a little later."""
+"""How long the measurement continues after an administrative action, since the action's effects may come a little
+later.
+"""
 _CALM_MS = 3_000
 """How long to watch for disturbances by removed nodes: five times the longest election timeout."""
 _CHANGE_TIMEOUT_MS = 30_000
@@ -190,8 +192,8 @@ class Administrator:
 
 
 def grow(admin: Administrator, kill_after_ms: float | None = None) -> None:
-    """Grow the cluster from three voters to five. With `kill_after_ms`, the leader is killed so long after the start
-    of the promotion.
+    """Grow the cluster from three voters to five. With `kill_after_ms`, the leader is killed that many milliseconds
+    after the promotion starts.
     """
     joining = [node for node in range(NODES) if node not in admin.active_nodes]
     for node in joining:

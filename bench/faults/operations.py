@@ -43,7 +43,7 @@ SMALL_DISK = 2
 """The machine whose disk fills up."""
 DISK_BYTES = 1_024 * MIB
 SETTLE_MS = 1_000
-"""Time after a step that still counts as part of it, since its effects may come a little later."""
+"""How long the measurement continues after an operator's task, since the task's effects may come a little later."""
 OUTAGE_MS = 3_000
 """How long a fault lasts before the operator reacts."""
 INVALID_CONFIG = 2
@@ -257,7 +257,7 @@ class OperatorRun:
 
 
 def _rows(stream: bytes) -> dict[str, str]:
-    """Return the rows of a scan. Raises Unavailable if it is incomplete."""
+    """Return the keys and values in the response to a scan. Raises Unavailable if the response is incomplete."""
     _, *rows, last = [json.loads(line) for line in stream.splitlines()]
     if "count" not in last:
         raise Unavailable(f"the scan is not whole: {last}")
@@ -286,7 +286,9 @@ QUICK: list[Callable[[OperatorRun], None]] = [
 
 
 def run(steps: Sequence[Callable[[OperatorRun], None]], rate: float) -> OperatorRun:
-    """Start a cluster and run the steps on it under load. An exception in a step ends the run."""
+    """Start a cluster and perform the operator's tasks in `steps` on it, under load. An exception in a task ends the
+    run.
+    """
     with contextlib.ExitStack() as owned:
         disks = {SMALL_DISK: owned.enter_context(LoopDisk(DISK_BYTES)).path} if OperatorRun.full_disk in steps else {}
         cluster = Deployment(SPARE + 1, FOUNDERS, disks=disks)

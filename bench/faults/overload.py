@@ -53,9 +53,11 @@ _FIRST_RATE = 2_000.0
 _STEP = 1.5
 _STEP_S = 3.0
 _BEFORE_S = 5.0
-"""The length of the load at half the peak before the overload."""
+"""How long half the peak load is offered before the overload."""
 _AFTER_S = 60.0
-"""The length of the load after the overload. The stopped follower must catch up on a minute of writes meanwhile."""
+"""How long the load continues after the overload. The stopped follower must catch up on a minute of writes
+meanwhile.
+"""
 
 AnyCluster = LocalCluster | EtcdCluster
 
@@ -143,9 +145,10 @@ class MemorySampler:
 
     @property
     def growth_mb(self) -> tuple[float, str]:
-        """The largest growth of any process from the second quarter of the samples to the end, and that process's name.
+        """The largest memory growth of any process, in MB, and that process's name.
 
-        By the second quarter, all buffers have been used.
+        Growth is the maximum in the second half of the samples minus the maximum in the second quarter. The first
+        quarter is skipped, because buffers are still filling then.
         """
         return max(
             (max(sizes[len(sizes) // 2 :]) - max(sizes[len(sizes) // 4 : len(sizes) // 2 + 1]), name)
@@ -172,10 +175,10 @@ class OverloadOutcome(NamedTuple):
     peak: float
     """The highest throughput, in requests per second."""
     before: LoadStats
-    """The load at half the peak, before the overload."""
+    """The statistics of the requests before the overload, at half the peak rate."""
     during: LoadStats
     after: LoadStats
-    """The load at half the peak, after the overload."""
+    """The statistics of the requests after the overload, at half the peak rate."""
     memory: MemorySampler
     leaders: tuple[tuple[int, int], tuple[int, int]]
     """The leader and its term, before and after the overload."""

@@ -54,9 +54,11 @@ SETTINGS = {
     "log.retain_bytes": str(64 * KIB),
     "storage.memtable_bytes": str(256 * KIB),
 }
-"""Tiny limits, so that files are created and closed all the time."""
+"""Settings with tiny limits, so that files are created and closed all the time."""
 FLUSH_INTERVALS_MS = (100, 1_000, 10_000)
-"""The flush intervals from which each start picks one. Frequent and rare flushes expose different bugs."""
+"""The values of `storage.flush_interval_ms`. Each start of the cluster picks one at random, because frequent and rare
+flushes expose different bugs.
+"""
 UP_WITHIN_MS = 60_000
 FRESH_EVERY = 10
 _SITUATIONS = ("under load", "under load", "leader killed", "node absent", "node coming back")

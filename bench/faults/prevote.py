@@ -40,7 +40,9 @@ class ReturnRound(NamedTuple):
 
 
 def timings(election_ms: int) -> dict[str, str]:
-    """Return settings with the default ratios for a shortest election timeout of `election_ms`."""
+    """Return Raft timing settings in which the shortest election timeout is `election_ms`, and the other times keep
+    their default ratios to it.
+    """
     return {
         "raft.tick_ms": str(max(1, election_ms // 30)),
         "raft.heartbeat_ms": str(election_ms // 3),

@@ -60,8 +60,9 @@ def kill_processes(cluster: LocalCluster, kills: int, processes: Sequence[str], 
 
 
 def _wait_until_served(cluster: LocalCluster, node: int) -> None:
-    """Wait until the node deletes a missing key, which goes through the log and adds no revision. A read would not do,
-    because a leader's api answers reads for as long as the lease lasts, even if consensus is down.
+    """Wait until the node can execute a write. The write deletes a missing key, so it goes through the log but adds no
+    revision. A read would not do, because a leader's api process answers reads for as long as its lease lasts, even if
+    the consensus process is down.
     """
     wait_until(
         lambda: cluster.request(node, "DELETE", "/key/nothing").status in (200, 404),

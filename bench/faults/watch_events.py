@@ -44,8 +44,8 @@ _BATCH = 25
 _BETWEEN_TRIES_S = 0.02
 _REVISIONS_PER_S = 1_500
 _STANDSTILL_S = 60.0
-"""How long a watcher may make no progress after the last write. This is not a total limit, because on a busy machine a
-lagging watcher needs longer to catch up.
+"""How long a watcher may go without progress after the last write. There is no limit on the total time, because on a
+busy machine a lagging watcher needs longer to catch up.
 """
 _FINISH_S = 600.0
 _LEAVE_SHARE = 0.0005

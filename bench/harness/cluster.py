@@ -28,7 +28,9 @@ from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
 ROOT = Path(__file__).parents[2]
 PROGRAM = Path(os.environ.get("BENCH_PROGRAM") or ROOT).resolve()
-"""The checkout whose nodes run by default: this one, or the one in BENCH_PROGRAM, such as its compiled copy."""
+"""The source tree from which nodes run by default. It is this checkout, unless the environment variable BENCH_PROGRAM
+names another, such as a compiled copy.
+"""
 _POLL_MS = 20
 TIMEOUT_MS = 120_000
 """The timeout for operations that usually take a moment. It is generous because the machine may be busy."""
@@ -294,8 +296,8 @@ class LocalCluster(Cluster):
         return found
 
     def pids(self, node: int) -> dict[str, int]:
-        """Return the pids of a node's processes by name, from its own /status. While a process restarts, /status has
-        no pid for it, or the old one; this waits for the new one.
+        """Return the pids of a node's processes by name, from the node's own /status. If a process is restarting, wait
+        until /status shows its new pid.
         """
         deadline_ns = deadline_after_ms(TIMEOUT_MS)
         while True:
@@ -332,7 +334,9 @@ class LocalCluster(Cluster):
         raise TimeoutError(f"the nodes' digests differ after {within_ms} ms: {found}")
 
     def differing_states(self, *, among: Sequence[int] | None = None) -> list[str]:
-        """Return a list with an error message if `among` (default: all nodes) do not reach the same state, else []."""
+        """Check that the nodes in `among` (default: all nodes) reach the same state. Return an empty list if they do,
+        and otherwise a list with an error message.
+        """
         try:
             self.digests(among=among)
         except TimeoutError as error:

@@ -163,7 +163,7 @@ class MachineCluster(deployment.Deployment):
         return super().digests(among=sorted(self.members) if among is None else among, within_ms=within_ms)
 
     def bugs(self) -> list[str]:
-        """Return the log lines about bugs that ended a process."""
+        """Return the lines in the nodes' logs which report that a process exited because of a bug."""
         logs = {node: (self.directory / f"node{node}.err") for node in range(self.nodes)}
         return [
             f"node{node}: {line}"

@@ -70,7 +70,9 @@ class Network:
         self._switch = _new_namespace()
         self._hosts = [_new_namespace() for _ in range(hosts)]
         self.losses: collections.Counter[tuple[Link, int]] = collections.Counter()
-        """The number of active cuts for each pair of a link and a percentage of dropped packets."""
+        """The number of `cut` calls that have not been undone, for each pair of a link and the percentage of packets to
+        drop on it.
+        """
         with _in_namespace(self._switch):
             _run("ip", "link", "add", "bridge", "type", "bridge")
             _run("ip", "address", "add", f"{BLACKHOLE_ADDRESS}/24", "dev", "bridge")

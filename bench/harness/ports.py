@@ -14,8 +14,8 @@ _TRIES = 1_000
 class _PortRange:
     """The ports that this process may use. Each worker of a test run has its own range.
 
-    Ports are handed out in order. A node's ports are unbound whenever it is down, so an unbound port is not necessarily
-    available to the next cluster.
+    Ports are handed out in order, rather than by looking for the first unbound port. A port may be unbound only because
+    its node is down at the moment.
     """
 
     def __init__(self) -> None:

@@ -31,7 +31,7 @@ class CampaignResult:
     faults: Sequence[str] = field(default_factory=list)
     """A message for each violation, and for each reason why the run is invalid. Empty if the run passed."""
     seed: int | None = None
-    """The seed that repeats the run, or None if nothing is random."""
+    """The random seed with which the run can be repeated, or None if nothing in it is random."""
 
 
 def spread(name: str, values: Sequence[float]) -> dict[str, float]:
@@ -62,7 +62,7 @@ def parse(made: argparse.ArgumentParser) -> argparse.Namespace:
 
 
 def report(result: CampaignResult, path: Path | None = None) -> int:
-    """Print the result, write it to `path`, and return the exit status: 0 if there are no faults."""
+    """Print the result, write it to `path`, and return the exit status, which is 0 if the run passed."""
     seed = {} if result.seed is None else {"seed": str(result.seed)}
     for name, shown in (seed | {name: _shown(value) for name, value in result.figures.items()}).items():
         print(f"{name:32} {shown:>14}")

@@ -19,8 +19,8 @@ KEYS_PER_REQUEST = 100
 
 @cache
 def key_of(record: int) -> str:
-    """Return the key of a record, as YCSB names it. Records that were written one after another are scattered among
-    the others.
+    """Return the key for a record number, as YCSB names it. Consecutive numbers give keys that are far apart in key
+    order.
     """
     return f"user{scrambled(record)}"
 
@@ -122,7 +122,7 @@ class HttpPostDialect(HttpDialect):
 
 
 class RespDialect:
-    """Encodes requests for VaultDB's Redis port, where database 2 serves stale reads."""
+    """Encodes requests for the native port (Redis protocol) of VaultDB, where database 2 serves stale reads."""
 
     def __init__(self, level: str = "linearizable") -> None:
         self.greeting = "SELECT 2\r\n" if level == "stale" else ""

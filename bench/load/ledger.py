@@ -30,7 +30,7 @@ class AllowedValues:
 
     acknowledged: str | None = None
     possible: list[str] = field(default_factory=list)
-    """Values of later writes whose outcome is unknown."""
+    """Further values that the key may have, from writes of unknown outcome since the last acknowledged write."""
 
     def allows(self, value: str | None) -> bool:
         return value == self.acknowledged or value in self.possible

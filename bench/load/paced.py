@@ -152,8 +152,8 @@ class PacedClients:
     def offer(self, requests: Sequence[bytes], per_second: float, seconds: float, late_s: float = 0.0) -> LoadStats:
         """Send `requests` in rotation at this rate for `seconds`, and return the outcomes.
 
-        A request that found no free connection may start up to `late_s` after the end. Returns when all requests are
-        answered, or after waiting `timeout_s` for that.
+        A request that found no free connection may still start up to `late_s` after those `seconds` are over. Returns
+        when all requests are answered, or after waiting `timeout_s` for the answers.
         """
         gc.disable()  # collection would only cause pauses: nothing here has cycles
         try:

@@ -28,7 +28,7 @@ class TapeRequest(NamedTuple):
     """One encoded request in the prepared sequence that the load generator replays (`RequestTape`)."""
 
     kind: int
-    """A number below 8. Latencies are reported separately for each kind."""
+    """The category under which this request's latency is reported, a number below 8."""
     text: bytes
     expected: bytes = b""
     """Text that the answer must contain."""
@@ -45,7 +45,7 @@ class TapeCall(NamedTuple):
     """The kind of operation, as vaultdb/cli/data/workloads.py names it."""
     key: str
     value: str
-    """The value to write, or the one that a read must return."""
+    """For a write, the value to write. For a read, the value that it must return."""
     limit: int
 
 

@@ -37,7 +37,9 @@ class FailoverWatcher:
         self._cursor = first
         self._generator = generator
         self._refusals = 0
-        """The number of nodes in a row that answered `compacted`."""
+        """The number of consecutive nodes that refused the watch because they had compacted the history that it
+        needs.
+        """
         self.segments: list[WatchSegment] = []
         self.position: int | None = None
         self.last_failure = "nothing failed"

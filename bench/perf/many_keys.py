@@ -38,7 +38,9 @@ from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.flusher import Flusher
 
 COLUMNS = ("keys stored", "puts/s", "write amplification", "disk, MB", "memory, MB")
-"""The summary table, which has a row for each power of ten and for the last step."""
+"""The headings of the summary table. It has a row for each power of ten of stored keys, and a row for the final
+number.
+"""
 STEP_KEYS = 100_000
 LARGE_STEP_KEYS = 1_000_000
 READ_KEYS = 100_000

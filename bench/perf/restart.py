@@ -29,7 +29,7 @@ from vaultdb.errors import Unavailable, Unknown
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
 
 COLUMNS = ("start after", "median, ms", "worst, ms")
-"""The summary table, which has the time until the first linearizable read."""
+"""The headings of the summary table, which shows the time from a start until the first linearizable read."""
 _NODE = 2
 _IN_ONE_WRITE = 5_000
 _VALUE = "x" * 100

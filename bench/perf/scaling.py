@@ -262,7 +262,9 @@ KINDS = (
 
 
 def memory_mb_max(usual: WorkCost) -> float:
-    """Return how much the memory may grow at ten times the usual size, in MB."""
+    """Return how much the memory may grow, in MB, when a workload runs at ten times its usual size. `usual` is its cost
+    at the usual size.
+    """
     return max(_NOISE_MB, SCALE * usual.grown_mb)
 
 
@@ -287,8 +289,8 @@ class ScalingResult(NamedTuple):
 
 
 def measure(share: float) -> list[ScalingResult]:
-    """Measure everything at its usual size, and then everything at ten times that, since a large store is part of the
-    test.
+    """Measure every workload at its usual size, and then every workload at ten times that size. The order matters,
+    because running on a large store is part of the test.
     """
     with LocalCluster(1, settings={"api.cache_percent": "0"}) as cluster:  # the cache must fit into CAP_BYTES
         node = MeasuredNode(cluster)

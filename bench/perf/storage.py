@@ -164,7 +164,7 @@ def idempotent_entries(
 ) -> list[bytes]:
     """Return log entries with the writes of one client session that has `commands_per_batch` calls in flight.
 
-    Each entry acknowledges the replies to the previous one.
+    Each entry acknowledges the replies to the calls in the previous entry.
     """
     entries, next_number = [], 1
     for batch in in_groups(keys, per_command * commands_per_batch):

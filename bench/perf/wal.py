@@ -99,8 +99,8 @@ class Recycled(Layout):
 
 
 class FilledAhead(Layout):
-    """Fills the file with zeros ahead of the records. A record that goes beyond the zeros is written together with new
-    ones.
+    """A layout that keeps the file filled with zeros ahead of the records. When a record reaches beyond the zeros, more
+    zeros are written together with it.
     """
 
     chunk_bytes = 256 * limits.KIB

@@ -12,10 +12,10 @@ class CampaignRun(NamedTuple):
     """The command line of a campaign that writes a `CampaignResult` to the file given with --json."""
 
     command: str
-    """The words after `python -m`."""
+    """The module and arguments that follow `python -m` on the command line."""
     arguments: str = ""
     quick: str | None = None
-    """The arguments for --quick, or None if they are the same."""
+    """The campaign's arguments when the scorecard runs with --quick, or None if they are the same as in a full run."""
 
 
 class ScorecardRow(NamedTuple):
@@ -40,9 +40,11 @@ class ScorecardRow(NamedTuple):
     campaigns, run with `--store etcd`.
     """
     is_quick: bool = False
-    """Whether the row runs with --quick."""
+    """Whether this target is among those that --quick measures by default."""
     section: str = ""
-    """The section of the page that has the same figures. While the target is met, the row only refers to it."""
+    """The section of the reliability page that already shows this target's figures, or empty. As long as the target is
+    met, its row in the scorecard only refers to that section.
+    """
 
 
 def _no_faults(_: Figures) -> bool:

@@ -36,7 +36,7 @@ class AlertBatcher:
             AlertEvent.ENDED: [AlertItem(ended.finding, ended) for ended in log.unsent_resolutions],
         }
         self._due_ns: int | None = None
-        """When the pending items are to be sent, or None if there are none."""
+        """When the collected alerts are to be sent, or None if none are waiting."""
 
     def update(
         self,
@@ -45,8 +45,8 @@ class AlertBatcher:
         now_ms: int,
         is_silenced: Callable[[Finding], bool] = lambda _: False,
     ) -> None:
-        """Queue alerts for the health problems that have started or been resolved. A problem that an operator has
-        silenced is queued when the silence ends, if it still exists.
+        """Queue alerts for the health problems that have started or been resolved. If an operator has silenced a
+        problem, its alert is queued when the silence ends, provided that the problem still exists.
         """
         for finding in tracker.current:
             if finding.severity not in self._severities or self._log.is_notified(finding):

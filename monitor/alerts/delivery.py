@@ -22,8 +22,8 @@ class AlertReceiver(Protocol):
     name: str
     severity: Severity
     needs_order: bool
-    """True if the receiver depends on the order of messages. A message that was delivered ahead of an older one is then
-    sent again after it.
+    """True if the receiver depends on the order of messages. If a newer message overtakes an older message, the newer
+    message is then sent again after the older.
     """
 
     def send(self, message: AlertMessage) -> None:
@@ -31,11 +31,11 @@ class AlertReceiver(Protocol):
 
 
 class AlertSender:
-    """Delivers the queued messages to one receiver in order, and logs each one that is delivered or dropped.
+    """Delivers the queued messages to one receiver in order, and logs each message that is delivered or dropped.
 
-    A failure can mean that the receiver is down, or that it rejects this one message. To find out, a newer message is
-    tried once the backoff has reached its maximum. If that is delivered and the older one fails again, the older one is
-    dropped.
+    A failure can mean that the receiver is down, or that it rejects this particular message. To find out which, a newer
+    message is tried once the backoff has reached its maximum. If the newer message is delivered and the older message
+    fails again, the older message is dropped.
     """
 
     def __init__(
@@ -50,10 +50,12 @@ class AlertSender:
         self._wall_ms = wall_ms
         self._waiting: queue.Queue[AlertMessage] = queue.Queue(limits.ALERTS_QUEUED_MAX)
         self._not_before_ms = 0
-        """The time until which the receiver has asked for no requests."""
+        """The time before which no request may be sent, because the receiver has asked for a pause with Retry-After."""
         self._current: AlertMessage | None = None
         self._next: AlertMessage | None = None
-        """A newer message that was taken from the queue to be tried early. It is the next one to deliver."""
+        """A newer message that was taken from the queue to be tried ahead of a failing message, or None. It is
+        delivered before the rest of the queue.
+        """
         self.outcomes: queue.SimpleQueue[tuple[AlertMessage, bool]] = queue.SimpleQueue()
         """The finished messages, each with whether it was delivered. The event loop reads this queue."""
         self._log = logger("alerts").bind(receiver=receiver.name)

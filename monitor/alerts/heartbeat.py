@@ -34,7 +34,9 @@ class HeartbeatSender:
         send_request(url_of(self._settings.url, self._settings.url_file))
 
     def _send_and_log(self) -> None:
-        """Send one heartbeat, and log only the first failure and the first success after it."""
+        """Send one heartbeat. Of a series of failures, only the first is logged, and so is the success that ends the
+        series.
+        """
         log = logger("alerts")
         try:
             self.send()

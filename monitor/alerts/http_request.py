@@ -132,8 +132,8 @@ def _date_ms(text: str) -> float | None:
 
 @contextlib.contextmanager
 def deadline(connection: Callable[[], socket.socket | None], seconds: float) -> Iterator[None]:
-    """Shut the socket down if the block takes longer than `seconds`. A socket's own timeout restarts with every
-    byte.
+    """Shut the socket down if the block takes longer than `seconds`. A socket's own timeout cannot limit the total
+    time, because it restarts with every byte.
     """
 
     def end() -> None:

@@ -99,5 +99,7 @@ class _AlertRoute(NamedTuple):
 
 
 def _receiver_id(place: str) -> str:
-    """Return a stable id for a receiver: a hash of its identity, which may contain secrets."""
+    """Return a stable id for the receiver that `place` identifies. The id is a hash, because `place` may contain
+    secrets.
+    """
     return hashlib.blake2b(place.encode(), digest_size=8).hexdigest()

@@ -30,7 +30,7 @@ class AlertItem:
         return " ".join(text.split())
 
     def to_json(self, now_ms: int) -> dict[str, Any]:
-        """Return the finding in the format of GET /cluster/health, plus `lasted_ms`."""
+        """Return the health problem in the format of GET /cluster/health, with the additional field `lasted_ms`."""
         if self.ended is None:
             return self.finding.to_json(now_ms) | {"lasted_ms": None}
         over = {"sentence": self.ended.message, "command": None, "host": None, "lasted_ms": self.ended.lasted_ms}

@@ -17,7 +17,7 @@ from vaultdb.health.tracker import FindingTracker, ResolvedFinding
 from vaultdb.runtime.clock import wall_ms
 
 KIND = "told"
-"""The kind of these records in the store. It is part of the file format."""
+"""The name under which the monitor's SQLite file groups the notification records. It is part of the file format."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,8 +39,8 @@ def load(
 ) -> list[NotificationRecord]:
     """Load the records of which alerts each receiver got in the monitor's previous run.
 
-    A problem that `tracker` does not know is marked as resolved; it may have ended while the receiver was not
-    configured. `successors` maps a former receiver to the receivers that take over its records.
+    A recorded problem that `tracker` does not know is marked as resolved, because it may have ended while its receiver
+    was not configured. `successors` maps a former receiver to the receivers that take over its records.
     """
     entries = []
     for entry in store.load(KIND, NotificationRecord):
@@ -80,7 +80,7 @@ class NotificationLog:
         return entry is not None and entry.ended is None
 
     def mark_notified(self, finding: Finding) -> None:
-        """Record that a message about the finding has been queued."""
+        """Record that an alert about this health problem has been queued."""
         previous = self._entries.get(finding.subject)  # exists if its resolution is still undelivered
         self._save(
             NotificationRecord(self._receiver, finding, has_arrived=previous is not None and previous.has_arrived)

@@ -1,4 +1,4 @@
-"""Implements `vaultdb monitor --test-alert`, which makes one attempt for every receiver, in parallel."""
+"""Implements `vaultdb monitor --test-alert`, which sends a test alert to all receivers in parallel, without retries."""
 
 from __future__ import annotations
 

@@ -90,8 +90,9 @@ def unreadable_data_dirs(config: Config) -> list[Path]:
 def discover(config: Config) -> ClusterView:
     """Probe every member of the cluster, and every other node of `config` that is running.
 
-    If no node reports the membership, the result has the nodes of `config`. If those can only run on this machine and
-    none does, only their files are read, because anything that answers on their ports belongs to another cluster.
+    If no node reports the membership, the result has the nodes of `config`. If the configured nodes can only run on
+    this machine and none of them is running, their files are read but no request is sent, because anything that answers
+    on their ports belongs to another cluster.
     """
     here = view.read_cluster_files(config)
     if not any(one.supervisor is not None for one in here.nodes) and not may_run_elsewhere(config):
@@ -135,8 +136,8 @@ def _verify_identity(observed: ProbedNode) -> ProbedNode:
 
 
 def _newest_membership(observed: Sequence[ProbedNode]) -> dict[str, Any] | None:
-    """Return the membership with the highest log index, or None. Ready nodes are preferred, because others may have
-    been removed.
+    """Return the reported membership with the highest log index, or None if no node reported one. Reports from ready
+    nodes are preferred, because a node that is not ready may have been removed from the cluster.
     """
     candidates = [(one.serves, int(one.membership["index"]), one.membership) for one in observed if one.membership]
     candidates = [one for one in candidates if one[2].get("cluster_id") and one[2]["members"]]
@@ -153,7 +154,7 @@ def _addresses(membership: dict[str, Any]) -> list[NodeAddress]:
 
 
 def _members_of(membership: dict[str, Any], observed: Sequence[ProbedNode]) -> list[ProbedNode]:
-    """Return one result for each member, and for each running node that is not a member, sorted by id."""
+    """Return a probe result for each member, and for each running node that is not a member, sorted by node id."""
     found: dict[int, ProbedNode] = {}
     names = {row["name"] for row in membership["members"]}
     ids = {row["id"] for row in membership["members"]}
@@ -167,8 +168,8 @@ def _members_of(membership: dict[str, Any], observed: Sequence[ProbedNode]) -> l
 
 
 def endpoints(config: Config) -> tuple[Config, list[tuple[str, int]]]:
-    """Return `config` with all members, and their HTTP addresses: first the ready nodes, then others that answered,
-    then the rest.
+    """Return a copy of `config` that includes all members, and a list of the members' HTTP addresses. The list has the
+    ready nodes first, then the other nodes that answered, then the rest.
     """
     observed = discover(config).nodes
     ordered = sorted(observed, key=lambda one: (not one.serves, one.answer is None))

@@ -43,7 +43,7 @@ from vaultdb.supervisor.ownership import check_restored, check_space, lock_holde
 from vaultdb.wire import applied_table
 
 SYNCS = 9
-"""The number of syncs that are measured."""
+"""The number of fdatasync calls that are timed to measure a disk's latency."""
 _BLOCK = bytes(4 * limits.KIB)
 
 
@@ -67,7 +67,9 @@ class DoctorCheck(NamedTuple):
 
 
 def local_nodes(config: Config) -> list[NodeConfig]:
-    """Return the nodes that have their data on this machine or, if there are none, those whose host is this machine."""
+    """Return the nodes that have their data on this machine. If there are none, return the nodes whose configured host
+    is this machine.
+    """
     nodes = [config.node(address.id) for address in config.nodes]
     return [node for node in nodes if _has_data(node)] or [node for node in nodes if _is_local(node.me.host)]
 
@@ -131,8 +133,8 @@ def _owner(path: Path) -> str:
 
 
 def _as_owner(path: Path, config: Config, observer: Observer) -> str:
-    """Return a command that runs `doctor` as the owner of `path`, who has another PATH and another default data
-    directory.
+    """Return a shell command that runs `doctor` as the owner of `path`. The command allows for that user having a
+    different PATH and a different default data directory.
     """
     data = () if "--data" in observer.options else ("--data", str(config.data_path))
     return shlex.join(
@@ -252,7 +254,9 @@ def _unwritable(node: NodeConfig, error: OSError, observer: Observer) -> DoctorC
 
 
 def _health_checks(config: Config, observer: Observer, chosen: Sequence[NodeConfig]) -> Iterator[DoctorCheck]:
-    """Check disks, certificates and clocks with the health rules, and then releases and the backup directory."""
+    """Check disks, certificates and clocks with the health rules. Then check which releases the nodes run, and whether
+    the backup directory is readable.
+    """
     views = {view.node.name: view for view in discovery.discover(config).nodes}
     here: list[NodeObservation] = []
     for node in chosen:
@@ -278,8 +282,8 @@ def _health_checks(config: Config, observer: Observer, chosen: Sequence[NodeConf
 
 
 def _backups(directory: str, here: Sequence[NodeObservation]) -> DoctorCheck:
-    """Check that the backup directory is readable. A running node's report is preferred, because it may run as another
-    user.
+    """Check that the backup directory is readable. If a local node is running, its report is used, because the node may
+    run as a different user than this command.
     """
     reported = [observed.status.machine.backups for observed in here if observed.status is not None]
     faults = [one.fault for one in reported if one is not None]
@@ -338,8 +342,8 @@ def _machine_checks(config: Config, here: Sequence[NodeObservation]) -> Iterator
 
 
 def _clocks(others: Sequence[ProbedNode], observer: Observer) -> DoctorCheck:
-    """Return the result to show if the health rules found no clock difference. It is a warning if there are other
-    machines, but none of their nodes answered.
+    """Return the result of the clock check for the case that the health rules found no difference between clocks. The
+    result is a warning if the cluster has other machines, but none of their nodes answered.
     """
     answering = [view.node for view in others if view.answer is not None]
     if answering or not others:
@@ -351,7 +355,7 @@ def _clocks(others: Sequence[ProbedNode], observer: Observer) -> DoctorCheck:
 
 
 def _releases(views: Sequence[ProbedNode], cluster: ClusterObservation, here: Collection[str]) -> Iterator[DoctorCheck]:
-    """Warn about nodes that run another release than the one installed here."""
+    """Warn about nodes whose release differs from the release that is installed on this machine."""
     reported = [(view, view.status.version) for view in views if view.status is not None and view.status.version]
     different = [(view, version) for view, version in reported if version != __version__]
     for view, version in different:

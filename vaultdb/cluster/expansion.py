@@ -54,7 +54,9 @@ class ClusterExpansion:
         self._notify = notify
         self._nodes = {node.id: node for node in nodes}
         self._learners = {node.id for node in self._nodes.values() if _marker_path(node).exists()}
-        """The ids of the nodes that were added here, or were about to be, and still have to be promoted."""
+        """The ids of the nodes that have been added as learners, or were about to be, and still have to be promoted to
+        voters.
+        """
         self._refusals = 0
 
     def is_in_progress(self, observed: view.ClusterView) -> bool:
@@ -85,8 +87,8 @@ class ClusterExpansion:
                 return
 
     def _submit(self, change: Document, node: NodeConfig, message: str) -> None:
-        """Submit a membership change. If it is refused, move the node to the end of the queue, so that it blocks no
-        other.
+        """Submit a membership change for `node`. If the change is refused, move the node to the end of the queue, so
+        that it does not hold up the other nodes.
         """
         try:
             if change["change"] == "add":
@@ -103,8 +105,8 @@ class ClusterExpansion:
 
 
 def _public_key_field(node: NodeConfig) -> Document:
-    """Return the `public_key` field that a secure cluster needs to admit the node, or no field. Raises
-    ConfigInvalid.
+    """Return a dict with the `public_key` field that a secure cluster needs to admit the node, or an empty dict if no
+    key is needed. Raises ConfigInvalid.
     """
     if not node.config.security.peers_file:
         return {}
@@ -138,8 +140,8 @@ def add_node(config: Config, name: str, cluster: MembershipChanger, notify: Call
         return [*reported, *(member.get("match_index") for member in observed.members if member["name"] == name)]
 
     def is_settled(observed: view.ClusterView) -> bool:
-        """Return whether the node is already a member or reports an error. A waiting node may just not have found the
-        cluster yet.
+        """Return whether the node is already a member or reports an error. A node in the role "waiting" does not count
+        as reporting an error, because it may just not have found the cluster yet.
         """
         is_member = any(member["name"] == name for member in observed.members)
         reported = [node for node in observed.nodes if node.node.name == name]

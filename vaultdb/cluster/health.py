@@ -21,7 +21,7 @@ _POLL_MS = 200
 
 
 class HealthReport(NamedTuple):
-    """The result of a health check by a command."""
+    """The result of a health check that a command such as `vaultdb health` has made."""
 
     view: ClusterView
     node_names: list[str]
@@ -64,9 +64,10 @@ def check(config: Config, observer: Observer, *, everywhere: bool) -> HealthRepo
 def wait_until_healthy(
     config: Config, observer: Observer, timeout_ms: float, notify: Callable[[str], None]
 ) -> HealthReport:
-    """Check all members until there are no faults or the timeout expires, and return the last report.
+    """Check all members until all are up, accepted by their peers and caught up, and no disk is full, or until the
+    timeout expires. Return the last report.
 
-    `notify` is called with the faults whenever they change.
+    `notify` is called with the remaining problems whenever they change.
     """
     deadline_ns = clock.deadline_after_ms(timeout_ms)
     reported: set[tuple[str, str, str]] = set()

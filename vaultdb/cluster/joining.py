@@ -49,13 +49,15 @@ class JoinedIdentity:
     members: tuple[NodeAddress, ...]
     """The members, including this node, as of its last start."""
     listen: str | None = None
-    """The address to listen on, if the operator chose one other than the host.
+    """The address to listen on, if the operator chose an address other than the node's host name.
 
-    The other nodes do not see it, and releases that do not know this field ignore it.
+    The other nodes do not see this address, and releases that do not know this field ignore it.
     """
 
     def write(self, path: Path) -> None:
-        """Replace the file atomically and durably. If `listen` is None, the file's value is kept. Raises IoFailed."""
+        """Write this identity to `path`, atomically and durably. If `listen` is None, the listen address that is
+        already in the file is kept. Raises IoFailed.
+        """
         record = {**asdict(self), "version": 1}
         if self.listen is None:
             del record["listen"]
@@ -174,8 +176,8 @@ def _add_member(cluster: JoinTarget, name: str, change: Document) -> tuple[Docum
 def _rejoin(
     config: Config, identity: JoinedIdentity, wanted: Mapping[str, Any], cluster: JoinTarget, path: Path
 ) -> JoinedIdentity:
-    """Check and update the identity of a node that has joined before. If the cluster does not answer, the stored one is
-    used.
+    """Check and update the identity of a node that has joined before. If the cluster does not answer, the stored
+    identity is used.
     """
     me = identity.me
     if identity.cluster != config.cluster.name:
@@ -204,8 +206,9 @@ def _rejoin(
 def _choose_address(
     config: Config, name: str, wanted: Mapping[str, Any], document: Document, existing: Mapping[str, Any] | None
 ) -> NodeAddress:
-    """Return the new node's address. Fields missing from `wanted` come from `existing`, or else get the next free id
-    and ports.
+    """Return the new node's address. Fields that the operator did not set in `wanted` are taken from `existing`, the
+    address that is already known for this name. If there is none, the default host and the next free id and ports are
+    used.
     """
     defaults = existing
     if defaults is None:
@@ -226,7 +229,9 @@ def _choose_address(
 
 
 def _check_can_run(config: Config, me: NodeAddress, document: Document) -> None:
-    """Check that the node could run here. This comes first, because a member that cannot run weakens the cluster."""
+    """Check that the node could run on this machine. This is done before the node is added, because a member that
+    cannot run weakens the cluster.
+    """
     node = NodeConfig(configuration.with_nodes(config, (*_other_members(document, me.name), me), _SOURCE), me)
     if node.log_dir.exists():
         raise WrongIdentity(

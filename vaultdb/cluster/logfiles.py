@@ -70,9 +70,10 @@ def redirect_to(path: Path) -> None:
 
 
 def last_error(path: Path, offset: int) -> str | None:
-    """Return the last error message logged after `offset`, or None.
+    """Return the last error message logged after `offset`, or None if there is none.
 
-    An error of a child process is preferred to one of the supervisor, and both to the last line of plain text.
+    Errors of the node's child processes are preferred, then errors of its supervisor. If there are neither, the last
+    line of plain text is returned.
     """
     from_process, from_supervisor, plain = None, None, None
     for line in _text_after(path, offset).splitlines():

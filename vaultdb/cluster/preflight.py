@@ -116,7 +116,9 @@ class _Port(NamedTuple):
 
 
 def _ports_of(node: NodeConfig) -> list[_Port]:
-    """Return the ports that the node needs to start. The Redis port is optional: the node serves HTTP without it."""
+    """Return the ports that the node needs to start. The native port (Redis protocol) is optional: the node serves HTTP
+    without it.
+    """
     return [
         _Port(node.listen_host, node.me.http_port, f"{node.name} http"),
         _Port(node.listen_host, node.me.peer_port, f"{node.name} peer", is_for_peers=True),

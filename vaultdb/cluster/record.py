@@ -16,16 +16,19 @@ from vaultdb.supervisor import status
 from vaultdb.supervisor.identity import ProcessIdentity
 
 _MONITOR_FIELDS = ("host", "port", "poll_ms")
-"""The monitor settings that are recorded. Alert receivers are left out, because no other command needs them."""
+"""The monitor settings that are written to cluster.json. Alert receivers are left out, because no other command needs
+them.
+"""
 
 
 _NAME = "cluster.json"
 
 
 def runtime_dir(config: Config) -> Path:
-    """Return the launcher's runtime directory, also if it runs with another TMPDIR or as another user.
+    """Return the launcher's runtime directory, even if the launcher runs with another TMPDIR or as another user.
 
-    The lock in the data directory names the launcher, which holds that directory open.
+    The lock file in the data directory identifies the launcher's process, and the runtime directory is among the files
+    that this process holds open.
     """
     default_dir = config.runtime_dir
     owner = ProcessIdentity.parse(status.read(lock_path(config)))

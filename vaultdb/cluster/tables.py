@@ -115,8 +115,8 @@ def _rights(row: dict[str, Any]) -> list[Text]:
 
 
 def versions(document: dict[str, Any]) -> Table:
-    """Return a table for the reply of /cluster/version: the newest formats that each member supports, and those
-    in use.
+    """Return a table for the reply of /cluster/version. It shows the newest format versions that each member supports,
+    and the versions that the cluster uses.
     """
     table = Table(show_edge=False, pad_edge=False)
     for heading in ("node", "release", *document["in_use"]):

@@ -56,7 +56,9 @@ class ProbedNode:
 
     @cached_property
     def status(self) -> NodeStatus | None:
-        """The parsed `answer`, in which `not_ready_reason` overrides the reported readiness."""
+        """The node's parsed /status, or None if it gave none. If `not_ready_reason` is set, it overrides the readiness
+        that the status reports.
+        """
         if self.answer is None:
             return None
         readiness = {"ready": False, "not_ready_reason": self.not_ready_reason}
@@ -64,7 +66,9 @@ class ProbedNode:
 
     @cached_property
     def observation(self) -> NodeObservation:
-        """The result of /status, completed with what the supervisor's status file adds."""
+        """A description of the node for the health rules. It combines the result of /status with the supervisor's
+        status file.
+        """
         if self.error is not None:
             over_http = self.error.observation(self.node.me)
         else:
@@ -183,9 +187,10 @@ class ClusterView:
 
     @property
     def lacks_quorum(self) -> bool:
-        """Whether the nodes that answer know the voters, and reach less than a quorum of them.
+        """Whether fewer than a quorum of the voters are connected to each other, according to the nodes that answered.
 
-        This is false while a local node is starting, which may take minutes with a long log.
+        This is false if no node knows who the voters are. It is also false while a local node is starting, which may
+        take minutes with a long log.
         """
         cluster = self.observation()
         is_known = any(status.voters for status in cluster.statuses.values())
@@ -280,8 +285,9 @@ def _writer_is_alive(written: dict[str, Any] | None) -> bool:
 def _read_through_proc(node: NodeConfig) -> dict[str, Any] | None:
     """Read the status file of a supervisor that was started by another user, or with another TMPDIR.
 
-    The lock in the data directory names the supervisor, which holds its runtime directory open. Returns None if this
-    user may not inspect that process, and on systems without /proc.
+    The lock file in the data directory identifies the supervisor's process, and the runtime directory with the status
+    file is among the files that this process holds open. Returns None if this user may not inspect that process, and on
+    systems without /proc.
     """
     owner = ProcessIdentity.parse(status.read(node.lock_path))
     if owner is None or not owner.is_alive():

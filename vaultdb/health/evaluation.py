@@ -45,7 +45,7 @@ While there is such a problem, no other node should be taken down on purpose.
 
 
 def is_fault(finding: Finding) -> bool:
-    """Return whether a health problem makes it unsafe to take another node down. That is so if its code is in
+    """Return whether a health problem makes it unsafe to take another node down. That is so if the problem's code is in
     FAULT_CODES, or if a node cannot be checked because its certificate is rejected.
     """
     return finding.code in FAULT_CODES or (finding.code, finding.severity) == (machines.CERTIFICATE, Severity.CRITICAL)

@@ -50,7 +50,7 @@ class Finding:
     node: str = ""
     """The name of the affected node, or empty if the whole cluster is affected."""
     part: str = ""
-    """The affected part: a process, a token, or the node at the other end of a link."""
+    """The affected process or token, or the node at the other end of the affected link."""
     since_ms: int | None = None
     """When the problem started, by the wall clock of the program that checks the cluster, or None if that is
     unknown.
@@ -60,8 +60,8 @@ class Finding:
     """Whether to show how long the problem has lasted. False if `what` contains a time itself, or is a prediction."""
 
     topic: str = ""
-    """A name shared by several codes that describe the same problem, so that a change from one to another, such as from
-    "down" to "not answering", does not count as a recovery. If it is empty, `code` is used.
+    """A name shared by several codes that describe the same problem. A change between these codes, such as from "down"
+    to "not answering", does not count as a recovery. If the name is empty, `code` takes its place.
     """
     witnesses: tuple[str, ...] = ()
     """The names of the nodes, besides `node`, that must answer before the problem can count as resolved."""
@@ -83,7 +83,7 @@ class Finding:
 
     @property
     def advice(self) -> str:
-        """The remedy as text, such as "On db1, run: ...", or empty if there is none."""
+        """The suggested command as text, such as "On db1, run: ...", or empty if no command is suggested."""
         place = f"On {self.order.host}, run" if self.order.host else "Run"
         return f"{place}: {self.order.command}" if self.order.command else ""
 

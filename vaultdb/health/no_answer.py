@@ -1,4 +1,6 @@
-"""The error for a node that gave no status, shared by the commands' blocking probes and the asynchronous client."""
+"""Defines the error for a node that gave no status. Both the commands' blocking probes and the asynchronous client
+raise it.
+"""
 
 from __future__ import annotations
 

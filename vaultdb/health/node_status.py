@@ -40,9 +40,11 @@ FOLLOWER = "follower"
 LEARNER = "learner"
 
 MEMBERS_MAX = 64
-"""A membership with more members is ignored. Other lists of objects, except the processes, are cut to this length."""
+"""The most members that a status may list. A longer member list is ignored. Other lists of objects, except the list of
+processes, are cut to this length.
+"""
 PROCESSES_MAX = 16
-"""The list of processes and lists of texts are cut to this length."""
+"""The length to which the list of processes and all lists of strings in a status are cut."""
 TEXT_CHARACTERS_MAX = 500
 """Names, versions and error messages from a node are cut to this length."""
 _WORDS_MAX = 128
@@ -73,7 +75,9 @@ def _at(path: str, default: object = None) -> Any:
 
 
 def _schema(schema: core_schema.CoreSchema) -> GetPydanticSchema:
-    """Give a type a ready-made schema. That is quicker to build than constraints, which are merged for each field."""
+    """Return an annotation that gives a type a ready-made pydantic schema. This is quicker to build than pydantic's
+    constraints, which are merged anew for each field.
+    """
     return GetPydanticSchema(lambda _type, _handler: copy(schema))
 
 
@@ -147,7 +151,9 @@ class ProcessInfo(_Lenient):
 
 
 def describe_exit(last_exit: object) -> str | None:
-    """Describe an exit code or a negated signal number. A string is already a description; anything else is None."""
+    """Describe how a process exited, given its exit code or negated signal number. A string is taken to be a
+    description already. For any other type, return None.
+    """
     if isinstance(last_exit, str):
         return last_exit
     if isinstance(last_exit, bool) or not isinstance(last_exit, int):
@@ -187,17 +193,17 @@ class MemberInfo(_Lenient):
 
 
 class MembershipInfo(_Lenient):
-    """The cluster's members according to one node's log. If one member is invalid, the whole list is rejected, because
-    leaving that member out would make it look removed.
+    """The cluster's members according to one node's log. If any member's entry is invalid, the whole list is rejected,
+    because leaving that member out would make it look removed.
     """
 
     index: Count
-    """The index of the log entry that created this membership. A higher one is newer."""
+    """The index of the log entry that created this membership. A higher index means a newer membership."""
     members: Annotated[tuple[MemberInfo, ...], Field(min_length=1, max_length=MEMBERS_MAX), _first(MEMBERS_MAX + 1)]
 
 
 class MemberRole(_Lenient):
-    """A member's id and role, which are known even while its address is not."""
+    """A member's id and role. These are available even when the member's address is not known yet."""
 
     id: Count
     role: Text = ""
@@ -255,7 +261,7 @@ class StartCounts(_Lenient):
 
 
 class SlowWrites(_Lenient):
-    """A p99 write latency that is too high, and when it became so, by the node's wall clock."""
+    """A report that the p99 write latency is too high: the latency, and since when by the node's wall clock."""
 
     p99_ms: Number
     since_ms: Count
@@ -298,8 +304,8 @@ class _Histogram(_Lenient):
 
 
 def _unchanged(word: object) -> object:
-    """Return a word of a command line as it is, or None, which fails validation, if `Text` would shorten or alter it.
-    The command would otherwise be wrong.
+    """Return a word of a command line unchanged. If the type `Text` would shorten or alter the word, return None
+    instead, which fails validation, because an altered command would be wrong.
     """
     return word if _clean_text(word) == word else None
 
@@ -387,8 +393,8 @@ class NodeStatus(_Lenient):
     peers: Rows[PeerLink] = _at("consensus.peers", ())
     foreign: Rows[ForeignNode] = _at("consensus.foreign", ())
     membership: MembershipInfo | None = _at("consensus.membership")
-    """The members with their addresses, or None if any member lacks a valid address. The next three fields are
-    available in that case too.
+    """The members with their addresses, or None if any member lacks a valid address. `membership_index`, `member_roles`
+    and `cluster_id` are available in that case too.
     """
     membership_index: Count = _at("consensus.membership.index", 0)
     member_roles: Rows[MemberRole] = _at("consensus.membership.members", ())
@@ -407,7 +413,7 @@ class NodeStatus(_Lenient):
     api_incarnation: StrictInt | Text | None = _at("api.incarnation")
     """The instance id of the api process. Its counters start from zero whenever this changes."""
     time_ms: Count | None = _at("api.time_ms")
-    """The node's wall clock."""
+    """The time on the node's wall clock when it produced this status."""
     machine: MachineInfo = Field(default_factory=MachineInfo, validation_alias=AliasPath("api", "machine"))
     connections: Count | None = _at("api.connections")
     api_cache_hits: Count = _at("api.cached_reads", 0)

@@ -45,15 +45,17 @@ class NodeObservation:
     is_pending: bool = False
     """True if the node has not answered yet and may still be starting."""
     processes: tuple[ProcessInfo, ...] = ()
-    """The node's processes, if they are known from another source than `status`, such as its supervisor's status
+    """The node's processes, if they are known from a source other than `status`, such as its supervisor's status
     file.
     """
     clock_ahead_ms: int = 0
-    """A lower bound on how far the node's wall clock is ahead of that of the program that polled it. Negative if it is
-    behind.
+    """A lower bound on how far the node's wall clock is ahead of the clock of the program that polled the node. The
+    value is negative if the node's clock is behind.
     """
     service: Service | None = None
-    """How the node is run (systemd, container or launcher), if the observer knows that without a status."""
+    """How the node is run (by systemd, in a container or by the launcher), if that is known from a source other than
+    `status`.
+    """
     has_lost_data: bool = False
     """True if the node has stopped, or refuses /status, because its data is damaged or lost."""
     awaits_cluster: bool = False
@@ -144,9 +146,10 @@ class ClusterObservation:
         return max(claims + named_leaders, default=None, key=lambda one: (one.term, one in claims))
 
     def _may_lead(self, leader_id: int, reporter: NodeStatus) -> bool:
-        """Return whether to believe `reporter` that `leader_id` leads.
+        """Return whether to believe the status `reporter`, which names the node `leader_id` as the leader.
 
-        The claim is rejected if that node denies it, or if the reporter has lost its connection to it.
+        If the named node answered, its own status decides. Otherwise the claim is believed unless the reporting node
+        has lost its connection to the named node.
         """
         if leader_id in self.statuses:
             return self.statuses[leader_id].leads
@@ -170,10 +173,10 @@ class ClusterObservation:
 
     @cached_property
     def reachable_voters(self) -> frozenset[int]:
-        """The ids of the voters that the leader is connected to, including itself.
+        """The ids of the leader and of the voters that it is connected to.
 
-        Without the leader's status, this is the largest such set of any node. If no node reports its connections, it is
-        the voters that answered.
+        If the leader's status is not available, the node that is connected to the most voters takes its place. If no
+        node reports its connections, these are the voters that answered.
         """
         leader_status = self.leader_status
         reporters = (
@@ -200,7 +203,9 @@ class ClusterObservation:
 
     @property
     def accepts_writes(self) -> bool | None:
-        """Whether the cluster accepts writes, or None if no node has answered yet or the token is rejected."""
+        """Whether the cluster accepts writes. None means that this is unknown, because no node has answered yet or the
+        nodes reject the caller's token.
+        """
         if self.is_starting or self.rejects_token:
             return None
         full = {node_id for node_id, status in self.statuses.items() if status.disk_full}
@@ -221,7 +226,7 @@ class ClusterObservation:
 
     @property
     def rejects_token(self) -> bool:
-        """Whether no node reported a status and at least one rejected the observer's token."""
+        """Whether no node reported a status and at least one rejected the token with which it was polled."""
         return not self.statuses and any(node.rejects_token for node in self.nodes)
 
     @property
@@ -257,8 +262,8 @@ class ClusterObservation:
         return self.now_ms - max(reported)[1] if reported else None
 
     def is_reachable(self, node_id: int) -> bool:
-        """Return whether the leader is connected to the node. If the leader's status is not available, return whether
-        most of the nodes that answered are connected to it.
+        """Return whether the leader is connected to the node `node_id`. If the leader's status is not available, return
+        whether most of the nodes that answered are connected to that node.
         """
         leader_status = self.leader_status
         reporters = [*self.statuses.values()] if leader_status is None else [leader_status]

@@ -113,9 +113,10 @@ def reinstall(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
 
 
 def rebuild(cluster: ClusterObservation, node: NodeObservation) -> Remedy:
-    """Return the command that replaces a node's data, or the one that shows its log if `rebuild` cannot work.
+    """Return the `vaultdb rebuild` command, which replaces a node's data. If a rebuild cannot work, return the command
+    that shows the node's log.
 
-    `rebuild` needs a quorum of the other voters. It also stops the node, which would end a container that the node runs
+    A rebuild needs a quorum of the other voters. It also stops the node, which would end a container that the node runs
     in.
     """
     if len(cluster.reachable_voters - {node.address.id}) < cluster.quorum or is_container(cluster, node):

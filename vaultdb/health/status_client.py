@@ -22,8 +22,8 @@ from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, wall_ms
 
 STATUS_BYTES_MAX = 1024 * 1024
 _LOCAL_PAUSE_MS = 100
-"""If a request times out more than this much later than it should, this process itself was paused, and the request is
-repeated.
+"""The most by which a request's timeout may fire late. A longer delay means that this process itself was paused, so the
+request is repeated.
 """
 _NOT_A_STATUS = "the answer is not a node's status"
 

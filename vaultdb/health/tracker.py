@@ -32,8 +32,8 @@ _SELF_REPORTED = {
     machines.CLOCK_OFF,
     machines.CERTIFICATE,
 }
-"""The codes of problems that are known from a node's own status, and that are still shown while the node does not
-answer. Its other problems stay unresolved during that time, but are not shown.
+"""The codes of the problems that a node reports in its own status, and that continue to be shown while that node does
+not answer. The node's other problems stay unresolved during that time, but are not shown.
 """
 _MEMBER_STATES = (
     {members.DOWN, members.SILENT, members.UNREACHED},
@@ -54,8 +54,8 @@ _SUPERSEDES = {
     machines.DISK_FULL: {machines.DISK_FILLS},
     **{code: set().union(*_MEMBER_STATES[rank + 1 :]) for rank, codes in enumerate(_MEMBER_STATES) for code in codes},
 }
-"""Maps the code of a problem to the codes of the milder problems that it hides. The health rules do not report those
-while the worse one affects the whole cluster or the same node.
+"""Maps the code of a problem to the codes of the milder problems that it hides. The health rules do not report a milder
+problem while the worse problem affects the whole cluster or the same node.
 """
 RESOLVE_DELAY_MS = 5_000
 """How long a problem must have been absent before it counts as resolved."""
@@ -123,12 +123,12 @@ class FindingTracker:
     ) -> None:
         """Process the problems that a new health check has `found`, and set `current`, `started` and `resolved`.
 
-        `unresponsive` names the nodes that did not answer. Problems that were restored from an earlier run are only
-        resolved if `is_complete` is true, meaning that no node's first answer is still awaited.
+        `unresponsive` names the nodes that did not answer. `is_complete` is false while some node's first answer is
+        still awaited; problems that were restored from an earlier run are not resolved during that time.
 
-        A problem is not resolved while a worse one hides it, or while the nodes that could report it are unresponsive.
-        A new problem does not start until a worse one that preceded it has been resolved, because it is often just a
-        stage of the recovery.
+        A problem is not resolved while a worse problem hides it, or while the nodes that could report it are
+        unresponsive. A mild problem that follows a worse problem is not added to `started` until the worse problem has
+        been resolved, because the mild problem is often just a stage of the recovery.
         """
         self.current, self.started, self.resolved = [], [], []
         subjects = {finding.subject for finding in found}

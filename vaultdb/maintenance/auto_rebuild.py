@@ -70,8 +70,8 @@ def _as_not_rebuilt() -> Iterator[None]:
 
 
 def _check_others(document: Document, row: Document) -> None:
-    """Raise Unavailable unless all other members are connected and caught up, and no membership change is in
-    progress.
+    """Raise Unavailable unless all members except the node to rebuild are connected and caught up, and no membership
+    change is in progress. `document` is the member list, and `row` is the node's entry in it.
     """
     unhealthy = [
         str(member["name"] or member["id"])
@@ -85,8 +85,8 @@ def _check_others(document: Document, row: Document) -> None:
 
 
 def _check_interval(node: NodeConfig) -> None:
-    """Raise Unavailable if the node was rebuilt within INTERVAL_S. The time is in the name of the directory that was
-    moved aside.
+    """Raise Unavailable if the node was rebuilt within INTERVAL_S. The time of a rebuild is read from the name of the
+    directory to which it moved the damaged data.
     """
     names = os.listdir(node.config.data_path)
     found = (re.fullmatch(rf"{re.escape(node.name)}\.damaged-(\d{{1,15}})", name) for name in names)

@@ -1,9 +1,9 @@
-"""Writes a backup, either from the tar stream that a node sends, which is verified as it arrives, or from a stopped
-node's data.
+"""Writes a backup, either from a stopped node's data or from the tar stream that a running node sends. The stream is
+verified as it arrives.
 
-A backup is complete if and only if it has a manifest, which is written last. A new directory is built as DIR.partial
-and then renamed. An existing one cannot be replaced, because it may be a mount point or the working directory of a
-shell, so the files are collected in DIR/backup.partial and moved up from there.
+A backup is complete if and only if it has a manifest, which is written last. If the target directory DIR does not
+exist, it is built as DIR.partial and then renamed. An existing directory cannot be replaced, because it may be a mount
+point or the working directory of a shell, so the files are collected in DIR/backup.partial and moved up from there.
 """
 
 from __future__ import annotations

@@ -163,8 +163,8 @@ def _entries(entries: list[dict[str, Any]]) -> str:
 class LogEnd:
     """The position of a log's last entry, and the cluster that the log belongs to.
 
-    Of two logs of one cluster, the one with the higher (term, index) contains every committed entry that either has
-    (Raft paper, §5.4.1).
+    Of two logs of the same cluster, the log that ends with the higher (term, index) contains all committed entries of
+    both (Raft paper, §5.4.1).
     """
 
     term: int
@@ -250,7 +250,9 @@ def verify(path: Path) -> LogVerdict:
 
 
 class _LogVerifier:
-    """Collects problems in a log. Segments must be added from the newest back to the one that begins the log."""
+    """Collects problems in a log. Segments must be added in reverse order, from the newest to the first segment of the
+    log.
+    """
 
     def __init__(self) -> None:
         self._faults: list[str] = []

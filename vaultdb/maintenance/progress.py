@@ -27,7 +27,9 @@ Advance = Callable[[int], None]
 LINES_MAX = 10
 """The number of progress lines for a whole operation when the output is not a terminal."""
 FIRST_REPORT = 100_000
-"""If the total is unknown, a line is printed at this amount, and then whenever the amount has doubled."""
+"""The amount of work at which the first progress line is printed if the total is unknown. Another line follows whenever
+the amount has doubled.
+"""
 
 
 @contextmanager

@@ -46,7 +46,9 @@ Notify = Callable[[str], None]
 
 
 class RemovalCheck(Protocol):
-    """A check that raises Unavailable if the member `row` must not be removed. `force` allows removing the leader."""
+    """A check that raises Unavailable if a member must not be removed. `row` is the member's entry in the member list.
+    `force` allows removing the leader.
+    """
 
     def __call__(self, document: Document, row: Document, *, force: bool) -> None: ...
 
@@ -62,13 +64,16 @@ class RebuildTarget(Protocol):
 
 
 class Rebuild:
-    """The rebuild of one node, configured or joined, while the rest of the cluster keeps running."""
+    """Rebuilds one node while the rest of the cluster keeps running. The node may be listed in the configuration, or
+    may have joined later.
+    """
 
     def __init__(
         self, config: Config, name: str, cluster: RebuildTarget, notify: Notify, check: RemovalCheck | None = None
     ) -> None:
-        """`name` is the node to rebuild. `check` raises Unavailable if it must not be removed from the cluster. By
-        default that is so if the others would lose their quorum, or if it leads and the rebuild is not forced.
+        """`name` is the node to rebuild. `check` raises Unavailable if the node must not be removed from the cluster.
+        The default check does so if the other voters would have no quorum, or if the node is the leader and the rebuild
+        is not forced.
         """
         self._config = config
         self._name = name
@@ -182,8 +187,8 @@ class Rebuild:
         """Return whether `plan`, the saved state of a rebuild, was left over from an earlier rebuild that someone
         finished by hand.
 
-        In that case the cluster knows the node by a newer log than the one named in `plan`, and it is the newer log
-        that is damaged now.
+        In that case the member list shows a different log id for the node than `plan` does, and the damage is in that
+        newer log.
         """
         if row is None or row["incarnation"] in ("", plan.incarnation):
             return False
@@ -215,8 +220,8 @@ class Rebuild:
             return self._replace(plan, node)
 
     def _replace(self, plan: RebuildPlan, node: NodeConfig) -> NodeConfig:
-        """Remove the node, empty it, and add it again. The caller must ensure that it is stopped and cannot be
-        started.
+        """Remove the node from the cluster, move its data aside, and add it again. The caller must ensure that the node
+        is stopped and cannot be started.
         """
         if not plan.moved:
             self._remove_member(plan, node)
@@ -412,8 +417,8 @@ def find_member(document: Document, name: str) -> Document | None:
 
 
 def check_possible(document: Document, row: Document, *, force: bool) -> None:
-    """Raise Unavailable if the other voters have no quorum without the member `row`, or if it leads and `force` is
-    false.
+    """Raise Unavailable if the other voters would have no quorum without a member, or if that member is the leader and
+    `force` is false. `document` is the member list, and `row` is the member's entry in it.
     """
     name = row["name"]
     voters = [member for member in document["members"] if member["role"] in _VOTING_ROLES]
@@ -429,8 +434,8 @@ def check_possible(document: Document, row: Document, *, force: bool) -> None:
 
 
 def _check_disk(node: NodeConfig) -> None:
-    """Raise Unavailable if the node's data is on another file system than its parent, and so cannot be moved aside by
-    renaming.
+    """Raise Unavailable if the node's data directory is on a different file system than its parent directory, because
+    the data then cannot be moved aside by renaming.
     """
     parent = node.config.data_path
     if node.data_dir.exists() and node.data_dir.stat().st_dev != parent.stat().st_dev:
@@ -441,8 +446,8 @@ def _check_disk(node: NodeConfig) -> None:
 
 
 def _unused_path(path: Path) -> Path:
-    """Return `path`, with a suffix if it exists. It can exist if the node was started when only half of its data had
-    been moved.
+    """Return `path`, with a suffix appended if that path already exists. This happens if the node was started when only
+    half of its data had been moved aside.
     """
     while os.path.lexists(path):
         path = path.with_name(path.name + ".again")

@@ -31,7 +31,9 @@ class RebuildPlan:
 
 
 class RebuildPlanFile:
-    """The file with a `RebuildPlan`. It exists from before the first step of a rebuild until after the last."""
+    """The file that records the progress of a rebuild, so that an interrupted rebuild can resume. It exists from before
+    the first step until after the last.
+    """
 
     def __init__(self, path: Path) -> None:
         self.path = path

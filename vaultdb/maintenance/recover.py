@@ -1,12 +1,12 @@
 """Recovers from the loss of a majority by creating a new single-node cluster from the most up-to-date survivor.
 
 The new data is built in `.recovering` in the data directory, and nothing else is touched, so a killed command can
-simply start over. When that directory holds the new data and a plan, it is renamed to `.restoring`, which keeps nodes
-from starting. Only then is the old data moved aside and the new data put in its place. If that is interrupted, running
-the command again resumes from the plan.
+simply start over. When that directory holds the new data and a file that lists the remaining renames, it is renamed to
+`.restoring`, which keeps nodes from starting. Only then is the old data moved aside and the new data put in its place.
+If that is interrupted, running the command again completes the listed renames.
 
-The data of other survivors in the same directory is moved aside too. If they were started, they would announce the old
-cluster to new, empty nodes, which would then conclude that they had lost their data.
+The data of other survivors in the same directory is moved aside too. If those survivors were started, they would
+announce the old cluster to new, empty nodes, and the new nodes would conclude that they had lost their data.
 """
 
 from __future__ import annotations
@@ -49,9 +49,9 @@ class RecoveryResult:
     """Maps each node of the old cluster to the new name of its data directory."""
     index: int
     revision: int
-    """The revision of the recovered data. The next write gets a higher one."""
+    """The revision of the recovered data. The next write gets a higher revision."""
     unconfirmed: int
-    """The number of entries at the end of the survivor's log that it did not know to be committed."""
+    """The number of entries at the end of the surviving node's log that the node did not know to be committed."""
 
 
 # Choosing the survivor.
@@ -59,7 +59,9 @@ class RecoveryResult:
 
 @dataclass(frozen=True)
 class Survivor:
-    """A node that has survived the loss of the majority, other than the one to recover from, and the end of its log."""
+    """A node that has survived the loss of the majority, and the end of its log. It is compared with the node that the
+    operator wants to recover from.
+    """
 
     name: str
     end: LogEnd
@@ -77,8 +79,8 @@ def local_survivors(config: Config, source: Path) -> tuple[list[Survivor], list[
 def running_survivors(config: Config, mine: LogEnd) -> list[Survivor]:
     """Return the other nodes that are running and answer.
 
-    Raises Unavailable if one of them is ready, because then a working cluster exists, or if one does not report the end
-    of its log.
+    Raises Unavailable if any of them is ready, because a working cluster then exists, or if any of them does not report
+    the end of its log.
     """
     found = []
     for observed in discovery.discover(config).nodes:
@@ -108,10 +110,10 @@ def running_survivors(config: Config, mine: LogEnd) -> list[Survivor]:
 
 
 def check_best(source: Path, mine: LogEnd, others: Sequence[Survivor]) -> None:
-    """Check that `source` is the right node to recover from.
+    """Check that it is safe to recover from the data directory `source`. `mine` is the end of its log.
 
-    Raises Unavailable if another survivor has a newer log, if the survivors still form a majority, or if one belongs to
-    another cluster, which may be the result of an earlier recovery.
+    Raises Unavailable if another survivor has a newer log, if the survivors still form a majority, or if a survivor
+    belongs to another cluster, which may be the result of an earlier recovery.
     """
     foreign = next((other for other in others if other.end.cluster_id != mine.cluster_id), None)
     if foreign is not None:
@@ -137,8 +139,8 @@ def check_best(source: Path, mine: LogEnd, others: Sequence[Survivor]) -> None:
 
 
 def target_of(config: Config, source: Path, end: LogEnd, name: str | None) -> NodeConfig:
-    """Return the node that will get the data of `source`: the one called `name`, or by default the one that the data
-    came from.
+    """Return the node that will get the data of `source`. This is the node called `name` or, if `name` is None, the
+    node that the data came from.
 
     Raises WrongIdentity if the data belongs to another cluster or to no node of `config`, and Unavailable if the node's
     directory cannot be replaced.

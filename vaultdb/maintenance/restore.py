@@ -47,7 +47,7 @@ _CHUNK_BYTES = 1 << 20
 class RestoreResult(NamedTuple):
     manifest: Manifest
     revision: int
-    """The revision of the restored data. The next write gets a higher one."""
+    """The revision of the restored data. The next write gets a higher revision."""
 
 
 def restore(
@@ -154,7 +154,9 @@ def check_targets(config: Config, nodes: Sequence[NodeConfig]) -> None:
 
 
 def check_free_space(directories: Sequence[Path], copy_bytes: int) -> None:
-    """Raises IoFailed unless a copy fits into each of the directories, which need not exist yet."""
+    """Raise IoFailed unless there is enough free space to put a copy of the backup, of `copy_bytes`, into every one of
+    the directories. They need not exist yet.
+    """
     needed: Counter[int] = Counter()
     for directory in directories:
         existing = nearest_existing(directory)
@@ -220,11 +222,11 @@ def _copy(path: Path, file: ManifestFile, targets: list[Path], on_bytes: Callabl
 
 
 def _bump_revision(database: Path, config: Config, manifest: Manifest, revisions_bump: int) -> Versions:
-    """Durably bump the database's revision and delete its tokens, so that tokens revoked since the backup do not come
-    back.
+    """Durably raise the database's revision by `revisions_bump`. Also delete its tokens, so that tokens revoked since
+    the backup do not come back.
 
-    Return the format versions that the data needs. Raises CorruptData if the database's position differs from the
-    manifest.
+    Return the format versions that the data needs. Raises CorruptData if the database's log index, revision or clock
+    differs from the manifest.
     """
     engine = Engine(database, config.storage)
     try:

@@ -35,8 +35,8 @@ def check_files(directory: Path, manifest: Manifest, on_bytes: Callable[[int], N
 
 
 def check_state(directory: Path, manifest: Manifest, on_keys: Callable[[int], None]) -> DatabaseSummary:
-    """Read the whole database. Raises CorruptData if it is damaged or its position differs from the manifest, or
-    IoFailed.
+    """Read the backup's whole database, and return a summary of it. Raises CorruptData if the database is damaged or
+    does not match the manifest, and IoFailed if it cannot be read.
     """
     found = inspection.inspect(directory, on_keys)
     if found.position != (manifest.index, manifest.revision, manifest.clock_ms):

@@ -18,8 +18,8 @@ from vaultdb.limits import KIB
 _REQUEST_TIMEOUT_S = 2.0
 _FILLER_KEYS = 8
 _FILLER_BYTES = 64 * KIB
-"""The size of each value that `left_behind` writes. Together these values are larger than the log that a node
-retains.
+"""The size of each value that is written while a member is stopped by the fault `left_behind`. Together these values
+are larger than the log that a node retains.
 """
 _RETENTION_PREFIXES = ("", "register/", "register/1")
 _RETENTION_REQUESTS = (
@@ -33,7 +33,9 @@ _RETENTION_REQUESTS = (
 
 @fault(LEADER, FOLLOWER, lasts_s=(0.0, 0.0), disables_nodes=False)
 def handover(scope: FaultScope) -> Iterator[str]:
-    """Transfers the leadership to the chosen member, or to any other member if the chosen one is the leader."""
+    """Transfers the leadership to the member that the fault targets. If that member is already the leader, any other
+    member gets the leadership.
+    """
     leader = scope.vaultdb.leader_now()
     if leader is None:
         raise Unavailable("nobody leads")
@@ -64,7 +66,7 @@ def grown_cluster(scope: FaultScope) -> Iterator[str]:
 
 @fault(LEADER, FOLLOWER, lasts_s=(2.0, 10.0))
 def other_release(scope: FaultScope) -> Iterator[str]:
-    """Restarts a member with a released version, and later with the current one."""
+    """Restarts a member with an earlier release, and restarts it with the current code when the fault ends."""
     if scope.vaultdb.is_new:
         raise Unavailable("a new cluster uses formats that the released version does not know")
     program = scope.vaultdb.released()

@@ -72,7 +72,7 @@ class SendNative(Protocol):
 
 
 class SendableOp(Protocol):
-    """A request that can be sent over HTTP, the native port and the Python client."""
+    """A request that can be sent over HTTP, over the native port (Redis protocol), and with the Python client."""
 
     async def via_http(self, send: SendHttp) -> OpResult: ...
     async def via_native(self, send: SendNative) -> OpResult: ...
@@ -169,8 +169,8 @@ class DirectTransport(OpTransport):
     def _check_retried_batch(self, reply: Any) -> None:
         """Checks the reply to a batch that was retried after an attempt of unknown outcome.
 
-        Raises the error of any operation in it that was rejected only temporarily or has an unknown outcome, because
-        the earlier attempt may have executed that operation.
+        If an operation in the batch was rejected only temporarily or has an unknown outcome, its error is raised,
+        because the earlier attempt may have executed that operation.
         """
         for error in self.batch_errors(reply):
             if isinstance(error, Unknown) or error.code in _TRANSIENT_CODES:
@@ -183,5 +183,5 @@ class DirectTransport(OpTransport):
 
 _TRANSIENT_CODES = {"unavailable", "busy", "insufficient_storage", "too_much_at_once", "not_leader"}
 """The codes of temporary errors. They mean that this attempt had no effect, but an earlier attempt of the same request
-may have had one.
+may have been executed.
 """

@@ -72,7 +72,7 @@ def _parse_error_line(text: str) -> VaultError:
 
 @dataclass
 class NativeSocket:
-    """A connection to the native port."""
+    """A connection to a node's native port (Redis protocol)."""
 
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter

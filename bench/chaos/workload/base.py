@@ -14,7 +14,7 @@ from vaultdb.client import AsyncClient, Bounded
 from vaultdb.runtime.clock import NS_PER_MS
 
 REGISTERS = tuple(f"register/{number}" for number in range(5))
-"""Every write to these keys has a unique value."""
+"""The keys that are used as read/write registers. Every write to them has a unique value."""
 COUNTERS = tuple(f"counter/{number}" for number in range(3))
 TEMPORARY = tuple(f"temporary/{number}" for number in range(12))
 """The keys for writes with a lease or a time to live. Every write has a unique value, and there are enough keys that a
@@ -121,8 +121,9 @@ class WorkloadOp(ABC):
 
     @property
     def parts(self) -> Sequence[WorkloadOp]:
-        """The operations in this request that have separate outcomes: those of a batch, or else just the request
-        itself. The output of a batch is a list with an OpResult or a VaultError for each.
+        """The operations in this request that have separate outcomes. For a batch, these are the operations that it
+        contains, and its output is a list with an OpResult or a VaultError for each. Any other request is its own only
+        part.
         """
         return (self,)
 

@@ -15,8 +15,8 @@ from vaultdb.errors import Rejected
 
 TRANSPORTS = ("http", "client", "threads")
 _RECENT_MEAN_AGE, _RECENT_SHARE = 300, 0.8
-"""How many revisions a read of recent history goes back on average, and the share of historical reads that are of this
-kind. The others choose any revision.
+"""The mean age, in revisions, of the data that a read of recent history asks for, and the share of historical reads
+that read recent history. The other historical reads choose uniformly among all revisions.
 """
 _HISTORY_LIMIT = 3
 _NOT_KEPT = "not kept"
@@ -24,8 +24,8 @@ _NOT_KEPT = "not kept"
 this as a violation.
 """
 _HISTORICAL = ReadConsistency("stale")
-"""The level of historical reads. It exempts them from real-time order, so they are checked only against their
-revision.
+"""The consistency level under which historical reads are recorded. It exempts them from the check of real-time order,
+so they are only compared with the state at their revision.
 """
 
 

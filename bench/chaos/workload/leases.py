@@ -30,7 +30,7 @@ def generate(workload: WorkloadState) -> WorkloadOp:
 
 class _LeaseOp(WorkloadOp):
     """A request about a lease that the caller manages explicitly. The Python client manages leases automatically, so
-    these requests use only HTTP and the native port.
+    these requests use only HTTP and the native port (Redis protocol).
     """
 
     async def via_client(self, client: AsyncClient[str]) -> OpResult:

@@ -210,7 +210,9 @@ class IncrementOp(SingleKeyOp):
 
 @dataclass(frozen=True)
 class WithdrawOp(SingleKeyOp):
-    """Decrements a counter if it is numerically above `floor`. The output is the new value, or else None."""
+    """Decrements a counter if it is numerically above `floor`. The output is the new value, or None if the counter was
+    not above `floor`.
+    """
 
     floor: str
 
@@ -280,7 +282,9 @@ class TransferOp(WorkloadOp):
 
 @dataclass(frozen=True)
 class ExchangeOp(WorkloadOp):
-    """Writes one new value to two registers if the first still has the value the client saw last; else reads both."""
+    """Writes the same new value to two keys if the first key still has the value that the client saw last. Otherwise it
+    reads both keys.
+    """
 
     key: str
     other: str

@@ -21,7 +21,7 @@ from bench.harness.isolation import SKIPPED
 from bench.harness.machines import missing_requirement
 
 COLUMNS = ("fault", "reported after, s", "cleared after, s")
-"""The summary table, which has the times of the slowest observer."""
+"""The headings of the summary table. Its times are those of the slowest of the places that report health problems."""
 
 
 def main() -> int:

@@ -18,7 +18,7 @@ _GRACE_S = 60.0
 """How much longer to wait for a report that is already late."""
 _POLL_MS = 200
 _BEFORE_FILLING = ("upgrade", "quiet")
-"""The scenarios during which the disk of FILLING_NODE is not being filled yet."""
+"""The scenarios that run before the disk of FILLING_NODE starts to be filled."""
 _TABLE_HEADER = "| scenario | message | reported after | new leader after | end reported after |\n|---|---|---|---|---|"
 
 
@@ -50,10 +50,14 @@ class ScenarioResult:
 
 
 class ScenarioRunner:
-    """Runs scenarios on a cluster, and compares what the observers report with what each scenario expects."""
+    """Runs fault scenarios on a cluster, and compares the health problems that are reported with those that each
+    scenario expects.
+    """
 
     def __init__(self, cluster: MonitoredCluster, within_s: float = REPORTED_WITHIN_S) -> None:
-        """`within_s` is the default time limit for all observers to report a fault."""
+        """`within_s` is the default time limit within which the health command, the HTTP endpoint, the monitor and the
+        webhook must all report a fault.
+        """
         self._cluster = cluster
         self._within_s = within_s
         self._observers = Observers(cluster)

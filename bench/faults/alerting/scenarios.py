@@ -25,13 +25,13 @@ from vaultdb.limits import KIB
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, sleep_ms
 
 FILLING_NODE = 4
-"""The node whose disk fills up during the whole run. Scenarios avoid restarting it, because a restart discards the
-history on which its forecast is based.
+"""The node whose disk fills up during the whole run. Scenarios avoid restarting this node, because a restart discards
+the measurements from which it forecasts when its disk will be full.
 """
 FULL_IN_S = 3.3 * 3600
 _RESTARTED_S = 240
-"""The time allowed for the rolling restart, which makes the node with the filling disk start measuring its disk usage
-anew.
+"""The extra time allowed for the forecast of a full disk. The rolling restart makes the node with the filling disk
+discard its measurements, which delays the forecast.
 """
 _NO_LEADER = ("There is no leader", "There is no quorum", "No node ")
 _STARTED_S = 20
@@ -51,7 +51,7 @@ class Expectation(NamedTuple):
     """A regular expression for the message. If it is empty, nothing may be reported for `within_s`."""
     observers: Collection[str] = ALL
     within_s: float | None = None
-    """The time limit for all observers to report the message, or None for the default."""
+    """The time within which the message must be reported everywhere, or None for the default."""
     since_ns: int | None = None
     """When the fault began, by the monotonic clock, or None for now."""
     moves_leader: bool = False

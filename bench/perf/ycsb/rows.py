@@ -8,7 +8,9 @@ from vaultdb.cli.data import workloads
 
 PUT, POST = "PUT", "POST /key"
 WORKLOADS = workloads.WORKLOADS | dict.fromkeys((PUT, POST), workloads.YcsbWorkload({workloads.UPDATE: 1.0}))
-"""The YCSB workloads, and two that only update: one with PUT and one with `POST /key`."""
+"""The standard YCSB workloads, and two extra workloads that only update keys: one uses PUT, and the other `POST
+/key`.
+"""
 
 
 class ClientSetup(NamedTuple):
@@ -35,7 +37,7 @@ CLIENT = ClientSetup("Python, 64 calls in flight", "redis", 64, by_client=True)
 
 
 class YcsbRow(NamedTuple):
-    """One row of the result: a workload, and how it is sent."""
+    """One benchmark case, which makes one row of the result table: a workload, and how clients send it."""
 
     setup: ClientSetup
     workload: str

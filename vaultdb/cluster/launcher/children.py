@@ -25,12 +25,12 @@ from vaultdb.supervisor.slot import ProcessMain
 MonitorMain = Callable[[Config, SupervisorLink], int]
 Notify = Callable[[str], None]
 KILL_GRACE_MS = 2_000
-"""A supervisor that is still running this long after its stop deadline is killed, together with its children."""
+"""How long a supervisor may keep running after its stop deadline before it is killed, together with its children."""
 
 
 @dataclass(frozen=True)
 class EntryPoints:
-    """The main functions of the forked processes: those of a node by process name, and the monitor's."""
+    """The main functions of the processes that the launcher forks: a node's processes, by name, and the monitor."""
 
     mains: Mapping[str, ProcessMain]
     monitor: MonitorMain
@@ -52,7 +52,7 @@ class LaunchedNode:
         self.is_left_down = False
         """True if a command is about to kill the node on purpose, so that it must not be restarted."""
         self.restart_at_ns: int | None = None
-        """When to restart the node after it was killed unexpectedly, or None."""
+        """When to restart the node after it was killed unexpectedly, or None if no restart is scheduled."""
         self.was_killed = False
         """True if the launcher last started the node automatically, because it had been killed unexpectedly."""
         self._policy = RestartPolicy(node.name, node.config.supervisor)
@@ -135,9 +135,9 @@ class LaunchedNode:
     def schedule_restart(self, now_ns: int) -> bool:
         """Decide whether to restart a node that has just exited. If so, set `restart_at_ns` and return True.
 
-        A node is restarted if it was killed, unless a command killed it or this keeps happening. A node that exited by
-        itself had a reason that a restart would not fix, except when processes of its previous run still held the data
-        lock.
+        A node that was killed is restarted, unless a command killed it or it keeps being killed. A node that exited by
+        itself is not restarted, because a restart would not fix the cause. The exception is a node that exited because
+        processes of its previous run still held the lock on its data.
         """
         if self.is_left_down or self.exit_code is None:
             return False

@@ -42,9 +42,10 @@ class ConfigSource:
     nodes_max: int | None = None
 
     def reload(self, running: Config, name: str, settings: Mapping[str, Any]) -> NodeConfig:
-        """Return the current configuration of the node `name`. `settings` take precedence over the launcher's.
+        """Load the configuration again, and return that of the node `name`. `settings` are the options and environment
+        variables of the restart command, which take precedence over those that the launcher was started with.
 
-        Raises ConfigInvalid if it is invalid, or has changes that need a restart of the whole cluster.
+        Raises ConfigInvalid if the configuration is invalid, or has changes that need a restart of the whole cluster.
         """
         path = settings["path"] or self.path
         loaded = configuration.load(

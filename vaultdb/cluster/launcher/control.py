@@ -49,8 +49,8 @@ class ControlRequest:
 class ControlServer:
     """The launcher's listening socket.
 
-    An existing socket file is removed: the directory is private and the launcher holds a lock, so it can only be a dead
-    launcher's.
+    An existing socket file is removed. It can only have been left by a dead launcher, because the directory is private
+    and this launcher holds the lock.
     """
 
     def __init__(self, path: Path) -> None:

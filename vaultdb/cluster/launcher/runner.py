@@ -31,7 +31,9 @@ START_DEADLINE_MS = 15_000
 down.
 """
 QUORUM_DEADLINE_MS = 3_000
-"""How long a start waits while less than a quorum of voters is up. The missing ones have probably not been started."""
+"""How long a start waits while less than a quorum of voters is up. The wait is short, because the missing voters have
+probably not been started.
+"""
 _START_POLL_MS = 50
 _START_HTTP_TIMEOUT_S = 0.3
 _TICK_MS = 1_000
@@ -50,11 +52,10 @@ class ClusterRunner:
         notify: Notify,
         cluster: expansion.MembershipChanger,
     ) -> None:
-        """`notify` is called with messages for the operator. `cluster` is an admin client for the cluster being
-        started.
+        """`notify` is called with messages for the operator.
 
-        Its calls must return or fail within `expansion.CHANGE_TIMEOUT_S`, because this thread also has to watch the
-        children.
+        `cluster` is an admin client for the cluster being started. Calls to it must return or fail within
+        `expansion.CHANGE_TIMEOUT_S`, because this thread also has to watch the child processes.
         """
         self._config = config
         self._source = source
@@ -207,8 +208,8 @@ class ClusterRunner:
             self._begin_restart(member, request)
 
     def _begin_restart(self, member: LaunchedNode, request: ControlRequest) -> None:
-        """Reload the configuration and stop the node. The reload comes first, so that an invalid one leaves the node
-        running.
+        """Begin a requested restart: reload the configuration, and stop the node. The reload comes first, so that the
+        node keeps running if the configuration is invalid.
         """
         if request.settings is not None:
             try:

@@ -1,4 +1,5 @@
-"""The cluster's own certificate authority (CA): a certificate that all clients trust, and the key that signs others.
+"""The cluster's own certificate authority (CA): a certificate that all clients trust, and the key that signs all other
+certificates.
 
 Only commands write these files, never nodes, so the CA key can stay with the administrator.
 """

@@ -60,8 +60,8 @@ def generate(config: Config, names: Sequence[str] = (), host: str | None = None)
 def prepare_joining_node(config: Config, name: str, members: Iterable[Mapping[str, Any]]) -> str:
     """Prepare the peer keys of the node `name`, which is about to join, and return its public key.
 
-    Its secret key is generated if it has none, and missing public keys are added to its peers file. `members` are the
-    rows of /cluster/members. Raises ConfigInvalid.
+    The node's secret key is generated if it has none, and missing public keys are added to its peers file. `members` is
+    the member list from /cluster/members. Raises ConfigInvalid.
     """
     path, secret_path = Path(config.security.peers_file), Path(config.security.peer_key_of(name))
     if not secret_path.exists():

@@ -23,11 +23,12 @@ RELEASES_DIFFER_S = 24 * 3600
 
 
 def no_token(cluster: ClusterObservation) -> Iterator[Finding]:
-    """Report that the nodes reject the observer's token."""
+    """Report that the nodes reject the token with which they were polled."""
     if cluster.rejects_token:
         observer = cluster.observer
         place = observer.token_file or "its place"
-        # A command would need the missing token to create one, and a token with the old name may still exist.
+        # The advice is not given to a user of a command, who would need the missing token to create another. The name
+        # has a timestamp, because a token with the old name may still exist.
         create = observer.command("token", "create", f"monitor-{minute_stamp(cluster.now_ms)}", "--may", "metrics")
         yield Finding(
             code=NO_TOKEN,

@@ -27,7 +27,9 @@ NO_BACKUP = "no_backup"
 CLOCK_DIFFERENCE_MS = 5_000
 """The largest clock difference that is not reported. Smaller ones are normal while clocks are being synchronized."""
 LOST_PERCENT_MIN = 1
-"""A bad link is blamed on packet loss from this percentage on, and otherwise on its latency."""
+"""The packet loss, in percent, at or above which a bad link is reported as lossy. Below it, the link is reported as
+slow.
+"""
 SLOW_WRITES_MS = 70_000
 """How long writes must have been slow before that is reported."""
 DAYS_LEFT_MIN = 30
@@ -124,8 +126,8 @@ def _describe_link_fault(link: PeerLink) -> str:
 
 
 def clock_off(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
-    """Report a clock that differs from the median of all nodes or, if at most two answered, from the observer's
-    clock.
+    """Report a node whose clock differs from the median of all nodes' clocks. If at most two nodes answered, compare
+    with the clock of the program that polled them instead.
     """
     if node.status is None:
         return
@@ -149,8 +151,8 @@ def clock_off(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
 def certificate(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
     """Report a certificate that is invalid or expires soon.
 
-    Both the node's own check and the observer's TLS handshake count, because the node may not have noticed a problem
-    yet.
+    Besides the node's own check, a failed TLS handshake with the node counts too, because the node may not have noticed
+    the problem yet.
     """
     machine = None if node.status is None else node.status.machine
     fault = node.certificate_error or (None if machine is None else machine.certificate_fault)
@@ -198,8 +200,8 @@ def tokens(cluster: ClusterObservation) -> Iterator[Finding]:
 
 
 def backups(cluster: ClusterObservation) -> Iterator[Finding]:
-    """Report that the newest verified backup is too old or missing. A backup covers the whole cluster, so the newest
-    one that any node reports is used.
+    """Report that the newest verified backup is too old, or that there is none. A backup covers the whole cluster, so
+    the newest backup that any node reports is used.
     """
     reported = [
         (info.created_ms, info, node.status.time_ms or 0, node)
@@ -242,7 +244,7 @@ def _describe_expiry(status: NodeStatus, ends_ms: int) -> str:
 
 
 def _to_observer_ms(node: NodeObservation, node_ms: int) -> int:
-    """Convert a time from the node's wall clock to that of the program that polled it."""
+    """Convert a time from the node's wall clock to the wall clock of the program that polled the node."""
     return node_ms - node.clock_ahead_ms
 
 

@@ -25,11 +25,13 @@ WRONG_ADDRESS = "wrong_address"
 _ABSENCE = "absence"
 
 BEHIND_ENTRIES = 5_000
-"""The lag from which a follower is reported. Even a healthy one seems to lag, because the nodes are polled at different
-moments.
+"""The number of log entries by which a follower must lag before it is reported. Even a healthy follower seems to lag a
+little, because the nodes are polled at different moments.
 """
 STARTS_MAX = 2
-"""The most starts per hour that are not reported: one deliberate restart, and one to undo it."""
+"""The most starts of a node per hour that are not reported. This allows for one deliberate restart, and a second
+restart to undo the change.
+"""
 RECENTLY_S = 600
 """How long the restart of a process is still reported after it has happened."""
 _DELIBERATE_STOP = "stopped"
@@ -43,7 +45,8 @@ _WITHOUT_PROCESS = "requests to this node may fail until it runs again"
 def unresponsive(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
     """Report a node that gave no status.
 
-    The other nodes' connections distinguish a dead node from one that only this observer cannot reach.
+    Whether the other nodes are connected to it shows if it is dead, or only unreachable from the program that polled
+    it.
     """
     # A rejected certificate is reported by machines.certificate instead.
     if node.status is not None or node.is_pending or node.certificate_error:
