@@ -76,8 +76,8 @@ def node_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def explicit_client_args(options: ClusterOptions, nodes: str | None, cacert: str | None) -> ClientArgs | None:
-    """Return the client arguments if nodes are given by an option or the environment, or None if the configuration
-    decides.
+    """Return the client arguments for the nodes that --nodes or the environment names. Return None if no nodes are
+    named, so that they must be taken from the cluster's configuration.
     """
     from vaultdb.client.environment import nodes_of_environment
 

@@ -92,7 +92,9 @@ class ClusterOptions:
         return record.find(self.load()[0])
 
     def local_cluster(self) -> RunningCluster:
-        """Like `cluster`, but include the nodes that joined on this machine and are not in the configuration."""
+        """Return the cluster as it is recorded in this machine's data directory, including the nodes that joined on
+        this machine and are not in the configuration.
+        """
         from vaultdb.cluster import discovery
 
         cluster = self.cluster()

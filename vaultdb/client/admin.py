@@ -70,7 +70,9 @@ class ClusterAdmin:
         return self._request_any("POST", "/cluster/members", {"changes": list(changes)})
 
     def transfer(self, member: int | None) -> Document:
-        """Transfer the leadership to `member`, or to the most suitable one. Returns {"leader": id, "term": term}."""
+        """Transfer the leadership to `member`. If that is None, the leader chooses its successor. Returns {"leader":
+        id, "term": term}.
+        """
         return self._request_any("POST", "/cluster/leader", {} if member is None else {"id": member})
 
     def version(self) -> Document:

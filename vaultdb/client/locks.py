@@ -113,8 +113,8 @@ class Lock(Lease):
 
     key = ""
     token = 0
-    """The revision at which the lock was acquired. An external resource can refuse tokens smaller than the greatest it
-    has seen.
+    """The fencing token, which is the revision at which the lock was acquired. An external resource can refuse tokens
+    smaller than the greatest it has seen.
     """
 
     @property

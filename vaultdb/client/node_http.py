@@ -55,7 +55,9 @@ class Response(NamedTuple):
 
 
 class BaseNodeHttpClient:
-    """The part of NodeHttpClient and AsyncNodeHttpClient that does no I/O."""
+    """The base class of NodeHttpClient and AsyncNodeHttpClient, which holds the node's address, the credentials and the
+    HTTP parser.
+    """
 
     def __init__(
         self, host: str, port: int, *, timeout_s: float = 10.0, trust: Trust | None = None, token: str = ""

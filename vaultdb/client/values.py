@@ -45,11 +45,12 @@ class _Event(NamedTuple, Generic[V]):
 
 
 class Event(_Event[V]):
-    """All changes that one revision made in a range. With `conflate`, the changes of several revisions up to
-    this one.
+    """All changes that one revision made in a range. In a watch with `conflate`, an event may combine the changes of
+    several revisions, and `revision` is the last of them.
 
-    It is a tuple of `revision`, `changes`, `deleted` and `time_ms`, which programs may unpack. The other attributes
-    are not part of the tuple. `by` and `cause` are as in Version, and None for several revisions.
+    It is a tuple of `revision`, `changes`, `deleted` and `time_ms`, which programs may unpack. The other attributes are
+    not part of the tuple. `by` is the name of the token that made the write, and `cause` is the cause of an automatic
+    deletion, as in Version. Both are None if the event combines several revisions.
     """
 
     by: str | None = None

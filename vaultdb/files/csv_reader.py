@@ -49,8 +49,8 @@ def read(
 def _rows_of_sheet(
     layout: TableLayout, sheet: WorkbookSheet, advance: ProgressCallback | None
 ) -> Iterator[tuple[int, list[str]]]:
-    """Yield the rows of a sheet with their numbers. Raises UnreadableFile at the end if used cells are merged, because
-    only the first of those has a value.
+    """Yield the rows of a sheet with their numbers. After the last row, raises UnreadableFile if a key or value column
+    has merged cells, because only the first cell of a merged range has a value.
     """
     width = len(layout.columns)
     for location, row in sheet.rows(advance):

@@ -24,7 +24,9 @@ _DECIMAL_COMMAS = re.compile(r"(?<=\d),(?=\d)")
 _PLACEHOLDER = re.compile(
     r"\W*|#.*|\\n|n\W?a\W?|na[nt]|null|none|nil|[-+]?inf(inity)?|unknown|missing|pending|tb[ad]|yes|no|true|false"
 )
-"""Cells that stand for a missing value, or are values themselves, and so are not taken for the name of a column."""
+"""Matches cells such as "n/a", "null" or "true". They stand for a missing value or are values themselves, so they are
+never taken for the name of a column.
+"""
 _LETTERS_OF_VALUES = re.compile(
     r"(?<=\d)(?:[et](?=[-+]?\d)|st|nd|rd|th)|(?<=\d) ?(?:z|utc|gmt|[ap]m)\b"
     r"|\b(?:jan(?:uary)?|feb(?:ruary)?|mar(?:ch)?|apr(?:il)?|may|june?|july?|aug(?:ust)?|sep(?:t|tember)?"
@@ -114,7 +116,9 @@ def has_header(rows: Sequence[list[str]], names: Sequence[str] = ()) -> bool:
 
 
 def _names_typed_columns(first: Sequence[str], rows: Sequence[Sequence[str]]) -> bool:
-    """Whether `first`, in lower case, has distinct names, at least two of them above nothing but numbers or dates."""
+    """Return whether the lower-case row `first` looks like a header for `rows`: its cells are distinct names, and at
+    least two of them head a column that has only numbers or dates.
+    """
     names = [cell for cell in first if cell]
     if len(set(names)) < len(names) or any(map(_is_number_or_date, names)):
         return False

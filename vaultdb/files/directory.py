@@ -22,8 +22,8 @@ from vaultdb.runtime import disks
 DESKTOP_FILES = {".DS_Store", "Thumbs.db", "desktop.ini"}
 """Files that desktop environments create in directories. An import skips them."""
 PARTIAL_NAME = "%export-{}.partial"
-"""The temporary subdirectory of an export into an existing directory. It cannot collide with a key, whose percent sign
-would be encoded.
+"""The name of the temporary subdirectory that an export creates in an existing directory. No key can have this path,
+because a percent sign in a key is written as %25.
 """
 _ESCAPES = {name: name.replace(".", "%2E") for name in (".", "..", *DESKTOP_FILES)}
 _ESCAPE = re.compile("%(25|2F|2E|00)")

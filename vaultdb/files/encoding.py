@@ -51,7 +51,9 @@ ProgressCallback = Callable[[int], None]
 class TextEncoding(NamedTuple):
     name: str
     guessed_from: str | None = None
-    """If the encoding is a guess, a decoded word by which the user can check it."""
+    """A decoded word from the file, which is shown so that the user can check a guessed encoding. None if the encoding
+    is not a guess.
+    """
 
 
 def detect(path: Path) -> TextEncoding:

@@ -115,8 +115,8 @@ def _layout_of_rows(
     numbered: list[tuple[int, list[str]]], title: str, options: ImportOptions, coding: TextEncoding,
     delimiter: str, skip: int, *, has_spaces: bool = False, sheet: WorkbookSheet | None = None,
 ) -> TableLayout:  # fmt: skip
-    """Build the layout from sample rows. `numbered` has the rows with their line numbers, counted from `skip`, and
-    `title` is the text of the first one.
+    """Build the layout from sample rows. `numbered` has the rows with their line numbers, counted from `skip`. `title`
+    is the text of the first row, for an error message.
     """
     if not numbered:
         raise UnreadableFile("there are no rows")

@@ -1,5 +1,5 @@
-"""A small blocking client for Redis' protocol. Commands use it to talk to a Redis server, or to nodes as if they were
-one.
+"""A small blocking client for the Redis protocol. Commands use it to talk to a Redis server, or to the Redis protocol
+port of a VaultDB node.
 """
 
 from __future__ import annotations

@@ -157,11 +157,13 @@ class _Fetched(NamedTuple):
     kind: Any
     left_ms: Any
     value: Any
-    """The bytes of a string, the flat field list of a hash, or None. Like the other fields, it may be a
-    hiredis.ReplyError.
+    """The value of the Redis key: bytes for a string, a list of alternating fields and values for a hash, or None if
+    the key is gone. Like the other attributes, it may be a hiredis.ReplyError instead.
     """
     field_ttls: Any = None
-    """The reply to HPTTL for all fields of a hash, or None if they cannot expire."""
+    """The time to live of each field of a hash, as HPTTL returns it. None if the key is not a hash, or HPTTL was not
+    used.
+    """
 
 
 def _fetch(source: RedisClient, keys: Sequence[bytes]) -> list[_Fetched]:
@@ -209,8 +211,8 @@ def _is_small_hash(value: Any) -> bool:
 
 
 def _concerns_key(error: str) -> bool:
-    """Return whether an error affects only one key: it is moving, has changed its type, or is forbidden to this
-    user.
+    """Return whether a Redis error affects only one key, because that key is moving to another node, has changed its
+    type, or is forbidden to this user.
     """
     return error.startswith((*_MOVED, "WRONGTYPE ")) or (error.startswith("NOPERM ") and " key" in error)
 

@@ -36,8 +36,8 @@ class WorkbookSheet:
         self.name: str = sheet.title
         self._file, self._sheet = file, sheet
         self.merged: list[tuple[str, tuple[int, int, int, int]]] = []
-        """The merged ranges, each as its name, such as B1:C1, and its first column, first row, last column and last
-        row. It is filled once `rows` is exhausted.
+        """The sheet's merged cell ranges. Each is a pair of its name, such as B1:C1, and (first column, first row, last
+        column, last row). The list is filled once `rows` is exhausted.
         """
 
     def rows(self, advance: ProgressCallback | None = None) -> Iterator[tuple[int, list[str]]]:

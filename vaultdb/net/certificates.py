@@ -41,7 +41,9 @@ class ServerCertificates:
         self._fault = ""
         self._next_expiry_check_ns = 0
         self.expires_ms: int | None = None
-        """When the certificate expires. It is None before the first check, and if clients cannot verify it."""
+        """The wall-clock time at which the certificate expires. It is None before the first check, and if clients
+        cannot verify the certificate.
+        """
         self.fault: str | None = None
         """The reason why clients cannot verify the certificate, or None."""
 
@@ -68,7 +70,7 @@ class ServerCertificates:
         self._check_validity()
 
     def _check_validity(self) -> None:
-        """Warn before the certificate expires, and if callers cannot verify it."""
+        """Log a warning if the certificate expires soon, or if clients cannot verify it."""
         self.expires_ms, self.fault = self.validity()
         if self.expires_ms is None:
             self._log.warning("callers do not accept the certificate", file=self._cert_file, why=self.fault)

@@ -107,7 +107,9 @@ class Trust:
         return self._context
 
     not_reached = staticmethod(not_reached)
-    """Lets a module that holds a Trust report errors without importing this module, and thus `ssl`, at startup."""
+    """The function `not_reached`, as a method. A module that is given a Trust can call it without importing this
+    module, which would load `ssl` at startup.
+    """
 
     def _file_stamps(self) -> FileStamps:
         return file_stamps(*filter(None, (self._ca_file, self._cert_file, self._key_file)))

@@ -18,8 +18,8 @@ _HANDSHAKE = b"\x16"
 _HANDSHAKE_TIMEOUT_S = 10
 """A client must send its first byte within this time, and then complete the handshake within the same time."""
 _WAITING_MAX = 1024
-"""The maximum number of connections that have sent nothing yet or were rejected, and likewise of handshakes in
-progress. Beyond it, the oldest one is closed.
+"""The limit for each of two groups of connections: those that have sent nothing yet or were rejected, and those whose
+handshake is in progress. If a group is full, its oldest connection is closed.
 """
 _LINGER_S = 1
 """How long the input of a rejected client is discarded. Closing the connection at once would lose the reply."""
@@ -64,10 +64,10 @@ class TlsListener:
             self._loop.remove_reader(self._listener)
 
     async def shutdown(self) -> None:
-        """Stop accepting connections, and drop those that do not finish their handshake shortly.
+        """Stop accepting connections, and drop those that do not finish their handshake within a short grace period.
 
-        The grace period exists because a client sends its first request with the end of the handshake, and could not
-        know whether that was executed.
+        A client sends its first request together with the end of the handshake. If it were dropped at once, it could
+        not know whether that request was executed.
         """
         self.close()
         end_s = self._loop.time() + _SHUTDOWN_GRACE_S

@@ -110,7 +110,9 @@ class TokenSource:
         """The current token, or an empty string if there is none."""
 
     def is_replaced(self, refused: str) -> bool:
-        """Return whether the token now differs from `refused`, after reading its file again if it came from `find`."""
+        """Return whether there is a different token to try after a node has rejected the token `refused`. A token that
+        came from the environment or a file is read again first.
+        """
         if self._is_found and self.token == refused:
             with contextlib.suppress(ConfigInvalid):  # the file may be written at this moment
                 self.token = find()

@@ -28,7 +28,7 @@ _CONTAINER_ID = re.compile(r"containers/([0-9a-f]{12})[0-9a-f]{52}/\S*hostname "
 class SystemdUnit(NamedTuple):
     name: str
     is_users: bool = False
-    """True if it belongs to a user's service manager, not to the system's."""
+    """True if the unit belongs to a user's service manager (`systemctl --user`), not to the system's."""
 
     def systemctl(self, verb: str) -> str:
         return f"systemctl {'--user ' if self.is_users else ''}{verb} {self.name}"
@@ -40,7 +40,7 @@ class SystemdUnit(NamedTuple):
 
 class Container(NamedTuple):
     engine: str
-    """DOCKER, PODMAN or KUBERNETES, or empty if it is another one."""
+    """The container engine: DOCKER, PODMAN or KUBERNETES, or an empty string for any other engine."""
     name: str = ""
     """The id of the container or the name of the pod, or empty if it is unknown."""
     namespace: str = ""
@@ -57,7 +57,7 @@ class Service:
     options: tuple[str, ...] = ()
     """The options with which a command on the node's machine finds the cluster."""
     node_ids: tuple[int, ...] = ()
-    """The nodes in its configuration file, or empty if they are unknown."""
+    """The ids of all nodes in this node's configuration file, or an empty tuple if they are unknown."""
 
     @classmethod
     def detect(cls, node_ids: tuple[int, ...], *, is_launched: bool) -> Service:
@@ -92,7 +92,7 @@ def is_packaged(root: Path = Path("/")) -> bool:
 
 
 def unit_of(pid: int, proc: Path = Path("/proc")) -> SystemdUnit | None:
-    """Return the unit whose main process this is, or None if systemd did not start it directly."""
+    """Return the systemd unit whose main process is `pid`, or None if systemd did not start that process directly."""
     with contextlib.suppress(OSError):
         found = _UNIT.search((proc / str(pid) / "cgroup").read_text())
         parent = _PARENT.search((proc / str(pid) / "status").read_text())
@@ -104,10 +104,11 @@ def unit_of(pid: int, proc: Path = Path("/proc")) -> SystemdUnit | None:
 
 
 def own_container(root: Path = Path("/")) -> Container | None:
-    """Return the container whose main command this program is.
+    """Return the container that runs this program as its main command, or None if there is no such container.
 
-    A program that was started from a shell in a container has none, because restarting the container would not start
-    it. Process 1 is either this program or an init with the same arguments at its end.
+    A program that was started from a shell in a container gets None, because restarting the container would not start
+    it. The program counts as the main command if the command line of process 1 ends with the program's arguments, which
+    also holds if process 1 is an init that started it.
     """
     arguments = "\0".join(["", *sys.argv[1:], ""])
     if not sys.argv[1:] or not _text(root / "proc/1/cmdline").endswith(arguments):

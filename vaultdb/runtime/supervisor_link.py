@@ -27,19 +27,22 @@ HEARTBEAT_INTERVAL_MS = 250
 SHARED_BYTES = 512 * 1024
 """The minimum size of the memory that the processes of a node share (wire/applied_table.py, wire/lease.py)."""
 _CACHE_BYTES_PER_MARK = 256
-"""Shared memory has one invalidation slot for this many bytes of the api's cache. A write updates the slot that its key
-hashes to, which invalidates all cached keys of that slot. At this ratio, those are on average at most one or two other
-keys.
+"""The number of bytes of the api process's cache for which shared memory has one invalidation slot.
+
+A write updates the slot that its key hashes to, which invalidates all cached keys of that slot. At this ratio, a write
+invalidates on average at most one or two keys besides its own.
 """
 _STARTS_AT = 48
 """The offset in shared memory of the node's start count, which the supervisor writes. wire/applied_table.py uses the
 bytes before it.
 """
 _LOG_LEVEL_AT = 56
-"""The offset of the log level that the api process has set: its index in _LOG_LEVELS plus 1, or 0 if none is set."""
+"""The offset in shared memory of the log level that the api process has set. The byte there is the level's index in
+_LOG_LEVELS plus 1, or 0 if no level is set.
+"""
 _COMMANDS_AT = 80
-"""The offset of the command format version in use (versions.py), which storage writes. wire/lease.py uses the bytes
-before it.
+"""The offset in shared memory of the command format version in use (versions.py), which the storage process writes.
+wire/lease.py uses the bytes before this offset.
 """
 _LOG_LEVELS = get_args(LogLevel)
 _PR_SET_PDEATHSIG = 1

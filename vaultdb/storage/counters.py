@@ -9,7 +9,7 @@ from dataclasses import dataclass
 class StorageCounters:
     commands_total: int = 0
     batches_total: int = 0
-    """RocksDB write batches, one for each loop iteration that applied entries."""
+    """The number of write batches that have been passed to RocksDB."""
     flushes_total: int = 0
     reads_total: int = 0
     read_keys_total: int = 0
@@ -22,8 +22,8 @@ class StorageCounters:
     scan_keys_total: int = 0
     scans_expired_total: int = 0
     scans_refused_total: int = 0
-    """Scans that were refused because the snapshot that they were reading had been released, or too many were
-    running.
+    """The number of scans that were refused, either because their database snapshot had been released or because too
+    many scans were running.
     """
     digests_dropped_total: int = 0
     replies_dropped_total: int = 0
@@ -31,6 +31,6 @@ class StorageCounters:
     """Results that were dropped because the api was disconnected for too long."""
     proposals_unreadable_total: int = 0
     entries_foreign_total: int = 0
-    """Entries that were streamed for the subscription of an earlier storage process."""
+    """The number of log entries that were ignored because consensus had sent them to an earlier storage process."""
     gaps_total: int = 0
     messages_unreadable_total: int = 0

@@ -60,10 +60,10 @@ the api process has reconnected.
 """
 _REPORT_BYTES = limits.APPLY_WINDOW_BYTES // 4
 _REPORT_INTERVAL_NS = 100 * NS_PER_MS
-"""The applied index is reported to consensus after this many bytes of entries, or after this time.
+"""The applied index is reported to consensus after _REPORT_BYTES of entries, or after this time.
 
-Each report wakes consensus, which needs one only periodically, and before it reaches its limit of unacknowledged
-entries.
+Each report wakes the consensus process. It needs a report only periodically, and before it reaches its limit of
+unacknowledged entries.
 """
 _RESUBSCRIBE_INTERVAL_NS = 250 * NS_PER_MS
 """The minimum time between two requests to restart the stream of entries after a gap in it. The rest of the old stream
@@ -140,7 +140,9 @@ class StorageProcess:
         applied: AppliedTable | None = None,
         publish_command_version: Callable[[int], None] = lambda _: None,
     ) -> None:
-        """`publish_command_version` is called with the active version of the command format."""
+        """Open the sockets and create the components. `publish_command_version` tells the api process which version of
+        the command format is active.
+        """
         settings = node.config.storage
         self._node = node
         self._engine = engine
@@ -169,7 +171,7 @@ class StorageProcess:
         self._log = logger("storage")
         self._next_warning_ns = 0
         self.pending_install: InstallRequest | None = None
-        """A snapshot that is ready to be installed. Setting it ends the loop."""
+        """A received snapshot that is ready to be installed, or None. Setting it ends the main loop."""
 
         self._reads = ReadDispatcher(
             machine=self._machine,
@@ -293,10 +295,10 @@ class StorageProcess:
                     self._on_consensus_message(frames)
 
     def _write_applied(self) -> dict[int, list[Result]] | None:
-        """Write the batch, and return the results that may be sent, or None if there are none.
+        """Write the batch, and return the results that may be sent, or None if nothing was written.
 
-        A full disk also gives None: reads continue, the entries are streamed again, and apply/throttle.py handles the
-        failure.
+        Nothing is written if no entry was applied, or if the disk is full. In the second case reads continue, the
+        entries are streamed again, and apply/throttle.py handles the failure.
         """
         try:
             results = self._applier.write()

@@ -79,8 +79,8 @@ def recover_cluster(
 
 
 def _compare(configuration: Config, source: Path, end: LogEnd, directories: tuple[Path, ...]) -> None:
-    """Print where the logs of the other survivors end. Raises Unavailable if one of them is more complete, or if a
-    cluster still serves.
+    """Print where the logs of the other surviving nodes end. Raises Unavailable if one of those logs is more complete
+    than the one in `source`, or if a cluster still serves.
     """
     here, faults = recover.local_survivors(configuration, source)
     running = recover.running_survivors(configuration, end)

@@ -19,8 +19,8 @@ from vaultdb.runtime import clock
 
 _RIGHTS = ("members", "backup", "tokens", "metrics")
 _JOIN = "join"
-"""The right to add a node to the cluster. Only tokens can have it, not roles, and it makes the token valid for a single
-use.
+"""The right to add a node to the cluster. It can be given to a token, but not to a role. A token with this right can be
+used only once.
 """
 
 _read = click.option(

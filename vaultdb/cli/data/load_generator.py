@@ -100,7 +100,9 @@ class CallLatencies:
 
 class BenchResult(NamedTuple):
     kinds: dict[str, CallLatencies]
-    """The latencies by row name. A mixed workload has one row for each kind of operation."""
+    """The latencies for each line of the report, by its name. A mixed workload has one line for each kind of
+    operation.
+    """
     seconds: float
     processor: float
     """The share of one CPU that this program used."""
@@ -205,7 +207,9 @@ class BenchRunner:
         return BenchResult(kinds, took_s, (_cpu_time_s() - used_s) / took_s)
 
     def _mix(self, name: str) -> tuple[dict[str, str], OperationMix]:
-        """Return the row name for each kind of operation in a workload, and the workload's mix."""
+        """Return the name in the report of each kind of operation in a workload, and the sequence of operations
+        to run.
+        """
         if name in workloads.WORKLOADS:
             workload = workloads.WORKLOADS[name]
             names = {kind: f"{name}-{kind}" for kind in workload.shares}

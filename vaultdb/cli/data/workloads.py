@@ -36,8 +36,10 @@ _SKEW = 0.99
 _POWER = 1 / (1 - _SKEW)
 _ZETA_OF_TWO = 1 + 0.5**_SKEW
 _RANKS, _RANKS_ZETA = 10_000_000_000, 26.46902820178302
-"""The number of popularity ranks that are drawn and then hashed onto the records, and the precomputed sum of their
-Zipfian weights. There are far more ranks than records, so that every record gets some.
+"""`_RANKS` is the number of popularity ranks, and `_RANKS_ZETA` is the precomputed sum of their Zipfian weights.
+
+A record is chosen by drawing a rank and hashing it. There are far more ranks than records, so that every record can be
+chosen.
 """
 
 

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 RETRY_TIMEOUT_S = 30.0
 """How long a write is retried while the cluster is unavailable."""
 PROGRESS_ROWS_MIN = 10_000
-"""Fewer rows are transferred too quickly to need a progress bar."""
+"""An import or export of fewer keys than this shows no progress bar, because it finishes quickly."""
 
 
 @contextlib.contextmanager

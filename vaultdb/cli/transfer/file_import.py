@@ -22,7 +22,7 @@ from vaultdb.files.sources import ImportSource
 from vaultdb.files.store import TransferStore
 
 _PROGRESS_BYTES_MIN = limits.MIB
-"""Smaller files are checked too quickly to need a progress bar."""
+"""A file smaller than this is checked without a progress bar, because the check finishes quickly."""
 
 
 def run(

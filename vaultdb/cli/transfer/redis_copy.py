@@ -34,8 +34,8 @@ def target(options: ClusterOptions, nodes: str | None, cacert: str | None) -> It
 
 
 def _native_port(host: str, http_port: int, members: list[dict[str, Any]]) -> int:
-    """Return the native port of a node. If the cluster knows the node under another host name, it is matched by its
-    HTTP port.
+    """Return the Redis protocol ("native") port of a node. If the cluster knows the node under another host name, the
+    node is matched by its HTTP port.
     """
     same = [one for one in members if one["http_port"] == http_port]
     return int(next((one for one in same if one["host"] == host), (same or members)[0])["native_port"])
@@ -44,8 +44,8 @@ def _native_port(host: str, http_port: int, members: list[dict[str, Any]]) -> in
 def run(
     url: str, cluster: ImportTarget, begin: str, *, pattern: str, prefix: str, overwrite: bool, persist_fields: bool
 ) -> bool:
-    """Copy the keys, and return whether none was skipped. `begin` is "0", or the cursor that an interrupted import
-    printed.
+    """Copy the keys from the Redis server at `url`. Return True if all were copied, and False if some were skipped.
+    `begin` is "0", or the cursor that an interrupted import printed.
     """
     address, trust = address_of(url)
     with RedisClient(address, trust=trust) as source:

@@ -30,7 +30,9 @@ class _AsyncQueue(BatchQueue[_AsyncCall]):
     started = 0
     """The number of requests started so far. The timer uses it to detect a stalled queue."""
     recent_batch_size = 1
-    """The size of recent batches. If it is 1, a call is sent without waiting for others."""
+    """An estimate of the number of calls in recent batches. While it is 1, a call is sent without waiting for
+    others.
+    """
     is_flush_scheduled = False
     """Whether the queued calls are scheduled to be sent in the next iteration of the event loop."""
     timer: asyncio.TimerHandle | None = None

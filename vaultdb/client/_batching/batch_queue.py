@@ -93,8 +93,8 @@ class BatchQueue(Generic[C]):
         return calls
 
     def _first_of_each_key(self, calls: list[C]) -> list[C]:
-        """Return the first put of each key, and requeue the other puts at the front. If most puts repeat a key, return
-        all of them instead.
+        """Return the first put to each key, and put the later ones back at the front of the queue. If more than half of
+        the puts would be put back, return `calls` unchanged instead.
         """
         first: dict[str, C] = {}
         others = [call for call in calls if first.setdefault(call.request.key, call) is not call]
@@ -143,8 +143,8 @@ def execute_batch(
 
 
 def _read_batch(executor: RequestExecutor, requests: Sequence[GetMany], timeout_s: float) -> Steps[Sequence[Any]]:
-    """Execute reads in one request. A node refuses it entirely if the token may not read one key, so on Forbidden each
-    half is retried separately.
+    """Execute several reads in one request. A node refuses the whole request if the token lacks access to any of its
+    keys. On Forbidden, the reads are therefore split into two halves, which are retried separately.
     """
     keys = [key for request in requests for key in request.keys]
     try:

@@ -24,8 +24,8 @@ from vaultdb.errors import Undecided, Unknown, VaultError
 from vaultdb.runtime import clock
 
 _GRACE_S = 1.0
-"""A queued call gives up after twice its timeout plus this time. It waits that long only if an interrupt at the worst
-moment lost its batch.
+"""A queued call gives up after twice its timeout plus this time. It waits that long only if the thread that was sending
+its batch was interrupted, as by Ctrl-C, before it could hand the batch over.
 """
 
 
@@ -120,7 +120,9 @@ class _BlockingQueue(BatchQueue[_BlockingCall]):
             return batch
 
     def finish(self, thread: int) -> None:
-        """Release this thread's in-flight slot, and wake a waiting thread to take it."""
+        """Record that this thread no longer has a request in flight, and wake a waiting thread to send the next batch.
+        If this thread's batch was interrupted, it is kept for another thread to resume.
+        """
         with self._lock:
             batch = self.in_flight.pop(thread, None)
             if batch is not None:

@@ -58,7 +58,8 @@ thus never ask.
 """
 _LEADER_READS_MAX = 2
 _LEADER_WRITES_MAX = 4
-"""The number of concurrent linearizable reads, and of writes, that go to the leader before other nodes get any.
+"""The number of concurrent writes that go to the leader before other nodes get any. _LEADER_READS_MAX is the same limit
+for linearizable reads.
 
 The leader is preferred because followers forward writes to it, and consult it for linearizable reads. Reads at other
 levels are spread immediately, so they continue while one node hangs.
@@ -112,7 +113,9 @@ class RequestExecutor:
         return self._send_with_retries(request, None, RetryBudget(self, timeout_s))
 
     def read_with_node(self, request: ReadRequest, budget: RetryBudget) -> Steps[tuple[NodeReply, NodeEndpoint]]:
-        """Like `read`, but also return the node that answered."""
+        """Execute a read with retries until `budget` runs out, and return the reply together with the node that sent
+        it.
+        """
         answer = yield from self._send_with_retries(request, None, budget)
         assert budget.node is not None
         return answer, budget.node
@@ -260,8 +263,8 @@ def _raise_if_retryable(answer: NodeReply) -> None:
 
 
 def _undecided_message(message: str, unknown: Unknown, node_error: VaultError | None) -> str:
-    """Build the message for Undecided. It includes the last error that a node returned, which may explain why another
-    one timed out.
+    """Build the message for Undecided. It includes the last error that any node returned, which may explain why the
+    attempt on another node timed out.
     """
     return f"{message}: {unknown}" + ("" if node_error in (None, unknown) else f"; {node_error}")
 

@@ -131,8 +131,8 @@ class HistoryCalls(Generic[V]):
 
 
 def moment_parameter(moment: Moment, revision: str, time: str) -> dict[str, str | int]:
-    """Return the query parameter for `moment`, which is named `revision` for a number and `time` for a datetime. Raises
-    BadRequest.
+    """Return the query parameter for `moment`. `revision` is the name of the parameter if `moment` is a number, and
+    `time` is its name if `moment` is a datetime. Raises BadRequest.
     """
     if isinstance(moment, datetime):
         return {time: utc_of(moment, trusts_fold=moment.tzinfo is not None).isoformat()}

@@ -31,7 +31,7 @@ _PORT_BACKOFF_S_MAX = 60
 
 
 class NodePort:
-    """The HTTP port or the native (Redis protocol) port of a node."""
+    """One of a node's two client ports: the one for HTTP, or the one for the Redis protocol."""
 
     __slots__ = ("_backoff_s", "_retry_at_ns", "cluster", "is_open", "node", "number")
 
@@ -39,11 +39,11 @@ class NodePort:
         self.node = node
         self.number = number
         self.cluster = cluster
-        """For a Redis protocol port, the id of the cluster that the server there must belong to. It is empty for an
-        HTTP port.
+        """The id of the cluster that the client expects to find at this port. It is checked on connecting to a Redis
+        protocol port. HTTP ports are not checked, and have an empty string here.
         """
         self.is_open = False
-        """Whether the last attempt to connect to this native port succeeded."""
+        """Whether the last attempt to connect to this port succeeded. It is tracked only for Redis protocol ports."""
         self._backoff_s = 0
         self._retry_at_ns = 0
 
@@ -78,7 +78,7 @@ class NodeEndpoint:
         self.rank = rank
         self.http = NodePort(self, port)
         self.native: NodePort | None = None
-        """The node's Redis protocol port, or None if only HTTP is known to be available."""
+        """The node's Redis protocol ("native") port, or None if only HTTP is known to be available."""
         self.in_flight: set[object] = set()
         self.backoff_ms = 0
         self.retry_at_ns = 0
@@ -94,8 +94,8 @@ class NodeEndpoint:
         return self.native is not None and self.native.is_open
 
     def set_native_port(self, number: int, cluster: str) -> None:
-        """Set the node's Redis protocol port, and the id of its cluster. If `number` is 0 or `cluster` is empty, only
-        HTTP is used.
+        """Set the node's Redis protocol ("native") port, and the id of its cluster. If `number` is 0 or `cluster` is
+        empty, only HTTP is used.
         """
         native = self.native
         if not number or not cluster:
@@ -123,7 +123,9 @@ class NodeSelector:
         return all(node.is_open for node in self.all)
 
     def update(self, members: MemberList) -> None:
-        """Update the leader and the native ports. Members that the program did not list as nodes are ignored."""
+        """Update the leader and each node's Redis protocol port from the cluster's member list. Members that the
+        program did not list as nodes are ignored.
+        """
         leader = members.leader and (members.leader.host, members.leader.http_port)
         for node, rank in zip(self.all, self._ranks, strict=True):
             node.rank = -1 if (node.host, node.port) == leader else rank
@@ -150,8 +152,8 @@ class NodeSelector:
 
 
 def _native_port(node: NodeEndpoint, members: MemberList) -> int:
-    """Return the native port of a node, or 0 if it is unknown. If the cluster knows the node under another host name,
-    it is matched by its HTTP port.
+    """Return the Redis protocol ("native") port of a node, or 0 if it is unknown. If the cluster knows the node under
+    another host name, the node is matched by its HTTP port.
     """
     same = [one for one in members.all if (one.host, one.http_port) == (node.host, node.port)]
     ports = {one.native_port for one in same or members.all if one.http_port == node.port}

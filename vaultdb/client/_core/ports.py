@@ -1,8 +1,9 @@
-"""Chooses between a node's HTTP port and its native (Redis protocol) port. This module does no I/O.
+"""Chooses between a node's HTTP port and its Redis protocol port, which the code calls "native". This module does no
+I/O.
 
-HTTP is used from the first call on. The native port is faster, and takes over once a connection to it exists. That
-connection is opened in the background, so no call is delayed by a port that is closed, filtered, or used by another
-cluster.
+HTTP is used from the first call on. The Redis protocol is faster, and takes over once a connection to its port exists.
+That connection is opened in the background, so no call is delayed by a port that is closed, filtered, or used by
+another cluster.
 """
 
 from __future__ import annotations
@@ -29,14 +30,14 @@ CONNECT_TIMEOUT_S = 5.0
 
 
 class NotConnected(Unavailable):
-    """No connection to the native port is free, so this call should use HTTP. A connection is being opened for later
-    calls.
+    """No connection to the node's Redis protocol port is free, so this call should use HTTP. A connection is being
+    opened for later calls.
     """
 
 
 def must_be_native(request: Request) -> bool:
-    """Return whether the request continues a scan that started on the native port. The HTTP port does not know that
-    cursor.
+    """Return whether the request must use the Redis protocol ("native") port, because it continues a scan that started
+    there. The scan's cursor is not valid over HTTP.
     """
     return type(request) is ScanPage and request.cursor.startswith(NATIVE_CURSOR)
 

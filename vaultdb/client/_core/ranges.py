@@ -102,13 +102,17 @@ class ResumingWatcher:
         self._last_event_ns = 0
         self._probed_ns = 0
         self._probed_revision: int | None = None
-        """The cluster's revision at `_probed_ns`, or None once the watch has reached it."""
+        """The cluster's revision as it was read at `_probed_ns`, which the watch has yet to reach. None if the watch is
+        not waiting for such a revision.
+        """
         self.stream: EventStream | None = None
         self._is_reading = False
         self.is_ended = False
         """True after `end` has been called."""
         self.fresh_ns = 0
-        """The watch has delivered all writes that were acknowledged before this time."""
+        """The time up to which the watch is known to be complete: it has delivered all writes that were acknowledged
+        before then.
+        """
 
     def open(self) -> Steps[None]:
         """Start the watch on some node. Raises Unavailable if none accepts it in time, or a node's permanent error."""
@@ -129,8 +133,8 @@ class ResumingWatcher:
             self._abandon_node()
 
     def next(self) -> Steps[Sequence[RawEvent]]:
-        """Return the events that have arrived, including progress events, or none after `check_s` without any. Raises
-        Compacted, and the same errors as `open`.
+        """Return the events that have arrived, including those that only report progress. If none arrives within
+        `check_s`, return an empty sequence. Raises Compacted, and the same errors as `open`.
         """
         if self._generation != forks.generation:  # the parent still reads from the same connection
             self._generation = forks.generation

@@ -93,7 +93,9 @@ class ScanPage(NamedTuple):
 
 
 NATIVE_CURSOR = "native:"
-"""The prefix of scan cursors that come from a node's Redis protocol port. Such a scan cannot be continued over HTTP."""
+"""The prefix of scan cursors that come from a node's Redis protocol ("native") port. Such a scan cannot be continued
+over HTTP.
+"""
 
 
 class WatchRequest(NamedTuple):
@@ -305,7 +307,9 @@ class RawEvent(NamedTuple):
 
     revision: int
     previous: int
-    """The revision of the previous event with changes in this watch, or the position at which the watch began."""
+    """The revision of the previous event with changes in this watch. Before the first such event, it is the revision
+    after which the watch began.
+    """
     changes: Sequence[tuple[str, bytes | None]]
     """The changed keys with their new values, None for a deletion. An event without changes reports progress:
     everything up to `revision` has been sent.

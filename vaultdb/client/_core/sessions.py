@@ -25,7 +25,9 @@ class _WriteSession:
     id: str
     next: int = 1
     pending: dict[int, int] = field(default_factory=dict)
-    """The unanswered writes, in ascending order: maps the first sequence number of each to how many it uses."""
+    """The unanswered writes, in ascending order. Each item maps a write's first sequence number to the count of numbers
+    that the write uses.
+    """
 
     def claim(self, count: int) -> WriteId | None:
         lowest = next(iter(self.pending), self.next)

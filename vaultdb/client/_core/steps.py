@@ -34,8 +34,8 @@ class Transport(Protocol):
     """
 
     def send(self, port: NodePort, request: Request, write_id: WriteId | None, timeout_s: float) -> NodeReply:
-        """Send a request and return the reply. Raises VaultError, or NotConnected if a native port has no free
-        connection.
+        """Send a request and return the reply. Raises VaultError, or NotConnected if `port` is a Redis protocol port
+        that has no free connection.
         """
 
     def sleep(self, seconds: float) -> None: ...

@@ -30,7 +30,7 @@ from vaultdb.net.tokens import NO_TOKEN, TokenSource
 from vaultdb.runtime import clock
 
 NATIVE_CONNECTIONS_MAX = 4
-"""The maximum number of connections to one native port in each pool (see `pool_of`)."""
+"""The maximum number of connections to one Redis protocol ("native") port in each pool (see `pool_of`)."""
 HTTP_CALLS_MAX = 256
 """The maximum number of concurrent calls over HTTP, each on its own connection. Further calls wait."""
 _UNREAD_BYTES_MAX = 1 << 20
@@ -54,8 +54,8 @@ class AsyncConnection(asyncio.Protocol):
         self._is_draining = False
         """True once the connection accepts no new calls."""
         self._is_streaming = False
-        """True during the initial handshake and in a watch. A task then takes incoming data from the parser itself,
-        instead of it being matched to a waiting call.
+        """True during the initial handshake and in a watch. Incoming data then only wakes the task in `wait_for_data`.
+        Otherwise, each complete reply is handed to the oldest waiting call.
         """
         self._reader: asyncio.Future[None] | None = None
         self._unread_bytes = 0
@@ -253,7 +253,9 @@ class _LoopState:
         """Idle HTTP connections. Each serves one call at a time."""
         self.http_slots = asyncio.Semaphore(HTTP_CALLS_MAX)
         self.native: dict[tuple[NodePort, str], list[AsyncConnection]] = {}
-        """Connections to native ports, by port and `pool_of`. Each pipelines many calls."""
+        """The connections to Redis protocol ("native") ports, by port and pool name (see `pool_of`). Each connection
+        pipelines many calls.
+        """
         self.connecting: dict[NodePort, asyncio.Task[None]] = {}
         self.opening: dict[str, asyncio.Task[NodeReply]] = {}
         """The task that is opening a session, by the session's idempotency key."""
@@ -312,7 +314,7 @@ class AsyncConnectionPool:
         """Open a new connection. Raises the same errors as `AsyncConnection.open`."""
         return await AsyncConnection(port, wire_of(port, self._login)).open(self._trust, deadline)
 
-    # Native ports.
+    # Redis protocol ports.
 
     def _least_busy(self, state: _LoopState, port: NodePort, request: Request) -> AsyncConnection | None:
         """Return the connection with the fewest calls in flight, or None if there is none. If no connection is idle,

@@ -1,4 +1,4 @@
-"""Converts a node's error reply into an exception, for HTTP and the native protocol alike. This module does no I/O.
+"""Converts a node's error reply into an exception, for HTTP and the Redis protocol alike. This module does no I/O.
 
 A rejection keeps the node's error code, even if this release has no class for it.
 """

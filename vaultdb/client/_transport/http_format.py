@@ -106,8 +106,8 @@ def _wire_form(request: Request) -> Request:
 
 _BATCH_LEVELS = ("linearizable", "session")
 _IS_PATH_SAFE = re.compile(r"[\w-]+(?:[/.:][\w-]+)*", re.ASCII).fullmatch
-"""Matches keys that are safe in a URL path. In others, a proxy might decode characters or merge slashes and dots, and
-so change the key.
+"""Matches keys that are safe in a URL path. With any other key, a proxy might decode characters or merge slashes and
+dots, and so change the key.
 """
 
 

@@ -123,10 +123,10 @@ def _single_command(one: Operation) -> Words:
 
 
 def _goes_as_batch(request: Request) -> bool:
-    """Return whether a single write must be sent as a batch of one.
+    """Return whether a single write must be sent as a VAULT.BATCH with one operation, as it always is over HTTP.
 
-    Over HTTP, every single write is such a batch. With `if_revision=0`, the node builds different commands for the two
-    forms, so it would not recognize a retry on the other port as the same write.
+    This matters only with `if_revision=0`. The node then builds different commands for a batch and for a standalone
+    write, so it would not recognize a retry over the other protocol as the same write.
     """
     return isinstance(request, Put | Delete) and request.if_revision == 0
 

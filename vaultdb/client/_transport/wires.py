@@ -119,7 +119,7 @@ class HttpWire:
 
 
 class PlainHttpWire(HttpWire):
-    """An HttpWire for arbitrary HTTP requests, as NodeHttpClient and AsyncNodeHttpClient send them."""
+    """Encodes arbitrary HTTP requests and parses their responses, for NodeHttpClient and AsyncNodeHttpClient."""
 
     def __init__(self, port: NodePort) -> None:
         super().__init__(port, NO_TOKEN)
@@ -167,9 +167,9 @@ class PlainHttpWire(HttpWire):
 
 
 class NativeWire:
-    """The protocol state of one connection to a native port, with the same interface as HttpWire.
+    """The state of one connection to a node's Redis protocol ("native") port, with the same interface as HttpWire.
 
-    The greeting verifies the cluster id. The client learns the port number over HTTP, and behind a tunnel or port
+    The handshake verifies the cluster id. The client learns the port number over HTTP, and behind a tunnel or port
     mapping another cluster may listen there, which must not receive any write.
     """
 

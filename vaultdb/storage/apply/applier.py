@@ -17,7 +17,9 @@ from vaultdb.storage.apply.entries import decode_entry, decode_in_use
 from vaultdb.storage.counters import StorageCounters
 
 _UNWRITTEN_MAX = 20_000
-"""The most changed keys and rows in a batch. Writing that many takes about 100 ms."""
+"""The maximum number of changed keys and internal records (of sessions, leases and the like) in a batch. Writing that
+many takes about 100 ms.
+"""
 _READ_BYTES_MAX = limits.ENTRY_READ_BYTES_MAX
 """The most bytes that a batch may read, because the results of transactions stay in memory until they are sent."""
 _BATCH_NS = 100 * NS_PER_MS
@@ -27,8 +29,8 @@ _HASH_INTERVAL_MS = 3_600_000
 _SLICE_REQUESTS = 8
 """A large proposal is applied this many requests at a time, with a heartbeat to the supervisor in between.
 
-A transaction of 10,000 operations takes about 20 ms, or 200 ms on a busy machine, and an entry may have a hundred of
-them.
+A request can be a transaction of 10,000 operations, which takes about 20 ms, or 200 ms on a busy machine. One entry may
+have a hundred such transactions.
 """
 _SMALL_BYTES = 128 * limits.KIB
 """An entry up to this size is applied in one go, because it is no more work than one large transaction."""
@@ -58,11 +60,13 @@ class Applier:
         self._read_bytes = 0
         self._backlog: deque[tuple[int, bytes]] = deque()
         self.is_at_hash_point = False
-        """Whether the last entry moved the replicated clock into a new hour. The batch ends with that entry, so that
-        every node hashes the same state.
+        """Whether the state is due to be hashed, because the last entry moved the replicated clock into a new hour. The
+        batch ends with that entry, so that every node hashes the same state.
         """
         self.latencies = Histogram()
-        """The latency of this node's own commands, from the start of their batch until it was written."""
+        """The latency of the commands that this node proposed, from the start of their batch until the batch was
+        written.
+        """
 
     def apply(self, first_index: int, payloads: list[bytes]) -> bool:
         """Apply the entries that are new, until the batch is full. The rest waits for `apply_backlog`.
@@ -104,7 +108,8 @@ class Applier:
         return size_bytes
 
     def write(self) -> dict[int, list[Result]] | None:
-        """Write the batch, and return the results of this node's own commands by api instance id.
+        """Write the batch, and return the results of the commands that this node proposed, by the id of the api process
+        that sent them.
 
         Return None if nothing was applied. After IoFailed, the batch and the backlog are discarded, and their entries
         may be applied again.

@@ -48,7 +48,9 @@ class ResultSender:
         return bool(self._buffer)
 
     def send(self, instance_id: int, results: list[Result], now_ns: int, arrived_ns: int) -> None:
-        """Send the results of commands that this api instance proposed. Their entries arrived at `arrived_ns`."""
+        """Send the results of commands to the api process `instance_id`, which proposed them. `arrived_ns` is the time
+        at which their log entries reached the storage process.
+        """
         for part in split_into_messages(results):
             message = pack([ipc.RESULTS, instance_id, part, arrived_ns])
             if self._buffer or not self._send(message):

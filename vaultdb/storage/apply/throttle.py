@@ -10,10 +10,14 @@ from vaultdb.storage.db.disk_space import DiskSpace
 from vaultdb.storage.db.engine import Engine
 
 ITERATION_BYTES_MAX = limits.ENTRY_BATCH_BYTES
-"""The most bytes of entries to apply before serving reads again. They take tens of milliseconds."""
+"""The most bytes of log entries that are applied before reads are served again. Applying that much takes tens of
+milliseconds.
+"""
 _SLEEPS_PER_S = 125
-"""While RocksDB throttles writes, each iteration of the main loop writes the allowed bytes per second divided by this
-number. RocksDB then sleeps for 8 ms at a time. At its initial rate, that is 128 KiB.
+"""The number of pieces into which one second's allowance of bytes is split while RocksDB throttles writes.
+
+The main loop writes one piece at a time, so RocksDB sleeps for only 8 ms in each write. At RocksDB's initial throttled
+rate, a piece is 128 KiB.
 """
 _BYTES_PER_S_MIN = 1 * limits.MIB
 """Writes are paused if RocksDB throttles them below this rate, because a single message of entries would block the

@@ -12,7 +12,7 @@ from vaultdb.kv.store import VALUE_FIELD
 ENTRY_OVERHEAD_BYTES = 256
 """The memory of an entry's object headers, tuple, revision and table slot. CPython 3.11 takes 230 to 270 bytes."""
 LARGEST_VALUE_FRACTION = 16
-"""A value larger than this fraction of the capacity is not cached, because it would evict too many others."""
+"""A value larger than the capacity divided by this number is not cached, because it would evict too many others."""
 
 
 class ValueCache:

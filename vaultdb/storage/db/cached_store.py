@@ -16,7 +16,9 @@ T = TypeVar("T")
 KEYS_AT_ONCE = 100
 """The most keys in one call to RocksDB. With values of a MiB on a slow disk, that call takes a second."""
 _FIRST_KEYS = 16
-"""The size of the first chunk of a size-limited read. It is small because large values tend to come together."""
+"""The number of keys that `read_within` fetches first. It is small because, if one requested value is large, the others
+tend to be large too.
+"""
 _FRAMING_BYTES = 16
 """The overhead of one value in a message."""
 

@@ -145,15 +145,17 @@ class Engine:
         return [key[len(DATA) :] for key in found]
 
     def rows(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Return the internal row (of sessions, leases and the like) under each raw key, or None for a missing row."""
+        """Return the internal record (of a session, a lease or the like) under each raw RocksDB key, or None where
+        there is no record.
+        """
         if not keys:
             return []
         with self._translate_errors:
             return self._db.get(list(keys))  # type: ignore[return-value]  # a list for a list
 
     def rows_in(self, start: bytes, end: bytes, limit: int) -> list[RawRow]:
-        """Return the first `limit` internal rows (of sessions, leases and the like) in [start, end), in key order. An
-        `end` of b"" means no upper bound.
+        """Return the first `limit` internal records (of sessions, leases and the like) in [start, end), in key order.
+        An `end` of b"" means no upper bound.
         """
         return self.take(max(start, BOOKKEEPING), min(end or STATE_END, STATE_END), limit, _NO_LIMIT)[0]
 
@@ -164,7 +166,8 @@ class Engine:
         rows: Mapping[bytes, bytes | None] = NO_ROWS,
         events: Sequence[Event] = (),
     ) -> None:
-        """Store `changes`, `rows` and `position`, and append `events` to the history, in one atomic batch.
+        """Store `changes`, the internal records in `rows` and `position`, and append `events` to the history, in one
+        atomic batch.
 
         The batch is readable at once, and durable after the next `flush`. If `events` does not cover every new
         revision, the history is cleared.
@@ -223,8 +226,8 @@ class Engine:
         self.purges = purges
 
     def amend(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Change rows that are not part of the replicated state, in one batch. The applied index and revision stay the
-        same.
+        """Write RocksDB records that are not part of the replicated state, in one batch. A value of None deletes its
+        record. The applied index and revision stay the same.
         """
         batch = rocksdict.WriteBatch(raw_mode=True)
         for key, row in rows.items():
@@ -276,7 +279,9 @@ class Engine:
         return ViewCursor(self._view(STATE_END), DATA, STATE_END, kind_bytes=0)
 
     def scan_all(self, after: bytes | None) -> ViewCursor:
-        """Return a cursor over all stored rows that follow the key `after`, with raw RocksDB keys."""
+        """Return a cursor over everything that is stored after the raw RocksDB key `after`, or from the beginning if
+        that is None. The cursor returns raw keys.
+        """
         low = b"" if after is None else after + b"\x00"
         return ViewCursor(self._view(_EVERYTHING_END), low, _EVERYTHING_END, kind_bytes=0)
 
@@ -297,7 +302,9 @@ class Engine:
         return max(0, (all_bytes or 0) - (unflushed or 0))
 
     def take(self, low: bytes, high: bytes, keys_max: int, bytes_max: int) -> tuple[list[RawRow], bool]:
-        """Return rows in the raw key range [low, high), and whether the range is exhausted. See iterators.py."""
+        """Return the first RocksDB (key, value) pairs in [low, high), and whether the range is exhausted. The list has
+        at most `keys_max` pairs and `bytes_max` bytes, except that one pair is always allowed.
+        """
         with self._translate_errors:
             return take(self._db, low, high, keys_max, bytes_max)
 
@@ -367,10 +374,10 @@ class Engine:
         return bool(self._db.property_int_value("rocksdb.background-errors"))
 
     def keys_estimate(self) -> int:
-        """Return the number of keys, from key_count.py once they have been counted.
+        """Return the number of keys. Once all keys have been counted, this is the count from key_count.py.
 
-        Until then it is RocksDB's estimate without the history. That includes bookkeeping rows, and counts recently
-        overwritten keys more than once.
+        Until then it is RocksDB's own estimate, minus the records of the history. That estimate includes internal
+        records, and counts recently overwritten keys more than once.
         """
         if self.key_count.is_complete:
             return len(self.key_count)

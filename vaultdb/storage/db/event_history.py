@@ -1,8 +1,9 @@
 """Stores the events of the latest revisions without gaps, so that an interrupted watch can resume.
 
-Each write of the state machine brings the events since the previous write. They go into the same batch as the data, and
-so does the removal of the oldest rows that exceed a limit. After a crash, the history therefore ends exactly where the
-state does. Anything else that moves the revision, such as a restore, clears the history.
+Consecutive events are packed into one RocksDB record, a "row". Each write of the state machine brings the events since
+the previous write. They go into the same batch as the data, and so does the removal of the oldest rows that exceed a
+limit. After a crash, the history therefore ends exactly where the state does. Anything else that moves the revision,
+such as a restore, clears the history.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from vaultdb.storage.db.purge import PurgeRequest
 from vaultdb.wire.codec import pack, unpack
 
 ROW_BYTES_MAX = 1 * limits.MIB
-"""The maximum size of a row, unless a single event is larger."""
+"""The maximum size of one RocksDB record of events. A single event that is larger gets a record of its own."""
 ERASED = False
 """The placeholder that is stored in an event instead of a value that has been purged (purge.py)."""
 _OLDEST_ROWS_MAX = 64
@@ -42,7 +43,7 @@ class _Database(Protocol):
         """Return the last key at or before `key`."""
 
     def amend(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Write or delete rows without changing the applied index and revision."""
+        """Write or delete RocksDB records without changing the applied index and revision."""
 
 
 class HistoryExtent(NamedTuple):
@@ -60,11 +61,11 @@ class HistoryUpdate(NamedTuple):
     rows: dict[bytes, bytes | None]
     extent: HistoryExtent
     trimmed: int
-    """The number of oldest rows that the write removes."""
+    """The number of RocksDB records that the write removes from the old end of the history."""
 
 
 class EventHistory:
-    """The stored events of the latest revisions. The oldest rows are deleted to stay within the settings
+    """The stored events of the latest revisions. The oldest events are deleted to stay within the settings
     `history_revisions` and `history_bytes`, but the events of the last write are always kept.
     """
 
@@ -73,7 +74,7 @@ class EventHistory:
         self._bytes_max = settings.history_bytes
         self._rows = rows
         self._oldest_rows: deque[tuple[int, int]] = deque()
-        """A cache of (first revision, size in bytes) of the oldest rows."""
+        """A cache of (first revision, size in bytes) for each of the history's oldest RocksDB records."""
         self.extent = HistoryExtent(revision + 1, 0, 0)
         if stored_extent is not None:
             self.extent = HistoryExtent(*HISTORY_EXTENT.unpack(stored_extent))
@@ -110,7 +111,8 @@ class EventHistory:
             self._oldest_rows.clear()
 
     def read(self, first: int, bytes_max: int, purges: Sequence[PurgeRequest] = ()) -> list[list[Any]]:
-        """Return events from revision `first` on, which must be stored: up to `bytes_max`, but at least one.
+        """Return the events from revision `first` on, which must be in the history. They total at most `bytes_max`,
+        except that one event is always returned.
 
         Values that the unfinished `purges` will erase are left out already. Raises CorruptData.
         """
@@ -137,7 +139,9 @@ class EventHistory:
         return found
 
     def erase(self, rows: Iterable[RawRow], purge: PurgeRequest) -> None:
-        """Erase the values that `purge` affects from these stored rows."""
+        """Erase the values that `purge` affects from `rows`, which are RocksDB records of the history, and write them
+        back.
+        """
         changed: dict[bytes, bytes | None] = {}
         grown_bytes = 0
         for row, packed in rows:
@@ -183,7 +187,9 @@ class EventHistory:
         return HistoryUpdate(rows, extent, trimmed)
 
     def _oldest_row(self, position: int) -> tuple[int, int]:
-        """Return (first revision, size in bytes) of the row at `position`, counted from the oldest. It must exist."""
+        """Return (first revision, size in bytes) of one of the history's RocksDB records. `position` counts from 0 for
+        the oldest record, and the record must exist.
+        """
         cached = self._oldest_rows
         while position >= len(cached):
             low = history_key(cached[-1][0] + 1 if cached else self.extent.oldest)  # skips trimmed rows
@@ -203,7 +209,7 @@ class EventHistory:
 
 
 def _pack_rows(events: Sequence[Event]) -> Iterator[tuple[int, bytes]]:
-    """Pack events into rows, and yield each row with its first revision."""
+    """Pack events into RocksDB values of limited size, and yield each value with the revision of its first event."""
     packed = pack(events)
     if len(packed) <= ROW_BYTES_MAX or len(events) == 1:
         yield events[0][EVENT_REVISION], packed

@@ -22,7 +22,9 @@ class Flusher:
     """Owns the flush thread of an engine. Entries up to `flushed_index`, which never decreases, survive a crash."""
 
     def __init__(self, engine: Engine, settings: StorageSettings, disk_space: DiskSpace) -> None:
-        """Nothing is flushed while `disk_space` is below its reserve."""
+        """Create the flusher. It flushes nothing while the free space on the disk is below the reserve of
+        `disk_space`.
+        """
         self._engine = engine
         self._disk_space = disk_space
         self._memtable_bytes = settings.memtable_bytes

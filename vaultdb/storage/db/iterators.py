@@ -31,15 +31,17 @@ class RocksDatabase(Protocol):
 
 
 def key_after(rows: list[RawRow]) -> bytes:
-    """Return the smallest key that is greater than that of the last row, at which a forward iteration continues."""
+    """Return the smallest key that is greater than the last key in `rows`. A forward iteration continues at that
+    key.
+    """
     key, _ = rows[-1]
     return key + b"\x00"
 
 
 def take(source: RocksDatabase, low: bytes, high: bytes, keys_max: int, bytes_max: int) -> tuple[list[RawRow], bool]:
-    """Return rows in [low, high), and whether the range is exhausted.
+    """Return the first (key, value) pairs in [low, high), and whether the range is exhausted.
 
-    The list has at most `keys_max` rows and `bytes_max` bytes, except that one row is always allowed.
+    The list has at most `keys_max` pairs and `bytes_max` bytes, except that one pair is always allowed.
     """
     taken: list[RawRow] = []
     if low >= high:
@@ -59,10 +61,10 @@ def take(source: RocksDatabase, low: bytes, high: bytes, keys_max: int, bytes_ma
 
 
 def take_keys(source: RocksDatabase, low: bytes, high: bytes, keys_max: int) -> tuple[list[bytes], bool]:
-    """Like `take`, but return only the keys.
+    """Return the first `keys_max` keys in [low, high), and whether the range is exhausted.
 
-    It uses a single iterator, although that is slower for each key. Ranges are deleted repeatedly, and skipping their
-    tombstones twice would cost more.
+    Unlike `take`, this uses a single iterator, although that is slower for each key. Ranges are deleted repeatedly, and
+    skipping their tombstones twice would cost more.
     """
     if low >= high:
         return [], True
@@ -104,7 +106,9 @@ class DatabaseView:
     def __init__(
         self, db: RocksDatabase, high: bytes, position: AppliedPosition, translate_errors: AbstractContextManager[None]
     ) -> None:
-        """The view covers only the keys below `high`."""
+        """Take a snapshot of the keys below `high`. `position` is the applied log position of the database at this
+        instant.
+        """
         self.position = position
         self._translate_errors = translate_errors
         with translate_errors:
@@ -113,13 +117,14 @@ class DatabaseView:
     def take(
         self, low: bytes, high: bytes, keys_max: int, bytes_max: int, *, reverse: bool = False
     ) -> tuple[list[RawRow], bool]:
-        """Return rows in [low, high), descending with `reverse`, and whether the range is exhausted.
+        """Return the first (key, value) pairs in [low, high), and whether the range is exhausted. With `reverse`, start
+        from the end of the range.
 
-        The list has at most `keys_max` rows and `bytes_max` bytes, except that one row is always allowed. A closed view
-        has no rows.
+        The list has at most `keys_max` pairs and `bytes_max` bytes, except that one pair is always allowed. After
+        `close`, it is empty.
 
         RocksDB skips tombstones one by one, and there may be very many below `low`. A reverse iteration therefore stops
-        on the row `low`, without moving past it.
+        on the key `low`, without moving past it.
         """
         taken: list[RawRow] = []
         if self._iterator is None or low >= high:
@@ -147,7 +152,7 @@ class DatabaseView:
         return taken, ended
 
     def last(self, low: bytes, high: bytes) -> RawRow | None:
-        """Return the last row in [low, high), or None."""
+        """Return the last (key, value) pair in [low, high), or None if the range is empty."""
         if self._iterator is None or low >= high:
             return None
         with self._translate_errors:
@@ -158,14 +163,16 @@ class DatabaseView:
         return found
 
     def take_keys(self, low: bytes, high: bytes, keys_max: int) -> tuple[list[bytes], bool]:
-        """Like `take`, but return only the keys."""
+        """Return the first `keys_max` keys in [low, high), and whether the range is exhausted."""
         if self._iterator is None or low >= high:
             return [], True
         with self._translate_errors:
             return _keys_from(self._iterator, low, high, keys_max)
 
     def _seek(self, low: bytes, high: bytes, reverse: bool) -> Callable[[], None]:
-        """Seek to the first row, and return the function that moves to the next one."""
+        """Seek to the first key in [low, high), or to the last with `reverse`. Return the function that moves the
+        iterator on in that direction.
+        """
         if not reverse:
             self._iterator.seek(low)
             return self._iterator.next  # type: ignore[no-any-return]
@@ -179,19 +186,23 @@ class DatabaseView:
 
 
 class ViewCursor:
-    """A cursor over [low, high) in a view, which it owns. Close it before the engine."""
+    """A cursor over the keys [low, high) in a snapshot of the database. Closing the cursor releases the snapshot, and
+    must happen before the engine is closed.
+    """
 
     def __init__(self, view: DatabaseView, low: bytes, high: bytes, *, kind_bytes: int) -> None:
-        """The first `kind_bytes` bytes are removed from every key."""
+        """`kind_bytes` is the length of the type prefix (layout.py) that is removed from each returned key, or 0 to
+        return raw keys.
+        """
         self._view = view
         self._low = low
         self._high = high
         self._kind_bytes = kind_bytes
 
     def take(self, keys_max: int, bytes_max: int) -> list[RawRow]:
-        """Return the next rows. The list is empty only at the end of the range.
+        """Return the next (key, value) pairs. The list is empty only at the end of the range.
 
-        It has at most `keys_max` rows and `bytes_max` bytes, except that one row is always allowed.
+        It has at most `keys_max` pairs and `bytes_max` bytes, except that one pair is always allowed.
         """
         taken, _ = self._view.take(self._low, self._high, keys_max, bytes_max)
         if taken:

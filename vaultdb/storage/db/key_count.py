@@ -28,7 +28,7 @@ class KeyCount:
         """Whether all keys have been counted."""
         self._sample: set[int] = set()
         self._mask = 0
-        """A key is in the sample if all of these bits are 0 in its hash."""
+        """A bit mask that selects the sampled keys: a key is in the sample if `hash(key) & mask` is 0."""
 
     @property
     def is_exact(self) -> bool:
@@ -36,7 +36,9 @@ class KeyCount:
 
     @property
     def is_coarse(self) -> bool:
-        """Whether so few keys are left that counting again would give an exact result."""
+        """Whether the count is only an estimate, although so few keys are left that counting again would give an exact
+        result.
+        """
         return self._mask > 0 and len(self) <= SAMPLE_MAX // 2
 
     def __len__(self) -> int:

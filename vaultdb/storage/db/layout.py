@@ -54,7 +54,9 @@ FORMATS_READ = (1, 2)
 
 DATA = b"\x01"
 BOOKKEEPING = b"\x02"
-"""The prefix of the bookkeeping rows, which is also the first key after the data."""
+"""The key prefix of the state machine's internal records (sessions, leases and the like). It is also the first key
+after the data.
+"""
 STATE_END = b"\x04"
 HISTORY = b"\x04"
 HISTORY_END = b"\x05"
@@ -118,13 +120,13 @@ def retained_key(key: bytes, revision: int) -> bytes:
 
 
 def parse_retained_key(row: bytes) -> tuple[bytes, int]:
-    """Return the data key and the revision that a retained row's key contains."""
+    """Return the data key and the revision that are encoded in `row`, the RocksDB key of a retained change."""
     key = row[len(RETAINED) : -_RETAINED_SUFFIX.size].replace(b"\x00\x01", b"\x00")
     return key, _COMPLEMENT - int.from_bytes(row[-_NUMBER_BYTES:], "big")
 
 
 def retained_revision(row: bytes) -> int:
-    """Return the revision that a retained row's key contains."""
+    """Return the revision that is encoded in `row`, the RocksDB key of a retained change."""
     return _COMPLEMENT - int.from_bytes(row[-_NUMBER_BYTES:], "big")
 
 
@@ -133,9 +135,9 @@ def time_sample_key(revision: int) -> bytes:
 
 
 def purge_record_key(key: bytes, revision: int) -> bytes:
-    """Return the RocksDB key of a purge record. The records of one key sort newest first.
+    """Return the RocksDB key under which a purge of `key` is recorded. The records of one key sort newest first.
 
-    They outlive the key, so they contain a hash instead of its name.
+    These records are kept after `key` has been deleted, so they contain its hash instead of its name.
     """
     return b"\x00purged" + hashlib.sha256(key).digest() + (_COMPLEMENT - revision).to_bytes(_NUMBER_BYTES, "big")
 
@@ -145,7 +147,7 @@ def purge_record_revision(row: bytes) -> int:
 
 
 def encode(versioned: Versioned) -> bytes:
-    """Encode a value as a data row."""
+    """Encode a value, with its revision and any deadline and lease, as the bytes to store in RocksDB."""
     if len(versioned) == 2:
         value, revision = versioned
         return revision.to_bytes(HEADER_BYTES, "big") + value
@@ -157,7 +159,9 @@ def encode(versioned: Versioned) -> bytes:
 
 
 def decode(stored: bytes) -> Versioned:
-    """Decode a data row."""
+    """Decode the stored bytes of a data key into its value and revision, followed by its deadline and lease if it has
+    either.
+    """
     header = int.from_bytes(stored[:HEADER_BYTES], "big")
     if header <= REVISION_MAX:
         return stored[HEADER_BYTES:], header

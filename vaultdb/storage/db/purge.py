@@ -50,7 +50,7 @@ def find_purges(events: Sequence[Event], stored_revision: Callable[[bytes], int]
 
 
 def record_rows(events: Sequence[Event]) -> Iterator[RawRow]:
-    """Yield the rows that record the purges in `events`."""
+    """Yield a RocksDB (key, value) pair for each purge in `events`, which records its time and author."""
     for event in events:
         if (key := _values(event).get(limits.PURGE_KEY)) is not None:
             yield (

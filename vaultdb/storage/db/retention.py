@@ -33,11 +33,11 @@ from vaultdb.versions import COMMANDS_WITH_REMOVED_RULES
 from vaultdb.wire.codec import pack, packer, unpack
 
 UNKNOWN = pack(None)
-"""The contents of a retained row which says that the key's state is unknown from this revision until its next retained
-change (layout.py).
+"""The value that is stored in place of a retained change if the key's state is unknown from that revision until its
+next retained change (layout.py).
 """
 ROW_WEIGHT = 128
-"""The fixed cost of processing a row, expressed in bytes."""
+"""The fixed cost of reading or writing one RocksDB record, expressed as a number of bytes to add to its size."""
 TIME_SAMPLE_INTERVAL_MS = 1_000
 """The time of a revision is stored, as a "time sample", if it is at least this much later than the last stored time."""
 
@@ -53,18 +53,22 @@ class _Database(Protocol):
     def take(self, low: bytes, high: bytes, keys_max: int, bytes_max: int) -> tuple[list[RawRow], bool]: ...
 
     def amend(self, rows: Mapping[bytes, bytes | None]) -> None:
-        """Change rows that are not part of the replicated state."""
+        """Write or delete RocksDB records that are not part of the replicated state."""
 
 
 class RetainedExtent(NamedTuple):
-    """The number and total size of the retained changes and time samples."""
+    """The number and total size of the RocksDB records that retention rules keep: the changes of keys, and the times of
+    revisions.
+    """
 
     rows: int = 0
     bytes: int = 0
 
     @property
     def weight(self) -> int:
-        """An estimate of the work to read or write these rows: their size in bytes, plus a fixed cost for each row."""
+        """An estimate of the work to read or write these records: their size in bytes, plus a fixed cost for each
+        record.
+        """
         return self.bytes + ROW_WEIGHT * self.rows
 
 
@@ -73,15 +77,16 @@ class RetentionState(NamedTuple):
 
     rules: list[PrefixRule]
     complete: dict[bytes, int | None]
-    """For each prefix, the revision from which all changes are retained, or None while current values are being copied.
+    """For each prefix, the revision from which all changes are retained, or None while a new rule is still copying the
+    current values.
 
-    The prefix of a removed rule stays as long as its keys have a shorter history than the other keys of the enclosing
-    rule.
+    The prefix of a removed rule stays in this dictionary if another rule covers its keys, for as long as their history
+    starts later than that of the covering rule's other keys.
     """
 
 
 class RetentionUpdate(NamedTuple):
-    """The changes that one write makes to the retained rows and the rules."""
+    """The changes that one write makes to the retention rules, and to the records that they keep."""
 
     rows: dict[bytes, bytes | None]
     extent: RetainedExtent
@@ -99,7 +104,9 @@ class RetentionStore:
         extent, complete = db.rows((RETAINED_EXTENT_KEY, COMPLETE_KEY))
         self.extent = RetainedExtent() if extent is None else RetainedExtent(*RETAINED_EXTENT.unpack(extent))
         self.added_weight = 0
-        """The size of the rows that writes have added since the database was opened, plus ROW_WEIGHT for each row."""
+        """The size of the retained records that writes have added since the database was opened, plus ROW_WEIGHT for
+        each record.
+        """
         self._set_rules(RetentionState(retention.decode_rules(rules), {} if complete is None else unpack(complete)))
         self._next_sample_ms = self._time_sample(REVISION_MAX)[1] + TIME_SAMPLE_INTERVAL_MS
 
@@ -109,8 +116,8 @@ class RetentionStore:
         """The prefixes of the keys whose changes are retained."""
         self._head_bytes = min(map(len, self.prefixes), default=0)
         self._heads = {prefix[: self._head_bytes] for prefix in self.prefixes}
-        """The prefixes cut to a common length. One set lookup rules out most other keys, however many rules there
-        are.
+        """The prefixes of the rules, each cut to the length of the shortest. One lookup in this set rules out most keys
+        that no rule covers, however many rules there are.
         """
 
     def prepare(self, changes: Changes, events: Sequence[Event]) -> RetentionUpdate | None:
@@ -171,8 +178,8 @@ class RetentionStore:
             self._set_rules(update.rules)
 
     def replace(self, old: Iterable[RawRow], new: Mapping[bytes, bytes] | None = None) -> None:
-        """Remove the `old` rows, and write the `new` ones. Each new row must be among the old ones, or not exist
-        yet.
+        """Delete the RocksDB records `old`, and write the records `new`. The key of a new record must either be in
+        `old` or not exist yet, so that the total size stays correct.
         """
         new = new or {}
         rows: dict[bytes, bytes | None] = {}
@@ -197,8 +204,8 @@ class RetentionStore:
             self.replace((), {row: UNKNOWN})
 
     def time_sample_row(self, revision: int, clock_ms: int) -> dict[bytes, bytes]:
-        """Return a row that stores the time of `revision`, whose change is being erased, or no row if none is
-        needed.
+        """Return a RocksDB record that stores the time of `revision`, so that the time stays known after a purge has
+        erased that revision's change. The dictionary is empty if no record is needed.
         """
         is_needed = clock_ms and 0 < self.last_sampled_revision(revision) < revision
         return {time_sample_key(revision): clock_ms.to_bytes(8, "big")} if is_needed else {}
@@ -246,8 +253,8 @@ class RetentionStore:
         return {"rules": len(self.rules), "rows": self.extent.rows, "bytes": self.extent.bytes}
 
     def _with_rules(self, rules: list[PrefixRule]) -> RetentionState:
-        """Return the state after the rules are replaced by `rules`. If an earlier rule covered a new rule's keys, their
-        history stays complete from the same revision.
+        """Return the retention state after the rules are replaced by `rules`. If the keys of a new rule were already
+        covered by an earlier rule, the new rule inherits the revision from which their history is complete.
         """
         complete: dict[bytes, int | None] = {}
         for rule in rules:
@@ -269,8 +276,11 @@ def _prefixes(rules: RetentionState) -> tuple[bytes, ...]:
 
 
 def _normalised(complete: dict[bytes, int | None], prefixes: Collection[bytes]) -> dict[bytes, int | None]:
-    """Return `complete` without the prefixes of removed rules, except those whose history starts at a different
-    revision than that of the enclosing prefix. `prefixes` are the prefixes of the active rules.
+    """Return `complete`, which maps prefixes to the revisions at which their history starts, without the entries that
+    are no longer needed.
+
+    `prefixes` are those of the active rules. Any other prefix is kept only if an active rule covers its keys, and their
+    history starts at a different revision than that of the enclosing prefix.
     """
     found = {prefix: complete[prefix] for prefix in prefixes}
     for prefix in sorted(complete.keys() - found.keys()):
@@ -283,5 +293,5 @@ def _normalised(complete: dict[bytes, int | None], prefixes: Collection[bytes]) 
 
 
 def is_deletion(packed: bytes) -> bool:
-    """Return whether a retained row records the deletion of its key."""
+    """Return whether a stored retained change is the deletion of its key."""
     return packed != UNKNOWN and unpack(packed)[RETAINED_VALUE] is None

@@ -27,7 +27,9 @@ _LEVEL_MB = 1 << 20
 
 
 def level_bytes(levelstats: str) -> list[int]:
-    """Return the bytes on each level, from RocksDB's "levelstats" table. Its sizes are rounded, so a MB is added."""
+    """Return the bytes on each level, from RocksDB's "levelstats" table. The table rounds to whole megabytes, so one
+    megabyte is added to each level that has files.
+    """
     found = [0] * LEVELS
     for line in levelstats.splitlines():
         words = line.split()

@@ -21,15 +21,16 @@ from vaultdb import limits
 from vaultdb.config import StorageSettings
 
 _MEMTABLE_HEADROOM = 4
-"""RocksDB's own flush threshold is `memtable_bytes` plus that size divided by this number. The Flusher therefore acts
-first, unless it is paused.
+"""RocksDB flushes by itself once a memtable exceeds `memtable_bytes` by 1 / _MEMTABLE_HEADROOM of that size. This
+margin lets our own Flusher act first, unless it is paused.
 """
 WRITE_BUFFERS_MAX = 4
 _OPEN_FILES_MAX = 900
 """Keeps the whole process within 1,024 open files, which is the limit on some systems."""
 _BACKGROUND_JOBS = 2
 _LEVEL0_FILES = 12
-"""The number of flushed memtables that are compacted together into the next level, which has their total size.
+"""The number of level 0 files (flushed memtables) that are compacted together. The next level is sized to hold that
+many memtables.
 
 A few large compactions write a third less than many small ones. 16 would save more, but each file is one more filter to
 check when a read misses. Universal compaction also writes less, but needs twice the disk space while it runs.

@@ -32,7 +32,9 @@ from vaultdb.wire.codec import pack, unpack
 from vaultdb.wire.history import KeyState
 
 _REVISION_BYTES = 8
-"""The size of the revision at the end of a retained row's key. Comparing those bytes is faster than parsing the key."""
+"""The size of the revision at the end of a retained change's RocksDB key. Comparing those bytes is faster than parsing
+the key.
+"""
 _TAKE_ROWS_MAX = 500
 _TAKE_BYTES = 64 * limits.KIB
 
@@ -93,7 +95,9 @@ class KeyHistory:
         return since if revision < since and type(state) is not int else state
 
     def state_if_retained(self, key: bytes, revision: int, unknown: int) -> KeyState:
-        """Return the state of any key at `revision`, or `unknown` if no rule covered the key then."""
+        """Return the state of `key` at `revision`, or the argument `unknown` if no retention rule covered the key
+        then.
+        """
         since = self.complete_since(key, key + b"\x00")
         return unknown if since is None or revision < since else self._find(key, revision)
 
@@ -201,13 +205,15 @@ class KeyHistory:
 
 
 def with_gap(engine: Engine, gap: RestoreGap) -> dict[bytes, bytes]:
-    """Return the metadata row that lists the revisions lost in restores, with `gap` appended. The caller writes it."""
+    """Return the RocksDB record that lists the revisions lost in restores, with `gap` appended. The caller writes
+    it.
+    """
     (stored,) = engine.rows((GAPS_KEY,))
     return {GAPS_KEY: pack([*([] if stored is None else unpack(stored)), gap])}
 
 
 def _read_meta(view: DatabaseView, key: bytes) -> Any:
-    """Return the unpacked row under a meta key, or None if there is none."""
+    """Return the unpacked metadata that is stored under the raw RocksDB key `key`, or None if there is none."""
     rows, _ = view.take(key, key + b"\x00", 1, limits.MIB)
     return next((unpack(packed) for _, packed in rows), None)
 

@@ -1,7 +1,7 @@
-"""Removes the changes that retention rules no longer keep, a limited number of rows (a "slice") at a time.
+"""Removes the changes that retention rules no longer keep, a limited number at a time.
 
-A query or a crash may come between any two slices. A query is answered from the last row at or before its revision, so
-the rows of a key must never have a hole. They are removed all at once, or oldest first.
+A query or a crash may come between any two of these removals. A query is answered from the last change at or before its
+revision, so the stored changes of a key must never have a hole. They are removed all at once, or oldest first.
 """
 
 from __future__ import annotations
@@ -28,14 +28,22 @@ from vaultdb.storage.db.layout import (
 from vaultdb.storage.db.retention import RetainedExtent, is_deletion
 
 _Range = tuple[bytes, bytes, PrefixRule | None, int]
-"""A range of rows to prune: (low, high, rule, cutoff). States from before the revision `cutoff` are not retained."""
+"""A range of RocksDB keys to prune: (low, high, rule, cutoff). States from before the revision `cutoff` are not
+retained. If `rule` is None, the whole range is removed.
+"""
 
 
 class PruneJob:
-    """One pass over the retained changes whose rule has limits or was removed. It cannot continue after an error."""
+    """One pass that removes the retained changes that exceed the limits of their rule, or whose rule was removed. It
+    cannot continue after an error.
+    """
 
     def __init__(self, engine: Engine, slice_rows: int, slice_bytes: int, first: bytes = b"") -> None:
-        """The pass starts at `first`, the `resume_key` of an earlier pass, and wraps around to the rows before it."""
+        """Prepare a pass that reads at most `slice_rows` records and `slice_bytes` bytes at a time.
+
+        It starts at the RocksDB key `first`, the `resume_key` of an earlier pass, and wraps around to the keys before
+        it.
+        """
         self._engine = engine
         self._slice = slice_rows, slice_bytes
         self._retention = engine.retention
@@ -43,7 +51,7 @@ class PruneJob:
         self._low, self._high, self._cutoff = b"", b"", 0
         self._rule: PrefixRule | None = None
         self._key = b""
-        """The data key of the last row examined."""
+        """The data key whose change was examined last."""
         self._first = self.resume_key = first
         """The RocksDB key from which a new job can continue if this one is abandoned. It never lies in the middle of
         the changes of one data key.
@@ -51,17 +59,21 @@ class PruneJob:
         self._changes = 0
         """The number of the current key's changes that are kept so far."""
         self._remove_from: bytes | None = None
-        """The row from which all changes of the current key are removed, or None."""
+        """The RocksDB key from which on the current key's changes are removed, or None as long as all of them are
+        kept.
+        """
         self._reached_cutoff = False
         """Whether the current key's changes have been kept all the way back to `_cutoff`, the oldest revision that its
         rule retains.
         """
         self._pending_range: tuple[bytes, bytes] | None = None
-        """The range of one key's rows that must be removed, but was too large for one call of `advance`."""
+        """The RocksDB key range of one key's changes that must be removed, but that were too many for one call of
+        `advance`. None if there is no such range.
+        """
         self.read_weight = self.removed = 0
 
     def advance(self) -> bool:
-        """Prune a limited number of rows, and return whether the job is finished."""
+        """Prune a limited number of retained changes, and return whether the job is finished."""
         if self._pending_range is not None:
             self._remove_oldest(*self._pending_range)
             return False
@@ -81,10 +93,11 @@ class PruneJob:
         """Do nothing: the job holds no resources."""
 
     def _note_progress(self, last_row: bytes | None) -> None:
-        """Update `resume_key`. `last_row` is the last row that was just read, or None if its range has ended.
+        """Update `resume_key`. `last_row` is the last RocksDB key that was just read, or None if the current range has
+        ended.
 
-        A job that resumes there starts again with that row's data key, unless this job started with the same key. That
-        keeps one long history from holding up all other keys.
+        A job that resumes starts over with the data key that `last_row` belongs to. If this job also started with that
+        data key, the next job skips it, so that one long history cannot hold up all other keys.
         """
         if self._high > RETAINED_END:  # the time samples
             self.resume_key = self.resume_key if last_row else b""
@@ -119,7 +132,9 @@ class PruneJob:
                 yield *retained_range(start, end), rule, self._retention.complete[prefix] or 0
 
     def _select_removals(self, rows: list[RawRow], rule: PrefixRule, ended: bool) -> list[RawRow]:
-        """Return the rows to remove now, and set the position at which the pass continues."""
+        """Return those of the retained changes in `rows` that can be removed now, and set the position at which the
+        pass continues.
+        """
         removals = []
         at = 0
         while at < len(rows):
@@ -137,7 +152,7 @@ class PruneJob:
         return removals[: bisect_left(removals, (self._remove_from,))]
 
     def _should_remove(self, row: RawRow, rule: PrefixRule) -> bool:
-        """Return whether to remove this row. The rows of a key must be passed newest first."""
+        """Return whether to remove the retained change `row`. The changes of a key must be passed newest first."""
         row_key, packed = row
         key, revision = parse_retained_key(row_key)
         if key != self._key:

@@ -39,7 +39,7 @@ class PurgeJob:
         self._retained_low, self._retained_high = retained_key(key, until), retained_start(key + b"\x00")
 
     def advance(self) -> bool:
-        """Erase the values in a limited number of rows, and return whether the purge is finished."""
+        """Erase the key's values from a limited number of stored records, and return whether the purge is finished."""
         if self._low < self._high:
             self._erase_in_history()
             return False

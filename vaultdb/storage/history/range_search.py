@@ -10,7 +10,9 @@ from vaultdb.storage.history.search import ANSWER_BYTES_MAX, DiffSearch, History
 from vaultdb.wire.history import KeyState, SearchResult
 
 _EXAMINED_MAX = 10_000
-"""The most current keys, and the most changed keys, that one page examines. The page may then have few rows or none."""
+"""The most current keys, and the most changed keys, that are examined for one page. If this limit is reached, the page
+may list few keys or none.
+"""
 _SLICE_KEYS = 500
 _SLICE_BYTES = 64 * limits.KIB
 _ROW_FRAMING_BYTES = 16

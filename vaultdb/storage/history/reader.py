@@ -123,10 +123,11 @@ class HistoryReader:
     def _retained_search(
         self, retained: KeyHistory, since: int, query: HistoryQuery, until: int, view: DatabaseView
     ) -> HistorySearch | None:
-        """Return a search in the retained changes, or None if the event history is the better source.
+        """Return a search in the changes that retention rules keep, or None if the event history should be searched
+        instead.
 
-        The retained changes are used if they know more or are faster. A rule with a count may keep less than the
-        history does.
+        The retained changes are used if they reach further back or are faster to search. They do not always reach
+        further, because a rule that limits the number of changes may keep less than the event history does.
         """
         oldest = self._engine.history.extent.oldest
         match query.kind:
@@ -190,7 +191,7 @@ class HistoryReader:
         return self._engine.read([key])[0]
 
     def _refuse(self, query: HistoryQuery, *, oldest: int = 0, is_busy: bool = False) -> None:
-        """Reply without rows, because too many queries are running, or the revision is too old or too new."""
+        """Reply without a result, because too many queries are running, or the revision is too old or too new."""
         applied_index, revision, _ = self._engine.position()
         self._send(query, HistoryReply(applied_index, revision, oldest, SearchResult(), [], is_busy))
 

@@ -39,8 +39,8 @@ _PASS_PAUSE_FACTOR = 9
 """After a pruning pass, the next one waits at least this many times as long as the pass took."""
 _GROWTH_ONE_IN = 8
 _GROWTH_WEIGHT_MIN = 8 * limits.MIB
-"""A pruning pass starts early once the retained rows have grown by this many bytes, counting a fixed cost for each row,
-and also by 1 / _GROWTH_ONE_IN of their total.
+"""A pruning pass starts early once the retained changes have grown both by this many bytes and by 1 / _GROWTH_ONE_IN of
+their total size. Each change counts with its size plus a fixed cost.
 """
 _READ_FACTOR = 3
 _PAUSE_NS = NS_PER_S
@@ -76,14 +76,14 @@ class RetentionWorker:
         self._pass: PruneJob | None = None
         """The current or most recent prune pass."""
         self._first_row = b""
-        """The row at which the next pruning pass starts. A purge interrupts a pass, and if it always began again at the
-        first row, it might never reach the last keys.
+        """The RocksDB key at which the next pruning pass starts. A purge interrupts a pass, and if passes always began
+        again at the first key, they might never reach the last keys.
         """
         self._pass_began_ns = self._next_pass_ns = 0
         self._added_before = 0
         """The value of `RetentionStore.added_weight` when the last pruning pass began."""
         self._removed_before = 0
-        """The number of rows removed by the passes before the last one."""
+        """The total number of records that all pruning passes except the latest have removed."""
         self.next_ns = 0
         """The time at which `advance` next has work, unless the rules change."""
 
@@ -117,7 +117,7 @@ class RetentionWorker:
                 self.next_ns += _SLICE_PAUSE_FACTOR * (self._clock() - begun_ns)
 
     def _run_job(self, job: _Job, now_ns: int) -> None:
-        """Advance the job once, and then for as long as pruning lags behind recent writes."""
+        """Advance the job once, and keep advancing it for as long as pruning lags behind recent writes."""
         while not job.advance():
             if not self._is_behind:
                 return
@@ -127,7 +127,7 @@ class RetentionWorker:
 
     @property
     def _is_behind(self) -> bool:
-        """Whether writes add retained rows faster than the scheduled pruning examines them."""
+        """Whether writes add retained changes faster than the scheduled pruning examines them."""
         retention = self._engine.retention
         added = retention.added_weight - self._added_before
         if self._job is None:
@@ -169,7 +169,9 @@ class RetentionWorker:
 
 
 class _BackfillJob:
-    """Copies the current values of the keys that a new rule covers, after removing the rows of earlier rules there."""
+    """Copies the current values of the keys that a new retention rule covers. It first removes the changes that earlier
+    rules kept for those keys.
+    """
 
     def __init__(self, engine: Engine, prefix: bytes) -> None:
         self._engine = engine

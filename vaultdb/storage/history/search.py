@@ -34,7 +34,9 @@ The snapshot is an iterator, and is not used for this because seeking to a delet
 that follow it.
 """
 ReadRetained = Callable[[bytes, int, int], KeyState]
-"""Reads the state of a key at a revision from the retained changes. Returns its last argument if no rule covers it."""
+"""A function (key, revision, default) that returns the key's state at that revision from the changes that retention
+rules keep, or `default` if no rule covered the key then.
+"""
 _Change = tuple[int, int, bytes, Any, Author | None]
 """(revision, clock_ms, key, value, author). The value is bytes, None for a deletion, or ERASED."""
 
@@ -64,14 +66,16 @@ class _ChangeCursor:
         self._low = history_key(oldest)
         self._start, self._end = query.start, query.end or limits.KEYS_END
         self._common_prefix = _common_prefix(self._start, self._end)
-        """The prefix that all keys of the range share. A row that does not contain it need not be unpacked."""
+        """The prefix that all keys of the range share. A stored group of events whose bytes do not contain it need not
+        be unpacked.
+        """
         self._until = until
         self._high = history_key(until + 1)
         self.reached = until + 1
-        """All changes from this revision on have been returned."""
+        """The revision that the cursor has gone back to: all changes from it on have been returned."""
 
     def take(self) -> tuple[list[_Change], bool]:
-        """Return the changes in the next few rows of the history, and whether the history is exhausted."""
+        """Return the next few changes, newest first, and whether the history is exhausted."""
         rows, ended = self._view.take(self._low, self._high, _SLICE_ROWS_MAX, _SLICE_BYTES, reverse=True)
         if rows:
             self._high = rows[-1][0]
@@ -99,7 +103,9 @@ def value_bytes(state: KeyState) -> int:
 
 
 def with_expiry(key: bytes, state: KeyState, read_current: ReadCurrent) -> KeyState:
-    """Return `state`, with the key's deadline and lease if it is still the current state."""
+    """Return `state`, a key's value and revision. If the key has not changed since that revision, its deadline and
+    lease are appended.
+    """
     if type(state) is not list:
         return state
     current = read_current(key)
@@ -114,7 +120,7 @@ class RecordedTimes:
     def __init__(self, view: DatabaseView) -> None:
         self._view = view
         self._first = limits.MIB << 40
-        """The first revision that `_row` applies to."""
+        """The first revision to which the cached clock offset in `_row` applies."""
         self._row: rows.TimeRow | None = None
 
     def recorded_ms(self, revision: int, clock_ms: int) -> int:
@@ -184,7 +190,7 @@ class DiffSearch:
         """The number of keys whose earlier state has not been found yet."""
         self._bytes = 0
         self._keys_to_emit: Iterator[bytes] | None = None
-        """The keys that still have to be added to `rows`, or None while the history is being read."""
+        """The keys that still have to be added to the result, or None while the history is being read."""
 
     def advance(self) -> bool:
         if self._keys_to_emit is None:
@@ -196,7 +202,9 @@ class DiffSearch:
         return not keys
 
     def read_slice(self) -> bool:
-        """Read the next few rows of the history. Return True once all states are found, or the history is exhausted."""
+        """Read the next part of the history, going backwards. Return True once the earlier state of every changed key
+        is found, or the history is exhausted.
+        """
         changes, ended = self._changes.take()
         for revision, _, key, value, _ in changes:
             states = self._states.get(key)
@@ -264,7 +272,9 @@ class DiffSearch:
 
 
 class ValueSearch:
-    """Finds the state of one key at a revision, as a difference from its current state."""
+    """Finds the state of one key at a revision. If the key has changed since, a DiffSearch finds its earlier state in
+    the event history.
+    """
 
     def __init__(
         self, view: DatabaseView, query: HistoryQuery, until: int, oldest: int, read_current: ReadCurrent
@@ -286,7 +296,9 @@ class ValueSearch:
 
 
 class VersionsSearch:
-    """Lists the changes of one key up to a revision, newest first. A value older than the history ends the list."""
+    """Lists the changes of one key up to a revision, newest first. If the key's value from before the start of the
+    event history is known, it comes last.
+    """
 
     def __init__(
         self,
@@ -299,7 +311,9 @@ class VersionsSearch:
     ) -> None:
         """`first` is the state of the key when its retention rule began."""
         self._older: list[_Change] = []
-        """The change that wrote `first`, if it is older than the history."""
+        """A list of at most one change: the one that wrote the key's value at the start of its retention rule, if that
+        change is older than the event history.
+        """
         if type(first) is list and first[REVISION_FIELD] < oldest:
             self._older.append((first[REVISION_FIELD], 0, query.start, first[VALUE_FIELD], None))
         self.result = SearchResult()

@@ -23,9 +23,10 @@ _SLICE_PORTIONS = 10
 class TimeSearch:
     """Finds the last revision whose recorded time is at or before the requested time, by binary search.
 
-    Before the start of the event history, only about one revision a second has a time sample, but every retained change
-    has its own time. Within that second, the result is therefore the last change of the requested keys that is not too
-    late. Those keys were then exactly as at the requested time, even if other keys changed in between.
+    Before the start of the event history, a time is stored for only about one revision a second, but every change that
+    a retention rule keeps has its own time. Within that second, the result is therefore the last change of the
+    requested keys at or before the requested time. Those keys were then exactly as at the requested time, even if other
+    keys changed in between.
 
     Recorded time stands still for a long while if a leader's clock was far ahead of its successor's. A later revision
     may then have been written before the requested time. Such a time is ambiguous, because it is unknown which clock

@@ -55,7 +55,7 @@ class Scrubber:
         self._tables: deque[tuple[bytes, Path]] = deque()
         """The files that this pass has not reached yet."""
         self._dropped_to = b""
-        """The first key of the last file that was dropped from the page cache."""
+        """The smallest key in the table file that was most recently dropped from the kernel's page cache."""
         self._pass_started_ns = now_ns
         self.next_ns = now_ns
         """The time at which `advance` next has work."""
@@ -64,7 +64,7 @@ class Scrubber:
         self._finished_ms = 0
 
     def advance(self, now_ns: int) -> None:
-        """Read the next few rows, if the rate limit allows it. Raises CorruptData or IoFailed."""
+        """Read the next few records, if the rate limit allows it. Raises CorruptData or IoFailed."""
         if now_ns < self.next_ns:
             return
         if not self._bytes_per_s or not self._disk_space.has_free_space():
@@ -94,7 +94,9 @@ class Scrubber:
         self.next_ns = now_ns + slice_bytes * NS_PER_S // self._bytes_per_s
 
     def _drop_cached(self, position: bytes) -> None:
-        """Drop from the page cache the files that start at or before `position`, and the next one."""
+        """Drop from the kernel's page cache the table files that start at or before the key `position`, and the first
+        file that starts after it.
+        """
         while self._tables and self._dropped_to <= position:
             self._dropped_to, path = self._tables.popleft()
             with contextlib.suppress(FileNotFoundError), path.open("rb") as file:  # a compaction may have deleted it

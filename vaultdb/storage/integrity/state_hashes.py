@@ -17,7 +17,9 @@ _PAUSE_NS = 50 * NS_PER_MS
 """The pause after each 2 ms or so of hashing."""
 _NEVER_NS = 1 << 62
 _HASHES_KEPT = 3
-"""The number of hashes to report. One is not enough, because nodes finish at different times."""
+"""The number of recent state hashes to report. Nodes finish hashing at different times, so their latest hashes alone
+may not be comparable.
+"""
 
 
 class StateHasher:

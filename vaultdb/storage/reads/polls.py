@@ -45,7 +45,9 @@ class HistoryPolls:
         return min((poll.deadline_ns for poll in self._waiting), default=None)
 
     def submit(self, poll: HistoryPoll, now_ns: int) -> None:
-        """Answer the poll now if possible, or else hold it. Polls of an earlier api instance are dropped."""
+        """Answer the long poll now if it has events or has timed out, or else hold it. Waiting polls from an earlier
+        api process are dropped.
+        """
         self._waiting = [
             other for other in self._waiting if (other.sender, other.instance_id) == (poll.sender, poll.instance_id)
         ]

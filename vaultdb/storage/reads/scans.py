@@ -102,11 +102,13 @@ class _RunningScan:
         self.count = 0
         self.more = False
         self.next = b""
-        """If `more` is set, the start of the remaining range, or its end in a reverse scan."""
+        """Where the scan continues if `more` is set: the start of the remaining key range, or its end in a reverse
+        scan.
+        """
         self._filter_until_ns: int | None = None
 
     def advance(self, now_ns: int) -> bool:
-        """Read a limited number of rows, and return whether the page or count is finished."""
+        """Read a limited number of keys, and return whether the page or count is finished."""
         if self.scan.flags & ipc.COUNT_ONLY:
             return self._count()
         if self.scan.flags & ipc.KEYS_ONLY or self.scan.revision_at_least:
@@ -118,7 +120,7 @@ class _RunningScan:
         self._view.close()
 
     def _take(self, keys_max: int, bytes_max: int) -> tuple[list[RawRow], bool]:
-        """Return the next rows of the range, and whether the range is exhausted."""
+        """Return the next RocksDB (key, value) pairs of the range, and whether the range is exhausted."""
         rows, ended = self._view.take(self._low, self._high, keys_max, bytes_max, reverse=self._is_reverse)
         if rows and self._is_reverse:
             self._high = rows[-1][0]
@@ -245,7 +247,7 @@ class ScanScheduler:
             saved.view.close()
 
     def advance(self, now_ns: int) -> None:
-        """Read a limited number of rows for the next running scan, and drop snapshots that have been idle for too
+        """Read a limited number of keys for the next running scan, and drop snapshots that have been idle for too
         long.
         """
         self._sweep(now_ns)
@@ -345,7 +347,7 @@ class ScanScheduler:
 
 
 def _revision(stored: bytes) -> int:
-    """Return the revision of a data row. A row whose first byte has no flags needs no full decoding."""
+    """Return the revision in a key's stored bytes. They need no full decoding if their first byte has no flags set."""
     return decode(stored)[REVISION_FIELD] if stored[0] else _from_bytes(stored[:HEADER_BYTES], "big")
 
 

@@ -91,7 +91,9 @@ class ReadWaitQueue(Generic[Request]):
 
 
 def _pop_up_to(heap: list[tuple[int, int, Request]], reached: int) -> list[tuple[int, Request]]:
-    """Pop the heap entries that wait for at most `reached`, and return (arrival, request) for each."""
+    """Pop the requests that wait for an index or revision of at most `reached`. Return each as (arrival number,
+    request).
+    """
     popped = []
     while heap and heap[0][0] <= reached:
         popped.append(heappop(heap)[1:])

@@ -31,10 +31,12 @@ from vaultdb.wire import ipc
 _REQUESTS_MAX = 8
 _FLUSHES_MAX = 4
 _UNFLUSHED_BYTES_MAX = 2 * limits.MIB
-"""The most that a checkpoint itself may flush while it blocks the process. Even an empty memtable takes 1 MiB."""
+"""The most unflushed data that may remain when a checkpoint is created, because flushing it then blocks the process.
+Even an empty memtable takes 1 MiB.
+"""
 _UNFINISHED_PREFIX = "making."
-"""The name prefix of a checkpoint directory that is not complete yet. Processes that request checkpoints delete old
-ones by their own name prefix, and so leave this one alone.
+"""The name prefix of a checkpoint directory that is not complete yet. Processes that request checkpoints delete only
+directories with their own name prefix, so they never delete an incomplete checkpoint.
 """
 
 

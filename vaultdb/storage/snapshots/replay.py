@@ -21,7 +21,9 @@ from vaultdb.storage.snapshots.inspection import link_database, open_read_only
 from vaultdb.storage.snapshots.installation import confirm
 
 _NO_NODE = -1
-"""A node id that no proposal has, so that no results are collected."""
+"""The node id under which a log is replayed. The applier collects only the results of its own node's proposals, so with
+this id it collects none.
+"""
 
 
 class ReplayLog(NamedTuple):
@@ -87,9 +89,10 @@ def _apply(engine: Engine, entries: ReplayLog, settings: StorageSettings, on_ent
 
 
 def _find_database(node_dir: Path, entries: ReplayLog) -> Path | None:
-    """Return the database that the node would open, or None if it never created one.
+    """Return the directory of the database that the node would open, or None if it never created one.
 
-    That is a received snapshot if the log starts after the installed database ends.
+    Normally that is the installed database. If the log starts after that database ends, it is the newest snapshot from
+    a peer that fits the log.
     """
     installed = next((path for path in (node_dir / "db", node_dir / "db.replaced") if path.exists()), None)
     if entries.base_index == 0 or (installed is not None and _index_of(installed) >= entries.base_index):
