@@ -101,7 +101,9 @@ def create_app(service: Service | None, enter: Authenticate | None = None) -> fl
     log = logger("api.flask")
 
     def answer(**_parts: str) -> flask.Response:
-        """Handle any route. The URL variables are ignored, because the planner parses the path itself."""
+        """Handle a request for any route. Flask's URL variables are ignored, because `routes.plan` parses the path
+        itself.
+        """
         method, path, headers = flask.request.method, _path(), _headers()
         admitted = service
         if enter is not None and not routes.is_public(method, path):
@@ -167,8 +169,8 @@ class _AsyncService:
 
 
 def _execute_blocking(service: Service, plan: Plan, body: bytes) -> HttpResponse | BlockingStream:
-    """Execute a parsed request on a blocking service, and return its response. The `match` handles the requests for
-    which `Service` has other methods than `Node`; the rest go through the usual dispatcher.
+    """Execute a parsed request on a blocking service, and return its response. Requests for which `Service` and `Node`
+    have different methods are handled here, and all others by `dispatch.execute`.
     """
     match plan:
         case BatchPlan():

@@ -122,8 +122,8 @@ class NodeConfig:
     """The configuration as one member sees it, and the paths derived from it."""
 
     def __init__(self, config: Config, address: NodeAddress, *, joins: bool = False) -> None:
-        """If `joins` is true, `config.nodes` are the members that the node learned of when it joined, not the
-        founders.
+        """`address` identifies this node. `joins` says that the node joined an existing cluster; `config.nodes` are
+        then the members that it learned of at that time, not the founding members.
         """
         self.config = config
         self.me = address
@@ -143,8 +143,8 @@ class NodeConfig:
         self.lock_path = self.data_dir / "lock"
         self.identity_path = self.data_dir / "identity.json"
         self.rebuild_path = config.data_path / f"{address.name}.rebuild.json"
-        """The file that records the progress of a rebuild. It exists from before the first step until after the
-        last.
+        """The file that records the progress of rebuilding this node from the other members after it lost its data. The
+        file exists for the whole duration of the rebuild.
         """
         self.log_file = self.data_dir / f"{address.name}.log"
         self.runtime_dir = config.runtime_dir / address.name
@@ -165,7 +165,7 @@ class NodeConfig:
 
     @property
     def has_file(self) -> bool:
-        """Whether `config.nodes` come from the node's configuration file, which is so unless it was started with
+        """Whether `config.nodes` come from the node's configuration file. This is true unless the node was started with
         `--join`.
         """
         return not self._joins

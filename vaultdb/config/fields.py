@@ -71,7 +71,7 @@ Url = Annotated[str, AfterValidator(_url)]
 MailAddress = Annotated[str, AfterValidator(_mail_address)]
 LogLevel = Literal["debug", "info", "warning", "error"]
 AlertSeverity = Literal["critical", "warning", "info"]
-"""The lowest severity of the findings that are sent to a receiver."""
+"""The lowest severity of the health problems for which a receiver gets alerts."""
 
 STRICT = ConfigDict(extra="forbid", strict=True)
 

@@ -123,10 +123,10 @@ def _read(path: Path) -> dict[str, Any]:
 
 
 def _directory_of(path: Path) -> Path:
-    """Return the directory that holds the file, after following links.
+    """Return the directory that holds the file, after following symbolic links.
 
-    Kubernetes mounts `file` as a link to `..data/file`, and `..data` as a link to `..<time>`. It deletes that directory
-    at each update, so the mount point takes its place.
+    Kubernetes mounts `file` as a link to `..data/file`, and `..data` as a link to a directory `..<time>`, which it
+    deletes at each update. For such a file, the mount point is returned instead of that temporary directory.
     """
     target = path.resolve()
     mounted = Path(*(part for part in target.parts if not part.startswith("..")))
@@ -134,9 +134,10 @@ def _directory_of(path: Path) -> Path:
 
 
 def _resolve_paths(table: dict[str, Any], directory: Path, link_directory: Path) -> None:
-    """Make the names of files and directories absolute, in all tables below this one too.
+    """Make the `…_file` and `…_dir` settings in `table` and its nested tables absolute paths.
 
-    They are relative to `directory`. A file that is missing there may be next to the link to the configuration instead.
+    Relative paths are resolved against `directory`. If a file exists only in `link_directory`, which holds the symbolic
+    link to the configuration file, that directory is used instead.
     """
     for name, value in table.items():
         if name.endswith(("_file", "_dir")) and isinstance(value, str) and value:
@@ -148,7 +149,9 @@ def _resolve_paths(table: dict[str, Any], directory: Path, link_directory: Path)
 
 
 def _exists(directory: Path, name: str) -> bool:
-    """Return whether there is such a file, for any node if `name` contains {name}."""
+    """Return whether the file `name` exists in `directory`. The placeholder {name} in it matches the name of any
+    node.
+    """
     return "\0" not in name and bool(glob.glob(glob.escape(name).replace("{name}", "*"), root_dir=directory))
 
 
@@ -198,7 +201,9 @@ def _typo_hint(text: str, fault: str) -> str:
 
 
 def _assignments(environment: Mapping[str, str], overrides: Sequence[str]) -> list[tuple[str, str, str]]:
-    """Return the overrides as (origin, section.field, text). Later ones take precedence."""
+    """Return the settings from environment variables and `--set` flags, each as (the variable or flag, "section.field",
+    value as text). Later entries take precedence.
+    """
     found = [
         (name, name.removeprefix(ENVIRONMENT_PREFIX).lower().replace("__", "."), value.removesuffix("\r"))
         # a trailing \r comes from an environment file with CRLF line endings

@@ -84,7 +84,7 @@ class RaftSettings:
     election_timeout_min_ms: Ms = 300
     """A follower starts an election after a random time without a leader, which is at least this long."""
     election_timeout_max_ms: Ms = 600
-    """The upper bound of that time."""
+    """The longest time without a leader before a follower starts an election."""
     unreachable_delay_max_ms: Ms = 80
     """The longest delay before a follower starts a pre-vote after its connection to the leader has broken."""
     pre_vote: bool = True
@@ -193,7 +193,7 @@ class StorageSettings:
     history_revisions: Annotated[int, Field(ge=1, le=1 << 32)] = 100_000
     """The number of revisions whose changes are kept, so that interrupted watches can resume."""
     history_bytes: Bytes = 64 * limits.MIB
-    """The maximum size of those changes on disk, before compaction."""
+    """The maximum size on disk, before compaction, of the changes that are kept for watches to resume."""
 
 
 @dataclass(frozen=True, config=STRICT)
@@ -207,8 +207,8 @@ class ApiSettings:
     connections_max: Annotated[int, Field(ge=1, le=65_536)] = limits.HTTP_CONNECTIONS_MAX
     """The maximum number of client connections."""
     cache_bytes: Annotated[int, Field(ge=0, le=1 << 40)] = 64 * limits.MIB
-    """The size of the api process's read cache; 0 turns it off. If you do not set it, the default is the minimum, and
-    `cache_percent` applies.
+    """The size of the api process's read cache; 0 turns it off. If you do not set it, `cache_percent` determines the
+    size, and the default is the minimum.
     """
     cache_percent: Annotated[int, Field(ge=0, le=100)] = 2
     """The caches of the nodes that are started together share this much of the machine's memory, or of their cgroup's
@@ -229,7 +229,9 @@ class SupervisorSettings:
     backoff_min_ms: Ms = 20
     """The first delay before a process that keeps failing is restarted. It doubles each time."""
     backoff_max_ms: Ms = 5_000
-    """The longest such delay. A process that has run for this long counts as healthy again."""
+    """The longest delay before a failing process is restarted. A process that has run for this long counts as healthy
+    again.
+    """
     crash_loop_restarts: Annotated[int, Field(ge=1, le=1000)] = 10
     """If one process is restarted more often than this within `crash_loop_window_ms`, the node exits with an error."""
     crash_loop_window_ms: Ms = 30_000
@@ -293,7 +295,7 @@ class SecuritySettings:
     """
 
     cert_file: FileName = ""
-    """The certificate and its chain, in PEM. If it is set, HTTP, the native port and the monitor use TLS."""
+    """The certificate and its chain, in PEM. If it is set, HTTP, the Redis protocol and the monitor use TLS."""
     key_file: FileName = ""
     """The certificate's private key, in PEM."""
     ca_file: FileName = ""
@@ -303,7 +305,9 @@ class SecuritySettings:
     peer_key_file: FileName = ""
     """The node's secret CURVE key. If it is set, traffic between nodes is encrypted."""
     peers_file: FileName = ""
-    """The public keys of the founding members, with a name and a key on each line. Later, the membership holds them."""
+    """The file with the founding members' public keys, one name and key on each line. Once the cluster exists, the keys
+    are stored in its member list.
+    """
     tokens: bool = False
     """Whether every request needs a token, which determines its rights (docs/operating/security.md)."""
     root_token_sha256: Digest = ""

@@ -103,14 +103,16 @@ class InMemoryStorage:
             self._retention_worker.advance(now_ns)
 
     def advance(self) -> None:
-        """Continue scans, history queries and state hashes, and answer polls that have timed out."""
+        """Continue the running scans, history queries and hashes of the data, and answer the requests for new changes
+        whose wait has timed out.
+        """
         self._reads.advance(monotonic_ns())
         if self._reads.busy:
             self._loop.call_soon(self.advance)
 
     def close(self) -> None:
-        """Close the database now. If the garbage collector did it in a fork, RocksDB would wait forever for threads
-        that the fork does not have.
+        """Close the database. This must not be left to the garbage collector, which might run in a forked process,
+        where RocksDB would wait forever for threads that do not exist there.
         """
         self._reads.close()
         self._retention_worker.close()

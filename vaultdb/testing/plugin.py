@@ -18,7 +18,7 @@ _NODES = "VAULTDB_NODES"
 
 @pytest.fixture
 def vault_node(monkeypatch: pytest.MonkeyPatch) -> Iterator[MemoryNode]:
-    """A new node in memory. During the test, it is also the one that `Client()` uses."""
+    """A new in-memory node. During the test, `Client()` without arguments connects to it."""
     from vaultdb.testing import MemoryNode
 
     with MemoryNode() as node:
@@ -46,7 +46,9 @@ def vault_real_node() -> Iterator[RealNode]:
 
 @pytest.fixture
 def vault_cluster(vault_real_node: RealNode, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client[bytes]]:
-    """A client of `vault_real_node`, which has no keys. During the test, `Client()` uses the same node."""
+    """A client of `vault_real_node`, all of whose keys are deleted before the test. During the test, `Client()` without
+    arguments connects to the same node.
+    """
     from vaultdb import Client
 
     monkeypatch.setenv(_NODES, vault_real_node.address)

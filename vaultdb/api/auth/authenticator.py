@@ -40,8 +40,8 @@ from vaultdb.wire.applied_table import AppliedTable
 
 _SCHEME = b"bearer"
 _CERTIFICATE_SCHEME = b"Certificate "
-"""The scheme of the `authorization` header that this process makes up for a client that has a certificate. The scheme
-is followed by a signature, so that clients cannot forge the header.
+"""The scheme of the `authorization` header that this process generates for a client that has a TLS certificate. The
+scheme is followed by a signature, so that clients cannot forge the header.
 """
 _TOKEN_REQUIRED = "a token is needed: Authorization: Bearer <token>, or VAULTDB_TOKEN for commands"
 _STATUS = b"/status"
@@ -55,7 +55,9 @@ _CACHED_HEADERS_MAX = 4 * limits.TOKENS_MAX
 
 
 class LeaderContact(Protocol):
-    """Reports when this node last had contact with a leader. The readiness check of the gateway implements it."""
+    """Reports when this node last had contact with a leader. The gateway's `Readiness` class implements this
+    protocol.
+    """
 
     confirmed_ns: int
     """The monotonic time at which the latest successful linearizable read began."""
@@ -94,7 +96,9 @@ class Authenticator:
 
     @property
     def is_fresh(self) -> bool:
-        """Whether the cached tokens are certainly current, so that `authenticate` may be called without `refresh`."""
+        """Whether `authenticate` may be called without `refresh`. That is the case if the stored tokens have not
+        changed since they were cached, and this node has recently had contact with a leader.
+        """
         mark = self._change_mark
         return (
             mark is not None
@@ -163,8 +167,8 @@ class Authenticator:
         )
 
     def principal_of_certificate(self, name: str) -> Principal | None:
-        """Return the principal whose valid token has the name of a client certificate, or None. No certificate stands
-        for the root token, which must always be sent.
+        """Return the authenticated user for a client certificate with this name, or None if no valid token has the same
+        name. A certificate never grants the rights of the root token, which the client must always send itself.
         """
         for principal in self._principals.values():
             if principal.name == name and principal.token is not self._root and not principal.is_expired(wall_ms):
@@ -196,8 +200,8 @@ class Authenticator:
         return principal
 
     def current_principal(self, principal: Principal) -> Principal | None:
-        """Return the current principal of the same token, whose rights may have changed with its role. Return None if
-        the token is no longer valid according to the cached tokens.
+        """Look up the token of `principal` in the cached tokens again, and return its principal, whose rights differ if
+        the token's role has changed. Return None if the token has been revoked or has expired.
         """
         found = self._principals.get(principal.token.sha256)
         return None if found is None or found.is_expired(wall_ms) else found
@@ -252,7 +256,9 @@ class Authenticator:
                 self._replace_tokens(token_table.decode(found.value).tokens)
 
     def _replace_tokens(self, valid: Sequence[AccessToken]) -> None:
-        """Replace the cached principals, but keep the objects of those whose token has not changed."""
+        """Rebuild the cached principals from the tokens in `valid`. A token that has not changed keeps its existing
+        `Principal` object.
+        """
         before, self._principals = self._principals, {}
         self._by_header.clear()
         for token in valid:

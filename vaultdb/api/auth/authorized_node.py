@@ -57,8 +57,8 @@ class Principal:
     def scope_idempotency_key(self, key: bytes) -> bytes:
         """Return an idempotency key that is derived from `key` and private to this token.
 
-        Other tokens then cannot get its stored result, block it, or guess the ids that are derived from it. An invalid
-        key is returned unchanged.
+        Clients with other tokens then cannot get the write's stored result, use up its key, or guess the lease and
+        session ids that are derived from the key. An invalid key is returned unchanged.
         """
         if not idempotency.is_valid_key(key):
             return key
@@ -110,7 +110,9 @@ class AuthorizedNode(AwaitableKeys):
         queued: bool = False,
         by: str = "",
     ) -> None:
-        """Propose the allowed commands in order, under the token's name. Each of the others fails with Forbidden."""
+        """Propose the commands that the token allows, in order and under the token's name. Each command that it does
+        not allow fails with Forbidden.
+        """
         by = by or self._principal.name
         refusals: dict[int, Forbidden] = {}
         for position, command in enumerate(commands):
@@ -187,8 +189,8 @@ class AuthorizedNode(AwaitableKeys):
         return AuthorizedWatch(await self._node.watch(spec, encoder), self._is_authorized, encoder)
 
     def _check_scan(self, spec: ScanSpec) -> None:
-        """Check the right to the whole range of a scan. With a cursor, this is the range of the first page, which may
-        have been read with another token.
+        """Check that the token may read the whole range of a scan. For a scan that continues from a cursor, the range
+        is taken from the cursor, which may have been issued to a client with another token.
         """
         self._rights.check_range(*self._node.scans.range_of(spec))
 

@@ -134,8 +134,8 @@ class Rights(NamedTuple):
             self._check_read_write(key)
 
     def _check_read_write(self, key: bytes) -> None:
-        """Check a change that reveals the key's previous state, and so needs both rights. Pub/sub messages need only
-        the right to write.
+        """Check that the token may both read and write `key`, as required for a change that reveals the key's previous
+        state. The key of a pub/sub message needs only the right to write.
         """
         self.check_write(key)
         if not key.startswith(MESSAGE_PREFIX):
@@ -158,9 +158,9 @@ creator learns them.
 
 
 def _allows_internal_key(key: bytes, prefixes: tuple[bytes, ...]) -> bool:
-    """Return whether `key` is an internal key that a token with these prefixes may use. That is true for a pub/sub
-    message whose channel begins with one of them, and for the key through which exactly-once Redis commands store their
-    replies.
+    """Return whether `key` is an internal key that a token with rights to `prefixes` may use. There are two kinds of
+    such keys: the key of a pub/sub message whose channel begins with one of the prefixes, and the key through which
+    exactly-once Redis commands store their replies.
     """
     return (
         key.startswith(MESSAGE_PREFIX) and key[len(MESSAGE_PREFIX) :].startswith(prefixes)

@@ -53,10 +53,10 @@ class WriteAudit:
             audit_logger().info(event, identity=by or None, revision=revision, **written)
 
     def _audited_fields(self, command: Command, succeeded: bool) -> dict[str, Any]:
-        """Return the event's fields for a command, or {} if it writes no audited key.
+        """Return the fields of the audit log event for a command, or {} if the command writes no audited key.
 
-        The fields list the audited keys that it sets or deletes, or the range that it deletes if that may contain some.
-        `succeeded` says whether the comparisons of a transaction held.
+        The fields list the audited keys that the command sets or deletes. For a range deletion that may include audited
+        keys, they give the range instead. `succeeded` says whether the comparisons of a transaction held.
         """
         if isinstance(command, commands.DeleteRange):
             _, start, end, _ = command

@@ -227,7 +227,9 @@ class BackupManager:
         return Backup(directory, described, partial(self._release, name), self._reserve_bytes, self._threads)
 
     def _release(self, name: str) -> None:
-        """Delete the directories of a backup, and then free its slot."""
+        """Delete the checkpoint directories of a backup in a worker thread, and then stop counting the backup as
+        running.
+        """
 
         def delete() -> None:
             self._delete(lambda found: found.startswith(name))

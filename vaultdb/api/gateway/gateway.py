@@ -65,7 +65,7 @@ ADMIN_REQUESTS_MAX = 4
 wait.
 """
 DIGESTS_MAX = 2
-"""The maximum number of state hashes that are computed at once. Each scans the whole store."""
+"""The maximum number of hashes of the node's data that are computed at once. Computing a hash scans the whole store."""
 REVISION_KEY = b"\x00watch"
 """A key that is read, and never written, to learn the current revision."""
 
@@ -98,8 +98,9 @@ class Gateway(AwaitableKeys):
         self.instance_id = instance_id
         self._applied = applied
         self._reads_seen = 0
-        """The number of key reads as of the last `sweep`, which uses it to tell storage whether clients are reading. A
-        scan, watch or history read sets it to -1, so that it counts as reading too.
+        """The value of the read counter at the last `sweep`. If the counter differs at the next `sweep`, storage is
+        told that clients are reading. Scans, watches and history reads do not advance the counter, so they set this to
+        -1 instead.
         """
         self._operations_max = limits.API_REQUESTS_MAX
         """The current limit on operations in flight. It drops when writes are slow (`_adapt_limits`)."""
@@ -237,8 +238,9 @@ class Gateway(AwaitableKeys):
         return answer
 
     async def checkpoint(self, name: str, timeout_ms: int, *, is_stale: bool) -> CheckpointInfo:
-        """Have storage create a checkpoint with every write acknowledged before the call or, if `is_stale`, with the
-        writes that it has applied. Raises Unavailable; files whose names begin with `name` may then be left behind.
+        """Have storage create a checkpoint that includes every write acknowledged before the call. With `is_stale`, the
+        checkpoint includes only the writes that this node has applied. Raises Unavailable; files whose names begin with
+        `name` may then be left behind.
         """
         self._check_open()
         newest = 0
@@ -413,7 +415,9 @@ _REPLY_KINDS = (
     ipc.CHECKPOINT_REPLY,
     ipc.ADMIN_DONE,
 )
-"""The kinds of messages that reply to the pending message with the same number."""
+"""The kinds of reply messages that complete a pending request. Each carries the number of the request that it
+answers.
+"""
 
 
 def _admin_timed_out(is_change: bool, sent: bool) -> Fields:

@@ -76,7 +76,7 @@ class HistoryClient:
 
     async def _revisions_at(self, spec: HistorySpec, time_ms: int) -> range:
         """Return the revisions at which the keys of `spec` had the same state as at the wall-clock time `time_ms`. The
-        first of these revisions was written no later than that time.
+        first revision in the returned range was written no later than `time_ms`.
         """
         lookup = spec._replace(what=ipc.REVISION_AT_TIME, revision=max(0, time_ms), until=ipc.NOW)
         found, _ = await self._query(lookup)

@@ -53,7 +53,7 @@ class Readiness:
         self.has_result = False
         """Whether any probe has finished yet."""
         self.confirmed_ns = -(1 << 62)
-        """The start time of the last successful probe."""
+        """The monotonic time at which the last successful linearizable test read began."""
 
     def probe(self) -> asyncio.Future[Any]:
         """Start a linearizable test read, unless one is in flight, and return its future. When that is done,

@@ -38,8 +38,8 @@ from vaultdb.wire.lease import SharedLeaderLease
 FETCH_KEYS_MAX = 500
 """The maximum number of keys from different reads that are combined into one READ message."""
 FETCH_RESEND_MS = 1_000
-"""A READ is resent after this time without a reply; a healthy storage process replies sooner. A READ that waits for a
-revision is only resent if storage dies, because storage would keep every copy.
+"""A READ message to storage is resent after this time without a reply; a healthy storage process replies sooner. A READ
+that waits for a revision is resent only if storage dies, because otherwise every copy would stay queued there.
 """
 INDEX_QUERY_WAIT_NS = 2 * NS_PER_MS
 """The longest time that new reads wait for an earlier read index query to finish before they send their own."""
@@ -51,8 +51,8 @@ READY_KEY = b"\x00ready"
 """A key that is read, and never written, to check that reads work."""
 READY_TIMEOUT_MS = 1_000
 REJECTION_MARGIN_NS = 200 * NS_PER_MS
-"""Consensus gets a deadline this much earlier than that of a readiness probe, so that its rejection, which has the
-reason, arrives before the probe times out.
+"""How much earlier than a readiness check its read index query times out in the consensus process. The rejection from
+consensus, which gives the reason, then arrives before the check itself times out.
 """
 
 _UNCONFIRMED = "no leader confirmed the read in time"
@@ -156,8 +156,8 @@ class ReadBatcher:
         self._waiting: defaultdict[int, list[ClientRead]] = defaultdict(list)
         """The reads that need a read index, by their staleness bound."""
         self._wait_until_ns: dict[int, int] = {}
-        """For each staleness bound, the time until which new reads wait for the read index query that is in flight.
-        They then share the next query, so the higher the load, the more reads share one.
+        """For each staleness bound, the time until which new reads are held back because a read index query is already
+        in flight. The reads that were held back share the next query, so batches grow with the load.
         """
         self._retry_is_scheduled = False
         self.in_flight = 0
@@ -332,9 +332,9 @@ class ReadBatcher:
     def _serve(
         self, reads: Sequence[ClientRead], index: ReadIndex, deadline_ns: int, *, is_retry: bool = False
     ) -> None:
-        """Complete the reads that the cache can serve at `index`, and fetch the missing keys of the others from
-        storage. With `is_retry`, such a read fetches all its keys, so that a change to a cached key cannot force
-        another retry.
+        """Complete the reads whose keys are all cached at the read index `index`. For the remaining reads, fetch the
+        uncached keys from storage. With `is_retry`, fetch all their keys instead, so that a change to a cached key
+        cannot force another retry.
         """
         hits: list[tuple[ClientRead, ReadValues]] = []
         fetches = []

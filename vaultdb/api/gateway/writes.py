@@ -109,9 +109,9 @@ class WriteBatcher:
         self._counters = counters
         self._last_request = 0
         self.in_flight: dict[int, _PendingWrite] = {}
-        """The write of each command in flight, by request number."""
+        """Maps the request number of each command in flight to the `propose` call that the command belongs to."""
         self._proposals: dict[int, ProposeMessage] = {}
-        """The proposals that have been sent, by the number of each of their requests."""
+        """Maps the request number of each command that has been sent to the PROPOSE message that carries it."""
         self._batch: list[_PendingWrite] = []
         self._queued_batch: list[_PendingWrite] = []
         self.size_bytes = 0
@@ -169,8 +169,8 @@ class WriteBatcher:
         self._complete([(request, _outcome_of(*result)) for request, *result in results], storage_started_ns)
 
     def _propose(self, batch: list[_PendingWrite], queued: bool, deadline_ns: int) -> None:
-        """Send a batch in one message, or in several if it exceeds BATCH_BYTES_MAX. A write is only split if it exceeds
-        that size by itself.
+        """Send a batch of writes to consensus in one message, or in several if the batch exceeds BATCH_BYTES_MAX. The
+        commands of one write are spread over several messages only if that write alone exceeds the limit.
         """
         numbers: list[int] = []
         requests: list[bytes] = []
@@ -233,7 +233,9 @@ class WriteBatcher:
         run_callbacks(results)
 
     def _complete_all(self, requests: list[int], outcome: Callable[[], WriteOutcome]) -> None:
-        """Complete requests, each with a new outcome, because a shared exception would accumulate tracebacks."""
+        """Complete those of `requests` that are still in flight. `outcome` is called once for each request, because an
+        exception object shared by all of them would accumulate tracebacks.
+        """
         self._complete([(request, outcome()) for request in requests if request in self.in_flight])
 
 

@@ -28,7 +28,7 @@ _RESULT_OVERHEAD_BYTES = 256
 """The approximate size of a get's result in JSON, not counting its value."""
 BatchItem = tuple[int, bytes, int | None, Command | None]
 """One operation of a batch: its kind (kv.commands), its key, the revision that the key must have, and its command (None
-for a get). It is a plain tuple for speed, because a batch has up to a thousand.
+for a get). It is a plain tuple for speed, because a batch can have a thousand operations.
 """
 BatchItems = list[BatchItem]
 BatchOutcome = WriteResult | Versioned | VaultError | None

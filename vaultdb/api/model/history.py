@@ -27,7 +27,7 @@ class HistorySpec(NamedTuple):
     """The revision to compare to, for DIFFERENCES."""
     level: ConsistencyLevel = LINEARIZABLE
     limit: int = 1
-    """The maximum number of rows to return."""
+    """The maximum number of versions or keys to return."""
     start: bytes | None = None
     """The first key of this page, or None to begin at the start of the range."""
     time_ms: int | None = None

@@ -41,13 +41,14 @@ class IdempotencyKey(NamedTuple):
     sequence: int = 0
     lowest: int = 0
     request: bytes = b""
-    """The bytes to fingerprint instead of the command, for requests that may produce a different command on each
-    retry.
+    """If not empty, these bytes are hashed instead of the command to check that a retry is the same write. This is for
+    requests that may produce a different command on each retry.
     """
 
     def nth(self, position: int) -> IdempotencyKey:
-        """Derive the key for one operation of a batch, or for one of several attempts. Clients cannot send a derived
-        key themselves, because it contains a NUL byte. Raises BadRequest if it exceeds the limits.
+        """Derive the idempotency key for the operation at `position` in a batch, or for the attempt with that number.
+        Clients cannot send a derived key themselves, because it contains a NUL byte. Raises BadRequest if the key or
+        sequence number exceeds its limit.
         """
         if self.session:
             return self._replace(sequence=_checked_sequence(self.sequence + position))

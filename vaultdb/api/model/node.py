@@ -63,17 +63,17 @@ class KeyAccess(Protocol):
         ...
 
     def read_cached(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues | None:
-        """Return the values of all keys if no other process has to be asked. Otherwise return None; use `submit_read`
-        then.
+        """Return the values of all keys if this process can serve them from its cache at the consistency `level`.
+        Otherwise return None; the caller must then use `submit_read`.
         """
         ...
 
     def submit_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
         """Read keys from one consistent state. `callback` is called once, after this method has returned, with the
-        values or a Rejected.
+        values or a Rejected error.
 
-        The values may cover only the first keys, if the rest does not fit into a message or the next key may not be
-        read. Forbidden refers to the first key only.
+        The result may cover only the first keys: it ends where a message from storage is full, or before a key that the
+        client may not read. The read fails with Forbidden only if the client may not read the first key.
         """
         ...
 

@@ -96,8 +96,8 @@ def conditional(compares: Sequence[commands.Compare], operation: Op, key: bytes)
 
 
 def conditional_result(result: WriteResult, key: bytes) -> WriteResult:
-    """Convert the result of a transaction built by `conditional` to the result of its one operation. The number of
-    affected keys in it is exact only for a deletion.
+    """Convert the result of a transaction built by `conditional` to the result of its single operation. The returned
+    `keys` is the number of deleted keys for a deletion, and is not reliable for other operations.
 
     Raises PreconditionFailed, with the key's current revision, if the condition did not hold.
     """

@@ -61,7 +61,8 @@ class ReadResult(NamedTuple):
 Versioned = Sequence[Any]
 """A value as storage sends it: [value, revision] or [value, revision, deadline_ms, lease].
 
-It is not converted, because there is one for every key read. VALUE_FIELD and REVISION_FIELD index it.
+It stays a plain list, because converting the value of every key that is read would be slow. VALUE_FIELD and
+REVISION_FIELD are indexes into it.
 """
 
 
@@ -98,7 +99,7 @@ class ReadIndex(NamedTuple):
 
 
 class Digest(NamedTuple):
-    """The hash of the state in this node's storage. Nodes with the same index must have the same digest."""
+    """A hash of the data in this node's storage. Nodes that have applied the same log index must have the same hash."""
 
     applied_index: int
     revision: int

@@ -30,7 +30,9 @@ class ScanSpec(NamedTuple):
     limit: int | None = None
     """The maximum number of keys to return. None means PAGE_KEYS_DEFAULT for a page, and all keys for a stream."""
     cursor: str | None = None
-    """The cursor of an earlier page. The scan then continues that one, and ignores all other fields except `limit`."""
+    """The cursor that an earlier page returned, or None for a new scan. With a cursor, the scan continues after that
+    page, and all other fields except `limit` are ignored.
+    """
     keys_only: bool = False
     reverse: bool = False
     revision_at_least: int = 0
@@ -40,7 +42,9 @@ class ScanSpec(NamedTuple):
     time_ms: int | None = None
     """A wall-clock time that selects the revision, instead of `revision`."""
     is_monitoring: bool = False
-    """Whether a count only serves statistics. It is then no client read, so the node may keep batching its commits."""
+    """Whether the keys are counted only for statistics. Such a count is not reported to storage as client activity, so
+    the node may keep batching its commits as it does while no client reads.
+    """
 
 
 class ScanState(NamedTuple):
@@ -67,7 +71,7 @@ class PageReply(NamedTuple):
 
 
 class RangePage(NamedTuple, Generic[T]):
-    """One page of a scan, with its rows in the form that the caller asked for."""
+    """One page of a scan. Each item in `rows` is one key, converted by the function that the caller supplied."""
 
     state: ScanState
     cursor: str | None
@@ -81,11 +85,13 @@ class ScanEncoder(Protocol):
     def begin(self, revision: int) -> bytes: ...
 
     def rows(self, rows: list[Row]) -> Iterable[bytes]:
-        """Encode a batch of rows as chunks. No row is split between two chunks."""
+        """Encode a batch of (key, value, revision) tuples as chunks of the stream. No tuple is split between two
+        chunks.
+        """
         ...
 
     def end(self, count: int, cursor: str | None) -> bytes:
-        """Encode the end of a scan that returned `count` rows. `cursor` is set if it stopped at its limit."""
+        """Encode the end of a scan that returned `count` keys. `cursor` is set if the scan stopped at its limit."""
         ...
 
     def error(self, error: VaultError) -> bytes:

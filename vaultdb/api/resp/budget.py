@@ -11,13 +11,15 @@ from collections.abc import Callable
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
 COMMANDS_MAX = 500
-"""The number of Redis commands that may run in one iteration of the event loop, a few milliseconds of work. It is not
-lower because a larger batch of writes makes each one cheaper.
+"""The number of Redis commands that may run in one iteration of the event loop, which is a few milliseconds of work. A
+lower limit would make batches of writes smaller, and so each write more expensive.
 """
 SHARED_COMMANDS_MAX = 100
-"""The lower limit on Redis commands per iteration of the event loop that applies while HTTP clients are active."""
+"""The number of Redis commands that may run in one iteration of the event loop while HTTP clients are active too."""
 _HTTP_ACTIVE_NS = 200 * NS_PER_MS
-"""How long HTTP counts as in use after a response."""
+"""How long after an HTTP response the HTTP clients still count as active, so that the lower limit on Redis commands
+applies.
+"""
 
 
 class CommandBudget:

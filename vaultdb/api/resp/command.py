@@ -41,8 +41,8 @@ NodeHandler = Callable[[Node, RedisSession, Arguments], Awaitable[Reply]]
 Planner = Callable[[Arguments], CommandPlan | None]
 
 KEYLESS_CALL = CommandCall((), False, lambda: None, None)
-"""A transaction entry that uses no keys and does nothing. Commands without keys copy it, and set `before` or
-`after`.
+"""A call in a transaction that uses no keys and does nothing. It is the template for commands without keys, which copy
+it and set `before` or `after` to the function that runs before or after the transaction.
 """
 
 
@@ -123,8 +123,8 @@ class KeyCommand(RedisCommand):
     """A command that atomically reads or changes the keys in its arguments."""
 
     handler: KeyHandler | None = None
-    """The function that executes the command on a transaction's buffer. It may be None if `plan` can always express the
-    command as a single read or write.
+    """The function that executes the command within a transaction, on the values that the transaction has read. It may
+    be None if the function `plan` can always express the command as a single read or write.
     """
     _: KW_ONLY
     needs_log_time: bool = False
@@ -167,7 +167,9 @@ class KeyCommand(RedisCommand):
 
 @dataclass(slots=True)
 class NodeCommand(RedisCommand):
-    """A command that needs more of the node than a few keys. By default it is not allowed in MULTI or scripts."""
+    """A command that needs access to the whole node instead of a few named keys, such as SCAN or SUBSCRIBE. By default
+    it is not allowed in MULTI or scripts.
+    """
 
     handler: NodeHandler
     _: KW_ONLY
@@ -203,7 +205,9 @@ class NodeCommand(RedisCommand):
 
 
 class Subcommands:
-    """A handler of any kind that dispatches on its first argument, as for CLIENT ID and CLIENT LIST."""
+    """A command handler that calls one of several other handlers, chosen by the first argument, as for CLIENT ID and
+    CLIENT LIST.
+    """
 
     def __init__(self, name: str, handlers: Mapping[str, Callable[..., Any]]) -> None:
         """`handlers` maps the usage of each subcommand to its handler. A final `...` allows any further arguments."""

@@ -86,7 +86,7 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
 
 
 class RedisConnection(asyncio.Protocol):
-    """The asyncio protocol of one client connection to the native port."""
+    """The asyncio protocol of one client connection that speaks the Redis protocol."""
 
     transport: asyncio.Transport
 

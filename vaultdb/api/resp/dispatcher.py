@@ -75,7 +75,9 @@ class CommandDispatcher:
         or the token cannot be checked.
         """
         self._has_refreshed_tokens = False
-        """Whether an attempt to refresh the valid tokens has just finished."""
+        """Whether an attempt to read the valid tokens from storage has just finished, so that the next request does not
+        start another attempt.
+        """
         self._refresh_error = ""
         """The reason why the last attempt to refresh the valid tokens failed, or "" if it succeeded."""
         self._budget = budget

@@ -25,15 +25,16 @@ _NOT_INLINE = (_ARRAY, b"$", b"")
 """First bytes that do not begin an inline command: those of an array and of a bulk string, or none at all."""
 _NORMALIZE_HEADERS = bytes.maketrans(b"%~>|123456789", b"****000000000")
 _LARGE_HEADER = b"*" + b"0" * (len(str(limits.REDIS_ARGUMENTS_MAX)) + 1)
-"""The header of an aggregate with too many elements, after translation by _NORMALIZE_HEADERS. It must be searched for
-at any position, because hiredis does not check the two bytes that end a value.
+"""The header of a RESP array or other aggregate with too many elements, as it looks after translation by
+_NORMALIZE_HEADERS. It is searched for at every position, not only after a line end, because hiredis does not check that
+a value ends with CRLF.
 """
 _PARTIAL_HEADER = re.compile(rb"[*$%~>|]-?[0-9]*\r?\Z")
 _HEADER_BYTES_MAX = 16
 """The maximum length of a header. hiredis itself refuses longer ones."""
 _PIECE_BYTES = 16_384
-"""The maximum number of bytes fed to hiredis at once after an inline command. At the next inline command it discards
-the rest, which must be fed again.
+"""The maximum number of bytes fed to hiredis at once after an inline command. When hiredis meets another inline
+command, the remaining bytes are discarded and must be fed again, and this limit bounds that repeated work.
 """
 _WORD = re.compile(
     rb"""\s*(?:"((?:[^"\\]|\\.)*)"(?=\s|$)|'((?:[^'\\]|\\'|\\(?!'))*)'(?=\s|$)|([^\s"']+)(?=\s|$))""", re.DOTALL
@@ -80,10 +81,11 @@ class RespParser:
             begin += taken
 
     def _take_arrays(self, data: bytes, requests: MutableSequence[RespRequest]) -> int:
-        """Parse arrays from the start of `data`, and return the number of bytes consumed.
+        """Parse RESP arrays from the start of `data`, and return the number of bytes consumed.
 
-        Parsing stops at an inline command, or at an incomplete header, whose number must be checked whole. If what
-        looks like such a header is inside a value, waiting does no harm, because the value's end is still to come.
+        Parsing stops at an inline command. It also stops at an incomplete header, because the length in a header can
+        only be checked once all its digits have arrived. If those bytes are really part of a value, waiting does no
+        harm, because the value is incomplete too.
         """
         end = len(data)
         if data[-1] != 10 and (cut := _PARTIAL_HEADER.search(data, max(0, end - _HEADER_BYTES_MAX))) is not None:

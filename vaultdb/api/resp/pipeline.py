@@ -29,8 +29,8 @@ KEYS_MAX = 64
 to 64 MiB.
 """
 READS_BETWEEN_MAX = 7
-"""The maximum number of reads in a batch of writes. They go through the log, where one entry may read 16 MiB, and each
-value counts twice: read and returned.
+"""The maximum number of reads in a batch that also contains writes. Such reads go through the Raft log, where one entry
+may read at most 16 MiB. Each value counts twice toward that limit, once for being read and once for being returned.
 """
 _READ_BYTES_MAX = message_bytes(commands.txn([], [commands.op_get(b"k" * limits.KEY_BYTES_MAX)]))
 
@@ -55,8 +55,9 @@ class PipelineBatch:
         """Whether no more commands may be added."""
         self._session = session
         self._writes_may_follow = True
-        """Whether writes may still join this batch, which would send its reads through the Raft log. It is False after
-        several reads, or after a read that needs no leader, because those are faster outside the log.
+        """Whether writes may still join this batch, which would send the batch's reads through the Raft log. It is
+        False once the batch begins with several reads, or with a read that needs no leader, because such reads are
+        faster outside the log.
         """
         self._remaining_bytes = _WRITE_BYTES_MAX
         self._has_idempotency_keys = False

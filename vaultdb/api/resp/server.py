@@ -1,6 +1,4 @@
-"""Listens on the native port, which speaks the Redis protocol. If the port cannot be opened, the node still serves
-HTTP.
-"""
+"""Listens on the Redis protocol port (`native_port`). If the port cannot be opened, the node still serves HTTP."""
 
 from __future__ import annotations
 
@@ -36,7 +34,7 @@ def _keep_alive_options() -> list[tuple[int, int, int]]:
 
 
 class RedisServer:
-    """Opens and closes the listening sockets of the native port."""
+    """Opens and closes the sockets that listen for Redis clients."""
 
     def __init__(
         self, connections: RedisConnections, addresses: list[str], certificates: ServerCertificates | None

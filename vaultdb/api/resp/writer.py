@@ -13,17 +13,19 @@ from vaultdb.api.model.watches import OpenWatch
 
 
 class RespWriter:
-    """Writes to the transport, and keeps other data from getting between the chunks of a push. Pushes wait while the
-    client does not read.
+    """Writes to a Redis client's connection. A RESP3 push message may be written in several chunks, and no other data
+    is let in between them. Push messages wait while the client is not reading.
     """
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self._transport = transport
         self._is_paused = False
         self._partial_sender: object = None
-        """The sender whose push is partly written, or None. All other senders wait for it."""
+        """The watch whose push message is only partly written, or None. All other output waits until that message is
+        complete.
+        """
         self._held: list[bytes] = []
-        """Data to write when that push is complete."""
+        """The replies and pub/sub messages that are held back until the partly written push message is complete."""
         self._held_bytes = 0
         self._waiting: list[asyncio.Future[None]] = []
 

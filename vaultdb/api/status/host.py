@@ -25,12 +25,12 @@ DISK_SAMPLES = 360
 """The number of samples of free disk space that are kept. At one every 10 s, they cover an hour."""
 DISK_SAMPLES_MIN = 6
 FORECAST_FACTOR = 20
-"""A forecast may reach this many times as far ahead as the samples reach back. One minute of samples says nothing about
-tomorrow.
+"""Limits the forecast of a full disk to this many times the period that the samples cover. One minute of samples says
+nothing about tomorrow.
 """
 _HYSTERESIS_FACTOR = 2
-"""A forecast of a full disk is withdrawn only when it lies this many times further ahead than a new forecast may, so
-that it does not flap.
+"""Once the disk has been forecast to fill up, the limit on how far ahead a forecast may reach is multiplied by this
+factor. This keeps the forecast from appearing and disappearing repeatedly.
 """
 
 

@@ -17,10 +17,11 @@ from vaultdb.net import hosts
 def compose(
     node: NodeConfig, statuses: ProcessStatuses, api: Fields, supervisor: Fields, unready: NotReady | None = None
 ) -> Fields:
-    """Return the status page. Every field is always present, and unknown ones are null.
+    """Return the status page. Every field is always present, and is null if its value is unknown.
 
     `supervisor` is the content of the supervisor's status file. The field `degraded` lists the processes that did not
-    reply or, if both replied, "reads" when the node is not ready. It also has "disk" when the disk is full.
+    reply. If both replied but the node is not ready, it contains "reads" instead. It also contains "disk" when the disk
+    is full.
     """
     consensus, storage = statuses
     raft = consensus or {}

@@ -46,8 +46,8 @@ class PackedValues:
         self._tags = _memory(sets * _WAYS)
         self._positions = memoryview(_memory(8 * sets * _WAYS)).cast("Q")
         self._candidates = memoryview(_memory(4 * sets)).cast("I")
-        """For each set of index slots, the checksum of a key that was recently refused. Only that key may evict another
-        one, the next time it is read.
+        """For each set of index slots, the checksum of a key that the cache recently refused to store. Only this key
+        may evict an entry, which it does the next time that it is stored.
         """
         self._random = Random(0)
         self._ring_bytes = max(capacity_bytes - sets * _INDEX_BYTES_PER_SET, 1)
@@ -99,7 +99,10 @@ class PackedValues:
             self._ring[at : at + size_bytes] = _HEAD.pack(len(key), slot_bytes, value_bytes, revision, read_at) + body
 
     def _find(self, key: bytes, checksum: int) -> tuple[int, int, int, int, int, int]:
-        """Return the key's slot, the offset of its value and the last four fields of its header, or _NOT_FOUND."""
+        """Look up a key in the index, and return _NOT_FOUND if it is not cached. Otherwise return its index slot, the
+        offset of its value in the ring buffer, the space allocated to its record, the value's size and revision, and
+        the log index at which the value was read.
+        """
         slot = checksum % self._sets * _WAYS
         end = slot + _WAYS
         while (slot := self._tags.find(_TAGS[checksum >> 24], slot, end)) >= 0:

@@ -25,19 +25,21 @@ _UNPACKED_BYTES_MAX = 64 * limits.MIB
 _UNPACKED_ENTRY_BYTES = 360
 """The approximate size of a cache entry that is kept as Python objects, not counting its key and value."""
 _RESET_FACTOR = 32
-"""The cache entries that are kept as Python objects are all dropped once the entries that found no room among them add
-up to this many times their capacity. Keys that are popular now can then take their place.
+"""Determines when the cache entries that are kept as Python objects are all dropped, to make room for keys that have
+become popular since. That happens when the total size of the entries that did not fit exceeds this many times the
+capacity for such objects.
 """
 
 _Entry = tuple[int, Versioned | None, int]
-"""A cached key: the log index at which it was read, its value (None for a missing key), and its slot in the
-AppliedTable.
+"""A cache entry: the log index at which the key was read, its value (None for a missing key), and its slot in the
+shared-memory table that shows which keys storage has changed.
 """
 
 
 class _UnpackedEntries(dict[bytes, _Entry | None]):
-    """A dict that unpacks missing entries on demand, and returns None on a cache miss. It keeps the entries that are
-    read first, which are mostly those of popular keys.
+    """Holds cache entries as Python objects. An entry that is not in the dict is decoded from the compact
+    `PackedValues` cache on demand, and a cache miss gives None. Until it is full, the dict keeps every entry that is
+    read, so it mostly holds popular keys.
     """
 
     __slots__ = ("_capacity_bytes", "_packed", "_size_bytes", "_table", "_uncached_bytes")
@@ -47,7 +49,9 @@ class _UnpackedEntries(dict[bytes, _Entry | None]):
         self._table = table
         self._capacity_bytes = self._size_bytes = 0
         self._uncached_bytes = 0
-        """The total size of the entries that were unpacked but did not fit, since the last reset."""
+        """The total size of the entries that were read but not kept for lack of room, since the dict was last
+        cleared.
+        """
 
     def __missing__(self, key: bytes) -> _Entry | None:
         checksum = crc32(key)
@@ -89,7 +93,9 @@ def _entry_bytes(key: bytes, versioned: Versioned | None) -> int:
 
 
 class ReadCache:
-    """Returns cached values if they are still current at the log index that a read requires."""
+    """A cache of recently read values. It returns a value only if the key has not changed up to the log index that the
+    read requires.
+    """
 
     def __init__(self, table: AppliedTable, capacity_bytes: int) -> None:
         self._table = table
@@ -101,20 +107,25 @@ class ReadCache:
     def values(
         self, keys: Sequence[bytes], min_index: int, min_revision: int, staleness_ms: int | None = None
     ) -> ReadValues | None:
-        """Return the values that storage would return, or None if at least one key is not cached or not current."""
+        """Return the cached values of `keys`, or None if at least one key is not cached or its cached value may be out
+        of date.
+        """
         cached = self._table.lookup_current(self._entries, keys, min_index, min_revision, True)
         return None if cached is None else ReadValues(cached.found, cached.revision, cached.index, staleness_ms)
 
     def lookup_partial(
         self, keys: Sequence[bytes], min_index: int, min_revision: int
     ) -> CacheLookup[Versioned | None] | None:
-        """Look up keys of which only some may be cached. The result has the values that are cached and current, and the
-        positions of the other keys. It is None if the cache cannot serve a read at this log index and revision.
+        """Look up keys of which only some may be cached. The result holds the cached values that are still up to date,
+        and the positions in `keys` of all other keys. Return None if the cache cannot serve a read that requires
+        `min_index` and `min_revision`.
         """
         return self._table.lookup_current(self._entries, keys, min_index, min_revision, False)
 
     def is_valid_at(self, cached: CacheLookup[Versioned | None], keys: Sequence[bytes], index: int) -> bool:
-        """Return whether the cached part of a `lookup_partial` result is also current at the log index `index`."""
+        """Return whether the keys that `lookup_partial` found in the cache still have the same values at the log index
+        `index`.
+        """
         if cached.index == index:
             return True
         missing = set(cached.missing)

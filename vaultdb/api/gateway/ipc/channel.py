@@ -24,7 +24,9 @@ that it had already sent may still arrive.
 
 
 class PendingMessage(Protocol):
-    """A message that waits to be sent or answered. It may stand for many client requests."""
+    """A message to the consensus or storage process that waits to be sent or answered. One message may carry many
+    client requests.
+    """
 
     deadline_ns: int
     sent_ns: int
@@ -114,8 +116,8 @@ class IpcChannel:
         return self._in_flight.pop(number, None)
 
     def on_lost(self) -> None:
-        """Handle the death of the process. Messages that may be resent go to the front of the queue. The others get a
-        short deadline, because their replies arrive soon or never.
+        """Handle the death of the consensus or storage process. Messages in flight that may be resent go to the front
+        of the queue. Those that must not be resent get a short deadline, because their replies arrive soon or never.
         """
         soon_ns = monotonic_ns() + _RECONNECT_GRACE_NS
         for message in self._in_flight.values():

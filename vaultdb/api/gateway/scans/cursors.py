@@ -34,8 +34,8 @@ class ScanCursor(NamedTuple):
     """The number of the snapshot that storage keeps for the scan, or 0 for a scan of an earlier revision."""
     applied_index: int
     revision: int
-    """The revision that the scan reads. Together with `applied_index`, it identifies the snapshot. The number in `view`
-    does not, because a restarted storage process reuses numbers.
+    """The revision that the scan reads. Together with `applied_index`, it identifies the storage snapshot. The snapshot
+    number in `view` is not enough for that, because a restarted storage process reuses numbers.
     """
     start: bytes
     end: bytes

@@ -38,7 +38,9 @@ class HistoricalScan:
         """The first key that has not been fetched yet, or None if all have been."""
 
     async def next(self, keys_max: int, _deadline_ns: int) -> list[Row]:
-        """Return up to `keys_max` further rows, possibly none. Raises Rejected."""
+        """Return up to `keys_max` further keys of the range, each with its value and revision. The list may be empty.
+        Raises Rejected.
+        """
         if not self._rows:
             await self._fetch()
         taken, self._rows = self._rows[:keys_max], self._rows[keys_max:]

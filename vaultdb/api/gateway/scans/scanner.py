@@ -35,8 +35,8 @@ from vaultdb.wire import ipc
 T = TypeVar("T")
 
 FETCH_KEYS = 1_000
-"""The maximum number of keys in one query to storage. It also bounds the rows encoded in one iteration of the event
-loop.
+"""The maximum number of keys in one query to storage. It also limits how many keys are encoded in one iteration of the
+event loop.
 """
 PAGE_BODY_BYTES = 1 * limits.MIB
 """A page ends once its keys and values reach this size, even if it has fewer keys than requested."""
@@ -85,9 +85,10 @@ class Scanner:
         return Range(cursor.start, cursor.end)
 
     async def page(self, spec: ScanSpec, convert: Callable[[list[Row]], list[T]]) -> RangePage[T]:
-        """Read one page. `convert` is applied to each batch of rows, and must return one item for each row.
+        """Read one page of a scan. `convert` is called with each batch of (key, value, revision) tuples, and must
+        return one item for each tuple.
 
-        Once half of the timeout has passed, the page is returned with fewer rows than requested, or with none.
+        Once half of the timeout has passed, the page is returned with fewer keys than requested, or with none.
         """
         self._before_read()
         limit = spec.limit or PAGE_KEYS_DEFAULT
@@ -110,7 +111,9 @@ class Scanner:
                 scan.close()
 
     async def stream(self, spec: ScanSpec, encoder: ScanEncoder) -> ScanStream:
-        """Open a stream. This waits for the first rows, so that early errors are raised rather than encoded."""
+        """Start a streamed scan. This waits for the first batch of keys, so that an early error is raised here instead
+        of being sent as part of the stream.
+        """
         self._before_read()
         limit = spec.limit or STREAM_KEYS_MAX
         with ExitStack() as resources:
@@ -122,15 +125,15 @@ class Scanner:
 
     async def keys(self, spec: ScanSpec) -> PageReply:
         """Read up to `spec.limit` keys, without values, from the start of a range or, with `spec.reverse`, from its
-        end. Storage keeps no snapshot for further pages. If the reply has `more`, the remaining range begins (or ends)
-        at its `next`.
+        end. Storage keeps no snapshot for further pages. If keys remain, the reply's `more` is true, and its `next` is
+        the start of the remaining range, or its end for a reverse scan.
         """
         with self._page_limit:
             fields = (*spec.range, spec.limit, ipc.KEYS_ONLY | ipc.REVERSE * spec.reverse, 0)
             return (await self.views.first_page(spec.level, fields, self.deadline_ns, self.deadline_ns))[0]
 
     async def rows(self, spec: ScanSpec) -> AsyncIterator[list[Row]]:
-        """Yield all rows of a range in batches, from one consistent snapshot."""
+        """Yield all keys of a range in batches of (key, value, revision) tuples, read from one consistent snapshot."""
         with self._stream_slot():
             scan = self._begin(spec)
             try:
@@ -162,7 +165,7 @@ class Scanner:
         return await asyncio.shield(counting)
 
     def stop(self) -> None:
-        """Make all streams fail at their next batch, and refuse new ones."""
+        """Make every streamed scan fail at its next batch of keys, and refuse new streamed scans."""
         self.stopping = True
 
     def cursor_of(self, scan: ViewScan | HistoricalScan) -> str | None:
@@ -195,7 +198,7 @@ class Scanner:
 
 
 class ScanStream:
-    """Streams a whole range. While one batch of rows is being sent, the next one is fetched."""
+    """Streams all keys of a range to a client. While one batch of keys is being sent, the next batch is fetched."""
 
     def __init__(
         self,
@@ -206,8 +209,8 @@ class ScanStream:
         encoder: ScanEncoder,
         resources: ExitStack,
     ) -> None:
-        """`rows` is the first batch. `resources` is closed with the stream, which releases the scan's snapshot and its
-        place in the limit on concurrent streams.
+        """`rows` is the first batch of keys and values. Closing the stream closes `resources`, which releases the
+        scan's storage snapshot and its place in the limit on concurrent streams.
         """
         self.state = _state_of(scan)
         self._encoder = encoder

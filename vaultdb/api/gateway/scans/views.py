@@ -23,8 +23,8 @@ from vaultdb.errors import Busy, CursorExpired, Unavailable
 from vaultdb.wire import ipc
 
 CURSORS_MAX = 32
-"""The maximum number of storage snapshots that are kept between two pages of a scan. A new one evicts the least
-recently used.
+"""The maximum number of storage snapshots that are kept between two pages of a scan. Beyond that, the least recently
+used snapshot is released.
 """
 
 
@@ -136,7 +136,9 @@ class ViewScan:
             views.acquire(begin.view)
 
     async def next(self, keys_max: int, deadline_ns: int) -> list[Row]:
-        """Return up to `keys_max` further rows, possibly none, and update `more`. Raises Rejected."""
+        """Return up to `keys_max` further keys of the range, each with its value and revision, and update `more`. The
+        list may be empty. Raises Rejected.
+        """
         cursor = self.cursor
         fields = (cursor.start, cursor.end, keys_max, cursor.flags | ipc.KEEP, cursor.revision_at_least)
         if cursor.view == 0:

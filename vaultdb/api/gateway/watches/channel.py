@@ -20,8 +20,8 @@ from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.store import EVENT_AUTHOR, EVENT_CHANGES, EVENT_CLOCK_MS, EVENT_REVISION
 
 LARGE_BYTES = 16 * limits.KIB
-"""A change above this size is sent in chunks. A smaller one hardly exceeds one chunk, even if JSON escapes every
-character.
+"""The size above which a change is sent to a watch's client in several chunks. A smaller change hardly exceeds one
+chunk, even if JSON escapes every character.
 """
 PART_BYTES = 16
 """The approximate number of bytes that JSON adds to a key or a value."""
@@ -29,8 +29,8 @@ _MESSAGES = Range.of_prefix(limits.MESSAGE_PREFIX)
 
 
 class MatchedChange:
-    """The keys and values of one revision that fall into a watched range. They are not copied out of the event, so that
-    thousands of ranges can share it.
+    """The keys and values of one revision that fall into a watched range. The object refers to a slice of the
+    revision's event instead of copying it, so that thousands of watched ranges can share one event.
     """
 
     __slots__ = ("_begin", "_end", "_size_bytes", "encoded", "event", "is_in_ring", "watch_filter")
@@ -80,8 +80,8 @@ class WatchFilter(NamedTuple):
 
     @property
     def _hides_messages(self) -> bool:
-        """Whether to hide published messages, which are stored under keys that start with a NUL byte. Only a watch
-        whose whole range starts with that byte gets them.
+        """Whether this filter leaves out Redis pub/sub messages, which are stored under keys that start with a NUL
+        byte. A watch gets them only if every key in its range starts with that byte.
         """
         start, end = self.range
         return not (start.startswith(b"\x00") and end and end <= b"\x01")
@@ -92,8 +92,8 @@ class WatchFilter(NamedTuple):
         return is_in_range and not (key.startswith(limits.MESSAGE_PREFIX) and self._hides_messages)
 
     def match(self, event: ChangeEvent) -> MatchedChange | None:
-        """Return the part of an event that matches, or None if nothing does. This uses binary search, so large events
-        are cheap.
+        """Return the keys and values of an event that fall into the watched range, or None if there are none. This uses
+        binary search, so large events are cheap.
         """
         flat = event[EVENT_CHANGES]
         if len(flat) == 2:
@@ -183,7 +183,7 @@ class ChannelIndex:
         return channel
 
     def remove(self, channel: WatchChannel) -> None:
-        """Remove a channel that has no subscribed watches left."""
+        """Remove a channel (the group of watches with one filter) after its last watch has unsubscribed."""
         del self._by_filter[channel.watch_filter]
         self._bucket(channel.watch_filter).remove(channel)
         self._drop_empty_buckets(channel.watch_filter)
@@ -215,8 +215,8 @@ class ChannelIndex:
                 yield channel
 
     def _bucket(self, watch_filter: WatchFilter) -> list[WatchChannel]:
-        """Return the list that holds the channels with this filter's range: that of a single key, of a prefix, or of
-        all other ranges.
+        """Return the list in which the `WatchChannel` for this filter is indexed. Each watched key and each watched
+        prefix has its own list, and all other ranges share one list.
         """
         start, end = watch_filter.range
         if end == start + b"\x00":

@@ -19,15 +19,16 @@ SLICE_MS = 5
 """The time budget for encoding. Once it is spent, large changes wait for a later iteration of the event loop."""
 PAUSE_FACTOR = 4
 PAUSE_MAX_S = 0.5
-"""While other requests are in flight, the encoding of large changes pauses for PAUSE_FACTOR times as long as it has
-just run, but at most this long.
+"""The longest pause in the encoding of large changes. While other requests are in flight, encoding pauses for
+PAUSE_FACTOR times as long as it has just run, up to this limit.
 """
 WAKES_PER_SLICE = 4
 
 
 class EncodedChanges:
-    """Caches the encoded changes that watches send. Those in the cache (`cached_bytes`) and the large ones being sent
-    (`borrowed_bytes`) take at most WATCH_TEXT_BYTES_MAX together, unless a single change is larger than that.
+    """Caches the encoded changes that watches send. The cached changes (`cached_bytes`) and the large changes that are
+    being sent (`borrowed_bytes`) together take at most WATCH_TEXT_BYTES_MAX, unless a single change is larger than
+    that.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, is_busy: Callable[[], bool]) -> None:

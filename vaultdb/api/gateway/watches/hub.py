@@ -27,12 +27,12 @@ PAUSE_FACTOR = 4
 as the batch took.
 """
 PAUSE_MAX_S = 0.5
-"""The longest pause between waking two batches of watches. A batch that would cause a longer pause was slowed down by
-something else, such as other programs or a suspended process.
+"""The longest pause between waking two batches of watches. The pause grows with the time that the last batch took, and
+this limit matters only if something else, such as a busy host or a suspended process, slowed that batch down.
 """
 BEGIN_BACK = 1_000
-"""The ring buffer of recent events starts this many revisions before the current one, because watches that resume are
-slightly behind.
+"""How many revisions before the current revision the ring buffer of recent events starts. Watches that resume are
+usually slightly behind, and can then be served from the buffer.
 """
 SWEEP_INTERVAL_MS = 500
 
@@ -65,8 +65,8 @@ class WatchHub:
         self._opening = 0
         self._dirty: deque[WatchChannel] = deque()
         self._to_wake: deque[Waiter] = deque()
-        """The watches of one changed range that have yet to be woken. The next range in `_dirty` follows when this is
-        empty.
+        """The watches that have yet to be woken for new changes in their range. They all watch the same range. When
+        this queue is empty, it is refilled with the watches of the next range in `_dirty`.
         """
         self._progress_due: deque[WatchStream] = deque()
         """The watches that are due for a progress event. They are woken first, because there are few of them."""

@@ -28,11 +28,17 @@ MATCHES_MAX = 131_072
 it matches.
 """
 SLICE_MS = 5
-"""How long to match events before yielding to the event loop. An event is never split."""
+"""How long events are matched against the watched ranges before yielding to the event loop. A single event is always
+matched without interruption.
+"""
 PAUSE_S = 0.002
-"""The pause after a reply with events. Events that happen during it share the next reply."""
+"""The pause before storage is asked for changes again, after it has returned some. The changes made during the pause
+then arrive together in the next reply.
+"""
 RETRY_S = 0.2
-"""The pause after a timeout, or after an empty reply that came sooner than this. It prevents a busy loop."""
+"""The pause before storage is asked for changes again, if the last query timed out or returned nothing in less than
+this time. It prevents a busy loop.
+"""
 
 
 class EventRing:

@@ -21,9 +21,13 @@ from vaultdb.kv.store import EVENT_REVISION
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 CHUNK_BYTES = 64 * limits.KIB
-"""The size of a chunk passed to a connection. A client must read one and a half chunks within its write timeout."""
+"""The size of the chunks in which a watch's events are written to its connection. To avoid the write timeout, a client
+must read 1.5 times this many bytes within that timeout.
+"""
 LENT_S = 30
-"""How long a client may take to read a large change while other watches are waiting for its memory."""
+"""How long a client may take to read a large change while other watches are waiting for the memory that the encoded
+change occupies.
+"""
 CONFLATED_BYTES = 256 * limits.KIB
 """The maximum size of the keys and values that are merged into one change for a watch with `conflate`. Further keys go
 into the next change.
@@ -136,7 +140,9 @@ class WatchStream:
         self._waiter: asyncio.Future[None] | None = None
         self._behind_since_ns = 0
         self._borrowed: MatchedChange | None = None
-        """The large change whose body is being sent, if any. Its head has already been sent."""
+        """The large change that is being sent in chunks, or None. The start of its event, with the revision, has
+        already been sent.
+        """
         self._waits_for_memory = False
         """Whether the watch is waiting for memory to encode a large change."""
         self._closed = False
@@ -213,8 +219,9 @@ class WatchStream:
     # While the watch is synced.
 
     def _is_synced(self) -> bool:
-        """Return whether the watch is up to date, so that it can take changes from its shared channel. If its next
-        change has already left the ring buffer, unsubscribe it and return False.
+        """Return whether the watch is up to date, so that it can take changes from the queue that it shares with other
+        watches of its range. If its next change has already left the buffer of recent events, unsubscribe the watch and
+        return False.
         """
         channel = self._channel
         if channel is None:
@@ -288,8 +295,9 @@ class WatchStream:
     # Encoding.
 
     def _encode(self, matched: Iterable[MatchedChange]) -> tuple[bytes | None, int]:
-        """Encode some of the changes, and advance `position` and `previous`. Returns the bytes and the number of
-        changes consumed. For a large change only the head is returned, and the change is left in `_borrowed`.
+        """Encode the first changes in `matched`, and advance `position` and `previous`. Returns the bytes and the
+        number of changes consumed. For a large change only the start of its event is returned, and the change is stored
+        in `_borrowed` so that its keys and values can follow in chunks.
         """
         self._waits_for_memory = False
         return self._encode_conflated(matched) if self._conflates else self._encode_each(matched)
@@ -333,7 +341,9 @@ class WatchStream:
         return text, 0 if text is None else taken
 
     def _encode_change(self, change: MatchedChange, from_revision: int | None = None) -> bytes | None:
-        """Encode one change, or only the head of a large one. Returns None if a large change has to wait for memory."""
+        """Encode one change as an event. If the change is large, encode only the start of the event, without the keys
+        and values. Returns None if a large change has to wait for memory.
+        """
         encoded, revision = self._hub.encoded, change.revision
         head = self._encoder.change_head(revision, self.previous, from_revision, change.parts)
         if not change.is_large:

@@ -46,8 +46,8 @@ class HistoryPlan(NamedTuple):
 
     spec: HistorySpec
     read: HttpReadPlan | None = None
-    """If an earlier value of one key is read, the same request parsed as an ordinary read, which determines the
-    response's format. None for /history and /diff.
+    """For a request that reads an earlier value of one key, this is the same request parsed as an ordinary read. It
+    determines the format of the response. It is None for /history and /diff.
     """
     kind: RequestKind = RequestKind.READ
     body_bytes_max: int = 0

@@ -21,7 +21,9 @@ from vaultdb.wire import ipc
 
 NDJSON = b"application/x-ndjson"
 CHUNK_BYTES = 64 * limits.KIB
-"""The size of a chunk of a streamed scan. A client must read one and a half chunks within its write timeout."""
+"""The size of the chunks in which a streamed scan is sent. To avoid the write timeout, a client must read 1.5 times
+this many bytes within that timeout.
+"""
 
 
 SCAN_PARAMETERS: Parameters = {
@@ -108,7 +110,9 @@ async def respond(node: Node, plan: ScanPlan) -> HttpResponse | ResponseStream:
 
 
 class _NdjsonEncoder:
-    """The `ScanEncoder` for HTTP: one line of JSON for the revision, for each row, and for the end."""
+    """Encodes a streamed scan as NDJSON: a first line with the revision, one line for each key, and a last line with
+    the number of keys or an error.
+    """
 
     def begin(self, revision: int) -> bytes:
         return b'{"revision":%d}\n' % revision

@@ -36,7 +36,7 @@ def author_members(by: Author | None) -> str:
 
 
 def rows(found: Iterable[Row]) -> list[str]:
-    """Encode each row as a JSON object with the key, the value if there is one, and the revision."""
+    """Encode each (key, value, revision) tuple as a JSON object. The value is left out if it is None."""
     lines = []
     for key, value, revision in found:
         try:  # `member` is inlined, because this runs for every key of a scan

@@ -19,7 +19,9 @@ def new() -> bytes:
 
 
 def of(headers: Headers) -> bytes:
-    """Return the client's request id, a random one if that is invalid, or b"" if the client sent none."""
+    """Return the X-Request-Id that the client sent, or b"" if it sent none. An invalid id is replaced by a random
+    id.
+    """
     given = headers.get(HEADER)
     if given is None:
         return b""

@@ -24,8 +24,8 @@ JSON = "application/json"
 RAW = "application/octet-stream"
 
 PUBLIC, ANY_TOKEN, KEYS, WRITE = "public", "any token", "keys", "write"
-"""The access levels of routes, besides the cluster rights in auth/rights.py. PUBLIC needs no token, ANY_TOKEN any valid
-one, KEYS access to every key in the request, and WRITE write access to at least one key.
+"""The access levels of routes, besides the cluster rights in auth/rights.py. PUBLIC needs no token, and ANY_TOKEN needs
+a valid token. KEYS needs access to every key in the request, and WRITE needs write access to at least one key.
 """
 
 

@@ -55,8 +55,8 @@ def nullable(schema: Schema) -> Schema:
 
 
 def record(fields: Mapping[str, Schema]) -> Schema:
-    """An object in a response. A name that ends in `?` is optional. Other fields are not forbidden, so that a generated
-    client also works with later releases.
+    """Return the schema of a JSON object in a response. A field whose name ends in `?` is optional. Fields that are not
+    listed are allowed, so that a generated client also works with later releases.
     """
     return {
         "type": "object",
@@ -66,7 +66,9 @@ def record(fields: Mapping[str, Schema]) -> Schema:
 
 
 def closed(fields: Mapping[str, Schema]) -> Schema:
-    """Like `record`, for an object in a request: the server refuses other fields."""
+    """Return the schema of a JSON object in a request, which may have only the listed fields. A field whose name ends
+    in `?` is optional.
+    """
     return record(fields) | {"additionalProperties": False}
 
 

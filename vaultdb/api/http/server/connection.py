@@ -64,13 +64,13 @@ class HttpConnection(asyncio.Protocol):
         self._has_arrival_deadline = False
         """Whether the deadline for the head or body that is arriving has been set."""
         self._message_bytes = 0
-        """The number of bytes received since the last complete request. It is too low if one piece contained both the
-        end of a request and the start of the next.
+        """The number of bytes received since the last complete request. The count is too low if the parser was fed the
+        end of one request and the start of the next in a single call.
         """
         self._body = bytearray()
         self._charged_bytes = 0
-        """The bytes of a partly received body that this connection has added to the server's total,
-        `unfinished_bytes`.
+        """The number of bytes of a partly received body that this connection has added to `unfinished_bytes`, the
+        server's total for all connections.
         """
         self._writable: asyncio.Future[None] | None = None
         """While writing is paused, a future that is resolved when it resumes. Otherwise None."""
@@ -394,8 +394,8 @@ class HttpConnection(asyncio.Protocol):
         self._finish_request(is_last=is_last)
 
     def _is_last(self, request: HttpRequest) -> bool:
-        """Return whether the connection closes after the response to `request`. A stopping server closes it after the
-        newest request.
+        """Return whether the connection closes after the response to `request`. While the server is stopping, the
+        connection closes once the last request received has been answered.
         """
         if not request.keep_alive or not request.is_complete:
             return True

@@ -60,8 +60,8 @@ class HttpRequest:
     planned: Any = None
     """The handler's parsed form of the request, kept while the body is still arriving. Otherwise None."""
     cached: tuple[bytes, CachedPlan] | None = None
-    """If the request differs from an earlier one only in its key and value: its key, and the cached parse result.
-    Otherwise None.
+    """The request's key and the cached parse result of an earlier request, if the two requests differ only in key and
+    value. Otherwise None.
     """
     data = b""
     """The raw request, if it arrived alone and in one piece. Only then can it be added to the request cache."""

@@ -24,8 +24,8 @@ _ENTRIES_MAX = 1024
 _HEAD_BYTES_MAX = 4 * limits.KIB
 _KEY = rb'([!"$&->@-~]{1,%d}' % limits.KEY_BYTES_MAX
 _REQUEST_START = re.compile(rb"((?:GET|PUT|DELETE) /key/)" + _KEY + rb")")
-"""Matches the method and path prefix, and a key without percent-encoding. The remainder of an overlong or encoded key
-never matches a cached entry.
+"""Matches the start of a GET, PUT or DELETE of /key/<key>. It captures the method with the path prefix, and the key. A
+key that is too long or percent-encoded is matched only in part, so such a request is never found in the cache.
 """
 _POST_START = re.compile(rb"(POST /(?:key(?!/increment )|txn))(?:/" + _KEY + rb"?)(?=/increment ))?")
 """Matches the start of a POST to /key, /txn or /key/<key>/increment. It captures the method and path prefix, and the
@@ -54,8 +54,8 @@ class RequestCache:
         self._plans: dict[tuple[bytes, bytes], CachedPlan] = {}
 
     def find(self, data: bytes) -> tuple[bytes, CachedPlan, bytes] | None:
-        """If `data` is exactly one request, and one like it has been cached, return its key, the cached parse result
-        and its body. Otherwise return None.
+        """Look up the raw request `data` in the cache. If it is exactly one request, and differs from a cached request
+        only in key and value, return its key, the cached parse result and its body. Otherwise return None.
         """
         begin = _REQUEST_START.match(data) or _POST_START.match(data)
         if begin is None:

@@ -36,7 +36,9 @@ def _hash(buffer: TxnBuffer, key: bytes) -> RedisHash:
 
 
 def _fields(buffer: TxnBuffer, key: bytes) -> Fields:
-    """Return the fields of the key's hash. Later commands on the buffer change them in place. Raises CommandError."""
+    """Return the fields of the hash at `key`. The dict is not a copy, so later commands of the same transaction change
+    it. Raises CommandError if the value is not a hash.
+    """
     return _hash(buffer, key).fields
 
 

@@ -182,8 +182,8 @@ def _time(_: RedisSession, __: Arguments) -> Reply:
 
 
 def _wait(session: RedisSession, arguments: Arguments) -> Reply:
-    """WAIT. Return at once the number of followers that are certain to have every acknowledged write: with the leader
-    they are a majority.
+    """Execute WAIT, which returns at once. The reply is the number of followers that form a majority together with the
+    leader, because that many are certain to have every acknowledged write.
     """
     parse_integer(arguments[0])
     if parse_integer(arguments[1], "ERR timeout is not an integer or out of range") < 0:

@@ -90,7 +90,9 @@ def _plan_set(arguments: Arguments, command: str = "set") -> WritePlan | None:
 
 
 def _previous_value(result: WriteResult) -> Reply:
-    """Return the key's previous value, which the first operation of either branch has read."""
+    """Return the key's previous value from the result of a transaction whose first operation read the key, or None if
+    the key did not exist.
+    """
     found = result.op_results[0]
     return None if found is None else found[VALUE_FIELD]
 

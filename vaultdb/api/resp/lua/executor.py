@@ -107,8 +107,8 @@ class _RunningJob:
         self._request_data = request_data
         self._found = dict(job.found)
         self.keys_read: dict[bytes, None] = {}
-        """The keys that the job has read, in order. They are recorded only in a trial run that finds out which keys it
-        uses.
+        """The keys that the job has read, in order. They are recorded only during a trial run, whose purpose is to find
+        out which keys the job's scripts use.
         """
         self.buffer = TxnBuffer(self._found, job.wall_ms, job.log_ms, job.commands_version)
         self._subscribers = dict(job.subscribers or {})
@@ -117,8 +117,8 @@ class _RunningJob:
         self.protocol = job.protocol
         self.is_read_only = False
         self.missing = _MISSING_TIME
-        """The data whose absence has aborted the job. The default is the cluster's time, because LogTimeNeeded aborts a
-        job without setting this.
+        """The data that the job lacked when it was aborted. It defaults to the cluster's clock time, because a job that
+        lacks the time is aborted by LogTimeNeeded without setting this attribute.
         """
         self._listed = dict(job.listed)
         self._seed = job.seed
@@ -197,8 +197,9 @@ class _RunningJob:
         return self._subscribers[channel]
 
     def _fetch(self, missing: MissingData) -> None:
-        """Get data that the job lacks from the api process, if this is a trial run that finds out which keys it uses.
-        In an ordinary run, or if the data cannot be fetched, record what is missing and raise ScriptAborted.
+        """Handle data that the job needs but was not given. In a trial run, which only finds out the keys that a script
+        uses, request the data from the api process. In an ordinary run, or if the request yields nothing, record what
+        is missing and raise ScriptAborted.
         """
         more = None if self._request_data is None else self._request_data(missing)
         if more is None or not (more.found or more.listed or more.subscribers):

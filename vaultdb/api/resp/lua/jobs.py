@@ -29,16 +29,18 @@ class ScriptJob(NamedTuple):
     seed: int
     """The seed for the scripts' random numbers. It is below 2^31."""
     commands_version: int
-    """The version of the commands that the cluster uses."""
+    """The version of the state machine's command format that the cluster uses."""
     subscribers: Mapping[bytes, int] | None = None
     """The number of subscribers of each channel that a script has published on. None if this node has no subscribers on
     any channel.
     """
     rights: tuple[Sequence[bytes], Sequence[bytes]] | None = None
-    """The prefixes that the token may read and write, for `redis.acl_check_cmd` only: the api process enforces them."""
+    """The key prefixes that the client's token may read and write. They are used only to answer `redis.acl_check_cmd`;
+    the api process enforces the rights.
+    """
     explores: bool = False
-    """Whether the job runs only to find out which keys it uses. It then waits after each MissingData until the next job
-    brings that data, and ends with ExploredKeys.
+    """Whether this is a trial run that only finds out which keys the job uses. Such a run does not abort when it lacks
+    data: it sends MissingData, and waits for a message with that data. Its final outcome is ExploredKeys.
     """
 
 
@@ -46,7 +48,9 @@ class JobDone(NamedTuple):
     """The job ran to its end. Its changes have not been committed yet."""
 
     replies: list[Any]
-    """One reply for each request. Those from the script process are already encoded."""
+    """One reply for each request of the job. If the job ran in the script process, the replies are already encoded in
+    RESP.
+    """
     command: commands.Txn | None
     """The command that commits the changes, or None if there are none."""
 

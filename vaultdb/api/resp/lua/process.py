@@ -39,7 +39,9 @@ _STUCK_S = 10 * _CPU_S
 value from Python.
 """
 _TIMER_REUSE_NS = NS_PER_MS
-"""Jobs that begin within this time share their timers, since setting these takes longer than some scripts."""
+"""A job that begins within this time after the time limit timers were set reuses them, because setting the timers takes
+longer than running some scripts.
+"""
 _RECURSION_MAX = 10_000
 """The recursion limit, which suffices for the deepest documents that cjson accepts."""
 

@@ -187,7 +187,9 @@ class _RunnerSlot:
         self._number = number
         self._connection: _RunnerConnection | None = None
         self._pending: deque[tuple[bytes, _JobBatch, int]] = deque()
-        """The packed jobs without an outcome, in execution order, each with its batch and its index there."""
+        """The serialized jobs that have no outcome yet, in execution order. Each comes with the batch in which it was
+        submitted, and its index in that batch.
+        """
         self._outcomes_received = 0
         """The number of outcomes received from the current runner."""
         self._restarting: asyncio.Task[None] | None = None
@@ -218,8 +220,8 @@ class _RunnerSlot:
             self._connection.transport.abort()
 
     async def _restart(self) -> None:
-        """Start a new runner and send it all pending jobs. If it cannot be started, they fail, and the next job tries
-        again.
+        """Start a new process that runs scripts, and send it all pending jobs. If the process cannot be started, the
+        pending jobs fail, and the next job to be submitted triggers another start.
         """
         try:
             runner_exit, ours = await self._fork_server.fork(self._number)

@@ -139,7 +139,10 @@ class LuaSandbox:
         return EncodedReply(b"-%b\r\n" % b"".join(map(one_line, (message, *suffixes))))
 
     def _host(self, name: bytes, *arguments: Any) -> bool | None:
-        """The function that server.lua calls. It never raises, because an exception is a Python object too."""
+        """Call the Python function `name` on behalf of the Lua library server.lua. Return True on success, False on an
+        error, and None if the script must abort. This never raises, because an exception would expose a Python object
+        to the script.
+        """
         if self._is_aborted:
             return None
         try:

@@ -123,8 +123,8 @@ class ScriptStore:
         return ([(name, size) for name, size in unpack(found.value)] if found.value else []), found.value_revision
 
     async def _update_index(self, revision: int, operations: list[commands.Op]) -> bool:
-        """Execute the operations if the index still has this revision, and return whether it did. The command is built
-        by hand, because commands.txn refuses internal keys.
+        """Execute `operations` if the key that lists all stored scripts still has this revision, and return whether
+        they were executed. The command is built by hand, because commands.txn refuses internal keys.
         """
         unchanged = commands.Compare(_INDEX_KEY, commands.REVISION, commands.EQUAL, revision)
         result = await write(self._node, commands.unchecked_txn([unchanged], operations, []))

@@ -108,8 +108,9 @@ class Subscriber:
         return found
 
     def notification_matches(self, prefixes: Sequence[bytes], name: bytes) -> list[_Match]:
-        """Like `matches`, for a notification that has a channel in each database. All databases have the same keys, so
-        a pattern that matches several of the channels gets it once, preferably on that of the selected database.
+        """Return the subscriptions that match a keyspace notification, which is published on one channel for each
+        database. A pattern that matches several of these channels receives the notification only once, preferably on
+        the channel of the selected database.
         """
         found: dict[tuple[bytes, ...], _Match] = {}
         for prefix in dict.fromkeys([prefixes[self._database], *prefixes]):
@@ -149,8 +150,8 @@ class PubSubBroker:
         self._notification_subscribers: list[Subscriber] | None = None
         """A cache of the subscribers to keyspace notifications, or None if it must be rebuilt."""
         self.pending_subscriptions: set[asyncio.Future[int]] = set()
-        """Subscriptions that are still waiting for their start revision. Writes that reach this port after them wait
-        too.
+        """The subscriptions that are still waiting to learn the revision at which they start. Later writes from this
+        node's Redis clients wait for them, so that the new subscribers see those writes.
         """
         self.on_change: Callable[[], None] = lambda: None
         """Called when subscriptions have changed."""

@@ -96,15 +96,17 @@ class SubscriberCounts:
         self._task = None
 
     def _local_counts(self) -> dict[int, bytes]:
-        """Return the packed subscriber counts of this node, by group."""
+        """Return this node's subscriber counts, encoded as msgpack, for each of the groups into which channel names are
+        hashed.
+        """
         groups: defaultdict[int, dict[bytes, int]] = defaultdict(dict)
         for channel, count in sorted(self._broker.channels().items()):
             groups[_group_of(channel)][channel] = count
         return {group: pack(counts) for group, counts in groups.items()}
 
     def _command(self, group: int, counts: bytes | None) -> commands.Command:
-        """Return the command that stores a group's counts, or deletes them if there are none. It is built by hand,
-        because the functions of `commands` refuse internal keys.
+        """Return the command that stores the subscriber counts for one group of channels, or deletes them if `counts`
+        is None. The command is built by hand, because the functions of `commands` refuse internal keys.
         """
         key = _key(group, self._name)
         return (commands.DELETE, [key]) if counts is None else (commands.PUT, [key, counts], _TTL_MS, 0)

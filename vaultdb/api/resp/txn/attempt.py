@@ -33,7 +33,9 @@ class RedisTxn(NamedTuple):
     level: ConsistencyLevel
     protocol: int
     idempotency_key: IdempotencyKey | None = None
-    """If set, the transaction has one call, and is executed only once, however often it is sent."""
+    """If set, the transaction consists of a single command, and is executed only once, however often the client sends
+    it.
+    """
     rights: Rights | None = None
     """The rights of the client's token. `node` enforces them."""
 
@@ -92,10 +94,12 @@ class TxnAttempt:
         """The results of KEYS that scripts have asked for, by pattern."""
         self.subscribers: dict[bytes, int] = {}
         self.runs = 0
-        """The number of reruns in this attempt that missing data has caused."""
+        """How often the commands have been run again within this attempt because they needed data that had not been
+        fetched.
+        """
         self.replies: list[Reply] | None = None
-        """The replies of an attempt that changed nothing. They are held until a fresh read confirms the values that it
-        used.
+        """The replies of an attempt that read possibly stale values and changed nothing, or None. They are sent only
+        after a fresh read has shown that those values are still up to date.
         """
 
     def job(self, *, has_subscribers: bool) -> ScriptJob:
@@ -143,20 +147,22 @@ def validation_command(attempt: TxnAttempt) -> commands.Txn:
 
 
 def attempt_key(idempotency_key: IdempotencyKey, number: int) -> IdempotencyKey:
-    """Return the idempotency key of one attempt. Each needs its own, because the result of a conflicting attempt is
-    remembered too.
+    """Return the idempotency key for the attempt with this number. Each attempt needs its own key, because the state
+    machine also remembers the result of an attempt that failed with a conflict.
     """
     return idempotency_key.nth(number) if number else idempotency_key
 
 
 def with_stored_reply(command: commands.Txn, reply: bytes) -> commands.Txn:
-    """Return the transaction extended so that its result, which is remembered, contains the client's reply."""
+    """Return the transaction with extra operations that put `reply` into its result. The state machine remembers that
+    result under the idempotency key, so a retry gets the same reply.
+    """
     return command._replace(then=[*command.then, *_reply_operations(reply)])
 
 
 def refusal_command(reply: bytes) -> commands.Txn:
-    """Return a command that changes nothing and has `reply` in its result. Its idempotency key then yields this reply,
-    even to a transaction that is still in flight.
+    """Return a command that changes nothing and has the error `reply` in its result. Once it is committed under an
+    idempotency key, every write with that key gets this reply, including a write that is still in flight.
     """
     never = commands.Compare(limits.ANSWER_KEY, commands.EXISTS, commands.EQUAL, True)
     return commands.unchecked_txn([never], [], _reply_operations(reply))

@@ -77,7 +77,9 @@ class TxnBuffer:
         """Changed hashes, whose values in `_changes` are out of date. They are encoded when the value is needed."""
 
     def has_key(self, key: bytes) -> bool:
-        """Return whether the key was read or written. Any other key can only be overwritten."""
+        """Return whether the transaction has read or written the key. If not, the key's value is unknown, and the only
+        possible operation is to overwrite it.
+        """
         return key in self._found or key in self._changes
 
     def get(self, key: bytes) -> BufferedValue | None:
@@ -245,8 +247,9 @@ def state_of(found: Versioned | None) -> KeyState:
 
 
 def compare_state(key: bytes, state: KeyState, commands_version: int) -> commands.Compare:
-    """Return a comparison that holds if the key is in this state. Before version 4 of the commands, a new deadline came
-    with a new revision, so comparing the revision suffices.
+    """Return a comparison that holds if the key still has the revision, expiry time and lease in `state`. Before
+    version 4 of the command format, a new expiry time always came with a new revision, so only the revision is compared
+    in those versions.
     """
     revision = state[0]
     if commands_version < COMMANDS_WITH_AUTHORS or not revision:
@@ -262,10 +265,10 @@ def check_key_and_value(key: bytes, value: bytes) -> None:
 
 
 def is_consistent_snapshot(parts: Sequence[ReadValues]) -> bool:
-    """Return whether values that were read in several parts all existed at one instant, that of the earliest part.
+    """Return whether the values from several separate reads all existed at the revision of the earliest read.
 
-    A value that was written no later than that instant existed then. For a key that is missing in a later part, this
-    cannot be known.
+    A value from a later read existed then if it was written no later than that revision. If a later read found a key
+    missing, the key's earlier state is unknown, and the result is False.
     """
     earliest = min((part.revision for part in parts), default=0)
     return all(

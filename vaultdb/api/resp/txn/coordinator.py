@@ -66,8 +66,8 @@ class TxnCoordinator:
         self.script_process = script_process
         self._executor = OptimisticExecutor(broker, script_store, script_process)
         self._waiting: dict[Any, _Waiting] = {}
-        """The transactions that wait behind one in flight, by the node, keys and protocol version that they share with
-        it.
+        """The transactions that wait for a transaction in flight on the same keys. They are grouped by the `Node`
+        object that enforces the client's rights, the set of keys, and the RESP version.
         """
 
     def begin(
@@ -95,7 +95,9 @@ class TxnCoordinator:
             waiting.append((transaction, callback))
 
     def _begin_waiting(self, queue_key: Any, callback: TxnCallback, outcome: TxnResult | Exception) -> None:
-        """Finish the transaction in flight, and begin those that waited behind it as one merged transaction."""
+        """Handle the outcome of a transaction. The transactions that waited for it because they use the same keys are
+        merged into a single transaction and started, and then `callback` gets the outcome.
+        """
         waiting = self._waiting[queue_key]
         if waiting:
             merged, self._waiting[queue_key] = waiting[:_MERGED_MAX], waiting[_MERGED_MAX:]
@@ -108,8 +110,8 @@ class TxnCoordinator:
         callback(outcome)
 
     def _split_outcome(self, merged: _Waiting, outcome: TxnResult | Exception) -> None:
-        """Give each merged transaction its replies. If the merged one was rejected, nothing was done, and each is
-        retried alone.
+        """Distribute the replies of a merged transaction to the transactions that it was made of. If the merged
+        transaction was rejected, it changed nothing, and its parts are retried one by one.
         """
         if isinstance(outcome, TxnResult):
             rest = iter(outcome.replies or ())
@@ -149,8 +151,8 @@ class TxnCoordinator:
         return [next(rest) if call.after is None else reply_or_error(call.after) for call in calls]
 
     async def _prepare(self, node: Node, call: CommandCall) -> CommandCall:
-        """Resolve the source of a script, or execute SCRIPT. An unknown or invalid script fails only its own
-        command.
+        """Do the work that a command in MULTI needs before the transaction starts: look up or store the source of a
+        script, or execute a SCRIPT command. An unknown or invalid script fails only its own command.
         """
         try:
             if call.before is None:
@@ -281,8 +283,9 @@ def _as_one_command(
 
 
 def _without_repeated_reads(parts: list[list[commands.Op]]) -> tuple[list[commands.Op], list[tuple[int, ...]]]:
-    """Concatenate the operations of all parts, leaving out reads of keys that were read before and not changed since.
-    Also return, for each part, the positions of its results.
+    """Concatenate the lists of operations in `parts`, leaving out each read of a key that was already read and has not
+    been changed since. Return the combined list and, for each of the original lists, the positions of its operations in
+    the combined list.
     """
     operations: list[commands.Op] = []
     reads: dict[bytes, int] = {}

@@ -59,12 +59,14 @@ _BACKOFF_DOUBLINGS_MAX = 5
 _MERGED_MAX = 64
 """The maximum number of transactions that commit with one command."""
 _RUNS_PER_EXPLORATION = 5
-"""Every this many runs of a script that keeps missing keys, a trial run fetches keys on demand to find them all.
-Ordinary runs share their messages with other transactions, so they are cheaper for scripts that miss only a few keys.
+"""A script that keeps needing keys that were not read for it gets a trial run after every this many ordinary runs. A
+trial run fetches keys on demand, and so finds all of them. Ordinary runs share their messages with other transactions,
+so they are cheaper for scripts that lack only a few keys.
 """
 _RUNS_BEFORE_WAITING = 20
-"""Only one script at a time can have a trial run that finds all its keys. The others continue with ordinary runs, and
-queue for a trial run only after this many.
+"""The number of ordinary runs after which a script queues for a trial run, which finds all the keys that it uses. Only
+one trial run can be in progress at a time, and below this number a script continues with ordinary runs instead of
+waiting.
 """
 _TOO_LARGE = f"ERR the keys have over {limits.REDIS_ANSWER_BYTES_MAX} bytes together; take fewer"
 
@@ -93,7 +95,9 @@ class OptimisticExecutor:
         self._merged_max = _MERGED_MAX
         """The current limit of transactions per commit command. It shrinks while conflicts are frequent."""
         self._explorations = 0
-        """The number of scripts whose trial run, which finds all their keys, is running or waiting."""
+        """The number of scripts that are in a trial run or waiting for one. A trial run finds all the keys that a
+        script uses.
+        """
         self._tasks: set[asyncio.Task[None]] = set()
 
     def begin(self, transaction: RedisTxn, callback: TxnCallback) -> None:
@@ -188,7 +192,9 @@ class OptimisticExecutor:
             self._commits.append(_PendingCommit(attempt, outcome.replies, validation_command(attempt)))
 
     def _propose_commits(self) -> None:
-        """Propose all pending commits. First attempts whose keys are disjoint are merged into one command."""
+        """Propose all pending commits. Transactions that have had no conflict so far, and have no keys in common, are
+        merged into one command.
+        """
         commits, self._commits = self._commits, []
         merged: list[_PendingCommit] = []
         keys: set[bytes] = set()
@@ -324,7 +330,9 @@ class OptimisticExecutor:
             self._explorations -= explores
 
     async def _resolve_missing(self, attempt: TxnAttempt, missing: MissingData) -> list[bytes]:
-        """List the missing patterns, count the missing subscribers, and return the additional keys to read."""
+        """Fetch the results of KEYS and the subscriber counts that a script lacked, and return the additional keys that
+        must be read for it.
+        """
         keys = _with_read_ahead(attempt, missing.keys)
         if len(attempt.found) + len(keys) + len(attempt.listed) > limits.COMMAND_OPERATIONS_MAX:
             raise CommandError(f"ERR the script uses over {limits.COMMAND_OPERATIONS_MAX} keys")
@@ -334,7 +342,9 @@ class OptimisticExecutor:
         return keys
 
     async def _explore(self, attempt: TxnAttempt) -> None:
-        """Find all keys that the scripts read. Stale reads suffice, because the next round reads the keys again."""
+        """Find all keys that the attempt's scripts read, by a trial run that fetches keys on demand. Stale reads
+        suffice, because the keys are read again before the scripts run for real.
+        """
         job = self._job(attempt)
         remaining_bytes = limits.REDIS_ANSWER_BYTES_MAX
 
@@ -356,10 +366,10 @@ class OptimisticExecutor:
 
 
 def _with_read_ahead(attempt: TxnAttempt, missing: Sequence[bytes]) -> list[bytes]:
-    """Return the missing keys of a script, plus keys to read ahead.
+    """Return the keys that a script lacks, plus further keys that it will probably need.
 
-    A script that took a key from the result of KEYS will probably want the following ones too, so as many of these are
-    added as it has read so far.
+    If the first missing key came from a result of KEYS, the keys that follow it in that result are added, up to as many
+    as the script has read so far.
     """
     count = len(attempt.found) + len(missing)
     count_max = min(count, limits.COMMAND_OPERATIONS_MAX - count - len(attempt.listed))
