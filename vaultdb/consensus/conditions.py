@@ -43,7 +43,7 @@ class LoggedCondition:
     def report(self, holds: bool, now_ns: int, subject: Hashable = None, **fields: Any) -> None:
         """Record whether the condition holds for `subject`, such as a peer, and log it if it has begun or ended.
 
-        `fields` are added to the log line. Those of the line for the beginning are repeated in the line for the end.
+        `fields` are added to the log line. The fields logged at the beginning are logged again at the end.
         """
         if not holds:
             self._end(subject, now_ns, fields)
@@ -59,7 +59,10 @@ class LoggedCondition:
             getattr(self._logger, self._level)(self._begin_message, **fields)
 
     def expire(self, now_ns: int, after_ns: int) -> None:
-        """End the condition for subjects that have not been reported for `after_ns`, as of their last report."""
+        """End the condition for subjects that have not been reported for `after_ns`.
+
+        The logged duration runs up to the subject's last report.
+        """
         for subject, occurrence in list(self._occurrences.items()):
             if now_ns - occurrence.reported_ns >= after_ns:
                 self._end(subject, occurrence.reported_ns, {})

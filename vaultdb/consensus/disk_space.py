@@ -37,8 +37,10 @@ from vaultdb.runtime.clock import NS_PER_MS
 _INTERVAL_NS = 100 * NS_PER_MS
 _REPORT_INTERVAL_NS = 1_000 * NS_PER_MS
 _BEHIND_AFTER_NS = 1_000 * NS_PER_MS
-"""A node counts as behind once it has dropped entries for this long. Entries that were dropped once may be accepted
-when they are resent, because only then does the node know whose disks are full.
+"""A node counts as behind once its full disk has made it drop the leader's entries for this long.
+
+A single drop is not enough: the entries may be accepted when they are resent, because by then the node knows which
+other disks are full.
 """
 
 
@@ -60,7 +62,7 @@ class DiskSpaceMonitor:
         This allowance applies only while full disks keep the whole cluster from taking writes.
         """
         self._is_dropping = False
-        """Whether some entries of the last append were dropped."""
+        """Whether some entries of the last Append message were dropped for lack of disk space."""
         self._dropping_since_ns: int | None = None
         self._now_ns = 0
         self.free_bytes = disk.free_bytes()

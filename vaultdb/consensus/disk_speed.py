@@ -39,8 +39,9 @@ class DiskSpeedMonitor:
         self._has_new_sample = False
         self._synced_ns = self._next_ns = 0
         self._transition_since: tuple[int, int] | None = None
-        """Since when the measurements have disagreed with `is_slow`, as (monotonic ns, wall-clock ms), or None if they
-        agree.
+        """The time since which the measurements have contradicted `is_slow`, as (monotonic ns, wall-clock ms).
+
+        It is None while they agree with `is_slow`.
         """
         self._slow_condition = LoggedCondition("the disk is slow", "the disk is quick again")
         self.typical_ms = 0.0

@@ -129,8 +129,8 @@ class FrameDispatcher:
     def _on_notice(self, sender: Sender, notice: Notice, now_ns: int) -> None:
         """Handle a NOTICE, with which a peer says why it ignores this node.
 
-        If the peer considers this program too old, it has missed the announcement of the supported versions, which is
-        then sent again.
+        A peer that considers this program too old has missed this node's announcement of the format versions that it
+        supports, so the announcement is sent again.
         """
         if notice.reason == ExclusionReason.TOO_OLD:
             self._peers.send(sender.src, version_announcement(self._admission.in_use))

@@ -56,8 +56,9 @@ from vaultdb.wire import ipc
 
 _EXPIRY_INTERVAL_NS = 50 * NS_PER_MS
 _COMMIT_NOTICE_DELAY_NS = 5 * NS_PER_MS
-"""The longest delay before a follower without waiting writers learns of a commit. The next append often comes
-sooner.
+"""The longest delay before a follower is told of a commit, if none of its clients is waiting for that commit.
+
+The next append often tells it sooner.
 """
 
 
@@ -264,8 +265,9 @@ class Driver:
         self._dispatcher.dispatch(frame, now_ns)
 
     def on_connection(self, peer: NodeId, *, connected: bool) -> None:
-        """Handle a new or broken connection. Messages may be lost in both cases, so replication restarts with a
-        probe.
+        """Handle a new or broken connection to `peer`.
+
+        Messages may be lost in both cases, so a leader checks again how much of the log the peer has.
         """
         self._logger.info("peer connected" if connected else "peer disconnected", peer=peer)
         self._raft.peer_unreachable(peer)
@@ -327,9 +329,9 @@ class Driver:
     def advance_ticks(self, ticks: int) -> None:
         """Advance the Raft core's time by `ticks`.
 
-        The ticks must be counted after the pending messages from peers were received, or this node's part in the
-        leader's lease could end too early. A node that the cluster has excluded must not campaign, so its time does not
-        advance.
+        The ticks must be counted after the pending messages from peers were received. Otherwise a lease that this node
+        grants the leader could end too early. A node that the cluster has excluded must not campaign, so its time does
+        not advance.
         """
         if self._admission.is_silenced:
             return
@@ -400,8 +402,9 @@ class Driver:
         self._apply_pacer.pump(self._commit_index, self._raft.entries, boot_ns)
 
     def _publish_lease(self) -> None:
-        """Publish the leader's lease to the api. This must happen before a commit is announced or leadership is handed
-        over.
+        """Publish the leader's lease to the api process, which uses it to answer reads.
+
+        This must happen before a commit is announced or leadership is handed over.
         """
         if self._lease is not None:
             until_us = 0 if self._admission.is_silenced else self._raft.lease_until_us
@@ -591,10 +594,10 @@ class Driver:
         return False
 
     def _propose(self, boot_ns: int) -> bool:
-        """Append the waiting proposals to the log. If there are none, append an empty entry if one is needed to expire
-        keys.
+        """Append the waiting proposals to the log.
 
-        Return False only if the Raft core refuses that empty entry.
+        If none are waiting but keys are due to expire, append an empty entry, whose timestamp expires them. Return
+        False only if the Raft core refuses that empty entry.
         """
         # If this node has only just been elected, the clock has not yet seen the entries that it got as a follower.
         if self._term_start[0] != self._raft.term:
@@ -634,7 +637,7 @@ class Driver:
     def _log_time_ms(self, now_ns: int) -> int | None:
         """Return the timestamp that this node would put in a new entry, or None if that is not known yet.
 
-        This is the clock by which keys expire. It is never ahead of the leader's.
+        Keys expire by these timestamps. The result is never ahead of the leader's timestamp.
         """
         if not self._log_time.is_known:
             return None

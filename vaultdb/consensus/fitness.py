@@ -22,14 +22,20 @@ from vaultdb.raft.state import Role
 from vaultdb.runtime.clock import NS_PER_S
 
 REPORT = "report"
-"""The `operation` of an ADMIN item that carries a fitness report. Older leaders refuse it, which is harmless."""
+"""The `operation` of the ADMIN message in which a follower reports how fit it is to lead.
+
+Leaders of older releases refuse it, which is harmless.
+"""
 STARTS_MANY = 5
 """A node that was started this often in the last hour is unfit to lead.
 
 It hands over leadership to a peer that was started at most half as often.
 """
 _SLOW_FRACTION = 1 / 3
-"""A round trip longer than this fraction of the minimum election timeout puts the leader at risk."""
+"""A link counts as slow if its round trip takes at least this fraction of the minimum election timeout.
+
+Such a delay can cause needless elections.
+"""
 _INTERVAL_NS = NS_PER_S
 _VALID_NS = 5 * NS_PER_S
 
@@ -52,7 +58,7 @@ class Unfitness(NamedTuple):
 
     reason: str
     starts_max: int
-    """The most starts in the last hour that a peer may have had to count as a better leader than this node."""
+    """A peer can replace this node as the leader only if it was started at most this often in the last hour."""
 
 
 class LeaderFitness:

@@ -32,7 +32,7 @@ SPEEDUP_MIN = 3
 """A successor's disk must be faster by this factor, so that leadership does not move if all disks are slow."""
 PAUSE_NS = 30 * NS_PER_S
 HOURLY_MAX = 6
-"""The most voluntary handovers per hour. PAUSE_NS is the minimum time between two of them."""
+"""The most handovers per hour by a leader that could keep leading. PAUSE_NS is the minimum time between two."""
 _HOUR_NS = 3_600 * NS_PER_S
 
 
@@ -50,7 +50,9 @@ class HandoverPolicy:
         *,
         self_healing: bool,
     ) -> None:
-        """With `self_healing`, also hand over when this node could keep leading but another would do better."""
+        """With `self_healing`, a working leader also hands over if it has a slow disk, lossy links or frequent
+        restarts.
+        """
         self._raft = raft
         self._peers = peers
         self._append_latencies = append_latencies
@@ -59,14 +61,19 @@ class HandoverPolicy:
         self._fitness = fitness
         self._self_healing = self_healing
         self._voluntary_ns: deque[int] = deque(maxlen=HOURLY_MAX)
-        """The times of the most recent voluntary handovers."""
+        """The times of the latest handovers for a slow disk, lossy links or frequent restarts, which are
+        rate-limited.
+        """
         self._next_ns = self._next_full_ns = 0
         self._stop_by_ns: int | None = None
         self._refusal = ""
         self._logger = logger("consensus")
 
     def update(self, now_ns: int) -> None:
-        """Hand over if this node is a leader that is unfit or has a slow or stalled disk, and a better voter exists."""
+        """Hand over leadership if this node has a slow or stalled disk, lossy links or frequent restarts.
+
+        Nothing happens unless another voter does better in that respect.
+        """
         disk, unfitness = self._disk_speed, self._fitness.unfitness
         is_slow = disk.is_slow and disk.typical_ms >= SLOW_MS  # not while the disk is already recovering
         if self._raft.role is not Role.LEADER or not (is_slow or unfitness):
@@ -88,8 +95,9 @@ class HandoverPolicy:
                 self._transfer_to_better(now_ns, unfitness.reason, lambda peer: self._fitness.is_fitter(peer, now_ns))
 
     def disk_full(self, now_ns: int) -> None:
-        """Hand over to the best voter that has disk space, if any. Call this in every iteration while the disk is
-        full.
+        """Hand over leadership to an up-to-date voter that has disk space, if there is one.
+
+        Call this in every iteration of the event loop while the disk is full.
         """
         if self._raft.transferring != NOBODY:
             self._next_full_ns = now_ns + _FULL_RETRY_NS
@@ -100,9 +108,10 @@ class HandoverPolicy:
             self._try_transfer(now_ns, "the disk of this node is full", successor)
 
     def may_stop(self, now_ns: int) -> bool:
-        """Return whether the node may exit now. Call this in every iteration once the node has been asked to stop.
+        """Return whether the node may exit now. If it is the leader, start handing over leadership first.
 
-        A former leader waits until it hears from its successor, because the election may need its vote.
+        Call this repeatedly once the node has been asked to stop. A former leader waits until it hears from its
+        successor, because the election may need its vote.
         """
         raft = self._raft
         leads = raft.role is Role.LEADER
@@ -137,7 +146,11 @@ class HandoverPolicy:
         return if_unknown if latency_ms is None else latency_ms <= self._disk_speed.typical_ms / SPEEDUP_MIN
 
     def _successor(self, now_ns: int, is_suitable: Callable[[NodeId], bool] = lambda _: True) -> NodeId:
-        """Return the most up-to-date suitable voter that has disk space, preferring fast disks, or NOBODY."""
+        """Choose the next leader among the connected voters that have disk space and satisfy `is_suitable`.
+
+        Voters with a fast disk are preferred, and among them the one with the longest log. Return NOBODY if no voter
+        qualifies.
+        """
         eligible = (self._peers.connected & set(self._raft.membership.voters)) - self._disk_space.full
         candidates = []
         for peer, progress in self._raft.progress.items():

@@ -83,7 +83,7 @@ class SnapshotSending(Protocol):
         ...
 
     def storage_subscribed(self) -> None:
-        """Handle a reconnect of storage, in which requests to it and its replies may have been lost."""
+        """Handle a reconnect of the storage process. A request for a checkpoint, or its reply, may have been lost."""
         ...
 
     def transfers(self) -> list[dict[str, Any]]:
@@ -124,9 +124,9 @@ class SnapshotReceiving(Protocol):
         ...
 
     def install(self, first: int, last: int) -> bool:
-        """Ask storage to install a snapshot with an index in [first, last]. Return False if there is none.
+        """Ask storage to install a received snapshot with an index in [first, last]. Return False if there is none.
 
-        Storage then subscribes from that index.
+        Storage then asks for the log entries after the snapshot's index.
         """
         ...
 

@@ -16,8 +16,9 @@ from vaultdb.errors import IoFailed
 from vaultdb.raft.membership import NOBODY_YET
 
 _CHANGED_MAX = 2
-"""The number of segments that recovery may modify: the last one, and the one before it if the last has no header
-yet.
+"""The number of segments at the end of the log that recovery may modify.
+
+It modifies the last segment, and also the previous segment if the last has no header yet.
 """
 
 

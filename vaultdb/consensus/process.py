@@ -62,7 +62,10 @@ def run(node: NodeConfig, supervision: SupervisorLink) -> int:
 
 
 def open_log(node: NodeConfig, supervision: SupervisorLink) -> WriteAheadLog | None:
-    """Open the node's log. If it is blank, first found a cluster or wait for one. Return None if stopped meanwhile."""
+    """Open the node's log. If the log is blank, first found a cluster or wait for an existing cluster.
+
+    Return None if the process is asked to stop while it waits.
+    """
     if DataDisk(node.data_dir).free_bytes() < node.config.disk.reserve_bytes:
         free_disk_space(node.received_dir, node.checkpoints_dir)
     is_alone = not node.peers
@@ -110,8 +113,9 @@ class ConsensusProcess:
         self._ticked_ns = monotonic_ns()
 
     def _open_sockets(self, node: NodeConfig, keys: PeerKeys | None) -> None:
-        """Open the sockets for the api and storage, the peers and incoming snapshots. `keys` is None without
-        encryption.
+        """Open the sockets for the other processes of this node, for the peers, and for incoming snapshots.
+
+        `keys` is None without encryption.
         """
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         self._local = sockets.bind_router(self._context, node.consensus_endpoint)
@@ -244,10 +248,10 @@ class ConsensusProcess:
         return max(0, min(wait_ms, longest_ms, self._ticks_max * self._tick_ns // NS_PER_MS))
 
     def _ticks_passed(self, now_ns: int) -> int:
-        """Return the number of whole ticks since the last call.
+        """Return the number of whole Raft ticks since the last call.
 
-        A stall of this process counts as at most a third of an election timeout, because the peers were not silent:
-        their messages are waiting in its sockets.
+        If this process was stalled, the result is capped at a third of an election timeout. A longer time would start
+        an election although the leader's messages may be waiting in the sockets.
         """
         ticks = (now_ns - self._ticked_ns) // self._tick_ns
         if ticks > self._ticks_max:

@@ -67,8 +67,8 @@ class LogRetention:
         self._durable_positions.merge(durable_positions.rows)
 
     def membership_changed(self) -> None:
-        """Have the next `update` recompute how much of the log the members need, because a new member needs all
-        of it.
+        """Make the next `update` recompute how much of the log must be kept, because a new member needs the whole
+        log.
         """
         self._next_ns = 0
 

@@ -42,7 +42,7 @@ def peers_of(
     disconnected_ms: Mapping[NodeId, int],
     link: Callable[[NodeId], dict[str, Any]],
 ) -> list[dict[str, Any]]:
-    """Return the status of each peer. `disconnected_ms` holds how long each disconnected peer has been so."""
+    """Return the status of each peer. `disconnected_ms` holds the time since each lost connection broke."""
     found = []
     for peer in raft.membership.nodes:
         if peer != raft.id:

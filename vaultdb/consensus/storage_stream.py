@@ -17,7 +17,7 @@ from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack
 
 _ENTRY_OVERHEAD_BYTES = 64
-"""The size that is added to each entry, so that empty entries also fill the window."""
+"""The bytes that are counted for each entry besides its payload, so that flow control also limits empty entries."""
 
 
 class StorageStream:
@@ -68,7 +68,10 @@ class StorageStream:
         return True
 
     def pump(self, commit_index: int, entries: Callable[[int, int], list[Entry]]) -> None:
-        """Send committed entries while the window has room. `entries(first, bytes_max)` reads them."""
+        """Send committed entries to storage until `window_bytes` are sent but not yet applied.
+
+        `entries(first, bytes_max)` reads the entries from the log.
+        """
         if self._instance_id is None:
             return
         while self._next_index <= commit_index and self._inflight_bytes < self._window_bytes:

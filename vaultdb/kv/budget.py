@@ -44,13 +44,20 @@ class EntryBudget:
         self.charge_removals(_RANGE_KEYS_MIN)
 
     def charge_removals(self, keys: int = 0) -> None:
-        """Charge for the keys that a range, lease or session is about to lose. With 0, only check the limit."""
+        """Count `keys` removals against the current entry's limit, and raise CommandFailed if it is exceeded.
+
+        With 0, only check the limit.
+        """
         self._removals += keys
         if self._removals > limits.ENTRY_REMOVALS_MAX:
             raise CommandFailed(TOO_MUCH_AT_ONCE)
 
     def charge_read(self, size_bytes: int = 0) -> None:
-        """Charge for values that were read or will be returned. With 0, only check the limit before a read."""
+        """Count `size_bytes` of values against the current entry's read limit, and raise CommandFailed if it is
+        exceeded.
+
+        With 0, only check the limit before a read.
+        """
         self.read_bytes += size_bytes
         if self.read_bytes > limits.ENTRY_READ_BYTES_MAX:
             raise CommandFailed(TOO_MUCH_AT_ONCE)

@@ -91,7 +91,7 @@ class ExpireOp(NamedTuple):
 
 
 class Increment(NamedTuple):
-    """An INCREMENT, which has the same form as a command and as an operation."""
+    """Adds `delta` to the integer under `key`. It can be a command by itself, or an operation of a transaction."""
 
     kind: Literal[4]
     key: Key
@@ -105,7 +105,10 @@ Op = PutOp | DeleteOp | ReadOp | ExpireOp | Increment
 
 
 class Compare(NamedTuple):
-    """A condition of a transaction: the `target` of `key`, such as its REVISION, stands in `relation` to `operand`."""
+    """A condition of a transaction. It compares a property of `key` with `operand`.
+
+    `target` selects the property, such as REVISION or VALUE, and `relation` the operator, such as EQUAL or LESS.
+    """
 
     key: Key
     target: int

@@ -15,7 +15,9 @@ _KINDS = (rows.DATA, rows.IDEMPOTENCY_KEYS, rows.LEASES, rows.SESSIONS)
 
 
 class DeadlineEntry(NamedTuple):
-    """One row of the index. `kind` says whether `name` is a data key, idempotency key, lease or session."""
+    """The time at which something expires. `kind` says whether `name` is a data key, idempotency key, lease or
+    session.
+    """
 
     deadline_ms: int
     kind: bytes
@@ -24,7 +26,10 @@ class DeadlineEntry(NamedTuple):
 
 
 class DeadlineIndex:
-    """Adds, removes and finds deadlines. It caches a lower bound of each kind's first row, only to save lookups."""
+    """A stored index of the times at which keys, leases and sessions expire.
+
+    To save lookups, it caches a lower bound of the earliest deadline of each kind.
+    """
 
     def __init__(self, state: ReplicatedState) -> None:
         self._state = state
@@ -33,7 +38,7 @@ class DeadlineIndex:
         self.reload()
 
     def reload(self) -> None:
-        """Discard the cache, because the rows have changed without this object's knowledge."""
+        """Discard the cache, because the stored deadlines were changed without going through this object."""
         self._first_rows = {kind: rows.expiry(kind, 0, b"") for kind in _KINDS}
         self._stale_kinds = set(_KINDS)
 

@@ -36,7 +36,7 @@ BY_KEY = 0
 
 _EVICTED_FRACTION = 1_000
 WEIGHT_BYTES = limits.KIB
-"""Towards the limit on idempotency keys, a stored result counts as one more key for every so many bytes.
+"""A stored result counts as one extra idempotency key for every this many bytes, when their limit is checked.
 
 A million keys therefore take at most a GiB.
 """
@@ -71,7 +71,7 @@ class Deduplicator:
     def find(self, dedup_key: DedupKey) -> list[Any] | None:
         """Return the command's stored [outcome, revision, count, body], or None if the command is new.
 
-        This counts as a use of its session.
+        If the command belongs to a session, this keeps the session alive.
         """
         self._budget.charge_read()
         if not dedup_key.session:
@@ -88,10 +88,10 @@ class Deduplicator:
         return answer
 
     def reserve_rows(self, run: PutRun) -> Iterator[bytes] | None:
-        """Reserve the sequence numbers for `run`, consecutive puts of one session, and return the row keys for their
-        results.
+        """Reserve the sequence numbers for `run`, which holds consecutive puts of one session.
 
-        Return None if any of the puts might be a retry. The caller must then use `find` for each one.
+        Return the internal keys under which to store their results. Return None if any of the puts might be a retry.
+        The caller must then use `find` for each put.
         """
         if not self._budget.may_read:
             return None

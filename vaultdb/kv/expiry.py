@@ -31,11 +31,11 @@ class Expirer:
         self._deduplicator = answers
 
     def expire(self) -> None:
-        """Remove what is due, most overdue first.
+        """Remove the keys, leases, sessions and idempotency keys that have expired, oldest deadline first.
 
-        It stops after removing limits.EXPIRIES_PER_ENTRY rows or reading limits.EXPIRED_BYTES_PER_ENTRY of values, and
-        leaves the rest to the next entry. A lease or session is removed completely or not at all. The first item is
-        always removed, however large it is.
+        It stops after removing limits.EXPIRIES_PER_ENTRY stored records or reading limits.EXPIRED_BYTES_PER_ENTRY of
+        values, and leaves the rest to the next entry. A lease or session is removed completely or not at all. The first
+        item is always removed, however large it is.
 
         Keys whose TTL has expired are removed as one revision, and keys whose lease has ended as another. Before
         command version 4, both groups share one revision.

@@ -20,7 +20,10 @@ IDEMPOTENCY_MISMATCH = "idempotency_mismatch"
 TOO_MANY = "too_many"
 ANSWER_TOO_LARGE = "answer_too_large"
 TOO_MUCH_AT_ONCE = "too_much_at_once"
-"""This failure is never stored: it depends on the entry that the command was in, and a retry is in another entry."""
+"""The commands of one log entry together read or removed too much.
+
+This failure is not stored for retries, because a retry is in another entry and may succeed.
+"""
 
 MESSAGES = {
     OUT_OF_RANGE: "the sum is outside of the bounds asked for, or of what 64 bits with a sign can hold",
@@ -42,8 +45,9 @@ class CommandFailed(Exception):
     """A command failed before it changed anything."""
 
     def __init__(self, code: str, message: str = "", **details: str | int | bytes) -> None:
-        """`message` replaces the default from MESSAGES. `details` are as in errors.VaultError, but with keys as
-        bytes.
+        """`message` replaces the default from MESSAGES.
+
+        `details` are added to the error that the client gets. A database key among them is given as bytes.
         """
         self.code = code
         self.details = details

@@ -23,7 +23,7 @@ class RedisHash:
     """A decoded hash that can be changed in time proportional to the change."""
 
     def __init__(self, fields: Fields, size_bytes: int = 1) -> None:
-        """`size_bytes` is the size of the value that it was decoded from."""
+        """`size_bytes` is the size of the stored value from which `fields` were decoded."""
         self.fields = fields
         self._size_bytes = size_bytes
         """The size of the encoded value, or more if the stored one had needless spaces or escapes."""
@@ -73,7 +73,10 @@ def _to_json_string(field: bytes) -> str:
 
 
 def _to_bytes(text: object) -> bytes:
-    """Raise TypeError if `text` is not a string, or ValueError if it has a surrogate that stands for no byte."""
+    """Convert a decoded JSON string back to the bytes that it stands for.
+
+    Raise TypeError if `text` is not a string, or ValueError if it has a surrogate that stands for no byte.
+    """
     if type(text) is not str:
         raise TypeError("not a string")
     return text.encode(errors="surrogateescape")

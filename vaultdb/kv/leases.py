@@ -32,7 +32,7 @@ class _Rebinding(NamedTuple):
 
 
 class _LeaseUpdate(NamedTuple):
-    """The new state of one lease, and the row changes that store it."""
+    """The new state of one lease, and the changes to internal records (`rows`) that store it."""
 
     lease: LeaseRow
     rows: dict[bytes, bytes | None]
@@ -50,10 +50,9 @@ class LeaseTable:
 
     @property
     def may_have_bindings(self) -> bool:
-        """Whether the index may list any key as having a deadline or a lease. If it is false, the index need not be
-        searched.
+        """Whether any key may have a deadline or a lease. If not, their index need not be searched.
 
-        This includes keys that were overwritten since. The rows that list a lease's keys never outlive the lease.
+        It can be true because of keys that were overwritten since, which the index still lists.
         """
         return self._deadlines.has(rows.DATA) or self._deadlines.has(rows.LEASES)
 
@@ -131,7 +130,9 @@ class LeaseTable:
             self._state.set_row(rows.binding(key), None if new == UNBOUND else rows.pack_binding(new))
 
     def remove_deadline(self, key: bytes, deadline_ms: int) -> None:
-        """Remove the index rows of a key whose deadline has passed, whether or not the key is still bound to it."""
+        """Remove `key` from the index of deadlines once `deadline_ms` has passed, even if the key was overwritten
+        since.
+        """
         self._deadlines.remove(rows.DATA, deadline_ms, key)
         self._state.set_row(rows.binding(key), None)
 
@@ -147,7 +148,7 @@ class LeaseTable:
         return {name[rows.BINDING_KEY_AT :]: rows.parse_binding(row) for name, row in found if row}
 
     def _move_members(self, moves: list[_Rebinding]) -> None:
-        """Move keys out of their old leases and into their new ones. All limits are checked before any row is
+        """Move keys out of their old leases and into their new leases. All limits are checked before anything is
         changed.
         """
         leaving: dict[int, list[bytes]] = {}
@@ -166,10 +167,10 @@ class LeaseTable:
                 self._state.set_row(row, value)
 
     def _plan_update(self, name: int, joining: dict[bytes, int], leaving: list[bytes]) -> _LeaseUpdate:
-        """Compute the row changes that add the keys `joining` to the lease `name` and remove the keys `leaving`.
+        """Compute, but do not store, the update that adds the keys `joining` to the lease `name` and removes `leaving`.
 
-        `joining` maps each new or overwritten key to the size of its value. Raise CommandFailed if the lease would be
-        over a limit even without the keys that it still lists but no longer owns.
+        `joining` maps each new or overwritten key to the size of its value. If the lease would exceed a limit, keys
+        that were since overwritten without the lease are dropped from it. Raise CommandFailed if that is not enough.
         """
         sizes: dict[bytes, int | None] = {**joining, **dict.fromkeys(leaving)}
         update = self._count_members(name, sizes)
@@ -181,7 +182,7 @@ class LeaseTable:
         return update
 
     def _count_members(self, name: int, sizes: Mapping[bytes, int | None]) -> _LeaseUpdate:
-        """Compute the row changes that record `sizes`, the value size of each key, in the lease `name`.
+        """Compute, but do not store, the update that records `sizes`, the value size of each key, in the lease `name`.
 
         A size of None removes the key from the lease.
         """
@@ -206,12 +207,12 @@ class LeaseTable:
         return _LeaseUpdate(lease, changes)
 
     def _stale_members(self, name: int, sizes: Container[bytes]) -> list[bytes]:
-        """Return the member keys that are no longer bound to the lease, except those in `sizes`."""
+        """Return the keys that the lease `name` still lists although they were overwritten, except those in `sizes`."""
         members = [key for key in self._members(name) if key not in sizes]
         return [key for key, is_stale in self._with_staleness(name, members) if is_stale]
 
     def _with_staleness(self, name: int, members: list[bytes]) -> Iterable[tuple[bytes, bool]]:
-        """Yield each member key, and whether its value is no longer bound to the lease."""
+        """Yield (key, is_stale) for each of `members`. A key is stale if it no longer belongs to the lease `name`."""
         for key, binding in zip(members, self._state.bindings(members), strict=True):
             _, lease = binding or UNBOUND
             yield key, lease != name

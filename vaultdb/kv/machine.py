@@ -102,7 +102,7 @@ class StateMachine:
 
     @property
     def unwritten_count(self) -> int:
-        """The number of changed keys and rows that the next write will contain."""
+        """The number of changed keys and internal records that the next write to the store will contain."""
         return self._state.unwritten_count
 
     @property
@@ -191,19 +191,20 @@ class StateMachine:
         self._state.write()
 
     def revert(self) -> None:
-        """Discard everything applied since the last write. Only the statistics still count it."""
+        """Discard everything applied since the last write. `keys_written` and `keys_deleted` are not rolled back."""
         self._state.revert()
         self._deadlines.reload()
         self._sessions.reload()
 
     def _set_author(self, first_event: int) -> None:
-        """Record the current author in the events from position `first_event` on."""
+        """Record the name of the client's token in the change events from position `first_event` on."""
         if self._author and self._state.in_use.commands >= COMMANDS_WITH_AUTHORS:
             self._state.set_author(first_event, self._author)
 
     def _put_run(self, run: PutRun) -> list[Result]:
-        """Execute consecutive puts of one session as `_execute_deduplicated` would, but three times as fast without
-        retries.
+        """Execute consecutive puts of one session, with the same effect as `_execute_deduplicated` for each.
+
+        This is three times as fast if none of the puts is a retry.
         """
         row_keys = self._deduplicator.reserve_rows(run)
         if row_keys is None:
@@ -231,7 +232,10 @@ class StateMachine:
         return result
 
     def _execute(self, request: int, command: Any, flat: list[bytes] | None, answer_bytes_max: int) -> Result:
-        """Execute a valid command. `flat` has its keys and values if it is a transaction of plain puts only."""
+        """Execute a valid command and return its result.
+
+        If the command is a transaction of plain puts only, `flat` is its [key, value, ...]. Otherwise `flat` is None.
+        """
         if flat is not None and not self._leases.may_have_bindings:
             # A fast path with the same effect as `_dispatch`. It saves a quarter of the time for many puts.
             count = self._state.put(flat)
@@ -244,7 +248,10 @@ class StateMachine:
         return result if body is None else [*result, body, False]
 
     def _dispatch(self, command: RawArray, answer_bytes_max: int) -> tuple[int, Any]:
-        """Execute a valid command, and return (count, body). Raise CommandFailed without changing anything."""
+        """Execute a valid command, and return the number of keys that it changed and its return value.
+
+        If the command fails, raise CommandFailed without changing anything.
+        """
         match command:
             case [commands.PUT, flat]:
                 return self._state.put(flat), None
@@ -297,9 +304,9 @@ class StateMachine:
         return self._remove(self._state.existing(list(dict.fromkeys(keys))))
 
     def _delete_range(self, start: bytes, end: bytes, limit: int) -> tuple[int, bool]:
-        """Return the number of keys removed, and whether keys remain in the range.
+        """Remove up to `limit` keys in [start, end). Return the number removed, and whether keys remain in the range.
 
-        Fewer than `limit` keys are removed if their names do not fit into one event.
+        Fewer keys are removed if their names together exceed COMMAND_BYTES_MAX.
         """
         if end and start >= end:
             return 0, False

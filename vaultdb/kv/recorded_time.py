@@ -13,7 +13,7 @@ from vaultdb.kv.state import ReplicatedState
 
 
 def record_clock_offset(state: ReplicatedState, behind_ms: int) -> None:
-    """Store `behind_ms`, by which the timestamps in the log are behind the wall clock from the current entry on.
+    """Record that from the current entry on, the timestamps in the log are `behind_ms` behind the wall clock.
 
     Call this before the entry advances the state's clock.
     """

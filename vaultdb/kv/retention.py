@@ -16,7 +16,10 @@ from vaultdb.kv.commands import end_of_prefix
 
 @dataclass(frozen=True, order=True)
 class PrefixRule:
-    """Retains the changes of keys with this prefix that are within both limits. A limit of 0 is no limit."""
+    """A rule that keeps old versions of the keys under `prefix`, as long as they are within both `age_ms` and `count`.
+
+    A limit of 0 is no limit.
+    """
 
     prefix: bytes
     age_ms: int = 0

@@ -60,7 +60,7 @@ DATA = b"d"
 TIMES = b"t"
 TIME = b"\x02w"
 TIMES_END = b"\x02u"
-"""The first row key after all those that `time_from` returns."""
+"""The first storage key after all those that `time_from` returns."""
 
 
 class LeaseRow(NamedTuple):
@@ -102,17 +102,17 @@ class TimeRow(NamedTuple):
 
 
 def number(value: int) -> bytes:
-    """Encode a number for a row or a row key."""
+    """Encode a number as 8 big-endian bytes, so that storage keys which contain it sort numerically."""
     return value.to_bytes(NUMBER_BYTES, "big")
 
 
 def count(letter: bytes) -> bytes:
-    """Return the row key of the counter for one kind of row, such as LEASES."""
+    """Return the storage key of the counter for one kind of internal record, such as LEASES."""
     return b"\x02c" + letter
 
 
 def binding(key: bytes) -> bytes:
-    """Return the row key that records the deadline or lease of a data key."""
+    """Return the storage key of the internal record that holds the deadline or lease of the data key `key`."""
     return b"\x02b" + key
 
 
@@ -120,17 +120,20 @@ BINDING_KEY_AT = len(binding(b""))
 
 
 def idempotency_key(name: bytes) -> bytes:
-    """Return the row key of the result stored under an idempotency key."""
+    """Return the storage key of the result that is kept for the idempotency key `name`."""
     return b"\x02k" + name
 
 
 def lease(name: int) -> bytes:
-    """Return the row key of a lease."""
+    """Return the storage key of the lease with the id `name`."""
     return b"\x02l" + number(name)
 
 
 def member(lease_name: int, key: bytes) -> bytes:
-    """Return the row key that lists `key` as attached to a lease. An empty `key` gives the prefix of all such rows."""
+    """Return the storage key of the record that lists `key` as attached to a lease.
+
+    An empty `key` gives the prefix of all such records of that lease.
+    """
     return b"\x02m" + number(lease_name) + key
 
 
@@ -138,7 +141,7 @@ MEMBER_KEY_AT = len(member(0, b""))
 
 
 def time_from(revision: int) -> bytes:
-    """Return the row key of the TimeRow that applies from `revision` on."""
+    """Return the storage key of the wall-clock offset (a TimeRow) that applies from `revision` on."""
     return b"\x02t" + number(revision)
 
 
@@ -146,17 +149,17 @@ TIME_REVISION_AT = len(time_from(0)) - NUMBER_BYTES
 
 
 def session(name: bytes) -> bytes:
-    """Return the row key of a session."""
+    """Return the storage key of the session with the id `name`."""
     return b"\x02s" + name
 
 
 def answers_prefix(session_name: bytes) -> bytes:
-    """Return the prefix of the rows that hold a session's results. The sequence number follows it."""
+    """Return the prefix of the storage keys of a session's results. The sequence number follows it."""
     return b"\x02a" + bytes([len(session_name)]) + session_name
 
 
 def numbered_keys(prefix: bytes, numbers: Iterable[int]) -> Iterator[bytes]:
-    """Return an iterator over the row keys that consist of `prefix` and each of the numbers."""
+    """Return an iterator over the storage keys that consist of `prefix` and each of the numbers."""
     return map(_numbered_key_struct(len(prefix)).pack, repeat(prefix), numbers)
 
 
@@ -166,22 +169,25 @@ def _numbered_key_struct(prefix_bytes: int) -> Struct:
 
 
 def answer(session_name: bytes, sequence: int) -> bytes:
-    """Return the row key of the result stored for one command of a session."""
+    """Return the storage key of the result that is kept for one command of a session."""
     return answers_prefix(session_name) + number(sequence)
 
 
 def expiry(letter: bytes, deadline_ms: int, name: bytes) -> bytes:
-    """Return the row key of a deadline. An empty `name` gives the prefix of all rows with that deadline."""
+    """Return the storage key that says that `name`, of the kind `letter` (such as LEASES), expires at `deadline_ms`.
+
+    An empty `name` gives the prefix of all keys with that kind and deadline.
+    """
     return b"\x03" + letter + number(deadline_ms) + name
 
 
 def parse_expiry(key: bytes) -> tuple[int, bytes]:
-    """Return the deadline in ms and the name from the row key of a deadline."""
+    """Return the deadline in ms and the name from a storage key that `expiry` has built."""
     return int.from_bytes(key[2:10], "big"), key[10:]
 
 
 def formats(in_use: Versions) -> bytes:
-    """Encode the value of the FORMAT row."""
+    """Encode the format versions `in_use`, as they are stored under the key FORMAT."""
     newer = versions.to_dict(in_use)
     return json.dumps(newer, sort_keys=True).encode() if newer else FIRST.database.to_bytes(_FORMAT_BYTES, "big")
 
@@ -197,7 +203,7 @@ def parse_formats(value: bytes | None) -> Versions:
 
 
 def parse_number(value: bytes | None) -> int:
-    """Return the stored number, or 0 for a missing row."""
+    """Decode a stored number. Return 0 if `value` is None or empty."""
     return int.from_bytes(value, "big") if value else 0
 
 
@@ -219,7 +225,7 @@ def pack_binding(bound_to: tuple[int, int]) -> bytes:
 
 
 def parse_binding(value: bytes | None) -> tuple[int, int]:
-    """Return (deadline_ms, lease), or (0, 0) for a missing row."""
+    """Decode the stored (deadline_ms, lease) of a key. Return (0, 0) if `value` is None."""
     if value is None:
         return 0, 0
     deadline_ms, lease_name = _numbers(value, 2)

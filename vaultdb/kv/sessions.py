@@ -17,12 +17,16 @@ from vaultdb.kv.state import ReplicatedState
 
 _SLACK_FRACTION = 8
 BLIND_DELETES_MAX = 8
-"""Acknowledged results are deleted by sequence number, without a range scan, if at most this many may not exist."""
+"""Limits how many needless deletes are accepted in order to avoid a range scan.
+
+A session's acknowledged results are deleted one sequence number at a time, unless more than this many of those numbers
+may have no stored result.
+"""
 _CACHED_MAX = 10_000
 
 
 class _CachedSession:
-    """A session's row, with bounds that save lookups of its stored results."""
+    """A cached session record, with what is known about its stored results, which saves lookups."""
 
     def __init__(self, name: bytes, row: SessionRow, first_unused: int) -> None:
         self.answers_prefix = rows.answers_prefix(name)
@@ -33,10 +37,12 @@ class _CachedSession:
         self.update(row)
 
     def update(self, row: SessionRow) -> None:
-        """Replace the cached row."""
+        """Replace the cached session record with `row`."""
         self.row = row
         self.used_until_ms = row.used_ms + _slack_ms(row)
-        """Until the state's clock reaches this time, a use of the session need not be written to its row."""
+        """Until the state's clock reaches this time, a use of the session need not update its stored time of last
+        use.
+        """
         self.first_unused = max(self.first_unused, row.lowest)
 
 
@@ -49,7 +55,7 @@ class SessionTable:
         self._cache: dict[bytes, _CachedSession] = {}
 
     def reload(self) -> None:
-        """Discard the cache, because the rows have changed without this object's knowledge."""
+        """Discard the cache, because the stored sessions were changed without going through this object."""
         self._cache.clear()
 
     def open(self, name: bytes, ttl_ms: int) -> None:
@@ -65,7 +71,7 @@ class SessionTable:
         self._put(name, session, session._replace(used_ms=self._state.clock_ms))
 
     def end(self, name: bytes, answers: list[bytes]) -> None:
-        """End the session, and delete the rows in `answers`, which come from `answer_rows`."""
+        """End the session and delete its stored results. `answers` holds their storage keys, from `answer_rows`."""
         session = self._get(name).row
         del self._cache[name]
         for row in (*answers, rows.session(name)):
@@ -74,7 +80,7 @@ class SessionTable:
         self._deadlines.remove(rows.SESSIONS, _deadline_ms(session), name)
 
     def look_up(self, name: bytes, sequence: int) -> tuple[SessionRow, bytes | None]:
-        """Return the session's row, and the result stored under `sequence` or None."""
+        """Return the session, and the encoded result of its command `sequence`, or None if no result is stored."""
         cached = self._get(name)
         is_new = sequence >= cached.first_unused
         return cached.row, None if is_new else self._state.row(rows.answer(name, sequence))
@@ -88,10 +94,14 @@ class SessionTable:
             self._state.set_row(rows.answer(name, sequence), answer)
 
     def reserve(self, name: bytes, first: int, end: int, lowest: int) -> bytes | None:
-        """Reserve the sequence numbers in [first, end) for commands that are about to be executed.
+        """Reserve the sequence numbers in [first, end) of the session `name` for commands that are about to be
+        executed.
 
-        Return the prefix of the rows for their results. Return None if one of the numbers may be used already or is
-        outside the window, which `look_up` must then decide.
+        `lowest` is the lowest sequence number that the client has not acknowledged. Return the prefix of the storage
+        keys for the commands' results.
+
+        Return None if the session is not cached, or if any of the numbers may already be used or is out of the allowed
+        range. The caller must then check each command separately, with `look_up`.
         """
         cached = self._cache.get(name)
         if cached is None or lowest < 1:
@@ -156,8 +166,9 @@ class SessionTable:
         self._deadlines.add(rows.SESSIONS, deadline_ms, name)
 
     def answer_rows(self, name: bytes, below: int = 2**64 - 1) -> list[bytes]:
-        """Return the row keys of the session's results with sequence numbers under `below`, or [] if there is no
-        session.
+        """Return the storage keys of the session's results with sequence numbers under `below`.
+
+        The list is empty if the session does not exist.
         """
         row = self._state.row(rows.session(name))
         if row is None:

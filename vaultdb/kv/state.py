@@ -22,7 +22,10 @@ UNBOUND: Binding = (0, 0)
 
 
 class ReplicatedState:
-    """Buffers changes until `write`. Its methods keep data, rows, events and the revision consistent."""
+    """The state that commands read and change: the stored state, plus changes that are buffered until `write`.
+
+    Its methods keep the data, the internal records ("rows"), the change events and the revision consistent.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -38,7 +41,7 @@ class ReplicatedState:
 
     @property
     def unwritten_count(self) -> int:
-        """The number of changed keys and rows that the next write will contain."""
+        """The number of changed keys and internal records that the next write to the store will contain."""
         return len(self.changes) + len(self._rows.changes)
 
     def write(self) -> None:
@@ -48,7 +51,7 @@ class ReplicatedState:
         self._clear_buffers()
 
     def revert(self) -> None:
-        """Discard all buffered changes. Only the statistics still count them."""
+        """Discard all buffered changes. `keys_written` and `keys_deleted` are not rolled back."""
         self._clear_buffers()
         self.applied_index, self.revision, self.clock_ms = self._store.position()
         self.in_use = rows.parse_formats(self.row(rows.FORMAT))
@@ -65,7 +68,7 @@ class ReplicatedState:
         return self._store.read((key,))[0]
 
     def existing(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Return those of `keys` that exist, in the same order. That order must not depend on what is buffered."""
+        """Return those of `keys` that exist, in the order of `keys`, so that all replicas get the same result."""
         changes = self.changes
         stored_keys = [key for key in keys if key not in changes]
         found: list[bytes] = []
@@ -166,7 +169,9 @@ class ReplicatedState:
         self.changes.update(bound)
 
     def set_author(self, first_event: int, name: str) -> None:
-        """Record the token `name` as the author of the events from position `first_event` on."""
+        """Record `name`, the name of a client's token, as the author of the change events from position `first_event`
+        on.
+        """
         events = self.events
         for at in range(first_event, len(events)):
             revision, clock_ms, flat, *cause = events[at]
@@ -177,7 +182,7 @@ class ReplicatedState:
         return unwritten[key] if key in unwritten else self._store.rows((key,))[0]
 
     def has_removed(self, key: bytes) -> bool:
-        """Return whether the row has been removed since the last write."""
+        """Return whether the internal record under `key` has been removed since the last write to the store."""
         return self._rows.changes.get(key, b"") is None
 
     def rows(self, keys: Sequence[bytes]) -> list[bytes | None]:
@@ -190,14 +195,14 @@ class ReplicatedState:
         return self._rows.merged_range(self._store.rows_in, start, end, limit)
 
     def set_row(self, key: bytes, value: bytes | None) -> None:
-        """Set a row, or remove it if `value` is None."""
+        """Set the internal record under `key`, or remove it if `value` is None."""
         self._rows.changes[key] = value
 
     def set_rows(self, changes: Iterable[tuple[bytes, bytes]]) -> None:
         self._rows.changes.update(changes)
 
     def remove_rows(self, keys: Iterable[bytes]) -> None:
-        """Remove rows, whether they exist or not."""
+        """Remove the internal records under `keys`. Keys that do not exist are ignored."""
         self._rows.changes.update(dict.fromkeys(keys))
 
     def count(self, letter: bytes) -> int:

@@ -13,9 +13,10 @@ FAILED = 2
 """A condition of the command did not hold; nothing changed."""
 
 Versioned = tuple[bytes, int] | tuple[bytes, int, int, int]
-"""(value, revision), or (value, revision, deadline_ms, lease) for a key that expires. One of the last two is 0.
+"""A stored value: (value, revision), or (value, revision, deadline_ms, lease) for a key that expires.
 
-It is a plain tuple, because one is made for every key that is read or written. It reaches the api as a list.
+Either `deadline_ms` or `lease` is 0. It is a plain tuple for speed, because every read and write of a key creates such
+a value. It reaches the api as a list.
 """
 VALUE_FIELD: Final = 0
 REVISION_FIELD: Final = 1
@@ -47,10 +48,11 @@ EVENT_AUTHOR: Final = 3
 """The positions of the fields in an Event."""
 
 Result = list[Any]
-"""The result of a command in a RESULTS message: [request, outcome, revision, count], optionally with body and replayed.
+"""The result of a command, as sent to the api: [request, outcome, revision, count].
 
-The revision is the command's, or the current one if it changed nothing. `count` is the number of keys written or
-removed. The api decodes it into a WriteResult.
+`revision` is the revision that the command made, or the current revision if it changed nothing. `count` is the number
+of keys written or removed. Two more fields may follow: the command's return value, and whether this is the stored
+result of an earlier attempt.
 """
 
 NO_ROWS: Mapping[bytes, bytes | None] = MappingProxyType({})
@@ -86,10 +88,12 @@ class Store(Protocol):
         """Return the first `limit` data keys in [start, end), in key order."""
 
     def rows(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Return the bookkeeping row under each key, or None for a missing row."""
+        """Return the state machine's internal record under each key, or None where there is no record."""
 
     def rows_in(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        """Return the first `limit` bookkeeping rows in [start, end), in key order."""
+        """Return the first `limit` of the state machine's internal records in [start, end), as (key, value) in key
+        order.
+        """
 
     def write(
         self,
@@ -98,4 +102,6 @@ class Store(Protocol):
         rows: Mapping[bytes, bytes | None] = NO_ROWS,
         events: Sequence[Event] = (),
     ) -> None:
-        """Store `changes`, `rows` and `position` atomically, and append `events` to the history."""
+        """Store the data `changes`, the internal records `rows` and `position` atomically. Append `events` to the
+        history.
+        """

@@ -49,15 +49,15 @@ class PendingTransaction:
         self._seen: dict[bytes, Versioned | None] = {}
         """The current values of the keys that were read or changed."""
         self._prefetched: dict[bytes, Versioned | None] = {}
-        """Values that were read ahead. The budget is charged for one only when it is used."""
+        """Values that were read ahead. They count against the entry's read limit only when they are used."""
         self._changes: dict[bytes, Versioned | None] = {}
         self._leases_seen: set[int] = set()
         self._has_renewals = False
 
     def commit(self) -> int:
-        """Apply the changes, if there are any, as the next revision, and return the number of keys.
+        """Apply the changes, if there are any, as the next revision, and return the number of changed keys.
 
-        Raise CommandFailed without changing anything.
+        If a lease would exceed its limits, raise CommandFailed without changing anything.
         """
         changes = self._changes
         if changes:
@@ -203,7 +203,10 @@ class PendingTransaction:
 def execute_transaction(
     transaction: PendingTransaction, compares: list[RawArray], then: list[RawArray], otherwise: list[RawArray]
 ) -> tuple[int, list[Any]]:
-    """Execute a valid transaction, and return (count, body). Raise CommandFailed without changing anything."""
+    """Execute a valid transaction. Return the number of changed keys, and [whether the comparisons held, results].
+
+    If the transaction fails, raise CommandFailed without changing anything.
+    """
     succeeded = transaction.all_hold(compares)
     if succeeded:
         # A lone GET_REVISION marks a conditional write. Its client sent no list of operations for errors to refer to.

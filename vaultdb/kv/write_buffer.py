@@ -10,7 +10,7 @@ from typing import Generic, TypeVar
 Value = TypeVar("Value")
 
 _PAGE_MIN = 1_000
-"""The minimum size of each further page of stored pairs, if buffered removals have left the first one short."""
+"""If buffered removals leave a range query short of its limit, at least this many more stored keys are read at once."""
 _INSORT_MAX = 64
 """Up to this many new keys are inserted one by one. For more, sorting the whole list is faster."""
 
@@ -20,11 +20,13 @@ class WriteBuffer(Generic[Value]):
 
     def __init__(self) -> None:
         self.changes: dict[bytes, Value | None] = {}
-        """The new value of each key, or None for a removal. No key leaves it before `take`."""
+        """The new value of each key, or None for a removal. Keys must not be deleted from this dict before `take`."""
         self._sorted: list[bytes] = []
-        """The oldest keys of `changes`, sorted. Newer ones are found by the dict's insertion order."""
+        """A sorted list of the keys that `changes` had at the last range query. The next query adds the newer keys."""
         self._covered = (b"", b"")
-        """A range [start, end) in which every stored key is also in `changes`. That holds until `take`."""
+        """A range [start, end) that need not be read from storage, because all stored keys in it are also in
+        `changes`.
+        """
 
     def take(self) -> dict[bytes, Value | None]:
         """Return all changes, and empty the buffer."""

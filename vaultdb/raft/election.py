@@ -13,19 +13,18 @@ from vaultdb.raft.quorum import VoteResult, joint_vote_result
 from vaultdb.raft.state import RaftConfig
 
 _ROUND_TRIPS = 3
-"""After a split vote, the next campaign starts at a random time within at least this many network round trips.
+"""After a split vote, the random delay before the next campaign has a range of at least this many round trips.
 
 Two candidates that start within half a round trip of each other would split the vote again.
 """
 
 
 class ElectionTimer:
-    """The election timer. It also tracks whether the leader was heard recently, and this node's part in the leader's
-    lease.
+    """The election timer. It also tracks whether the leader was heard recently, and any lease granted to the leader.
 
     While `hears_leader` is true, this node supports no other campaign, which keeps a working leader in place. Once the
-    node has promised the leader a lease, that stays true until the promise ends, regardless of other events, because
-    the leader relies on it to answer reads alone (thesis §6.4.1).
+    node has granted the leader a lease, `hears_leader` stays true until the lease ends, whatever else happens, because
+    the leader relies on the lease to answer reads alone (thesis §6.4.1).
     """
 
     def __init__(self, config: RaftConfig, rng: random.Random, *, may_have_promised: bool) -> None:
@@ -104,8 +103,7 @@ class ElectionTimer:
         self._campaign_within(self._config.unreachable_ticks_max, after=0)
 
     def refused(self) -> None:
-        """Schedule an early retry, because a voter chose another candidate in the campaign that began at the last
-        `reset`.
+        """Schedule an early retry of the current campaign, because a voter has chosen another candidate.
 
         If that candidate does not soon appear as the leader, the vote was split. The delay is longer on a slow network,
         doubles with each refusal until a leader is known, and never exceeds the normal timeout.
@@ -153,9 +151,9 @@ def deserves_vote(
 ) -> bool:
     """Return whether a voter with the given state grants `request`, whose term must be at least `term`.
 
-    A voter grants one vote per term, and none to a log that is behind its own (§5.4.1). It refuses a pre-vote, which is
-    not binding, while it hears a leader. A lease promise makes it refuse until the promise ends or that leader hands
-    over.
+    A voter grants one vote per term, and none to a candidate whose log is behind its own (§5.4.1). It refuses a
+    pre-vote while it hears a leader. While it has granted a leader a lease (`is_bound`), it refuses every candidate
+    except the successor that this leader has chosen.
     """
     if (request.last_term, request.last_index) < (last_term, last_index):
         return False

@@ -111,9 +111,7 @@ class RaftLog:
         return max(low, low + bisect_right(range(low, high + 1), term, key=self.term) - 1)
 
     def matches(self, index: int, term: int) -> bool:
-        """Return whether this log has the position (`index`, `term`) (Log Matching). `index` must be at or above the
-        base.
-        """
+        """Return whether this log has an entry of `term` at `index`, which must be at least `base_index`."""
         return index <= self.last_index and self.term(index) == term
 
     # Membership. The newest in the log is in force, committed or not (paper §6).
@@ -127,7 +125,7 @@ class RaftLog:
         return self._memberships[-1][0]
 
     def membership_at(self, index: int) -> Membership:
-        """Return the membership in force at `index`, which must be at or above the base."""
+        """Return the membership in force at `index`, which must be at least `base_index`."""
         return self._memberships[bisect_right(self._memberships, index, key=lambda held: held[0]) - 1][1]
 
     # Appending.
@@ -148,9 +146,10 @@ class RaftLog:
         self.last_index, self.last_term = entries[-1].index, entries[-1].term
 
     def merge(self, entries: Sequence[Entry]) -> None:
-        """Merge in `entries`, which follow a matching position at or above the commit index (paper §5.3).
+        """Merge a leader's `entries` into the log (paper §5.3).
 
-        Entries that the log already has are kept, and so are those after them. Only a real conflict truncates the log.
+        The entry before them must match this log, and be at or above the commit index. The log is truncated only where
+        an entry has a different term than the leader's. Otherwise all existing entries are kept.
         """
         if not entries:
             return
@@ -214,14 +213,14 @@ class RaftLog:
         return entries
 
     def written(self, number: int) -> None:
-        """Record that everything taken so far is being written as the Ready `number`."""
+        """Record that the Ready `number` writes all entries that `take_unwritten` has returned so far."""
         self._writes.append((number, self._offered))
 
     def persisted(self, number: int) -> None:
-        """Mark the writes up to `number` as durable. A number that is not in flight is ignored.
+        """Mark the writes of the Readys up to `number` as durable. A number that is not in flight is ignored.
 
-        A truncation lowers the indexes of the writes in flight, so a late completion never marks entries as durable
-        that have replaced the ones it wrote.
+        If the log was truncated while a write was in flight, that write counts only for the entries that remain. The
+        entries that replaced the others need their own write.
         """
         if not any(number == write for write, _ in self._writes):
             return
@@ -254,7 +253,7 @@ class RaftLog:
             self._drop(index)
 
     def _evict(self) -> None:
-        """Evict the oldest durable and committed entries if memory is over its budget. The reader still serves them.
+        """Evict the oldest durable and committed entries from memory if it is over its budget. They stay on disk.
 
         Eviction goes down to three quarters of the budget, so that the list is not shifted for every entry.
         """
@@ -292,8 +291,9 @@ class RaftLog:
             self._memberships.pop()
 
     def _sum_to(self, index: int) -> int:
-        """Return the running sum of payload bytes up to `index`. All indexes below the in-memory window give the same
-        sum.
+        """Return the running total of payload bytes up to `index`. Only differences between two totals are meaningful.
+
+        All indexes below the first entry in memory give the same total.
         """
         return self._sums[index - self._start] if index >= self._start else self._sum_before
 

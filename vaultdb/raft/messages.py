@@ -145,8 +145,9 @@ class ReadIndexResponse(NamedTuple):
 
 
 class TimeoutNow(NamedTuple):
-    """Hands over leadership (thesis §3.10). The receiver campaigns immediately if it is in `term` and its log has
-    `index`.
+    """Tells the chosen successor to campaign immediately (thesis §3.10).
+
+    The receiver does so only if it is in `term` and its log reaches `index`.
     """
 
     src: NodeId

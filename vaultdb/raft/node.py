@@ -74,7 +74,7 @@ class RaftNode:
         self._protocol.now_us = now_us
 
     def step(self, message: Message) -> None:
-        """Handle a message. Misaddressed ones are ignored, and late, duplicate or odd ones do no harm.
+        """Handle a message from a peer. Misaddressed messages are ignored, and late or duplicate messages do no harm.
 
         The driver decides which senders to trust.
         """
@@ -130,7 +130,7 @@ class RaftNode:
     def owes_commit(self) -> bool:
         """Whether a follower has yet to be sent the current commit index.
 
-        Unless `hurries_commits` is off, the next Ready sends it.
+        If `hurries_commits` is on, the next Ready sends it.
         """
         replication = self._protocol.replication
         return replication is not None and replication.owes_commit
@@ -150,9 +150,9 @@ class RaftNode:
     def propose(self, payloads: Sequence[bytes]) -> tuple[int, int]:
         """Append one COMMAND entry for each payload, and return (term, index of the first).
 
-        They are committed if an entry of that term is committed at that index, and lost if it has another term. Raises
-        NotLeader, or Busy during a handover or if `uncommitted_bytes_max` would be exceeded. Any size is accepted while
-        nothing is uncommitted.
+        If an entry of another term is committed at one of these indexes, that payload was lost. Raises NotLeader, or
+        Busy during a handover or if `uncommitted_bytes_max` would be exceeded. Any size is accepted while nothing is
+        uncommitted.
         """
         protocol, log = self._protocol, self._log
         self._leading()
@@ -174,9 +174,9 @@ class RaftNode:
     ) -> tuple[int, int]:
         """Append a MEMBERSHIP entry that applies `changes` to the newest membership, and return its (term, index).
 
-        `context` replaces the driver's string; None keeps it. `joint` selects a joint membership; None selects one if
-        more than one voter changes. Whichever node leads leaves the joint membership once it is committed, or with
-        `auto_leave` off when `leave_joint` is called.
+        `context` replaces the opaque string that is stored with the membership; None keeps the old string. `joint` says
+        whether to use joint consensus; with None, it is used if more than one voter changes. With `auto_leave`, the
+        leader leaves the joint membership as soon as it is committed. Otherwise `leave_joint` must be called.
 
         Raises NotLeader, or Busy during a handover. Raises ChangeRefused if another change is in progress, the term has
         no commit yet, a new voter has not caught up, there would be no quorum, or the change is invalid.
@@ -217,8 +217,9 @@ class RaftNode:
     def request_read(self, context: int) -> None:
         """Request a read index. A ReadState with `context` follows in a later Ready, once leadership is confirmed.
 
-        None follows if messages are lost, or if the leader or term changes, which `soft_state` shows. The driver must
-        then retry with a new context. Raises NotLeader if no leader is known, and Busy above READS_WAITING_MAX.
+        No ReadState follows if messages are lost, or if the leader or term changes, which `soft_state` shows. The
+        driver must then retry with a new context. Raises NotLeader if no leader is known, and Busy above
+        READS_WAITING_MAX.
         """
         protocol = self._protocol
         if protocol.rounds is not None:
@@ -356,8 +357,9 @@ class RaftNode:
 
     @property
     def uncommitted_bytes(self) -> int:
-        """The payload bytes that are not committed or not durable here. Both count, so that a slow disk limits
-        proposals.
+        """The payload bytes of the entries that are uncommitted, or not yet durable on this node.
+
+        The latter count too, so that a slow local disk limits new proposals.
         """
         return self._log.uncommitted_bytes
 

@@ -141,7 +141,7 @@ class Progress:
         return moved
 
     def is_stale_refusal(self, index: int) -> bool:
-        """Return whether a refusal with `index` belongs to an older append than the current one."""
+        """Return whether the peer's refusal of the append after `index` is outdated, and should be ignored."""
         if self.state is ProgressState.SNAPSHOT:
             return True
         if self.state is ProgressState.REPLICATE:

@@ -71,8 +71,9 @@ class Protocol:
         self.timer = ElectionTimer(config, rng, may_have_promised=may_have_promised)
         self.ticks = 0
         self.now_us = 0
-        """The current time, which only the leader's lease uses. It is 0 if `RaftNode.clock` was not called since the
-        last read.
+        """The current time, which only the leader's lease uses.
+
+        It is reset to 0 when a read arrives, until `RaftNode.clock` is called again.
         """
         self.ballot: Ballot | None = None
         self.replication: Replication | None = None
@@ -195,8 +196,9 @@ class Protocol:
         return replication.promised_us()
 
     def enqueue_read(self, origin: NodeId, context: int) -> None:
-        """Queue a read on the leader, or raise Busy. This resets `now_us`, because the lease must hold after the read
-        arrived.
+        """Queue the read `context` of the node `origin` on the leader, or raise Busy.
+
+        This resets `now_us`, because the lease must be checked against a time after the read arrived.
         """
         if self.rounds is not None:
             self.rounds.add(origin, context)
@@ -242,7 +244,7 @@ class Protocol:
 
     @property
     def _membership_is_due(self) -> bool:
-        """Whether the newest membership is committed and still needs `_follow_up_membership`."""
+        """Whether the newest membership is committed, but the leader has yet to act on it (`_follow_up_membership`)."""
         log, replication = self.log, self.replication
         if replication is None or not replication.is_unsettled or log.membership_index > log.commit_index:
             return False
@@ -251,8 +253,8 @@ class Protocol:
     def _follow_up_membership(self, replication: Replication) -> None:
         """Take the next step after a membership is committed.
 
-        A joint membership is left. Otherwise removed nodes are sent the commit and forgotten, and a leader that was
-        removed steps down (§4.2.2).
+        If it is a joint membership with `auto_leave`, append the final membership. Otherwise send removed nodes the
+        commit index and stop replicating to them. A leader that is no longer a voter steps down (§4.2.2).
         """
         if self.membership.auto_leave:
             self.append_membership(membership.leave_joint(self.membership))
@@ -357,11 +359,12 @@ class Protocol:
                 handler(self, message)
 
     def _admits_higher_term(self, message: Message) -> bool:
-        """Enter the higher term of `message`, unless it is a pre-vote's. Return whether the message should be handled.
+        """Handle the higher term of `message`, and return whether the message itself should be processed.
 
-        A candidate does not depose a leader that is still heard (thesis §4.2.3), unless that leader requested the
-        campaign. If the candidate is right, its refusal of the leader's next message (`_answer_stale`) deposes the
-        leader instead.
+        This node becomes a follower in that term, with two exceptions. Pre-vote requests and grants leave the term
+        unchanged. A vote request is ignored while the leader is still heard (thesis §4.2.3), unless that leader asked
+        for the campaign. An ignored candidate can still depose the leader, by answering its next message with the
+        higher term (`_answer_stale`).
         """
         if isinstance(message, VoteRequest):
             if message.pre:
@@ -376,7 +379,8 @@ class Protocol:
     def _answer_stale(self, message: Message) -> None:
         """Answer a message of an earlier term with the current term, so that its sender steps down.
 
-        The same node may be the leader of the current term, so the response must not confirm anything.
+        The response acknowledges nothing, because the sender may since have become the leader of the current term, and
+        would then take it as valid.
         """
         match message:
             case VoteRequest():

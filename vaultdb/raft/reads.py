@@ -41,7 +41,7 @@ class ReadRounds:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether any read is waiting for which no heartbeats have been sent yet to confirm the leadership."""
+        """Whether any read is waiting for the leader to send the heartbeats that confirm its leadership."""
         return bool(self._waiting)
 
     @property

@@ -22,9 +22,9 @@ from vaultdb.raft.quorum import UNLIMITED, has_quorum, joint_committed_index
 from vaultdb.raft.state import RaftConfig
 
 QUIET_HEARTBEATS_MAX = 3
-"""A follower is probed if it answers heartbeats but acknowledges no append while this many are sent.
+"""After this many heartbeats without an acknowledged append, the leader checks the follower's log with an empty append.
 
-The appends may be lost, but its disk may also just be slow, so they are not simply resent.
+The appends are not simply resent, because they may only be waiting for the follower's slow disk.
 """
 REPEATED_BYTES_MAX = 4 * limits.KIB
 """When a probing append gets no answer, it is resent with its entries only if they have at most this size.
@@ -78,7 +78,9 @@ class Replication:
             if node != self._config.id and node not in before:
                 self.progress[node] = Progress(self._log.last_index + 1)
         self.is_unsettled = True
-        """Whether the leader has yet to act on the commit of the newest membership, as by forgetting removed nodes."""
+        """Whether the leader must still act once the newest membership is committed, for example to forget removed
+        nodes.
+        """
 
     def settle(self) -> None:
         """Stop replicating to removed nodes.
@@ -219,8 +221,9 @@ class Replication:
         )
 
     def _lacks_commit_only(self, progress: Progress) -> bool:
-        """Return whether a heartbeat can carry the commit index: the peer was sent the whole log, which ends in this
-        term.
+        """Return whether the peer lacks only the commit index, so that a heartbeat is enough to update it.
+
+        That requires that the peer was sent the whole log, and that an entry of this term is committed.
         """
         return (
             progress.state is ProgressState.REPLICATE
@@ -272,7 +275,10 @@ class Replication:
         return Append(self._config.id, peer, self._term, previous, log.term(previous), log.commit_index, entries)
 
     def _entries_for(self, progress: Progress, batches: dict[int, tuple[list[Entry], int]]) -> tuple[list[Entry], int]:
-        """Return the entries from `next_index` on and their payload bytes, or none if this append is an empty probe."""
+        """Return the entries for the peer's next append, from `next_index` on, and the total size of their payloads.
+
+        The list is empty if the append only checks whether the logs match. `batches` caches the results by first index.
+        """
         first, is_empty_probe = progress.next_index, progress.must_probe
         progress.must_probe = False
         if is_empty_probe and progress.state is ProgressState.REPLICATE:

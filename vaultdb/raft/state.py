@@ -22,7 +22,10 @@ class Role(Enum):
 
 
 class HardState(NamedTuple):
-    """The state that must survive a crash (paper figure 2). `commit` may lag: no write is made for it alone."""
+    """The state that must survive a crash (paper figure 2).
+
+    The stored `commit` may be out of date, because it is written only together with other changes.
+    """
 
     term: int
     vote: NodeId

@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import Any
 
 CREATE_TIME_TOLERANCE_S = 1.5
-"""The tolerance for creation times. They derive from the boot time, which moves by up to a second as the clock is
-set.
+"""Two creation times that differ by at most this many seconds count as the same.
+
+They are computed from the boot time, which moves by up to a second when the clock is adjusted.
 """
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _START_TICKS_FIELD = 19

@@ -19,7 +19,7 @@ The cache's hash tables take an eighth of its size even if it holds few keys.
 
 
 def with_api_cache_share(config: Config, nodes: int, root: Path = Path("/")) -> Config:
-    """Return `config` with the api's cache enlarged to its share of `api.cache_percent`, split among `nodes` nodes."""
+    """Return `config` with the api's read cache enlarged to `api.cache_percent` of the memory, divided by `nodes`."""
     api = config.api
     share_bytes = min((limit_bytes(root) or 0) * api.cache_percent // 100 // nodes, _SHARE_BYTES_MAX)
     return replace(config, api=replace(api, cache_bytes=max(api.cache_bytes, share_bytes), cache_percent=0))

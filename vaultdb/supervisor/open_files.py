@@ -6,7 +6,7 @@ import contextlib
 import resource
 
 OPEN_FILES_MAX = 1 << 17
-"""The limit that is requested. It exceeds the connections and RocksDB tables of any process."""
+"""The limit on open files that each process asks for. It is more than its connections and RocksDB files need."""
 
 
 _INTERNAL_FILES = 1_024
@@ -14,7 +14,9 @@ _INTERNAL_FILES = 1_024
 
 
 def open_files_needed(connections_max: int) -> int:
-    """Return how many files the api process needs at most, with `connections_max` clients on each of its protocols."""
+    """Return how many open files the api process needs with `connections_max` HTTP clients and as many Redis
+    clients.
+    """
     return 2 * connections_max + _INTERNAL_FILES
 
 

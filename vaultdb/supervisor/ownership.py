@@ -30,8 +30,8 @@ START_BYTES_MIN = 1 * limits.MIB
 class DataLock:
     """An exclusive flock on a file in the data directory, held by this process and all children that inherit it.
 
-    A second owner is therefore refused as long as any process of the first one is alive. The file holds the identity of
-    the owner, and is never removed.
+    A second node on the same directory is therefore refused as long as any process of the first is alive. The file
+    holds the identity of the owner, and is never removed.
     """
 
     def __init__(self, path: Path, fd: int) -> None:

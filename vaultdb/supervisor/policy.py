@@ -52,11 +52,13 @@ def describe(exit_code: int) -> str:
 
 
 class RestartPolicy:
-    """Decides on the restarts of one process.
+    """Decides whether and when one process is restarted.
 
     The first restart is immediate, and then the delay doubles from backoff_min_ms to backoff_max_ms. A process that ran
-    for backoff_max_ms counts as healthy, so its next restart is immediate again. The crash-loop window is independent
-    of that. TRANSIENT_FAILURES are not counted in it, and are retried indefinitely.
+    for backoff_max_ms counts as healthy, so its next restart is immediate again.
+
+    Regardless of the delay, the node gives up after more than crash_loop_restarts exits within crash_loop_window_ms.
+    Exits with a code in TRANSIENT_FAILURES do not count, and are retried indefinitely.
     """
 
     def __init__(self, name: str, settings: SupervisorSettings) -> None:

@@ -18,7 +18,7 @@ REBUILD = "rebuild"
 
 
 class ProcessSlot:
-    """One of a node's processes: its current child, if any, and the history of its restarts."""
+    """The supervisor's record of one of a node's processes: the running child, if any, and its past restarts."""
 
     def __init__(self, name: str, main: ProcessMain, policy: RestartPolicy) -> None:
         self.name = name
@@ -30,7 +30,7 @@ class ProcessSlot:
         self.restarts = 0
         self.last_exit: int | None = None
         self.exit_message: str | None = None
-        """The reason for its last exit: its own error message, or why the supervisor killed it."""
+        """The reason for the process's last exit: its own error message, or why the supervisor killed it."""
 
     @property
     def state(self) -> str:

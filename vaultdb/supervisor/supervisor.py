@@ -69,8 +69,8 @@ class Supervisor:
     ) -> None:
         """Prepare to supervise `node`. Nothing is started before `run`.
 
-        If the node gives up, `report_failure` is called with the reason, to inform the process that launched it. It is
-        None if the node was started directly.
+        If the node gives up, `report_failure` is called with the reason, to inform the process that launched the node.
+        Pass None if there is no such launcher.
         """
         self._node = node
         self._report_failure = report_failure or (lambda _reason: None)
@@ -128,8 +128,9 @@ class Supervisor:
     # ------------------------------------------------------------------ the main loop
 
     def _supervise(self) -> GiveUp | None:
-        """Loop until a stop is requested and return None, or until the restart policy gives up and return its
-        decision.
+        """Start the processes, and restart them when they exit.
+
+        Return None once a stop is requested, or the restart policy's decision if it gives up.
         """
         for name in START_ORDER:
             self._slots[name].restart_at_ns = self._started_ns
@@ -232,8 +233,9 @@ class Supervisor:
         )
 
     def _release_in_child(self) -> None:
-        """Close the supervisor's resources in a new child, except the lock, which protects the data while the child
-        lives.
+        """Close the supervisor's descriptors in a newly forked child.
+
+        The lock on the data directory stays open, so that it protects the data for as long as the child lives.
         """
         self._signals.reset_in_child()
         for slot in self._slots.values():
@@ -307,7 +309,9 @@ class Supervisor:
     # ------------------------------------------------------------------ stopping
 
     def _stop_all(self) -> None:
-        """Stop the processes in STOP_ORDER, each within its share of stop_deadline_ms. Unused time goes to the next."""
+        """Stop the processes in STOP_ORDER. Each gets an equal share of stop_deadline_ms, plus any time left unused so
+        far.
+        """
         started_ns = monotonic_ns()
         for slot in self._slots.values():
             slot.restart_at_ns = None

@@ -49,7 +49,7 @@ def is_supported() -> bool:
 
 
 class CacheLookup(NamedTuple, Generic[T]):
-    """The cached values of several keys that are known to be current at `index`."""
+    """The result of a cache lookup: the values that are known to be unchanged as of the log index `index`."""
 
     found: list[T | None]
     missing: list[int]
@@ -77,7 +77,7 @@ class AppliedTable:
     # Called by storage.
 
     def begin(self, index: int, revision: int) -> None:
-        """Publish the position at which a storage process starts."""
+        """Publish the log index and the revision at which a storage process starts."""
         words = self._words
         sequence = words[_SEQUENCE] | 1  # the previous process may have died during an update
         words[_SEQUENCE] = sequence
@@ -118,8 +118,9 @@ class AppliedTable:
         return self._words[_SYNC]
 
     def slot_of(self, checksum: int) -> int:
-        """Return the position of the word that holds the log index at which a key with this CRC-32 may last have
-        changed.
+        """Return the position in the table of the change marker for keys with the CRC-32 `checksum`.
+
+        That word holds the last log index at which any of the keys that share it changed.
         """
         return _MARKS + checksum % self._groups
 
@@ -131,13 +132,13 @@ class AppliedTable:
         min_revision: int,
         needs_all: bool,
     ) -> CacheLookup[T] | None:
-        """Return the cached values of `keys` that are still current.
+        """Return the cached values of those `keys` that no write has changed since they were read.
 
         `entries` maps a key to (log index at which it was read, value, result of `slot_of`), or to None if it is not
         cached.
 
         Return None if the table was being updated, if this node has not reached `min_index` and `min_revision`, or if
-        `needs_all` is set and a key has no current entry.
+        `needs_all` is set and a key is not cached or may have changed.
         """
         words = self._words
         sequence, index, revision, floor = words[_SEQUENCE], words[_INDEX], words[_REVISION], words[_FLOOR]
@@ -173,10 +174,10 @@ class AppliedTable:
 
 
 class TrackedKey:
-    """Checks whether the cached value of one key is still current.
+    """Checks whether one key may have been written since its cached value was read.
 
-    As long as `words[0]` equals `sequence`, nothing at all has changed, and the value is current. Otherwise call
-    `is_current`.
+    As long as the table's change counter, `words[0]`, equals `sequence`, nothing at all was written, and the cached
+    value can be used. Otherwise call `is_current`.
     """
 
     def __init__(self, words: memoryview, slot: int) -> None:
@@ -189,12 +190,16 @@ class TrackedKey:
         self._read_at = -1
 
     def record_read(self, index: int) -> None:
-        """Record that the value was read from the state at `index`."""
+        """Record that the key's cached value was read when storage had applied the log up to `index`."""
         self._read_at = index
         self.sequence = -1
 
     def is_current(self) -> bool:
-        """Return whether the value is still current, by the same test as `AppliedTable.lookup_current`."""
+        """Return True if no write has changed the key since its cached value was read.
+
+        False means only that it may have changed, since keys share their slots in the table, or that the table was
+        being updated.
+        """
         words = self.words
         sequence = words[_SEQUENCE]
         is_same = words[self._slot] <= self._read_at <= words[_INDEX] and words[_FLOOR] <= self._read_at

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from vaultdb.wire import ipc
 
 StoredValue = list[Any]
-"""[value, revision]. The current value of a key that expires is followed by its deadline and lease."""
+"""A key's [value, revision]. If this is the current value and it expires, its deadline and lease id follow."""
 KeyState = StoredValue | int | None
 """The state of a key at some revision.
 
@@ -39,10 +39,10 @@ class PurgeRecord(NamedTuple):
 
 @dataclass
 class SearchResult:
-    """The rows that a search has found. At most one of the other fields is set."""
+    """The results of a history query, in `rows`. At most one of the other fields is set."""
 
     rows: list[Any] = field(default_factory=list)
-    """The format of a row depends on the kind of query (ipc.py)."""
+    """The keys, versions or revisions that were found. Their format depends on the kind of query (ipc.py)."""
     next_key: bytes | None = None
     """For KEYS and DIFFERENCES, the key at which the next page starts."""
     next_revision: int | None = None
@@ -53,7 +53,7 @@ class SearchResult:
     It is set only if a KEYS query asked for a state that is no longer stored.
     """
     first_timed: TimedRevision | None = None
-    """The next revision whose time is known.
+    """The earliest revision after the requested time for which the wall-clock time is known.
 
     It is set only if a REVISION_AT_TIME query asked for a time that is too old or was lost in a restore.
     """
@@ -77,7 +77,9 @@ class HistoryReply(NamedTuple):
 
 
 def encode_reply(reply: HistoryReply) -> list[Any]:
-    """Return the fields of the message that follow the batch number."""
+    """Return the fields of a HISTORY_REPLY message for `reply`, without the leading kind, instance id and batch
+    number.
+    """
     oldest = ipc.BUSY_VIEWS if reply.is_busy else reply.oldest
     purges = [[*purge] for purge in reply.purges]
     return [reply.applied_index, reply.revision, oldest, reply.result.rows, _encode_next(reply.result), purges]
@@ -86,7 +88,9 @@ def encode_reply(reply: HistoryReply) -> list[Any]:
 def decode_reply(
     kind: int, applied_index: int, revision: int, oldest: int, rows: list[Any], next_: Any, purges: Sequence[Any] = ()
 ) -> HistoryReply:
-    """Return the reply to a query of this `kind`, given the fields of the message that follow the batch number."""
+    """Decode the reply to a history query of this `kind`. The other arguments are the fields of HISTORY_REPLY
+    (ipc.py).
+    """
     result = SearchResult(rows)
     if next_ is not None:
         _decode_next(kind, next_, result)

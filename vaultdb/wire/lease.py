@@ -24,12 +24,12 @@ _UNTIL, _INDEX = LEASE_WORD, LEASE_WORD + 1
 
 
 class SharedLeaderLease:
-    """The lease, which consensus writes and the api reads."""
+    """The Raft leader's lease in shared memory. The consensus process writes it, and the api process reads it."""
 
     def __init__(self, memory: mmap.mmap | bytearray) -> None:
         self._words = memoryview(memory).cast("Q")
         self._until_us = -1
-        """The value that `publish` wrote last, so that it only writes changes."""
+        """The end of the lease that `publish` wrote last, which is remembered to skip needless writes."""
         self._published_index = -1
 
     @classmethod

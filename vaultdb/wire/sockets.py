@@ -95,8 +95,10 @@ _ROUTER_TIMEOUT_MS = 60_000
 """Long enough for the largest message between nodes, about 7 MiB (an append plus one large entry), at 1 Mbit/s."""
 _CONNECT_TIMEOUT_MS = 1_000
 _HANDSHAKE_TIMEOUT_MS = 1_000
-"""After these timeouts, ZeroMQ connects again. The kernel alone retries a lost SYN after 1 s, 3 s, 7 s and so on, so
-after an outage of half a minute a peer would reconnect half a minute late.
+"""After this timeout or _CONNECT_TIMEOUT_MS, ZeroMQ starts a new connection.
+
+The kernel alone retries a lost SYN after 1 s, 3 s, 7 s and so on, so after an outage of half a minute a peer would
+reconnect half a minute late.
 """
 _ZAP_ENDPOINT = "inproc://zeromq.zap.01"
 _ZAP_VERSION = b"1.0"
@@ -253,7 +255,10 @@ class HandshakeMonitor:
         """Peer addresses by descriptor. libzmq does not report them, and a failed connection may be closed already."""
 
     def failures(self) -> list[str]:
-        """Return the addresses of new failures, with UNKNOWN_ADDRESS for a connection that closed too soon."""
+        """Return the address of each peer whose handshake has failed since the last call.
+
+        The address is UNKNOWN_ADDRESS if the connection closed before it could be looked up.
+        """
         found, has_failed = [], False
         while has_message(self.monitor):
             event = recv_monitor_message(self.monitor)

@@ -17,7 +17,7 @@ _X8 = 1 << 23
 _DIGIT_BITS = 12
 _DIGIT_MAX = (1 << _DIGIT_BITS) - 1
 _STEP = 4096
-"""The distance in bytes between stored prefix checksums. Shorter ranges are faster to compute directly."""
+"""The checksum of the data so far is stored every this many bytes. Shorter ranges are checksummed directly."""
 
 
 class RangeChecksums:

@@ -40,9 +40,9 @@ def holds_log(directory: Path) -> bool:
 
 
 def has_been_written(directory: Path) -> bool:
-    """Return whether `directory` has a log that contains more than its first header, or a damaged one.
+    """Return whether `directory` has a log that is damaged or contains more than its first segment header.
 
-    A node that is still waiting for its cluster has written nothing else.
+    A node that is still waiting for its cluster has written only that header.
     """
     numbers = segment_numbers(directory) if directory.exists() else []
     if numbers != [1]:

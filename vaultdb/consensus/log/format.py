@@ -254,10 +254,10 @@ def decode_writes(data: memoryview, header: SegmentHeader, offset: int) -> Itera
 
 
 def offset_after_torn(data: memoryview, offset: int, version: int) -> int:
-    """Return the offset at which to search for valid records after the invalid one at `offset` of the segment `data`.
+    """Return the offset in the segment `data` at which to search for valid records after an invalid record.
 
-    If the lengths in the invalid record are consistent, the next record can only start at its end. Its content is then
-    skipped, because a client's value in it may be crafted to look like records.
+    The invalid record starts at `offset`. If its lengths are consistent, the next record can only start at its end. Its
+    content is then skipped, because a client's value in it may be crafted to look like records.
     """
     head = _WRITE_1 if version == VERSION_1 else _WRITE
     rest = data[offset:]

@@ -10,9 +10,9 @@ from vaultdb.raft.membership import Membership
 
 
 class MembershipHistory:
-    """The membership in force at a base index, and every later one that the log holds.
+    """The membership in force at the start of the log (the base index), and all later memberships in the log.
 
-    Invariant: never empty; indexes ascend, and the first is the base.
+    Invariant: the history is never empty, its indexes ascend, and the first is the base index.
     """
 
     def __init__(self, base_index: int, at_base: Membership) -> None:
@@ -36,7 +36,10 @@ class MembershipHistory:
         return duplicate
 
     def replace(self, first_index: int, changes: Sequence[tuple[int, Membership]]) -> None:
-        """Replace the memberships from `first_index` on with `changes`. Raises BrokenInvariant at or below the base."""
+        """Replace the memberships from `first_index` on with `changes`.
+
+        Raises BrokenInvariant if `first_index` is not above the index of the oldest membership.
+        """
         if first_index <= self._history[0][0]:
             raise BrokenInvariant(
                 f"index {first_index} is replaced, but what is up to {self._history[0][0]} is settled"
@@ -46,8 +49,9 @@ class MembershipHistory:
         self._history += changes
 
     def rebase(self, index: int) -> None:
-        """Move the base up to `index`, below which nothing will be queried or rolled back. The base never moves
-        down.
+        """Forget the memberships that were superseded at or before `index`, which becomes the new base index.
+
+        Nothing below `index` may be queried or rolled back afterwards. The base index never moves down.
         """
         if index <= self._history[0][0]:
             return

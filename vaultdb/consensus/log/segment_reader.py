@@ -16,7 +16,7 @@ from vaultdb.consensus.log.format import SegmentHeader, WriteRecord
 
 
 class SegmentState(Enum):
-    """The condition of the end of a segment."""
+    """Says whether a segment file is intact, was left incomplete by a crash, or is damaged."""
 
     WHOLE = "whole"
     TORN = "torn"
@@ -71,8 +71,8 @@ class SegmentFile:
     def ending(self, end: int) -> SegmentEnd:
         """Classify the rest of the segment after `end`, the offset at which `writes` stopped.
 
-        If the newest segment seems damaged, it is read again: a running node may have been in the middle of one record
-        when that was read, and have completed later ones by the time they were read.
+        If the newest segment seems damaged, it is read again. A running node may have been appending during the first
+        read, so that a half-written record appeared to be followed by complete records.
         """
         found = self._ending(end)
         if found.state is not SegmentState.DAMAGED or not self._is_last:

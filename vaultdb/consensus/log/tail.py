@@ -35,7 +35,7 @@ from vaultdb.runtime.failpoints import reach
 
 FILL_BYTES = 256 * limits.KIB
 _RECORD_BYTES_FILLED_FOR = FILL_BYTES // 4
-"""Zeros are written ahead only after records up to this size.
+"""The file is extended with zeros, which makes the next syncs cheaper, only after records up to this size.
 
 For larger records, writing every block twice would cost more than the file system's journal commit that it saves.
 """
@@ -52,7 +52,7 @@ class WrittenRecord(NamedTuple):
     memberships: list[tuple[int, Membership]]
     """The membership entries among `entries`, with their indexes."""
     new_segment: SegmentHeader | None
-    """The header of the segment if this record is the first in it, and otherwise None.
+    """The segment's header if this is the first record in a new segment, and otherwise None.
 
     If the header has `begins` set, all earlier segments are obsolete.
     """

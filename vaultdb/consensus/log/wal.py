@@ -155,7 +155,7 @@ class WriteAheadLog:
         return sum(segment.size for segment in self._segments)
 
     def index_below(self, size_bytes: int) -> int:
-        """Return the highest index for `cut` that keeps at least `size_bytes` of the newest segments.
+        """Return the highest index that can be passed to `cut` while keeping at least `size_bytes` of the log.
 
         If the whole log is smaller, return `base_index`.
         """
@@ -227,9 +227,9 @@ class WriteAheadLog:
     def cut(self, index: int) -> int:
         """Delete the oldest segment if it holds nothing above `index`, and return the new base index. Raises IoFailed.
 
-        Several segments are deleted only if the log could not begin with the next one. Each deletion needs a sync,
-        because recovery does not accept gaps, and that blocks the caller's loop. Call this repeatedly until the base
-        index stops moving.
+        One call deletes several segments only if a later segment overwrites their entries, so that they must go
+        together. Each deletion needs a sync, because recovery does not accept gaps, and that blocks the caller's loop.
+        Call this repeatedly until the base index stops moving.
         """
         keep = self._first_that_can_begin(index)
         if keep is None:
@@ -247,9 +247,9 @@ class WriteAheadLog:
         return self.base_index
 
     def _first_that_can_begin(self, index: int) -> int | None:
-        """Return the position in `_segments` of the next segment with which the log could begin after a cut at `index`.
+        """Return the position in `_segments` of the segment that becomes the oldest after the next deletion.
 
-        Return None if there is no such segment.
+        Only entries up to `index` may be deleted. Return None if no segment can be deleted.
         """
         last_overwriting = max((at for at, found in enumerate(self._segments) if found.overwrites_base), default=0)
         for at in range(max(1, last_overwriting + 1), len(self._segments)):
@@ -292,7 +292,9 @@ class WriteAheadLog:
         self._segments.append(Segment(header, 0))
 
     def _begin_segment(self, number: int) -> None:
-        """Create a segment after the recovered ones, in a format version that can be written."""
+        """Create segment `number` after the recovered segments, in the last one's format version or at least
+        fmt.VERSION.
+        """
         header = SegmentHeader(
             max([fmt.VERSION, *(segment.header.version for segment in self._segments[-1:])]),
             self._cluster,

@@ -75,8 +75,8 @@ class LogWriter:
     def submit(self, write: LogWrite) -> None:
         """Queue a write.
 
-        The queue is bounded indirectly: until earlier writes are durable, a leader's core refuses proposals, and the
-        replication window to a follower stays closed.
+        The queue has no limit of its own. While earlier writes are not durable, Raft limits how many entries a leader
+        accepts, and how many it sends to a follower.
         """
         self._in_flight += 1
         self._submitted.put(write)

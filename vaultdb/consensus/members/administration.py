@@ -52,8 +52,8 @@ _RESEND_NS = NS_PER_S
 class PendingAdminRequest:
     """An admin request that awaits its reply.
 
-    `origin` is the node that received it from a client. Together with `number`, that identifies it in the cluster.
-    `batch` identifies it to the api process, and is set on that node only.
+    `origin` is the id of the node that received the request from a client. The pair (`origin`, `number`) identifies the
+    request in the cluster. `batch` identifies it to the api process, and is set on the `origin` node only.
     """
 
     origin: NodeId
@@ -65,9 +65,9 @@ class PendingAdminRequest:
     """The request is refused if no leader has received it by this time."""
     batch: tuple[int, int] | None = None
     is_retry: bool = False
-    """Whether it was sent to a leader before, and so may have been executed already."""
+    """Whether the request was sent to a leader before, and so may have been executed already."""
     term: int = 0
-    """The term in which it was last given to a leader, which may be this node, or 0 if it never was."""
+    """The term in which the request was last given to a leader (possibly this node), or 0 if no leader has had it."""
     leader: NodeId = NOBODY
     resend_at_ns: int = 0
 
@@ -106,9 +106,9 @@ class AdminRequests:
     ) -> None:
         """Create an empty table of requests.
 
-        `document` returns the members document, and `upgrade_status` the state of the format versions. `listed` holds
-        the members in the configuration. `keys_of` returns the public keys that this node's key file has for a name.
-        `first_number` should be random, so that replies meant for an earlier process match no request.
+        `document` returns the response for /cluster/members, and `upgrade_status` the state of the format versions.
+        `listed` holds the members in the configuration. `keys_of` returns the public keys that this node's key file has
+        for a name. `first_number` should be random, so that replies meant for an earlier process match no request.
         """
         self._id = me
         self._raft = raft
@@ -192,8 +192,9 @@ class AdminRequests:
                 self._forward(request, now_ns)
 
     def _complete_if_applied(self, request: PendingAdminRequest, roster: Roster) -> bool:
-        """Answer `request` if its outcome is visible here, even if its leader is gone. Return whether it was
-        answered.
+        """Answer `request` if this node can already see its outcome, and return whether it was answered.
+
+        This works even if the leader that executed the request is gone.
         """
         raft = self._raft
         is_settled = raft.is_membership_committed and not raft.membership.is_joint

@@ -40,7 +40,7 @@ from vaultdb.versions import Versions
 _NOTICE_INTERVAL_NS = NS_PER_S
 _SENDERS_MAX = 256
 _FORGET_AFTER_NS = 10 * NS_PER_S
-"""A refused or foreign sender is forgotten after this long without a frame from it."""
+"""A node that is ignored, or belongs to another cluster, is forgotten after this long without a message from it."""
 RECOVERY_HINT = (
     "`vaultdb recover` goes on with what one node still has, `vaultdb restore` with a backup (docs/operating/backup.md)"
 )
@@ -69,10 +69,11 @@ class ExclusionReason(IntEnum):
 
 
 _CERTAIN = frozenset({ExclusionReason.OLD_COPY, ExclusionReason.TOO_OLD})
-"""The reasons for ignoring a sender that it is told even while the newest membership is uncommitted.
+"""The reasons for exclusion that are reported to a peer even while the newest membership is uncommitted.
 
-They do not depend on that membership, since the format versions in use are always committed. A peer whose version
-announcement was missed repeats it when it is told; until then, its vote may be the one that is missing.
+These reasons do not depend on that membership, since the format versions in use are always committed. Reporting TOO_OLD
+early also matters: it makes the peer repeat a version announcement that was missed, and the peer's vote may be needed
+for a quorum.
 """
 _ACCEPTED_ITEMS: dict[PeerTrust, frozenset[type[PeerItem]]] = {
     PeerTrust.REQUESTS_ONLY: frozenset(
@@ -110,8 +111,9 @@ class Admission:
         another.
         """
         self._retired: frozenset[str] = frozenset()
-        """The ids of the logs of removed members. Only committed removals count; until then, their votes may be
-        needed.
+        """The ids of the write-ahead logs of removed members.
+
+        A member is listed only once its removal is committed, because its vote may be needed until then.
         """
         self.peer_versions = PeerVersions(me)
         self._assessments: dict[NodeId, _Assessment] = {}
@@ -154,7 +156,7 @@ class Admission:
 
     @property
     def log_ids(self) -> dict[NodeId, str]:
-        """The log id that each node last used in a frame, including this node's."""
+        """The id of each node's write-ahead log, as last seen in its messages. This node is included."""
         return self._log_ids
 
     @property
@@ -231,7 +233,7 @@ class Admission:
         return assessment.trust is not PeerTrust.IGNORED and self._durable_positions.is_ahead_of(assessment.sender)
 
     def _forget_senders(self) -> None:
-        """Clear the per-sender state. No cluster has this many nodes, so the ids must be made up."""
+        """Clear what is known about each sender, to bound the memory that messages with made-up node ids can take."""
         self._assessments.clear()
         self.peer_versions.retain({self._me.src, *self._membership.nodes})
         self._foreign.clear()
@@ -288,7 +290,9 @@ class Admission:
 
     @property
     def has_lost_majority(self) -> bool:
-        """Whether so many voters have a wiped disk or an old copy that the others are no majority."""
+        """Whether so many voters have lost their data, or run on an outdated copy of it, that the rest are no
+        quorum.
+        """
         lost = {
             src
             for src, assessment in self._assessments.items()
@@ -358,10 +362,12 @@ class Admission:
     def on_notice(self, notice: Notice) -> None:
         """Handle a member's notice that it ignores this node, by ceasing to vote and to campaign.
 
-        The notice counts only if it is addressed to this process and is not outdated. It must say that this node runs
-        on an old copy of its data, or refer to a later membership than this node's log has. The same membership is
-        enough if it removes this node: the notice then proves that it is committed, and until then this node's log
-        might have been needed (thesis §4.2.2).
+        The notice counts only if it is addressed to this process, and one of the following holds:
+
+        - It says that this node runs on an old copy of its data.
+        - It refers to a later membership than this node's log has.
+        - It refers to this node's newest membership, which removes this node. The notice then proves that the removal
+          is committed; until then this node's log might have been needed (thesis §4.2.2).
         """
         is_newer = notice.index > self._index or (notice.index == self._index and self._is_removed)
         if notice.instance_id == self._me.instance_id and (notice.reason == ExclusionReason.OLD_COPY or is_newer):
@@ -371,8 +377,10 @@ class Admission:
 
     @staticmethod
     def _is_obsolete(notice: Notice | None, index: int) -> bool:
-        """Return whether `notice`, which excluded this node, is overruled by the membership at `index`, which includes
-        it.
+        """Return whether `notice`, which excluded this node, no longer applies.
+
+        `index` is the log index of a membership that includes this node. It overrules a notice about an earlier
+        membership, unless the notice says that this node runs on an old copy of its data.
         """
         return notice is not None and notice.reason != ExclusionReason.OLD_COPY and notice.index < index
 

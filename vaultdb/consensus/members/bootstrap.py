@@ -126,7 +126,10 @@ class _Bootstrap:
         return sockets.try_send(self._local, ipc.API, message)
 
     def _reply_to_api(self, local: sockets.Socket) -> None:
-        """Answer STATUS and refuse other requests. Storage is ignored; it subscribes again once the driver runs."""
+        """Answer the api's STATUS requests, and refuse its other requests.
+
+        Messages from the storage process are ignored. It sends them again once the node has started fully.
+        """
         for frames in sockets.drain(local):
             if frames[0] != ipc.API:
                 continue

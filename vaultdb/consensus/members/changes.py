@@ -39,13 +39,13 @@ def plan(
 ) -> PlannedChange:
     """Validate a request to change the members, and return the changes to propose to the Raft core.
 
-    `argument` is a list with one map for each change (ipc.ADMIN). `listed` holds the members in the leader's
-    configuration, which it copies into the member list, `roster`. `keys_of` returns the public keys that the leader's
-    key file has for a node name.
+    `argument` is a list with one map for each change (ipc.ADMIN). `roster` is the current member list. `listed` holds
+    the members in the leader's configuration; a new member must not contradict it. `keys_of` returns the public keys
+    that the leader's key file has for a node name.
 
-    Raises BadRequest if the request is malformed, NotFound for an unknown id, ChangeRefused if it makes no sense, and
-    ChangeNotYet for a new voter whose log id no leader has recorded yet. The Raft core checks the remaining
-    preconditions.
+    Raises BadRequest if the request is malformed, NotFound for an unknown id, ChangeRefused if it conflicts with the
+    current members, and ChangeNotYet for a new voter that no leader has heard from yet. The Raft core checks the
+    remaining preconditions.
     """
     if not roster.cluster_id:
         raise ChangeRefused("the cluster is still being formed; try again")

@@ -13,7 +13,7 @@ from vaultdb.runtime.clock import NS_PER_S
 _CONFIRM_AFTER_NS = 5 * NS_PER_S
 """The leader must keep reporting the loss of this node's data for this long before the node believes it.
 
-A leader may briefly object to a disk that has just been readmitted.
+A leader may briefly report a loss by mistake, just after the node was readmitted with a new data directory.
 """
 _SILENCE_NS = 3 * NS_PER_S
 """If the leader reports no data loss for this long, its earlier reports are forgotten. It sends one every second."""
@@ -36,8 +36,8 @@ class DataLossDetector:
         self._last_notice_ns, self._message = now_ns, notice.message.partition(";")[0]
 
     def check(self) -> None:
-        """Raise CorruptData if the leader has reported the loss for long enough, and the node is rebuilt
-        automatically.
+        """Raise CorruptData if `auto_rebuild` is on and the leader has reported this node's data as lost for long
+        enough.
         """
         if self._auto_rebuild and self._last_notice_ns - self._since_ns >= _CONFIRM_AFTER_NS:
             raise CorruptData(f"this node has lost data: {self._message}")

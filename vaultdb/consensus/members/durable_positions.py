@@ -33,7 +33,7 @@ _NO_INSTANCE = 0
 
 
 class DurablePosition(NamedTuple):
-    """A position that the process `instance_id` asserted to be durable in its log."""
+    """The term and index up to which a node's process `instance_id` has reported its log to be durable."""
 
     instance_id: int
     term: int
@@ -41,11 +41,15 @@ class DurablePosition(NamedTuple):
 
 
 class PositionTable:
-    """The highest known durable position of each log. Positions never decrease."""
+    """Records the highest (term, index) that each member has reported as durable, by the id of its log.
+
+    A node that later starts below that position must be running on an outdated copy of its data.
+    """
 
     def __init__(self, notes: bytes = b"") -> None:
-        """Restore the table from `notes`, the bytes that an earlier process stored in the log. Other formats are
-        ignored.
+        """Restore the table from `notes`, the bytes that an earlier process stored in the log.
+
+        The table starts empty if `notes` is empty or in an unknown format.
         """
         self._rows: dict[int, DurablePosition] = {}
         try:

@@ -88,8 +88,8 @@ class FoundingDecision:
     def decide(self, now_ns: int) -> Membership | None:
         """Return the membership with which this node's log begins, or None if it is too early to decide.
 
-        If this node founds the cluster, that is all configured nodes. If it is a member of an existing cluster, it is
-        the empty membership NOBODY_YET, and the node learns the real one from the leader.
+        If this node founds the cluster, the membership consists of all configured nodes. If the node belongs to an
+        existing cluster, the membership is empty (NOBODY_YET), and the leader will send the actual members.
         """
         if self._is_member:
             return NOBODY_YET
@@ -107,10 +107,10 @@ class FoundingDecision:
 
     @property
     def _recovery_hint(self) -> str:
-        """Advice on recovery for the operator if fewer than a majority of the configured nodes have data, and otherwise
-        "".
+        """Advice on how to recover a cluster in which fewer than a majority of the configured nodes have data.
 
-        Such a cluster cannot add nodes, unless it had fewer members than are configured.
+        Such a cluster cannot add nodes, unless it had fewer members than are configured. The text is empty if a
+        majority may still have data.
         """
         empty = {self._me, *(node for node, cluster_id in self._cluster_ids.items() if not cluster_id)}
         if len(self._names) - len(empty.intersection(self._names)) >= majority(len(self._names)):

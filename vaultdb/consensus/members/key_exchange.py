@@ -39,14 +39,14 @@ class KeyExchange:
         self._next_reload_ns = 0
         self._local_keys = () if keys is None else keys.local_keys
         self._announced: dict[NodeId, tuple[int, Sequence[str]]] = {}
-        """The keys that each member last announced for itself, with its membership index at that time."""
+        """For each member, the log index of the membership that it knew, and the public keys that it last announced."""
 
     @property
     def announced(self) -> dict[NodeId, Sequence[str]]:
-        """The keys of each member that has announced them since the last membership change.
+        """The public keys of each member that has announced them since the last membership change.
 
-        Older announcements may be out of date. Using one from a node that has since been cut off could retire a key
-        that it is about to use.
+        Older announcements are left out because they may be out of date. Acting on them could revoke a key that a
+        disconnected node is about to use.
         """
         if self._keys is None:
             return {}

@@ -15,7 +15,7 @@ from vaultdb.raft.state import HardState, Snapshot
 from vaultdb.versions import FIRST, Versions
 
 BASE_TERM = 1
-"""The term at the base of a restored log. It is the same on all restored nodes, so that their logs match there."""
+"""The Raft term at which a log restored from a backup begins. All restored nodes use it, so that their logs match."""
 
 
 def create_log(
@@ -29,10 +29,10 @@ def create_log(
     *,
     new_log_id: Callable[[], int] = random_log_id,
 ) -> None:
-    """Durably create an empty log for `node` in `directory`, which must not contain one. Raises IoFailed.
+    """Durably create an empty log for `node` in `directory`, which must not contain a log yet. Raises IoFailed.
 
-    The log begins after `index`, with `voters` as the members of the cluster `cluster_id` and no log id bound yet.
-    `in_use` holds the format versions that the restored state needs.
+    The log begins after `index`, with `voters` as the members of the cluster `cluster_id`. The first leader records the
+    ids of their logs later. `in_use` holds the format versions that the restored state needs.
     """
     members = {address.id: member_of(address) for address in sorted(voters, key=lambda address: address.id)}
     roster = Roster(cluster_id, max(members) + 1, members, (), in_use)
@@ -45,7 +45,10 @@ def create_log(
 
 
 def begin_log(log: WriteAheadLog, membership: Membership) -> None:
-    """Durably write a founder's `membership` to the blank `log`. The caller must then reopen it. Raises IoFailed."""
+    """Durably write the first `membership` of a new cluster to the blank `log`. Raises IoFailed.
+
+    The caller must reopen the log afterwards.
+    """
     _begin(log, Snapshot(0, 0, membership))
 
 

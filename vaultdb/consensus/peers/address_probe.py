@@ -25,10 +25,11 @@ _TIMEOUT_NS = 3 * NS_PER_S
 
 
 class AddressProbe:
-    """Probes the addresses of a peer one after the other, each over a new connection.
+    """Finds out at which of several addresses a peer answers, by trying each in turn over a new connection.
 
-    They are not probed in parallel because two may lead to the same node, which replies on the newest connection only.
-    For the same reason a probe can make a snapshot transfer lose pieces, which are then requested again.
+    The addresses are not tried in parallel because two may lead to the same node, which replies on the newest
+    connection only. For the same reason a probe can make a snapshot transfer lose pieces, which are then requested
+    again.
     """
 
     def __init__(

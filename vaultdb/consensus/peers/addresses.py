@@ -40,7 +40,7 @@ class PeerAddress(NamedTuple):
 
 
 PeerAddresses = tuple[PeerAddress, ...]
-"""The candidate addresses of one node, the best first."""
+"""The addresses at which one node may be listening, in the order in which to try them."""
 
 
 class AddressBook:
@@ -95,17 +95,21 @@ class AddressBook:
         self._non_members = {node: address for node, address in self._non_members.items() if node not in self._members}
 
     def _addresses_of(self, node: NodeId) -> PeerAddresses:
-        """Return all candidate addresses of a member, the best first."""
+        """Return the addresses at which a member may be listening, in order of preference.
+
+        They come from the configuration file, the member's own HELLO message, the replicated member list, and the list
+        that this node received when it joined.
+        """
         listed = self._roster.members.get(node)
         in_roster = PeerAddress(listed.host, listed.peer_port) if listed else None
         candidates = (self._configured.get(node), self._advertised.get(node), in_roster, self._from_join.get(node))
         return tuple(dict.fromkeys(address for address in candidates if address is not None))
 
     def published(self, node: NodeId, reached: Collection[PeerAddress]) -> PeerAddress | None:
-        """Return the address of `node` to publish in the member list, or None if this node reaches it nowhere.
+        """Return the address of `node` to publish in the member list, or None if none of its addresses works.
 
-        `reached` holds the addresses at which this node reaches it. The address that the member advertises is preferred
-        if it works, because the one in this node's configuration may be usable from this node only.
+        `reached` holds the addresses at which the member has answered. The address that the member advertises is
+        preferred, because the address in the local configuration may be usable from this node only.
         """
         return next((address for address in (self._advertised.get(node), *reached) if address in reached), None)
 
@@ -126,7 +130,9 @@ class AddressBook:
             self._members[node] = found
 
     def disconnected(self, node: NodeId) -> None:
-        """Forget a non-member whose connection broke. The caller does not call this for the leader."""
+        """Forget the address of `node` after its connection broke, unless it is a member. Do not call this for the
+        leader.
+        """
         self.is_changed |= self._non_members.pop(node, None) is not None
 
     def faults(self, reached: Mapping[NodeId, Collection[PeerAddress]]) -> dict[NodeId, str]:

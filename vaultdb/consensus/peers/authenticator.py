@@ -18,7 +18,10 @@ _LOG_INTERVAL_NS = 60 * NS_PER_S
 """After a refusal is logged, others from the same address are not logged for this long."""
 _ADDRESSES_MAX = 64
 _RECONNECT_GRACE_NS = 5 * NS_PER_S
-"""An aborted handshake is not logged if the peer connects within this time: it restarted, or tried an old key first."""
+"""An aborted handshake is not logged if the same peer connects within this time.
+
+Such a peer has only restarted, or has tried an old key first.
+"""
 _NO_CURVE = "it does not speak CURVE, or not with the key of this node"
 
 

@@ -42,7 +42,7 @@ _RESOLVE_INTERVAL_NS = 2 * NS_PER_S
 _RECONNECT_TIMEOUT_NS = 10 * NS_PER_S
 """How long an address is retried after it has worked, because most peers come back at the same address."""
 _REFUSAL_GRACE_MS = 3_000
-"""A peer's refusal is logged only after this long, because the peer may be just starting."""
+"""A peer that refuses this node's connection is logged only after this long, because it may be just starting."""
 _FAILURES = (
     zmq.EVENT_HANDSHAKE_FAILED_AUTH,
     zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL,
@@ -65,7 +65,7 @@ class _PeerConnection:
     def __init__(
         self, context: zmq.Context[Socket], address: PeerAddress, resolved: PeerAddress, curve: CurveKeys | None = None
     ) -> None:
-        """`resolved` is one of the numeric addresses of `address`. `curve` is None without encryption."""
+        """Connect to `resolved`, one of the IP addresses of `address`. `curve` is None without encryption."""
         self.curve = curve
         self.refused: list[CurveKeys | None] = []
         """The keys that were already tried for this peer without success."""
@@ -145,9 +145,9 @@ class PeerBus:
         waiter.add_descriptor(resolver.fd)
 
     def set_members(self, addresses: Mapping[NodeId, PeerAddresses], sender: Sender) -> None:
-        """Connect to exactly these nodes, and use `sender` as this node's identity from now on.
+        """Connect to exactly the nodes in `addresses`, and use `sender` as this node's identity from now on.
 
-        A connection stays open if its address is still one of the peer's. Items queued for a removed peer are
+        An open connection is kept if its address is still listed for that peer. Messages queued for a removed peer are
         discarded.
         """
         before, self._addresses = self._addresses, dict(addresses)
@@ -178,7 +178,10 @@ class PeerBus:
             self._authenticator.handle_requests(ready)
 
     def reached_at(self, peer: NodeId) -> PeerAddresses:
-        """Return the verified addresses of `peer`. The result is empty while it is disconnected or being probed."""
+        """Return the addresses at which `peer` is known to answer.
+
+        The result is empty while the peer is disconnected, or while its addresses are being tested.
+        """
         if peer not in self.connected or peer in self._probes:
             return ()
         return self._verified.get(peer, self._addresses[peer])
@@ -210,9 +213,9 @@ class PeerBus:
             self._probe(peer, is_overdue=is_resolve_due)
 
     def _probe(self, peer: NodeId, *, is_overdue: bool) -> None:
-        """Start or advance the probe of the addresses of `peer`, and connect to the first verified one.
+        """Start or continue testing at which of its addresses `peer` answers, and connect to the first that works.
 
-        With `is_overdue`, the probe starts even if some names are not resolved yet.
+        With `is_overdue`, the test starts even if some host names are not resolved yet.
         """
         probe, addresses = self._probes[peer], self._addresses[peer]
         if probe is None:
@@ -230,8 +233,9 @@ class PeerBus:
                 self._probes[peer] = None
 
     def _restart_probe(self, peer: NodeId) -> None:
-        """Schedule a new probe of the addresses of `peer`. An open connection to a verified address stays valid
-        meanwhile.
+        """Schedule a new test of which addresses of `peer` work.
+
+        An open connection to an address that passed the previous test stays in use meanwhile.
         """
         addresses, probe = self._addresses.get(peer, ()), self._probes.pop(peer, None)
         if probe is not None:
@@ -244,11 +248,11 @@ class PeerBus:
                 self._resolver.look_up(address.host)
 
     def _resolve(self, address: PeerAddress) -> list[PeerAddress]:
-        """Return the numeric addresses of `address` from the resolver's cache, the best first."""
+        """Return the cached IP addresses of `address`, starting with the address that last worked."""
         return [address._replace(host=host) for host in self._resolver.addresses(address.host)]
 
     def _resolve_all(self, addresses: PeerAddresses) -> dict[PeerAddress, PeerAddress]:
-        """Map the numeric addresses of `addresses`, in order, to the first address that resolves to each."""
+        """Return a dict from each IP address to the first of `addresses` that resolves to it, keeping their order."""
         found: dict[PeerAddress, PeerAddress] = {}
         for address in addresses:
             for resolved in self._resolve(address):
@@ -256,7 +260,11 @@ class PeerBus:
         return found
 
     def _connect(self, peer: NodeId) -> None:
-        """Connect to the peer's best numeric address, or move on to its next one. Do nothing if none is known yet."""
+        """Connect to `peer` at one of its IP addresses. Do nothing if none has been resolved yet.
+
+        The addresses are tried in order. An attempt in progress moves on to the next address only after it has timed
+        out or was refused.
+        """
         known = self._resolve_all(self._verified.get(peer, ())[:1] or self._addresses[peer])
         link = self._links.get(peer)
         candidates = list(known)
@@ -284,7 +292,7 @@ class PeerBus:
         return link
 
     def _curves(self, peer: NodeId) -> list[CurveKeys]:
-        """Return the keys with which to try `peer`, the likeliest first."""
+        """Return the encryption keys to try for a connection to `peer`, starting with those that last worked."""
         if self._keys is None:
             return []
         self._keys.reload()
@@ -294,9 +302,10 @@ class PeerBus:
         return peer in self._links and self._links[peer].is_refused
 
     def _on_handshake_failed(self, peer: NodeId, event: int) -> bool:
-        """Handle a failed handshake with `peer`. Return whether the connection was replaced.
+        """Handle a failed handshake with `peer`. Return whether a new connection was opened.
 
-        If the peer may have another key, that is tried immediately. Otherwise all keys are tried again after a while.
+        If the peer has another public key that was not tried yet, a connection with that key is opened immediately.
+        Otherwise all keys are tried again after a while.
         """
         link = self._links[peer]
         if event != zmq.EVENT_HANDSHAKE_FAILED_AUTH:
@@ -357,9 +366,9 @@ class PeerBus:
         return changes
 
     def receive(self) -> Iterator[PeerFrame]:
-        """Yield the well-formed frames that have arrived for this node and cluster name.
+        """Yield the well-formed messages from peers that are addressed to this node and cluster.
 
-        The number is bounded; the rest is left for the next iteration.
+        One call yields a limited number of messages, and leaves the rest for the next call.
         """
         for frames in sockets.drain(self.listener):
             try:

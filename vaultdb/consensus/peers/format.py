@@ -230,7 +230,7 @@ _OTHERS: dict[int, tuple[type[PeerItem], tuple[type, ...]]] = {
     OFFER: (Offer, (int, int, int, int, int, bytes, str, dict)),
     FETCH: (Fetch, (str, int, int, int)),
 }
-"""The class and the field types of each item that is not a Raft message. `object` allows any value."""
+"""The class and field types of each kind of peer message other than Raft's own. `object` allows any value."""
 _ROW_TYPES: dict[int, tuple[type, ...]] = {
     FORWARD: (int, int, bool, bytes),
     FORWARD_ANSWER: (int, int, int),

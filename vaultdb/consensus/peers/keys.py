@@ -60,7 +60,10 @@ class PeerKeys:
         return CurveKeys(self._public, self._secret)
 
     def curves_for(self, peer: NodeId) -> list[CurveKeys]:
-        """Return the settings for a connection to `peer`, one for each key that it may have, the likeliest first."""
+        """Return the connection settings for each public key that `peer` may have.
+
+        The key that last worked comes first, followed by the others from newest to oldest.
+        """
         # If the member's name is not known here, its key may be any of the others.
         keys = [*reversed(self._keys_by_node.get(peer, {}))] or [key for key in self._owners if key != self._public]
         keys.sort(key=lambda key: key != self._last_working.get(peer))
@@ -75,8 +78,9 @@ class PeerKeys:
 
     @property
     def local_keys(self) -> tuple[str, ...]:
-        """The public key that this process uses, followed by that of the key file if the next start will use
-        another.
+        """The public key that this process uses, in base64.
+
+        If the key file now holds a different key, which the next start will use, that key follows.
         """
         return tuple(map(encode_key, dict.fromkeys((self._public, self._next))))
 
@@ -87,14 +91,16 @@ class PeerKeys:
     def membership_changed(self, index: int, *rosters: Roster) -> None:
         """Trust the public keys in the member lists `rosters`.
 
-        The first list is that of the newest membership, at `index`. That of the committed membership follows if it
-        differs.
+        The first list belongs to the newest membership, at the log index `index`. If that membership is not committed
+        yet, a second list belongs to the committed membership.
         """
         self._index, self._rosters = index, rosters
         self._rebuild_index()
 
     def on_member_keys(self, index: int, keys: Mapping[NodeId, Sequence[str]]) -> None:
-        """Trust the keys that a member announced for the membership at `index`, until this node's log reaches it."""
+        """Trust the public `keys` that a peer has announced, until this node's own log has the membership at
+        `index`.
+        """
         if index > max(self._index, self._announced_index):
             self._announced_index, self._announced = index, keys
             self._rebuild_index()

@@ -24,7 +24,10 @@ _LOST_MIN = 5
 LOSSY_PERCENT of the packets that it sent.
 """
 _CLEAN_SENT_MIN = 10
-"""A link is clean if it sent at least this many packets within KEPT_S and lost none. Idle nodes send this many."""
+"""A link counts as free of loss if it sent at least this many packets in KEPT_S seconds and lost none.
+
+Even an idle node sends this many.
+"""
 BAD_PERCENT = 3.0
 _RECOVERED_PERCENT = 1.0
 _BAD_S = 5
@@ -83,7 +86,7 @@ class LinkMonitor:
     """Samples the connections to all peers. Call `update` once a second."""
 
     def __init__(self, node: str, peers: Peers, slow_ms: float) -> None:
-        """`node` is the name of this node. A link with a round trip of `slow_ms` or more is bad."""
+        """`node` is the name of this node. A link with a round trip of `slow_ms` or more is reported as unhealthy."""
         self._node = node
         self._peers = peers
         self._slow_ms = slow_ms
@@ -109,7 +112,7 @@ class LinkMonitor:
 
     @property
     def description(self) -> str:
-        """The message that describes this node's lossy links, wherever they are reported."""
+        """A sentence for logs and status output that says what share of packets this node's lossy links lose."""
         losses = [self._links[peer].loss_percent for peer in self.lossy]
         return f"the links of {self._node} lose {sum(losses) // max(1, len(losses))} % of their packets"
 

@@ -29,7 +29,7 @@ class Reachability:
 
     @property
     def _ambiguous(self) -> dict[NodeId, PeerAddresses]:
-        """The verified addresses of each member that has several candidates."""
+        """For each member that has several possible addresses, the addresses at which it has answered."""
         return {node: self._peers.reached_at(node) for node in self._addresses.ambiguous}
 
     @property

@@ -33,8 +33,9 @@ class PeerResolver:
         return bool(self._in_flight)
 
     def addresses(self, host: str) -> tuple[str, ...]:
-        """Return the cached numeric addresses of `host`, the best first. The result is empty until it has been
-        resolved.
+        """Return the cached IP addresses of `host`, starting with the address that last worked.
+
+        The result is empty until `host` has been resolved.
         """
         return (host,) if hosts.is_address(host) else self._cache.get(host, ())
 

@@ -37,9 +37,9 @@ from vaultdb.raft.progress import Progress, ProgressState
 from vaultdb.versions import FIRST, PEERS_WITH_KEYS, Versions
 
 RETIRED_MAX = 256
-"""The most log ids and keys of former members that are remembered in order to refuse them.
+"""The most log ids and public keys of former members that are remembered in order to refuse them.
 
-Forgetting older ones is safe, because their node ids are not members either.
+Forgetting the oldest is safe, because those nodes are still refused by their node ids, which are no longer members.
 """
 
 
@@ -228,10 +228,10 @@ def reconciled(
 ) -> Roster:
     """Return the member list `roster`, updated with what the leader knows about the members.
 
-    Members get their details from `configured`, the leader's configuration; those that it omits keep theirs. `log_ids`
-    holds the log id that each member has used, and `keys` the public keys that it has announced. `new_cluster_id` and
-    `new_versions` are used if the cluster has no id yet. `ambiguous` maps each member with several candidate addresses
-    to the verified one, or to None, which leaves its address unchanged.
+    Members get their names and addresses from `configured`, the leader's configuration. Members that are missing there
+    are left unchanged. `log_ids` holds the log id that each member has used, and `keys` the public keys that it has
+    announced. `new_cluster_id` and `new_versions` are used if the cluster has no id yet. `ambiguous` maps each member
+    with several possible addresses to the address that works, or to None, which leaves its address unchanged.
     """
     listed = {address.id: member_of(address) for address in configured}
     if not roster.cluster_id:

@@ -26,7 +26,10 @@ _WAIT_FACTOR = 5
 _SMOOTHING = 8
 _ORIGINS_MIN = 3
 _COMMANDS_MIN = 10
-"""The leader waits only if at least this many commands, from at least _ORIGINS_MIN nodes, are in flight."""
+"""The leader delays proposals to batch them only if at least this many commands are waiting or uncommitted.
+
+The commands must also come from at least _ORIGINS_MIN nodes.
+"""
 _ENOUGH_BYTES = 64 * limits.KIB
 """Once the waiting proposals have this total size, the leader appends them at once. A larger entry would save
 little.
@@ -41,8 +44,8 @@ class ProposalGroup(NamedTuple):
     is_urgent: bool
     """Whether the proposals must be appended without waiting for more.
 
-    That is so if they are large enough, or if one is an asynchronous (`queued`) write, which is answered as soon as it
-    is appended.
+    That is so if they total at least _ENOUGH_BYTES, or if they include an asynchronous (`queued`) write, which is
+    answered as soon as it is appended.
     """
 
 
@@ -64,7 +67,7 @@ class GroupCommit:
         self._entry_ns = 0
         """The average duration of those iterations of the event loop in which the leader appends an entry."""
         self._uncommitted: deque[tuple[int, ProposalGroup]] = deque(maxlen=16)
-        """The latest uncommitted entries, with their indexes."""
+        """The log index and a summary of the proposals of each recent entry that is not committed yet."""
         self._expected = 0
         """The number of nodes whose proposals the leader waits for."""
         self._expected_until_ns = 0
@@ -105,7 +108,10 @@ class GroupCommit:
         self._expected, self.wakes_at_ns = 0, None
 
     def _active_origins(self, waiting: ProposalGroup, commit_index: int) -> int:
-        """Return the number of nodes with waiting or uncommitted proposals, or 0 if the load is too low to wait."""
+        """Return the number of nodes with waiting or uncommitted proposals.
+
+        Return 0 if there are too few nodes or commands for batching to be worth a delay.
+        """
         while self._uncommitted and self._uncommitted[0][0] <= commit_index:
             self._uncommitted.popleft()
         origins, commands = waiting.origins, waiting.commands

@@ -26,9 +26,11 @@ from vaultdb.raft.state import LogReader
 from vaultdb.runtime.clock import NS_PER_MS
 
 MARK_INTERVAL_MS = 10_000
-"""The interval of empty entries in an idle log.
+"""While anything has an expiry time, an idle leader appends an empty entry this often, to record the current time in
+the log.
 
-It bounds how much a TTL is extended, apart from replication latency, when a node that has just started becomes leader.
+This bounds how much a TTL is extended, apart from replication latency, when a node that has just started becomes
+leader.
 """
 _LOOK_BACK_ENTRIES = 1_000
 _ARRAYS = (0x92, 0x93)
@@ -60,8 +62,8 @@ class LogTime:
         self._newest = newest
         self._newest_ns = 0
         self._base: tuple[int, int] | None = None
-        """The point from which this clock counts: a timestamp in ms, and the local `now_ns` by which it had been
-        reached.
+        """The point from which this clock counts: a timestamp in ms, paired with the local time `now_ns` when it was
+        learned.
         """
         self._pending_ms: int | None = newest.stamp_ms or None
         """A timestamp that was learned since the last `update`, which will pair it with a reading of the local
@@ -75,8 +77,10 @@ class LogTime:
     # Input.
 
     def reported(self, applied_index: int, clock_ms: int, next_due_ms: int) -> None:
-        """Record a report of storage: its clock at `applied_index`, and the time of its next expiry, or 0 if there is
-        none.
+        """Record the progress that the storage process has reported.
+
+        `clock_ms` is the newest timestamp that it has applied, as of `applied_index`. `next_due_ms` is the time of the
+        next expiry, or 0 if nothing will expire.
         """
         self._applied_index = applied_index
         self._next_due_ms = next_due_ms
@@ -118,11 +122,11 @@ class LogTime:
 
     @property
     def is_known(self) -> bool:
-        """Whether storage has reported or an entry has arrived. Until then, no timestamp may be issued."""
+        """Whether this clock has been set, by a report from storage or by a log entry. `now_ms` requires that."""
         return self._base is not None
 
     def now_ms(self, now_ns: int) -> int:
-        """Return the timestamp for a new entry, which is never below an earlier one. It requires `is_known`."""
+        """Return the timestamp for a new entry. It is never below that of an earlier entry. `is_known` must be true."""
         assert self._base is not None
         base_ms, base_ns = self._base
         return max(self._newest.stamp_ms, base_ms + (now_ns - base_ns) // NS_PER_MS)
@@ -130,9 +134,9 @@ class LogTime:
     def due_ns(self) -> int | None:
         """Return the time, possibly in the past, at which an idle leader should append an empty entry.
 
-        One is due when something expires, when more has expired than one entry could remove, or after MARK_INTERVAL_MS.
-        Return None if nothing has an expiry time, or while the last empty entry, or one with a late enough timestamp,
-        is not applied here yet.
+        Keys expire only when an entry is applied. So an empty entry is due when something expires, when more has
+        expired than the last entry could remove, or after MARK_INTERVAL_MS. Return None if nothing has an expiry time,
+        or if an entry that will do the job is already waiting to be applied.
         """
         if self._base is None or not self._next_due_ms or self._mark_index > self._applied_index:
             return None

@@ -22,7 +22,7 @@ ProposalKey = tuple[int, int]
 """Identifies a proposal by the api's instance id and its batch number."""
 
 PARKED = 0
-"""The `term` of a proposal that was not sent; real terms start at 1."""
+"""The `term` of a proposal that is waiting to be sent to a leader. Real terms start at 1."""
 
 
 @dataclass(slots=True)
@@ -126,12 +126,18 @@ class ProposalTable:
                 self._park(proposal)
 
     def forget_sent(self, term: int) -> None:
-        """Remove the proposals sent up to `term` without a reply, because this node will not learn their outcome."""
+        """Drop the proposals that were sent in `term` or earlier, because this node will not learn their outcome.
+
+        Their clients get no reply.
+        """
         for proposal in [p for p in self._all.values() if PARKED < p.term <= term]:
             self.remove(proposal.key)
 
     def expire(self, now_ns: int) -> list[PendingProposal]:
-        """Remove the proposals that have timed out. Return those that no leader has, which certainly had no effect."""
+        """Remove the proposals that have timed out.
+
+        Return only those that were still waiting for a leader, because they certainly had no effect.
+        """
         expired = [p for p in self._all.values() if now_ns >= (p.deadline_ns if p.term else p.parked_until_ns)]
         for proposal in expired:
             self.remove(proposal.key)

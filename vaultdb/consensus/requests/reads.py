@@ -33,7 +33,10 @@ from vaultdb.wire import ipc
 
 _CONTEXTS_MAX = 64
 _REFRESH_AGE_NS_MAX = 1_000 * NS_PER_MS
-"""While reads with bounded staleness arrive, an older read index is refreshed, however much staleness they allow."""
+"""A read with bounded staleness triggers a refresh of the cached read index if that is older than this.
+
+This applies even if the read allows more staleness.
+"""
 _LINEARIZABLE = -1
 
 
@@ -59,7 +62,9 @@ class ReadContext(NamedTuple):
 
     now_ns: int
     boot_ns: int
-    """The time of the request on the clock that also runs during suspend. It may be slightly early, but never late."""
+    """The time of the ReadIndex call, on the clock that also runs during suspend. It may be slightly early, never
+    late.
+    """
     requests: list[ReadIndexRequest]
 
 
@@ -93,7 +98,7 @@ class PendingReads:
     def add(
         self, instance_id: int, batch: int, deadline_ns: int, now_ns: int, max_staleness_ms: int = _LINEARIZABLE
     ) -> None:
-        """Queue a request. A bounded one waits no longer than its allowed staleness.
+        """Queue a request. A read with bounded staleness waits no longer than `max_staleness_ms`.
 
         Raises Busy if READS_WAITING_MAX requests are already waiting.
         """
@@ -157,7 +162,9 @@ class ReadIndexService:
     def __init__(
         self, raft: RaftNode, replies: ApiReplies, pending: PendingReads, behind_reason: Callable[[], str | None]
     ) -> None:
-        """`behind_reason` returns why this node will lack the newest entries for a while, or None if it will not."""
+        """`behind_reason` returns an error message while a full disk keeps this node behind the leader, and otherwise
+        None.
+        """
         self._raft = raft
         self._behind_reason = behind_reason
         self._replies = replies
@@ -178,11 +185,10 @@ class ReadIndexService:
             self._enqueue(ReadIndexRequest(instance_id, batch, deadline_ns, max_staleness_ms), now_ns)
 
     def update(self, now_ns: int, boot_ns: int, *, may_request: bool) -> None:
-        """Answer requests with bounded staleness from the last read index if possible, and ask for a new one for the
-        others.
+        """Answer the reads with bounded staleness from the cached read index if it is fresh enough.
 
-        `boot_ns` must be read after all requests have arrived. `may_request` is False if the leader ignores this node,
-        and no new read index is asked for then.
+        Then request a new read index for the reads that are still waiting, unless `may_request` is False, as it is
+        while the leader ignores this node. `boot_ns` must be read after all requests have arrived.
         """
         may_request = may_request and self._raft.leader != NOBODY
         if self._arrived:
@@ -194,7 +200,9 @@ class ReadIndexService:
         self._pending.requeue()
 
     def answer(self, confirmed: Iterable[ReadState], boot_ns: int) -> None:
-        """Reply to the requests of the confirmed contexts. `boot_ns` is the current time, or slightly earlier."""
+        """Reply to the reads whose read index Raft has `confirmed`. `boot_ns` is the current time, or slightly
+        earlier.
+        """
         for context, index in confirmed:
             requested_ns = self._pending.opened_at(context)
             if requested_ns is None:

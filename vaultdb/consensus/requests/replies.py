@@ -29,6 +29,8 @@ class ApiReplies:
             self.unsent_total += 1
 
     def refuse(self, instance_id: int, batch: int, error: Rejected) -> None:
-        """Reject a batch, which promises that none of it has been or will be executed."""
+        """Tell the api that its request `batch` is refused. This guarantees that no part of it was or will be
+        executed.
+        """
         self.refused_total += 1
         self.send([ipc.REJECTED, instance_id, batch, error.code, str(error), error.retry_after_s])

@@ -55,8 +55,9 @@ class RoutedProposal(NamedTuple):
     queued: bool
     payload: bytes
     term: int
-    """The term in which the proposing node sent it. It may be appended in no other term, and a refusal must name this
-    one.
+    """The term in which the proposing node sent the proposal.
+
+    The proposal may be appended only in this term, and a refusal must name this term.
     """
 
 
@@ -87,7 +88,7 @@ class ProposalRouter:
         self._queued_bytes: dict[int, int] = {}
         """The bytes of asynchronous writes that are acknowledged but not committed yet, by the index of their entry."""
         self._pause = (0, 0)
-        """(term, time): nothing is forwarded to the leader of that term before that time."""
+        """A pair (term, time in ns). Until that time, no proposals are forwarded to the leader of that term."""
         self.entries_total = 0
         self.group_commit = GroupCommit()
 
@@ -169,8 +170,9 @@ class ProposalRouter:
         return index
 
     def hold(self) -> None:
-        """Keep the proposals waiting, for example during a handover. Forwarded ones are refused above
-        PARKED_BYTES_MAX.
+        """Keep the proposals waiting, for example during a handover of leadership.
+
+        Proposals from followers are refused if together they exceed PARKED_BYTES_MAX.
         """
         self._refuse_outdated()
         if sum(len(routed.payload) for routed in self._forwarded) > limits.PARKED_BYTES_MAX:
@@ -182,8 +184,9 @@ class ProposalRouter:
         self.refuse_local(error)
 
     def refuse_local(self, error: Rejected) -> None:
-        """Refuse this node's own proposals because its disk is full. Forwarded ones stay, as a successor may take
-        over.
+        """Refuse this node's own proposals because its disk is full.
+
+        Proposals from followers keep waiting, because a leader with free space may be about to take over.
         """
         while local := self._proposals.parked(limits.ENTRY_BATCH_BYTES):
             self._refuse(local, error)
@@ -254,9 +257,9 @@ class ProposalRouter:
                 self._peers.send(origin, ForwardAnswer(term, [(instance_id, batch, verdict)]))
 
     def _refuse_outdated(self) -> None:
-        """Refuse the oldest forwarded proposals, up to the first that was sent in the current term.
+        """Refuse the forwarded proposals at the head of the queue that were not sent in the current term.
 
-        A node may already have resent its proposal of an earlier term, so accepting that could execute it twice.
+        The follower may already have resent such a proposal, so accepting it could execute it twice.
         """
         while self._forwarded and self._is_outdated(self._forwarded[0]):
             self._send_verdict(self._forwarded.popleft(), REFUSED_LEADER)
@@ -284,8 +287,7 @@ class ProposalRouter:
         self.group_commit.leadership_changed()
 
     def committed(self, commit_index: int, entries: Callable[[int, int], list[Entry]], now_ns: int) -> bool:
-        """Search newly committed entries for this node's proposals, and return whether any was found, so that a client
-        waits.
+        """Stop tracking this node's proposals that are in newly committed entries, and return whether there were any.
 
         An entry of a new term shows that the proposals of earlier terms which have not appeared are lost, and these are
         sent again. `entries(first, bytes_max)` reads the entries.
@@ -309,10 +311,9 @@ class ProposalRouter:
         return has_local
 
     def already_applied(self, index: int) -> None:
-        """Exclude the entries up to `index`, which storage has applied, from the search for this node's proposals.
+        """Skip the entries up to `index`, which storage has applied, when searching for this node's proposals.
 
-        If this process has not seen them committed, an earlier process sent them to storage, so they hold no proposal
-        of this one.
+        Any that were not searched yet were committed before this process started, so they cannot hold its proposals.
         """
         self._observed_index = max(self._observed_index, index)
 

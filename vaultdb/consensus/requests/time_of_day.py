@@ -17,7 +17,9 @@ class TimeOfDay:
 
     def __init__(self) -> None:
         self._last_written: tuple[int, int] | None = None
-        """(term, behind_ms) of the last entry in which this node recorded the offset."""
+        """The term of the last entry in which this node recorded how far its timestamps are behind the wall clock, and
+        that offset in ms.
+        """
 
     def behind_ms(self, in_use: Versions, term: int, stamp_ms: int, wall_ms: int) -> int | None:
         """Return how far `stamp_ms` is behind the wall clock, or None if this leader's next entry need not record

@@ -101,7 +101,10 @@ class BulkConnection:
                 requested, requested_ns = position, now_ns
 
     def _request(self, file: int, requested: int, ahead: int, end: int) -> int:
-        """Request the pieces from offset `requested` on that begin below `ahead`. Return the offset reached."""
+        """Request the pieces of `file` that begin at offsets in [requested, ahead), without going past `end`.
+
+        Return the offset of the first byte that has not been requested yet.
+        """
         while requested < ahead and self._was_connected:
             fetch = Fetch(self._source.snapshot, file, requested, min(limits.SNAPSHOT_PIECE_BYTES, end - requested))
             if not sockets.try_send(self._dealer, encode(self._source.me, self._source.peer, [fetch])):

@@ -24,9 +24,9 @@ from vaultdb.runtime.failpoints import reach
 from vaultdb.wire import sockets
 
 _TRIES = 2
-"""The attempts for each file. A second one is needed if the part from an earlier transfer was damaged."""
+"""How often each file is tried. A second try is needed if the part kept from an earlier transfer was damaged."""
 _SYNC_BYTES = 8 * limits.MIB
-"""Files are synced after this many bytes, because one large sync would delay those of the log."""
+"""Files are synced every this many bytes, because one large sync would delay the syncs of the write-ahead log."""
 _JOIN_TIMEOUT_S = 2.0
 
 
@@ -78,8 +78,9 @@ class SnapshotFetcher:
         os.eventfd_write(self._stop_fd, 1)
 
     def close(self) -> None:
-        """Wait briefly for the thread, after its result or after `stop`. It may be in a sync, which cannot be
-        interrupted.
+        """Wait up to _JOIN_TIMEOUT_S for the thread to end. Call this after its result has arrived, or after `stop`.
+
+        The wait is limited because the thread may be in a sync, which cannot be interrupted.
         """
         self._worker.join(_JOIN_TIMEOUT_S)
         if not self._worker.is_alive():

@@ -30,7 +30,7 @@ _SNAPSHOT = re.compile(r"[0-9a-f]{1,16}-[0-9]{1,12}")
 
 
 class Piece(NamedTuple):
-    """A range of bytes of a snapshot's file, as sent on a bulk connection."""
+    """A range of bytes from one file of a snapshot, as sent to the node that fetches the snapshot."""
 
     snapshot: str
     file: int
@@ -69,7 +69,7 @@ def gone(snapshot: str) -> bytes:
 
 
 def decode_answer(frames: list[bytes]) -> Piece | SnapshotGone:
-    """Decode a reply on a bulk connection. Raises BadRequest if it is malformed."""
+    """Decode the reply to a request for a piece of a snapshot. Raises BadRequest if it is malformed."""
     header = unpack(frames[0]) if frames else None
     match header, frames[1:]:
         case [[version, kind, str(snapshot), int(file), int(offset), int(crc)], [bytes(data)]] if (

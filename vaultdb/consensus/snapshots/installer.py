@@ -19,7 +19,10 @@ _REPEAT_NS = 1_000 * NS_PER_MS
 
 
 class SnapshotInstaller:
-    """Sends INSTALL to storage once the log has been reset to a snapshot, until storage subscribes."""
+    """Asks the storage process to install a received snapshot, once the log has been reset to that snapshot.
+
+    The request (INSTALL) is repeated until storage asks for the entries that follow the snapshot.
+    """
 
     def __init__(self, raft: RaftNode, log: WriteAheadLog, receiver: SnapshotReceiving) -> None:
         self._raft = raft
@@ -28,11 +31,13 @@ class SnapshotInstaller:
         self._number = 0
         """The number of the Ready whose write resets the log, or 0 if none is in flight."""
         self._is_requested = False
-        """Whether INSTALL was sent, and storage has not subscribed since."""
+        """Whether storage was asked to install a snapshot, and has not yet answered by subscribing to the log."""
         self._repeat_at_ns = 0
 
     def begin(self, number: int) -> None:
-        """Record that the Ready `number` carries a snapshot. It supersedes any earlier one."""
+        """Record that the Raft core's Ready `number` resets the log to a snapshot, which supersedes any earlier
+        snapshot.
+        """
         self._number = number
 
     def durable(self, number: int) -> None:
@@ -56,10 +61,10 @@ class SnapshotInstaller:
             self._request_install()
 
     def subscribed(self, applied_index: int) -> bool:
-        """Handle storage's subscription at `applied_index`, and return whether it can be sent the following entries.
+        """Handle storage's request for the entries after `applied_index`, and return whether they can be sent.
 
-        If not, it will install a snapshot and subscribe again. Raises CorruptData if neither the log nor a received
-        snapshot connects to that index.
+        If not, storage will install a snapshot and ask again. Raises CorruptData if the log does not continue from that
+        index and no received snapshot closes the gap.
         """
         base, last = self._log.base_index, self._raft.last_index
         if self._number:

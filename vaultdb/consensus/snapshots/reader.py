@@ -23,7 +23,7 @@ _JOIN_TIMEOUT_S = 5.0
 
 
 class PieceRequest(NamedTuple):
-    """A request for a piece of a snapshot's file, which is answered on the bulk connection `route`."""
+    """A request for a piece of a snapshot's file. `route` is the routing id of the connection on which to reply."""
 
     route: bytes
     snapshot: str

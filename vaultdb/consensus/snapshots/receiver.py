@@ -38,7 +38,7 @@ class ReceiverListener(Protocol):
 
 
 class _CurrentOffer(NamedTuple):
-    """The newest offer, and the time at which fetching its snapshot began."""
+    """The latest snapshot that a leader has offered, and the time at which this node began to fetch it."""
 
     sender: Sender
     message: InstallSnapshot
@@ -77,7 +77,9 @@ class SnapshotReceiver:
         self._results: Mailbox[FetchResult] = Mailbox()
         self._logger = logger("consensus")
         self.failure: str | None = None
-        """The reason why the last transfer failed, or None if it succeeded or another is in progress."""
+        """The reason why the last transfer failed. It is None after a success, and is reset when a new transfer
+        starts.
+        """
         self.received_total = self.failures_total = 0
 
     @property

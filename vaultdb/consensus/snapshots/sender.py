@@ -46,7 +46,7 @@ IDLE_NS = 60 * NS_PER_S
 """A transfer counts as abandoned when the peer has not requested a piece for this long."""
 _CLEANUP_INTERVAL_NS = NS_PER_S
 _BACKOFF_NS = 5 * NS_PER_S
-"""The pause after storage failed to make a checkpoint, and the initial backoff after a peer did not fetch one."""
+"""The pause after storage failed to make a checkpoint, and the first pause after a peer did not fetch a snapshot."""
 _BACKOFF_MAX_NS = 300 * NS_PER_S
 KEEP_NS = 2 * _BACKOFF_MAX_NS
 """How long a checkpoint is kept for a peer that did not fetch it. This outlasts the longest backoff."""
@@ -66,7 +66,7 @@ class SenderListener(Protocol):
 
 class BulkPeers(Peers, Protocol):
     def reply(self, route: bytes, *frames: bytes) -> bool:
-        """Send on the bulk connection `route`. Return whether that succeeded."""
+        """Send `frames` on the snapshot connection with the routing id `route`. Return whether that succeeded."""
         ...
 
 
@@ -79,12 +79,12 @@ class _Receiver:
     done_bytes: int = 0
     has_begun: bool = False
     has_whole_file: bool = False
-    """Whether its last request was for the end of a file."""
+    """Whether the peer's last request was for the final piece of a file."""
 
 
 @dataclass(slots=True)
 class _PendingCheckpoint:
-    """The checkpoint that storage is working on. Its index will be at least `above`."""
+    """A checkpoint that the storage process is still making. Its log index will be at least `above`."""
 
     name: str
     batch: int
@@ -105,11 +105,12 @@ class _Checkpoint:
     """For each file, the total size of the files before it."""
     receivers: dict[NodeId, _Receiver] = field(default_factory=dict)
     kept_until_ns: int = 0
-    """A leader keeps the checkpoint until this time, even if it has no receivers."""
+    """A leader keeps the checkpoint until this time, even if no peer is fetching it."""
     verifier: CheckpointVerifier | None = None
-    """The check of this checkpoint's checksums, or None if none was needed.
+    """The background check of this checkpoint's checksums, or None if no check was needed.
 
-    It starts when a peer stops fetching right after the end of a file, which it may have rejected as damaged.
+    It starts when a peer stops fetching right after the end of a file, because the peer may have found that file
+    damaged.
     """
 
 
@@ -311,7 +312,7 @@ class SnapshotSender:
                 self._drop(found)
 
     def _is_kept(self, found: _Checkpoint, now_ns: int) -> bool:
-        """Return whether a checkpoint without receivers is kept for a peer that will get another offer."""
+        """Return whether a checkpoint that no peer is fetching must be kept, in order to offer it to a peer again."""
         return bool(self._backoffs) and now_ns < found.kept_until_ns and self._usable() is found
 
     def _check_receiver(self, found: _Checkpoint, peer: NodeId, receiver: _Receiver, now_ns: int) -> None:
@@ -343,8 +344,9 @@ class SnapshotSender:
     # Pieces.
 
     def serve(self, sender: Sender, fetch: Fetch) -> None:
-        """Queue a member's request for a piece. Duplicates and requests over the limit are ignored; the peer
-        retries.
+        """Queue a member's request for a piece of a snapshot.
+
+        Duplicates, and requests beyond SNAPSHOT_PIECES_MAX, are ignored. The peer repeats them.
         """
         route = bulk_route(sender)
         found = self._checkpoints.get(fetch.snapshot)

@@ -107,8 +107,8 @@ class ReceivedSnapshots:
     def begin(self, name: str, manifest: Manifest, *, last_index: int) -> Path:
         """Create or reopen the directory of the partial snapshot `name`, and return its path. Raises OSError.
 
-        Other partial snapshots are deleted, after their reusable files have been moved here. So are complete ones
-        beyond `last_index`, the end of the log, since the core did not accept them.
+        Other partial snapshots are deleted, after their reusable files have been moved here. Complete snapshots beyond
+        `last_index`, the end of the log, are deleted too, since the Raft core did not accept them.
         """
         for other in [other for other, index in self.sealed.items() if index > last_index]:
             self._drop(other)
