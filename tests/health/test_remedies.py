@@ -94,14 +94,14 @@ def test_the_commands_for_each_service(service: Service, restart: str, logs: str
 )
 def test_a_node_that_is_down_is_run_like_the_others(service: Service, command: str) -> None:
     leader = reporting(0, service, consensus={"peers": disconnected_peers(0, 2)})
-    assert findings_by_code(leader, observed(2, REFUSED, host="vault-2.db"))["node_down"].order.command == command
+    assert findings_by_code(leader, observed(2, REFUSED, host="vault-2.db"))["node_down"].remedy.command == command
 
 
 def test_without_any_answer() -> None:
     def advice(silence: str, host: str, observer: Observer) -> str:
         return findings_by_code(*(observed(i, silence, host=host) for i in range(5)), observer=observer)[
             "no_quorum"
-        ].order.command
+        ].remedy.command
 
     assert advice(REFUSED, "127.0.0.1", Observer()) == "vaultdb start --detach"
     assert advice(TIMEOUT, "127.0.0.1", Observer()) == "vaultdb restart node0"
@@ -112,21 +112,21 @@ def test_without_any_answer() -> None:
 def test_a_wiped_node_is_advised_rebuild_where_that_works() -> None:
     lost = {"admitted": False, "lost_data": True}
     assert (
-        findings_by_code(reporting(2, PLAIN, consensus=lost))["not_admitted"].order.command
+        findings_by_code(reporting(2, PLAIN, consensus=lost))["not_admitted"].remedy.command
         == f"vaultdb rebuild node2 {OPTIONS}"
     )
     refusing = observed(2, "it cannot check tokens", refuses_status=True, has_lost_data=True)
-    assert findings_by_code(refusing)["not_admitted"].order.command == "vaultdb rebuild node2"
+    assert findings_by_code(refusing)["not_admitted"].remedy.command == "vaultdb rebuild node2"
     without_quorum = observed(0, answer(0, consensus={"peers": disconnected_peers(0, 3, 4)}))
-    assert findings_by_code(without_quorum, refusing)["not_admitted"].order.command == "vaultdb logs node2"
+    assert findings_by_code(without_quorum, refusing)["not_admitted"].remedy.command == "vaultdb logs node2"
     in_container = findings_by_code(reporting(2, replace(PLAIN, container=Container(DOCKER, "3f2a")), consensus=lost))
-    assert in_container["not_admitted"].order.command == "docker logs --tail 50 3f2a"
+    assert in_container["not_admitted"].remedy.command == "docker logs --tail 50 3f2a"
     assert "cluster.auto_rebuild = true" in in_container["not_admitted"].effect
 
 
 def test_a_node_that_waits_for_a_secure_cluster_is_advised_add() -> None:
     waiting = observed(2, "it cannot check tokens", refuses_status=True, awaits_cluster=True)
-    assert findings_by_code(waiting)["not_a_member"].order.command == "vaultdb add node2"
+    assert findings_by_code(waiting)["not_a_member"].remedy.command == "vaultdb add node2"
 
 
 def test_a_new_release_needs_a_new_launcher() -> None:

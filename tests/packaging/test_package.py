@@ -390,7 +390,7 @@ def test_advised_system_tools_run(host: Host, package: Path) -> None:
     status = builders.answer(1, consensus=disk | {"peers": [link]})
     findings = builders.findings_by_code(builders.observed(1, status, host="vault1"))
     for code, shows in (("slow_disk", ""), ("disk_full", "Avail"), ("bad_link", "0% packet loss")):
-        command = findings[code].order.command.replace("-c 100", "-c 2")
+        command = findings[code].remedy.command.replace("-c 100", "-c 2")
         assert shows in host.run("bash", "-o", "pipefail", "-c", SUDO + command), command
 
     def doctor(check: str, *prefix: str) -> str:

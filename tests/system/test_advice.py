@@ -220,10 +220,13 @@ def test_advice_about_certificates_and_tokens(secure_site: Site) -> None:
 
 @pytest.mark.long
 def test_advice_for_a_new_node_for_tokens_and_for_releases(site: Site) -> None:
-    site.launch("start", "--detach", "--nodes", "2")
+    site.config_path.write_text(site.config_text([0, 1]))
+    site.start()
+    site.config_path.write_text(site.config_text(range(3)))
     site.spawn(site.command("node", "--id", "2"))
-    site.follow(site.advice("not_a_member", None))
+    site.follow(site.advice("not_a_member", 2))
     site.wait_until_well()
+    assert site.status(2)["role"] == "follower"
 
     # The other findings appear only after a day, so their commands are built directly, for this cluster.
     words = site.command()

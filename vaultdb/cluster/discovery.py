@@ -98,14 +98,14 @@ def discover(config: Config) -> ClusterView:
     if not any(one.supervisor is not None for one in here.nodes) and not may_run_elsewhere(config):
         return here
 
-    def look_at(addresses: Iterable[NodeAddress]) -> list[ProbedNode]:
+    def probe_all(addresses: Iterable[NodeAddress]) -> list[ProbedNode]:
         return [_verify_identity(one) for one in view.probe_in_parallel([NodeConfig(config, one) for one in addresses])]
 
-    observed = look_at(config.nodes)
+    observed = probe_all(config.nodes)
     membership = _newest_membership(observed)
     cached = _read_cache(config)
     if membership is None and cached is not None:
-        others = look_at(address for address in cached.members if address not in config.nodes)
+        others = probe_all(address for address in cached.members if address not in config.nodes)
         observed += [one for one in others if one.cluster_id == cached.cluster_id]
         membership = _newest_membership(observed)
     if membership is None:
@@ -117,7 +117,7 @@ def discover(config: Config) -> ClusterView:
         missing = [one for one in _addresses(membership) if one.id not in answered and one not in probed]
         if not missing:
             break
-        observed += look_at(missing)
+        observed += probe_all(missing)
         membership = _newest_membership(observed) or membership
     if len(members := _addresses(membership)) == len(membership["members"]):
         _write_cache(config, CachedMembers(membership["cluster_id"], tuple(members)), cached)

@@ -272,8 +272,8 @@ def _health_checks(config: Config, observer: Observer, chosen: Sequence[NodeConf
         found = [one for one in findings if one.code in codes and (one.node in names or one.code == machines.CLOCK_OFF)]
         for finding in found:
             verdict = CheckLevel.ERROR if finding.severity is Severity.CRITICAL else CheckLevel.WARNING
-            host = "" if finding.node in names else finding.order.host
-            yield DoctorCheck(if_ok.name, verdict, finding.message(cluster.now_ms), finding.order.command, host)
+            host = "" if finding.node in names else finding.remedy.host
+            yield DoctorCheck(if_ok.name, verdict, finding.message(cluster.now_ms), finding.remedy.command, host)
         if not found:
             yield if_ok
     yield from _releases(list(views.values()), cluster, names)

@@ -82,7 +82,7 @@ class RaftSettings:
     heartbeat_ms: Ms = 100
     """The interval between the leader's heartbeats."""
     election_timeout_min_ms: Ms = 300
-    """A follower starts an election after a random time without a leader, which is at least this long."""
+    """The minimum time without a leader before a follower starts an election."""
     election_timeout_max_ms: Ms = 600
     """The longest time without a leader before a follower starts an election."""
     unreachable_delay_max_ms: Ms = 80

@@ -55,7 +55,7 @@ class Finding:
     """When the problem started, by the wall clock of the program that checks the cluster, or None if that is
     unknown.
     """
-    order: Remedy = NO_REMEDY
+    remedy: Remedy = NO_REMEDY
     has_duration: bool = True
     """Whether to show how long the problem has lasted. False if `what` contains a time itself, or is a prediction."""
 
@@ -84,8 +84,8 @@ class Finding:
     @property
     def advice(self) -> str:
         """The suggested command as text, such as "On db1, run: ...", or empty if no command is suggested."""
-        place = f"On {self.order.host}, run" if self.order.host else "Run"
-        return f"{place}: {self.order.command}" if self.order.command else ""
+        place = f"On {self.remedy.host}, run" if self.remedy.host else "Run"
+        return f"{place}: {self.remedy.command}" if self.remedy.command else ""
 
     def text(self, now_ms: int) -> str:
         """Return the message and the advice as one line."""
@@ -100,8 +100,8 @@ class Finding:
             "part": self.part or None,
             "since_ms": self.since_ms,
             "sentence": self.message(now_ms),
-            "command": self.order.command or None,
-            "host": self.order.host or None,
+            "command": self.remedy.command or None,
+            "host": self.remedy.host or None,
         }
 
 

@@ -21,7 +21,7 @@ def test_a_slow_disk(node: int, effect: str) -> None:
     sync = {"typical_ms": 300.4, "since_ms": NOW_MS - 61_000}
     findings = findings_by_code(observed(node, answer(node, consensus={"sync": sync}), host="vault1"))
     assert findings["slow_disk"].message(NOW_MS) == f"The disk of node{node} takes 300 ms a sync (for 1m01s); {effect}"
-    assert findings["slow_disk"].order.host == "vault1"
+    assert findings["slow_disk"].remedy.host == "vault1"
     assert findings_by_code(observed(1, answer(1, consensus={"sync": sync | {"since_ms": None}}))) == {}
 
 
@@ -112,7 +112,7 @@ def test_a_certificate_that_callers_refuse(fault: str, told: str) -> None:
         findings = findings_by_code(one)
         assert [*findings] == ["certificate"]
         assert findings["certificate"].message(NOW_MS).startswith(told)
-        assert findings["certificate"].order.command == "vaultdb config keys node1"
+        assert findings["certificate"].remedy.command == "vaultdb config keys node1"
         assert is_fault(findings["certificate"])
 
 
@@ -142,7 +142,7 @@ def test_backups_that_stopped_coming(ages_ms: list[int | None], told: str | None
     nodes = [observed(i, answer(i, machine={"backup": backup(age_ms)})) for i, age_ms in enumerate(ages_ms)]
     finding = findings_by_code(*nodes).get("no_backup")
     assert (finding and finding.what) == told
-    assert finding is None or finding.order.command.startswith("vaultdb backup /backups/20")
+    assert finding is None or finding.remedy.command.startswith("vaultdb backup /backups/20")
 
 
 def test_a_directory_of_backups_that_a_node_may_not_read() -> None:
@@ -154,5 +154,5 @@ def test_a_directory_of_backups_that_a_node_may_not_read() -> None:
     assert finding.message(NOW_MS).startswith(
         "The directory of backups /my backups cannot be read: Permission denied; "
     )
-    assert finding.order.command == "namei -l '/my backups'"
+    assert finding.remedy.command == "namei -l '/my backups'"
     assert "no_backup" not in findings_by_code(*nodes)

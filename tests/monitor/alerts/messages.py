@@ -17,7 +17,7 @@ def finding(code: str = "node_down", severity: Severity = Severity.WARNING, node
         why="connection refused",
         node=node,
         since_ms=NOW_MS - 5_000,
-        order=Remedy("sudo systemctl restart vaultdb", "vault3"),
+        remedy=Remedy("sudo systemctl restart vaultdb", "vault3"),
     )
 
 

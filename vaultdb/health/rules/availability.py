@@ -36,7 +36,7 @@ def no_token(cluster: ClusterObservation) -> Iterator[Finding]:
             what=f"{capitalize(observer.name)} has no valid token",
             why=next(node.error for node in cluster.nodes if node.rejects_token),
             effect=f"it cannot tell how the cluster is until you put one with the right `metrics` into {place}",
-            order=NO_REMEDY if observer.is_command else Remedy(create),
+            remedy=NO_REMEDY if observer.is_command else Remedy(create),
         )
 
 
@@ -77,7 +77,7 @@ def states_differ(cluster: ClusterObservation) -> Iterator[Finding]:
         why="; ".join(" and ".join(names) for names in groups),
         effect="clients may read wrong values",
         node=outlier,
-        order=remedy,
+        remedy=remedy,
         witnesses=tuple(groups[-1] if outlier else [name for names in groups for name in names]),
     )
 
@@ -100,7 +100,7 @@ def no_quorum(cluster: ClusterObservation) -> Iterator[Finding]:
                 if is_refusing
                 else "clients get no answer either, unless only this machine is cut off"
             ),
-            order=remedy,
+            remedy=remedy,
         )
         return
     up = len(cluster.reachable_voters)
@@ -111,7 +111,7 @@ def no_quorum(cluster: ClusterObservation) -> Iterator[Finding]:
         why=f"only {up} of {len(cluster.voters)} voters are up, and {cluster.quorum} are needed",
         effect=_NO_SERVICE,
         since_ms=_unavailable_since_ms(cluster),
-        order=remedy,
+        remedy=remedy,
     )
 
 
@@ -125,7 +125,7 @@ def no_leader(cluster: ClusterObservation) -> Iterator[Finding]:
             what="There is no leader",
             effect=_NO_SERVICE,
             since_ms=_unavailable_since_ms(cluster),
-            order=remedies.logs(cluster, first),
+            remedy=remedies.logs(cluster, first),
         )
 
 
@@ -146,7 +146,7 @@ def quorum_at_risk(cluster: ClusterObservation) -> Iterator[Finding]:
             since_ms=max(
                 (ms for one in missing if (ms := cluster.disconnected_since_ms(one.address.id))), default=None
             ),
-            order=remedy,
+            remedy=remedy,
         )
 
 
@@ -168,7 +168,7 @@ def releases_differ(cluster: ClusterObservation) -> Iterator[Finding]:
         why=", ".join(f"{version} on {' and '.join(node.name for node in on)}" for version, on in releases.items()),
         effect="what only the newer release can do fails or is switched off",
         since_ms=cluster.now_ms - int(1000 * min(uptimes_s)),
-        order=remedies.version(cluster, rarest[0]),
+        remedy=remedies.version(cluster, rarest[0]),
         witnesses=tuple(node.name for node in rarest),
     )
 

@@ -50,7 +50,7 @@ def slow_disk(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
             effect="every write waits for it" if leads else "clients notice nothing while enough other disks are fast",
             node=node.name,
             since_ms=_to_observer_ms(node, sync.since_ms),
-            order=remedies.on_machine(cluster, node, "sudo dmesg --ctime | tail -n 30"),
+            remedy=remedies.on_machine(cluster, node, "sudo dmesg --ctime | tail -n 30"),
         )
 
 
@@ -67,7 +67,7 @@ def slow_writes(cluster: ClusterObservation, node: NodeObservation) -> Iterator[
             effect="its clients wait",
             node=node.name,
             since_ms=_to_observer_ms(node, slow.since_ms),
-            order=remedies.logs(cluster, node),
+            remedy=remedies.logs(cluster, node),
         )
 
 
@@ -85,7 +85,7 @@ def full_disk(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
             why=left,
             effect="it refuses writes until there is room",
             node=node.name,
-            order=remedy,
+            remedy=remedy,
         )
     elif status.machine.full_in_s is not None:
         yield Finding(
@@ -96,7 +96,7 @@ def full_disk(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
             effect="it will refuse writes then",
             has_duration=False,
             node=node.name,
-            order=remedy,
+            remedy=remedy,
         )
 
 
@@ -113,7 +113,7 @@ def bad_links(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
                 node=node.name,
                 part=cluster.name_of(link.id),
                 since_ms=cluster.now_ms - link.bad_ms,
-                order=remedies.on_machine(cluster, node, f"ping -c 100 -i 0.2 {peer.address.host}" if peer else ""),
+                remedy=remedies.on_machine(cluster, node, f"ping -c 100 -i 0.2 {peer.address.host}" if peer else ""),
                 witnesses=(cluster.name_of(link.id),),
             )
 
@@ -144,7 +144,7 @@ def clock_off(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
         what=f"The clock of {node.name} is {duration(abs(ahead_ms) / 1000)} {direction} {reference}",
         effect="the times in its log are wrong, and it may refuse valid certificates",
         node=node.name,
-        order=remedies.on_machine(cluster, node, "sudo timedatectl set-ntp true"),
+        remedy=remedies.on_machine(cluster, node, "sudo timedatectl set-ntp true"),
     )
 
 
@@ -172,7 +172,7 @@ def certificate(cluster: ClusterObservation, node: NodeObservation) -> Iterator[
         effect=f"clients and browsers refuse to connect to it{'' if is_refused else ' from then on'}",
         has_duration=is_refused,
         node=node.name,
-        order=Remedy(cluster.observer.command("config", "keys", node.name, *host)),
+        remedy=Remedy(cluster.observer.command("config", "keys", node.name, *host)),
     )
 
 
@@ -195,7 +195,7 @@ def tokens(cluster: ClusterObservation) -> Iterator[Finding]:
             has_duration=False,
             part=name,
             witnesses=(cluster.name_of(min(cluster.statuses)),),
-            order=Remedy(cluster.observer.command("token", "list")),
+            remedy=Remedy(cluster.observer.command("token", "list")),
         )
 
 
@@ -228,7 +228,7 @@ def backups(cluster: ClusterObservation) -> Iterator[Finding]:
         why=info.fault,
         effect="later writes are lost if a majority of the disks is",
         has_duration=False,
-        order=remedy,
+        remedy=remedy,
         witnesses=(node.name,),
     )
 

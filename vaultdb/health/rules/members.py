@@ -66,7 +66,7 @@ def unresponsive(cluster: ClusterObservation, node: NodeObservation) -> Iterator
                 why=node.error,
                 effect="it may serve its clients all the same",
                 node=node.name,
-                order=remedies.logs(cluster, node),
+                remedy=remedies.logs(cluster, node),
             )
         return
     name, is_reachable = node.name, cluster.is_reachable(node.address.id)
@@ -85,7 +85,7 @@ def unresponsive(cluster: ClusterObservation, node: NodeObservation) -> Iterator
         effect=_USE_ANOTHER_NODE,
         node=name,
         since_ms=cluster.disconnected_since_ms(node.address.id),
-        order=recovery_remedy(cluster, node),
+        remedy=recovery_remedy(cluster, node),
     )
 
 
@@ -113,7 +113,7 @@ def rebuilding(cluster: ClusterObservation, node: NodeObservation) -> Iterator[F
             + ("" if received is None else f", and has {received} %"),
             effect=_USE_ANOTHER_NODE,
             node=node.name,
-            order=remedies.logs(cluster, node),
+            remedy=remedies.logs(cluster, node),
         )
     else:
         yield Finding(
@@ -123,7 +123,7 @@ def rebuilding(cluster: ClusterObservation, node: NodeObservation) -> Iterator[F
             why=process.exit_reason,
             effect=_USE_ANOTHER_NODE,
             node=node.name,
-            order=remedies.rebuild(cluster, node),
+            remedy=remedies.rebuild(cluster, node),
         )
 
 
@@ -155,7 +155,7 @@ def not_ready(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
             effect=_USE_ANOTHER_NODE,
             node=node.name,
             since_ms=since_ms,
-            order=logs,
+            remedy=logs,
         )
     elif status.received_percent is not None:
         yield Finding(
@@ -178,7 +178,7 @@ def not_ready(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
             effect=_USE_ANOTHER_NODE,
             node=node.name,
             since_ms=since_ms,
-            order=logs,
+            remedy=logs,
         )
     elif (missing := _lag(cluster, status)) >= BEHIND_ENTRIES:
         yield Finding(
@@ -187,7 +187,7 @@ def not_ready(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
             what=f"{node.name} is {missing:,} entries behind",
             effect="its reads wait until it has caught up",
             node=node.name,
-            order=logs,
+            remedy=logs,
         )
 
 
@@ -201,7 +201,7 @@ def _lost_data(cluster: ClusterObservation, node: NodeObservation, why: str, sin
         effect=_USE_ANOTHER_NODE + (in_container if remedies.is_container(cluster, node) else ""),
         node=node.name,
         since_ms=since_ms,
-        order=remedies.rebuild(cluster, node),
+        remedy=remedies.rebuild(cluster, node),
     )
 
 
@@ -212,7 +212,7 @@ def _not_a_member(cluster: ClusterObservation, node: NodeObservation) -> Finding
         what=f"{node.name} has no data and is not a member yet",
         effect=_USE_ANOTHER_NODE,
         node=node.name,
-        order=Remedy(cluster.observer.command("add", node.name)),
+        remedy=Remedy(cluster.observer.command("add", node.name)),
     )
 
 
@@ -236,7 +236,7 @@ def flapping(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fin
             effect="each time, its clients lose their connections",
             has_duration=False,
             node=node.name,
-            order=remedies.logs(cluster, node),
+            remedy=remedies.logs(cluster, node),
         )
 
 
@@ -254,7 +254,7 @@ def processes(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
                 has_duration=False,
                 node=node.name,
                 part=process.name,
-                order=remedies.logs(cluster, node),
+                remedy=remedies.logs(cluster, node),
             )
 
 
