@@ -38,6 +38,7 @@ def completed(*words: str) -> list[str]:
     return done.stdout.split()
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("program")
 def test_bash_completes_commands_options_and_keys(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with Client(address) as client:

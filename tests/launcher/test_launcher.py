@@ -294,6 +294,7 @@ def test_the_cluster_is_found_after_the_clock_was_set(
     assert not cluster.living()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("imported", ["vaultdb.errors", "vaultdb.cli", "rocksdict", "vaultdb.supervisor.entry_points"])
 def test_ctrl_c_during_the_imports_leaves_no_traceback(cluster: LaunchedCluster, imported: str) -> None:
     """From the launcher's first line on: exit status 130, or a clean stop once nodes are being started."""

@@ -31,6 +31,7 @@ class TellingNode(StandaloneCluster):
         return super()._spawn(node, [sys.executable, "-c", _TELLING, *arguments], output)
 
 
+@pytest.mark.long
 def test_processes_load_no_package_after_their_fork() -> None:
     """Planted bug: a package that is loaded when a process starts to serve. A process that is restarted after an
     upgrade would have it of the new release, or not at all.

@@ -27,6 +27,7 @@ def test_exit_codes_mean_what_they_meant(release: Path) -> None:
     assert_none(differences(read(release, COMMANDS)["exit_codes"], commands.exit_codes()))
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_commands_end_as_before_with_the_same_fields(release: Path) -> None:
     recorded = read(release, COMMANDS)

@@ -456,6 +456,7 @@ def test_a_scan_goes_on_where_it_was_on_any_connection() -> None:
     scenario(run)
 
 
+@pytest.mark.long
 def test_a_random_key_may_be_any(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: every key can be drawn, whatever the distribution: few or many keys with a common prefix, a key that is
     a prefix of all others, and the lowest and highest bytes.

@@ -99,6 +99,7 @@ def test_nothing_is_lost_where_storage_gets_what_is_committed_in_steps() -> None
     assert figures["reads_confirmed"] > 400
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("round_trip_ms", "median_ms", "worst_ms"), [(0.5, 50, 300), (100.0, 1_000, 3_000), (150.0, 1_500, 4_000)]
 )
@@ -113,6 +114,7 @@ def test_a_dead_leader_is_replaced_soon_however_far_apart_the_nodes_are(
     assert max(gaps) < worst_ms
 
 
+@pytest.mark.long
 def test_the_same_seed_gives_the_same_trace() -> None:
     """Byte for byte: without that no failure could be replayed."""
 

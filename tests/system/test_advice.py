@@ -118,6 +118,7 @@ def secure_site() -> Iterator[Site]:
     yield from sites(is_secure=True)
 
 
+@pytest.mark.long
 def test_a_wiped_node_is_rebuilt(site: Site) -> None:
     site.start()
     if site.token:  # as a monitor's, which a node without data cannot check

@@ -108,6 +108,7 @@ def clients() -> Iterator[tuple[Client[bytes], Client[bytes]]]:
         yield Client(imitation.address), real
 
 
+@pytest.mark.long
 @settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(calls=st.lists(CALLS, min_size=5, max_size=20))
 def test_both_answer_alike(clients: tuple[Client[bytes], Client[bytes]], calls: list[Call]) -> None:

@@ -59,6 +59,7 @@ def test_a_receiver_is_told_once_that_a_node_is_down_and_once_that_it_is_back(
     assert {line.get("process") for line in lines} == {"monitor"}
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_a_monitor_that_was_killed_leaves_no_incident_open(
     cluster: FakeCluster, free_port: int, receiver: WebReceiver, tmp_path: Path

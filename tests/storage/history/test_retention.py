@@ -160,6 +160,7 @@ def test_a_quiet_key_keeps_its_past_beside_a_loud_one(tmp_path: Path) -> None:
     node.close()
 
 
+@pytest.mark.long
 def test_any_mixture_of_writes_rules_and_restarts_is_told_as_it_was(tmp_path: Path) -> None:
     """Planted bugs: a removed tombstone before the cutoff is told as unknown; a rule that is removed leaves its prefix
     to another that takes itself for complete.

@@ -31,6 +31,7 @@ def storage() -> Iterator[StorageUnderTest]:
             made.close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("flags", [0, ipc.REVERSE, ipc.KEYS_ONLY, ipc.COUNT_ONLY])
 def test_all_keys_come_once_in_order_and_memory_stays_flat(storage: StorageUnderTest, flags: int) -> None:
     """Planted bug: pages without a limit in bytes, or a count that collects; the process grows by the whole range."""
