@@ -1,4 +1,6 @@
-"""Checks that each output matches the model at its revision, and that the revision respects real-time order."""
+"""Checks that each operation returned what a sequential replay gives at its revision, and that this revision respects
+real-time order.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A mixin that adds the coroutines `read` and `write` of `Node` to any class that implements `KeyAccess`."""
+"""A mixin that adds awaitable `read` and `write` methods to the callback-based interface `KeyAccess`."""
 
 from __future__ import annotations
 

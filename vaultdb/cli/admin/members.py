@@ -12,6 +12,7 @@ from vaultdb.cli.console import DescribedGroup
 from vaultdb.cli.options import ClusterOptions, cluster_options, find_node
 from vaultdb.client.admin import Document
 from vaultdb.cluster import expansion, tables
+from vaultdb.config import with_nodes
 from vaultdb.errors import Unavailable
 
 
@@ -49,6 +50,10 @@ def members(options: ClusterOptions, as_json: bool, stale: bool) -> None:
 def add(options: ClusterOptions, name: str) -> None:
     """Add a configured node to the cluster. It must be running, without data."""
     configuration, admin = options.connect()
+    # A running launcher knows only the nodes that the file had when it started.
+    known = {address.id for address in configuration.nodes}
+    new = [one for one in options.load()[0].nodes if name in (one.name, str(one.id)) and one.id not in known]
+    configuration = with_nodes(configuration, [*configuration.nodes, *new], "the configuration")
     expansion.add_node(configuration, find_node(configuration, name).name, admin, click.echo)
 
 
