@@ -54,7 +54,7 @@ def test_it_is_a_write_until_the_cluster_is_upgraded(monkeypatch: pytest.MonkeyP
         assert (client.node.store.revision, deadline(client.node)) == (2, 5_001)
 
     with monkeypatch.context() as patches:
-        patches.setattr("tests.api.siblings.Store.in_use", FIRST)
+        patches.setattr("tests.api.siblings.MachineStore.in_use", FIRST)
         scenario(run)
 
 

@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 from structlog.testing import capture_logs
 
-from tests.api.conversation import Conversation, turns
+from tests.api.conversation import MemoryConnection, turns
 from tests.api.frontends import FlaskFrontend
 from tests.api.http.test_connection import GET, PUT, STALE, Keys
 from tests.api.links import ScriptedNode, scripted, turn
@@ -33,10 +33,10 @@ def _all_levels(_quiet_logs: None) -> None:
 
 
 @contextmanager
-def conversation_with(node: object, slow_ms: int = 0) -> Iterator[Conversation]:
+def conversation_with(node: object, slow_ms: int = 0) -> Iterator[MemoryConnection]:
     counters = ApiCounters()
     handler = HttpHandler(cast(Node, node), lambda *_: [], counters, slow_ms=slow_ms)
-    with Conversation(handler.handle, counters) as conversation:
+    with MemoryConnection(handler.handle, counters) as conversation:
         conversation.connections.request_cache = handler.request_cache
         yield conversation
 
