@@ -6,6 +6,7 @@ import asyncio
 import gc
 import socket
 import threading
+import warnings
 from typing import Any
 
 import pytest
@@ -102,6 +103,8 @@ def test_a_call_that_ends_early_leaves_the_others_their_replies(end: str) -> Non
 @pytest.mark.filterwarnings("error")
 def test_a_connection_given_up_while_it_opens_leaves_no_message() -> None:
     """Planted: who waited for the second reply to the greeting is told, and is gone."""
+    with warnings.catch_warnings(action="ignore"):
+        gc.collect()  # the garbage of earlier tests
     told: list[dict[str, Any]] = []
 
     async def main(port: NodePort) -> None:
