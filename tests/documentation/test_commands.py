@@ -26,7 +26,6 @@ ELSEWHERE = {
         "packaging/test_kubernetes.py",
         "test_pods_start_renew_their_keys_and_are_restarted",
     ),
-    ".venv/bin/python -m tests.model ": ("model/test_model.py", "test_longer_runs_agree_too"),
     "python3 -m venv ~/vaultdb": ("launcher/test_installed.py", "test_an_installed_package_does_the_main_job"),
     "sudo mv /var/lib/vaultdb/node4 ": (
         "system/test_recover.py",
