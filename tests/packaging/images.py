@@ -110,8 +110,10 @@ class Image:
         else:
             shutil.copytree(self._context / source, to, ignore=self._left_out, symlinks=True)
 
-    def _left_out(self, _folder: str, names: list[str]) -> list[str]:
-        return [name for name in names if any(fnmatch(name, one.removeprefix("**/")) for one in self._ignored)]
+    def _left_out(self, folder: str, names: list[str]) -> list[str]:
+        """As in Docker, a pattern without `**/` matches only at the top of the context."""
+        patterns = [one for one in self._ignored if one.startswith("**/") or Path(folder) == self._context]
+        return [name for name in names if any(fnmatch(name, one.removeprefix("**/")) for one in patterns)]
 
     def _env(self, rest: str) -> None:
         name, _, value = rest.partition("=")

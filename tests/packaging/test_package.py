@@ -393,16 +393,16 @@ def test_advised_system_tools_run(host: Host, package: Path) -> None:
         command = findings[code].remedy.command.replace("-c 100", "-c 2")
         assert shows in host.run("bash", "-o", "pipefail", "-c", SUDO + command), command
 
-    def doctor(check: str, *prefix: str) -> str:
+    def doctor(beginning: str, *prefix: str) -> str:
         options = ["--json", "--config", CONFIGURATION, "--set", "backup.target_dir=/root/backups"]
         checks = json.loads(host.command(*prefix, "vaultdb", "doctor", *options).stdout)["checks"]
-        return next(one["command"] for one in checks if one["name"] == check and one["command"])
+        return next(one["command"] for one in checks if (one["command"] or "").startswith(beginning))
 
     host.run("systemd-run", "python3", "-m", "http.server", "--bind", host.address, "11000")
     wait_until(lambda: ":11000" in host.run("ss", "-ltn"), "another program has the port")
-    assert "python3" in host.run("sh", "-c", SUDO + doctor("ports"))
+    assert "python3" in host.run("sh", "-c", SUDO + doctor("sudo ss"))
     host.run("mkdir", "-m", "700", "-p", "/root/backups")
-    assert "backups" in host.run("sh", "-c", doctor("backups", "runuser", "-u", "vaultdb", "--"))
+    assert "backups" in host.run("sh", "-c", doctor("namei", "runuser", "-u", "vaultdb", "--"))
     host.run("install", "-d", "-m", "700", "-o", "vaultdb", "/var/lib/vaultdb/node0")
-    as_owner = doctor("data", "runuser", "-u", "nobody", "--").replace("sudo -u vaultdb", "runuser -u vaultdb --")
+    as_owner = doctor("sudo -u", "runuser", "-u", "nobody", "--").replace("sudo -u vaultdb", "runuser -u vaultdb --")
     assert re.search(r"ok +data", host.command("sh", "-c", as_owner).stdout)
