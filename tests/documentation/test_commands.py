@@ -57,7 +57,6 @@ ELSEWHERE = {
     "defaults": ("system/test_proxies.py", "test_requests_pass_the_proxy_unchanged"),
     "<VirtualHost *:443>": ("system/test_proxies.py", "test_requests_pass_the_proxy_unchanged"),
     "vaultdb import-redis redis://": ("resp/test_import.py", "test_the_keys_of_a_redis_are_copied"),
-    ">>> from vaultdb.raft": ("raft/test_documentation.py", "test_the_examples_run"),
     "$ vaultdb status\n…\nnode3 is down": ("health/rules/test_members.py", "test_the_example_of_the_documentation"),
     "$ vaultdb monitor --test-alert": ("monitor/alerts/test_monitor.py", "test_each_receiver_is_tried"),
     "$ vaultdb silence": ("monitor/alerts/test_silence_command.py", "test_nobody_is_told_of_a_node_in_maintenance"),
