@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pickle
 import sys
+from decimal import Decimal
 from typing import Any
 
 import pytest
 
 from vaultdb import Client
-from vaultdb.client import BYTES, JSON, MSGPACK, TEXT, Codec, Key
+from vaultdb.client import BYTES, DECIMAL, DECIMAL_JSON, JSON, MSGPACK, TEXT, Codec, Entry, Key
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.errors import BadRequest, ConfigInvalid, PreconditionFailed, Unreadable
 
@@ -27,6 +28,58 @@ def test_msgpack_reads_what_it_writes(value: Any) -> None:
     assert both.decode("k", both.encode(value)) == value
 
 
+@pytest.mark.parametrize("text", ["187.440", "-0.00000010", "0.00000000", "1E+3", "1E-500", "0." + "123456789" * 9])
+def test_decimals_keep_their_digits(text: str) -> None:
+    number = Decimal(text)
+    assert calls(DECIMAL).encode(number) == text.encode()
+    assert calls(DECIMAL).decode("k", text.encode()).as_tuple() == number.as_tuple()
+    stored = calls(DECIMAL_JSON).encode({"bid": number, "é": [1, "1.5", Decimal(-1), 0.1]})
+    assert stored == f'{{"bid":{text},"é":[1,"1.5",-1,0.1]}}'.encode()
+    document = calls(DECIMAL_JSON).decode("k", stored)
+    assert (document["bid"].as_tuple(), document["é"]) == (number.as_tuple(), [1, "1.5", -1, Decimal("0.1")])
+
+
+@pytest.mark.parametrize("stored", [b"", b"NaN", b" 1", b"1_000", b"\xff"])
+def test_decimal_reads_only_what_nodes_take_for_a_number(stored: bytes) -> None:
+    with pytest.raises(Unreadable, match="not a decimal number"):
+        calls(DECIMAL).decode("k", stored)
+
+
+def test_json_names_the_codec_for_decimals() -> None:
+    with pytest.raises(BadRequest, match="codec=DECIMAL_JSON"):
+        calls(JSON).encode({"bid": Decimal("1.5")})
+
+
+def test_each_key_of_a_transaction_can_have_its_own_codec(client: Any) -> None:
+    order, price, raw = Key("order", codec=MSGPACK), Key("price", codec=DECIMAL), Key("raw")
+    assert client.txn(price.value != 1, then=[order.put({"size": 5}), price.put(Decimal("1.50")), raw.put(b"x")])
+    done = client.txn(
+        order.value == {"size": 5},
+        price.value == Decimal("1.5"),
+        price.value < 10,
+        then=[order.get(), price.get(), raw.get()],
+    )
+    assert done.results == [
+        Entry("order", {"size": 5}, done.revision),
+        Entry("price", Decimal("1.50"), done.revision),
+        Entry("raw", b"x", done.revision),
+    ]
+    assert type(done.results[0].key) is str
+    assert not client.txn(price.value != Decimal("1.500"), then=price.delete())
+    assert client.using(codec=MSGPACK).txn(then=Key("count", codec=DECIMAL).increment(5)).results == [5]
+    with pytest.raises(BadRequest, match="MSGPACK would misread"):
+        client.txn(then=order.increment())
+    with pytest.raises(Unreadable, match="'raw' is nothing that DECIMAL can read") as unreadable:
+        client.txn(then=[price.get(), Key("raw", codec=DECIMAL).get()])
+    assert unreadable.value.result.results[0].value == Decimal("1.5")
+
+
+def test_a_key_checks_and_keeps_its_codec() -> None:
+    with pytest.raises(BadRequest, match="a codec is BYTES"):
+        Key("a", codec="JSON")  # type: ignore[arg-type]
+    assert pickle.loads(pickle.dumps(Key("a", codec=DECIMAL).get())).key.codec is DECIMAL
+
+
 def test_json_takes_keys_of_several_types() -> None:
     assert calls(JSON).encode({"a": {1: 2, "b": None}}) == b'{"a":{"1":2,"b":null}}'
 
@@ -36,6 +89,9 @@ def test_json_takes_keys_of_several_types() -> None:
     [
         *((MSGPACK, value) for value in ({(1, 2): 3}, 2**64, {1, 2}, "\ud800", object())),
         *((JSON, value) for value in (float("nan"), {(1, 2): 3}, {1, 2}, "\ud800", b"", [{1: 2, "1": 3}])),
+        *((DECIMAL, value) for value in (0.1, "1", True, Decimal("NaN"), Decimal("1e10000"), Decimal("1" * 513))),
+        *((DECIMAL_JSON, value) for value in (Decimal("Inf"), {Decimal(1): 2}, {1}, [{1: Decimal(2), "1": 3}])),
+        *((DECIMAL_JSON, [Decimal(1), text]) for text in ("\ud800", 'a"\ud800', "\ud800a")),
         *((TEXT, value) for value in ("\ud800", b"", None)),
         *((BYTES, value) for value in ("a", None, 1, [1])),
         (OWN, 1.5),
@@ -72,7 +128,7 @@ def test_an_unreadable_value_names_its_key() -> None:
 
 def test_codecs_and_errors_travel_between_processes() -> None:
     """Catches: an error with arguments of its own, which no process could load."""
-    for codec in (BYTES, TEXT, JSON, MSGPACK):
+    for codec in (BYTES, TEXT, JSON, MSGPACK, DECIMAL, DECIMAL_JSON):
         assert pickle.loads(pickle.dumps(codec)) is codec
     own = Codec("TEXT", str.encode, bytes.decode)
     assert pickle.loads(pickle.dumps(own)) == own

@@ -14,12 +14,12 @@ import pytest
 from tests.client.test_commands import run
 from vaultdb import Client
 from vaultdb.cli.connection import EXIT_NO
-from vaultdb.client import BYTES, JSON, MSGPACK, TEXT, Codec, Key
+from vaultdb.client import BYTES, DECIMAL, DECIMAL_JSON, JSON, MSGPACK, TEXT, Codec, Key
 from vaultdb.errors import BadRequest, NotANumber
 
 pytestmark = pytest.mark.system
 
-DECIMAL: Codec[Any] = Codec("DECIMAL", lambda value: str(value).encode(), lambda value: Decimal(value.decode()))
+OWN_DECIMAL: Codec[Any] = Codec("OWN", lambda value: str(value).encode(), lambda value: Decimal(value.decode()))
 UNSIGNED: Codec[Any] = Codec("UNSIGNED", lambda value: value.to_bytes(8), int.from_bytes)
 DOUBLE: Codec[Any] = Codec("DOUBLE", struct.Struct("<d").pack, lambda value: struct.unpack("<d", value)[0])
 PICKLE: Codec[Any] = Codec("PICKLE", pickle.dumps, pickle.loads)
@@ -32,7 +32,7 @@ def holds(client: Any, comparison: Any) -> bool:
 
 def test_less_and_greater_compare_numbers_as_numbers(client: Any) -> None:
     client.increment("position", 10_000)
-    for codec in (BYTES, TEXT, JSON, DECIMAL):
+    for codec in (BYTES, TEXT, JSON, DECIMAL, DECIMAL_JSON, OWN_DECIMAL):
         other = client.using(codec=codec)
         assert other.increment("position", 0) == 10_000
         for low in (500, 9999.5, -1e30, Decimal("9999.99999999999999999999999999999"), np.int64(2), np.float32(0.1)):

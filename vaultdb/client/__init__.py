@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from vaultdb.client._core.requests import Bounded
     from vaultdb.client.asynchronous import AsyncClient
     from vaultdb.client.blocking import Client
-    from vaultdb.client.codecs import BYTES, JSON, MSGPACK, TEXT, Codec
+    from vaultdb.client.codecs import BYTES, DECIMAL, DECIMAL_JSON, JSON, MSGPACK, TEXT, Codec
     from vaultdb.client.expressions import Key
     from vaultdb.client.locks import Lease, Lock
     from vaultdb.client.mirrors import Mirror
@@ -42,6 +42,8 @@ if TYPE_CHECKING:
 
 __all__ = [
     "BYTES",
+    "DECIMAL",
+    "DECIMAL_JSON",
     "JSON",
     "MSGPACK",
     "TEXT",
@@ -67,7 +69,7 @@ __all__ = [
 _MODULES = {
     "asynchronous": ("AsyncClient",),
     "blocking": ("Client",),
-    "codecs": ("BYTES", "JSON", "MSGPACK", "TEXT", "Codec"),
+    "codecs": ("BYTES", "DECIMAL", "DECIMAL_JSON", "JSON", "MSGPACK", "TEXT", "Codec"),
     "expressions": ("Key",),
     "mirrors": ("Mirror",),
     "_core.requests": ("Bounded",),

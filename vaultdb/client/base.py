@@ -53,9 +53,9 @@ class BaseClient(Generic[V]):
         `nodes` is "host:port,host,…", with any or all nodes of the cluster. The default is the variable VAULTDB_NODES,
         or else the nodes that `vaultdb start` starts.
 
-        `codec` is the type of the values: BYTES, TEXT, JSON or MSGPACK. `read` is the consistency level of reads.
-        `timeout_s` applies to each call, including all its retries. `token` defaults to the variable VAULTDB_TOKEN, or
-        to the contents of the file that VAULTDB_TOKEN_FILE names.
+        `codec` is the type of the values: BYTES, TEXT, JSON, MSGPACK, DECIMAL, DECIMAL_JSON or your own Codec. `read`
+        is the consistency level of reads. `timeout_s` applies to each call, including all its retries. `token` defaults
+        to the variable VAULTDB_TOKEN, or to the contents of the file that VAULTDB_TOKEN_FILE names.
 
         `cacert` is a PEM file with the certificate authorities to trust; the default is the variable VAULTDB_CACERT. It
         turns TLS on. So does "https://host:port", which without `cacert` uses the system's authorities. `cert` is the

@@ -6,11 +6,17 @@ import json
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Generic, NamedTuple, TypeVar
+from decimal import Decimal
+from typing import Any, Generic, NamedTuple, NoReturn, TypeVar
 
+from vaultdb import decimals
 from vaultdb.errors import BadRequest
 
 V = TypeVar("V")
+
+_PLACEHOLDER = "\ud800"
+"""A string that no stored document contains, because it has no UTF-8."""
+_FIXED_POINT_EXPONENTS = range(-100, 1)
 
 
 class Codec(NamedTuple, Generic[V]):
@@ -40,15 +46,68 @@ def _encode_text(value: str) -> bytes:
     return value.encode()
 
 
-def _encode_json(value: Any) -> bytes:
-    encoded = json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
+def _decimal_text(value: Decimal) -> str:
+    """Return text with exactly the digits of `value`, such as 0.00000010 where `str` returns 1.0E-7."""
+    if not value.is_finite():
+        raise ValueError(f"{value} is not a finite number")
+    return f"{value:f}" if value.as_tuple().exponent in _FIXED_POINT_EXPONENTS else str(value)
+
+
+def _encode_decimal(value: Decimal) -> bytes:
+    if not isinstance(value, Decimal | int) or isinstance(value, bool):
+        raise BadRequest(f"the codec DECIMAL takes Decimal or int, not {type(value).__name__}: put Decimal(str(value))")
+    encoded = _decimal_text(Decimal(value)).encode()
+    _decode_decimal(encoded)
+    return encoded
+
+
+def _decode_decimal(value: bytes) -> Decimal:
+    number = decimals.parse(value)
+    if number is None:
+        limit = f"up to {decimals.BYTES_MAX} characters, with up to four digits in the exponent"
+        raise ValueError(f"{value[:60]!r} is not a decimal number of {limit}")
+    return number
+
+
+def _json_text(value: Any, default: Callable[[Any], Any]) -> str:
+    """Serialise a document. `default` converts the objects that JSON has no type for."""
+    encoded = json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False, default=default)
     if isinstance(value, dict | list | tuple):
         try:
             # a cheap test: sorting fails if a dictionary mixes str keys with other types
-            json.dumps(value, sort_keys=True)
+            json.dumps(value, sort_keys=True, default=str)
         except TypeError:
             json.loads(encoded, object_pairs_hook=_check_distinct_keys)
-    return encoded.encode()
+    return encoded
+
+
+def _refuse_in_json(value: object) -> NoReturn:
+    hint = ": use codec=DECIMAL_JSON" if isinstance(value, Decimal) else ""
+    raise TypeError(f"JSON has no type for {type(value).__name__}{hint}")
+
+
+def _encode_json(value: Any) -> bytes:
+    return _json_text(value, _refuse_in_json).encode()
+
+
+def _encode_decimal_json(value: Any) -> bytes:
+    """The json module cannot write a number from text, so it writes placeholders, which are then replaced."""
+    numbers: list[str] = []
+
+    def placeholder(item: object) -> str:
+        if not isinstance(item, Decimal):
+            _refuse_in_json(item)
+        numbers.append(_decimal_text(item))
+        return _PLACEHOLDER
+
+    parts = _json_text(value, placeholder).split(f'"{_PLACEHOLDER}"')
+    if len(parts) != len(numbers) + 1:
+        raise ValueError("a string has no UTF-8")
+    return "".join(part + number for part, number in zip(parts, [*numbers, ""], strict=True)).encode()
+
+
+def _decode_decimal_json(value: bytes) -> Any:
+    return json.loads(value, parse_float=Decimal, parse_constant=Decimal)
 
 
 def _check_distinct_keys(pairs: list[tuple[str, Any]]) -> None:
@@ -83,10 +142,22 @@ BYTES: Codec[bytes] = Codec("BYTES", _encode_bytes, bytes)
 TEXT: Codec[str] = Codec("TEXT", _encode_text, bytes.decode)
 JSON: Codec[Any] = Codec("JSON", _encode_json, json.loads)
 MSGPACK: Codec[Any] = Codec("MSGPACK", _encode_msgpack, _decode_msgpack)
-BUILT_IN = (BYTES, TEXT, JSON, MSGPACK)
+DECIMAL: Codec[Decimal] = Codec("DECIMAL", _encode_decimal, _decode_decimal)
+DECIMAL_JSON: Codec[Any] = Codec("DECIMAL_JSON", _encode_decimal_json, _decode_decimal_json)
+BUILT_IN = (BYTES, TEXT, JSON, MSGPACK, DECIMAL, DECIMAL_JSON)
 """The built-in codecs. They refuse to encode any value that they could not decode again."""
 
 _SAMPLES = (-70_000, -256, -10, -9, -1, 0, 1, 9, 10, 99, 100, 127, 128, 255, 256, 1_000, 65_535, 65_536, 10**9)
+
+
+def codec_of(codec: Codec[V]) -> Codec[V]:
+    """Validate and return a codec. Raises BadRequest."""
+    if not isinstance(codec, Codec):
+        names = ", ".join(one.name for one in BUILT_IN)
+        raise BadRequest(f"a codec is {names} or a Codec of your own, not {codec!r}")
+    if codec is MSGPACK:
+        msgpack()
+    return codec
 
 
 def reads_decimal_text(codec: Codec[Any]) -> bool:

@@ -17,8 +17,14 @@ from vaultdb.client._core.requests import (
     key_of,
     seconds_of,
 )
-from vaultdb.client.codecs import Codec, preserves_order, reads_decimal_text
+from vaultdb.client.codecs import DECIMAL, Codec, codec_of, preserves_order, reads_decimal_text
 from vaultdb.errors import BadRequest
+
+
+class NameWithCodec(str):
+    """The name of a Key that has its own codec. It carries the codec into the key's comparisons and operations."""
+
+    codec: Codec[Any]
 
 
 class _Operand:
@@ -52,8 +58,12 @@ class Key:
 
     __slots__ = ("_name",)
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, *, codec: Codec[Any] | None = None) -> None:
+        """`codec` replaces the client's codec for the values that are put, read and compared through this object."""
         self._name = key_of(name)
+        if codec is not None:
+            self._name = NameWithCodec(name)
+            self._name.codec = codec_of(codec)
 
     @property
     def revision(self) -> _Operand:
@@ -63,8 +73,8 @@ class Key:
     @property
     def value(self) -> _Operand:
         """The value of the key. `<` and `>` with a number compare numerically, and the transaction fails with
-        NotANumber if the stored value is not a number. Everything else is compared byte by byte. A missing key differs
-        from every value, and is neither less nor greater.
+        NotANumber if the stored value is not a number. With the codec DECIMAL, so do `==` and `!=`. Everything else is
+        compared byte by byte. A missing key differs from every value, and is neither less nor greater.
         """
         return _Operand(self._name, "value")
 
@@ -94,11 +104,9 @@ class Key:
 
 def compare_of(comparison: Comparison, codec: Codec[Any], encode: Callable[[Any], bytes]) -> Comparison:
     """Return the comparison with its operand encoded for the server. Raises BadRequest."""
-    if not isinstance(comparison, Comparison):
-        hint = ": give txn each comparison by itself, not in a list" if isinstance(comparison, list | tuple) else ""
-        raise BadRequest(f"a transaction compares things like Key('a').revision == 7, not {comparison!r}{hint}")
     name, what, relation, operand = comparison
-    if what == "value" and relation in ("<", ">") and isinstance(operand, Number) and not isinstance(operand, bool):
+    is_number = isinstance(operand, Number) and not isinstance(operand, bool)
+    if what == "value" and is_number and (relation in ("<", ">") or codec is DECIMAL):
         if reads_decimal_text(codec):
             return comparison._replace(what="number", operand=str(operand))
         if not preserves_order(codec):

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
 from vaultdb import limits
-from vaultdb.client._core.decoder import ValueDecoder, separate_unreadable, unreadable_error
+from vaultdb.client._core.decoder import ValueDecoder, combined_error, separate_unreadable, unreadable_error
 from vaultdb.client._core.executor import RequestExecutor
 from vaultdb.client._core.ranges import Paginator, ResumingWatcher, read_range
 from vaultdb.client._core.requests import (
@@ -41,10 +41,10 @@ from vaultdb.client._core.requests import (
     value_of,
 )
 from vaultdb.client._core.steps import Steps
-from vaultdb.client.codecs import BUILT_IN, BYTES, MSGPACK, Codec, msgpack, reads_decimal_text
-from vaultdb.client.expressions import compare_of, lease_of, ttl_ms_of
+from vaultdb.client.codecs import BUILT_IN, BYTES, Codec, codec_of, reads_decimal_text
+from vaultdb.client.expressions import NameWithCodec, compare_of, lease_of, ttl_ms_of
 from vaultdb.client.values import Entry, Event, Outcome, Snapshot
-from vaultdb.errors import BadRequest, VaultError
+from vaultdb.errors import BadRequest, Unreadable, VaultError
 
 V = TypeVar("V")
 _NONE_TYPE = type(None)
@@ -58,12 +58,8 @@ class ClientCalls(Generic[V]):
         self, executor: RequestExecutor, codec: Codec[V], read: Read = "linearizable", timeout_s: float = 30.0
     ) -> None:
         """Raises BadRequest if an option is invalid."""
-        if not isinstance(codec, Codec):
-            raise BadRequest(f"a codec is BYTES, TEXT, JSON, MSGPACK or a Codec of your own, not {codec!r}")
-        if codec is MSGPACK:
-            msgpack()
         self.executor = executor
-        self.codec: Codec[V] = codec
+        self.codec: Codec[V] = codec_of(codec)
         self.read_level = read_of(read)
         self.timeout_s = seconds_of("timeout_s", timeout_s)
 
@@ -171,20 +167,34 @@ class ClientCalls(Generic[V]):
         otherwise: Iterable[Operation] | Operation,
         once: bool,
     ) -> Steps[Outcome]:
-        request = Txn(
-            [compare_of(one, self.codec, self.encode) for one in compare],
-            self._operations(then),
-            self._operations(otherwise),
-        )
+        request = Txn([self._comparison(one) for one in compare], self._operations(then), self._operations(otherwise))
         answer = yield from self.executor.write(request, self.timeout_s, once=once)
         assert isinstance(answer.result, TxnReply)
         done = request.then if answer.result.succeeded else request.otherwise
-        decoder = ValueDecoder(self.codec)
-        results = [
-            _entry(decoder.decode, operation.key, result) if isinstance(operation, Get) else result
-            for operation, result in zip(done, answer.result.results, strict=True)
-        ]
-        return decoder.checked(Outcome(answer.result.succeeded, results, answer.revision))
+        results: list[Any] = []
+        errors: list[Unreadable] = []
+        for operation, result in zip(done, answer.result.results, strict=True):
+            if isinstance(operation, Get):
+                decoder = ValueDecoder(self._for_key(operation.key).codec)
+                results.append(_entry(decoder.decode, str(operation.key), result))
+                errors += decoder.errors
+            else:
+                results.append(result)
+        outcome = Outcome(answer.result.succeeded, results, answer.revision)
+        if errors:
+            raise combined_error(errors, outcome)
+        return outcome
+
+    def _for_key(self, key: str) -> ClientCalls[Any]:
+        """Return the calls with the codec that applies to a key of a transaction."""
+        return ClientCalls(self.executor, key.codec) if isinstance(key, NameWithCodec) else self
+
+    def _comparison(self, given: Any) -> Comparison:
+        if not isinstance(given, Comparison):
+            hint = ": give txn each comparison by itself, not in a list" if isinstance(given, list | tuple) else ""
+            raise BadRequest(f"a transaction compares things like Key('a').revision == 7, not {given!r}{hint}")
+        calls = self._for_key(given.key)
+        return compare_of(given, calls.codec, calls.encode)
 
     def _operations(self, given: Iterable[Operation] | Operation) -> list[Operation]:
         """Return the operations as a list, with their values encoded. Raises BadRequest."""
@@ -193,9 +203,9 @@ class ClientCalls(Generic[V]):
 
     def _operation(self, given: Any) -> Operation:
         if isinstance(given, Put):
-            return given._replace(value=self.encode(given.value))  # type: ignore[arg-type]
+            return given._replace(value=self._for_key(given.key).encode(given.value))
         if isinstance(given, Increment):
-            return self.increment(*given)
+            return self._for_key(given.key).increment(*given)
         if not isinstance(given, Operation):
             raise BadRequest(f"a transaction does things like Key('a').put(value), not {given!r}")
         return given
