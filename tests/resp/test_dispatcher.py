@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import pytest
@@ -14,9 +14,10 @@ from tests.resp.node import Connection, FakeNode, connections_of
 from tests.resp.wire import Request, encoded, replies_of
 from vaultdb import limits
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
+from vaultdb.api.model.results import OnValues
 from vaultdb.api.resp.budget import COMMANDS_MAX
 from vaultdb.api.resp.commands import keyspace
-from vaultdb.errors import Busy, InsufficientStorage, Unavailable, Unknown
+from vaultdb.errors import Busy, Forbidden, InsufficientStorage, Unavailable, Unknown
 from vaultdb.kv import commands
 from vaultdb.runtime.clock import monotonic_ns
 
@@ -82,13 +83,13 @@ def test_a_command_sees_what_those_before_it_did() -> None:
             await turns()
         answered = replies_of(client.client.got)
         assert answered == [None, None, b"OK", *[b"1", None] * 3, b"OK", 2, b"23", None, b"behind"]
-        assert [kind for kind, _ in client.node.messages] == ["read", "write", "read", "write", "read"]
+        assert [kind for kind, _ in client.node.messages] == ["read", "write", "read"] + ["write", "read"] * 2
 
     scenario(run)
 
 
-def test_reads_between_writes_go_along_with_them() -> None:
-    """Promise: the pipeline takes one round trip, and each read sees all earlier commands and no later one."""
+def test_reads_between_writes_stay_out_of_the_log() -> None:
+    """Promise: only writes are proposed, and each read sees all earlier commands and no later one."""
 
     async def run() -> None:
         client = Client()
@@ -109,7 +110,80 @@ def test_reads_between_writes_go_along_with_them() -> None:
         ]
         answers = [b"old", b"OK", b"1", b"old", b"OK", b"", 1, 0, 6, b"6", 0]
         assert await client.ask(*requests) == answers
-        assert client.node.messages == [("write", 11)]
+        assert [count for kind, count in client.node.messages if kind == "write"] == [1, 1, 1, 1]
+
+    scenario(run)
+
+
+def test_a_read_waits_for_an_earlier_write_of_another_key() -> None:
+    """Promise: of two clients that each set a key and then get the other's, at least one finds it set. Planted bug:
+    reading while the write is in flight.
+    """
+
+    async def run() -> None:
+        client = Client()
+        client.node.is_slow = True
+        await client.ask(("SET", "mine", 1), ("GET", "theirs"))
+        assert client.node.messages == [("write", 1)]
+        client.node.before_write = lambda: client.node.store.apply([[1, commands.put([(b"theirs", b"1")])]])
+        for _ in range(2):
+            client.node.answer()
+        assert replies_of(client.client.got) == [b"OK", b"1"]
+
+    scenario(run)
+
+
+def test_a_write_makes_the_state_fresh_enough_for_the_reads_sent_with_it() -> None:
+    """Promise: they need no read index. Planted bugs: the same for a read that arrives while the write is in flight,
+    which must also see writes that were acknowledged meanwhile; and after a replayed or failed write.
+    """
+
+    async def run() -> None:
+        client = Client()
+        node, once = client.node, ("VAULT.IDEMPOTENT", "name", "SET", "a", 1)
+        assert await client.ask(once, ("GET", "a"), ("STRLEN", "b")) == [b"OK", b"1", 0]
+        assert node.levels == [ConsistencyLevel("session", min_revision=node.store.revision)]
+        node.levels.clear()
+        assert await client.ask(once, ("GET", "a")) == [b"OK", b"1"]
+        node.is_slow = True
+        await client.ask(("SET", "a", 2), ("PING",))
+        await client.ask(("GET", "a"))
+        node.is_slow = False
+        node.answer()
+        await turns()
+        node.ending = Unknown("x")
+        failed, value = await client.ask(("SET", "a", 3), ("GET", "b"))
+        assert (failed.partition(" ")[0], value) == ("-UNKNOWN", None)
+        assert node.levels == [LINEARIZABLE] * 3
+
+    scenario(run)
+
+
+def test_adjacent_reads_see_one_state() -> None:
+    """Promise: a later read never sees an older state. Planted bug: a read for each key, of which a cache hit overtakes
+    an earlier one that has to wait.
+    """
+
+    async def run() -> None:
+        client = Client()
+        await client.ask(("STRLEN", "a"), ("HGET", "b", "f"), ("GET", "c"), ("VAULT.VALUES", "linearizable", "d"))
+        assert client.node.messages == [("read", 4)]
+
+    scenario(run)
+
+
+def test_reads_go_on_after_a_partial_result_or_a_forbidden_key() -> None:
+    class OneKeyAtATime(FakeNode):
+        def submit_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
+            if keys[0] == b"secret":
+                asyncio.get_running_loop().call_soon(callback, None, Forbidden("no"))
+            else:
+                super().submit_read(keys[:1], level, callback)
+
+    async def run() -> None:
+        reads = [("GET", "a"), ("VAULT.VALUES", "stale", "b"), ("GET", "secret"), ("GET", "b")]
+        replies = await Client(OneKeyAtATime()).ask(("MSET", "a", 1, "b", 2), *reads)
+        assert replies == [b"OK", b"1", [1, b"2"], "-NOPERM no", b"2"]
 
     scenario(run)
 
@@ -153,18 +227,6 @@ def test_a_pipeline_answers_as_its_commands_one_by_one(seed: int) -> None:
             while together.protocol.dispatcher.is_busy:
                 await asyncio.sleep(0)
             assert replies_of(together.client.got) == one_by_one, requests
-
-    scenario(run)
-
-
-def test_a_read_that_went_along_is_never_of_unknown_outcome() -> None:
-    """Promise: only writes fail with UNKNOWN."""
-
-    async def run() -> None:
-        client = Client()
-        client.node.ending = Unknown("x")
-        answers = await client.ask(("SET", "a", 1), ("GET", "a"), ("GET", "b"))
-        assert [answer.partition(" ")[0] for answer in answers] == ["-UNKNOWN", "-CLUSTERDOWN", "-CLUSTERDOWN"]
 
     scenario(run)
 

@@ -24,7 +24,7 @@ from functools import partial
 from itertools import islice
 
 from vaultdb import limits
-from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
+from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import ReadValues, WriteOutcome
 from vaultdb.api.resp.arguments import Arguments
@@ -139,7 +139,7 @@ class CommandDispatcher:
             waiting.popleft()
         if session.has_quit:
             waiting.clear()
-        if batch.planned:
+        if batch.needs_node:
             assert self._node is not None, "commands that need the node are refused before login"
             self.is_in_flight = True
             if batch.writes and self._broker.pending_subscriptions:
@@ -195,7 +195,7 @@ class CommandDispatcher:
             for key in plan.keys:
                 commands.check_key(key)
             if (
-                not batch.planned
+                not batch.needs_node
                 and (values := self._node.read_cached(plan.keys, plan.level or self.session.level)) is not None
             ):
                 batch.add_reply(plan.make_reply(values))
@@ -331,8 +331,7 @@ class CommandDispatcher:
         if values is not None:
             self._reply_to_first(len(keys), bulk_strings(values.found, null_reply(self.session.protocol)))
             return True
-        goes_with_writes = level is LINEARIZABLE and len(keys) == 1 < len(waiting)
-        if goes_with_writes or b"" in keys or max(map(len, keys)) > limits.KEY_BYTES_MAX:
+        if b"" in keys or max(map(len, keys)) > limits.KEY_BYTES_MAX:
             return False
         self.is_in_flight, self._gets_in_flight = True, len(keys)
         node.submit_read(keys, level, self._on_values)
