@@ -53,6 +53,10 @@ ELSEWHERE = {
     ),
     "import pytest\n": ("testing/test_plugin.py", "test_the_tests_of_the_documentation_pass"),
     "import redis\n": ("resp/test_redis_py.py", "test_the_programs_of_the_documentation"),
+    **dict.fromkeys(
+        ("import os\n\nfrom redis.", "import { Redis }", "import { createSentinel }"),
+        ("clients/test_sentinel.py", "test_the_clients_survive_the_death_of_each_node"),
+    ),
     "upstream vaultdb {": ("system/test_proxies.py", "test_requests_pass_the_proxy_unchanged"),
     "defaults": ("system/test_proxies.py", "test_requests_pass_the_proxy_unchanged"),
     "<VirtualHost *:443>": ("system/test_proxies.py", "test_requests_pass_the_proxy_unchanged"),

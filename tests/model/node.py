@@ -30,7 +30,7 @@ class ListeningNode(MemoryNode):
     async def _listen(self) -> None:
         messages = PubSubBroker(self._api.revision, self._api.changes)
         self._redis = RedisConnections(
-            cast(Node, self._api), messages, RedisServerIdentity("node0", "model", "0", 0, 1), 100, 600_000
+            cast(Node, self._api), messages, RedisServerIdentity("node0", "model", "0", HOST, 0, 1), 100, 600_000
         )
         messages.on_change = lambda: None  # Storing the number of subscribers would add revisions at random moments.
         self._servers = [

@@ -104,6 +104,7 @@ def own(connection: str) -> list[Document]:
         ask("VAULT.ONCE {session} 5 5 VAULT.INCREMENT n", connection),
         ask("VAULT.CLUSTER", connection, drawn=ID),
         ask("VAULT.LEADER", connection, drawn=r"(?<=:)\d+"),
+        ask("SENTINEL SENTINELS local", connection),
         ask("VAULT.DELETERANGE PREFIX ''", connection),
     ]
 

@@ -25,7 +25,7 @@ from vaultdb.errors import Unavailable
 
 T = TypeVar("T")
 
-IDENTITY = RedisServerIdentity("node0", "local", "1.2.3", 13000, 5)
+IDENTITY = RedisServerIdentity("node0", "local", "1.2.3", "db0", 13000, 5)
 
 
 class FakeNode(StoreKeys):

@@ -113,12 +113,13 @@ class ApiProcess:
         self._listeners = Listeners(self._http, self._certificates, refusal_without_tls)
         self._is_serving = False
         self._stopping = asyncio.Event()
+        identity = RedisServerIdentity(
+            node.name, node.config.cluster.name, __version__, node.me.host, node.me.native_port, len(node.config.nodes)
+        )
         self._redis_connections = RedisConnections(
             local,
             PubSubBroker(local.revision, local.changes),
-            RedisServerIdentity(
-                node.name, node.config.cluster.name, __version__, node.me.native_port, len(node.config.nodes)
-            ),
+            identity,
             settings.connections_max,
             settings.body_timeout_ms,
             authenticator,

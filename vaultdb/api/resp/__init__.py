@@ -14,6 +14,7 @@ GET and SET have a plan (plans.py), so they need no transaction and are batched 
     command.py, usage.py, arguments.py   how a command is defined and its arguments are parsed
     commands/, native/                   the commands of Redis, and VaultDB's own
     lua/, pubsub/                        scripts; messages and keyspace notifications
+    sentinel.py                          directs Sentinel clients to a node that works
     server.py, budget.py                 the listening sockets; fairness between connections
     session.py, login.py                 the state of one connection
     patterns.py, key_listing.py          glob patterns, and the keys that match one

@@ -12,7 +12,7 @@ from typing import cast
 
 from vaultdb import limits
 from vaultdb.api.auth.authenticator import Authenticator
-from vaultdb.api.model.levels import ConsistencyLevel
+from vaultdb.api.model.levels import STALE, ConsistencyLevel
 from vaultdb.api.model.node import Node
 from vaultdb.api.resp.budget import CommandBudget
 from vaultdb.api.resp.dispatcher import CommandDispatcher
@@ -23,7 +23,8 @@ from vaultdb.api.resp.parser import RespParser, RespProtocolError, single_get_ke
 from vaultdb.api.resp.pubsub.broker import PubSubBroker, Subscriber
 from vaultdb.api.resp.pubsub.subscriber_counts import SubscriberCounts
 from vaultdb.api.resp.replies import encode_push, error
-from vaultdb.api.resp.session import RedisServerIdentity, RedisSession
+from vaultdb.api.resp.sentinel import Member, Sentinel
+from vaultdb.api.resp.session import DATABASES, RedisServerIdentity, RedisSession
 from vaultdb.api.resp.txn.coordinator import TxnCoordinator
 from vaultdb.api.resp.writer import ConnectionWatches, RespWriter
 from vaultdb.api.transport.connections import SHUTDOWN_GRACE_MS, ConnectionSet
@@ -58,6 +59,7 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
         self.identity = identity
         self.broker = broker
         self.subscriber_counts = SubscriberCounts(node, identity.name, broker)
+        self.sentinel = Sentinel(node, identity.cluster, Member(identity.name, identity.host, identity.port), self)
         script_process = ScriptProcess(identity.name)
         self.transactions = TxnCoordinator(broker, ScriptStore(node, script_process.check), script_process)
         self.accepted = 0
@@ -78,6 +80,12 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
 
     def sessions(self) -> list[RedisSession]:
         return [connection.dispatcher.session for connection in self.open]
+
+    def disconnect_clients(self) -> None:
+        """Close all connections except those that have selected stale reads, which work without a quorum."""
+        for connection in list(self.open):
+            if DATABASES[connection.dispatcher.session.database] != STALE.name:
+                connection.disconnect()
 
     def remove(self, connection: RedisConnection) -> None:
         if connection in self.open:
@@ -115,7 +123,8 @@ class RedisConnection(asyncio.Protocol):
         self._watches = ConnectionWatches(self._writer)
         host, port, *_ = transport.get_extra_info("peername") or ("", 0)
         address = hosts.with_port(host, port)
-        session = RedisSession(connections, self._subscriber, self._watches, connections.accepted, address)
+        local_host, *_ = transport.get_extra_info("sockname") or ("",)
+        session = RedisSession(connections, self._subscriber, self._watches, connections.accepted, address, local_host)
         if connections.authenticator is not None:
             login = RedisLogin(connections.authenticator, host, client_common_name(transport))
             session.login = self._subscriber.login = login
@@ -183,6 +192,13 @@ class RedisConnection(asyncio.Protocol):
         self._single_get_level = None
         if not self.dispatcher.is_busy and not self.dispatcher.is_write_paused:
             self.deadline_ns = monotonic_ns() + SHUTDOWN_GRACE_MS * NS_PER_MS
+
+    def disconnect(self) -> None:
+        """Drop the waiting requests, and close the connection once the commands in flight have been answered."""
+        self._single_get_level = None
+        self._is_ending = True
+        self.dispatcher.waiting.clear()
+        self._update_state()
 
     def on_deadline(self) -> None:
         if self.dispatcher.is_write_paused or self.transport.is_closing():

@@ -8,6 +8,7 @@ from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.model.node import Node
 from vaultdb.api.resp.patterns import GlobPattern
+from vaultdb.api.resp.pubsub.sentinel_channels import SENTINEL_CHANNELS
 from vaultdb.api.resp.replies import CommandError
 from vaultdb.errors import Unauthorized
 
@@ -65,11 +66,12 @@ class RedisLogin:
         """Check the right to subscribe to a channel or pattern, and return the principal. Raises Forbidden.
 
         A channel needs the right to read a key of the same name. Keyspace notifications need the right to read the keys
-        that they report.
+        that they report. The channels of Sentinel need no right.
         """
         key = GlobPattern(name).prefix if is_pattern else name
         if key.startswith(NOTIFICATION_PREFIX):
             key = key.partition(b":")[2] if key.startswith(KEYSPACE) else b""
         assert self.principal is not None, "subscribing requires a login"
-        self.principal.rights.check_read(key)
+        if name not in SENTINEL_CHANNELS:
+            self.principal.rights.check_read(key)
         return self.principal

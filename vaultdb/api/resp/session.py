@@ -12,6 +12,7 @@ from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.pubsub.broker import PubSubBroker, Subscriber
 from vaultdb.api.resp.pubsub.subscriber_counts import SubscriberCounts
 from vaultdb.api.resp.replies import CommandError, Reply
+from vaultdb.api.resp.sentinel import Sentinel
 from vaultdb.api.resp.txn.buffer import CommandCall, KeyState
 from vaultdb.api.resp.txn.coordinator import TxnCoordinator
 from vaultdb.api.resp.writer import ConnectionWatches
@@ -33,11 +34,12 @@ def parse_database(text: bytes) -> int:
 
 
 class RedisServerIdentity(NamedTuple):
-    """The facts about this node that INFO and HELLO report."""
+    """The facts about this node that INFO, HELLO and SENTINEL report."""
 
     name: str
     cluster: str
     version: str
+    host: str
     port: int
     members: int
 
@@ -48,6 +50,7 @@ class RedisServerState(Protocol):
     identity: RedisServerIdentity
     broker: PubSubBroker
     subscriber_counts: SubscriberCounts
+    sentinel: Sentinel
     transactions: TxnCoordinator
     connections_max: int
     accepted: int
@@ -75,6 +78,8 @@ class RedisSession:
     """The number of the connection, unique within this process."""
     address: str = ""
     """The client's address and port."""
+    local_host: str = ""
+    """The IP address at which the client has reached this node."""
     started_ns: int = field(default_factory=monotonic_ns)
     protocol: int = 2
     database: int = 0

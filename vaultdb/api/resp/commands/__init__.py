@@ -11,6 +11,7 @@ from vaultdb.api.resp.commands import (
     keyspace,
     pubsub,
     scripting,
+    sentinel,
     server,
     strings,
     transactions,
@@ -21,8 +22,8 @@ from vaultdb.api.resp.native.exactly_once import exactly_once_commands
 from vaultdb.api.resp.replies import CommandError, wrong_arity
 
 _FAMILIES = (
-    strings, hashes, keys, expiry, keyspace, transactions, scripting, pubsub, connection, server, reads,
-    writes, watches,
+    strings, hashes, keys, expiry, keyspace, transactions, scripting, pubsub, connection, server, sentinel,
+    reads, writes, watches,
 )  # fmt: skip
 COMMANDS: dict[bytes, RedisCommand] = {
     command.name.upper().encode(): command for family in _FAMILIES for command in family.COMMANDS

@@ -10,8 +10,10 @@ from vaultdb.api.model.node import Node, write_all
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.command import KeyCommand, NodeCommand, NodeHandler, SessionCommand, SessionHandler, Subcommands
 from vaultdb.api.resp.patterns import GlobPattern
+from vaultdb.api.resp.pubsub.sentinel_channels import SWITCH_MASTER, check_publishable
 from vaultdb.api.resp.replies import CommandError, EncodedReply, Reply, encode_push
 from vaultdb.api.resp.session import RedisSession
+from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.errors import Forbidden, VaultError
 from vaultdb.kv import commands
 
@@ -20,14 +22,23 @@ _CHANNELS_MAX = 10_000
 
 
 async def _publish(node: Node, session: RedisSession, arguments: Sequence[bytes]) -> Reply:
-    """Publish a message, and return the number of its subscribers at this node. Raises Rejected or Unknown."""
-    await session.subscriber.broker.wait_for_subscriptions()
+    """Publish a message, and return the number of its subscribers at this node. Raises CommandError, Rejected or
+    Unknown.
+    """
     channel, message = arguments
+    check_publishable(channel)
+    await session.subscriber.broker.wait_for_subscriptions()
     key = MESSAGE_PREFIX + channel
     for outcome in await write_all(node, [commands.put([(key, message)]), commands.delete([key])]):
         if isinstance(outcome, VaultError):
             raise outcome
     return len(session.subscriber.broker.matches(channel))
+
+
+def _publish_in_transaction(buffer: TxnBuffer, arguments: Arguments) -> Reply:
+    channel, message = arguments
+    check_publishable(channel)
+    return buffer.publish(channel, message)
 
 
 def _subscribe(name: str, *, are_patterns: bool) -> NodeHandler:
@@ -38,6 +49,8 @@ def _subscribe(name: str, *, are_patterns: bool) -> NodeHandler:
         count = subscriber.count
         subscribed = {*subscriber.patterns} if are_patterns else {*subscriber.channels}
         await subscriber.subscribe(arguments, session.database, are_patterns=are_patterns)
+        if SWITCH_MASTER in arguments:
+            session.server.sentinel.start()
         replies = []
         for channel in arguments:
             count += channel not in subscribed
@@ -102,7 +115,7 @@ _PUBSUB = Subcommands(
 COMMANDS = (
     NodeCommand.with_variant(_publish,
         in_transaction=KeyCommand("publish channel message", "Send a message to all who listen",
-            lambda buffer, arguments: buffer.publish(*arguments), group="pubsub", writes=True)),
+            _publish_in_transaction, group="pubsub", writes=True)),
     NodeCommand("subscribe channel+", "Listen to channels",
         _subscribe("subscribe", are_patterns=False), group="pubsub"),
     NodeCommand("psubscribe pattern+", "Listen to channels that match",

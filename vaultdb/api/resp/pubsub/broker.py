@@ -19,6 +19,7 @@ from vaultdb.api.model.callbacks import critical_task
 from vaultdb.api.model.watches import ChangeEvent, ChangesReply
 from vaultdb.api.resp.login import KEYEVENT, KEYSPACE, NOTIFICATION_PREFIX, RedisLogin
 from vaultdb.api.resp.patterns import GlobPattern
+from vaultdb.api.resp.pubsub.sentinel_channels import SENTINEL_CHANNELS
 from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED
 from vaultdb.runtime.clock import deadline_after_ms, ms_until
 
@@ -26,6 +27,8 @@ _SET, _DELETED, _EXPIRED = b"set", b"del", b"expired"
 _TIME_SLICE_MS = 5
 _RETRY_S = 0.2
 _CACHED_CHANNELS_MAX = 10_000
+_NEVER = 1 << 63
+"""The starting revision of a subscription to a channel of Sentinel, so that it gets no message from the history."""
 
 
 class Subscriber:
@@ -59,13 +62,14 @@ class Subscriber:
         if self.login is not None:
             for name in names:
                 self._principals.add(self.login.check_channel(name, is_pattern=are_patterns))
-        revision = await self.broker.add_subscriber(self)
+        revision = _NEVER if SENTINEL_CHANNELS.issuperset(names) else await self.broker.add_subscriber(self)
         self._database = database
         for name in names:
+            after_revision = _NEVER if name in SENTINEL_CHANNELS else revision
             if are_patterns:
-                self.patterns.setdefault(name, (GlobPattern(name), revision))
+                self.patterns.setdefault(name, (GlobPattern(name), after_revision))
             else:
-                self.channels.setdefault(name, revision)
+                self.channels.setdefault(name, after_revision)
         self.broker.subscriptions_changed()
 
     def unsubscribe(self, name: bytes, *, is_pattern: bool) -> None:

@@ -1,0 +1,223 @@
+"""The node as a Sentinel, over a node in memory. tests/clients/test_sentinel.py has real nodes and clients."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from tests.resp.node import FakeNode, connections_of
+from tests.resp.test_dispatcher import Client, scenario, turns
+from tests.resp.wire import Request, replies_of
+from vaultdb.api.auth.authenticator import Authenticator
+from vaultdb.api.auth.authorized_node import Principal
+from vaultdb.api.auth.rights import MESSAGE_PREFIX, Rights
+from vaultdb.api.model.admin import AdminRequest
+from vaultdb.api.resp import sentinel
+from vaultdb.api.resp.login import RedisLogin
+from vaultdb.api.resp.pubsub import subscriber_counts
+from vaultdb.errors import Busy, Forbidden, Unavailable
+
+ADDRESS: Request = ("SENTINEL", "get-master-addr-by-name", "local")
+ME = [b"db0", b"13000"]
+
+
+class MemberNode(FakeNode):
+    """The first of three members. A test sets whether it is ready, and which members it is connected to."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.connected = {0: True, 1: True, 2: True}
+        self.failing_checks = 0
+        self.checks = 0
+        self.is_admin_busy = False
+
+    async def ready(self) -> None:
+        self.checks += 1
+        if self.failing_checks:
+            self.failing_checks -= 1
+            raise Unavailable("no quorum")
+
+    async def admin(self, _request: AdminRequest) -> dict[str, Any]:
+        if self.is_admin_busy:
+            raise Busy("too many requests")
+        rows = [
+            {"name": f"node{n}", "host": f"db{n}", "native_port": 13000 + n, "connected": is_connected}
+            for n, is_connected in self.connected.items()
+        ]
+        return {"members": [*rows, {"name": None, "host": None, "native_port": None, "connected": False}]}
+
+
+@pytest.fixture(autouse=True)
+def _no_timers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sentinel, "CHECK_INTERVAL_S", 0)
+    monkeypatch.setattr(subscriber_counts, "_DEBOUNCE_S", 3_600)
+
+
+def clients_of(node: MemberNode, count: int) -> list[Client]:
+    connections = connections_of(node)
+    return [Client(node, connections) for _ in range(count)]
+
+
+def fields(reply: list[bytes], *names: str) -> list[str]:
+    found = dict(zip(reply[::2], reply[1::2], strict=True))
+    return [found[name.encode()].decode() for name in names]
+
+
+async def heard(client: Client) -> list[bytes]:
+    """Return the payloads of the messages that have arrived since the client's last request or this call."""
+    await turns()
+    got, client.client.got = client.client.got, b""
+    return [reply[-1] for reply in replies_of(got) if reply[0].endswith(b"message")]
+
+
+def test_a_sentinel_names_its_own_node_and_lists_the_others() -> None:
+    async def run() -> None:
+        node = MemberNode()
+        node.connected[2] = False
+        client = Client(node)
+        assert await client.ask(ADDRESS, ("ROLE",)) == [ME, [b"master", 0, []]]
+        master, masters = await client.ask(("SENTINEL", "MASTER", "local"), ("SENTINEL", "MASTERS"))
+        assert masters == [master]
+        assert fields(master, "name", "ip", "port", "flags") == ["local", "db0", "13000", "master"]
+        assert fields(master, "num-other-sentinels", "num-slaves") == ["2", "2"]
+        for subcommand, role in (("REPLICAS", "slave"), ("SLAVES", "slave"), ("SENTINELS", "sentinel")):
+            (others,) = await client.ask(("SENTINEL", subcommand, "local"))
+            assert [fields(one, "ip", "port", "flags") for one in others] == [
+                ["db1", "13001", role],
+                ["db2", "13002", f"s_down,{role},disconnected"],
+            ]
+        node.is_admin_busy = True
+        assert await client.ask(("SENTINEL", "SENTINELS", "local")) == [others]
+        assert (await client.ask(("HELLO", 3), ("SENTINEL", "MASTERS")))[1][0][b"ip"] == b"db0"
+
+    scenario(run)
+
+
+def test_bad_requests_name_the_cause_and_start_no_checks() -> None:
+    async def run() -> None:
+        node = MemberNode()
+        client = Client(node)
+        assert await client.ask(("SENTINEL", "get-master-addr-by-name", "mymaster")) == [None]
+        for subcommand in ("MASTER", "REPLICAS", "SENTINELS"):
+            (refusal,) = await client.ask(("SENTINEL", subcommand, "mymaster"))
+            assert refusal == "-ERR No such master with that name; this cluster is named 'local'"
+        assert "wrong number" in (await client.ask(("SENTINEL", "MASTER")))[0]
+        assert "unknown subcommand" in (await client.ask(("SENTINEL", "FAILOVER", "local")))[0]
+        assert node.checks == 0
+
+    scenario(run)
+
+
+def test_a_wildcard_host_is_replaced_by_the_address_that_the_client_reached() -> None:
+    async def run() -> None:
+        client = Client(MemberNode())
+        client.connections.sentinel.me = sentinel.Member("node0", "0.0.0.0", 13000)
+        client.protocol.dispatcher.session.local_host = "127.0.0.7"
+        assert await client.ask(ADDRESS) == [[b"127.0.0.7", b"13000"]]
+
+    scenario(run)
+
+
+@pytest.mark.parametrize("reason", ["no quorum", "this node is stopping"])
+def test_a_node_that_is_not_ready_is_not_named(reason: str) -> None:
+    async def run() -> None:
+        node = MemberNode()
+        client = Client(node)
+        node.failing_checks = 1_000 if reason == "no quorum" else 0
+        client.connections.is_stopping = reason != "no quorum"
+        for request in (ADDRESS, ("SENTINEL", "MASTER", "local"), ("SENTINEL", "REPLICAS", "local")):
+            assert await client.ask(request) == [f"-CLUSTERDOWN {reason}; ask another sentinel"]
+        ((master,),) = await client.ask(("SENTINEL", "MASTERS"))
+        assert fields(master, "flags") == ["s_down,master"]
+        assert not client.client.is_closed, "no client was directed to this node"
+
+    scenario(run)
+
+
+def test_a_node_that_stays_unready_disconnects_its_clients_once() -> None:
+    """Promise: clients that only ask a sentinel when they connect leave a node that is cut off. An election does not
+    disconnect them, a command in flight is answered, and nothing behind it is executed.
+    """
+
+    async def run() -> None:
+        node = MemberNode()
+        idle, writer, stale = clients_of(node, 3)
+        await idle.ask(ADDRESS)
+        await stale.ask(("SELECT", 2))
+        for _ in range(2):
+            node.failing_checks = sentinel.FAILED_CHECKS_MAX - 1
+            await turns()
+            assert (node.failing_checks, idle.client.is_closed) == (0, False)
+        node.is_slow = True
+        await writer.ask(("SET", "a", 1), ("APPEND", "a", 2))
+        node.failing_checks = 1_000
+        await turns()
+        assert [one.client.is_closed for one in (idle, writer, stale)] == [True, False, False]
+        node.is_slow = False
+        node.answer()
+        await turns()
+        assert (replies_of(writer.client.got), writer.client.is_closed) == ([b"OK"], True)
+        later = Client(node, idle.connections)
+        assert (await later.ask(("GET", "a")), later.client.is_closed) == ([b"1"], False)
+        node.failing_checks = 0
+        await turns()
+        assert await later.ask(ADDRESS) == [ME]
+
+    scenario(run)
+
+
+def test_the_loss_of_another_member_is_announced_once() -> None:
+    async def run() -> None:
+        node = MemberNode()
+        by_name, by_pattern = clients_of(node, 2)
+        await by_name.ask(("SUBSCRIBE", "+switch-master"))
+        assert not by_name.connections.broker.has_subscribers, "the history is not followed"
+        await by_pattern.ask(("PSUBSCRIBE", "*"))
+        node.connected[1] = False
+        assert await heard(by_name) == await heard(by_pattern) == [b"local db1 13001 db0 13000"]
+        node.connected |= {1: True, 3: True}
+        assert await heard(by_name) == [], "members that return or join move no client"
+        del node.connected[3]
+        assert await heard(by_name) == [b"local db3 13003 db0 13000"]
+        node.connected, node.failing_checks = {0: True, 1: False, 2: False}, 1_000
+        assert await heard(by_name) == [], "a node that is cut off invites no clients"
+
+    scenario(run)
+
+
+def test_clients_cannot_publish_on_the_channels_of_sentinel() -> None:
+    async def run() -> None:
+        listener, client = clients_of(MemberNode(), 2)
+        await listener.ask(("SUBSCRIBE", "+switch-master", "news"))
+        publish: Request = ("PUBLISH", "+switch-master", "local db0 13000 db9 13000")
+        refusal = "-ERR the channel '+switch-master' is reserved for Sentinel"
+        assert await client.ask(publish) == [refusal]
+        assert (await client.ask(("MULTI",), publish, ("EXEC",)))[-1] == [refusal]
+        await client.ask(("SET", MESSAGE_PREFIX + b"+switch-master", "forged"), ("PUBLISH", "news", "real"))
+        assert await heard(listener) == [b"real"]
+
+    scenario(run)
+
+
+def test_any_token_may_subscribe_until_it_is_revoked() -> None:
+    async def is_valid(_: Principal) -> bool:
+        return False
+
+    class WithoutRights:
+        rights = Rights()
+
+    async def run() -> None:
+        node = MemberNode()
+        client = Client(node)
+        subscriber = client.protocol.dispatcher.session.subscriber
+        subscriber.login = RedisLogin(cast(Authenticator, SimpleNamespace(revalidate=is_valid)), "")
+        subscriber.login.principal = cast(Principal, WithoutRights())
+        with pytest.raises(Forbidden):
+            subscriber.login.check_channel(b"+*", is_pattern=True)
+        assert await client.ask(("SUBSCRIBE", "+switch-master")) == [[b"subscribe", b"+switch-master", 1]]
+        node.connected[1] = False
+        assert (await heard(client), client.client.is_closed) == ([], True)
+
+    scenario(run)
