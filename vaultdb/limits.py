@@ -162,6 +162,11 @@ VIEWS_MAX = 64
 """The number of RocksDB snapshots that one storage process keeps open for scans."""
 WATCHES_MAX = 3_072
 """The number of watches of one api process. They count towards HTTP_CONNECTIONS_MAX."""
+WATCH_PROGRESS_MS_MIN = 5
+WATCH_PROGRESS_MS_MAX = 5_000
+"""The range of intervals between progress events that a watch may ask for."""
+WATCH_HEARTBEAT_MS = 400
+"""The shortest interval between progress events that report no new revision."""
 WATCH_TEXT_BYTES_MAX = 32 * MIB
 """The size of the serialised events that one api process caches or is sending, for all watches together. A larger event
 is sent alone.

@@ -28,6 +28,7 @@ class Stream:
     def __init__(self, events: Sequence[Sequence[RawEvent] | VaultError]) -> None:
         self.events = list(events)
         self.is_closed = False
+        self.received_bytes = 0
 
     def close(self) -> None:
         self.is_closed = True

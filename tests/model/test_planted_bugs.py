@@ -84,7 +84,7 @@ BUGS = {
     "a revoked lease counts as expired": Bug(
         "Keyspace", PubSubBroker._deliver, "by in (TTL_EXPIRED, LEASE_ENDED)", "bool(by)"
     ),
-    "a mirror keeps deleted keys": Bug("Mirror", MirrorState._follow, "self.values.pop(key, None)", "pass"),
+    "a mirror keeps deleted keys": Bug("Mirror", MirrorState._apply, "self.values.pop(key, None)", "pass"),
     "an increment drops the ttl": Bug("redis_keys", PendingTransaction.increment, "len(versioned) == 4", "False"),
     "a reverse scan runs forwards": Bug("scan", Client.scan, "limit, reverse, keys_only", "limit, False, keys_only"),
     "tomorrow means now": Bug(

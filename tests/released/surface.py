@@ -44,7 +44,7 @@ ONLY = {"vaultdb.cli": {"main"}, "vaultdb.api.flask_app": {"create_app"}}
 THE_SAME = "vaultdb"
 """Its names lead to those of vaultdb.client."""
 CLIENTS = ("AsyncClient", "Client")
-NEVER_MADE = ("Lease", "Lock", "Mirror")
+NEVER_MADE = ("AsyncMirror", "Lease", "Lock", "Mirror")
 """A program is given these by a client."""
 PROTOCOLS = {
     "__enter__": "with",

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from vaultdb.client.codecs import BYTES, DECIMAL, DECIMAL_JSON, JSON, MSGPACK, TEXT, Codec
     from vaultdb.client.expressions import Key
     from vaultdb.client.locks import Lease, Lock
-    from vaultdb.client.mirrors import Mirror
+    from vaultdb.client.mirrors import AsyncMirror, Mirror
     from vaultdb.client.values import (
         Difference,
         Entry,
@@ -48,6 +48,7 @@ __all__ = [
     "MSGPACK",
     "TEXT",
     "AsyncClient",
+    "AsyncMirror",
     "Bounded",
     "Client",
     "Codec",
@@ -71,7 +72,7 @@ _MODULES = {
     "blocking": ("Client",),
     "codecs": ("BYTES", "DECIMAL", "DECIMAL_JSON", "JSON", "MSGPACK", "TEXT", "Codec"),
     "expressions": ("Key",),
-    "mirrors": ("Mirror",),
+    "mirrors": ("AsyncMirror", "Mirror"),
     "_core.requests": ("Bounded",),
     "locks": ("Lease", "Lock"),
     "values": ("Difference", "Entry", "Event", "History", "Outcome", "Purge", "RetentionRule", "Snapshot", "Version"),

@@ -19,7 +19,7 @@ from vaultdb.client.batches import BatchBuilder
 from vaultdb.client.codecs import Codec
 from vaultdb.client.environment import whoami
 from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock, grant_lease
-from vaultdb.client.mirrors import Mirror, MirrorState
+from vaultdb.client.mirrors import AsyncMirror, MirrorState
 from vaultdb.client.values import Difference, Entry, Event, History, Outcome, RetentionRule, Snapshot
 
 W = TypeVar("W")
@@ -124,21 +124,23 @@ class AsyncClient(BaseClient[V]):
         end: str = "",
         on_change: Callable[[Event[V]], object] | None = None,
         max_staleness_s: float | None = None,
-    ) -> AsyncIterator[Mirror[V]]:
+    ) -> AsyncIterator[AsyncMirror[V]]:
         """Provide a read-only dictionary of a range that is kept up to date.
 
         `on_change` is called in the event loop. If it is asynchronous, it is awaited before the next change is applied,
         and cancelled at the end of the `with`.
         """
-        copy = MirrorState(self._calls, range_of(prefix, start, end), callbacks.for_async("on_change", on_change))
-        await self._run(copy.load())
+        on_change = callbacks.for_async("on_change", on_change)
+        copy = MirrorState(self._calls, range_of(prefix, start, end), on_change, asyncio.current_task)
+        await self._run(copy.start(max_staleness_s))
         task = event_loops.start(self._run(copy.follow()), "vaultdb follows a mirror")
+        task.add_done_callback(lambda _: copy.end())  # It may be cancelled before it starts.
 
         def stop() -> None:
             with suppress(RuntimeError):  # The loop is closed.
                 task.get_loop().call_soon_threadsafe(task.cancel)
 
-        mirror = Mirror(copy, stop, max_staleness_s)  # Without this reference it could be collected, and stop.
+        mirror = AsyncMirror(copy, stop, max_staleness_s)  # Without this reference it could be collected, and stop.
         try:
             yield mirror
         finally:

@@ -10,6 +10,7 @@ from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.executor import RequestExecutor
 from vaultdb.client._core.ranges import Paginator, ResumingWatcher
 from vaultdb.client._core.requests import RawEvent, Read, SingleRequest
+from vaultdb.client._transport import in_memory
 from vaultdb.client.codecs import BYTES, Codec
 from vaultdb.client.environment import CertFiles, nodes_or_default
 from vaultdb.client.values import Entry, Event
@@ -74,7 +75,7 @@ class BaseClient(Generic[V]):
     def __setstate__(self, state: tuple[Any, Any]) -> None:
         self._connection_args, options = state
         addresses, trust, login, joint_puts = self._connection_args
-        executor = RequestExecutor(addresses, login=login)
+        executor = RequestExecutor(addresses, login=login, age_ns=in_memory.clock_of(addresses[0][0]))
         self._calls: ClientCalls[V] = ClientCalls(executor, *options)
         self._transport = self._Pool(trust, login)
         self._batcher = self._Batcher(executor, self._transport, joint_puts=joint_puts)

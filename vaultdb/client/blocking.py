@@ -138,10 +138,11 @@ class Client(BaseClient[V]):
         """Return a read-only dictionary of a range that is kept up to date until it is closed or garbage-collected.
 
         `on_change` is called in another thread with each event, after the dictionary has been updated. With
-        `max_staleness_s`, reading raises TooStale if the data may be older than that.
+        `max_staleness_s`, reading raises TooStale if the data may be older than that. A healthy cluster keeps a bound
+        as low as 0.05 s.
         """
         copy = MirrorState(self._calls, range_of(prefix, start, end), callbacks.for_blocking("on_change", on_change))
-        self._run(copy.load())
+        self._run(copy.start(max_staleness_s))
         watcher = BackgroundRunner(copy.follow(), self._transport, "vaultdb follows a mirror")
         return Mirror(copy, watcher.stop, max_staleness_s)
 

@@ -1,30 +1,40 @@
 """Mirrors: local copies of a key range that a watch keeps up to date. This module does no I/O.
 
 A mirror is loaded at one revision, and its watch starts at the next. So it misses no change and never goes back in
-time.
+time. Its age is the time since the client asked for the latest proof (_core/freshness.py) whose revision the mirror has
+reached. To stay within a bound, it asks for proofs, and for progress events, several times within that bound.
 """
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from math import inf
 from typing import Generic, Self, TypeVar
 
+from vaultdb import limits
 from vaultdb.client._core import callbacks, forks, retry_log
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.decoder import ValueDecoder, combined_error, separate_unreadable
 from vaultdb.client._core.executor import BACKOFF_S_MAX
-from vaultdb.client._core.ranges import ResumingWatcher, read_range
-from vaultdb.client._core.requests import KeyRange, WatchRequest
+from vaultdb.client._core.ranges import CHECK_S, ResumingWatcher, read_range
+from vaultdb.client._core.requests import KeyRange, RawEvent, WatchRequest, integer_of, seconds_of
 from vaultdb.client._core.steps import SleepStep, Steps
 from vaultdb.client.values import Event, Snapshot
-from vaultdb.errors import Compacted, Lost, TooStale, Unreadable, VaultError
+from vaultdb.errors import BadRequest, Compacted, Lost, TooStale, Unreadable, VaultError
 from vaultdb.runtime.clock import NS_PER_S
 
 V = TypeVar("V")
 
-FRESHNESS_CHECK_S = 1.0
-"""The interval between checks that the mirror is up to date."""
+_CHECKS_PER_BOUND = 5
+"""How many proofs and progress events a mirror asks for within its bound. Waiting for the next of each takes up to two
+fifths of the bound, which leaves the rest for delays.
+"""
+_PROGRESS_MS_MAX = 100
+"""The longest interval between progress events. It limits how long `wait` takes for a write outside the range."""
+_CATCH_UP_S = 1.0
+"""How long a new mirror tries to get within its bound before it is returned."""
 
 
 class MirrorState(Generic[V]):
@@ -32,12 +42,28 @@ class MirrorState(Generic[V]):
     or task that runs those generators changes the data.
     """
 
-    def __init__(self, calls: ClientCalls[V], span: KeyRange, on_change: Callable[[Event[V]], object] | None) -> None:
+    def __init__(
+        self,
+        calls: ClientCalls[V],
+        span: KeyRange,
+        on_change: Callable[[Event[V]], object] | None,
+        current: Callable[[], object] = threading.current_thread,
+    ) -> None:
+        """`current` returns the current thread or task."""
         self._calls = calls
         self._executor = calls.executor
         self._range = span
         self._on_change = on_change
+        self._proofs = calls.executor.proofs
+        self._check_s = CHECK_S
+        self._watcher: ResumingWatcher | None = None
         self._fresh_ns = 0
+        self._waiters: dict[Callable[[], object], int] = {}
+        """For each call of `wait`, the function that wakes it and the revision that it waits for."""
+        self._is_ended = False
+        self._notifier: object = None
+        """The thread or task that is running the callback, or None."""
+        self._current = current
         self.lock = threading.RLock()
         """Held while the changes of one revision are applied to `values`."""
         self.values: dict[str, V] = {}
@@ -48,13 +74,39 @@ class MirrorState(Generic[V]):
 
     @property
     def staleness_s(self) -> float:
-        return (self._executor.now_ns() - self._fresh_ns) / NS_PER_S
+        self._fresh_ns = fresh_ns = max(self._fresh_ns, self._proofs.fresh_ns(self.revision))
+        return (self._proofs.now_ns() - fresh_ns) / NS_PER_S
+
+    def is_within(self, bound_s: float) -> bool:
+        """Return whether the data is no older than `bound_s`. This looks for a newer proof only if it needs one."""
+        return self._proofs.now_ns() - self._fresh_ns <= bound_s * NS_PER_S or self.staleness_s <= bound_s
+
+    def start(self, bound_s: float | None) -> Steps[None]:
+        """Load the range. With a bound, also catch up with the writes made meanwhile, so that the first read is not
+        refused. The callback is not called for those. Raises BadRequest if the bound is invalid.
+        """
+        if bound_s is None or bound_s == inf:
+            yield from self.load()
+            return
+        bound_s = seconds_of("max_staleness_s", bound_s, least="from 0 on")
+        self._check_s = min(max(bound_s / _CHECKS_PER_BOUND, limits.WATCH_PROGRESS_MS_MIN / 1000), CHECK_S)
+        yield from self.load()
+        deadline_ns = self._executor.now_ns() + int(min(_CATCH_UP_S, self._calls.timeout_s) * NS_PER_S)
+        try:
+            while self._watcher is None or (not self.is_within(bound_s / 2) and self._executor.now_ns() < deadline_ns):
+                for raw in (yield from self._receive()):
+                    self._apply(raw)
+        except Compacted:
+            self._close_watch()  # `follow` gets the same error, and loads the range again
+        except BaseException:
+            self._close_watch()
+            raise
 
     def load(self) -> Steps[Event[V] | None]:
         """Load the range, and return its differences from the previous contents as an event, or None if there are
         none.
         """
-        started_ns = self._executor.now_ns()
+        started_ns = self._proofs.now_ns()
         revision, rows = yield from read_range(self._executor, self._range, self._calls.timeout_s)
         decoder = ValueDecoder(self._calls.codec)
         values = {key: decoder.decode(key, value) for key, value, _ in rows}
@@ -63,6 +115,7 @@ class MirrorState(Generic[V]):
         changes |= {key: value for key, value in values.items() if self._is_new(key, value)}
         with self.lock:
             self.values, self.revision, self._fresh_ns = values, revision, started_ns
+        self._wake_waiters()
         _warn(decoder.errors)
         return separate_unreadable(Event(revision, changes, deleted)) if changes else None
 
@@ -84,12 +137,17 @@ class MirrorState(Generic[V]):
                     is_behind = False
                     if event:
                         yield from self._notify(event)
-                    yield from self._follow()
+                    for raw in (yield from self._receive()):
+                        event = self._apply(raw)
+                        if raw.changes:
+                            yield from self._notify(event)
                 except Compacted:
+                    self._close_watch()
                     is_behind = True
                 except VaultError as error:
                     if error.retry_after_s is None:
                         raise
+                    self._close_watch()
                     yield SleepStep(BACKOFF_S_MAX)
         except GeneratorExit:
             raise
@@ -98,31 +156,77 @@ class MirrorState(Generic[V]):
         except BaseException as error:
             self.error = self.error or Lost(f"the mirror is no longer updated because of {error!r}")
             raise
-
-    def _follow(self) -> Steps[None]:
-        watch = WatchRequest(self._range, self.revision + 1)
-        watcher = ResumingWatcher(self._executor, watch, self._calls.timeout_s, FRESHNESS_CHECK_S)
-        try:
-            while True:
-                for raw in (yield from watcher.next()):
-                    event = self._calls.event(raw)
-                    with self.lock:
-                        for key, value in event.changes.items():
-                            if key in event.deleted:
-                                self.values.pop(key, None)
-                            else:
-                                self.values[key] = value  # type: ignore[assignment]
-                        self.values.update(event.unreadable)  # type: ignore[arg-type]
-                        self.revision = event.revision
-                    if event.unreadable:
-                        _warn([*event.unreadable.values()])
-                    if raw.changes:
-                        yield from self._notify(event)
-                self._fresh_ns = max(self._fresh_ns, watcher.fresh_ns)
         finally:
+            self.end()
+
+    def end(self) -> None:
+        """Close the watch, and wake the calls of `wait`, because no further change will be applied."""
+        self._is_ended = True
+        self._close_watch()
+        self._wake_waiters()
+
+    def _receive(self) -> Steps[Sequence[RawEvent]]:
+        if self._watcher is None:
+            progress_ms = min(round(1000 * self._check_s), _PROGRESS_MS_MAX)
+            watch = WatchRequest(self._range, self.revision + 1, progress_ms=progress_ms)
+            self._watcher = ResumingWatcher(self._executor, watch, self._calls.timeout_s, self._check_s)
+        self.is_within(CHECK_S)  # uses a recent proof before newer ones displace it
+        return self._watcher.next()
+
+    def _close_watch(self) -> None:
+        watcher, self._watcher = self._watcher, None
+        if watcher is not None:
             watcher.close()
 
+    def _apply(self, raw: RawEvent) -> Event[V]:
+        event = self._calls.event(raw)
+        with self.lock:
+            for key, value in event.changes.items():
+                if key in event.deleted:
+                    self.values.pop(key, None)
+                else:
+                    self.values[key] = value  # type: ignore[assignment]
+            self.values.update(event.unreadable)  # type: ignore[arg-type]
+            self.revision = event.revision  # last, because readers derive the age of the values from it
+        if self._waiters:
+            self._wake_waiters()
+        if event.unreadable:
+            _warn([*event.unreadable.values()])
+        return event
+
+    @contextmanager
+    def waiting(self, revision: int, timeout_s: float | None, wake: Callable[[], object]) -> Iterator[float]:
+        """Call `wake` once the data has reached `revision` or the updates have ended. The `with` block waits for that
+        call, for at most the seconds that it is given. Raises the errors of `Mirror.wait`.
+        """
+        revision = integer_of("revision is the number that a write has returned", revision, least=0)
+        if timeout_s is None:
+            timeout_s = self._calls.timeout_s
+        timeout_s = seconds_of("timeout_s", timeout_s, least="from 0 on")
+        if self.revision < revision and self._notifier is not None and self._notifier is self._current():
+            raise BadRequest("on_change cannot wait for its own mirror, which is not updated until it returns")
+        self._waiters[wake] = revision
+        try:
+            self._wake_waiters()
+            yield timeout_s
+        finally:
+            self._waiters.pop(wake, None)
+        if self.revision < revision:
+            if self._is_ended:
+                raise self.error or Lost(f"the mirror was closed before it reached revision {revision}")
+            raise TooStale(
+                f"the mirror is at revision {self.revision}, and has not reached {revision} in {timeout_s} s"
+            )
+
+    def _wake_waiters(self) -> None:
+        for wake, revision in self._waiters.copy().items():
+            if (revision <= self.revision or self._is_ended) and self._waiters.pop(wake, None) is not None:
+                wake()
+
     def _notify(self, event: Event[V]) -> Steps[None]:
+        if self._on_change is None:
+            return
+        self._notifier = self._current()
         try:
             yield from callbacks.call(self._on_change, event)
         except GeneratorExit:
@@ -131,6 +235,8 @@ class MirrorState(Generic[V]):
             self.error = Lost(f"the mirror is no longer updated, because its callback raised {error!r}")
             # A VaultError of the callback must not be mistaken for one of the watch.
             raise RuntimeError(str(self.error)) from error
+        finally:
+            self._notifier = None
 
 
 def _warn(errors: Sequence[Unreadable]) -> None:
@@ -191,6 +297,15 @@ class Mirror(Mapping[str, V]):
             raise combined_error(errors, snapshot)
         return snapshot
 
+    def wait(self, revision: int, *, timeout_s: float | None = None) -> None:
+        """Wait until the mirror includes the write that returned `revision`: `mirror.wait(client.put(key, value))`.
+
+        Raises TooStale after `timeout_s`, which defaults to that of the client, and Lost if the mirror is closed first.
+        """
+        reached = threading.Event()
+        with self._followed().waiting(revision, timeout_s, reached.set) as seconds:
+            reached.wait(min(seconds, threading.TIMEOUT_MAX))
+
     def close(self) -> None:
         """Stop updating the mirror."""
         self._stop()
@@ -204,11 +319,28 @@ class Mirror(Mapping[str, V]):
     def __del__(self) -> None:
         self._stop()
 
-    def _checked(self) -> MirrorState[V]:
+    def _followed(self) -> MirrorState[V]:
         if self._state.error is not None:
             raise self._state.error
         if self._generation != forks.generation:
             raise Lost("the mirror is followed by the parent of this process: make another one after the fork")
-        if self._max_staleness_s is not None and self.staleness_s > self._max_staleness_s:
-            raise TooStale(f"the mirror is {self.staleness_s:.1f} s old; {self._max_staleness_s} s are allowed")
         return self._state
+
+    def _checked(self) -> MirrorState[V]:
+        state = self._followed()
+        if self._max_staleness_s is not None and not state.is_within(self._max_staleness_s):
+            raise TooStale(f"the mirror is {state.staleness_s:.3f} s old; {self._max_staleness_s} s are allowed")
+        return state
+
+
+class AsyncMirror(Mirror[V]):
+    """The mirror of an AsyncClient. It is read like any mirror, and only `wait` is awaited."""
+
+    async def wait(self, revision: int, *, timeout_s: float | None = None) -> None:  # type: ignore[override]
+        """Wait until the mirror includes the write that returned `revision`. Raises the errors of `Mirror.wait`."""
+        import asyncio  # Programs with a blocking client do not load it.
+
+        loop, reached = asyncio.get_running_loop(), asyncio.Event()
+        waiting = self._followed().waiting(revision, timeout_s, lambda: loop.call_soon_threadsafe(reached.set))
+        with waiting as seconds, suppress(TimeoutError):
+            await asyncio.wait_for(reached.wait(), seconds)

@@ -338,9 +338,9 @@ def test_an_interrupted_watch_loses_nothing() -> None:
         return NodeReply(KeyState(None, 0), 0)
 
     cluster = Cluster(script)
-    cluster.sleep(10)
     cluster.streams = [Stream([[change(5, 4), change(6, 5)], [change(7, 6)]])]
     follower = ResumingWatcher(cluster.executor, WatchRequest(KeyRange(""), 5), 30)
+    cluster.sleep(10)
     revisions: list[int] = []
     while len(revisions) < 3:
         try:

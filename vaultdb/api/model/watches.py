@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
+from vaultdb import limits
 from vaultdb.api.model.chunks import ChunkSource
+from vaultdb.api.model.levels import parse_number
 from vaultdb.api.model.ranges import Range
 from vaultdb.kv.store import LEASE_ENDED, LEASE_REVOKED, TTL_EXPIRED, Author
 
@@ -21,6 +23,8 @@ class WatchSpec(NamedTuple):
     keys_only: bool = False
     conflate: bool = False
     """Whether a client that falls behind gets only the latest value of each key."""
+    progress_ms: int | None = None
+    """The interval between progress events. None means the default."""
 
 
 ChangeEvent = tuple[int, int, list[bytes | None], Author | None]
@@ -73,6 +77,11 @@ class OpenWatch(ChunkSource, Protocol):
     def is_mid_change(self) -> bool:
         """Whether the last chunk ended in the middle of a change, which the next chunk continues."""
         ...
+
+
+def parse_progress_ms(name: str, text: str) -> int:
+    """Parse the interval between progress events. Raises BadRequest, naming the parameter `name`."""
+    return parse_number(name, text, limits.WATCH_PROGRESS_MS_MIN, limits.WATCH_PROGRESS_MS_MAX)
 
 
 def author_of(by: Author | None) -> tuple[str | None, str | None]:

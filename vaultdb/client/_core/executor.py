@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from vaultdb.client._core import forks
+from vaultdb.client._core.freshness import FreshnessProofs
 from vaultdb.client._core.nodes import NodeEndpoint, NodeSelector
 from vaultdb.client._core.ports import PortSelector
 from vaultdb.client._core.requests import (
@@ -89,13 +90,16 @@ class RequestExecutor:
         login: TokenSource = NO_TOKEN,
         generator: random.Random | None = None,
         now_ns: Callable[[], int] = clock.boot_ns,
+        age_ns: Callable[[], int] | None = None,
     ) -> None:
+        """`age_ns` is the clock by which mirrors age. The default is `now_ns`."""
         self.generator = generator or random.Random()
         self.nodes = NodeSelector(addresses, self.generator)
         self.now_ns = now_ns
         self.ports = PortSelector(now_ns, login)
         self.revision = 0
         """The highest revision seen in any reply. It is the minimum revision for reads at the level `session`."""
+        self.proofs = FreshnessProofs(age_ns or now_ns)
         self.retry_log = RetryLog()
         self._calls = 0
         self._next_discovery_ns = 0

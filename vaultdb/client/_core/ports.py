@@ -70,9 +70,8 @@ class PortSelector:
             except NotConnected:
                 pass
             except BadRequest:
-                if (
-                    type(request) is not WatchRequest
-                ):  # older nodes reject the AUTHORS option of a watch, which HTTP does not need
+                # Older nodes reject the AUTHORS option of a watch, which HTTP does not need.
+                if type(request) is not WatchRequest:
                     raise
             except (Unavailable, Unauthorized) as error:
                 if must_be_native(request) or (error.is_answer and not isinstance(error, Unauthorized)):

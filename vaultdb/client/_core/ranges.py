@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from vaultdb import limits
 from vaultdb.client._core import forks
 from vaultdb.client._core.executor import BACKOFF_S_MAX, BACKOFF_S_MIN, RequestExecutor, RetryBudget
 from vaultdb.client._core.nodes import NodeEndpoint
-from vaultdb.client._core.requests import Get, KeyRange, NodeReply, PageRows, RawEvent, ScanPage, WatchRequest
+from vaultdb.client._core.requests import Get, KeyRange, KeyState, NodeReply, PageRows, RawEvent, ScanPage, WatchRequest
 from vaultdb.client._core.steps import EventStream, ReceiveStep, SleepStep, Steps
-from vaultdb.errors import CursorExpired, Unavailable, VaultError
+from vaultdb.errors import BadRequest, Busy, CursorExpired, Forbidden, Unavailable, VaultError
 from vaultdb.runtime.clock import NS_PER_S
 
 _PAGE_KEYS_MAX = 10_000
@@ -18,13 +19,20 @@ _RESTARTS_MAX = 10
 """How many times `read_range` starts over before it gives up."""
 _PAGE_TIMEOUT_S = 10.0
 _PAGE_ATTEMPTS = 3
-_IDLE_TIMEOUT_S = 15.0
-"""A watch moves to another node after this long without an event. Nodes send a progress event at least every 5 s."""
+CHECK_S = 1.0
+"""The default interval at which a watch asks for the cluster's revision."""
+_PATIENCE_S_MIN = 1.0
+"""A watch leaves a node that sends nothing for this long, or that is behind and makes no progress. The time doubles
+while no node does better, so that a watch also gets through on an overloaded cluster.
+"""
+_PATIENCE_S_MAX = 15.0
+"""The limit of that time. It always applies to nodes of earlier releases, which report progress only every 5 s."""
 _LAG_S_MAX = 12.0
-"""A node that does not reach the cluster's revision within this time is considered cut off."""
-_PROBE_TIMEOUT_S = 1.0
-_REVISION_PROBE = Get("vaultdb:none")
-"""A read whose only purpose is to learn the current revision. Any key would do."""
+"""A watch leaves a node that does not reach the cluster's revision within this time, even if it makes progress."""
+_PROBE_TIMEOUT_S_MIN = 0.25
+_PROBE_TIMEOUT_S_MAX = 1.0
+_PROBE_RETRY_NS = NS_PER_S // 10
+_WAIT_S_MIN = 0.001
 
 
 class Paginator:
@@ -82,59 +90,73 @@ class Paginator:
 class ResumingWatcher:
     """A watch that delivers every change in a range in order and without gaps, and resumes on another node if
     necessary.
+
+    It asks its node for frequent progress events, and so notices when the node falls silent. A node that is cut off
+    keeps reporting that nothing changes, so the watch also probes the cluster's revision (freshness.py).
     """
 
-    def __init__(self, executor: RequestExecutor, watch: WatchRequest, timeout_s: float, check_s: float = 5.0) -> None:
-        """`timeout_s` is how long to keep trying while no node serves. `check_s` is the interval between checks that
-        the watched node keeps up with the cluster.
-        """
+    def __init__(
+        self, executor: RequestExecutor, watch: WatchRequest, timeout_s: float, check_s: float = CHECK_S
+    ) -> None:
+        """`timeout_s` is how long to keep trying while no node serves. `check_s` is the interval between probes."""
         self._executor = executor
+        self._proofs = executor.proofs
         self._generation = forks.generation
-        self._watch = watch
+        self._watch = watch._replace(progress_ms=watch.progress_ms or limits.WATCH_HEARTBEAT_MS)
         self._timeout_s = timeout_s
         self._budget = RetryBudget(executor, timeout_s)
         self._check_ns = int(check_s * NS_PER_S)
-        self.take_s = min(check_s, _IDLE_TIMEOUT_S)
+        self.take_s = check_s
+        """The longest time that `next` waits for events."""
         self._backoff_s = BACKOFF_S_MIN
         self._node: NodeEndpoint | None = None
         self._previous: int | None = None
         self._buffered: Sequence[RawEvent] = ()
-        self._last_event_ns = 0
-        self._probed_ns = 0
-        self._probed_revision: int | None = None
-        """The cluster's revision as it was read at `_probed_ns`, which the watch has yet to reach. None if the watch is
-        not waiting for such a revision.
-        """
+        self._probe_after_ns = self._proofs.now_ns() + self._check_ns
+        self._patience_s = _PATIENCE_S_MIN
+        self._has_heartbeats = True
+        """Whether the node has accepted the request for frequent progress events."""
+        self._received_bytes = 0
+        self._heard_ns = 0
+        """When data last arrived from the node."""
+        self._target: int | None = None
+        """A revision that the cluster has reached and the watch has not, or None if none is known."""
+        self._behind_ns = 0
+        """Since when the watch has been waiting for `_target` on this node."""
+        self._advanced_ns = 0
+        """When the watch last advanced, or received a part of a large event."""
         self.stream: EventStream | None = None
         self._is_reading = False
         self.is_ended = False
         """True after `end` has been called."""
-        self.fresh_ns = 0
-        """The time up to which the watch is known to be complete: it has delivered all writes that were acknowledged
-        before then.
-        """
 
     def open(self) -> Steps[None]:
         """Start the watch on some node. Raises Unavailable if none accepts it in time, or a node's permanent error."""
         self._budget = RetryBudget(self._executor, self._timeout_s)
         self._check_ended()  # after creating the budget, because `end` cancels the retries by expiring it
-        from_revision = self._watch.from_revision
-        while True:
-            answer, self._node = yield from self._executor.read_with_node(self._watch, self._budget)
-            self.stream = answer.result  # type: ignore[assignment]
-            self._last_event_ns = self._executor.now_ns()
-            self._previous = None if from_revision is None else from_revision - 1
-            if (
-                from_revision is None
-            ):  # the first event has the current revision, which is needed to resume on another node
-                yield from self._receive()
-            if from_revision is not None or self._buffered:
-                return
-            self._abandon_node()
+        yield from self._connect()
+        # The first event has the current revision, which is needed to resume on another node.
+        while self._watch.from_revision is None:
+            yield from self._connect() if self.stream is None else self._receive(CHECK_S)
+
+    def _connect(self) -> Steps[None]:
+        watch = self._watch
+        try:
+            answer, self._node = yield from self._executor.read_with_node(watch, self._budget)
+        except BadRequest as error:
+            if "progress_ms" not in str(error):
+                raise
+            watch = watch._replace(progress_ms=None)  # the node runs an earlier release
+            answer, self._node = yield from self._executor.read_with_node(watch, self._budget)
+        self.stream = answer.result  # type: ignore[assignment]
+        self._has_heartbeats = watch.progress_ms is not None
+        self._received_bytes = 0
+        self._heard_ns = self._behind_ns = self._executor.now_ns()
+        self._previous = None if watch.from_revision is None else watch.from_revision - 1
 
     def next(self) -> Steps[Sequence[RawEvent]]:
         """Return the events that have arrived, including those that only report progress. If none arrives within
-        `check_s`, return an empty sequence. Raises Compacted, and the same errors as `open`.
+        `take_s` or before the next probe, return an empty sequence. Raises Compacted, and the same errors as `open`.
         """
         if self._generation != forks.generation:  # the parent still reads from the same connection
             self._generation = forks.generation
@@ -142,25 +164,55 @@ class ResumingWatcher:
         if self.stream is None:
             yield from self.open()
         if not self._buffered:
-            yield from self._receive()
-        yield from self._check_lag()  # if this is interrupted, the next call returns the waiting events
+            yield from self._receive(min(self.take_s, self._until_probe_s()))
+        if self.stream is not None and self._until_probe_s() <= _WAIT_S_MIN:
+            yield from self._probe()  # if this is interrupted, the next call returns the waiting events
         events, self._buffered = self._buffered, ()
         return events
 
-    def _receive(self) -> Steps[None]:
-        assert self.stream is not None
+    def _receive(self, wait_s: float) -> Steps[None]:
+        """Wait for events and buffer them. Leave the node if its stream ends, or if it is silent or stuck."""
+        stream, position = self.stream, self._watch.from_revision
+        assert stream is not None
         self._check_ended()
         try:
-            events: Sequence[RawEvent] = yield ReceiveStep(self.stream, self.take_s)
+            events: Sequence[RawEvent] = yield ReceiveStep(
+                stream, max(min(wait_s, self._patience_left_s(self._heard_ns)), _WAIT_S_MIN)
+            )
         except Unavailable:
             self._abandon_node()
             yield SleepStep(self._backoff_s)
             self._backoff_s = min(2 * self._backoff_s, BACKOFF_S_MAX)
             return
+        now_ns = self._executor.now_ns()
         if events:
+            self._heard_ns, self._backoff_s = now_ns, BACKOFF_S_MIN
             self._buffered = self._until_gap(events)
-        elif self._executor.now_ns() - self._last_event_ns > _IDLE_TIMEOUT_S * NS_PER_S:
-            self._abandon_node()
+            if self._watch.from_revision != position:
+                self._advanced_ns, self._patience_s = now_ns, _PATIENCE_S_MIN
+            elif self._target is None:
+                self._patience_s = _PATIENCE_S_MIN
+        elif stream.received_bytes != self._received_bytes:
+            self._heard_ns = self._advanced_ns = now_ns
+        self._received_bytes = stream.received_bytes
+        if self._is_lagging(now_ns) or self._patience_left_s(self._heard_ns) <= 0:
+            self._abandon_node(self._heard_ns)
+            self._patience_s = min(2 * self._patience_s, _PATIENCE_S_MAX)
+
+    def _patience_left_s(self, since_ns: int) -> float:
+        patience_s = self._patience_s if self._has_heartbeats else _PATIENCE_S_MAX
+        return patience_s - (self._executor.now_ns() - since_ns) / NS_PER_S
+
+    def _is_lagging(self, now_ns: int) -> bool:
+        """Compare the watch with the latest proof, and return whether it has been stuck or behind for too long."""
+        if (following := self._watch.from_revision) is None:
+            return False
+        if self._target is None or self._target < following:
+            revision = self._proofs.revision
+            self._target, self._behind_ns = revision if revision >= following else None, now_ns
+            return False
+        is_stuck = self._patience_left_s(max(self._behind_ns, self._advanced_ns)) <= 0
+        return is_stuck or now_ns - self._behind_ns > _LAG_S_MAX * NS_PER_S
 
     def changes(self) -> Steps[Sequence[RawEvent]]:
         """Wait for events that contain changes, and return them. Returns no events once `end` has been called."""
@@ -200,44 +252,62 @@ class ResumingWatcher:
             self.stream.close()
             self.stream = None
 
-    def _abandon_node(self) -> None:
+    def _abandon_node(self, waited_from_ns: int | None = None) -> None:
         """Close the stream and mark its node as failed, so that the watch resumes on another one."""
         if self.stream is not None and self._node is not None:
             self.close()
-            self._executor.nodes.failed(self._node, self._executor.now_ns())
-            self._probed_revision = None
+            self._executor.nodes.failed(self._node, self._executor.now_ns(), waited_from_ns)
 
     def _until_gap(self, events: Sequence[RawEvent]) -> Sequence[RawEvent]:
         """Return the events before the first gap. If there is a gap, the watch is reopened from there."""
-        self._last_event_ns = self._executor.now_ns()
-        self._backoff_s = BACKOFF_S_MIN
         for count, one in enumerate(events):
             if self._previous is not None and one.previous != self._previous:
                 self._abandon_node()
                 return events[:count]
             self._previous = one.revision if one.changes else one.previous
             self._watch = self._watch._replace(from_revision=one.revision + 1)
-            if self._probed_revision is not None and one.revision >= self._probed_revision:
-                self.fresh_ns, self._probed_revision = self._probed_ns, None
         return events
 
-    def _check_lag(self) -> Steps[None]:
-        """Periodically read the cluster's revision, and abandon the node if it lags. A node that is cut off would keep
-        reporting that nothing changes.
+    def _until_probe_s(self) -> float:
+        """Return the time until the next probe. A probe by any watch of the client counts."""
+        due_ns = max(self._proofs.asked_ns + self._check_ns, self._probe_after_ns)
+        return (due_ns - self._proofs.now_ns()) / NS_PER_S
+
+    def _probe(self) -> Steps[None]:
+        """Read the cluster's revision, and add it to the client's proofs."""
+        proofs = self._proofs
+        asked_ns = proofs.asked_ns = proofs.now_ns()
+        try:
+            answer = yield from self._read_anywhere(Get(proofs.key))
+        except VaultError as error:
+            span = self._watch.range
+            if isinstance(error, Forbidden) and not proofs.prefix:
+                # A token that may watch a range may read all keys that begin with its start.
+                proofs.prefix = span.prefix or span.start
+            else:
+                self._probe_after_ns = proofs.now_ns() + max(self._check_ns, _PROBE_RETRY_NS)
+        else:
+            if answer.result == KeyState(None, 0):
+                proofs.add(asked_ns, answer.revision)
+
+    def _read_anywhere(self, request: Get) -> Steps[NodeReply]:
+        """Read from the watched node or, if that fails, from any. The watch leaves its node only if another one
+        answers, so that it survives an outage of the whole cluster, however long.
         """
-        now_ns = self._executor.now_ns()
-        if self._probed_revision is not None:
-            if now_ns - self._probed_ns > _LAG_S_MAX * NS_PER_S:
-                self._abandon_node()
-        elif now_ns - self._probed_ns > self._check_ns:
-            self._probed_ns = now_ns
-            try:
-                answer = yield from self._executor.read(_REVISION_PROBE, _PROBE_TIMEOUT_S)
-            except VaultError:
-                return  # try again at the next check
-            self._probed_revision = answer.revision
-            if self._watch.from_revision is not None and self._watch.from_revision > answer.revision:
-                self.fresh_ns, self._probed_revision = now_ns, None
+        executor, node, started_ns = self._executor, self._node, self._executor.now_ns()
+        assert node is not None
+        timeout_s = min(max(self._patience_left_s(self._heard_ns), _PROBE_TIMEOUT_S_MIN), _PROBE_TIMEOUT_S_MAX)
+        try:
+            return (yield from executor.ports.send(node, request, None, timeout_s))
+        except VaultError as error:
+            if error.retry_after_s is None or isinstance(error, Busy):  # retries would only delay the events
+                raise
+        self._check_ended()
+        executor.nodes.failed(node, executor.now_ns(), started_ns)
+        answer, other = yield from executor.read_with_node(request, RetryBudget(executor, _PROBE_TIMEOUT_S_MAX))
+        if other is not node:
+            self.close()
+        return answer
 
 
 def read_range(

@@ -104,6 +104,8 @@ class WatchRequest(NamedTuple):
     range: KeyRange
     from_revision: int | None = None
     conflate: bool = False
+    progress_ms: int | None = None
+    """The interval between progress events, or None for the node's default. Nodes of earlier releases reject it."""
 
 
 class ListMembers(NamedTuple):

@@ -18,6 +18,10 @@ from vaultdb.errors import VaultError
 class EventStream(Protocol):
     """The event stream of a watch on one node."""
 
+    @property
+    def received_bytes(self) -> int:
+        """A count that grows whenever data arrives, even if it is only a part of an event."""
+
     def close(self) -> None:
         """Close the stream. Only the thread or task that reads it may call this."""
 

@@ -59,6 +59,7 @@ class AsyncConnection(asyncio.Protocol):
         """
         self._reader: asyncio.Future[None] | None = None
         self._unread_bytes = 0
+        self.streamed_bytes = 0
 
     async def open(self, trust: Trust | None, deadline: float) -> Self:
         """Connect, and wait for the node's reply to the greeting. `deadline` is a time on the loop's clock.
@@ -181,6 +182,7 @@ class AsyncConnection(asyncio.Protocol):
 
     def _wake(self, received_bytes: int) -> None:
         self._unread_bytes += received_bytes
+        self.streamed_bytes += received_bytes
         if self._reader is not None and not self._reader.done():
             self._reader.set_result(None)
         elif self._unread_bytes > _UNREAD_BYTES_MAX and self._transport is not None:
@@ -209,6 +211,10 @@ class AsyncWatchStream:
     def __init__(self, connection: AsyncConnection) -> None:
         self._connection = connection
         self._loop = asyncio.get_running_loop()
+
+    @property
+    def received_bytes(self) -> int:
+        return self._connection.streamed_bytes
 
     async def receive(self, timeout_s: float) -> Sequence[RawEvent]:
         connection = self._connection

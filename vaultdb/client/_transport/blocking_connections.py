@@ -48,6 +48,7 @@ class BlockingConnection:
         """
         self.sock = _open_socket(port, trust, timeout_s)
         self.wire = wire
+        self.received_bytes = 0
         self._is_readable = _readable_check(self.sock)
         self._name = port.node.name
         self._timeout_s = timeout_s
@@ -107,6 +108,7 @@ class BlockingConnection:
             raise Unknown(f"the connection to {self._name} broke: {error.strerror or error}") from error
         if not data:
             raise Unknown(f"{self._name} closed the connection")
+        self.received_bytes += len(data)
         self.wire.feed(data)
 
     def _set_timeout(self, timeout_s: float) -> None:

@@ -147,8 +147,9 @@ def _page(request: ScanPage) -> _RequestParts:
 
 
 def _watch(request: WatchRequest) -> _RequestParts:
-    span, from_revision, conflate = request
-    return _RequestParts("GET", _target("/watch", **_range(span), from_revision=from_revision, conflate=conflate))
+    span, from_revision, conflate, progress_ms = request
+    target = _target("/watch", **_range(span), from_revision=from_revision, conflate=conflate, progress_ms=progress_ms)
+    return _RequestParts("GET", target)
 
 
 def _txn(request: Txn) -> _RequestParts:

@@ -6,6 +6,8 @@ import errno
 import socket
 from collections.abc import Callable
 
+from vaultdb.runtime.clock import boot_ns
+
 DOMAIN = ".in-memory"
 """The suffix of the host names of in-memory nodes. Such names are never looked up in DNS."""
 UNDECIDED = "undecided"
@@ -13,6 +15,13 @@ UNDECIDED = "undecided"
 
 nodes: dict[str, Callable[[], socket.socket]] = {}
 """For each host name, the function that connects to the node."""
+advanced_ns: dict[str, int] = {}
+"""For each host name, how far tests have advanced the node's clock."""
+
+
+def clock_of(host: str) -> Callable[[], int]:
+    """Return the clock by which the mirrors of a node age. That of an in-memory node jumps when a test advances it."""
+    return (lambda: boot_ns() + advanced_ns.get(host, 0)) if host.endswith(DOMAIN) else boot_ns
 
 
 def connect(host: str) -> socket.socket | None:

@@ -92,9 +92,9 @@ def _page(request: ScanPage) -> Words:
 
 
 def _watch(request: WatchRequest) -> Words:
-    begin = () if request.from_revision is None else ("FROM", request.from_revision)
+    options = _options(FROM=request.from_revision, PROGRESS=request.progress_ms)
     conflate = ("CONFLATE",) if request.conflate else ()
-    return "VAULT.WATCH", WATCH_NAME, *_range(request.range), *begin, *conflate, "AUTHORS"
+    return "VAULT.WATCH", WATCH_NAME, *_range(request.range), *options, *conflate, "AUTHORS"
 
 
 def _operation(one: Operation) -> Words:

@@ -2,6 +2,7 @@
 
 hub.py      opens watches and wakes them
 stream.py   one watch: its position, and what it sends next
+progress.py the timers for frequent progress events
 ring.py     the reader, and a ring buffer of the newest events
 channel.py  matches events to the watched ranges
 encoded.py  caches encoded changes, within a memory limit

@@ -8,18 +8,19 @@ everything that has happened so far.
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import Awaitable, Callable
+from collections import OrderedDict, deque
+from collections.abc import Awaitable, Callable, Iterable
 
 from vaultdb.api.gateway.ipc.channel import IpcChannel
 from vaultdb.api.gateway.watches.changes import ChangeReader
 from vaultdb.api.gateway.watches.channel import ChannelIndex, Waiter, WatchChannel, WatchFilter
 from vaultdb.api.gateway.watches.encoded import EncodedChanges
+from vaultdb.api.gateway.watches.progress import ProgressTimers
 from vaultdb.api.gateway.watches.ring import EventRing
-from vaultdb.api.gateway.watches.stream import PROGRESS_S, WatchStream
+from vaultdb.api.gateway.watches.stream import WatchStream
 from vaultdb.api.model.watches import WatchEncoder, WatchSpec
 from vaultdb.errors import BadRequest, Busy, Unavailable
-from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 WAKES_PER_SLICE = 50
 PAUSE_FACTOR = 4
@@ -34,7 +35,6 @@ BEGIN_BACK = 1_000
 """How many revisions before the current revision the ring buffer of recent events starts. Watches that resume are
 usually slightly behind, and can then be served from the buffer.
 """
-SWEEP_INTERVAL_MS = 500
 
 
 class WatchHub:
@@ -68,10 +68,10 @@ class WatchHub:
         """The watches that have yet to be woken for new changes in their range. They all watch the same range. When
         this queue is empty, it is refilled with the watches of the next range in `_dirty`.
         """
-        self._progress_due: deque[WatchStream] = deque()
-        """The watches that are due for a progress event. They are woken first, because there are few of them."""
+        self._progress_due: OrderedDict[WatchStream, None] = OrderedDict()
+        """The watches that are due for a progress event. They take turns with those that have new changes."""
+        self._timers = ProgressTimers(loop, self._report_new_revisions)
         self._slice: asyncio.Handle | None = None
-        self._swept_ns = 0
 
     def __len__(self) -> int:
         return len(self._watches)
@@ -100,8 +100,11 @@ class WatchHub:
         if not self.ring.is_running:
             self.ring.start(max(0, current_revision - BEGIN_BACK))
         watch_filter = WatchFilter(spec.range, spec.keys_only, encoder.change_body)
-        watch = WatchStream(self, watch_filter, position, conflates=spec.conflate, encoder=encoder)
+        watch = WatchStream(
+            self, watch_filter, position, conflates=spec.conflate, encoder=encoder, progress_ms=spec.progress_ms
+        )
         self._watches.add(watch)
+        self._timers.add(watch)
         return watch
 
     def _stop_if_unused(self) -> None:
@@ -111,12 +114,7 @@ class WatchHub:
 
     def sweep(self, now_ns: int) -> None:
         """Wake the watches that are due for a progress event. Call this periodically."""
-        if now_ns - self._swept_ns >= SWEEP_INTERVAL_MS * NS_PER_MS:
-            self._swept_ns = now_ns
-            due_ns = now_ns - PROGRESS_S * NS_PER_S
-            if not self._progress_due:
-                self._progress_due.extend(watch for watch in self._watches if watch.sent_ns <= due_ns)
-                self._schedule_slice()
+        self._wake_for_progress(watch for watch in self._watches if watch.sent_ns + watch.idle_ns <= now_ns)
 
     def stop(self) -> None:
         """Make every watch end with a last event, and refuse new ones."""
@@ -130,6 +128,7 @@ class WatchHub:
         self.stop()
         self.ring.stop()
         self.encoded.close()
+        self._timers.close()
         if self._slice is not None:
             self._slice.cancel()
 
@@ -147,6 +146,7 @@ class WatchHub:
 
     def remove(self, watch: WatchStream) -> None:
         self._watches.discard(watch)
+        self._timers.remove(watch)
         self._stop_if_unused()
 
     # The fan-out.
@@ -158,7 +158,14 @@ class WatchHub:
             self._schedule_slice()
 
     def _wake_all(self) -> None:
-        self._progress_due = deque(self._watches)
+        self._wake_for_progress(self._watches)
+
+    def _report_new_revisions(self, watches: Iterable[WatchStream]) -> None:
+        self._wake_for_progress(watch for watch in watches if watch.reported < self.ring.position)
+
+    def _wake_for_progress(self, watches: Iterable[WatchStream]) -> None:
+        for watch in watches:
+            self._progress_due[watch] = None
         self._schedule_slice()
 
     def _schedule_slice(self) -> None:
@@ -167,18 +174,18 @@ class WatchHub:
 
     def _wake_some(self) -> None:
         started_ns = monotonic_ns()
-        for _ in range(WAKES_PER_SLICE):
-            if self._progress_due:
-                self._progress_due.popleft().wake()
-                continue
+        for number in range(WAKES_PER_SLICE):
             while self._dirty and not self._to_wake:
                 channel = self._dirty.popleft()
                 channel.is_dirty = False  # a change during the fan-out marks it again
                 self._to_wake.extend(channel.watches)
-            if not self._to_wake:
+            if self._progress_due and (number % 2 or not self._to_wake):
+                self._progress_due.popitem(last=False)[0].wake()
+            elif self._to_wake:
+                self._to_wake.popleft().wake()
+            else:
                 self._slice = None
                 return
-            self._to_wake.popleft().wake()
         self._slice = self._loop.call_soon(self._schedule_next_slice, started_ns)
 
     def _schedule_next_slice(self, started_ns: int) -> None:

@@ -18,7 +18,7 @@ from vaultdb.api.gateway.watches.encoded import EncodedChanges
 from vaultdb.api.gateway.watches.ring import EventRing
 from vaultdb.api.model.watches import WatchEncoder
 from vaultdb.kv.store import EVENT_REVISION
-from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
 CHUNK_BYTES = 64 * limits.KIB
 """The size of the chunks in which a watch's events are written to its connection. To avoid the write timeout, a client
@@ -35,7 +35,7 @@ into the next change.
 EVENTS_PER_TURN = 500
 """The maximum number of events that a watch catches up on in one iteration of the event loop."""
 PROGRESS_S = 5
-"""A watch that has sent nothing for this long sends a progress event."""
+"""A watch that has sent nothing for this long sends a progress event, unless it has asked for another interval."""
 PAGE_S = PROGRESS_S
 """How long to wait for a page of older changes. The watch then sends a progress event, and requests the page again."""
 BEHIND_S = 120
@@ -104,12 +104,15 @@ class WatchStream:
         "_generation",
         "_hub",
         "_next",
+        "_progress_position",
         "_waiter",
         "_waits_for_memory",
+        "idle_ns",
         "is_mid_change",
         "position",
         "previous",
         "sent_ns",
+        "timer_ms",
         "watch_filter",
     )
 
@@ -121,6 +124,7 @@ class WatchStream:
         *,
         conflates: bool,
         encoder: WatchEncoder,
+        progress_ms: int | None = None,
     ) -> None:
         """`watch_filter.encode_body` must be the encoder's `change_body`."""
         self._hub = hub
@@ -149,9 +153,20 @@ class WatchStream:
         self.is_mid_change = False
         """Whether the last chunk ended in the middle of a change, which the next chunk continues."""
         self.sent_ns = monotonic_ns()
+        idle_ms = 1000 * PROGRESS_S if progress_ms is None else max(progress_ms, limits.WATCH_HEARTBEAT_MS)
+        self.idle_ns = idle_ms * NS_PER_MS
+        """After this long without an event, the watch sends a progress event even if the revision is the same."""
+        self.timer_ms = progress_ms if progress_ms is not None and progress_ms < idle_ms else 0
+        """The shorter interval at which the watch reports revisions that changed only other keys, or 0."""
+        self._progress_position = position
+
+    @property
+    def reported(self) -> int:
+        """The revision of the last event that was sent."""
+        return max(self.previous, self._progress_position)
 
     async def chunks(self) -> AsyncIterator[bytes]:
-        yield self._encoder.progress(self.position, self.previous)
+        yield self._progress()
         try:
             while True:
                 text = self._from_channel() if self._is_synced() else await self._catch_up()
@@ -162,8 +177,8 @@ class WatchStream:
                     raise _WatchEnded(
                         self._encoder.dropped("this node is stopping; resume on another one, or here in a moment")
                     )
-                if text is None and monotonic_ns() - self.sent_ns >= PROGRESS_S * NS_PER_S:
-                    text = self._encoder.progress(self.position, self.previous)
+                if text is None and self._is_progress_due():
+                    text = self._progress()
                 if text is not None:
                     self.sent_ns = monotonic_ns()
                     self.is_mid_change = self._borrowed is not None
@@ -175,6 +190,14 @@ class WatchStream:
             yield ended.event
         except _WatchAborted:
             return
+
+    def _is_progress_due(self) -> bool:
+        has_news = self.timer_ms > 0 and self.position > self.reported
+        return has_news or monotonic_ns() - self.sent_ns >= self.idle_ns
+
+    def _progress(self) -> bytes:
+        self._progress_position = self.position
+        return self._encoder.progress(self.position, self.previous)
 
     async def _pieces(self, change: MatchedChange) -> AsyncIterator[bytes]:
         """Yield the body of a large change in chunks. Raises _WatchAborted."""

@@ -13,7 +13,7 @@ from vaultdb.api.http.protocol.streams import ResponseStream
 from vaultdb.api.model.levels import REVISION_MAX, parse_number
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
-from vaultdb.api.model.watches import WatchSpec
+from vaultdb.api.model.watches import WatchSpec, parse_progress_ms
 from vaultdb.errors import BadRequest
 
 _HEADERS: HeaderList = [
@@ -29,6 +29,7 @@ WATCH_PARAMETERS: Parameters = {
     "from_revision": None,
     "conflate": FLAG,
     "keys_only": FLAG,
+    "progress_ms": None,
 }
 
 
@@ -59,7 +60,11 @@ def plan_watch(_: bytes, query: bytes, headers: Headers) -> WatchPlan:
     if last == b"%d" % sse.COMPACTED_ID:
         return WatchPlan(WatchSpec(watched), is_over=True)
     spec = WatchSpec(
-        watched, _position(given, last), keys_only=is_set(given, "keys_only"), conflate=is_set(given, "conflate")
+        watched,
+        _position(given, last),
+        keys_only=is_set(given, "keys_only"),
+        conflate=is_set(given, "conflate"),
+        progress_ms=parse_progress_ms("progress_ms", given["progress_ms"]) if "progress_ms" in given else None,
     )
     return WatchPlan(spec)
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from html import escape
 from typing import Any
 
-from vaultdb import __version__
+from vaultdb import __version__, limits
 from vaultdb.api.http.endpoints import history
 from vaultdb.api.http.routing.route import ANY_TOKEN, JSON, KEYS, PUBLIC, RAW, WRITE, Endpoint, Route
 from vaultdb.api.http.schemas import bodies, header_schemas
@@ -41,6 +41,10 @@ _PARAMETERS: dict[str, tuple[Schema, str]] = {
     "from": (TEXT, "the same as `from_revision`, as a time"),
     "to": (TEXT, "the same as `to_revision`, as a time"),
     "conflate": (TEXT, "send a slow reader only the latest value of each key"),
+    "progress_ms": (
+        between(limits.WATCH_PROGRESS_MS_MIN, limits.WATCH_PROGRESS_MS_MAX),
+        "the interval between progress events",
+    ),
     "at_revision": (COUNT, "the state at this revision, instead of the current one"),
     "age_ms": (bodies.TTL_MS, "keep changes for this long, at least a minute"),
     "/retention?count": (_POSITIVE, "keep this many changes of each key"),

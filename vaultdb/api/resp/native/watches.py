@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
-from vaultdb.api.model.watches import EncodeBody, WatchSpec, author_of
+from vaultdb.api.model.watches import EncodeBody, WatchSpec, author_of, parse_progress_ms
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.native import grammar
 from vaultdb.api.resp.native.errors import native_command
@@ -18,7 +18,14 @@ ID_BYTES_MAX = 64
 _PROTOCOL = 3
 _NULL = null_reply(_PROTOCOL)
 _FROM = b"FROM"
-_WATCH: grammar.Options = {**RANGE, _FROM: grammar.revision, b"CONFLATE": None, b"KEYS": None, b"AUTHORS": None}
+_WATCH: grammar.Options = {
+    **RANGE,
+    _FROM: grammar.revision,
+    b"CONFLATE": None,
+    b"KEYS": None,
+    b"AUTHORS": None,
+    b"PROGRESS": lambda name, text: parse_progress_ms(name, text.decode("latin-1")),
+}
 
 
 def _change_body(
@@ -84,7 +91,11 @@ async def _watch(node: Node, session: RedisSession, arguments: Arguments) -> Rep
             raise BadRequest("FROM is 0; revisions begin with 1")
         position = options[_FROM] - 1
     plan = WatchSpec(
-        grammar.parse_range(options) or Range(), position, keys_only=b"KEYS" in options, conflate=b"CONFLATE" in options
+        grammar.parse_range(options) or Range(),
+        position,
+        keys_only=b"KEYS" in options,
+        conflate=b"CONFLATE" in options,
+        progress_ms=options.get(b"PROGRESS"),
     )
     stream = await node.watch(plan, RespWatchEncoder(id_, with_authors=b"AUTHORS" in options))
     session.watches.begin(id_, stream)
@@ -96,7 +107,7 @@ async def _unwatch(_: Node, session: RedisSession, arguments: Arguments) -> Repl
 
 
 COMMANDS = (
-    native_command(f"watch id [{RANGE_USAGE}] [FROM revision] [CONFLATE] [KEYS] [AUTHORS]",
+    native_command(f"watch id [{RANGE_USAGE}] [FROM revision] [CONFLATE] [KEYS] [AUTHORS] [PROGRESS ms]",
         "Push every change of a range", _watch),
     native_command("unwatch id", "End a watch", _unwatch),
 )  # fmt: skip

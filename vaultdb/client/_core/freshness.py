@@ -1,0 +1,49 @@
+"""Proofs of freshness, which the watches and mirrors of a client share. This module does no I/O.
+
+A linearizable read of a missing key returns a revision that includes every write acknowledged before the read was sent.
+So a copy that has reached that revision is no older than the request, however late the reply arrives and whichever node
+sends it.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from collections.abc import Callable
+
+PROOFS_MAX = 256
+"""The number of proofs that are kept. A mirror that lags by more than this overstates its age."""
+_MISSING_KEY = f"vaultdb:none:{os.urandom(8).hex()}"
+
+
+class FreshnessProofs:
+    """The latest revisions that a client has read, each with the time at which it asked. Threads can share it."""
+
+    def __init__(self, now_ns: Callable[[], int]) -> None:
+        self.now_ns = now_ns
+        """The clock by which ages are measured."""
+        self.asked_ns = 0
+        """When a proof was last requested. The reply may still be outstanding."""
+        self.prefix = ""
+        """The prefix of the key to read. It is empty unless the client's token may read only some keys."""
+        self.revision = 0
+        """The revision in the latest proof."""
+        self._proofs: deque[tuple[int, int]] = deque(maxlen=PROOFS_MAX)
+
+    @property
+    def key(self) -> str:
+        """A key that does not exist."""
+        return self.prefix + _MISSING_KEY
+
+    def add(self, asked_ns: int, revision: int) -> None:
+        self.revision = revision
+        self._proofs.append((asked_ns, revision))
+
+    def fresh_ns(self, revision: int) -> int:
+        """Return a time such that the state at `revision` includes all writes that were acknowledged before it, or 0 if
+        no proof shows one.
+        """
+        for asked_ns, needed in reversed(self._proofs.copy()):  # another thread may add one
+            if needed <= revision:
+                return asked_ns
+        return 0
