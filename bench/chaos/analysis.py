@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from bench.chaos.nemesis import NemesisEvent
 from bench.chaos.record import DONE
 from bench.chaos.run import ChaosRun
+from bench.chaos.workload import hot_keys
 from bench.checkers.suite import check_history
 from bench.checkers.timeline import render
 from bench.checkers.violations import ConsistencyViolation
@@ -19,7 +20,7 @@ from bench.harness.results import CampaignResult
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 
 _RATE_MIN = 100
-"""The minimum number of operations per second in a valid run."""
+"""The minimum number of operations per second in a valid run, without those on hot keys."""
 _KIND_RATE_MIN = 0.05
 """The minimum number of operations of each kind per second in a valid run."""
 _FAULT_RATE_MIN = 0.05
@@ -51,6 +52,8 @@ def analyze(run: ChaosRun) -> CampaignResult:
         "operations": len(operations),
         "operations_per_s": len(ends) / seconds,
         "operations_of_unknown_outcome": sum(operation.returned_ns is None for operation in operations),
+        "reads_answered_locally": run.local_reads,
+        "followers_with_a_read_lease": run.lease_holders or 0,
         "revisions": run.revision,
         "events_of_watches": sum(len(trace.change_events) for trace in traces),
         "faults": run.fault_count,
@@ -89,8 +92,11 @@ def void_reasons(run: ChaosRun) -> list[str]:
         kind: count for kind, count in done.items() if count < _KIND_RATE_MIN * seconds and kind not in run.unsupported
     }
     reasons = [f"void: only {count} of {kind}" for kind, count in rare.items()]
-    if done.total() < _RATE_MIN * seconds:
-        reasons.append(f"void: only {done.total()} operations in {seconds:.0f} s")
+    mixed = done.total() - sum(done[kind] for kind in hot_keys.KINDS)
+    if mixed < _RATE_MIN * seconds:
+        reasons.append(f"void: only {mixed} operations in {seconds:.0f} s")
+    if run.lease_holders is not None and not (run.lease_holders and run.local_reads):
+        reasons.append("void: no follower answered reads under a read lease")
     if run.fault_count < _FAULT_RATE_MIN * seconds:
         reasons.append(f"void: only {run.fault_count} faults in {seconds:.0f} s")
     return reasons

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import logging
 import multiprocessing
 import os
@@ -19,15 +20,19 @@ from typing import Any, NamedTuple
 from bench.chaos.cluster import MachineAddress
 from bench.chaos.controls import with_planted_bug
 from bench.chaos.record import DONE, ClientRecord
+from bench.chaos.transports.base import DirectTransport
 from bench.chaos.transports.client import AsyncClientTransport
 from bench.chaos.transports.registry import TRANSPORTS
 from bench.chaos.watchers import WATCHERS
 from bench.chaos.workload.base import WorkloadState
+from bench.chaos.workload.hot_keys import HotKeyClient
 from bench.chaos.workload.locks import ELECTION, LOCK, LockClient
 from bench.chaos.workload.mix import next_request
 from vaultdb.errors import VaultError
 
 _THREADS = 64
+_HOT_KEY_IDS = 80
+"""The ids of a process's clients of hot keys begin this far above its first id."""
 _CATCH_UP_S = 60.0
 """How long watchers may take to catch up once the cluster is healed."""
 _FINISH_S = 30.0
@@ -114,6 +119,8 @@ class _ClientWorker:
             load += [
                 self._run_lock_client(spec.first_id + spec.clients + n, key) for n, key in enumerate((LOCK, ELECTION))
             ]
+        if issubclass(TRANSPORTS[spec.transport], DirectTransport):
+            load += [self._run_hot_key_client(spec.first_id + _HOT_KEY_IDS + n, n) for n in range(len(spec.addresses))]
         await asyncio.gather(*load)
         self._connection.send(None)
         await watch_task
@@ -143,6 +150,11 @@ class _ClientWorker:
             next_at = max(next_at + rng.uniform(0, 2 * pause_s), loop.time() - 1)
             await asyncio.sleep(max(0.0, next_at - loop.time()))
         await transport.close()
+
+    async def _run_hot_key_client(self, client_id: int, node: int) -> None:
+        spec, rng = self._spec, random.Random(self._generator.random())
+        connect = functools.partial(TRANSPORTS[spec.transport], [spec.addresses[node]], rng)
+        await HotKeyClient(connect, WorkloadState(client_id, rng), self._record).run(self._stopping)
 
     async def _run_lock_client(self, client_id: int, key: str) -> None:
         rng = random.Random(self._generator.random())

@@ -8,6 +8,7 @@ with OperatedCluster() as cluster:
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from typing import Any
 
 from bench.chaos.operator import ChaosOperator
 from bench.harness.cluster import ROOT, TIMEOUT_MS
@@ -48,6 +49,10 @@ class OperatedCluster(MachineCluster):
         """The number of requests that changed a retention rule. Each may have created a revision that watchers do not
         see.
         """
+        self.lease_holders: set[int] = set()
+        """The nodes that have reported a read lease while they were not the leader."""
+        self._local_reads: dict[tuple[int, int], int] = {}
+        """The last count of local reads that each api process reported, by node and instance id."""
 
     def start(self) -> None:
         """Creates the cluster and waits until it serves.
@@ -77,6 +82,22 @@ class OperatedCluster(MachineCluster):
     def close(self) -> None:
         self.operator.close()
         super().close()
+
+    def probe(self, node: int) -> dict[str, Any] | None:
+        """Also records what the status says about local reads. Released versions do not have these fields."""
+        status = super().probe(node)
+        if status is not None and "api" in status:
+            self._local_reads[node, status["api"]["incarnation"]] = status["api"].get("local_reads", 0)
+            if status["role"] != "leader" and ((status["consensus"] or {}).get("read_lease") or {}).get("held"):
+                self.lease_holders.add(node)
+        return status
+
+    @property
+    def local_reads(self) -> int:
+        """The number of linearizable reads that nodes have answered without asking the leader. It is a lower bound,
+        because a killed process takes with it the reads since it was last probed.
+        """
+        return sum(self._local_reads.values())
 
     def power_off(self, node: int) -> None:
         """Kills everything that runs on the node's machine."""

@@ -5,14 +5,15 @@
     python -m bench chaos --judge FILE      checks the record of an earlier run again
 
 Five members run on separate hosts, and clients on another host send requests to all of them over HTTP, the native port
-and the Python client. At the end all faults are undone: every member must serve again and have the same state, and
-watchers must catch up. The checkers treat VaultDB as a black box. A run with too few operations or faults is void, and
-fails. The record of a failed run is kept in build/chaos.
+and the Python client. Hot keys are read at every member all the time, so the faults hit nodes that hold read leases. At
+the end all faults are undone: every member must serve again and have the same state, and watchers must catch up. The
+checkers treat VaultDB as a black box. A run with too few operations or faults is void, and fails. The record of a
+failed run is kept in build/chaos.
 
 The seed determines the faults and the version that creates the cluster. An odd seed uses the released version, and
-members are also downgraded to it during the run. An even seed uses the current version with its newest formats. How
-clients interleave depends on the machine. The exit status is 0 if the run passes, and 77 if this machine cannot run it.
-It needs root, iproute2, nftables, e2fsprogs, strace and a C compiler.
+members are also downgraded to it during the run. An even seed uses the current version with its newest formats, which
+read leases need. How clients interleave depends on the machine. The exit status is 0 if the run passes, and 77 if this
+machine cannot run it. It needs root, iproute2, nftables, e2fsprogs, strace and a C compiler.
 """
 
 from __future__ import annotations

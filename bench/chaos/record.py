@@ -64,7 +64,7 @@ class ClientRecord:
         returned_ns: int,
     ) -> None:
         kind, level = type(request).__name__.removesuffix("Op"), request.level
-        operation = RecordedOp(workload.client, request, invoked_ns)
+        operation = RecordedOp(workload.client, request, invoked_ns, is_point_read=request.is_point_read)
         if isinstance(outcome, VaultError) and outcome.code not in OUTPUT_ERROR_CODES:
             if self.count_error(kind, outcome) == UNKNOWN and not request.is_read:
                 operation.renews = request.renews(None)

@@ -66,6 +66,10 @@ class ChaosRun:
     """Problems that were found during the run."""
     unsupported: Collection[str] = ()
     """The kinds of requests that this cluster must refuse."""
+    local_reads: int = 0
+    """The number of linearizable reads that nodes answered without asking the leader."""
+    lease_holders: int | None = None
+    """The number of followers that were seen with a read lease, or None if the cluster's formats have no leases."""
 
     @property
     def operations(self) -> list[RecordedOp]:
@@ -162,6 +166,8 @@ def run(
             chaos_run.revision = state["revision"]
         chaos_run.records += _for_each_process(chaos_run, processes, lambda process: process.record(chaos_run.revision))
         chaos_run.problems += nemesis.unexpected_failures()
+        chaos_run.local_reads = cluster.local_reads
+        chaos_run.lease_holders = len(cluster.lease_holders) if cluster.is_new else None
     if is_control:
         drop_watch_event(next(record for record in chaos_run.records if record.transport == "client"))
     return chaos_run

@@ -73,6 +73,8 @@ class RecordedOp:
     """The lease whose time to live this operation starts or resets: by a grant, a keepalive, or a write with a time to
     live.
     """
+    is_point_read: bool = False
+    """Whether the request only reads keys that it names, unlike a scan or a transaction."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,7 +33,7 @@ def check(replay: HistoryReplay, operations: Sequence[RecordedOp], late_ns_max: 
         for name in expiry.leases & by_name.keys():
             ended[name] = expiry.revision
             _check_early(replay, expiry.revision, by_name[name], renewals[by_name[name]])
-    readers = _ReaderIndex(operations)
+    readers = _ReaderIndex([operation for operation in operations if not replay.may_lag(operation)])
     for key, name, first, end in replay.states.bindings():
         if first > ended.get(name, first):
             replay.report(

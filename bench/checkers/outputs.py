@@ -68,10 +68,12 @@ class OutputChecker:
             replay.report(f"the read asked for revision {operation.revision_min} and saw {revision}", operation)
         elif operation.age_ns_max is not None:
             before = replay.observations.before(operation.invoked_ns - operation.age_ns_max)
-            if before.revision >= revision + (not is_writer):
+            required = before.revision
+            if required > revision and replay.may_lag(operation):
+                required = next(replay.states.change_points(operation.command.keys, revision, required))
+            if required >= revision + (not is_writer):
                 message = f"it is at revision {revision}, but {before.revision} had been seen before it began"
-                missed = None if is_writer else replay.writers.get(before.revision)
-                replay.report(message, operation, missed, before.operation)
+                replay.report(message, operation, None if is_writer else replay.writers.get(required), before.operation)
         for key, version in operation.versions.items():
             written = replay.states.value(key, revision)[1]
             if written != version:

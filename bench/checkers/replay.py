@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from bench.checkers.history import Changes, RecordedOp
+from bench.checkers.history import Changes, RecordedOp, binding
 from bench.checkers.states import RevisionObservations, VersionedState
 from bench.checkers.violations import ConsistencyViolation, operation_span
 
@@ -38,6 +38,15 @@ class HistoryReplay:
     """
     expiries: list[ExpiryRevision] = field(default_factory=list)
     violations: list[ConsistencyViolation] = field(default_factory=list)
+
+    def may_lag(self, operation: RecordedOp) -> bool:
+        """Returns whether the revision that an operation reported may lack acknowledged writes of other keys. That is
+        allowed only for a linearizable point read whose keys all exist, and have no lease or time to live.
+        """
+        if not operation.is_point_read or operation.age_ns_max != 0 or operation.revision is None:
+            return False
+        state = self.states.state(operation.command.keys, operation.revision)
+        return all(key in state and binding(key) not in state for key in operation.command.keys)
 
     def report(self, message: str, wrong: RecordedOp | None = None, *others: RecordedOp | None) -> None:
         """Adds a violation. `wrong` is the offending operation, and `others` are further operations to show with it."""

@@ -5,7 +5,8 @@ each revision changed. So no search is needed:
 
 - Each operation is replayed on the state of its revision, and must give the same output and the same changes.
 - Revisions respect real time. A write that returned before another one was invoked has the smaller revision. A read
-  sees every revision that any client had seen before the read began, minus the staleness that it allows.
+  sees every revision that any client had seen before the read began, minus the staleness that it allows. A
+  linearizable read of existing keys without a lease or time to live need only see those that changed its keys.
 - Each revision has one cause: a write, or the expiry of leases and times to live. An operation whose outcome is unknown
   creates at most one revision. A completed write that returned no revision creates exactly one that fits its output.
 """

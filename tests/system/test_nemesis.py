@@ -134,6 +134,13 @@ def test_paused_node(cluster: OperatedCluster) -> None:
     wait_until(lambda: psutil.STATUS_STOPPED not in states(cluster, 1), "none is stopped")
 
 
+def test_brief_pauses(cluster: OperatedCluster) -> None:
+    with hit(cluster, "brief-pauses", 1):
+        wait_until(lambda: psutil.STATUS_STOPPED in states(cluster, 1), "a stopped process", PATIENCE_S)
+        wait_until(lambda: psutil.STATUS_STOPPED not in states(cluster, 1), "it runs again", PATIENCE_S)
+    wait_until(lambda: psutil.STATUS_STOPPED not in states(cluster, 1), "none is stopped")
+
+
 # The network.
 
 

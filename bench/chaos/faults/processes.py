@@ -4,10 +4,16 @@ from __future__ import annotations
 
 import os
 import signal
+import threading
 from collections.abc import Iterator
 
 from bench.chaos.faults.registry import ALL, FOLLOWER, LEADER, TWO, FaultScope, fault
 from vaultdb.errors import Unavailable
+
+_BRIEF_PAUSES_MS = (10, 30, 50, 70, 100, 150, 250)
+"""The lengths of pauses on both sides of a read lease, which lasts about 60 ms. All are below the election timeout."""
+_BETWEEN_PAUSES_MS = (50, 400)
+"""The range of times between two brief pauses. After most of them, the node holds a read lease again."""
 
 
 @fault(LEADER, FOLLOWER, TWO, lasts_s=(0.5, 2.0))
@@ -58,6 +64,31 @@ def paused_node(scope: FaultScope) -> Iterator[str]:
     pids = [pid for node in scope.nodes for pid in scope.cluster.pause(node)]
     yield "SIGSTOP of all its processes"
     scope.cluster.resume(pids)
+
+
+@fault(LEADER, FOLLOWER, TWO, lasts_s=(2.0, 8.0))
+def brief_pauses(scope: FaultScope) -> Iterator[str]:
+    """Pauses one process or all of them again and again, each time for less or a little more than a read lease."""
+    processes = [entry for node in scope.nodes for entry in scope.cluster.pids(node).items()]
+    is_over = threading.Event()
+
+    def pause_repeatedly() -> None:
+        while not is_over.is_set():
+            chosen = scope.rng.choice(("consensus", "api", "storage", "all"))
+            pids = [pid for name, pid in processes if chosen in (name, "all")]
+            for pid in pids:
+                _send_signal(pid, signal.SIGSTOP)
+            is_over.wait(scope.rng.choice(_BRIEF_PAUSES_MS) / 1000)
+            scope.cluster.resume(pids)
+            is_over.wait(scope.rng.uniform(*_BETWEEN_PAUSES_MS) / 1000)
+
+    thread = threading.Thread(target=pause_repeatedly, daemon=True)
+    thread.start()
+    try:
+        yield f"SIGSTOP of one or all of its processes, again and again, for up to {max(_BRIEF_PAUSES_MS)} ms"
+    finally:
+        is_over.set()
+        thread.join()
 
 
 def _random_process(scope: FaultScope) -> str:

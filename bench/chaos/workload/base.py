@@ -99,6 +99,8 @@ class WorkloadOp(ABC):
 
     is_read = False
     """Whether the request is read-only."""
+    is_point_read = False
+    """Whether it only reads the current values of keys that it names."""
     level = ReadConsistency()
     """The consistency level, if it is a read."""
 

@@ -26,7 +26,7 @@ from vaultdb.errors import Rejected
 @dataclass(frozen=True)
 class ReadOp(SingleKeyOp):
     level: ReadConsistency = field(default=ReadConsistency(), compare=False)
-    is_read = True
+    is_read = is_point_read = True
 
     @classmethod
     def generate(cls, workload: WorkloadState) -> ReadOp:

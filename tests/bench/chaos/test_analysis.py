@@ -44,6 +44,13 @@ def test_a_clean_run_passes_unless_it_has_too_few_operations() -> None:
     assert message == "void: only 50 operations in 1 s"
 
 
+def test_a_run_that_should_use_read_leases_is_void_without_them() -> None:
+    run = replace(run_of(READ), lease_holders=0, local_reads=100)
+    assert analyze(run).faults == ["void: no follower answered reads under a read lease"]
+    result = analyze(replace(run, lease_holders=4))
+    assert (result.faults, result.figures["reads_answered_locally"]) == ([], 100)
+
+
 def test_a_stale_read_is_reported_with_the_faults_around_it() -> None:
     stale = replace(READ, output="v1", revision=1)
     (message,) = analyze(run_of(stale)).faults

@@ -22,10 +22,12 @@ def _require_cluster_support() -> None:
         pytest.skip(f"NOT TESTED: {reason}")
 
 
-def test_clients_of_all_kinds_through_kills_and_partitions_see_no_violation(fresh_process: Executor) -> None:
+@pytest.mark.parametrize("seed", [1, 2], ids=["released formats", "newest formats"])
+def test_clients_of_all_kinds_through_kills_and_partitions_see_no_violation(fresh_process: Executor, seed: int) -> None:
     """Planted bugs: those of bench/chaos/controls.py."""
     # A run moves its thread into another mount namespace, whose mounts RocksDB's older threads would not see.
-    chaos_run = fresh_process.submit(run, SECONDS, 1, ["killed-process", "cut-off", "paused-node"]).result()
+    faults = ["killed-process", "cut-off", "paused-node" if seed % 2 else "brief-pauses"]
+    chaos_run = fresh_process.submit(run, SECONDS, seed, faults).result()
     assert [fault for fault in analyze(chaos_run).faults if fault not in void_reasons(chaos_run)] == []
     done = [record.transport for record in chaos_run.records if any(outcome == DONE for _, outcome in record.outcomes)]
     assert "probe" in done
