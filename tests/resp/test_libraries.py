@@ -1,6 +1,7 @@
 """Libraries that people put in front of Redis, each in its ordinary use: they print the same with a real redis-server.
 
-`make test-long` installs them in an environment of their own.
+`make test-long` installs them in an environment of their own. Their output must not depend on speed, so keys and
+locks last for an hour, and the libraries' timeouts are switched off.
 """
 
 from __future__ import annotations
@@ -17,7 +18,15 @@ from tests.resp.redis_server import PROGRAM, redis_server
 
 PYTHON = Path(sys.prefix) / "libraries" / "bin" / "python"
 PROGRAMS = sorted((Path(__file__).parent / "libraries").glob("*.py"))
+RUNNER = Path(__file__).with_name("without_timeouts.py")
 PATIENCE_S = 300
+SETTINGS = {
+    "api.request_timeout_ms": str(PATIENCE_S * 1000),
+    "api.leader_wait_ms": "60000",
+    "raft.election_timeout_min_ms": "3000",
+    "raft.election_timeout_max_ms": "6000",
+}
+"""The libraries do not retry, so the cluster waits for a slow node instead of failing a command."""
 
 pytestmark = [
     pytest.mark.system,
@@ -35,12 +44,13 @@ def redis_port() -> Iterator[int]:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(3) as running:
+    with LocalCluster(3, settings=SETTINGS) as running:
         yield running
 
 
 def output(program: Path, port: int) -> str:
-    done = subprocess.run([PYTHON, program, str(port)], capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+    command = [PYTHON, "-P", RUNNER, program, str(port)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
     assert done.returncode == 0, done.stderr
     assert done.stdout
     return done.stdout

@@ -9,11 +9,11 @@ from aiocache.lock import OptimisticLock, RedLock
 
 
 async def main():
-    cache = RedisCache(endpoint="127.0.0.1", port=int(sys.argv[1]))
+    cache = RedisCache(endpoint="127.0.0.1", port=int(sys.argv[1]), timeout=None)
     await cache.clear()
-    await cache.set("price", "100.5", ttl=60)
+    await cache.set("price", "100.5", ttl=3600)
     print(await cache.get("price"), await cache.exists("price"), await cache.increment("n", 3))
-    async with RedLock(cache, "price", lease=5):
+    async with RedLock(cache, "price", lease=3600):
         print(await cache.get("price"))
     async with OptimisticLock(cache, "price") as lock:
         await lock.cas("101")

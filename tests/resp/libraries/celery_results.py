@@ -17,9 +17,10 @@ def finish():
 
 
 worker = threading.Thread(target=finish)
-worker.start()
 result = AsyncResult(identifier, app=app)
-print(result.state, result.get(timeout=30), result.state)
+print(result.state)
+worker.start()
+print(result.get(), result.state)
 worker.join()
 result.forget()
 print(AsyncResult(identifier, app=app).state)

@@ -6,8 +6,8 @@ from dogpile.cache import make_region
 
 region = make_region().configure(
     "dogpile.cache.redis",
-    expiration_time=60,
-    arguments={"port": int(sys.argv[1]), "distributed_lock": True, "lock_timeout": 10, "thread_local_lock": False},
+    expiration_time=3600,
+    arguments={"port": int(sys.argv[1]), "distributed_lock": True, "lock_timeout": 3600, "thread_local_lock": False},
 )
 region.delete_multi(["quote", "tests"])
 

@@ -7,7 +7,7 @@ from redis import Redis
 
 client = Redis(port=int(sys.argv[1]))
 client.flushdb()
-lock = Redlock(key="printer", masters={client}, auto_release_time=10)
+lock = Redlock(key="printer", masters={client}, auto_release_time=3600)
 print(lock.acquire(), bool(lock.locked()))
 lock.extend()
 lock.release()

@@ -5,9 +5,9 @@ import sys
 from redlock import Redlock
 
 manager = Redlock([{"host": "127.0.0.1", "port": int(sys.argv[1]), "db": 0}], retry_count=1)
-lock = manager.lock("resource", 60_000)
-print(bool(lock), manager.lock("resource", 60_000))
+lock = manager.lock("resource", 3_600_000)
+print(bool(lock), manager.lock("resource", 3_600_000))
 manager.unlock(lock)
-lock = manager.lock("resource", 60_000)
+lock = manager.lock("resource", 3_600_000)
 print(bool(lock))
 manager.unlock(lock)

@@ -5,7 +5,7 @@ import sys
 import redis
 import sherlock
 
-sherlock.configure(backend=sherlock.backends.REDIS, client=redis.Redis(port=int(sys.argv[1])), expire=60, timeout=1)
+sherlock.configure(backend=sherlock.backends.REDIS, client=redis.Redis(port=int(sys.argv[1])), expire=3600)
 lock, other = sherlock.Lock("resource"), sherlock.Lock("resource")
 print(lock.acquire(), other.acquire(blocking=False), lock.locked())
 lock.release()

@@ -2,7 +2,7 @@
 
 import sys
 
-from throttled import RateLimiterType, Throttled, per_hour, store
+from throttled import RateLimiterType, Throttled, per_week, store
 
 kept = store.RedisStore(server=f"redis://127.0.0.1:{sys.argv[1]}/0")
 for algorithm in (
@@ -12,5 +12,5 @@ for algorithm in (
     RateLimiterType.LEAKING_BUCKET,
     RateLimiterType.GCRA,
 ):
-    throttle = Throttled(using=algorithm.value, quota=per_hour(3, burst=3), store=kept)
+    throttle = Throttled(using=algorithm.value, quota=per_week(3, burst=3), store=kept)
     print(algorithm.value, [throttle.limit("desk").limited for _ in range(5)])

@@ -7,11 +7,11 @@ import walrus
 database = walrus.Database(port=int(sys.argv[1]))
 database.flushdb()
 cache = database.cache("pages")
-cache.set("home", [1, 2], 60)
+cache.set("home", [1, 2], 3600)
 print(cache.get("home"), cache.get("none"))
 
 
-@cache.cached(timeout=60)
+@cache.cached(timeout=3600)
 def square(number):
     print("computed")
     return number * number
