@@ -17,7 +17,8 @@
     │   │   └── Taken, Lost   ---  client only: another owner holds the lock, or it is no longer held
     │   ├── LeaseNotFound     404  no such lease, or it has expired
     │   ├── Gone              410  the session, cursor or revision that the request refers to no longer exists
-    │   │   └── SessionNotFound, CursorExpired, Compacted
+    │   │   ├── SessionNotFound, CursorExpired, Compacted
+    │   │   └── Gap           ---  client only: entries of a tape were deleted before a consumer read them
     │   ├── PreconditionFailed 412  If-Match, If-None-Match or if_revision does not hold
     │   ├── TooLarge          413  a limit of limits.py is exceeded; the message names it
     │   │   └── AnswerTooLarge 413  a transaction reads more than one response may hold
@@ -237,6 +238,17 @@ class Compacted(Gone):
     """The revision that a watch or a historical read needs is no longer kept."""
 
     code = "compacted"
+
+
+class Gap(Gone):
+    """Raised by the client when the entries `first` to `last` of a tape were deleted before a consumer read them."""
+
+    code = "gap"
+
+    def __init__(self, prefix: str, first: int, last: int) -> None:
+        self.first = first
+        self.last = last
+        super().__init__(f"the entries {first} to {last} of {prefix!r} were deleted before they were consumed")
 
 
 class PreconditionFailed(Rejected):

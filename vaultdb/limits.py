@@ -31,6 +31,9 @@ VALUE_BYTES_MAX = 1 * MIB
 COMMAND_BYTES_MAX = 4 * MIB
 """The total size of the keys and values of one atomic command."""
 COMMAND_OPERATIONS_MAX = 10_000
+TAPE_NUMBER_DIGITS = 20
+"""The key of a tape's entry is the tape's prefix, followed by the entry's number in this many digits."""
+TAPE_PREFIX_BYTES_MAX = KEY_BYTES_MAX - TAPE_NUMBER_DIGITS
 HTTP_HEADER_BYTES_MAX = 32 * KIB
 """The size of the request line and headers. Percent-encoding can triple the size of a key."""
 HTTP_BODY_BYTES_MAX = 8 * MIB
@@ -79,6 +82,8 @@ SCRIPT_JOB_BYTES_MAX = 64 * MIB
 
 # The state machine. These limits affect the results of commands, so they must be equal on all replicas.
 TTL_MS_MAX = 10 * 366 * 24 * 3_600_000
+TAPE_NUMBER_MAX = 2**53 - 1
+"""The highest number of a tape's entry. Every JSON parser reads it exactly."""
 SESSION_BYTES_MAX = 64
 SESSION_TTL_MS_MIN = 10_000
 SESSION_TTL_MS_MAX = 24 * 3_600_000

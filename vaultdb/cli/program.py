@@ -20,6 +20,8 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "incr": ("data.keys", "Add N (default 1) to the number in KEY, and show the sum."),
         "scan": ("data.keys", "Show keys and values, all at one revision."),
         "watch": ("data.keys", "Show changes to keys as they happen, until you press Ctrl-C."),
+        "append": ("data.tapes", "Store VALUE as the next entry of the tape PREFIX, and show its number."),
+        "consumers": ("data.tapes", "Show the position and the lag of each consumer."),
         "history": ("data.history", "Show the retained changes of KEY, newest first."),
         "retention": ("data.retention", "Set, list and remove the rules for how long history is kept."),
         "diff": ("data.history", "Show the keys that differ between two revisions."),

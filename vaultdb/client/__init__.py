@@ -4,6 +4,7 @@
     values.py, codecs.py           results, and the conversion of values to bytes
     expressions.py, batches.py     transactions and explicit batches
     locks.py, mirrors.py           leases, locks, and local copies of a range
+    consumers.py                   the consumers of tapes
     environment.py, times.py       default addresses, and time zones
     admin.py                       ClusterAdmin: members, tokens and backups
     node_http.py, http.py          plain HTTP requests to one node, blocking and asynchronous
@@ -25,10 +26,12 @@ if TYPE_CHECKING:
     from vaultdb.client.asynchronous import AsyncClient
     from vaultdb.client.blocking import Client
     from vaultdb.client.codecs import BYTES, DECIMAL, DECIMAL_JSON, JSON, MSGPACK, TEXT, Codec
+    from vaultdb.client.consumers import AsyncConsumer, Consumer
     from vaultdb.client.expressions import Key
     from vaultdb.client.locks import Lease, Lock
     from vaultdb.client.mirrors import AsyncMirror, Mirror
     from vaultdb.client.values import (
+        ConsumerStatus,
         Difference,
         Entry,
         Event,
@@ -37,6 +40,7 @@ if TYPE_CHECKING:
         Purge,
         RetentionRule,
         Snapshot,
+        TapeEntry,
         Version,
     )
 
@@ -48,10 +52,13 @@ __all__ = [
     "MSGPACK",
     "TEXT",
     "AsyncClient",
+    "AsyncConsumer",
     "AsyncMirror",
     "Bounded",
     "Client",
     "Codec",
+    "Consumer",
+    "ConsumerStatus",
     "Difference",
     "Entry",
     "Event",
@@ -64,6 +71,7 @@ __all__ = [
     "Purge",
     "RetentionRule",
     "Snapshot",
+    "TapeEntry",
     "Version",
 ]
 
@@ -71,11 +79,24 @@ _MODULES = {
     "asynchronous": ("AsyncClient",),
     "blocking": ("Client",),
     "codecs": ("BYTES", "DECIMAL", "DECIMAL_JSON", "JSON", "MSGPACK", "TEXT", "Codec"),
+    "consumers": ("AsyncConsumer", "Consumer"),
     "expressions": ("Key",),
     "mirrors": ("AsyncMirror", "Mirror"),
     "_core.requests": ("Bounded",),
     "locks": ("Lease", "Lock"),
-    "values": ("Difference", "Entry", "Event", "History", "Outcome", "Purge", "RetentionRule", "Snapshot", "Version"),
+    "values": (
+        "ConsumerStatus",
+        "TapeEntry",
+        "Difference",
+        "Entry",
+        "Event",
+        "History",
+        "Outcome",
+        "Purge",
+        "RetentionRule",
+        "Snapshot",
+        "Version",
+    ),
 }
 
 

@@ -17,10 +17,11 @@ from vaultdb.client._transport.async_connections import AsyncConnectionPool
 from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator, V
 from vaultdb.client.batches import BatchBuilder
 from vaultdb.client.codecs import Codec
+from vaultdb.client.consumers import AsyncConsumer, list_consumers
 from vaultdb.client.environment import whoami
 from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock, grant_lease
 from vaultdb.client.mirrors import AsyncMirror, MirrorState
-from vaultdb.client.values import Difference, Entry, Event, History, Outcome, RetentionRule, Snapshot
+from vaultdb.client.values import ConsumerStatus, Difference, Entry, Event, History, Outcome, RetentionRule, Snapshot
 
 W = TypeVar("W")
 T = TypeVar("T")
@@ -231,6 +232,29 @@ class AsyncClient(BaseClient[V]):
     ) -> Outcome:
         """Atomically execute `then` if every comparison holds, and `otherwise` if not."""
         return await self._run(self._calls.txn(compare, then, otherwise, once))
+
+    # Tapes.
+
+    async def append(self, prefix: str, value: V, *, ttl_s: float | None = None) -> int:
+        """Store a value under the next number of the tape `prefix`, and return that number."""
+        number: int = await self._submit(self._calls.append(prefix, value, ttl_s))
+        return number
+
+    async def last_number(self, prefix: str) -> int:
+        """Return the number of a tape's last entry, even if that has been deleted, or 0 for a new tape."""
+        return (await self._run(self._calls.last_number(prefix)))[0]
+
+    def consume(
+        self, prefix: str, name: str, *, ttl_s: float = 10.0, wait_s: float | None = None, owner: str | None = None
+    ) -> AsyncConsumer[V]:
+        """Iterate over the entries of a tape after the stored position of the consumer `name`, in one process at a
+        time. Only `consumer.commit` stores the position.
+        """
+        return AsyncConsumer(self, prefix, name, ttl_s, wait_s, owner)
+
+    async def consumers(self, prefix: str | None = None) -> list[ConsumerStatus]:
+        """Return the position and the lag of each consumer of a tape, or of all tapes."""
+        return await self._run(list_consumers(self._calls, prefix))
 
     # Leases, locks and elections.
 

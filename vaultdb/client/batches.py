@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar
 
 from vaultdb import limits
 from vaultdb.client._core.calls import ClientCalls, revision_of
-from vaultdb.client._core.requests import Batch, Delete, Get, Operation, Put, key_of
+from vaultdb.client._core.requests import Append, Batch, Delete, Get, Operation, Put, key_of
 from vaultdb.client._core.steps import Steps
 from vaultdb.errors import BadRequest, Unavailable, Undecided, Unreadable, VaultError
 
@@ -71,6 +71,9 @@ class BatchBuilder(Generic[V]):
     def increment(self, key: str, by: int = 1, *, min: int | None = None, max: int | None = None) -> PendingResult[int]:
         return self._add(self._calls.increment(key, by, min, max))
 
+    def append(self, prefix: str, value: V, *, ttl_s: float | None = None) -> PendingResult[int]:
+        return self._add(self._calls.append(prefix, value, ttl_s))
+
     def __len__(self) -> int:
         return len(self._operations)
 
@@ -124,7 +127,8 @@ def _split(operations: Sequence[Operation]) -> Iterator[Sequence[Operation]]:
     part: list[Operation] = []
     size = 0
     for operation in operations:
-        needs = _OVERHEAD_BYTES + len(operation.key) + (len(operation.value) if isinstance(operation, Put) else 0)
+        value = operation.value if isinstance(operation, Put | Append) else b""
+        needs = _OVERHEAD_BYTES + len(operation.key) + len(value)
         if part and (len(part) == limits.BATCH_OPERATIONS_MAX or size + needs > _PAYLOAD_BYTES_MAX):
             yield part
             part, size = [], 0

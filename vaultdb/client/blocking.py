@@ -17,10 +17,11 @@ from vaultdb.client._transport.blocking_connections import BlockingConnectionPoo
 from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator, V
 from vaultdb.client.batches import BatchBuilder
 from vaultdb.client.codecs import Codec
+from vaultdb.client.consumers import Consumer, list_consumers
 from vaultdb.client.environment import whoami
 from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock, grant_lease
 from vaultdb.client.mirrors import Mirror, MirrorState
-from vaultdb.client.values import Difference, Entry, Event, History, Outcome, RetentionRule, Snapshot
+from vaultdb.client.values import ConsumerStatus, Difference, Entry, Event, History, Outcome, RetentionRule, Snapshot
 
 W = TypeVar("W")
 T = TypeVar("T")
@@ -245,6 +246,34 @@ class Client(BaseClient[V]):
         transaction is then not retried if it may have happened.
         """
         return self._run(self._calls.txn(compare, then, otherwise, once))
+
+    # Tapes.
+
+    def append(self, prefix: str, value: V, *, ttl_s: float | None = None) -> int:
+        """Store a value under the next number of the tape `prefix`, and return that number. The key is the prefix and
+        the number in 20 digits. The entry is deleted after `ttl_s`.
+        """
+        number: int = self._submit(self._calls.append(prefix, value, ttl_s))
+        return number
+
+    def last_number(self, prefix: str) -> int:
+        """Return the number of a tape's last entry, even if that has been deleted, or 0 for a new tape."""
+        return self._run(self._calls.last_number(prefix))[0]
+
+    def consume(
+        self, prefix: str, name: str, *, ttl_s: float = 10.0, wait_s: float | None = None, owner: str | None = None
+    ) -> Consumer[V]:
+        """Iterate over the entries of a tape after the stored position of the consumer `name`: first the stored
+        entries, and then new ones as they are appended. Only `consumer.commit` stores the position.
+
+        One process of a name is active at a time, so this waits for the active one to close its consumer, or for
+        `ttl_s` after it dies. Raises Taken after `wait_s`. `consumers` reports the active process as `owner`.
+        """
+        return Consumer(self, prefix, name, ttl_s, wait_s, owner)
+
+    def consumers(self, prefix: str | None = None) -> list[ConsumerStatus]:
+        """Return the position and the lag of each consumer of a tape, or of all tapes."""
+        return self._run(list_consumers(self._calls, prefix))
 
     # Leases, locks and elections.
 

@@ -7,14 +7,17 @@ from numbers import Number
 from typing import Any
 
 from vaultdb.client._core.requests import (
+    Append,
     Comparison,
     Delete,
     Get,
+    Last,
     Operation,
     Put,
     increment_of,
     integer_of,
     key_of,
+    prefix_of,
     seconds_of,
 )
 from vaultdb.client.codecs import DECIMAL, Codec, codec_of, preserves_order, reads_decimal_text
@@ -100,6 +103,14 @@ class Key:
         OutOfRange.
         """
         return increment_of(self._name, by, min, max)
+
+    def append(self, value: Any, *, ttl_s: float | None = None) -> Operation:
+        """Store `value` as the next entry of the tape whose prefix is this key."""
+        return Append(prefix_of(self._name), value, ttl_ms_of(ttl_s))
+
+    def last_number(self) -> Operation:
+        """Read the last number of the tape whose prefix is this key."""
+        return Last(prefix_of(self._name))
 
 
 def compare_of(comparison: Comparison, codec: Codec[Any], encode: Callable[[Any], bytes]) -> Comparison:

@@ -123,6 +123,32 @@ class RetentionRule:
     """The maximum number of changes kept per key, or None for no limit."""
 
 
+class TapeEntry(NamedTuple, Generic[V]):
+    """An entry of a tape, as a consumer returns it."""
+
+    number: int
+    key: str
+    value: V
+    revision: int
+
+
+class ConsumerStatus(NamedTuple):
+    """The progress of one consumer of a tape."""
+
+    prefix: str
+    name: str
+    position: int
+    """The number of the last entry that the consumer has committed."""
+    last_number: int
+    owner: str | None
+    """The process that is active, or None if there is none."""
+
+    @property
+    def lag(self) -> int:
+        """The number of entries that were appended after the position."""
+        return self.last_number - self.position
+
+
 class _Outcome(NamedTuple):
     succeeded: bool
     results: Sequence[Any]
@@ -140,8 +166,8 @@ class Outcome(_Tuple):
 
     succeeded: bool
     results: Sequence[Any]
-    """One result for each executed operation: the revision for a put, the sum for an increment, the Entry for a get,
-    and for a delete whether the key existed.
+    """One result for each executed operation: the revision for a put, the sum for an increment, the number for an
+    append, the Entry for a get, and for a delete whether the key existed.
     """
     revision: int
     if TYPE_CHECKING:

@@ -1,6 +1,6 @@
 """Commands, each of which is one atomic change: their types, and the functions that check and build them.
-Format version 5 adds NUMBER to format version 4. Format version 3 differs from format version 2 only in the log entries
-around the commands (wire/ipc.py).
+Format version 5 adds NUMBER, APPEND and LAST to format version 4. Format version 3 differs from format version 2 only
+in the log entries around the commands (wire/ipc.py).
 
 A command is packed as a msgpack array. Keys and values are bytes, and the numbers of the kinds are never reused.
 
@@ -9,6 +9,8 @@ A command is packed as a msgpack array. Keys and values are bytes, and the numbe
     [DELETE, [k, ...]]                         remove all keys; missing ones are ignored
     [TXN, [compare...], [op...], [op...]]      execute the first ops if all comparisons hold, else the second
     [INCREMENT, k, delta, minimum, maximum]    a signed 64-bit number in decimal; nil is no bound; missing keys are 0
+    [APPEND, prefix, v, ttl_ms]                since version 5: set the next key of a tape (tapes.py), and return its
+                                               number. A TTL of 0 is none
     [DELETE_RANGE, start, end, limit]          remove the first `limit` keys in [start, end); b"" is no upper bound
     [LEASE_GRANT, lease, ttl_ms]   [LEASE_KEEP, lease]     [LEASE_REVOKE, lease]
     [SESSION_OPEN, session, ttl_ms]   [SESSION_KEEP, session]   [SESSION_CLOSE, session]
@@ -22,6 +24,7 @@ A command is packed as a msgpack array. Keys and values are bytes, and the numbe
        | [GET_REVISION, k]      returns the revision without the value, or 0 for a missing key
        | [EXPIRE, k, ttl_ms]    since version 4: sets the TTL, or removes it if 0. The value and the revision stay, and
                                 there is no event. Returns 1, or 0 for a missing key
+       | [APPEND, prefix, v, ttl_ms] | [LAST, prefix]    since version 5. LAST returns the last number of a tape
 
 The builders check a command before it is proposed, and raise BadRequest or TooLarge with the name of the limit or the
 field. The state machine relies on these limits, but checks the structure of what it decodes again (validation.py).
@@ -49,7 +52,9 @@ SESSION_CLOSE: Final = 11
 GET: Final = 12
 GET_REVISION: Final = 13
 EXPIRE: Final = 14
-"""GET, GET_REVISION and EXPIRE are valid only as operations of a transaction."""
+APPEND: Final = 15
+LAST: Final = 16
+"""GET, GET_REVISION, EXPIRE and LAST are valid only as operations of a transaction."""
 
 REVISION: Final = 0
 VALUE: Final = 1
@@ -72,7 +77,7 @@ LeaseId = int
 
 PutKind = Literal[1]
 DeleteKind = Literal[2]
-ReadKind = Literal[12, 13]
+ReadKind = Literal[12, 13, 16]
 
 # Puts, deletes and reads are built by the thousand. They are plain tuples, which cost a fraction of a NamedTuple.
 Put = tuple[PutKind, list[Key | Value]] | tuple[PutKind, list[Key | Value], TtlMs, LeaseId]
@@ -81,7 +86,7 @@ Delete = tuple[DeleteKind, list[Key]]
 PutOp = tuple[PutKind, Key, Value] | tuple[PutKind, Key, Value, TtlMs, LeaseId]
 DeleteOp = tuple[DeleteKind, Key]
 ReadOp = tuple[ReadKind, Key]
-"""GET or GET_REVISION."""
+"""GET, GET_REVISION or LAST."""
 
 
 class ExpireOp(NamedTuple):
@@ -100,8 +105,17 @@ class Increment(NamedTuple):
     maximum: int | None
 
 
-Op = PutOp | DeleteOp | ReadOp | ExpireOp | Increment
-"""An operation of a transaction. Every one starts with its kind and its key."""
+class Append(NamedTuple):
+    """Stores `value` as the next entry of a tape. It can be a command by itself, or an operation of a transaction."""
+
+    kind: Literal[15]
+    prefix: Key
+    value: Value
+    ttl_ms: int
+
+
+Op = PutOp | DeleteOp | ReadOp | ExpireOp | Increment | Append
+"""An operation of a transaction. Every one starts with its kind and its key, or the prefix of its tape."""
 
 
 class Compare(NamedTuple):
@@ -156,7 +170,9 @@ class SessionControl(NamedTuple):
     session: bytes
 
 
-Command = Put | Delete | Txn | Increment | DeleteRange | LeaseGrant | LeaseCommand | SessionOpen | SessionControl
+Command = (
+    Put | Delete | Txn | Increment | Append | DeleteRange | LeaseGrant | LeaseCommand | SessionOpen | SessionControl
+)
 """A command as the api builds it. Every one starts with its kind."""
 
 KIND_FIELD: Final = 0
@@ -191,7 +207,8 @@ def delete(keys: Sequence[bytes]) -> Delete:
 def txn(compares: Sequence[Compare], then: Sequence[Op], otherwise: Sequence[Op] = ()) -> Txn:
     """Execute `then` if all `compares` hold, else `otherwise`. This is atomic, and each op sees the ops before it."""
     parts: list[Compare | Op] = [*compares, *then, *otherwise]
-    _check_size(len(parts), sum([len(item) for part in parts for item in part if type(item) is bytes]))
+    digits = limits.TAPE_NUMBER_DIGITS * [part[KIND_FIELD] for part in parts].count(APPEND)
+    _check_size(len(parts), sum([len(item) for part in parts for item in part if type(item) is bytes], digits))
     return Txn(TXN, list(compares), list(then), list(otherwise))
 
 
@@ -292,6 +309,25 @@ def increment(key: bytes, delta: int, minimum: int | None = None, maximum: int |
     return Increment(INCREMENT, key, delta, minimum, maximum)
 
 
+def append(prefix: bytes, value: bytes, *, ttl_ms: int = 0) -> Append:
+    """Store `value` under the next number of the tape `prefix`. Requires command version 5."""
+    check_tape_prefix(prefix)
+    _check_value(prefix, value)
+    _check_ttl(ttl_ms, 0, limits.TTL_MS_MAX)
+    return Append(APPEND, prefix, value, ttl_ms)
+
+
+def op_last(prefix: bytes) -> ReadOp:
+    """Read the last number of the tape `prefix`. Requires command version 5."""
+    check_tape_prefix(prefix)
+    return LAST, prefix
+
+
+def entry_key(prefix: bytes, number: int) -> bytes:
+    """Return the key of the entry with this number on the tape `prefix`."""
+    return b"%b%0*d" % (prefix, limits.TAPE_NUMBER_DIGITS, number)
+
+
 def delete_range(start: bytes, end: bytes, limit: int = limits.COMMAND_OPERATIONS_MAX) -> DeleteRange:
     """Remove the first `limit` keys of a range atomically.
 
@@ -356,6 +392,16 @@ def check_key(key: bytes) -> None:
     if len(key) > limits.KEY_BYTES_MAX:
         message = f"the key {shown(key)} has {len(key)} bytes; the limit is {limits.KEY_BYTES_MAX}"
         raise TooLarge(message).naming(key=key.decode(errors="replace"))
+
+
+def check_tape_prefix(prefix: bytes) -> None:
+    """Raise BadRequest if the prefix is empty, or TooLarge if the keys of its entries would be over the limit."""
+    if not prefix:
+        raise BadRequest("the prefix is empty; the prefix of a tape has at least one byte")
+    if len(prefix) > limits.TAPE_PREFIX_BYTES_MAX:
+        limit = f"the limit is {limits.TAPE_PREFIX_BYTES_MAX}, which leaves room for the number"
+        message = f"the prefix {shown(prefix)} has {len(prefix)} bytes; {limit}"
+        raise TooLarge(message).naming(key=prefix.decode(errors="replace"))
 
 
 def _check_key_size(key: bytes) -> None:

@@ -15,7 +15,7 @@ from typing import Any
 
 from vaultdb import limits
 from vaultdb.errors import BrokenInvariant
-from vaultdb.kv import commands, recorded_time, rows
+from vaultdb.kv import commands, recorded_time, rows, tapes
 from vaultdb.kv.budget import EntryBudget
 from vaultdb.kv.deadlines import DeadlineIndex
 from vaultdb.kv.deduplication import Deduplicator, parse_dedup_key
@@ -39,7 +39,7 @@ from vaultdb.kv.store import (
 )
 from vaultdb.kv.transactions import PendingTransaction, execute_transaction
 from vaultdb.kv.validation import RawArray, is_valid_command, match_plain_write, match_put_only_txn
-from vaultdb.versions import COMMANDS_WITH_AUTHORS, Versions
+from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_NUMBERS, Versions
 
 __all__ = [
     "DONE",
@@ -157,7 +157,7 @@ class StateMachine:
         first_event = len(state.events)
         for item in group_put_runs(requests):
             if type(item) is PutRun:
-                results += self._put_run(item)
+                results += self._put_run(item) if item.kind == commands.PUT else self._append_run(item)
                 continue
             if type(item) is str:
                 self._set_author(first_event)
@@ -214,6 +214,20 @@ class StateMachine:
         state.set_rows(zip(row_keys, rows.pack_done(run.fingerprints, revisions), strict=True))
         return [[request, DONE, revision, 1] for request, revision in zip(run.requests, revisions, strict=True)]
 
+    def _append_run(self, run: PutRun) -> list[Result]:
+        """Like `_put_run`, for consecutive appends."""
+        state = self._state
+        prefixes = [prefix for prefix, _ in run.pairs]
+        numbers = tapes.next_numbers(state, prefixes) if state.in_use.commands >= COMMANDS_WITH_NUMBERS else None
+        if numbers is None or (row_keys := self._deduplicator.reserve_rows(run)) is None:
+            return [self._execute_deduplicated(*arguments) for arguments in run.as_requests()]
+        keys = map(commands.entry_key, prefixes, numbers)
+        revisions = state.put_each([[key, value] for key, (_, value) in zip(keys, run.pairs, strict=True)])
+        tapes.store_last_numbers(state, dict(zip(prefixes, numbers, strict=True)))
+        state.set_rows(zip(row_keys, rows.pack_appended(run.fingerprints, revisions, numbers), strict=True))
+        results = zip(run.requests, revisions, numbers, strict=True)
+        return [[request, DONE, revision, 1, number, False] for request, revision, number in results]
+
     def _execute_deduplicated(self, request: int, command: object, raw_dedup_key: object) -> Result:
         """Execute a command unless its result is already stored. Refusals and deduplication errors are not stored."""
         dedup_key = parse_dedup_key(raw_dedup_key)
@@ -265,6 +279,10 @@ class StateMachine:
                 transaction = self._new_transaction()
                 total = transaction.increment(key, delta, minimum, maximum)
                 return transaction.commit(), total
+            case [commands.APPEND, prefix, value, ttl_ms]:
+                transaction = self._new_transaction()
+                number = transaction.append(prefix, value, ttl_ms)
+                return transaction.commit(), number
             case [commands.DELETE_RANGE, start, end, limit]:
                 return self._delete_range(start, end, limit)
             case [commands.LEASE_GRANT, lease, ttl_ms]:

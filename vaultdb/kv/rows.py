@@ -12,6 +12,7 @@ Numbers are unsigned, big-endian and 8 bytes long, so keys sort by them. The fir
     0x02 "k" idempotency key               fingerprint (16 bytes), deadline, answer
     0x02 "l" lease                         TTL in ms, deadline, member rows, bytes of their keys, bytes of their values
     0x02 "m" lease key                     the size of the value. The key is a member only if its value names the lease
+    0x02 "n" prefix                        the last number of a tape (kv/tapes.py)
     0x02 "s" session                       TTL in ms, last use, lowest unacknowledged sequence number
     0x02 "t" revision                      how far log time is behind the wall clock, in ms (signed), and the earliest
                                            recorded time, for the revisions from this one on (kv/recorded_time.py)
@@ -140,6 +141,11 @@ def member(lease_name: int, key: bytes) -> bytes:
 MEMBER_KEY_AT = len(member(0, b""))
 
 
+def tape(prefix: bytes) -> bytes:
+    """Return the storage key of the last number of the tape `prefix`."""
+    return b"\x02n" + prefix
+
+
 def time_from(revision: int) -> bytes:
     """Return the storage key of the wall-clock offset (a TimeRow) that applies from `revision` on."""
     return b"\x02t" + number(revision)
@@ -244,11 +250,18 @@ def pack_answer(fingerprint: bytes, result: list[Any], deadline_ms: int | None =
 _DONE_PREFIX = b"l" + (4).to_bytes(4, "big") + b"i" + bytes(NUMBER_BYTES) + b"i"
 _ONE_KEY_SUFFIX = b"i" + number(1) + b"n"
 _ONE_KEY = Struct(f">{FINGERPRINT_BYTES}s{len(_DONE_PREFIX)}sQ{len(_ONE_KEY_SUFFIX)}s")
+_APPENDED_INFIX = b"i" + number(1) + b"i"
+_APPENDED = Struct(f">{FINGERPRINT_BYTES}s{len(_DONE_PREFIX)}sQ{len(_APPENDED_INFIX)}sQ")
 
 
 def pack_done(fingerprints: Iterable[bytes], revisions: Iterable[int]) -> Iterator[bytes]:
     """Encode [DONE, revision, 1, None], the result of almost every write, as `pack_answer` does but faster."""
     return map(_ONE_KEY.pack, fingerprints, repeat(_DONE_PREFIX), revisions, repeat(_ONE_KEY_SUFFIX))
+
+
+def pack_appended(fingerprints: Iterable[bytes], revisions: Iterable[int], numbers: Iterable[int]) -> Iterator[bytes]:
+    """Encode [DONE, revision, 1, number], the result of an append, as `pack_answer` does but faster."""
+    return map(_APPENDED.pack, fingerprints, repeat(_DONE_PREFIX), revisions, repeat(_APPENDED_INFIX), numbers)
 
 
 def parse_answer(value: bytes, *, has_deadline: bool) -> tuple[bytes, int, list[Any]]:

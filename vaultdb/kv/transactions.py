@@ -1,4 +1,4 @@
-"""Executes commands that read before they write: transactions, increments, and puts with a TTL or lease."""
+"""Executes commands that read before they write: transactions, increments, appends, and puts with a TTL or lease."""
 
 from __future__ import annotations
 
@@ -8,8 +8,10 @@ from typing import Any
 
 from vaultdb import decimals, limits
 from vaultdb.errors import shown
+from vaultdb.kv import tapes
 from vaultdb.kv.budget import EntryBudget
 from vaultdb.kv.commands import (
+    APPEND,
     DELETE,
     EQUAL,
     EXISTS,
@@ -19,12 +21,14 @@ from vaultdb.kv.commands import (
     INTEGER_MAX,
     INTEGER_MIN,
     KIND_FIELD,
+    LAST,
     LESS,
     NOT_EQUAL,
     NUMBER,
     PUT,
     REVISION,
     STATE,
+    entry_key,
 )
 from vaultdb.kv.failures import ANSWER_TOO_LARGE, NOT_A_NUMBER, OUT_OF_RANGE, TOO_MUCH_AT_ONCE, CommandFailed
 from vaultdb.kv.leases import LeaseTable
@@ -53,6 +57,8 @@ class PendingTransaction:
         self._changes: dict[bytes, Versioned | None] = {}
         self._leases_seen: set[int] = set()
         self._has_renewals = False
+        self._appended: dict[bytes, int] = {}
+        """The last number of each tape that was appended to."""
 
     def commit(self) -> int:
         """Apply the changes, if there are any, as the next revision, and return the number of changed keys.
@@ -64,6 +70,8 @@ class PendingTransaction:
             self._leases.rebind(changes)
             if self._has_renewals:
                 changes = self._without_renewals()
+            if self._appended:
+                tapes.store_last_numbers(self._state, self._appended)
         if changes:
             self._state.commit_revision(changes)
         return len(changes)
@@ -131,6 +139,26 @@ class PendingTransaction:
             self._changes[key] = self._seen[key] = (value, revision)
         return total
 
+    def append(self, prefix: bytes, value: bytes, ttl_ms: int) -> int:
+        """Store `value` as the next entry of the tape, and return its number."""
+        number = self.last_number(prefix) + 1
+        if number > limits.TAPE_NUMBER_MAX:
+            message = f"the tape {shown(prefix)} has reached the highest number, {limits.TAPE_NUMBER_MAX}"
+            raise CommandFailed(OUT_OF_RANGE, message, key=prefix)
+        self.put(entry_key(prefix, number), value, ttl_ms)
+        self._appended[prefix] = number
+        return number
+
+    def last_number(self, prefix: bytes) -> int:
+        """Return the number after which the tape continues."""
+        number = self._appended.get(prefix) or tapes.counter(self._state, prefix)
+        while True:
+            number = tapes.last_number(self._state, prefix, number, self._charge)
+            if not self._changes or self._changes.get(entry_key(prefix, number + 1)) is None:
+                return number
+            self._charge(tapes.SEEK_BYTES)
+            number += 1  # an earlier operation of this transaction has put that key
+
     def all_hold(self, compares: Sequence[RawArray]) -> bool:
         """Return whether all comparisons hold. Reading their keys in chunks saves a third of the time."""
         for first in range(0, len(compares), READ_KEYS):
@@ -171,6 +199,10 @@ class PendingTransaction:
             return self.get_revision(*operands)
         if kind == EXPIRE:
             return self.expire(*operands)
+        if kind == APPEND:
+            return self.append(*operands)
+        if kind == LAST:
+            return self.last_number(*operands)
         return self.increment(*operands)
 
     def _without_renewals(self) -> dict[bytes, Versioned | None]:

@@ -13,6 +13,7 @@ from typing import Any, TypeGuard
 from vaultdb import decimals
 from vaultdb.kv import commands
 from vaultdb.kv.commands import (
+    APPEND,
     DELETE,
     EQUAL,
     EXISTS,
@@ -24,6 +25,7 @@ from vaultdb.kv.commands import (
     INTEGER_MAX,
     INTEGER_MIN,
     KIND_FIELD,
+    LAST,
     NUMBER,
     OP_KEY_FIELD,
     PUT,
@@ -122,9 +124,12 @@ def _is_transaction(command: RawArray) -> bool:
 def _version_needed(transaction: RawArray) -> int:
     _, compares, then, otherwise = transaction
     targets = {target for _, target, _, _ in compares}
+    kinds = {op[KIND_FIELD] for op in chain(then, otherwise)}
+    if APPEND in kinds or LAST in kinds:
+        return COMMANDS_WITH_NUMBERS
     if NUMBER in targets:
         return COMMANDS_WITH_NUMBERS
-    if STATE in targets or any(op[KIND_FIELD] == EXPIRE for op in chain(then, otherwise)):
+    if STATE in targets or EXPIRE in kinds:
         return COMMANDS_WITH_AUTHORS
     return FIRST.commands
 
@@ -134,6 +139,13 @@ def _is_increment(command: RawArray) -> bool:
         return False
     _, key, delta, minimum, maximum = command
     return _is_key(key) and _is_integer(delta, INTEGER_MIN) and _is_bound(minimum) and _is_bound(maximum)
+
+
+def _is_append(command: RawArray) -> bool:
+    if len(command) != 4:
+        return False
+    _, prefix, value, ttl_ms = command
+    return _is_key(prefix) and type(value) is bytes and _is_integer(ttl_ms, 0, TTL_MS_CEILING)
 
 
 def _is_delete_range(command: RawArray) -> bool:
@@ -176,6 +188,7 @@ _VALIDATORS: dict[int, Callable[[RawArray], bool]] = {
     commands.DELETE: _is_delete,
     commands.TXN: _is_transaction,
     commands.INCREMENT: _is_increment,
+    commands.APPEND: _is_append,
     commands.DELETE_RANGE: _is_delete_range,
     commands.LEASE_GRANT: _is_lease_grant,
     commands.LEASE_KEEP: _is_lease,
@@ -184,7 +197,7 @@ _VALIDATORS: dict[int, Callable[[RawArray], bool]] = {
     commands.SESSION_KEEP: _is_session,
     commands.SESSION_CLOSE: _is_session,
 }
-_MIN_VERSIONS: dict[int, int] = {}
+_MIN_VERSIONS: dict[int, int] = {APPEND: COMMANDS_WITH_NUMBERS}
 """The first command version of each kind that was added later.
 
 Replicas that run an older program refuse such a command, so newer ones must refuse it too until its version is active.
@@ -204,10 +217,12 @@ def _is_op(op: object) -> bool:
         return type(operand) is bytes and (len(op) == 3 or _is_ttl_and_lease(op[3:]))
     if kind == EXPIRE:
         return len(op) == 3 and _is_integer(operand, 0, TTL_MS_CEILING)
+    if kind == APPEND:
+        return _is_append(op)
     return kind == INCREMENT and _is_increment(op)
 
 
-_KEY_ONLY_OPS = (DELETE, GET, GET_REVISION)
+_KEY_ONLY_OPS = (DELETE, GET, GET_REVISION, LAST)
 
 
 def _is_compare(compare: object) -> bool:

@@ -39,7 +39,14 @@ T = TypeVar("T")
 
 _TICK_S = 0.05
 _REFUSAL = "the test has made this node unavailable"
-_KEY_WRITE_KINDS = (commands.PUT, commands.DELETE, commands.TXN, commands.INCREMENT, commands.DELETE_RANGE)
+_KEY_WRITE_KINDS = (
+    commands.PUT,
+    commands.DELETE,
+    commands.TXN,
+    commands.INCREMENT,
+    commands.APPEND,
+    commands.DELETE_RANGE,
+)
 _numbers = count(1)
 
 

@@ -1,7 +1,8 @@
 """The rights of a token: to keys by prefix, and to cluster operations by name. This module does no I/O.
 
-The right to write allows putting a value without learning anything about the key. Operations that reveal something
-about a key, even only that it existed, also need the right to read it: deleting, incrementing and comparing.
+The right to write allows putting a value without learning anything about the key, and appending to a tape, which
+reveals only the new entry's number. Operations that reveal something about a key, even only that it existed, also need
+the right to read it: deleting, incrementing and comparing.
 """
 
 from __future__ import annotations
@@ -116,6 +117,8 @@ class Rights(NamedTuple):
                     self._check_read_write(key)
             case [commands.INCREMENT, key, *_]:
                 self._check_read_write(key)
+            case [commands.APPEND, prefix, *_]:
+                self.check_write(prefix)
             case [commands.DELETE_RANGE, start, end, _]:
                 self.check_range(start, end, writes=True)
             case [kind, *_] if kind in _KEYLESS_COMMANDS:
@@ -126,9 +129,9 @@ class Rights(NamedTuple):
 
     def _check_operation(self, operation: commands.Op) -> None:
         kind, key = operation[:2]
-        if kind in (commands.GET, commands.GET_REVISION):
+        if kind in (commands.GET, commands.GET_REVISION, commands.LAST):
             self.check_read(key)
-        elif kind == commands.PUT:
+        elif kind in (commands.PUT, commands.APPEND):
             self.check_write(key)
         else:
             self._check_read_write(key)

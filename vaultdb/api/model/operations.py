@@ -4,6 +4,8 @@
     {"delete": k}
     {"get": k}
     {"increment": k, "by": 1, "min": n, "max": n}
+    {"append": prefix, "value": v | "value_base64": b, "ttl_ms": n}
+    {"last": prefix}                                                        only in a transaction
 
 A conditional write becomes a transaction, so that the state machine checks the condition and writes in one step.
 """
@@ -28,6 +30,8 @@ _FIELDS_BY_VERB = {
     "delete": frozenset(("delete",)),
     "get": frozenset(("get",)),
     "increment": frozenset(("increment", "by", "min", "max")),
+    "append": frozenset(("append", "value", "value_base64", "ttl_ms")),
+    "last": frozenset(("last",)),
 }
 
 
@@ -36,26 +40,30 @@ def parse_operation(fields: dict[str, Any]) -> Op:
     verbs = [verb for verb in _FIELDS_BY_VERB if verb in fields]
     if len(verbs) != 1:
         given = f"{' and '.join(verbs)} are given" if verbs else "none is given"
-        raise BadRequest(f"an operation has exactly one of put, delete, get and increment; {given}")
+        raise BadRequest(f"an operation has exactly one of put, delete, get, increment, append and last; {given}")
     verb = verbs[0]
     for name in fields:
         if name not in _FIELDS_BY_VERB[verb]:
             raise BadRequest(f'the field "{name}" does not belong to {verb}')
     key = fields[verb]
+    if "ttl_ms" in fields and fields["ttl_ms"] < 1:  # in the format of commands, 0 means none
+        raise BadRequest(f"ttl_ms is {fields['ttl_ms']}; it must be at least 1")
     if verb == "put":
-        if "ttl_ms" in fields and fields["ttl_ms"] < 1:  # in the format of commands, 0 means none
-            raise BadRequest(f"ttl_ms is {fields['ttl_ms']}; it must be at least 1")
         if "ttl_ms" in fields and "lease" in fields:
             raise BadRequest("ttl_ms and lease exclude each other; a key has one of them at most")
         lease = parse_lease(fields["lease"]) if "lease" in fields else 0
         return commands.op_put(key, value_of(fields), ttl_ms=fields.get("ttl_ms", 0), lease=lease)
     if verb == "increment":
         return commands.op_increment(key, fields.get("by", 1), fields.get("min"), fields.get("max"))
+    if verb == "append":
+        return commands.append(key, value_of(fields), ttl_ms=fields.get("ttl_ms", 0))
+    if verb == "last":
+        return commands.op_last(key)
     return commands.op_delete(key) if verb == "delete" else commands.op_get(key)
 
 
 def as_command(operation: Op) -> Command:
-    """Convert a put, delete or increment operation to a standalone command."""
+    """Convert a put, delete, increment or append operation to a standalone command."""
     match operation:
         case [commands.PUT, key, value]:
             return commands.PUT, [key, value]
@@ -63,7 +71,7 @@ def as_command(operation: Op) -> Command:
             return commands.PUT, [key, value], ttl_ms, lease
         case [commands.DELETE, key]:
             return commands.DELETE, [key]
-    assert isinstance(operation, commands.Increment), "other operations exist only in transactions"
+    assert isinstance(operation, commands.Increment | commands.Append), "other operations exist only in transactions"
     return operation
 
 

@@ -27,6 +27,7 @@ KEY = click.argument("key", shell_complete=completion.complete_keys)
 PREFIX = click.argument("prefix", required=False, shell_complete=completion.complete_keys)
 AS_JSON = click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
 AS_HEX = click.option("--hex", "as_hex", is_flag=True, help="Show values in hexadecimal.")
+IS_HEX = click.option("--hex", "is_hex", is_flag=True, help="The value is given in hexadecimal.")
 STALE = click.option("--stale", is_flag=True, help="Read whatever the node has, even without a leader.")
 
 
@@ -72,7 +73,7 @@ def get(
     metavar="N",
     help="Write only if the key has revision N; 0: only if it does not exist.",
 )
-@click.option("--hex", "is_hex", is_flag=True, help="The value is given in hexadecimal.")
+@IS_HEX
 @AS_JSON
 def put(
     client: Client[bytes],
@@ -87,13 +88,16 @@ def put(
 
     Exit status 3 if the key does not have the revision of --if-revision, 4 if the outcome is unknown.
     """
+    revision = client.put(key, read_value(value, is_hex=is_hex), ttl_s=ttl, if_revision=if_revision)
+    _print_number(key, revision=revision, as_json=as_json)
+
+
+def read_value(value: str | None, *, is_hex: bool) -> bytes:
+    """Return the bytes of the argument VALUE, or of standard input if it is missing."""
     if value is None and is_interactive():
         click.echo("Type the value, then press Ctrl-D on a new line.", err=True)
     given = sys.stdin.buffer.read() if value is None else value.encode(errors="surrogateescape")
-    if is_hex:
-        given = output.from_hex(given)
-    revision = client.put(key, given, ttl_s=ttl, if_revision=if_revision)
-    _print_number(key, revision=revision, as_json=as_json)
+    return output.from_hex(given) if is_hex else given
 
 
 @click.command(cls=DataCommand)

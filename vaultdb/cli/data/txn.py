@@ -36,6 +36,8 @@ def txn(client: Client[bytes], lines: tuple[str, ...], as_json: bool) -> None:
       del KEY
       get KEY
       incr KEY [N]                [--min N] [--max N]
+      append PREFIX VALUE         [--ttl SECONDS] [--hex]
+      last PREFIX                 the last number of a tape
       else                        the lines after this run if an `if` does not hold
 
     The JSON of POST /txn is accepted too. The command prints a line for each operation that was executed: the key, and

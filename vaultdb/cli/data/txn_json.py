@@ -11,7 +11,8 @@ import click
 
 from vaultdb.cli import output
 from vaultdb.cli.data.txn_text import ParsedTxn
-from vaultdb.client._core.requests import Comparison, Delete, Get, Increment, Operation, Put
+from vaultdb.client._core.requests import Append, Comparison, Delete, Get, Increment, Last, Operation, Put
+from vaultdb.client._core.tapes import entry_key
 from vaultdb.client.values import Entry, Outcome
 from vaultdb.errors import BadRequest, TooLarge
 from vaultdb.kv import commands
@@ -53,6 +54,10 @@ def _operation(operation: Any) -> Operation:
             return Put(key.decode(), value, ttl_ms or None, f"{lease:x}" if lease else None)
         case [commands.INCREMENT, key, by, minimum, maximum]:
             return Increment(key.decode(), by, minimum, maximum)
+        case [commands.APPEND, prefix, value, ttl_ms]:
+            return Append(prefix.decode(), value, ttl_ms or None)
+        case [commands.LAST, prefix]:
+            return Last(prefix.decode())
         case [commands.DELETE, key]:
             return Delete(key.decode())
         case [commands.GET, key]:
@@ -74,4 +79,8 @@ def _result(action: Operation, result: Any, revision: int) -> Fields:
         return {"key": action.key, "deleted": int(result)}
     if isinstance(action, Increment):
         return {"key": action.key, "value": result, "revision": revision}
+    if isinstance(action, Append):
+        return {"key": entry_key(action.key, result), "number": result, "revision": revision}
+    if isinstance(action, Last):
+        return {"key": action.key, "number": result}
     return {"key": action.key, "revision": result}

@@ -57,7 +57,7 @@ def parse(text: str) -> ParsedTxn:
             reason = error.format_message() if isinstance(error, click.ClickException) else error
             raise click.UsageError(f"line {number}, {line.strip()!r}: {reason}") from error
     if not (transaction.then or transaction.otherwise):
-        raise click.UsageError("a transaction needs at least one operation: put, del, get or incr")
+        raise click.UsageError("a transaction needs at least one operation: put, del, get, incr, append or last")
     return transaction
 
 
@@ -126,4 +126,20 @@ def _increment(key: str, by: int, low: int | None, high: int | None) -> Operatio
     return Key(key).increment(by, min=low, max=high)
 
 
-_ACTIONS = {"put": _put, "del": _delete, "get": _get, "incr": _increment}
+@click.command(cls=DataCommand, add_help_option=False)
+@click.argument("prefix")
+@click.argument("value")
+@click.option("--ttl", type=Duration())
+@click.option("--hex", "is_hex", is_flag=True)
+def _append(prefix: str, value: str, ttl: float | None, is_hex: bool) -> Operation:
+    given = _bytes(value)
+    return Key(prefix).append(output.from_hex(given) if is_hex else given, ttl_s=ttl)
+
+
+@click.command(cls=DataCommand, add_help_option=False)
+@click.argument("prefix")
+def _last(prefix: str) -> Operation:
+    return Key(prefix).last_number()
+
+
+_ACTIONS = {"put": _put, "del": _delete, "get": _get, "incr": _increment, "append": _append, "last": _last}

@@ -19,7 +19,17 @@ from typing import Any, Generic, Protocol, TypeVar
 from vaultdb import limits
 from vaultdb.client._core.executor import RequestExecutor
 from vaultdb.client._core.nodes import NodeSelector
-from vaultdb.client._core.requests import LINEARIZABLE, STALE, Batch, GetMany, NodeReply, Put, PutMany, SingleRequest
+from vaultdb.client._core.requests import (
+    LINEARIZABLE,
+    STALE,
+    Append,
+    Batch,
+    GetMany,
+    NodeReply,
+    Put,
+    PutMany,
+    SingleRequest,
+)
 from vaultdb.client._core.steps import Steps
 from vaultdb.errors import Forbidden
 
@@ -40,6 +50,7 @@ _READ_BYTES = _BYTES_MAX // limits.BATCH_OPERATIONS_MAX + 1
 the limit on operations.
 """
 PUTS, WRITES, READS, STALE_READS, ENTRIES = "puts", "writes", "reads", "stale reads", "entries"
+APPENDS = "appends"
 
 
 class QueuedCall(Protocol):
@@ -86,7 +97,7 @@ class BatchQueue(Generic[C]):
             if not call.is_abandoned:
                 calls.append(call)
                 request = call.request
-                if type(request) is Put:
+                if type(request) is Put or type(request) is Append:
                     room_bytes -= len(request.value)
                 elif type(request) is GetMany:
                     room_bytes -= len(request.keys) * _READ_BYTES
@@ -111,6 +122,8 @@ def kind_of(request: SingleRequest, nodes: NodeSelector) -> str | None:
         if len(value) >= _BYTES_MAX // 16:
             return None
         return PUTS if ttl_ms is None and lease is None and if_revision is None else WRITES
+    if type(request) is Append:  # in batches of their own, because an earlier release refuses a batch that has one
+        return APPENDS if len(request.value) < _BYTES_MAX // 16 else None
     if type(request) is GetMany:
         if request.level == LINEARIZABLE:
             return ENTRIES if request.with_revisions else READS

@@ -5,6 +5,7 @@ executor.py                sends a request with retries; nodes.py and ports.py c
 sessions.py                the ids that make a retried write happen only once
 requests.py, steps.py      the requests and replies, and the interface to the transport
 ranges.py                  scans and watches
+tapes.py                   reads a tape with a scan, and then with a watch
 freshness.py               the proofs from which a mirror knows its age
 history.py, retention.py   reads of earlier revisions, and the rules for keeping them
 decoder.py, callbacks.py   calls into the program's codec and callbacks

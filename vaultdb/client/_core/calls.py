@@ -12,6 +12,7 @@ from vaultdb.client._core.decoder import ValueDecoder, combined_error, separate_
 from vaultdb.client._core.executor import RequestExecutor
 from vaultdb.client._core.ranges import Paginator, ResumingWatcher, read_range
 from vaultdb.client._core.requests import (
+    Append,
     Comparison,
     DeleteRange,
     Get,
@@ -19,6 +20,7 @@ from vaultdb.client._core.requests import (
     Increment,
     KeyRange,
     KeyState,
+    Last,
     NodeReply,
     Operation,
     Put,
@@ -36,6 +38,7 @@ from vaultdb.client._core.requests import (
     integer_of,
     key_of,
     keys_of,
+    prefix_of,
     read_of,
     seconds_of,
     value_of,
@@ -135,6 +138,9 @@ class ClientCalls(Generic[V]):
             )
         return increment_of(key, by, min, max)
 
+    def append(self, prefix: str, value: V, ttl_s: float | None) -> Append:
+        return Append(prefix_of(prefix), self.encode(value), ttl_ms_of(ttl_s))
+
     # Calls that are never batched.
 
     def read(self, request: ReadRequest) -> Steps[NodeReply]:
@@ -159,6 +165,14 @@ class ClientCalls(Generic[V]):
             deleted += int(count)
             if not is_more:
                 return deleted
+
+    def last_number(self, prefix: str) -> Steps[tuple[int, int]]:
+        """Return the last number of a tape, and the revision at which it was read."""
+        answer = yield from self.executor.read(Txn((), [Last(prefix_of(prefix))]), self.timeout_s)
+        assert isinstance(answer.result, TxnReply)
+        (number,) = answer.result.results
+        assert isinstance(number, int)
+        return number, answer.revision
 
     def txn(
         self,
@@ -198,11 +212,15 @@ class ClientCalls(Generic[V]):
 
     def _operations(self, given: Iterable[Operation] | Operation) -> list[Operation]:
         """Return the operations as a list, with their values encoded. Raises BadRequest."""
-        listed = list(given) if isinstance(given, Iterable) and not isinstance(given, Operation) else [given]
-        return [self._operation(one) for one in listed]
+        return [self._operation(one) for one in self.listed(given)]
+
+    @staticmethod
+    def listed(given: Iterable[Operation] | Operation) -> list[Operation]:
+        """Return one operation, or several, as a list."""
+        return list(given) if isinstance(given, Iterable) and not isinstance(given, Operation) else [given]
 
     def _operation(self, given: Any) -> Operation:
-        if isinstance(given, Put):
+        if isinstance(given, Put | Append):
             return given._replace(value=self._for_key(given.key).encode(given.value))
         if isinstance(given, Increment):
             return self._for_key(given.key).increment(*given)

@@ -32,6 +32,7 @@ from vaultdb.client._core.requests import (
     Request,
     RevokeLease,
     ScanPage,
+    Txn,
     WriteId,
     WriteRequest,
 )
@@ -110,7 +111,7 @@ class RequestExecutor:
             return LINEARIZABLE
         return ReadLevel(read, self.revision if read == "session" else 0)
 
-    def read(self, request: ReadRequest | KeepLease | RevokeLease, timeout_s: float) -> Steps[NodeReply]:
+    def read(self, request: ReadRequest | KeepLease | RevokeLease | Txn, timeout_s: float) -> Steps[NodeReply]:
         """Execute a read, or a write that is safe to repeat. On timeout, raises the last error that a node returned, or
         else Unavailable.
         """

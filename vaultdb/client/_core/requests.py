@@ -148,6 +148,20 @@ class Increment(NamedTuple):
     max: int | None = None
 
 
+class Append(NamedTuple):
+    key: str
+    """The prefix of the tape."""
+    value: bytes
+    """The encoded value, or the program's own object, as in Put."""
+    ttl_ms: int | None = None
+
+
+class Last(NamedTuple):
+    """Reads the last number of the tape whose prefix is `key`. It exists only as an operation of a transaction."""
+
+    key: str
+
+
 class DeleteRange(NamedTuple):
     range: KeyRange
     limit: int = limits.COMMAND_OPERATIONS_MAX
@@ -170,7 +184,8 @@ class Comparison(NamedTuple):
         raise BadRequest("a comparison is made by the server: give txn each one by itself, not joined by `and` or `or`")
 
 
-Operation = Put | Delete | Increment | Get
+SingleWrite = Put | Delete | Increment | Append
+Operation = SingleWrite | Get | Last
 
 
 class Txn(NamedTuple):
@@ -218,10 +233,8 @@ class OpenSession(NamedTuple):
 
 
 ReadRequest = Get | GetMany | ScanPage | WatchRequest | ListMembers | HistoryRequest
-WriteRequest = (
-    Put | Delete | Increment | DeleteRange | Txn | PutMany | Batch | GrantLease | KeepLease | RevokeLease | OpenSession
-)
-SingleRequest = Put | Delete | Increment | GetMany
+WriteRequest = SingleWrite | DeleteRange | Txn | PutMany | Batch | GrantLease | KeepLease | RevokeLease | OpenSession
+SingleRequest = SingleWrite | GetMany
 """The requests that can be batched automatically."""
 Request = ReadRequest | WriteRequest
 
@@ -264,8 +277,8 @@ class TxnReply(NamedTuple):
 
 
 Result = KeyState | int | bool
-"""The result of one operation: a KeyState for a get, the revision for a put, the sum for an increment, and for a delete
-whether the key existed.
+"""The result of one operation: a KeyState for a get, the revision for a put, the sum for an increment, the number for
+an append or a Last, and for a delete whether the key existed.
 """
 
 
@@ -290,7 +303,7 @@ class NodeReply(NamedTuple):
     GetMany                  for each key, its value or None; with revisions, its KeyState
     ScanPage                 PageRows
     HistoryRequest           the JSON document
-    Put, Delete, Increment   Result
+    SingleWrite              Result
     Txn, PutMany             TxnReply
     Batch                    for each operation, a Result or an error
     DeleteRange              the number of deleted keys, and whether more remain
@@ -338,6 +351,16 @@ def key_of(key: object) -> str:
         except UnicodeEncodeError as error:
             raise BadRequest(f"the key {key[:60]!a} has no UTF-8") from error
     return key
+
+
+def prefix_of(prefix: object) -> str:
+    """Validate and return the prefix of a tape. Raises BadRequest or TooLarge."""
+    if not isinstance(prefix, str) or not prefix:
+        raise BadRequest(f"the prefix of a tape is a str that is not empty, not {prefix!r:.60}")
+    if len(prefix.encode(errors="replace")) > limits.TAPE_PREFIX_BYTES_MAX:
+        limit = f"{limits.TAPE_PREFIX_BYTES_MAX} bytes, which leaves no room for the number"
+        raise TooLarge(f"the prefix {shown(prefix)} is longer than {limit}")
+    return key_of(prefix)
 
 
 def keys_of(keys: Iterable[object]) -> list[str]:

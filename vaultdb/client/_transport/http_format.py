@@ -15,6 +15,7 @@ from urllib.parse import quote, urlencode
 
 from vaultdb import limits
 from vaultdb.client._core.requests import (
+    Append,
     Batch,
     Bounded,
     Comparison,
@@ -24,10 +25,10 @@ from vaultdb.client._core.requests import (
     GetMany,
     GrantLease,
     HistoryRequest,
-    Increment,
     KeepLease,
     KeyRange,
     KeyState,
+    Last,
     ListMembers,
     MemberAddress,
     MemberList,
@@ -44,6 +45,7 @@ from vaultdb.client._core.requests import (
     Result,
     RevokeLease,
     ScanPage,
+    SingleWrite,
     Txn,
     TxnReply,
     WatchRequest,
@@ -101,7 +103,7 @@ def _wire_form(request: Request) -> Request:
         return Batch([*map(Get, request.keys[: limits.BATCH_OPERATIONS_MAX])])
     if isinstance(request, PutMany):
         return request.txn()
-    return Batch([request]) if isinstance(request, Put | Delete | Increment) else request
+    return Batch([request]) if isinstance(request, SingleWrite) else request
 
 
 _BATCH_LEVELS = ("linearizable", "session")
@@ -175,7 +177,7 @@ def _operation(one: Operation) -> Document:
         return {"get": one.key}
     fields = _present(one._asdict())
     document = {type(one).__name__.lower(): fields.pop("key")}
-    if isinstance(one, Put):
+    if isinstance(one, Put | Append):
         document["value_base64"] = b64encode(fields.pop("value")).decode()
     return document | fields
 
@@ -216,7 +218,7 @@ def decode_response(request: Request, response: RawResponse, host: str = "this a
     except VaultError as error:
         if str(error) == _NO_ROUTE:
             error.args = (f"the node at {host} runs an earlier release, which does not know this request",)
-        elif isinstance(request, Put | Delete | Increment):
+        elif isinstance(request, SingleWrite):
             strip_batch_position(error)
         raise
     except _MALFORMED:
@@ -275,7 +277,7 @@ def _original_result(request: Request, result: Any) -> object:
         if not found:
             return _first(result)
         return found if request.with_revisions else [one.value for one in found]
-    return _first(result) if isinstance(request, Put | Delete | Increment) else result
+    return _first(result) if isinstance(request, SingleWrite) else result
 
 
 def _first(result: Sequence[Result | VaultError]) -> Result:
@@ -289,7 +291,8 @@ def _result(operation: Operation, document: Document) -> Result:
         return KeyState(_value(document), document["revision"])
     if isinstance(operation, Delete):
         return bool(document["deleted"])
-    number: int = document["revision" if isinstance(operation, Put) else "value"]
+    name = "revision" if isinstance(operation, Put) else "number" if isinstance(operation, Append | Last) else "value"
+    number: int = document[name]
     return number
 
 

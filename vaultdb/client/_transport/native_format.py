@@ -15,6 +15,7 @@ import hiredis
 
 from vaultdb.client._core.requests import (
     NATIVE_CURSOR,
+    Append,
     Batch,
     Bounded,
     Comparison,
@@ -27,6 +28,7 @@ from vaultdb.client._core.requests import (
     KeepLease,
     KeyRange,
     KeyState,
+    Last,
     NodeReply,
     OpenSession,
     Operation,
@@ -110,7 +112,11 @@ def _operation(one: Operation) -> Words:
         return "INCREMENT", one.key, *_options(BY=one.by, MIN=one.min, MAX=one.max)
     if type(one) is Delete:
         return "DELETE", one.key, *_options(IF=one.if_revision)
-    return "GET", one.key
+    if type(one) is Append:
+        return (
+            ("APPEND", one.key, one.value) if one.ttl_ms is None else ("APPEND", one.key, one.value, "TTL", one.ttl_ms)
+        )
+    return "LAST" if type(one) is Last else "GET", one.key
 
 
 def _options(**options: Any) -> Iterator[Any]:
@@ -162,6 +168,7 @@ _ENCODERS: dict[type, Callable[[Any], Words]] = {
     Put: _single_command,
     Delete: _single_command,
     Increment: _single_command,
+    Append: _single_command,
     DeleteRange: lambda request: (
         *("VAULT.DELETERANGE", *(_range(request.range) or ("PREFIX", ""))),
         *("LIMIT", request.limit),
@@ -249,6 +256,7 @@ _DECODERS: dict[type, Callable[[Any, Any], NodeReply]] = {
     Put: lambda _, revision: NodeReply(revision, revision),
     Delete: lambda _, reply: NodeReply(bool(reply[1]), reply[0]),
     Increment: lambda _, reply: NodeReply(reply[1], reply[0]),
+    Append: lambda _, reply: NodeReply(reply[1], reply[0]),
     DeleteRange: lambda _, reply: NodeReply((reply[1], bool(reply[2])), reply[0]),
     Txn: _txn_result,
     PutMany: lambda _, reply: NodeReply(TxnReply(True, reply[2:]), reply[0]),

@@ -129,6 +129,8 @@ def _document(position: int, item: BatchItem, outcome: BatchOutcome) -> dict[str
         document["deleted"] = outcome.keys
     elif kind == commands.INCREMENT:
         document["value"] = outcome.body
+    elif kind == commands.APPEND:
+        document |= transactions.appended(key, outcome.body, outcome.revision)
     if outcome.replayed:
         document["replayed"] = True
     return document

@@ -36,6 +36,8 @@ OPERATION_FIELDS: dict[str, json_body.FieldParser] = {
     "delete": json_body.utf8,
     "get": json_body.utf8,
     "increment": json_body.utf8,
+    "append": json_body.utf8,
+    "last": json_body.utf8,
     "value": json_body.utf8,
     "value_base64": json_body.base64,
     "ttl_ms": json_body.integer,
@@ -87,7 +89,16 @@ def _operation_result(operation: commands.Op, answer: Any, revision: int) -> dic
         return {"key": key, "deleted": answer}
     if kind == commands.INCREMENT:
         return {"key": key, "value": answer, "revision": revision}
+    if kind == commands.APPEND:
+        return appended(operation[commands.OP_KEY_FIELD], answer, revision)
+    if kind == commands.LAST:
+        return {"key": key, "number": answer}
     return {"key": key, "revision": revision}
+
+
+def appended(prefix: bytes, number: int, revision: int) -> dict[str, Any]:
+    """Return the result of an append as a JSON object."""
+    return {"key": commands.entry_key(prefix, number).decode(), "number": number, "revision": revision}
 
 
 def _parse_compare(members: Any) -> commands.Compare:

@@ -40,6 +40,7 @@ from vaultdb.kv import commands
 from vaultdb.kv.commands import Command
 
 DELETE_RANGE_PARAMETERS: Parameters = {**params.RANGE_PARAMETERS, "limit": None}
+APPEND_PARAMETERS: Parameters = {"prefix": None, "ttl_ms": None}
 
 
 class HttpWritePlan(NamedTuple):
@@ -221,6 +222,28 @@ def plan_increment(key: bytes, query: bytes, headers: Headers) -> HttpWritePlan:
         _increment_response,
         parse_idempotency(headers),
         checked_key(key),
+    )
+
+
+def plan_append(_: bytes, query: bytes, headers: Headers) -> HttpWritePlan:
+    """Parse the URL and headers of POST /append."""
+    given = _write_query(query, headers, APPEND_PARAMETERS)
+    if "prefix" not in given:
+        raise BadRequest("the parameter prefix is missing; it names the tape, as in prefix=trades/")
+    prefix = params.parse_key("prefix", given["prefix"], may_be_empty=True)
+    commands.check_tape_prefix(prefix)
+    ttl_ms = params.optional_number(given, "ttl_ms", 1, limits.TTL_MS_MAX, default=0)
+
+    def answer(_command: Command, result: WriteResult) -> HttpResponse:
+        document = transactions.appended(prefix, result.body, result.revision)
+        return responses.write_document(document, result, headers=[(b"etag", b'"%d"' % result.revision)])
+
+    return HttpWritePlan(
+        RequestKind.POST,
+        limits.VALUE_BYTES_MAX,
+        lambda _key, body: commands.append(prefix, body, ttl_ms=ttl_ms),
+        answer,
+        parse_idempotency(headers),
     )
 
 

@@ -47,13 +47,14 @@ _PARAMETERS: dict[str, tuple[Schema, str]] = {
     ),
     "at_revision": (COUNT, "the state at this revision, instead of the current one"),
     "age_ms": (bodies.TTL_MS, "keep changes for this long, at least a minute"),
+    "/append?prefix": (bodies.TAPE, "the tape; the key is this prefix and the next number in 20 digits"),
     "/retention?count": (_POSITIVE, "keep this many changes of each key"),
     "/history?limit": (_ROWS, "the maximum number of changes"),
     "/diff?limit": (_ROWS, "the maximum number of keys"),
     "/watch?from_revision": (_POSITIVE, "the revision to begin with"),
 }
 """The schema and the meaning of each parameter, by its name, or by path and name if they differ between routes."""
-_EXAMPLE_QUERIES = {"/history": "?key=price", "/diff": "?prefix=price&from_revision=4700"}
+_EXAMPLE_QUERIES = {"/append": "?prefix=trades/", "/history": "?key=price", "/diff": "?prefix=price&from_revision=4700"}
 _EXAMPLES = {"key": "price", "id": "10", "name": "desk"}
 _IN_PATH = {"key": "percent-encoded; slashes are kept", "id": "as the answer that made it says", "name": "its name"}
 _TOKENS = {

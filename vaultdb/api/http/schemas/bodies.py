@@ -35,6 +35,7 @@ from vaultdb.health.findings import SEVERITIES
 from vaultdb.versions import Versions
 
 KEY = TEXT | {"minLength": 1, "maxLength": limits.KEY_BYTES_MAX}
+TAPE = KEY | {"maxLength": limits.TAPE_PREFIX_BYTES_MAX}
 TTL_MS = between(1, limits.TTL_MS_MAX)
 LEASE = described("A lease, as `POST /lease` returns it.", TEXT | {"pattern": "^[0-9A-Fa-f]{1,16}$"})
 
@@ -83,8 +84,10 @@ _DECIMAL = described('An integer, or a decimal number in a string such as "100.2
 _RELATION = {"relation?": described("`=` by default.", enum("=", "!=", "<", ">"))}
 
 
-def _operations(extra: dict[str, Schema]) -> Schema:
-    """Return the schema of one operation on a key (model/operations.py), with `extra` as additional fields."""
+def _operations(extra: dict[str, Schema], *others: dict[str, Schema]) -> Schema:
+    """Return the schema of one operation (model/operations.py). Operations on a key have `extra` as additional fields,
+    and `others` are the fields of further operations.
+    """
     expiry = {"ttl_ms?": TTL_MS, "lease?": LEASE}
     operations = (
         {"put": KEY, "value": TEXT, **expiry},
@@ -93,7 +96,11 @@ def _operations(extra: dict[str, Schema]) -> Schema:
         {"delete": KEY},
         {"increment": KEY, **_BOUNDS},
     )
-    return one_of(*(closed(fields | extra) for fields in operations))
+    appends = (
+        {"append": TAPE, "value": TEXT, "ttl_ms?": TTL_MS},
+        {"append": TAPE, "value_base64": BASE64, "ttl_ms?": TTL_MS},
+    )
+    return one_of(*(closed(fields | extra) for fields in operations), *map(closed, (*appends, *others)))
 
 
 REQUESTS: dict[str, Schema] = {
@@ -107,7 +114,7 @@ REQUESTS: dict[str, Schema] = {
         closed({"key": KEY, "number": _DECIMAL, **_RELATION}),
         closed({"key": KEY, "exists": BOOLEAN, "relation?": enum("=")}),
     ),
-    "Operation": _operations({}),
+    "Operation": _operations({}, {"last": TAPE}),
     "Transaction": closed({
         "compare?": array(ref("Comparison")),
         "then?": described("Executed if all comparisons hold.", array(ref("Operation"))),
@@ -161,10 +168,12 @@ RESPONSES: dict[str, Schema] = {
     "Deleted": record({**_REVISION, "deleted": COUNT, "ack?": enum("committed")}),
     "RangeDeleted": record({**_REVISION, "deleted": COUNT, "more": BOOLEAN}),
     "Incremented": record({**_REVISION, "value": INTEGER}),
+    "Appended": record({"key": TEXT, "number": COUNT, **_REVISION}),
     "OperationResult": record({
         "key": TEXT,
         **_VALUE_OR_BASE64,
         "value?": described("Text or null for a get, the sum for an increment.", any_of(nullable(TEXT), INTEGER)),
+        "number?": described("The number of an appended entry, or the last number of a tape.", COUNT),
         **each("revision? deleted?", COUNT),
     }),
     "TransactionResult": record({**_REVISION, "succeeded": BOOLEAN, "results": array(ref("OperationResult"))}),
@@ -173,6 +182,7 @@ RESPONSES: dict[str, Schema] = {
         **_ERROR_DETAILS,
         **_VALUE_OR_BASE64,
         "value?": described("Text for a get, a number for an increment.", any_of(TEXT, INTEGER)),
+        "number?": described("The number of an appended entry.", COUNT),
         **each("revision? deleted?", COUNT),
         "replayed?": _TRUE,
         **each("code? detail?", TEXT),

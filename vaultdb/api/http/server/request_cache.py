@@ -27,9 +27,9 @@ _REQUEST_START = re.compile(rb"((?:GET|PUT|DELETE) /key/)" + _KEY + rb")")
 """Matches the start of a GET, PUT or DELETE of /key/<key>. It captures the method with the path prefix, and the key. A
 key that is too long or percent-encoded is matched only in part, so such a request is never found in the cache.
 """
-_POST_START = re.compile(rb"(POST /(?:key(?!/increment )|txn))(?:/" + _KEY + rb"?)(?=/increment ))?")
-"""Matches the start of a POST to /key, /txn or /key/<key>/increment. It captures the method and path prefix, and the
-key if there is one.
+_POST_START = re.compile(rb"(POST /(?:key(?!/increment )|txn|append))(?:/" + _KEY + rb"?)(?=/increment ))?")
+"""Matches the start of a POST to /key, /txn, /append or /key/<key>/increment. It captures the method and path
+prefix, and the key if there is one.
 """
 
 

@@ -151,12 +151,16 @@ _OPTIONS: Mapping[bytes, Options] = {
     b"DELETE": {IF: revision},
     b"GET": {IF: revision},
     b"INCREMENT": {b"BY": integer, b"MIN": integer, b"MAX": integer, IF: revision},
+    b"APPEND": {b"TTL": integer},
+    b"LAST": {},
 }
 _PLAIN_OPERATIONS: Mapping[bytes, Callable[..., Op]] = {
     b"PUT": commands.op_put,
     b"DELETE": commands.op_delete,
     b"GET": commands.op_get,
     b"INCREMENT": lambda key: commands.op_increment(key, 1),
+    b"APPEND": commands.append,
+    b"LAST": commands.op_last,
 }
 """The constructors of operations without options, by verb."""
 _FIELDS = {b"TTL": "ttl_ms", b"LEASE": "lease", b"BY": "by", b"MIN": "min", b"MAX": "max"}
@@ -174,13 +178,14 @@ def parse_operation(words: ArgumentReader) -> ConditionalOp:
 def parse_operands(verb: bytes, words: ArgumentReader) -> ConditionalOp:
     """Parse the key, value and options of an operation whose verb has been consumed. Raises BadRequest or TooLarge."""
     key = words.take("the key")
-    parts = [key, words.take("the value")] if verb == b"PUT" else [key]
+    has_value = verb in (b"PUT", b"APPEND")
+    parts = [key, words.take("the value")] if has_value else [key]
     found = words.options(_OPTIONS[verb])
     if not found:
         return _PLAIN_OPERATIONS[verb](*parts), None
     if_revision = found.pop(IF, None)
     fields = {_FIELDS[name]: value for name, value in found.items()}
-    if verb == b"PUT":
+    if has_value:
         fields["value"] = parts[1]
     return operations.parse_operation({verb.decode().lower(): key, **fields}), if_revision
 

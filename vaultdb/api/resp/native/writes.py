@@ -59,6 +59,7 @@ _SINGLE_REPLIES: dict[int, Callable[[WriteResult], Reply]] = {
     commands.PUT: _revision,
     commands.DELETE: lambda result: [result.revision, result.keys],
     commands.INCREMENT: lambda result: [result.revision, result.body],
+    commands.APPEND: lambda result: [result.revision, result.body],
 }
 
 
@@ -133,6 +134,7 @@ _ITEM_REPLIES: dict[int, Callable[[WriteResult], Reply]] = {
     commands.PUT: _revision,
     commands.DELETE: lambda result: result.keys,
     commands.INCREMENT: lambda result: result.body,
+    commands.APPEND: lambda result: result.body,
 }
 
 
@@ -190,6 +192,8 @@ COMMANDS = (
         plan=partial(_plan_single, b"DELETE")),
     _command("increment key [BY increment] [MIN minimum] [MAX maximum] [IF revision]", "Add to a number, within bounds",
         plan=partial(_plan_single, b"INCREMENT")),
+    _command("append prefix value [TTL milliseconds]", "Store a value as the next entry of a tape",
+        plan=partial(_plan_single, b"APPEND")),
     _command(f"deleterange ({RANGE_USAGE}) [LIMIT count]", "Delete the first keys of a range", plan=_plan_delete_range),
     _command("txn [IF comparison+] THEN operation+ [ELSE operation+]", "Compare, then do all of several operations",
         plan=_plan_txn),

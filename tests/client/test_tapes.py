@@ -1,0 +1,273 @@
+"""Appends and consumers, with both clients."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import uuid
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from tests.processes import PATIENCE_S
+from vaultdb import AsyncClient, Client, errors, limits
+from vaultdb.cli import cli
+from vaultdb.client import JSON, TEXT, ConsumerStatus, Key
+from vaultdb.client._core import ranges
+from vaultdb.testing import MemoryNode
+
+LONG_S = 3_600
+"""A time to live that no test reaches, unless it advances the clock."""
+
+
+def key(number: int, prefix: str = "t/") -> str:
+    return f"{prefix}{number:020}"
+
+
+def fill(client: Any, count: int) -> None:
+    client.txn(then=[Key("t/").append(b"1")] * count)
+
+
+def numbers(consumer: Any, count: int) -> list[int]:
+    found: list[int] = []
+    while len(found) < count:
+        entries = consumer.poll(count - len(found), wait_s=PATIENCE_S)
+        assert entries
+        found += [entry.number for entry in entries]
+    return found
+
+
+@pytest.fixture
+def memory() -> Iterator[MemoryNode]:
+    with MemoryNode(history_revisions=5) as node:
+        yield node
+
+
+@pytest.fixture
+def vault(memory: MemoryNode) -> Iterator[Client[bytes]]:
+    with Client(memory.address) as client:
+        yield client
+
+
+def test_a_tape_is_written_and_consumed_over_every_transport(client: Any) -> None:
+    tape = f"{uuid.uuid4().hex}/é/"  # the counters of a shared node outlast its keys
+    assert [client.last_number(tape), client.append(tape, b"\xff"), client.append(tape, b"", ttl_s=LONG_S)] == [0, 1, 2]
+    done = client.txn(then=[Key(tape, codec=JSON).append({"a": 1}), Key(tape).last_number()])
+    assert list(done.results) == [3, 3]
+    with client.batch() as batch:
+        fourth = batch.append(tape, b"4")
+    assert fourth.value == 4
+    with client.consume(tape, "risk", ttl_s=LONG_S) as consumer:
+        stored = [next(consumer) for _ in range(4)]
+        assert [entry.value for entry in stored] == [b"\xff", b"", b'{"a":1}', b"4"]
+        assert [entry[1:] for entry in stored] == list(client.scan(tape))
+        client.append(tape, b"5")
+        assert next(consumer)[:3] == (5, key(5, tape), b"5")
+        assert list(consumer.commit(then=Key("sum").increment(5)).results) == [5]
+    assert client.consumers(tape) == [ConsumerStatus(tape, "risk", 5, 5, None)]
+
+
+def test_only_committed_entries_are_skipped_by_the_next_process(any_client: Any) -> None:
+    fill(any_client, 5)
+    with any_client.consume("t/", "risk", ttl_s=LONG_S, owner="ann") as consumer:
+        assert numbers(consumer, 2) == [1, 2]
+        consumer.commit()
+        assert numbers(consumer, 1) == [3]
+        assert not consumer.commit(Key("open").exists, then=Key("sum").increment())
+        with pytest.raises(errors.OutOfRange, match=r"then\[0\]"):
+            consumer.commit(then=Key("sum").increment(max=0))
+        assert [(one.position, one.lag, one.owner) for one in any_client.consumers()] == [(2, 3, "ann")]
+        with pytest.raises(errors.Taken, match="ann"), any_client.consume("t/", "risk", wait_s=0):
+            pass
+    for name, wanted in (("risk", [3, 4, 5]), ("other", [1, 2, 3, 4, 5])):
+        with any_client.consume("t/", name, ttl_s=LONG_S) as consumer:
+            assert [entry.number for entry in consumer.poll(wait_s=0)] == wanted
+            assert consumer.poll(wait_s=0) == []
+
+
+def test_a_deposed_consumer_commits_nothing(memory: MemoryNode, vault: Client[bytes]) -> None:
+    """Planted bug: the commit does not compare the lock."""
+    fill(vault, 1)
+    with vault.consume("t/", "risk", ttl_s=LONG_S) as paused:
+        next(paused)
+        memory.advance(LONG_S)
+        with vault.consume("t/", "risk", ttl_s=LONG_S) as successor:
+            with pytest.raises(errors.Lost, match="no longer active"):
+                paused.commit(then=Key("sum").increment())
+            assert next(successor).number == 1
+            successor.commit(then=Key("sum").increment())
+    assert vault.get("sum") == b"1"
+
+
+@pytest.mark.parametrize("done", [True, False])
+def test_an_undecided_commit_has_its_effect_once(memory: MemoryNode, vault: Client[bytes], done: bool) -> None:
+    """Planted bug: the consumer continues after Undecided."""
+    fill(vault, 2)
+    with vault.consume("t/", "risk", ttl_s=LONG_S) as consumer:
+        next(consumer)
+        memory.lose_next_write(done=done)
+        with pytest.raises(errors.Undecided):
+            consumer.commit(then=Key("sum").increment())
+        for call in (consumer.poll, consumer.commit):
+            with pytest.raises(errors.Lost, match="not known"):
+                call()
+    with vault.consume("t/", "risk", ttl_s=LONG_S) as consumer:
+        consumer.commit(then=Key("sum").increment(len(consumer.poll())))
+    assert vault.get("sum") == b"2"
+
+
+def test_a_position_can_be_set_by_hand(vault: Client[bytes]) -> None:
+    fill(vault, 3)
+    with vault.consume("t/", "risk", ttl_s=LONG_S) as consumer:
+        vault.put("consumer/risk/t/", b"2\n")
+        with pytest.raises(errors.Lost, match="changed the position"):
+            consumer.commit()
+    with vault.consume("t/", "risk", ttl_s=LONG_S) as consumer:
+        assert numbers(consumer, 1) == [3]
+    for position, error in ((b"4", "beyond the last number"), (b"x", "not an entry's number")):
+        vault.put("consumer/risk/t/", position)
+        with pytest.raises(errors.Conflict, match=error), vault.consume("t/", "risk", wait_s=0) as consumer:
+            consumer.poll(wait_s=0)
+
+
+def test_deleted_entries_are_reported_once(any_client: Any) -> None:
+    """Planted bug: entries that are missing at the end of the tape are not reported."""
+    fill(any_client, 7)
+    any_client.txn(then=[Key(key(number)).delete() for number in (1, 2, 4, 7)])
+    seen: list[Any] = []
+    with any_client.consume("t/", "risk", ttl_s=LONG_S) as consumer:
+        for _ in range(6):
+            try:
+                seen.append([entry.number for entry in consumer.poll(wait_s=0)])
+            except errors.Gap as gap:
+                seen.append((gap.first, gap.last))
+        consumer.commit()
+    assert seen == [(1, 2), [3], (4, 4), [5, 6], (7, 7), []]
+    assert any_client.consumers()[0].lag == 0
+
+
+def test_an_unreadable_value_is_reported_once(vault: Client[bytes]) -> None:
+    vault.txn(then=[Key("t/").append(value) for value in (b"1", b"{", b"3")])
+    with vault.using(codec=JSON).consume("t/", "risk", ttl_s=LONG_S) as consumer:
+        assert [entry.value for entry in consumer.poll()] == [1]
+        with pytest.raises(errors.Unreadable, match=key(2)):
+            consumer.poll()
+        with pytest.raises(errors.Unreadable) as raised:
+            consumer.commit(then=Key(key(2)).get())
+        assert len(raised.value.result.results) == 1
+        assert next(consumer).value == 3
+        assert consumer.commit()
+
+
+def test_a_consumer_continues_after_the_history_and_its_cursor_are_gone(
+    vault: Client[bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def expire(*_: object) -> None:
+        raise errors.CursorExpired
+
+    monkeypatch.setattr(ranges.Paginator, "_limit", lambda _: 2)
+    monkeypatch.setattr(ranges.Paginator, "_continue_on", expire)
+    fill(vault, 2)
+    with vault.consume("t/", "risk", ttl_s=LONG_S) as consumer:
+        assert numbers(consumer, 2) == [1, 2]
+        for _ in range(20):
+            fill(vault, 1)
+        assert numbers(consumer, 20) == list(range(3, 23))
+
+
+def test_other_keys_among_the_entries_make_a_consumer_skip_nothing(vault: Client[bytes]) -> None:
+    """Planted bug: every number that a watch reports is accepted."""
+    fill(vault, 1)
+    with vault.consume("t/", "risk", ttl_s=LONG_S) as consumer:
+        assert numbers(consumer, 1) == [1]
+        vault.put_many({key(1): b"again", key(2) + "/note": b"", key(4): b"early"})
+        assert consumer.poll(wait_s=0) == []
+        fill(vault, 3)
+        assert numbers(consumer, 4) == [2, 3, 4, 5]
+
+
+def test_another_thread_can_close_a_waiting_consumer(vault: Client[bytes]) -> None:
+    consumer = vault.consume("t/", "risk", ttl_s=LONG_S)
+    with ThreadPoolExecutor(1) as thread:
+        waiting = thread.submit(list, consumer)
+        consumer.close()
+        assert waiting.result(PATIENCE_S) == []
+    with pytest.raises(errors.Lost):
+        consumer.commit()
+
+
+def test_concurrent_appends_keep_their_order_and_a_standby_takes_over(memory: MemoryNode) -> None:
+    async def run() -> None:
+        async with AsyncClient(memory.address, codec=TEXT) as client:
+            assert await asyncio.gather(*(client.append("t/", str(n)) for n in range(1, 51))) == list(range(1, 51))
+            standby = client.consume("t/", "risk", ttl_s=LONG_S)
+            async with client.consume("t/", "risk", ttl_s=LONG_S) as active:
+                waiting = asyncio.ensure_future(anext(standby))
+                await active.poll(7)
+                await active.commit()
+                assert not waiting.done()
+            assert (await waiting).value == "8"
+            await standby.close()
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("done", [True, False])
+def test_an_append_can_be_lost_in_a_test(memory: MemoryNode, vault: Client[bytes], done: bool) -> None:
+    memory.lose_next_write(done=done)
+    with pytest.raises(errors.Undecided):
+        vault.append("t/", b"")
+    assert vault.last_number("t/") == done
+
+
+def test_bad_arguments_are_named(vault: Client[bytes]) -> None:
+    longest = "p" * limits.TAPE_PREFIX_BYTES_MAX
+    assert vault.get(key(vault.append(longest, b"v"), longest)) == b"v"
+    with pytest.raises(errors.TooLarge, match="no room for the number"):
+        vault.append(longest + "p", b"")
+    with pytest.raises(errors.BadRequest, match="prefix of a tape"):
+        vault.append("", b"")
+    with pytest.raises(errors.BadRequest, match="no slash"):
+        vault.consume("t/", "a/b")
+
+
+def command(node: MemoryNode, *arguments: str) -> str:
+    result = CliRunner().invoke(cli, [*arguments, "--nodes", node.address])
+    assert result.exit_code == 0, result.output
+    return result.stdout
+
+
+def test_the_command_line_appends_and_shows_the_lag(memory: MemoryNode, vault: Client[bytes]) -> None:
+    assert command(memory, "append", "t/", "-1") == "1\n"
+    assert json.loads(command(memory, "append", "t/", "ff", "--hex", "--ttl", "5", "--json"))["key"] == key(2)
+    assert command(memory, "txn", "append t/ 3", "last t/") == "t/\t3\nt/\t3\n"
+    done = json.loads(command(memory, "txn", '{"then": [{"append": "t/", "value": "4"}, {"last": "t/"}]}', "--json"))
+    assert done["results"] == [{"key": key(4), "number": 4, "revision": 4}, {"key": "t/", "number": 4}]
+    memory.advance(5)
+    assert [entry.value for entry in vault.scan("t/")] == [b"-1", b"3", b"4"]
+    with vault.consume("t/", "risk", ttl_s=LONG_S, owner="ann") as consumer:
+        next(consumer)
+        consumer.commit()
+        assert command(memory, "consumers").splitlines()[1].split() == ["t/", "risk", "1", "4", "3", "ann"]
+    assert json.loads(command(memory, "consumers", "t/", "--json"))["lag"] == 3
+    assert command(memory, "consumers", "other/") == ""
+
+
+def test_a_tape_and_its_consumer_continue_after_an_export_and_import(
+    memory: MemoryNode, vault: Client[bytes], tmp_path: Path
+) -> None:
+    fill(vault, 5)
+    with vault.consume("t/", "risk", ttl_s=LONG_S) as consumer:
+        consumer.poll(4)
+        consumer.commit()
+    vault.delete_range(start=key(1), end=key(4))
+    command(memory, "export", str(tmp_path / "all.jsonl"))
+    with MemoryNode() as fresh, Client(fresh.address) as client:
+        command(fresh, "import", str(tmp_path / "all.jsonl"))
+        with client.consume("t/", "risk", ttl_s=LONG_S) as consumer:
+            assert client.append("t/", b"") == 6
+            assert numbers(consumer, 2) == [5, 6]

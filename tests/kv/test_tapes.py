@@ -1,0 +1,140 @@
+"""Appends in the state machine. test_model.py mixes them with all other commands."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.kv.node import Node, as_decoded, by_key, by_session
+from vaultdb import limits
+from vaultdb.errors import BadRequest, TooLarge
+from vaultdb.kv import commands
+from vaultdb.kv.commands import APPEND, entry_key
+from vaultdb.kv.machine import DONE, REFUSED
+from vaultdb.versions import NEWEST
+
+TAPE = b"t/"
+ONE = commands.append(TAPE, b"v")
+
+
+@pytest.fixture
+def node() -> Node:
+    return Node(in_use=NEWEST)
+
+
+def append(node: Node, prefix: bytes = TAPE, **options: Any) -> int:
+    outcome, _, count, number, _ = node.do(commands.append(prefix, b"v"), **options)
+    assert (outcome, count, node.value(entry_key(prefix, number))) == (DONE, 1, b"v")
+    return int(number)
+
+
+def transact(node: Node, *operations: commands.Op) -> list[Any]:
+    _, _, _, (_, results), _ = node.do(commands.txn([], operations))
+    return list(results)
+
+
+def put_entries(node: Node, *numbers: int) -> None:
+    node.do(commands.put((entry_key(TAPE, number), b"put") for number in numbers))
+
+
+def test_each_prefix_counts_from_one(node: Node) -> None:
+    assert [append(node), append(node), append(node, b"t/0"), append(node, b"t"), append(node)] == [1, 2, 1, 1, 3]
+    assert node.store.events[0][2] == [b"t/00000000000000000001", b"v"]
+
+
+def test_the_counter_survives_deletes_expiry_and_restarts(node: Node) -> None:
+    """Planted bug: the counter is not stored, so that numbers follow the highest entry."""
+    node.do(commands.append(TAPE, b"v", ttl_ms=10))
+    node.entry(at=10)
+    assert not node.store.data
+    assert append(node) == 2
+    node.do(commands.delete_range(b"", b""))
+    node.restart()
+    assert transact(node, commands.op_last(TAPE)) == [2]
+    assert append(node) == 3
+
+
+def test_a_failed_transaction_uses_no_number(node: Node) -> None:
+    assert node.code(commands.txn([], [ONE, commands.increment(b"n", 1, maximum=0)])) == "out_of_range"
+    node.do(commands.txn([commands.compare_exists(b"n")], [ONE]))
+    assert transact(node, ONE, commands.op_last(TAPE), ONE) == [1, 1, 2]
+    assert append(node) == 3
+
+
+def test_a_retry_gets_the_same_number(node: Node) -> None:
+    assert [append(node, once=by_key(b"a")), append(node), append(node, once=by_key(b"a"))] == [1, 2, 1]
+
+
+@pytest.mark.parametrize("numbers", [(1, 2, 3), (700, 702), tuple(range(5, 500, 3)), (1, limits.TAPE_NUMBER_MAX - 1)])
+def test_an_imported_tape_continues_after_its_highest_entry(node: Node, numbers: tuple[int, ...]) -> None:
+    put_entries(node, *numbers)
+    others = (entry_key(TAPE, 2) + b"/note", entry_key(TAPE, 900) + b"0", b"t/0001", b"t/x", b"t/" + b"9" * 20)
+    node.do(commands.put((key, b"") for key in others))
+    assert transact(node, commands.op_last(TAPE)) == [numbers[-1]]
+    assert append(node) == numbers[-1] + 1
+
+
+def test_an_append_never_overwrites_a_key(node: Node) -> None:
+    append(node)
+    put_entries(node, 3, 4)
+    assert [append(node), append(node)] == [2, 5]
+    put_entries(node, 8)
+    assert transact(node, commands.op_put(entry_key(TAPE, 6), b"put"), ONE, ONE) == [None, 7, 9]
+    assert [node.value(entry_key(TAPE, number)) for number in (3, 4, 6, 8)] == [b"put"] * 4
+
+
+def test_the_numbers_end(node: Node) -> None:
+    put_entries(node, limits.TAPE_NUMBER_MAX)
+    assert node.code(ONE) == "out_of_range"
+
+
+def test_searches_count_against_the_limits_of_an_entry(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    put_entries(node, 1)
+    monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 100 * limits.KIB)
+    assert node.code(commands.txn([], [commands.op_last(TAPE)] * 3)) == "answer_too_large"
+
+
+def test_the_prefix_leaves_room_for_the_number() -> None:
+    longest = b"p" * limits.TAPE_PREFIX_BYTES_MAX
+    assert len(entry_key(commands.append(longest, b"").prefix, limits.TAPE_NUMBER_MAX)) == limits.KEY_BYTES_MAX
+    with pytest.raises(TooLarge, match="room for the number"):
+        commands.append(longest + b"p", b"")
+    with pytest.raises(BadRequest, match="prefix is empty"):
+        commands.op_last(b"")
+
+
+def test_a_cluster_that_is_not_upgraded_refuses_tapes() -> None:
+    node = Node(in_use=NEWEST._replace(commands=4))
+    node.do(commands.session_open(b"S", 80_000))
+    for command in (ONE, commands.txn([], [commands.op_get(b"a")], [ONE]), commands.txn([], [commands.op_last(TAPE)])):
+        assert [node.do(command)[0], node.do(command, once=by_session(b"S", 1))[0]] == [REFUSED, REFUSED]
+
+
+ODD_ONES: list[Any] = [
+    ONE,
+    commands.append(b"u/", b""),
+    commands.append(b"new/", b""),
+    commands.append(TAPE, b"", ttl_ms=5),
+    commands.put([(entry_key(TAPE, 5), b"put")]),
+    [APPEND, TAPE, b"v", False],
+    [APPEND, TAPE, "v", 0],
+    [APPEND, b"", b"v", 0],
+    [APPEND, [TAPE, b"v"]],
+    [commands.PUT, TAPE, b"v", 0],
+]
+
+
+@pytest.mark.parametrize("odd", ODD_ONES, ids=range(len(ODD_ONES)))
+def test_a_run_of_appends_has_the_effect_of_single_ones(odd: Any) -> None:
+    """Planted bugs: a run does not look for existing keys, or does not store the counter."""
+    together, alone = Node(in_use=NEWEST), Node(in_use=NEWEST)
+    for node in (together, alone):
+        node.entry([1, commands.session_open(b"S", 80_000)], [2, ONE], [3, commands.append(b"u/", b"")])
+    requests = [[number, odd if number == 3 else ONE, by_session(b"S", number)] for number in range(1, 7)]
+    alone.restart()  # a machine that does not know the session executes each request by itself
+    for _ in range(2):  # the second time, all are retries
+        alone.machine.begin(alone.machine.applied_index + 1, 0)
+        assert alone.machine.apply(as_decoded(requests)) == together.entry(*requests)
+        alone.machine.write()
+        assert alone.store.__dict__ == together.store.__dict__

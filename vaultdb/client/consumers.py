@@ -1,0 +1,283 @@
+"""Consumers, which read a tape from a stored position (docs/developing/tapes.md).
+
+The position is the decimal number in the key `consumer/<name>/<prefix>`. The active process holds the lock of the same
+name, and each commit is a transaction that compares both the lock and the position.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import AsyncExitStack, ExitStack
+from typing import Any, Generic, Self
+
+from vaultdb.client._core.calls import ClientCalls
+from vaultdb.client._core.ranges import read_range
+from vaultdb.client._core.requests import Comparison, KeyRange, Operation, integer_of, key_of, prefix_of, seconds_of
+from vaultdb.client._core.steps import Steps
+from vaultdb.client._core.tapes import TapeReader, entry_key
+from vaultdb.client.base import V
+from vaultdb.client.codecs import BYTES
+from vaultdb.client.environment import whoami
+from vaultdb.client.expressions import Key
+from vaultdb.client.locks import Lock, acquire_lock
+from vaultdb.client.values import ConsumerStatus, Outcome, TapeEntry
+from vaultdb.errors import BadRequest, Gap, Lost, NotANumber, Rejected, Unreadable, VaultError, shown
+from vaultdb.runtime.clock import NS_PER_S
+
+_POSITIONS = "consumer/"
+_LOCKS = "lock/"
+_CHECK_S = 0.5
+"""How often a waiting consumer checks whether it has been closed or has lost its lock."""
+_WAIT_S_MIN = 0.001
+_POSITION_BYTES_MAX = 32
+
+
+class BaseConsumer(Generic[V]):
+    """The logic that Consumer and AsyncConsumer share. It does no I/O."""
+
+    _lock: Lock
+    _reader: TapeReader
+
+    def __init__(
+        self, client: Any, prefix: str, name: str, ttl_s: float, wait_s: float | None, owner: str | None
+    ) -> None:
+        if not isinstance(name, str) or not name or "/" in name:
+            raise BadRequest(f"the name of a consumer is a str that is not empty and has no slash, not {name!r}")
+        self.prefix = prefix_of(prefix)
+        self.name = name
+        self.position = 0
+        """The number of the last entry that was returned, or reported as missing or unreadable. `commit` stores it."""
+        self._client = client
+        self._calls: ClientCalls[V] = client._calls
+        self._key = key_of(f"{_POSITIONS}{name}/{prefix}")
+        self._lock_options = owner or whoami(), ttl_s, wait_s
+        self._stored_revision = 0
+        """The revision of the stored position, or 0 until this process is active."""
+        self._is_committing = False
+        """Whether a commit has begun whose outcome is not known."""
+        self._is_polling = False
+        self._is_closed = False
+
+    def __str__(self) -> str:
+        return f"the consumer {self.name!r} of {self.prefix!r}"
+
+    def _activate(self) -> Steps[Lock]:
+        """Wait for the lock, and read the stored position. It is created if necessary, so that the lag is reported."""
+        lock = yield from acquire_lock(self._calls, self._key, *self._lock_options, None)
+        key = Key(self._key, codec=BYTES)
+        # Reading the last number fails at once if the token or the cluster's version does not allow consuming.
+        read = [key.get(), Key(self.prefix).last_number()]
+        try:
+            stored, _ = (yield from self._calls.txn([key.missing], [key.put(b"0"), *read], read, True)).results[-2:]
+            if (position := _parse_position(stored.value)) is None:
+                raise NotANumber(
+                    f"the position in {self._key!r} is {shown(stored.value)}, which is not an entry's number"
+                )
+        except VaultError:
+            yield from lock.release()
+            raise
+        self._lock, self.position, self._stored_revision = lock, position, stored.revision
+        self._reader = TapeReader(self._calls, self.prefix, position)
+        return lock
+
+    def _poll(self, limit: int, wait_s: float | None) -> Steps[list[TapeEntry[V]]]:
+        limit = integer_of("limit is a number of entries above 0", limit, least=1)
+        now_ns = self._calls.executor.now_ns
+        left_s = float("inf") if wait_s is None else seconds_of("wait_s", wait_s, least="from 0 on")
+        deadline_ns, is_over = now_ns() + left_s * NS_PER_S, False
+        self._is_polling = True
+        try:
+            while not self._is_closed:
+                self._check()
+                if (entries := self._take(limit)) or is_over:
+                    return entries
+                was_live = self._reader.is_live
+                yield from self._reader.receive(max(min((deadline_ns - now_ns()) / NS_PER_S, _CHECK_S), _WAIT_S_MIN))
+                is_over = was_live and self._reader.is_live and now_ns() >= deadline_ns
+            return []
+        finally:
+            self._is_polling = False
+            if self._is_closed:
+                self._end()
+
+    def _take(self, limit: int) -> list[TapeEntry[V]]:
+        """Return received entries up to the next gap or unreadable value. If that comes first, pass it and raise."""
+        received = self._reader.entries
+        taken: list[TapeEntry[V]] = []
+        while received and len(taken) < limit:
+            number, value, revision = received[0]
+            if number > self.position + 1:
+                if taken:
+                    break
+                first, self.position = self.position + 1, number - 1
+                raise Gap(self.prefix, first, self.position)
+            if value is not None:
+                key = entry_key(self.prefix, number)
+                try:
+                    taken.append(TapeEntry(number, key, self._calls.decode(key, value), revision))
+                except Unreadable:
+                    if taken:
+                        break
+                    self.position = received.popleft().number
+                    raise
+                self.position = number
+            received.popleft()
+        return taken
+
+    def _commit(self, compare: Iterable[Comparison], then: Iterable[Operation] | Operation) -> Steps[Outcome]:
+        self._check()
+        key = Key(self._key, codec=BYTES)
+        # The program's own comparisons and operations come first, so that errors name their positions.
+        compare = [*compare, self._lock.held, key.revision == self._stored_revision]
+        then = [*self._calls.listed(then), key.put(b"%d" % self.position)]
+        self._is_committing = True
+        try:
+            outcome = yield from self._calls.txn(
+                compare, then, [Key(self._lock.key, codec=BYTES).get(), key.get()], True
+            )
+        except Rejected:
+            self._is_committing = False
+            raise
+        except Unreadable as error:
+            error.result = self._on_commit(error.result)
+            raise
+        return self._on_commit(outcome)
+
+    def _on_commit(self, outcome: Outcome) -> Outcome:
+        """Return the outcome without the consumer's own operations. Raises Lost."""
+        self._is_committing = False
+        if outcome:
+            self._stored_revision = outcome.revision
+            return Outcome(True, outcome.results[:-1], outcome.revision)
+        lock, stored = outcome.results
+        if lock.revision != self._lock.token:
+            raise Lost(f"{self} is no longer active in this process; nothing was committed")
+        if stored.revision != self._stored_revision:
+            raise Lost(f"someone else has changed the position of {self}; nothing was committed")
+        return Outcome(False, [], outcome.revision)
+
+    def _check(self) -> None:
+        if self._is_committing:
+            raise Lost(f"the outcome of the last commit of {self} is not known; consume again from the stored position")
+        if not self._stored_revision or not self._lock.is_held:
+            raise Lost(f"{self} is no longer active in this process")
+
+    def _end(self) -> None:
+        """Stop reading. If another thread or task is waiting for entries, it closes the connection itself."""
+        self._is_closed = True
+        if self._stored_revision and not self._is_polling:
+            self._reader.close()
+
+
+class Consumer(BaseConsumer[V]):
+    """The iterator and context manager that `consume` returns.
+
+    Reading raises Gap once for each run of entries that were deleted before they could be read, and Unreadable once for
+    each value that the codec cannot read. You can continue after both, but after Lost you must start a new consumer.
+    """
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._held = ExitStack()
+        self._held.enter_context(self._client._keep_alive(self._activate()))
+
+    def poll(self, limit: int = 1_000, *, wait_s: float | None = None) -> list[TapeEntry[V]]:
+        """Return up to `limit` of the next entries, as soon as there is one. The list is empty if none was appended
+        within `wait_s`, or if the consumer is closed.
+        """
+        entries: list[TapeEntry[V]] = self._client._run(self._poll(limit, wait_s))
+        return entries
+
+    def commit(self, *compare: Comparison, then: Iterable[Operation] | Operation = ()) -> Outcome:
+        """Store the position and execute `then` in one transaction, if every comparison holds.
+
+        Raises Lost, and changes nothing, if another process has taken over. After Undecided, every call raises Lost,
+        because only a new consumer can find out where to continue.
+        """
+        outcome: Outcome = self._client._run(self._commit(compare, then))
+        return outcome
+
+    def close(self) -> None:
+        """Let another process take over. This does not commit, and may be called from another thread."""
+        self._end()
+        self._held.close()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> TapeEntry[V]:
+        for entry in self.poll(1):
+            return entry
+        raise StopIteration
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class AsyncConsumer(BaseConsumer[V]):
+    """The asyncio version of Consumer. It becomes active on entering `async with`, or else when it is first used."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._held = AsyncExitStack()
+
+    async def poll(self, limit: int = 1_000, *, wait_s: float | None = None) -> list[TapeEntry[V]]:
+        """Return up to `limit` of the next entries, as soon as there is one, or none after `wait_s`."""
+        await self.__aenter__()
+        entries: list[TapeEntry[V]] = await self._client._run(self._poll(limit, wait_s))
+        return entries
+
+    async def commit(self, *compare: Comparison, then: Iterable[Operation] | Operation = ()) -> Outcome:
+        """Store the position and execute `then` in one transaction, if every comparison holds. Raises Lost."""
+        await self.__aenter__()
+        outcome: Outcome = await self._client._run(self._commit(compare, then))
+        return outcome
+
+    async def close(self) -> None:
+        """Let another process take over. This does not commit, and may be called from another task."""
+        self._end()
+        await self._held.aclose()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> TapeEntry[V]:
+        for entry in await self.poll(1):
+            return entry
+        raise StopAsyncIteration
+
+    async def __aenter__(self) -> Self:
+        if not self._stored_revision and not self._is_closed:
+            await self._held.enter_async_context(self._client._keep_alive(self._activate()))
+            if self._is_closed:  # by another task, while this one waited for the lock
+                await self.close()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+
+def list_consumers(calls: ClientCalls[Any], prefix: str | None) -> Steps[list[ConsumerStatus]]:
+    """Return the consumers of the tape `prefix`, or of all tapes, sorted by prefix and name."""
+    wanted = None if prefix is None else prefix_of(prefix)
+    _, positions = yield from read_range(calls.executor, KeyRange(_POSITIONS), calls.timeout_s)
+    _, locks = yield from read_range(calls.executor, KeyRange(_LOCKS + _POSITIONS), calls.timeout_s)
+    owners = {key.removeprefix(_LOCKS): owner.decode(errors="replace") for key, owner, _ in locks}
+    last_numbers: dict[str, int] = {}
+    found = []
+    for key, value, _ in positions:
+        name, _, tape = key.removeprefix(_POSITIONS).partition("/")
+        position = _parse_position(value)
+        if tape and wanted in (None, tape) and position is not None:
+            if tape not in last_numbers:
+                last_numbers[tape], _ = yield from calls.last_number(tape)
+            found.append(ConsumerStatus(tape, name, position, last_numbers[tape], owners.get(key)))
+    return sorted(found)
+
+
+def _parse_position(value: bytes) -> int | None:
+    """Return the number in a position's key, or None. It may have been put by hand, with a line break."""
+    return int(value) if len(value) <= _POSITION_BYTES_MAX and value.strip().isdigit() else None

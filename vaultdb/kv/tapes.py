@@ -1,0 +1,65 @@
+"""Numbers the entries of tapes. A tape is a prefix, and its entries are ordinary keys: the prefix and a number.
+
+A bookkeeping row holds the last number of each tape, so deleting entries does not reset it. Entries can also arrive as
+plain puts, as they do in an import. A tape that has no row yet, or whose next key exists, therefore continues after its
+highest entry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from vaultdb import limits
+from vaultdb.kv import rows
+from vaultdb.kv.commands import entry_key
+from vaultdb.kv.state import ReplicatedState
+
+_KEYS_PER_SEEK = 16
+"""The search for the highest entry sees past this many consecutive keys that sort among the entries but are not
+entries.
+"""
+SEEK_BYTES = limits.KIB
+"""Each seek counts as reading this many bytes, in addition to the keys that it finds."""
+
+
+def counter(state: ReplicatedState, prefix: bytes) -> int:
+    """Return the number of the tape's last append, or 0 if there was none."""
+    return rows.parse_number(state.row(rows.tape(prefix)))
+
+
+def last_number(state: ReplicatedState, prefix: bytes, low: int, charge: Callable[[int], None]) -> int:
+    """Return the number after which the tape continues if its counter is `low`. No entry has the next number.
+
+    `charge` is called with the bytes that a search reads, and may raise CommandFailed.
+    """
+    if low and not state.existing([entry_key(prefix, low + 1)]):
+        return low
+    # A binary search. The first seek covers all higher numbers, and is the only one if there are no entries.
+    start, high = low + 1, limits.TAPE_NUMBER_MAX
+    while low < high:
+        keys = state.keys_in(entry_key(prefix, start), entry_key(prefix, high + 1), _KEYS_PER_SEEK)
+        charge(SEEK_BYTES + sum(map(len, keys)))
+        suffixes = [key[len(prefix) :] for key in keys]
+        numbers = [int(digits) for digits in suffixes if len(digits) == limits.TAPE_NUMBER_DIGITS and digits.isdigit()]
+        low, high = (numbers[-1], high) if numbers else (low, start - 1)
+        start = (low + high + 1) // 2
+    return low
+
+
+def next_numbers(state: ReplicatedState, prefixes: Sequence[bytes]) -> list[int] | None:
+    """Return the numbers that consecutive appends to `prefixes` would get, or None if any of them needs `last_number`
+    to search. This changes nothing.
+    """
+    last = {prefix: counter(state, prefix) for prefix in dict.fromkeys(prefixes)}
+    if not all(0 < number <= limits.TAPE_NUMBER_MAX - len(prefixes) for number in last.values()):
+        return None
+    numbers = []
+    for prefix in prefixes:
+        last[prefix] += 1
+        numbers.append(last[prefix])
+    return None if state.existing([*map(entry_key, prefixes, numbers)]) else numbers
+
+
+def store_last_numbers(state: ReplicatedState, numbers: dict[bytes, int]) -> None:
+    """Store the last number of each tape, by its prefix."""
+    state.set_rows([(rows.tape(prefix), rows.number(number)) for prefix, number in numbers.items()])
