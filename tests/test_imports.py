@@ -32,6 +32,8 @@ ALLOWED: dict[str, set[str]] = {
     "kv": BASE,
     "wire": {"runtime.clock", *BASE},
     "consensus": {"raft", "wire", *SHARED},
+    # A node with a read lease must know which keys an entry may change.
+    "consensus.process": {"consensus", "kv.write_set", "raft", "wire", *SHARED},
     "storage": {"kv", "wire", *SHARED},
     "health": {"client", *SHARED},
     "api.model": {

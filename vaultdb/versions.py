@@ -36,10 +36,12 @@ class Versions(NamedTuple):
 FIRST = Versions(peers=3, log=2, database=2, commands=2)
 """The versions that are assumed for a node or cluster that announces none."""
 OLDEST = FIRST
-NEWEST = FIRST._replace(peers=4, commands=5)
+NEWEST = FIRST._replace(peers=5, commands=5)
 
 PEERS_WITH_KEYS = 4
 """From this version of `peers` on, the roster holds the members' public keys, and nodes exchange them."""
+PEERS_WITH_READ_LEASES = 5
+"""From this version of `peers` on, followers and learners can hold read leases (raft/read_leases.py)."""
 
 COMMANDS_WITH_TIME = 3
 """From this version of `commands` on, entries can record how far log time is behind the wall clock."""

@@ -21,13 +21,14 @@ from vaultdb.consensus.peers.addresses import PeerAddress, PeerAddresses
 from vaultdb.consensus.peers.format import Fetch, Forward, Offer, PeerItem, Sender, decode, encode
 from vaultdb.consensus.process import first_membership, raft_config
 from vaultdb.consensus.storage_stream import StorageStream
+from vaultdb.kv.write_set import write_set
 from vaultdb.raft.messages import Append, Heartbeat, InstallSnapshot, NodeId, TimeoutNow
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import Role
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_US
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import pack, unpack
-from vaultdb.wire.lease import SharedLeaderLease
+from vaultdb.wire.lease import SharedLease
 from vaultdb.wire.sockets import PacketCounts
 
 FAR_NS = 1 << 60
@@ -133,7 +134,7 @@ class Member:
     unsent: dict[NodeId, list[PeerItem]] = field(default_factory=dict)
     shared: bytearray = field(default_factory=lambda: bytearray(4096))
     """Memory that the api sees too; all lives of the process have the same."""
-    lease: SharedLeaderLease = field(init=False)
+    lease: SharedLease = field(init=False)
     compared: int = 0
     """Messages that left while the api saw a lease."""
 
@@ -142,7 +143,7 @@ class Member:
         self.tail = self.log.tail()
         rng = random.Random(self.cluster.rng.random())
         self.raft = RaftNode(raft_config(self.node), self.log.restored, self.log, rng)
-        self.lease = SharedLeaderLease(self.shared)
+        self.lease = SharedLease(self.shared)
         self.writes.clear()
         self.sync_began_ns: int | None = None
         self.addresses = {}
@@ -163,6 +164,7 @@ class Member:
                 self,
                 has_recent_reads=lambda: self.is_read,
                 lease=self.lease,
+                write_set=write_set,
                 recent_starts=lambda: self.recent_starts,
                 clock=lambda: self.turn_ms and self.cluster.now_ns + self.turn_ms * NS_PER_MS,
             ),

@@ -45,7 +45,7 @@ def test_the_version_in_use_stands_first_and_what_is_for_every_program_in_the_fi
         [],
         [1, "local", 0, 1, []],
         [2, *HEAD[1:], []],
-        [5, *HEAD[1:], []],
+        [6, *HEAD[1:], []],
         [3, b"local", *HEAD[2:], []],
         [3, "local", None, *HEAD[3:], []],
         [*HEAD, {}],

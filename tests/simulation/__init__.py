@@ -1,6 +1,7 @@
 """A whole cluster in one thread: the real driver and core of every node, in a world where one seed decides everything.
 
     python -m tests.simulation --seeds 1000                   many seeds, on all cores
+    python -m tests.simulation --first 1000000                the same with read leases
     python -m tests.simulation --minutes 10                   as many as fit
     python -m tests.simulation --first 42 --seeds 1 --trace   one seed, and all that happens in it
     python -m tests.simulation --bugs [PATTERN]               the planted bugs, each until it is found
@@ -14,6 +15,7 @@
     nemesis, ambushes   faults; faults at the worst moment
     changes             changes of members and leaders
     observed, checkers  the promises of Raft, checked at every step
+    leases              the promises of read leases; read_leases.pml is a model of them for Spin
     liveness            what the healed cluster must do
     cluster, runner     one seed; many
     elections           how long writes wait when a leader dies

@@ -5,16 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
 
-from tests.simulation.checkers import Ledger
+from tests.simulation.checkers import Checks
+from tests.simulation.storage import key_bytes
 from tests.simulation.world import NodeClock, World
-from vaultdb.api.gateway.reads import LEASE_RENEWAL_NS
+from vaultdb.api.gateway.reads import UNCOMMITTED_WAIT_NS
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_US
 from vaultdb.wire import ipc
 from vaultdb.wire.codec import unpack
-from vaultdb.wire.lease import SharedLeaderLease
+from vaultdb.wire.lease import SharedLease
 
 _LOCAL_MS = (0.05, 0.5)
 """From one process of a node to the next."""
+_ASKS_EVERY_NS = 100 * NS_PER_MS
+"""An api that does not report its reads asks consensus this often, which keeps a leader's lease in use too."""
 
 Done = Callable[..., None]
 """Called with an outcome and what belongs to it, once."""
@@ -43,6 +46,10 @@ class LocalProcesses(Protocol):
 
     def read_storage(self, min_index: int, key: int, answer: Callable[[int, int], None]) -> None: ...
 
+    def cached(self, key: int) -> tuple[int, int]:
+        """Return the value that storage has for `key` now, and its applied index."""
+        ...
+
 
 class SimulatedApi:
     """One life of the process. Nobody hears of what was asked of an earlier one."""
@@ -52,14 +59,17 @@ class SimulatedApi:
         node: int,
         world: World,
         clock: NodeClock,
-        ledger: Ledger,
+        checks: Checks,
         neighbours: LocalProcesses,
-        lease: SharedLeaderLease | None,
+        lease: SharedLease | None,
+        *,
+        wants_lease: bool,
     ) -> None:
         self._node = node
         self._world = world
         self._clock = clock
-        self._ledger = ledger
+        self._checks, self._ledger = checks, checks.ledger
+        self._wants_lease = wants_lease
         self._neighbours = neighbours
         self._lease = lease
         self._asks_at_ns = 0
@@ -75,16 +85,34 @@ class SimulatedApi:
 
     def read(self, key: int, *, timeout_ms: float, done: Done) -> None:
         now_ns = self._clock.now_ns()
-        if self._lease is not None and now_ns < self._asks_at_ns:
+        if self._wants_lease:
+            self._lease.record_read(now_ns // NS_PER_US)
+        if self._lease is not None and (self._wants_lease or now_ns < self._asks_at_ns):
             index = self._lease.index(now_ns // NS_PER_US)
             if index is not None:
-                self.leased_total += 1
-                self._batches += 1
-                self._pending[self._batches] = Pending(ipc.READ_INDEX, key, done)
-                self._read_storage(self._batches, key, index)
+                self._read_by_lease(key, index, timeout_ms, done)
                 return
-        self._asks_at_ns = now_ns + LEASE_RENEWAL_NS
+        self._asks_at_ns = now_ns + _ASKS_EVERY_NS
         self._ask(ipc.READ_INDEX, key, done, timeout_ms, -1)
+
+    def _read_by_lease(self, key: int, index: int, timeout_ms: float, done: Done) -> None:
+        self.leased_total += 1
+        self._batches += 1
+        self._pending[self._batches] = Pending(ipc.READ_INDEX, key, done)
+        value, applied = self._neighbours.cached(key)
+        found = [(b"", 1) if value else None]
+        if self._wants_lease and applied < index and self._lease.are_current([key_bytes(key)], found, applied):
+            # The lease claims that this is still the value at the commit index, so the read is ordered there.
+            self._checks.reads.by_marks += 1
+            self._finish(self._batches, READ, value, self._checks.commits.commit_index)
+            return
+        self._read_storage(self._batches, key, index)
+        if index > self._lease.committed:
+            self._world.after(UNCOMMITTED_WAIT_NS, self._ask_again, self._batches, timeout_ms)
+
+    def _ask_again(self, batch: int, timeout_ms: float) -> None:
+        if (pending := self._pending.pop(batch, None)) is not None and not self.is_dead:
+            self._ask(ipc.READ_INDEX, pending.key, pending.done, timeout_ms, -1)
 
     def administer(self, operation: str, argument: Any, *, timeout_ms: float, done: Done) -> None:
         self._ask(ipc.ADMIN, 0, done, timeout_ms, operation, argument)

@@ -76,6 +76,10 @@ class LogMatching:
 
     def __init__(self) -> None:
         self._seen: dict[tuple[int, int], tuple[int, bytes]] = {}
+        self._commands: set[tuple[int, int]] = set()
+
+    def proposals(self, term: int, index: int) -> list[Any]:
+        return unpack(self._seen[term, index][1])[1] if (term, index) in self._commands else []
 
     def on_ready(self, node: NodeId, log: RaftLog, ready: Ready) -> None:
         entries = ready.entries
@@ -90,6 +94,8 @@ class LogMatching:
                     f"n{node} wrote {entry.index}/{entry.term} as {entry.payload!r} after term {previous_term};"
                     f" elsewhere it is {first[1]!r} after term {first[0]}"
                 )
+            if entry.kind == EntryKind.COMMAND:
+                self._commands.add((entry.term, entry.index))
             previous_term = entry.term
 
 
@@ -113,6 +119,9 @@ class CommitSafety:
     def commit_index(self) -> int:
         """The highest commit index known anywhere, ever."""
         return len(self._committed)
+
+    def term_at(self, index: int) -> int:
+        return self._committed[index - 1][0]
 
     def on_restart(self, node: NodeId) -> None:
         """A node may have forgotten how far it had committed."""
@@ -214,6 +223,8 @@ class FreshReads:
         self.confirmed = 0
         self.by_lease = 0
         """Turns in which a leader answered reads by its lease."""
+        self.by_marks = 0
+        """Reads that were answered at once, although writes of other keys were pending."""
 
     def on_asked(self, node: NodeId, context: int, commit_index: int) -> None:
         self._floors[node, context] = commit_index

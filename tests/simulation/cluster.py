@@ -26,6 +26,7 @@ from tests.simulation.checkers import (
 )
 from tests.simulation.clients import Client, Numbers
 from tests.simulation.history import Operation, Witness
+from tests.simulation.leases import ReadLeaseChecker
 from tests.simulation.liveness import Liveness
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.network import Network
@@ -96,7 +97,7 @@ class Cluster:
         self.ttl_ms = ttl_ms
         self.is_read = is_read
         self.world = World(seed, keep_all=keep_all)
-        self.plan = plan or Plan.draw(self.world.rng)
+        self.plan = plan or Plan.draw(self.world.rng, seed)
         self._raft = raft or RaftSettings(pre_vote=self.plan.pre_vote, leases=self.plan.leases)
         self._operator = random.Random(seed) if self.plan.leases and (seed + 1) % _RECONFIGURED_EVERY == 0 else None
         self.network = Network(self.world, self.plan)
@@ -109,6 +110,7 @@ class Cluster:
             FreshReads(),
             Ledger(LogTimes()),
         )
+        self.read_leases = ReadLeaseChecker(self.checks)
         self.network.on_sent = self._sent
         self.transfers = Transfers(self.world, self.members, lambda src, dst: (src, dst) not in self.network.blocked)
         self.snapshots_installed = 0
@@ -234,6 +236,7 @@ class Cluster:
                     "reads_confirmed": checks.reads.confirmed,
                     "reads_by_lease": checks.reads.by_lease,
                     "reads_without_question": sum(m.api.leased_total for m in self.members.values() if m.life),
+                    "reads_by_marks": checks.reads.by_marks,
                     "operations": len(self.history),
                     "answered": sum(operation.returned_ns is not None for operation in self.history),
                     "crashes": sum(member.life - 1 for member in self.members.values()),

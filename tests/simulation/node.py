@@ -16,7 +16,7 @@ from tests.simulation.network import SimulatedPeers
 from tests.simulation.observed import ObservedRaft
 from tests.simulation.pace import Pace
 from tests.simulation.snapshots import Snapshots
-from tests.simulation.storage import State, Storage
+from tests.simulation.storage import State, Storage, write_set
 from tests.simulation.world import CLOCK_PERMILLE_MAX, CLOCK_PERMILLE_MIN, NodeClock
 from vaultdb.config import NodeConfig
 from vaultdb.consensus.driver import Driver, RandomIds
@@ -29,7 +29,7 @@ from vaultdb.raft.state import Role
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_US
 from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS
 from vaultdb.wire import ipc
-from vaultdb.wire.lease import SharedLeaderLease
+from vaultdb.wire.lease import SharedLease
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
@@ -83,7 +83,7 @@ class Member:
         )
         self._shared = bytearray(_SHARED_BYTES)
         """Not cleared by `crash`: as if consensus alone had died, and its api went on."""
-        self._shown = SharedLeaderLease(self._shared)
+        self.shown = SharedLease(self._shared)
         self.new_disk()
         self.connected: set[NodeId] = set()
         self.life = 0
@@ -132,9 +132,11 @@ class Member:
         rng, node = self.world.rng, self.node
         self.log = SimulatedLog(self.disk)
         self.writer = SimulatedWriter(self.world, self.clock, self.disk, self.pace.sync_ns, self._wake_soon)
-        lease = SharedLeaderLease(self._shared)
-        shown = self._shown if self.plan.shares_leases else None
-        self.api = SimulatedApi(self.id, self.world, self.clock, self.cluster.checks.ledger, self, shown)
+        lease = SharedLease(self._shared)
+        shown = self.shown if self.plan.shares_leases else None
+        self.api = SimulatedApi(
+            self.id, self.world, self.clock, self.cluster.checks, self, shown, wants_lease=self.plan.read_leases
+        )
         self.snapshots = Snapshots(self.cluster.transfers, self)
         config = self.cluster.limited(raft_config(node))
         self.raft = ObservedRaft(config, self.log.restored, self.log, random.Random(rng.getrandbits(64)))
@@ -153,6 +155,7 @@ class Member:
                 RoomyDisk(),
                 has_recent_reads=lambda: self.cluster.is_read,
                 lease=lease,
+                write_set=write_set,
             ),
             RandomIds(
                 instance_id=rng.getrandbits(62),
@@ -195,6 +198,9 @@ class Member:
 
     def read_storage(self, min_index: int, key: int, answer: Callable[[int, int], None]) -> None:
         self.storage.read(min_index, key, answer)
+
+    def cached(self, key: int) -> tuple[int, int]:
+        return self.storage.state.values.get(key, 0), self.storage.state.index
 
     def before_turn(self, action: Callable[[], None]) -> None:
         """To be done in the next turn, among what has arrived."""
@@ -315,8 +321,12 @@ class Member:
         checks.durability.on_step(self, self.raft)
         committed = checks.commits.commit_index
         # A lease that another node shows can only have become stale by a commit.
-        for member in self.cluster.members.values() if committed > committed_before else (self,):
+        members = self.cluster.members.values() if committed > committed_before else (self,)
+        for member in members:
             checks.reads.on_shown(member.id, member.shown_index, committed)
+        if self.plan.read_leases:
+            self.cluster.read_leases.check_marks(members)
+            self.cluster.read_leases.check_progress(self)
         if self.raft.role is Role.LEADER and self._led_term != self.raft.term:
             self._led_term = self.raft.term
             self.cluster.administrator.led_by(self)
@@ -351,7 +361,7 @@ class Member:
     @property
     def shown_index(self) -> int | None:
         """At which an api would answer reads now without a question."""
-        return self._shown.index(self.clock.now_ns() // NS_PER_US)
+        return self.shown.index(self.clock.now_ns() // NS_PER_US)
 
     @property
     def is_leader(self) -> bool:

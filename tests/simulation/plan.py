@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+
+READ_LEASE_SEEDS = 1_000_000
+"""From this seed on, followers and learners ask for read leases."""
 
 
 @dataclass(frozen=True)
@@ -67,14 +70,39 @@ class Plan:
     uncommitted_bytes: int
     memory_bytes: int
     promotion_lag: int
+    read_leases: bool = False
 
     @property
     def shares_leases(self) -> bool:
         """The leader's api answers reads by the lease that it is shown. In the seeds with most clients."""
-        return self.leases and self.clients == 12
+        return self.read_leases or (self.leases and self.clients == 12)
 
     @staticmethod
-    def draw(rng: random.Random) -> Plan:
+    def draw(rng: random.Random, seed: int = 0) -> Plan:
+        plan = Plan._draw(rng)
+        if seed < READ_LEASE_SEEDS:
+            return plan
+        # Only near nodes get a lease, and a lease ends so soon that faults must be frequent and quick to meet one.
+        return replace(
+            plan,
+            read_leases=True,
+            leases=True,
+            pre_vote=rng.random() < 0.6,
+            safety_ms=4_000,
+            delay_ms=rng.choice(((0.1, 1.0), (0.1, 1.0), (0.5, 5.0))),
+            reconnect_ms=(1.0, 8.0),
+            sync_ms=rng.choice(((0.1, 1.0), (0.1, 1.0), (1.0, 12.0))),
+            turn_ms=(0.02, 0.2),
+            clients=4,
+            keys=4,
+            reads=rng.choice((0.5, 0.8, 0.98)),
+            fault_ms=rng.choice((250.0, 500.0)),
+            partition_ms=200.0,
+            change_ms=rng.choice((250.0, 1000.0)),
+        )
+
+    @staticmethod
+    def _draw(rng: random.Random) -> Plan:
         append_bytes = rng.choice((40, 100, 400))
         is_fast = rng.random() < 0.35  # then most happens within a lease
         return Plan(

@@ -28,6 +28,14 @@ def swap(session: int, sequence: int, key: int, value: int) -> bytes:
     return pack((session, sequence, key, value))
 
 
+def key_bytes(key: int) -> bytes:
+    return b"%d" % key
+
+
+def write_set(command: Swap) -> list[bytes]:
+    return [key_bytes(command[2])]
+
+
 @dataclass
 class State:
     """The replicated state after `index`."""

@@ -15,6 +15,7 @@ from tests.simulation.checkers import Violation
 from tests.simulation.cluster import Cluster, SimulationFailed, run_seed
 from tests.simulation.elections import gaps_ms
 from tests.simulation.liveness import Liveness
+from tests.simulation.plan import READ_LEASE_SEEDS
 from tests.simulation.runner import Outcome, outcomes, quiet
 from vaultdb.consensus.requests import group_commit
 from vaultdb.consensus.requests.group_commit import GroupCommit
@@ -50,6 +51,15 @@ def test_promises_hold_under_faults_and_runs_are_not_idle(first: int, seeds: int
     assert figures["undecided_keys"] == 0
     faults = {name for name in figures if name.startswith("fault_")}
     assert len(faults) >= 16, f"some faults never happened: {sorted(faults)}"
+
+
+@pytest.mark.parametrize(("first", "seeds"), [(1, 4), pytest.param(5, 24, marks=pytest.mark.long)])
+def test_reads_by_read_leases_are_linearizable_under_faults(first: int, seeds: int) -> None:
+    figures = Counter[str]()
+    for seed in range(first, first + seeds):
+        figures.update(run_seed(READ_LEASE_SEEDS + seed).figures())
+    assert figures["reads_by_marks"] > 2 * seeds
+    assert figures["undecided_keys"] == 0
 
 
 @pytest.mark.long

@@ -23,7 +23,7 @@ from vaultdb.errors import Unavailable
 from vaultdb.kv.commands import Command
 from vaultdb.runtime.supervisor_link import SupervisorLink
 from vaultdb.wire.applied_table import AppliedTable
-from vaultdb.wire.lease import SharedLeaderLease
+from vaultdb.wire.lease import SharedLease
 
 _HEALTH_CHECKS_MAX = 4
 """The maximum number of concurrent cluster health checks. Each contacts every member."""
@@ -51,7 +51,7 @@ class LocalNode(Gateway):
             instance_id=secrets.randbits(63),
             counters=counters,
             applied=AppliedTable.of(supervision.shared),
-            lease=SharedLeaderLease.of(supervision.shared),
+            lease=SharedLease.of(supervision.lease_memory),
             commands_in_use=supervision.commands_in_use,
         )
         self.backups = BackupManager(self, config.checkpoints_dir, config.config.disk.reserve_bytes)

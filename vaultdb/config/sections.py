@@ -92,7 +92,7 @@ class RaftSettings:
     off only to measure its effect.
     """
     leases: bool = True
-    """Whether the leader serves reads without contacting its followers while it holds a lease. This assumes a bound on
+    """Whether nodes obtain leases, with which they serve linearizable reads by themselves. This assumes a bound on
     clock drift (CLOCK_DRIFT_PERCENT in raft/state.py).
     """
     lease_promise_ms: Ms = 90

@@ -38,6 +38,7 @@ from vaultdb.consensus.peers.addresses import AddressBook, configured_members
 from vaultdb.consensus.peers.append_latency import AppendLatencies
 from vaultdb.consensus.peers.format import Hello, Offer, PeerFrame, Sender
 from vaultdb.consensus.peers.reachability import Reachability
+from vaultdb.consensus.requests.lease import LeasePublisher
 from vaultdb.consensus.requests.log_time import LogTime, newest_command
 from vaultdb.consensus.requests.reads import PendingReads, ReadIndexService
 from vaultdb.consensus.requests.replies import ApiReplies
@@ -50,7 +51,7 @@ from vaultdb.errors import BadRequest
 from vaultdb.raft.messages import NOBODY, InstallSnapshot, Message, NodeId
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import Ready, Role, Snapshot
-from vaultdb.runtime.clock import NS_PER_MS
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_US
 from vaultdb.runtime.logs import logger
 from vaultdb.wire import ipc
 
@@ -95,7 +96,6 @@ class Driver:
         self._snapshots = interfaces.snapshots
         self._snapshot_receiver = interfaces.snapshot_receiver
         self._scrub = interfaces.scrub
-        self._lease = interfaces.lease
         self._clock = interfaces.clock
         self._logger = logger("consensus")
         self._init_log_state()
@@ -107,7 +107,6 @@ class Driver:
         )
         self._apply_membership()
         self._connect()
-        self._publish_lease()  # an earlier process may have left a lease behind
 
     def _init_log_state(self) -> None:
         """Initialize the state that tracks the progress of the log, and the timers of the loop."""
@@ -187,6 +186,7 @@ class Driver:
         )
         pending_reads = PendingReads(settings.leader_wait_ms, node.config.raft.election_timeout_min_ms, first_number)
         self._reads = ReadIndexService(raft, self._replies, pending_reads, self._behind_reason)
+        self._lease = LeasePublisher(raft, self._admission, interfaces.lease, interfaces.write_set)
         self._administration = AdminRequests(
             node.id,
             raft,
@@ -292,6 +292,7 @@ class Driver:
             if written is not None:
                 self._log.written(written)
                 self._disk_speed.synced(took_ns)
+                self._lease.synced(took_ns)
             while self._after_sync and (first := next(iter(self._after_sync))) <= number:
                 self._send_all(self._after_sync.pop(first))
             self._raft.persisted(number)
@@ -365,7 +366,8 @@ class Driver:
         entries_before = self._router.entries_total
         proposes = self._route_proposals(now_ns, boot_ns, leads_quorum=leads_quorum)
         self._reads.update(now_ns, boot_ns, may_request=not self._admission.is_silenced)
-        self._raft.clock(boot_ns // 1_000)
+        self._lease.update(boot_ns // NS_PER_US)
+        self._raft.clock(boot_ns // NS_PER_US)
         if self._commit_notice_at_ns is not None and boot_ns >= self._commit_notice_at_ns:
             self._raft.broadcast_commit()
             self._commit_notice_at_ns = None
@@ -391,24 +393,16 @@ class Driver:
         elif self._commit_notice_at_ns is None:
             self._commit_notice_at_ns = boot_ns + _COMMIT_NOTICE_DELAY_NS
         due_ns = (self._router.group_commit.wakes_at_ns or self._log_time.due_ns()) if proposes else None
-        times_ns = (due_ns, self._commit_notice_at_ns, self._apply_pacer.wakes_at_ns(boot_ns))
+        lease_end_ns = self._raft.clock_due_us() * NS_PER_US or None
+        times_ns = (due_ns, lease_end_ns, self._commit_notice_at_ns, self._apply_pacer.wakes_at_ns(boot_ns))
         return min((time_ns for time_ns in times_ns if time_ns is not None), default=None)
 
     def _process_readys(self, now_ns: int, boot_ns: int) -> None:
         while self._raft.has_ready():
             self._process_ready(self._raft.ready(), now_ns, boot_ns)
             self._follow_membership()
-        self._publish_lease()
+        self._lease.publish()
         self._apply_pacer.pump(self._commit_index, self._raft.entries, boot_ns)
-
-    def _publish_lease(self) -> None:
-        """Publish the leader's lease to the api process, which uses it to answer reads.
-
-        This must happen before a commit is announced or leadership is handed over.
-        """
-        if self._lease is not None:
-            until_us = 0 if self._admission.is_silenced else self._raft.lease_until_us
-            self._lease.publish(until_us, self._raft.commit_index)
 
     def _flush_peers(self) -> None:
         """Send the queued messages to the peers, and handle those that had to be dropped."""
@@ -445,7 +439,7 @@ class Driver:
 
         The order is the one that the class `Ready` prescribes.
         """
-        self._publish_lease()
+        self._lease.publish()
         if ready.soft_state is not None:
             self._leadership_changed(ready)
         self._append_latencies.sent(ready.messages_now, now_ns)
@@ -650,6 +644,7 @@ class Driver:
             "entries_proposed_total": self._router.entries_total,
             "proposals_refused_total": self._replies.refused_total,
             "proposals_resent_total": self._router.resent_total,
+            "lease_waits_total": self._raft.lease_lapses,
             "proposals_waiting": len(self._router),
             "reads_waiting": len(self._reads),
             "unsent_answers_total": self._replies.unsent_total,
@@ -659,6 +654,7 @@ class Driver:
             peer: (self._now_ns - since_ns) // NS_PER_MS for peer, since_ns in self._disconnected_ns.items()
         }
         return status.raft_status(self._raft, self._log, self._storage) | {
+            "read_lease": {"held": self._lease.is_held, "holders": self._raft.lease_holders},
             "disk_free_bytes": self._disk_space.free_bytes,
             "disk_full": self._disk_space.is_full,
             "sync": self._disk_speed.stats(),

@@ -15,7 +15,7 @@ from vaultdb.consensus.peers.keys import PeerKeys
 from vaultdb.consensus.requests.replies import ApiChannel
 from vaultdb.consensus.storage_stream import StorageStream
 from vaultdb.raft.messages import InstallSnapshot, NodeId
-from vaultdb.wire.lease import SharedLeaderLease
+from vaultdb.wire.lease import SharedLease
 from vaultdb.wire.sockets import PacketCounts
 
 
@@ -158,5 +158,7 @@ class DriverInterfaces:
     """Returns monotonic nanoseconds, for measuring latencies. Safety does not depend on it."""
     keys: PeerKeys | None = None
     """The keys for encrypted peer connections, or None without encryption."""
-    lease: SharedLeaderLease | None = None
-    """The shared memory in which the leader's lease is published, so that the api can answer reads by itself."""
+    lease: SharedLease | None = None
+    """The shared memory in which the node's lease is published, so that the api can answer reads by itself."""
+    write_set: Callable[[object], list[bytes] | None] = lambda _: None
+    """Returns the keys that a decoded proposal may change, or None if it may change any key."""

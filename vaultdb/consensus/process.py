@@ -31,6 +31,7 @@ from vaultdb.consensus.snapshots.sender import SnapshotSender
 from vaultdb.consensus.snapshots.store import free_disk_space
 from vaultdb.consensus.storage_stream import StorageStream
 from vaultdb.errors import BadRequest, ExitCode, IoFailed
+from vaultdb.kv.write_set import write_set
 from vaultdb.net import listen_address
 from vaultdb.raft.membership import NOBODY_YET, Membership
 from vaultdb.raft.node import RaftNode
@@ -42,7 +43,7 @@ from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLin
 from vaultdb.wire import ipc, sockets
 from vaultdb.wire.applied_table import AppliedTable
 from vaultdb.wire.codec import unpack
-from vaultdb.wire.lease import SharedLeaderLease
+from vaultdb.wire.lease import SharedLease
 
 _WAITING_POLL_MS = 50
 """The longest sleep of the event loop while requests are waiting. It bounds how late a timeout is noticed."""
@@ -168,7 +169,8 @@ class ConsensusProcess:
             recent_starts=self._supervision.recent_starts,
             clock=monotonic_ns,
             keys=keys,
-            lease=SharedLeaderLease.of(self._supervision.shared),
+            lease=SharedLease.of(self._supervision.lease_memory),
+            write_set=write_set,
         )
         self._driver = Driver(node, raft, self._log, interfaces, ids)
         self._snapshots.set_listener(self._driver)

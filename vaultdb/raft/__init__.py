@@ -6,7 +6,8 @@ protocol.py                  terms, roles and the handling of each message
 election.py                  the election timer and the rules for votes
 replication.py, progress.py  log replication, and the leader's record of each peer
 log.py                       the log, with recent entries in memory
-reads.py                     ReadIndex and leases
+reads.py                     ReadIndex, and the leader's lease
+read_leases.py               read leases for followers and learners
 membership.py, changes.py    memberships, and when they may change
 quorum.py                    majorities
 """

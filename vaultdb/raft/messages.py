@@ -171,6 +171,45 @@ class InstallSnapshot(NamedTuple):
     membership: bytes
 
 
+class LeaseRequest(NamedTuple):
+    """A follower's or learner's request for a read lease (read_leases.py), which accompanies a HeartbeatResponse.
+
+    `heartbeat_us` is the heartbeat's `lease_from_us`. `requested_us` is the send time on the requester's clock.
+    """
+
+    src: NodeId
+    dst: NodeId
+    term: int
+    heartbeat_us: int
+    requested_us: int
+
+
+class LeaseGrant(NamedTuple):
+    """Grants a read lease that lasts for `duration_us` from the request's `requested_us`, on the holder's clock.
+
+    `index` is the leader's last index. Meanwhile, no later entry is committed until the holder has confirmed it.
+    """
+
+    src: NodeId
+    dst: NodeId
+    term: int
+    requested_us: int
+    duration_us: int
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+
+
+class LeaseConfirmation(NamedTuple):
+    """Confirms that the holder of a read lease has received the log up to `index`, which may not be durable yet.
+
+    An accepted AppendResponse confirms the same.
+    """
+
+    src: NodeId
+    dst: NodeId
+    term: int
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+
+
 Message = (
     VoteRequest
     | VoteResponse
@@ -182,6 +221,9 @@ Message = (
     | ReadIndexResponse
     | TimeoutNow
     | InstallSnapshot
+    | LeaseRequest
+    | LeaseGrant
+    | LeaseConfirmation
 )
 
 KINDS: tuple[type[Message], ...] = (
@@ -195,5 +237,8 @@ KINDS: tuple[type[Message], ...] = (
     ReadIndexResponse,
     TimeoutNow,
     InstallSnapshot,
+    LeaseRequest,
+    LeaseGrant,
+    LeaseConfirmation,
 )
 """The message types. The position of each is its number on the wire, so new types may only be appended."""

@@ -18,6 +18,7 @@ from vaultdb.raft.membership import Change, Membership
 from vaultdb.raft.messages import NOBODY, Entry, EntryKind, Message, NodeId, ReadIndex
 from vaultdb.raft.progress import Progress
 from vaultdb.raft.protocol import Protocol
+from vaultdb.raft.read_leases import LeaseUpdate
 from vaultdb.raft.replication import Replication
 from vaultdb.raft.state import HardState, LogReader, RaftConfig, Ready, RestoredState, Role, SoftState
 
@@ -30,7 +31,8 @@ class RaftNode:
     1. Deliver the ticks that have passed before it calls `step`, by a clock that it read after the messages arrived.
        Otherwise time from before a heartbeat would count towards the promise that answers it. The length of a tick and
        `election_ticks_min` should be roughly the same on every node.
-    2. Call `clock` before `ready`, and process each Ready in the order that its docstring gives.
+    2. Call `clock` before `ready`, and process each Ready in the order that its docstring gives. A driver that serves
+       reads by a lease must publish the result of `take_lease` before it sends the messages of each Ready.
     3. Pass only decoded messages of limited size to `step`, and only those of members of the same group.
     4. Bring a snapshot's data to the follower before passing InstallSnapshot to its `step`, or call `snapshot_failed`.
 
@@ -71,7 +73,15 @@ class RaftNode:
 
         Only leases use it. A read is answered from the lease only if the time was set after the read arrived.
         """
-        self._protocol.now_us = now_us
+        self._protocol.set_time(now_us)
+
+    def clock_due_us(self) -> int:
+        """Return the time at which `clock` must be called because something waits for a read lease to end, or 0."""
+        protocol = self._protocol
+        replication = protocol.replication
+        if replication is None or (protocol.transfer is None and replication.quorum_index <= self._log.commit_index):
+            return 0
+        return replication.grants.next_end_us
 
     def step(self, message: Message) -> None:
         """Handle a message from a peer. Misaddressed messages are ignored, and late or duplicate messages do no harm.
@@ -229,6 +239,20 @@ class RaftNode:
         else:
             protocol.forwarded_reads.add(context, protocol.ticks)
             protocol.outbox.append(ReadIndex(self.id, protocol.leader, protocol.term, context))
+
+    def want_lease(self, is_wanted: bool, *, confirm_on_receipt: bool = True) -> None:
+        """Say whether this node has readers, and should therefore obtain and renew a lease.
+
+        Unless `confirm_on_receipt` is set, the holder of a read lease confirms entries only by acknowledging them, so
+        that every commit waits for its disk.
+        """
+        self._protocol.wants_lease, self._protocol.confirms_on_receipt = is_wanted, confirm_on_receipt
+
+    def take_lease(self) -> LeaseUpdate:
+        """Return the leader's lease or the read lease of this node, with the entries that are new since the last
+        call.
+        """
+        return self._protocol.take_lease()
 
     def entries(self, first: int, bytes_max: int) -> list[Entry]:
         """Return committed and durable entries from `first` on, up to `bytes_max` of payloads, but at least one if any
@@ -405,12 +429,12 @@ class RaftNode:
         return self._protocol.has_lease
 
     @property
-    def lease_until_us(self) -> int:
-        """The time until which this leader may answer reads from its commit index without asking a quorum.
+    def lease_holders(self) -> list[NodeId]:
+        """The peers whose read leases have not ended. The list is empty on other nodes than the leader."""
+        replication = self._protocol.replication
+        return [] if replication is None else sorted(replication.grants.open)
 
-        It is 0 if this node holds no lease, or has stopped renewing it because no reads arrive.
-        """
-        protocol = self._protocol
-        if protocol.replication is None or not protocol.replication.is_leasing:
-            return 0
-        return min(protocol.lease_until_us, protocol.now_us + self._config.lease_us)  # a sole voter's is unlimited
+    @property
+    def lease_lapses(self) -> int:
+        """How often this node, as the leader, has had to wait with a commit until a read lease ended."""
+        return self._protocol.lease_lapses

@@ -27,6 +27,9 @@ from vaultdb.raft.messages import (
     Heartbeat,
     HeartbeatResponse,
     InstallSnapshot,
+    LeaseConfirmation,
+    LeaseGrant,
+    LeaseRequest,
     Message,
     NodeId,
     ReadIndex,
@@ -36,6 +39,7 @@ from vaultdb.raft.messages import (
     VoteResponse,
 )
 from vaultdb.raft.quorum import VoteResult
+from vaultdb.raft.read_leases import NO_LEASE, HeldLease, LeaseUpdate
 from vaultdb.raft.reads import ForwardedReads, PendingRead, ReadRounds
 from vaultdb.raft.replication import Replication, accept_append
 from vaultdb.raft.state import HardState, RaftConfig, ReadState, Role, Snapshot, SoftState
@@ -71,9 +75,9 @@ class Protocol:
         self.timer = ElectionTimer(config, rng, may_have_promised=may_have_promised)
         self.ticks = 0
         self.now_us = 0
-        """The current time, which only the leader's lease uses.
+        """The current time, which only leases use.
 
-        It is reset to 0 when a read arrives, until `RaftNode.clock` is called again.
+        It is reset to 0 when a read or a request for a lease arrives, until `RaftNode.clock` is called again.
         """
         self.ballot: Ballot | None = None
         self.replication: Replication | None = None
@@ -85,6 +89,11 @@ class Protocol:
         """
         self._heartbeat_waits = False
         self.forwarded_reads = ForwardedReads(config.election_ticks_max)
+        self.held = HeldLease()
+        self.wants_lease = self.confirms_on_receipt = False
+        self.lease_lapses = 0
+        self._lease_index: int | None = None
+        """The index of the last LeaseUpdate, or None if this node has been without a lease since."""
         self.outbox: list[Message] = []
         self.outbox_after_sync: list[Message] = []
         self.read_states: list[ReadState] = []
@@ -136,7 +145,7 @@ class Protocol:
 
     def _tick_leader(self, replication: Replication) -> None:
         replication.tick()
-        if self.transfer is not None:
+        if self.transfer is not None and not replication.grants.open:
             self.transfer.ticks_left -= 1
             if self.transfer.ticks_left <= 0:
                 self.transfer = None
@@ -155,9 +164,10 @@ class Protocol:
     def has_work(self) -> bool:
         """Whether `flush` would produce anything."""
         if self.replication is None or self.rounds is None:
-            return False
+            return self.wants_lease and (self._owes_lease_request or self._owes_confirmation)
         return (
             self._heartbeat_waits
+            or (self.replication.grants.has_work and self.now_us > 0)
             or self.replication.has_work
             or bool(self.replication.snapshots_wanted)
             or self._membership_is_due
@@ -170,6 +180,8 @@ class Protocol:
         Then take the next step of a membership change that has been committed.
         """
         if self.replication is None or self.rounds is None:
+            if self.wants_lease:
+                self._flush_holder()
             return
         if self.replication.has_term_commit:
             self._serve_reads(self.rounds)
@@ -179,6 +191,8 @@ class Protocol:
             self._follow_up_membership(self.replication)
         else:
             self.outbox += self.replication.appends()
+        if self.replication is not None and self.replication.grants.has_work and self.now_us:
+            self._grant_leases(self.replication)
 
     # Reads (thesis §6.4). They wait for the term's first commit, which proves that the commit index is up to date.
 
@@ -220,6 +234,8 @@ class Protocol:
     def _send_heartbeats(self) -> None:
         if self.replication is not None and self.rounds is not None:
             self._heartbeat_waits = False
+            if self.wants_lease:
+                self.rounds.keep_lease()
             self.replication.is_leasing = self.rounds.wants_lease and self.config.lease_us > 0
             self.rounds.heartbeat_sent()
             lease_from_us = self.now_us if self.replication.is_leasing else 0
@@ -231,6 +247,59 @@ class Protocol:
                 self.read_states.append(ReadState(context, index))
             else:
                 self.outbox.append(ReadIndexResponse(self.id, origin, self.term, context, index))
+
+    # Read leases (read_leases.py).
+
+    def set_time(self, now_us: int) -> None:
+        """Set the current time, and continue with everything that waited for a grant to end."""
+        self.now_us = now_us
+        replication = self.replication
+        if replication is not None and 0 < replication.grants.next_end_us <= now_us:
+            self.lease_lapses += replication.grants.expire(now_us, replication.quorum_index)
+            replication.maybe_commit()
+            self._continue_transfer()
+
+    def take_lease(self) -> LeaseUpdate:
+        """Return this node's lease, with the entries that it has come to cover since the last call."""
+        log, replication, held = self.log, self.replication, self.held
+        if replication is None:
+            until_us, index, known = held.until_us, held.index, held.received
+        else:
+            index = known = log.commit_index
+            # The lease of a sole voter is unlimited.
+            until_us = min(self.lease_until_us, self.now_us + self.config.lease_us) if replication.is_leasing else 0
+        if until_us <= self.now_us:
+            self._lease_index = None
+            return NO_LEASE
+        previous, self._lease_index = self._lease_index, index
+        if previous == index:
+            return LeaseUpdate(until_us, index, ())
+        if previous is None or previous < log.base_index or index > known:
+            return LeaseUpdate(until_us, index, None)
+        entries, _ = log.slice(previous + 1, index, self.config.append_bytes_max)
+        return LeaseUpdate(until_us, index, entries if entries[-1].index == index else None)
+
+    def _grant_leases(self, replication: Replication) -> None:
+        """Answer the requests for read leases, after the appends, so that a holder has the entries that a grant names.
+
+        Nothing is granted during a transfer or a membership change, which wait for all grants to end.
+        """
+        until_us = 0 if replication.is_unsettled else self.lease_until_us
+        self.outbox += replication.grants.grant(self.now_us, until_us, replication.progress)
+
+    @property
+    def _owes_lease_request(self) -> bool:
+        return self.held.heartbeat_us > 0 and self.now_us > 0
+
+    @property
+    def _owes_confirmation(self) -> bool:
+        return self.confirms_on_receipt and self.held.owes_confirmation
+
+    def _flush_holder(self) -> None:
+        if self._owes_confirmation:
+            self.outbox.append(self.held.confirm(self.id, self.leader, self.term))
+        if self._owes_lease_request:
+            self.outbox.append(self.held.request(self.id, self.leader, self.term, self.now_us))
 
     # Membership and leadership, changed by the leader.
 
@@ -274,9 +343,9 @@ class Protocol:
         self._continue_transfer()
 
     def _continue_transfer(self) -> None:
-        """Send TimeoutNow to the target of the transfer, once it has the whole log."""
+        """Send TimeoutNow to the target of the transfer, once it has the whole log and all read leases have ended."""
         transfer, replication = self.transfer, self.replication
-        if transfer is None or replication is None or transfer.was_sent:
+        if transfer is None or replication is None or transfer.was_sent or replication.grants.open:
             return
         progress = replication.progress.get(transfer.target)
         if progress is not None and progress.match_index == self.log.last_index:
@@ -293,13 +362,17 @@ class Protocol:
     def _become(self, role: Role, leader: NodeId) -> None:
         """Switch to `role`, and drop the state of the previous role.
 
-        The election timer keeps running, except that it restarts if this node was the leader.
+        The election timer keeps running, except that it restarts if this node was the leader. A leader is part of the
+        quorum on whose promises its grants of read leases rest, so it stays bound like a follower until they end.
         """
         if leader != self.leader:
             self.forwarded_reads.clear()
         if self.role is Role.LEADER:
             self.timer.reset()
+        if self.replication is not None and self.replication.grants.open:
+            self.timer.promise()
         self.role, self.leader = role, leader
+        self.held, self._lease_index = HeldLease(), None
         self.ballot = self.replication = self.rounds = self.transfer = None
         self.has_handed_over = self._heartbeat_waits = False
         self.timer.lost_leader()
@@ -438,9 +511,14 @@ class Protocol:
     def on_append(self, append: Append) -> None:
         self._follow(append.src)
         answer = accept_append(self.log, append)
-        if answer is not None:
-            outbox = self.outbox_after_sync if answer[0] else self.outbox
-            outbox.append(AppendResponse(self.id, append.src, self.term, *answer))
+        if answer is None:
+            return
+        response = AppendResponse(self.id, append.src, self.term, *answer)
+        if response.accepted:
+            self.held.received = max(self.held.received, response.index)
+            self.outbox_after_sync.append(response)
+        else:
+            self.outbox.append(response)
 
     def on_heartbeat(self, heartbeat: Heartbeat) -> None:
         """Advance the commit index, and answer the heartbeat, with a lease promise if one is requested.
@@ -460,6 +538,7 @@ class Protocol:
             self.timer.promise()
             # Use this node's settings, which bind it. The leader's may differ while the configuration is being changed.
             lease_until_us = heartbeat.lease_from_us + self.config.lease_us
+        self.held.heartbeat_us = heartbeat.lease_from_us if lease_until_us else 0
         self.outbox.append(HeartbeatResponse(self.id, heartbeat.src, self.term, heartbeat.round, lease_until_us))
 
     def on_append_response(self, response: AppendResponse) -> None:
@@ -474,6 +553,21 @@ class Protocol:
         if self.replication is not None and self.rounds is not None:
             self.replication.heartbeat_answered(response.src, response.lease_until_us)
             self._answer_reads(*self.rounds.confirm(response.src, response.round, self.membership.voter_sets))
+            self.replication.grants.promised()
+
+    def on_lease_request(self, request: LeaseRequest) -> None:
+        """Queue a request for a read lease. It counts as a read, so that the leader keeps its own lease."""
+        if self.replication is not None and self.rounds is not None:
+            self.rounds.keep_lease()
+            self.replication.grants.requested(request)
+            self.now_us = 0
+
+    def on_lease_grant(self, grant: LeaseGrant) -> None:
+        self.held.on_grant(grant)
+
+    def on_lease_confirmation(self, confirmation: LeaseConfirmation) -> None:
+        if self.replication is not None and self.replication.grants.confirmed(confirmation.src, confirmation.index):
+            self.replication.maybe_commit()
 
     def on_read_index(self, request: ReadIndex) -> None:
         """Queue a follower's read. It is dropped if too many are waiting, and the follower retries."""
@@ -529,6 +623,7 @@ HANDLERS: dict[Role, dict[type[Message], Handler]] = {
         InstallSnapshot: Protocol.on_install_snapshot,
         ReadIndexResponse: Protocol.on_read_index_response,
         TimeoutNow: Protocol.on_timeout_now,
+        LeaseGrant: Protocol.on_lease_grant,
     },
     Role.PRE_CANDIDATE: _CAMPAIGNING,
     Role.CANDIDATE: _CAMPAIGNING,
@@ -537,6 +632,8 @@ HANDLERS: dict[Role, dict[type[Message], Handler]] = {
         AppendResponse: Protocol.on_append_response,
         HeartbeatResponse: Protocol.on_heartbeat_response,
         ReadIndex: Protocol.on_read_index,
+        LeaseRequest: Protocol.on_lease_request,
+        LeaseConfirmation: Protocol.on_lease_confirmation,
         Append: Protocol.on_second_leader,
         Heartbeat: Protocol.on_second_leader,
         InstallSnapshot: Protocol.on_second_leader,

@@ -60,6 +60,10 @@ class ReadRounds:
         if len(self._waiting) + len(self._running) >= limits.READS_WAITING_MAX:
             raise Busy(f"{limits.READS_WAITING_MAX} reads wait for the leader")
         self._waiting.append((origin, context))
+        self.keep_lease()
+
+    def keep_lease(self) -> None:
+        """Keep renewing the leader's lease, because a read has arrived here or at a holder of a read lease."""
         self._lease_heartbeats = LEASE_HEARTBEATS
 
     @property

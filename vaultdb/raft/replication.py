@@ -19,6 +19,7 @@ from vaultdb.raft.messages import (
 )
 from vaultdb.raft.progress import Progress, ProgressState
 from vaultdb.raft.quorum import UNLIMITED, has_quorum, joint_committed_index
+from vaultdb.raft.read_leases import LeaseGrants
 from vaultdb.raft.state import RaftConfig
 
 QUIET_HEARTBEATS_MAX = 3
@@ -58,6 +59,9 @@ class Replication:
         self._check_elapsed = 0
         self.is_leasing = False
         """Whether leases are in use, in which case heartbeats are sent often enough to renew them."""
+        self.grants = LeaseGrants(config, term, log)
+        self.quorum_index = 0
+        """The highest index of this term that a quorum holds durably. Holders of read leases may delay its commit."""
         self.snapshots_wanted: list[NodeId] = []
         self._commit_due = 0
         """The commit index that all peers must be sent without waiting for further entries."""
@@ -167,7 +171,7 @@ class Replication:
 
     @property
     def has_work(self) -> bool:
-        return any(self._has_message_for(progress) for progress in self.progress.values())
+        return any(self._has_message_for(peer, progress) for peer, progress in self.progress.items())
 
     def heartbeats(self, read_round: int, lease_from_us: int) -> list[Heartbeat]:
         """Return a heartbeat for each peer. Its commit index is capped at the match index, as later entries may
@@ -187,7 +191,7 @@ class Replication:
         messages: list[Append | Heartbeat] = []
         batches: dict[int, tuple[list[Entry], int]] = {}
         for peer, progress in self.progress.items():
-            while self._has_message_for(progress):
+            while self._has_message_for(peer, progress):
                 if self._lacks_commit_only(progress):
                     messages.append(self._commit_notice(peer, progress))
                 else:
@@ -213,11 +217,17 @@ class Replication:
         if progress is not None:
             progress.commit_awaited = self._log.last_index
 
-    def _needs_commit_notice(self, progress: Progress) -> bool:
-        """Return whether the peer must be sent the commit index now, rather than with the next entries or heartbeat."""
+    def _needs_commit_notice(self, peer: NodeId, progress: Progress) -> bool:
+        """Return whether the peer must be sent the commit index now, rather than with the next entries or heartbeat.
+
+        A holder of a read lease always must, because its reads may be waiting for the entries that it has confirmed.
+        """
         known = progress.commit_sent
         return known < self._log.commit_index and (
-            self._config.hurries_commits or known < progress.commit_awaited or known < self._commit_due
+            self._config.hurries_commits
+            or known < progress.commit_awaited
+            or known < self._commit_due
+            or peer in self.grants.open
         )
 
     def _lacks_commit_only(self, progress: Progress) -> bool:
@@ -236,13 +246,13 @@ class Replication:
         progress.commit_sent = self._log.commit_index
         return Heartbeat(self._config.id, peer, self._term, self._log.commit_index, NO_ANSWER, 0)
 
-    def _has_message_for(self, progress: Progress) -> bool:
+    def _has_message_for(self, peer: NodeId, progress: Progress) -> bool:
         if progress.state is ProgressState.REPLICATE:
             if progress.must_probe:
                 return True
             if progress.next_index <= self._log.last_index:
                 return self._window_open(progress)
-            return self._needs_commit_notice(progress)
+            return self._needs_commit_notice(peer, progress)
         if progress.state is ProgressState.PROBE:
             return not progress.probe_sent
         return progress.pending_snapshot > 0 and not progress.probe_sent
@@ -316,8 +326,10 @@ class Replication:
         if progress is None:
             return
         progress.active = True
-        if response.index <= self._log.last_index and progress.acknowledged(response.index, self._log.base_index):
-            self.maybe_commit()
+        if response.index <= self._log.last_index:
+            is_confirmed = self.grants.confirmed(response.src, response.index)
+            if progress.acknowledged(response.index, self._log.base_index) or is_confirmed:
+                self.maybe_commit()
 
     def refused(self, response: AppendResponse) -> None:
         """Handle a refused append by moving the peer's `next_index` back.
@@ -371,12 +383,26 @@ class Replication:
     # Commit.
 
     def maybe_commit(self) -> None:
-        """Commit what a quorum holds durably, if it is of this term; older entries go with it (§5.4.2, figure 8)."""
+        """Commit what a quorum holds durably, if it is of this term; older entries go with it (§5.4.2, figure 8).
+
+        An entry must also be confirmed by all holders of read leases.
+        """
         matched = {peer: progress.match_index for peer, progress in self.progress.items()}
         matched[self._config.id] = self._log.stable_index
         index = joint_committed_index(self._voter_sets, matched)
         if index >= self.first_index:
-            self._log.commit_to(index)
+            self.quorum_index = index
+            self._log.commit_to(min(index, self._lease_limit) if self.grants.open else index)
+
+    @property
+    def _lease_limit(self) -> int:
+        """The highest index that may be committed while read leases are open.
+
+        The grants rest on the promises of a quorum of the present membership, which overlaps with every quorum of the
+        next one, but not of the one after that. So a membership is committed only after the grants have ended.
+        """
+        log, limit = self._log, self.grants.commit_limit
+        return min(limit, log.membership_index - 1) if log.membership_index > log.commit_index else limit
 
 
 def accept_append(log: RaftLog, append: Append) -> tuple[bool, int, int, int] | None:

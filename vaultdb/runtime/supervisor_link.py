@@ -25,7 +25,9 @@ from vaultdb.versions import FIRST
 HEARTBEAT_INTERVAL_MS = 250
 """A main loop must iterate at least this often, even when it is idle."""
 SHARED_BYTES = 512 * 1024
-"""The minimum size of the memory that the processes of a node share (wire/applied_table.py, wire/lease.py)."""
+"""The minimum size of the memory that the processes of a node share (wire/applied_table.py)."""
+LEASE_BYTES = 256 * 1024
+"""The size of the shared memory for the node's lease (wire/lease.py)."""
 _CACHE_BYTES_PER_MARK = 256
 """The number of bytes of the api process's cache for which shared memory has one invalidation slot.
 
@@ -42,7 +44,6 @@ _LOG_LEVELS plus 1, or 0 if no level is set.
 """
 _COMMANDS_AT = 80
 """The offset in shared memory of the command format version in use (versions.py), which the storage process writes.
-wire/lease.py uses the bytes before this offset.
 """
 _LOG_LEVELS = get_args(LogLevel)
 _PR_SET_PDEATHSIG = 1
@@ -77,11 +78,12 @@ class SupervisorLink:
     `heartbeat_fd` is the non-blocking write end of a pipe to the supervisor.
     """
 
-    def __init__(self, heartbeat_fd: int, parent_pid: int, shared: mmap.mmap | None = None) -> None:
-        """`shared` is the memory that all processes of the node share. It starts as zeros and survives their
-        restarts.
-        """
+    def __init__(
+        self, heartbeat_fd: int, parent_pid: int, shared: mmap.mmap | None = None, lease_memory: mmap.mmap | None = None
+    ) -> None:
+        """All processes of the node share `shared` and `lease_memory`, which start as zeros and survive restarts."""
         self.shared = shared
+        self.lease_memory = lease_memory
         self._fd = heartbeat_fd
         self._parent_pid = parent_pid
         self._next_heartbeat_ns = 0

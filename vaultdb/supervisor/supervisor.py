@@ -23,7 +23,7 @@ from vaultdb.errors import ExitCode
 from vaultdb.runtime import logs
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns, wall_ms
 from vaultdb.runtime.service import Service
-from vaultdb.runtime.supervisor_link import apply_log_level, publish_start_count, shared_bytes
+from vaultdb.runtime.supervisor_link import LEASE_BYTES, apply_log_level, publish_start_count, shared_bytes
 from vaultdb.supervisor import process_state, restore_note, status
 from vaultdb.supervisor.identity import ProcessIdentity
 from vaultdb.supervisor.ownership import (
@@ -84,6 +84,7 @@ class Supervisor:
         if node.config.cluster.auto_rebuild and "replace" in mains:
             slot = self._slots[REBUILD] = ProcessSlot(REBUILD, mains["rejoin"], RestartPolicy(REBUILD, self._settings))
             self._rebuild = RebuildScheduler(node, slot, mains["replace"], mains["rejoin"])
+        self._lease_memory = mmap.mmap(-1, LEASE_BYTES)
         self._shared = mmap.mmap(-1, shared_bytes(node.config.api.cache_bytes))
         self._log = logs.logger("supervisor")
         self._state = "running"
@@ -228,6 +229,7 @@ class Supervisor:
             release=self._release_in_child,
             logging=self._node.config.logging,
             shared=self._shared,
+            lease_memory=self._lease_memory,
             node=self._node.name,
             process=slot.name,
         )

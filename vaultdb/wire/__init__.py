@@ -5,5 +5,5 @@ history          the reply to a history query, with named fields
 codec            msgpack
 sockets          ZeroMQ sockets and their options
 applied_table    shared memory by which the api validates its read cache
-lease            shared memory with the leader's lease
+lease            shared memory with the node's lease, and the keys of pending writes
 """

@@ -37,8 +37,6 @@ from vaultdb.runtime.clock import NS_PER_S
 T = TypeVar("T")
 
 _SEQUENCE, _INDEX, _REVISION, _FLOOR, _READ_AT, _SYNC = range(6)
-LEASE_WORD = 8
-"""The position of the first 64-bit word of the leader's lease (lease.py), which is in the same shared memory."""
 _MARKS = 16
 _RECENT_READ_NS = 10 * NS_PER_S
 

@@ -1,53 +1,111 @@
-"""The leader's lease in shared memory. While it lasts, the api serves linearizable reads without asking consensus.
+"""The node's lease in shared memory. While it lasts, the api serves linearizable reads without asking consensus.
 
-    until   no other node can lead before this time, in µs of `boot_ns`; 0 if this node has no lease
-    index   every acknowledged write is at or below this index
+On the leader this is the lease of thesis §6.4.1, and on other nodes a read lease (raft/read_leases.py). Its words are:
 
-Consensus raises the index before it sends anything that reveals a commit, and withdraws the lease before it sends
-anything that lets another node take over. The api reads `until` first. If the lease held at that moment, the index that
-it reads next covers every write acknowledged before the read arrived, and later events do not matter to that read.
+    until       the end of the lease, in µs of `boot_ns`; 0 if this node has none
+    index       while the lease lasts, every committed entry is at or below this index
+    committed   an index that is known to be committed; entries above it may still be replaced
+    floor       entries up to this index may have changed any key
+    marks       for each group of keys (by checksum), the last entry above the floor that may change one of them
+    read_at     when a linearizable read last arrived: written by the api, so that consensus obtains a lease
 
-A process that dies leaves its last lease behind, and that lease stays valid: the nodes that granted it keep their
-promise, and this node honours it after a restart (`ElectionTimer`).
+Consensus publishes an entry before it sends anything that confirms the entry or reveals its commit, and withdraws the
+lease before it sends anything that lets another node take over. The api reads `until` first. If the lease held at that
+moment, the words that it reads next cover every write that was acknowledged before the read arrived. Later updates do
+no harm, even if they lower a word: that happens only in a new term, above all entries that were committed before it.
 
-Both words are written atomically, and rely on the order of stores just as applied_table.py does.
+A process that dies leaves its last lease behind, and that lease stays valid, because the process confirms nothing any
+more. Its successor withdraws the lease before it sends anything.
+
+Each word is written atomically. Both sides rely on the order of stores, just as in applied_table.py.
 """
 
 from __future__ import annotations
 
 import mmap
-from typing import Self
+from collections.abc import Iterable, Sequence
+from typing import Any, Self
+from zlib import crc32
 
-from vaultdb.wire.applied_table import LEASE_WORD, is_supported
+from vaultdb.limits import KEY_BYTES_MAX
+from vaultdb.wire.applied_table import is_supported
 
-_UNTIL, _INDEX = LEASE_WORD, LEASE_WORD + 1
+WANTED_US = 1_000_000
+"""A node keeps its lease for this long after the last linearizable read."""
+
+_UNTIL, _INDEX, _COMMITTED, _FLOOR = range(4)
+_READ_AT = 8
+"""This word has a cache line of its own, because the api writes it for every read."""
+_MARKS = 16
+_PLAIN_VALUE_FIELDS = 2
 
 
-class SharedLeaderLease:
-    """The Raft leader's lease in shared memory. The consensus process writes it, and the api process reads it."""
+class SharedLease:
+    """The node's lease in shared memory. The consensus process writes it, and the api process reads it."""
 
     def __init__(self, memory: mmap.mmap | bytearray) -> None:
         self._words = memoryview(memory).cast("Q")
-        self._until_us = -1
-        """The end of the lease that `publish` wrote last, which is remembered to skip needless writes."""
-        self._published_index = -1
+        self._marks = self._words[_MARKS:]
+        self._groups = len(self._marks)
 
     @classmethod
     def of(cls, memory: mmap.mmap | None) -> Self | None:
         """Return the lease in `memory`, or None if there is no shared memory or the architecture is not supported."""
         return cls(memory) if memory is not None and is_supported() else None
 
-    def publish(self, until_us: int, index: int) -> None:
-        """Write the lease. Only consensus may call this. An `until_us` of 0 withdraws the lease."""
+    # Called by consensus.
+
+    def is_wanted(self, now_us: int) -> bool:
+        """Return whether linearizable reads have arrived at this node recently."""
+        read_at_us = self._words[_READ_AT]
+        return read_at_us > 0 and now_us - read_at_us < WANTED_US
+
+    def mark(self, keys: Iterable[bytes], index: int) -> None:
+        """Record that the entry at `index` may change `keys`."""
+        marks, groups = self._marks, self._groups
+        for checksum in map(crc32, keys):
+            marks[checksum % groups] = index
+
+    def mark_all(self, index: int) -> None:
+        """Record that the entries up to `index` may change any key."""
+        self._words[_FLOOR] = index
+
+    def publish(self, until_us: int, index: int, committed: int) -> None:
+        """Write the lease, after all entries up to `index` have been marked."""
         words = self._words
-        if until_us and index != self._published_index:
-            words[_INDEX] = self._published_index = index
-        if until_us != self._until_us:
-            words[_UNTIL] = self._until_us = until_us
+        words[_INDEX] = index
+        words[_COMMITTED] = committed
+        words[_UNTIL] = until_us
+
+    def withdraw(self) -> None:
+        self._words[_UNTIL] = 0
+
+    # Called by the api.
+
+    def record_read(self, now_us: int) -> None:
+        self._words[_READ_AT] = now_us
 
     def index(self, now_us: int) -> int | None:
-        """Return the read index for a linearizable read that arrived before `now_us`, or None if the lease has
-        expired.
-        """
+        """Return a read index for any linearizable read that arrived before `now_us`, or None if there is no lease."""
         words = self._words
         return words[_INDEX] if now_us < words[_UNTIL] else None
+
+    @property
+    def committed(self) -> int:
+        return self._words[_COMMITTED]
+
+    def are_current(self, keys: Sequence[bytes], found: Sequence[Sequence[Any] | None], applied_index: int) -> bool:
+        """Return whether the values `found` at `applied_index` cannot have been changed by any later entry.
+
+        Call this after `index` has shown that the lease holds. The marks do not cover missing keys, keys with a TTL or
+        a lease, and internal keys, which the state machine may change without a command that names them.
+        """
+        if self._words[_FLOOR] > applied_index:
+            return False
+        marks, groups = self._marks, self._groups
+        for key, value in zip(keys, found, strict=True):
+            if value is None or len(value) > _PLAIN_VALUE_FIELDS or len(key) > KEY_BYTES_MAX:
+                return False
+            if marks[crc32(key) % groups] > applied_index:
+                return False
+        return True

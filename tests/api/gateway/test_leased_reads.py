@@ -1,4 +1,4 @@
-"""On the leader, linearizable reads do not ask consensus while the lease is valid."""
+"""Linearizable reads do not ask consensus while the node holds a lease."""
 
 from __future__ import annotations
 
@@ -12,16 +12,17 @@ from tests.api.links import ME, SETTINGS, ScriptedLink, read_one, turn
 from vaultdb.api.gateway import reads
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import Gateway
-from vaultdb.api.gateway.reads import LEASE_RENEWAL_NS
-from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
+from vaultdb.api.gateway.reads import UNCOMMITTED_WAIT_NS
+from vaultdb.api.model.levels import LATEST, LINEARIZABLE, STALE, ConsistencyLevel
+from vaultdb.api.model.node import PART_KEYS_MAX, read_parts
 from vaultdb.api.model.results import ReadResult, ReadValues
 from vaultdb.errors import Unavailable
 from vaultdb.kv import commands
-from vaultdb.runtime.clock import NS_PER_US
-from vaultdb.runtime.supervisor_link import SHARED_BYTES
+from vaultdb.runtime.clock import NS_PER_US, monotonic_ns
+from vaultdb.runtime.supervisor_link import LEASE_BYTES, SHARED_BYTES
 from vaultdb.wire import ipc
 from vaultdb.wire.applied_table import AppliedTable
-from vaultdb.wire.lease import SharedLeaderLease
+from vaultdb.wire.lease import WANTED_US, SharedLease
 
 KEY = b"k"
 LONG_US = 1 << 50
@@ -34,7 +35,7 @@ class Leader:
         self.now_ns = 1_000_000_000
         patches.setattr(reads, "boot_ns", lambda: self.now_ns)
         memory = mmap.mmap(-1, SHARED_BYTES)
-        self.table, self.lease = AppliedTable(memory), SharedLeaderLease(memory)
+        self.table, self.lease = AppliedTable(memory), SharedLease(bytearray(LEASE_BYTES))
         self.table.begin(5, 5)
         self.consensus, self.storage = ScriptedLink(), ScriptedLink()
         self.gateway = Gateway(
@@ -45,7 +46,7 @@ class Leader:
             instance_id=ME,
             counters=ApiCounters(),
             applied=self.table,
-            lease=SharedLeaderLease(memory),
+            lease=self.lease,
         )
 
     async def begin(self) -> None:
@@ -56,6 +57,18 @@ class Leader:
         number, *_ = self.storage.take(ipc.READ)
         self.storage.say(ipc.VALUES, number, 5, 5, [[b"v", 3]])
         assert (await asked).value == b"v"
+
+    def publish(self, until_us: int, index: int, keys: Any = None, committed: int | None = None) -> None:
+        """Publish a lease as consensus does. The entry at `index` may change `keys`, or by default any key."""
+        if keys is None:
+            self.lease.mark_all(index)
+        else:
+            self.lease.mark(keys, index)
+        self.lease.publish(until_us, index, index if committed is None else committed)
+
+    @property
+    def is_lease_wanted(self) -> bool:
+        return self.lease.is_wanted(self.now_ns // NS_PER_US)
 
     def confirm(self, index: int) -> None:
         question, *_ = self.consensus.take(ipc.READ_INDEX)
@@ -80,7 +93,7 @@ def test_reads_ask_nobody_while_the_lease_lasts(at_leader: Any) -> None:
     async def scenario(leader: Leader) -> None:
         gateway = leader.gateway
         assert gateway.read_cached([KEY], LINEARIZABLE) is None
-        leader.lease.publish(leader.now_ns // NS_PER_US + 50, 5)
+        leader.publish(leader.now_ns // NS_PER_US + 50, 5)
         bounded = ConsistencyLevel("bounded", 10)
         for level in (LINEARIZABLE, bounded):
             assert gateway.read_cached([KEY], level) == ReadValues([(b"v", 3)], 5, 5, 0)
@@ -95,7 +108,7 @@ def test_a_commit_that_storage_has_not_applied_is_waited_for(at_leader: Any) -> 
 
     async def scenario(leader: Leader) -> None:
         gateway = leader.gateway
-        leader.lease.publish(LONG_US, 6)
+        leader.publish(LONG_US, 6)
         assert gateway.read_cached([KEY], LINEARIZABLE) is None
         asked = read_one(gateway, KEY)
         await turn()
@@ -112,7 +125,7 @@ def test_a_bounded_read_does_not_wait_for_the_newest_commit(at_leader: Any) -> N
     """Caught: it got the index of the lease, which storage had not reached, where an older one would do."""
 
     async def scenario(leader: Leader) -> None:
-        leader.lease.publish(LONG_US, 6)
+        leader.publish(LONG_US, 6)
         asked = read_one(leader.gateway, KEY, ConsistencyLevel("bounded", 5_000))
         await turn()
         question, *_ = leader.consensus.take(ipc.READ_INDEX)
@@ -123,21 +136,70 @@ def test_a_bounded_read_does_not_wait_for_the_newest_commit(at_leader: Any) -> N
     at_leader(scenario)
 
 
-def test_consensus_hears_that_reads_come_in(at_leader: Any) -> None:
-    """Else it would let the lease run out."""
-
+def test_only_linearizable_reads_of_clients_ask_for_a_lease(at_leader: Any) -> None:
     async def scenario(leader: Leader) -> None:
         gateway = leader.gateway
-        found: list[Any] = []
-        leader.lease.publish(LONG_US, 5)
-        for _ in range(3):
-            assert gateway.read_cached([KEY], LINEARIZABLE) is not None
-            leader.now_ns += LEASE_RENEWAL_NS
-            assert gateway.read_cached([KEY], LINEARIZABLE) is None
-            gateway.submit_read([KEY], LINEARIZABLE, lambda *end: found.append(end))
-            await turn()
-            leader.confirm(5)
-            assert found.pop() == (ReadValues([(b"v", 3)], 5, 5, 0), None)
+        assert leader.is_lease_wanted, "the first read had no lease"
+        leader.publish(LONG_US, 5)
+        leader.now_ns += WANTED_US * NS_PER_US
+        for level in (STALE, ConsistencyLevel("bounded", 10)):
+            assert gateway.read_cached([KEY], level) is not None
+        assert not leader.is_lease_wanted
+        assert gateway.read_cached([KEY], LINEARIZABLE) is not None
+        assert leader.is_lease_wanted
+        assert (gateway.stats()["local_reads"], leader.consensus.sent) == (1, [])
+
+    at_leader(scenario)
+
+
+def test_a_pending_write_delays_only_reads_of_its_keys_and_reads_of_the_revision(at_leader: Any) -> None:
+    async def scenario(leader: Leader) -> None:
+        gateway = leader.gateway
+        leader.publish(LONG_US, 6, keys=[b"other"])
+        assert gateway.read_cached([KEY], LINEARIZABLE) == ReadValues([(b"v", 3)], 5, 5, 0)
+        assert gateway.read_cached([KEY], LATEST) is None
+        leader.publish(LONG_US, 7, keys=[KEY])
+        assert gateway.read_cached([KEY], LINEARIZABLE) is None
+
+    at_leader(scenario)
+
+
+def test_the_first_part_of_a_long_read_covers_the_writes_of_the_later_parts(at_leader: Any) -> None:
+    async def scenario(leader: Leader) -> None:
+        leader.publish(LONG_US, 6, keys=[b"other"])
+        parts = asyncio.ensure_future(read_parts(leader.gateway, [KEY] * PART_KEYS_MAX + [b"other"], LINEARIZABLE, 0))
+        await turn()
+        await turn()
+        number, index, *_ = leader.storage.take(ipc.READ)
+        assert index == 6
+        leader.storage.say(ipc.VALUES, number, 6, 6, [[b"v", 3]] * PART_KEYS_MAX)
+        assert (await parts)[0].revision == 6
+
+    at_leader(scenario)
+
+
+def test_a_read_asks_the_leader_if_the_entry_that_it_waits_for_is_never_committed(at_leader: Any) -> None:
+    async def scenario(leader: Leader) -> None:
+        leader.publish(LONG_US, 6, committed=5)
+        asked = read_one(leader.gateway, KEY)
+        await turn()
+        _, index, *_ = leader.storage.take(ipc.READ)
+        assert (index, leader.consensus.sent) == (6, [])
+        leader.gateway.sweep(monotonic_ns() + UNCOMMITTED_WAIT_NS)
+        leader.confirm(5)
+        assert (await asked).value == b"v"
+
+    at_leader(scenario)
+
+
+def test_a_read_that_waits_for_an_uncommitted_entry_fails_when_the_node_stops(at_leader: Any) -> None:
+    async def scenario(leader: Leader) -> None:
+        leader.publish(LONG_US, 6, committed=5)
+        asked = read_one(leader.gateway, KEY)
+        await turn()
+        leader.gateway.close()
+        with pytest.raises(Unavailable):
+            await asked
 
     at_leader(scenario)
 
@@ -152,7 +214,7 @@ def test_a_caller_that_fails_on_a_known_value_keeps_nobody_from_the_others(at_le
         def bad(*_: object) -> None:
             raise KeyError("a bug")
 
-        leader.lease.publish(LONG_US, 5)
+        leader.publish(LONG_US, 5)
         leader.gateway.submit_read((KEY,), LINEARIZABLE, bad)
         other = read_one(leader.gateway, b"other")
         await turn()
@@ -177,7 +239,7 @@ def test_a_caller_that_asks_for_more_while_the_node_stops_is_refused(at_leader: 
             leader.gateway.propose([commands.put([(KEY, b"w")])], ends.extend)
             leader.gateway.submit_read((KEY,), LINEARIZABLE, lambda *end: ends.append(end[1]))
 
-        leader.lease.publish(LONG_US, 5)
+        leader.publish(LONG_US, 5)
         leader.gateway.submit_read((KEY,), LINEARIZABLE, go_on)
         leader.gateway.close()
         await turn()

@@ -74,7 +74,7 @@ def test_what_has_no_room_in_a_message_is_read_with_the_next(monkeypatch: pytest
     monkeypatch.setattr(limits, "BATCH_ANSWER_BYTES_MAX", 4 * ROOM_BYTES)
     results = perform(node, *gets(5))
     assert [result["value"][-1] for result in results] == ["0", "1", "2", "3", "4"]
-    assert node.levels == [LINEARIZABLE, ConsistencyLevel("session", min_revision=7)]
+    assert node.levels == [LINEARIZABLE, ConsistencyLevel(min_revision=7)]
 
 
 def test_writes_do_not_wait_for_gets_nor_need_room() -> None:

@@ -18,10 +18,11 @@ from tests.simulation.runner import quiet
 def find(number: int, first: int, seeds: int) -> tuple[int, str]:
     """(how many seeds it took to find BUGS[number], the failure's first line); (0, the reason) if it was not found."""
     sought = BUGS[number]
+    first += sought.first
     others: list[str] = []
     with planted(sought.plant):
         for seed in range(first, first + seeds):
-            if not sought.needs(Plan.draw(Random(seed))):
+            if not sought.needs(Plan.draw(Random(seed), seed)):
                 continue
             try:
                 run_seed(seed)

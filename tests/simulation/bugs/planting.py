@@ -56,6 +56,8 @@ class Bug(NamedTuple):
     """A regular expression that the failure's first line must contain."""
     needs: Callable[[Plan], bool]
     """Which seeds can show it at all: the others count, but need not be run."""
+    first: int
+    """All seeds, including `pinned`, are counted from this one."""
 
     @property
     def name(self) -> str:
@@ -83,12 +85,12 @@ def lost_disks(plan: Plan) -> bool:
 
 
 def bug(
-    *rows: int, seeds: int, symptom: str, pinned: int = 1, needs: Callable[[Plan], bool] = _nothing
+    *rows: int, seeds: int, symptom: str, pinned: int = 1, needs: Callable[[Plan], bool] = _nothing, first: int = 0
 ) -> Callable[[Plant], Plant]:
     """Registers what plants it. See Bug."""
 
     def register(plant: Plant) -> Plant:
-        BUGS.append(Bug(plant, rows, seeds, pinned, symptom, needs))
+        BUGS.append(Bug(plant, rows, seeds, pinned, symptom, needs, first))
         return plant
 
     return register

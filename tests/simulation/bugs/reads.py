@@ -20,9 +20,10 @@ from vaultdb.raft.messages import (
 )
 from vaultdb.raft.node import RaftNode
 from vaultdb.raft.protocol import HANDLERS, Protocol
+from vaultdb.raft.read_leases import LeaseUpdate
 from vaultdb.raft.reads import ReadRounds
 from vaultdb.raft.state import RaftConfig, Role
-from vaultdb.wire.lease import SharedLeaderLease
+from vaultdb.wire.lease import SharedLease
 
 
 def _reads_without_term_commit(patches: Patches) -> None:
@@ -186,30 +187,33 @@ def _shared_leases(plan: Plan) -> bool:
 
 @bug(12, seeds=200, pinned=5, symptom=STALE, needs=_shared_leases)
 def the_api_hears_of_commits_when_its_lease_is_renewed(patches: Patches) -> None:
-    original = SharedLeaderLease.publish
-    told: dict[SharedLeaderLease, int] = {}
+    original = SharedLease.publish
+    told: dict[SharedLease, int] = {}
 
-    def tell(self: SharedLeaderLease, until_us: int, index: int) -> None:
+    def tell(self: SharedLease, until_us: int, index: int, committed: int) -> None:
         if told.get(self) != until_us:
             told[self] = until_us
-            original(self, until_us, index)
+            original(self, until_us, index, committed)
 
-    patches.setattr(SharedLeaderLease, "publish", tell)
+    patches.setattr(SharedLease, "publish", tell)
 
 
 @bug(12, seeds=200, pinned=42, symptom=STALE, needs=_shared_leases)
 def the_api_does_not_look_at_the_clock(patches: Patches) -> None:
-    original = SharedLeaderLease.index
-    patches.setattr(SharedLeaderLease, "index", lambda self, _now_us: original(self, 0))
+    original = SharedLease.index
+    patches.setattr(SharedLease, "index", lambda self, _now_us: original(self, 0))
 
 
 @bug(13, seeds=500, pinned=48, symptom=STALE, needs=_shared_leases)
 def the_api_keeps_its_lease_while_leadership_is_handed_over(patches: Patches) -> None:
-    def lease_until_us(self: RaftNode) -> int:
-        replication = self._protocol.replication
-        return 0 if replication is None else replication.promised_us()
+    original = Protocol.take_lease
 
-    patches.setattr(RaftNode, "lease_until_us", property(lease_until_us))
+    def take_lease(self: Protocol) -> LeaseUpdate:
+        if self.replication is None or not self.replication.promised_us():
+            return original(self)
+        return LeaseUpdate(self.replication.promised_us(), self.log.commit_index, None)
+
+    patches.setattr(Protocol, "take_lease", take_lease)
 
 
 @bug(13, seeds=500, pinned=168, symptom=STALE, needs=leases)

@@ -34,7 +34,7 @@ from vaultdb.api.model.admin import AdminRequest
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.history import HistoryResult, HistorySpec
 from vaultdb.api.model.idempotency import IdempotencyKeys
-from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
+from vaultdb.api.model.levels import LATEST, ConsistencyLevel
 from vaultdb.api.model.node import read
 from vaultdb.api.model.results import (
     CheckpointInfo,
@@ -54,7 +54,7 @@ from vaultdb.versions import FIRST
 from vaultdb.wire import ipc
 from vaultdb.wire.applied_table import AppliedTable
 from vaultdb.wire.codec import unpack
-from vaultdb.wire.lease import SharedLeaderLease
+from vaultdb.wire.lease import SharedLease
 
 T = TypeVar("T")
 
@@ -88,11 +88,11 @@ class Gateway(AwaitableKeys):
         instance_id: int,
         counters: ApiCounters,
         applied: AppliedTable | None = None,
-        lease: SharedLeaderLease | None = None,
+        lease: SharedLease | None = None,
         commands_in_use: Callable[[], int] = lambda: FIRST.commands,
     ) -> None:
-        """`applied` enables the read cache. `lease` lets linearizable reads skip consensus while this node holds the
-        leader's lease. `commands_in_use` returns the version of the command format that the cluster uses.
+        """`applied` enables the read cache. `lease` lets linearizable reads skip consensus while this node holds a
+        lease. `commands_in_use` returns the version of the command format that the cluster uses.
         """
         self._commands_in_use = commands_in_use
         self.instance_id = instance_id
@@ -172,7 +172,7 @@ class Gateway(AwaitableKeys):
 
     async def revision(self) -> int:
         """Return a revision at least as high as that of every write acknowledged before the call. Raises Rejected."""
-        return (await read(self, (REVISION_KEY,), LINEARIZABLE)).revision
+        return (await read(self, (REVISION_KEY,), LATEST)).revision
 
     async def changes(self, from_revision: int) -> ChangesReply | None:
         """Fetch the store's changes from `from_revision` on, waiting a few seconds if there are none yet. Return None
@@ -278,6 +278,7 @@ class Gateway(AwaitableKeys):
         return {
             "operations": self.operations,
             "cached_reads": self._reads.cached,
+            "local_reads": self._reads.local,
             "outbox_bytes": self._writes.size_bytes,
             "outbox_messages": self._consensus.unsent + self._storage.unsent,
         }
@@ -303,8 +304,8 @@ class Gateway(AwaitableKeys):
         self._flush()
         self.scans.stop()
         self.watches.close()
+        self._storage.close()  # first, because a read that fails there may turn to consensus
         self._consensus.close()
-        self._storage.close()
         self._reads.abandon()
 
     def _check_open(self) -> None:

@@ -1,6 +1,6 @@
 """Reads keys. A linearizable or bounded read gets a read index from consensus, and then the values at that index from
-storage. A session or stale read only needs storage. On the leader the lease usually supplies the index (wire/lease.py),
-and recently read values come from the cache.
+storage. A session or stale read only needs storage. While the node holds a lease, that supplies the index
+(wire/lease.py), and cached values are returned at once unless a write to one of their keys is pending.
 
 Reads with the same staleness bound share one index query. A read only uses an index that was requested after it arrived
 (Raft thesis §6.4), so reads that arrive while a query is in flight wait briefly for it to finish, and then share the
@@ -33,7 +33,7 @@ from vaultdb.runtime.histograms import Histogram
 from vaultdb.wire import ipc
 from vaultdb.wire.applied_table import AppliedTable, CacheLookup
 from vaultdb.wire.codec import pack
-from vaultdb.wire.lease import SharedLeaderLease
+from vaultdb.wire.lease import SharedLease
 
 FETCH_KEYS_MAX = 500
 """The maximum number of keys from different reads that are combined into one READ message."""
@@ -43,9 +43,9 @@ that waits for a revision is resent only if storage dies, because otherwise ever
 """
 INDEX_QUERY_WAIT_NS = 2 * NS_PER_MS
 """The longest time that new reads wait for an earlier read index query to finish before they send their own."""
-LEASE_RENEWAL_NS = 100 * NS_PER_MS
-"""How often a linearizable read asks consensus even though the leader's lease is valid. Consensus renews that lease
-only while it sees reads.
+UNCOMMITTED_WAIT_NS = 100 * NS_PER_MS
+"""How long a read waits for an uncommitted entry that its lease reports, before it asks the leader for a read index. A
+new leader may have replaced that entry, and an idle log would then never reach its index.
 """
 READY_KEY = b"\x00ready"
 """A key that is read, and never written, to check that reads work."""
@@ -125,11 +125,11 @@ class ReadBatcher:
         counters: ApiCounters,
         settings: ApiSettings,
         applied: AppliedTable | None,
-        lease: SharedLeaderLease | None,
+        lease: SharedLease | None,
         flush_soon: Callable[[], None],
     ) -> None:
         """`applied` is the table in shared memory that shows which keys storage has changed; it enables the read cache.
-        `lease` lets linearizable reads skip consensus while this node holds the leader's lease. `flush_soon` schedules
+        `lease` lets linearizable reads skip consensus while this node holds a lease. `flush_soon` schedules
         a call of `flush`.
         """
         self._loop = loop
@@ -145,10 +145,6 @@ class ReadBatcher:
         self._lease = lease
         self._flush_soon = flush_soon
         self.readiness = Readiness(lambda: self.probe(deadline_after_ms(READY_TIMEOUT_MS)), lambda: self.failed)
-        self._renew_lease_at_ns = 0
-        """The time, on the `boot_ns` clock, from which the next linearizable read asks consensus instead of using the
-        lease.
-        """
         self._local: list[ClientRead] = []
         """The reads at the levels `session` and `stale` that arrived since the last `flush`. They need no read
         index.
@@ -164,6 +160,8 @@ class ReadBatcher:
         self.failed = 0
         self.cached = 0
         """The number of keys that were served from the cache."""
+        self.local = 0
+        """The number of keys of linearizable reads for which the lease made it unnecessary to ask consensus."""
 
     # Called by front ends, scans and history reads.
 
@@ -171,14 +169,25 @@ class ReadBatcher:
         """Return the values from the cache if they are known to be fresh enough for `level` without asking another
         process. Otherwise return None.
         """
-        name, _, min_revision = level
-        index: int | None = 0
-        staleness_ms = None
-        if name in CONSENSUS_LEVELS:
-            index, staleness_ms = self._leased_index(), 0
-        if index is None or self._cache is None:
+        name, staleness_ms, min_revision, covers_all_keys = level
+        cache, lease = self._cache, self._lease
+        if cache is None:
             return None
-        values = self._cache.values(keys, index, min_revision, staleness_ms)
+        if name not in CONSENSUS_LEVELS:
+            values = cache.values(keys, 0, min_revision, None)
+        else:
+            now_us = boot_ns() // NS_PER_US
+            if lease is None or (index := lease.index(now_us)) is None:
+                return None
+            values = cache.values(keys, 0, min_revision, 0)
+            if values is None or (
+                values.applied_index < index
+                and (covers_all_keys or not lease.are_current(keys, values.found, values.applied_index))
+            ):
+                return None
+            if staleness_ms == NO_BOUND:
+                lease.record_read(now_us)
+                self.local += len(keys)
         if values is not None:
             self.cached += len(keys)
             self._counters.reads += len(keys)
@@ -202,14 +211,16 @@ class ReadBatcher:
         self.in_flight += 1
         read = ClientRead((READY_KEY,), LINEARIZABLE, partial(resolve, future), Histogram(), monotonic_ns())
         fetch = partial(self._fetch, deadline_ns, [StorageFetch(read, read.keys, None)])
-        self._query_consensus(NO_BOUND, deadline_ns, fetch, partial(self._fail, [read]), margin_ns=REJECTION_MARGIN_NS)
+        self._obtain_index(NO_BOUND, deadline_ns, fetch, partial(self._fail, [read]), margin_ns=REJECTION_MARGIN_NS)
         return future
 
     def index(self, level: ConsistencyLevel, deadline_ns: int) -> asyncio.Future[ReadIndex]:
         """Return a future for the log index that a read at this level must wait for. It may fail with a Rejected."""
         future: asyncio.Future[ReadIndex] = self._loop.create_future()
+        if level.name == LINEARIZABLE.name and self._lease is not None:
+            self._lease.record_read(boot_ns() // NS_PER_US)
         if level.needs_consensus:
-            self._query_consensus(
+            self._obtain_index(
                 level.max_staleness_ms,
                 deadline_ns,
                 lambda index: resolve(future, index, None),
@@ -244,6 +255,12 @@ class ReadBatcher:
         if self._local:
             reads, self._local = self._local, []
             self._serve(reads, ReadIndex(0, None), deadline_ns)
+        if NO_BOUND in self._waiting and self._lease is not None:
+            self._lease.record_read(boot_ns() // NS_PER_US)
+            if (index := self._leased_index()) is not None:
+                reads = self._waiting.pop(NO_BOUND)
+                self.local += sum([len(read.keys) for read in reads])
+                self._serve(reads, index, deadline_ns)
         now_ns = monotonic_ns()
         for staleness_ms in [*self._waiting]:
             if now_ns >= self._wait_until_ns.get(staleness_ms, 0):
@@ -261,12 +278,11 @@ class ReadBatcher:
 
     # The steps of a read.
 
-    def _leased_index(self) -> int | None:
-        """Return the read index from the leader's lease, or None if consensus must be asked."""
-        if self._lease is None:
+    def _leased_index(self) -> ReadIndex | None:
+        """Return the read index from the node's lease, or None if consensus must be asked."""
+        if self._lease is None or (index := self._lease.index(boot_ns() // NS_PER_US)) is None:
             return None
-        now_ns = boot_ns()
-        return self._lease.index(now_ns // NS_PER_US) if now_ns < self._renew_lease_at_ns else None
+        return ReadIndex(index, 0, index <= self._lease.committed)
 
     def _request_index(self, staleness_ms: int, reads: list[ClientRead], deadline_ns: int) -> None:
         def callback(index: ReadIndex) -> None:
@@ -298,6 +314,24 @@ class ReadBatcher:
         if self._waiting:
             self._flush_soon()
 
+    def _obtain_index(
+        self,
+        staleness_ms: int,
+        deadline_ns: int,
+        callback: Callable[[ReadIndex], None],
+        fail: Callable[[_ErrorFactory], None],
+        margin_ns: int = 0,
+    ) -> None:
+        """Like `_query_consensus`, but take the index from the lease if it is committed.
+
+        Bounded reads do not use the lease here. It has the newest index, which storage may not have reached yet,
+        whereas consensus may know an older one that is fresh enough.
+        """
+        if staleness_ms == NO_BOUND and (index := self._leased_index()) is not None and index.is_committed:
+            callback(index)
+        else:
+            self._query_consensus(staleness_ms, deadline_ns, callback, fail, margin_ns)
+
     def _query_consensus(
         self,
         staleness_ms: int,
@@ -309,14 +343,6 @@ class ReadBatcher:
         """Get a read index that is valid for all reads that have arrived so far, and call `callback` with it, or call
         `fail`. Consensus times out `margin_ns` before the deadline, so that it can report the reason.
         """
-        if staleness_ms == NO_BOUND:
-            # Bounded reads do not use the lease. It has the newest index, which storage may not have reached yet,
-            # whereas consensus may know an older one that is fresh enough.
-            index = self._leased_index()
-            if index is not None:
-                callback(ReadIndex(index, 0))
-                return
-            self._renew_lease_at_ns = boot_ns() + LEASE_RENEWAL_NS
         self._consensus.submit(
             ReadQuery(
                 deadline_ns,
@@ -376,15 +402,23 @@ class ReadBatcher:
     def _query_storage(
         self, deadline_ns: int, fetches: list[StorageFetch], index: ReadIndex, min_revision: int
     ) -> None:
+        def on_rejected(error: _ErrorFactory) -> None:
+            reads = [fetch.read for fetch in fetches]
+            if index.is_committed:
+                self._fail(reads, error)
+            else:
+                self._request_index(NO_BOUND, reads, deadline_ns)
+
         keys = [key for fetch in fetches for key in fetch.keys]
+        until_ns = deadline_ns if index.is_committed else min(deadline_ns, monotonic_ns() + UNCOMMITTED_WAIT_NS)
         self._storage.submit(
             ReadQuery(
-                deadline_ns,
+                until_ns,
                 ipc.READ,
-                (index.index, min_revision, deadline_ns, keys),
+                (index.index, min_revision, until_ns, keys),
                 WHEN_LOST_ONLY if min_revision else FETCH_RESEND_MS * NS_PER_MS,
                 partial(self._on_values, deadline_ns, fetches, index),
-                lambda error: self._fail([fetch.read for fetch in fetches], error),
+                on_rejected,
                 lambda sent: self.timeout_message(sent, min_revision),
             )
         )

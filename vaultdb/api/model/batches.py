@@ -91,7 +91,7 @@ async def _read(node: KeyAccess, keys: Sequence[bytes]) -> list[BatchOutcome]:
             continue
         except VaultError as refusal:
             return [*found, *[refusal] * (len(keys) - len(found))]
-        level = ConsistencyLevel("session", min_revision=values.revision)
+        level = ConsistencyLevel(min_revision=values.revision)
         sizes = [
             _RESULT_OVERHEAD_BYTES if one is None else _RESULT_OVERHEAD_BYTES + len(one[VALUE_FIELD])
             for one in values.found

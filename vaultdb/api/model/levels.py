@@ -33,6 +33,10 @@ class ConsistencyLevel(NamedTuple):
     name: str = DEFAULT
     max_staleness_ms: int = NO_BOUND
     min_revision: int = 0
+    covers_all_keys: bool = False
+    """Whether the whole state must be fresh, because the caller uses its revision. Otherwise the state may lack writes
+    of keys that were not read.
+    """
 
     @property
     def needs_consensus(self) -> bool:
@@ -43,6 +47,7 @@ class ConsistencyLevel(NamedTuple):
 
 
 LINEARIZABLE = ConsistencyLevel()
+LATEST = ConsistencyLevel(covers_all_keys=True)
 STALE = ConsistencyLevel("stale")
 
 

@@ -231,6 +231,8 @@ async def read_parts(
     """
     parts: list[ReadValues] = []
     count = size_bytes = 0
+    if len(keys) > PART_KEYS_MAX:
+        level = level._replace(covers_all_keys=True)
     while count < len(keys) and size_bytes <= bytes_max:
         values = await read(node, keys[count : count + PART_KEYS_MAX], level)
         if level.name != "stale":

@@ -96,6 +96,8 @@ class ReadIndex(NamedTuple):
     index: int  # type: ignore[assignment]  # shadows tuple.index, which is not used
     age_ms: int | None
     """The time since the leader confirmed the index, or None if the read did not involve consensus."""
+    is_committed: bool = True
+    """False if the index comes from a read lease, and its entry may still be replaced by a new leader."""
 
 
 class Digest(NamedTuple):

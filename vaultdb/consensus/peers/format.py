@@ -1,4 +1,5 @@
-"""The messages between nodes, format version 4. A node sends one frame per peer and iteration of its loop.
+"""The messages between nodes, format version 5, which adds the messages about read leases to format version 4.
+A node sends one frame per peer and iteration of its loop.
 
     [version, cluster, cluster_id, src, log_id, instance_id, start_term, start_index, dst, [item, ...]]
 
@@ -7,7 +8,7 @@ decides how far the sender is trusted. `version` is the one in use (vaultdb/vers
 every release, so each is sent in a separate frame in the first version: a program that does not know the kind then
 drops no other item.
 
-An item is a Raft message, `[position in raft.messages.KINDS, field, ...]`, or one of
+An item is a Raft message, `[position in raft.messages.KINDS, field, ...]`. The other items are
 
     [FORWARD, term, [[instance_id, batch, queued, PROPOSAL], ...]]
         A follower passes its api's proposals to the leader of `term`, which takes them only in that term.

@@ -68,6 +68,10 @@ SCHEMAS: dict[str, Schema] = {
         "lost_data?": described("Whether the others ignore the node because its data was wiped or is old.", BOOLEAN),
         **each("notice awaited_cluster_id? snapshot_failure?", _TEXT_OR_NULL),
         **each("transferring? disk_free_bytes? log_time_ms?", _COUNT_OR_NULL),
+        "read_lease?": record({
+            "held": described("Whether the node serves linearizable reads without asking another node.", BOOLEAN),
+            "holders": described("On the leader, the ids of the other nodes that hold a lease.", array(COUNT)),
+        }),
         "sync?": record({"typical_ms": NUMBER, "since_ms": _COUNT_OR_NULL}),
         "foreign?": array(record({"id": COUNT, "cluster_id": TEXT})),
         "address_faults?": array(TEXT),
@@ -107,7 +111,7 @@ SCHEMAS: dict[str, Schema] = {
     "ApiStatus": record({
         "requests_total": record(each("done rejected unknown failed refused", COUNT)),
         **each("unserved_total writes_total reads_total resent_total stray_total watches scans connections", COUNT),
-        **each("incarnation time_ms operations cached_reads outbox_bytes outbox_messages", COUNT),
+        **each("incarnation time_ms operations cached_reads local_reads outbox_bytes outbox_messages", COUNT),
         "uptime_s": NUMBER,
         "redis": record({"port": _COUNT_OR_NULL, "fault": _TEXT_OR_NULL, **each("connections commands_total", COUNT)}),
         "times": _TIMES,

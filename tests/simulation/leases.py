@@ -1,0 +1,54 @@
+"""The checker of read leases."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from tests.simulation.checkers import Checks, Violation
+from tests.simulation.storage import key_bytes
+from vaultdb.raft.messages import NodeId
+from vaultdb.wire.codec import unpack
+
+if TYPE_CHECKING:
+    from tests.simulation.node import Member
+
+_LEASES_OF_WAITING_MAX = 2
+
+
+class ReadLeaseChecker:
+    """No lease accepts a value from before the last committed write of its key, and no holder stops the writes."""
+
+    def __init__(self, checks: Checks) -> None:
+        self._checks = checks
+        self._index = 0
+        self._written: dict[int, int] = {}
+        """The index of the last committed write of each key."""
+        self._waits: dict[NodeId, tuple[int, int, int]] = {}
+        """For each leader that is holding up a commit: its term, its commit index, and since when."""
+
+    def check_marks(self, members: Iterable[Member]) -> None:
+        self._follow_commits()
+        for member in members:
+            if member.shown_index is None:
+                continue
+            for key, index in self._written.items():
+                if member.shown.are_current([key_bytes(key)], [(b"", 1)], index - 1):
+                    raise Violation(f"stale: the lease of n{member.id} hides the write of key {key} at {index}")
+
+    def check_progress(self, member: Member) -> None:
+        protocol = member.raft._protocol
+        position = (protocol.term, protocol.log.commit_index)
+        if protocol.replication is None or protocol.replication.quorum_index <= protocol.log.commit_index:
+            return
+        if self._waits.get(member.id, ())[:2] != position:
+            self._waits[member.id] = (*position, protocol.now_us)
+        if protocol.now_us - self._waits[member.id][2] > _LEASES_OF_WAITING_MAX * protocol.config.lease_us:
+            raise Violation(f"holders of leases have stopped the writes of n{member.id} at {position}")
+
+    def _follow_commits(self) -> None:
+        commits = self._checks.commits
+        for index in range(self._index + 1, commits.commit_index + 1):
+            for _, _, _, command in self._checks.matching.proposals(commits.term_at(index), index):
+                self._written[unpack(command)[2]] = index
+        self._index = commits.commit_index

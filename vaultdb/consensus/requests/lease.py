@@ -1,0 +1,84 @@
+"""Connects the Raft core's lease to the api process, through shared memory (wire/lease.py).
+
+A node obtains a lease only while linearizable reads arrive, and only then does it look for the keys in new entries. So
+a load of writes alone pays nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from vaultdb.consensus.log.loop_writer import FAST_NS
+from vaultdb.consensus.members.admission import Admission
+from vaultdb.errors import BadRequest
+from vaultdb.raft.messages import Entry, EntryKind
+from vaultdb.raft.node import RaftNode
+from vaultdb.raft.state import Role
+from vaultdb.versions import PEERS_WITH_READ_LEASES
+from vaultdb.wire.codec import unpack
+from vaultdb.wire.lease import SharedLease
+
+WriteSet = Callable[[object], list[bytes] | None]
+"""Returns the keys that a decoded proposal may change, or None if it may change any key."""
+
+
+class LeasePublisher:
+    """Asks the Raft core for a lease while the api serves reads, and publishes it with the keys of pending writes."""
+
+    def __init__(self, raft: RaftNode, admission: Admission, shared: SharedLease | None, write_set: WriteSet) -> None:
+        self._raft = raft
+        self._admission = admission
+        self._shared = shared
+        self._write_set = write_set
+        self._marks_keys = False
+        self._is_disk_slow = False
+        self.is_held = False
+        if shared is not None:
+            shared.withdraw()  # An earlier process may have left a lease behind.
+
+    def synced(self, took_ns: int) -> None:
+        """Record the duration of a sync. If it is short, the acknowledgement after it can double as the confirmation
+        that the leader needs from a holder, which saves a message for each entry.
+        """
+        self._is_disk_slow = took_ns > FAST_NS
+
+    def update(self, now_us: int) -> None:
+        """Tell the core whether this node needs a lease. Before the cluster is upgraded, only a leader gets one."""
+        if self._shared is not None:
+            is_wanted = self._shared.is_wanted(now_us) and not self._admission.is_silenced
+            self._marks_keys = is_wanted and self._admission.in_use.peers >= PEERS_WITH_READ_LEASES
+            self._raft.want_lease(
+                self._marks_keys or (is_wanted and self._raft.role is Role.LEADER),
+                confirm_on_receipt=self._is_disk_slow,
+            )
+
+    def publish(self) -> None:
+        """Publish the lease. This must precede every message that confirms an entry, reveals a commit or hands over."""
+        shared = self._shared
+        if shared is None:
+            return
+        until_us, index, entries = self._raft.take_lease()
+        if not until_us:
+            if self.is_held:
+                self.is_held = False
+                shared.withdraw()
+            return
+        if entries is None or (entries and not (self._marks_keys and self._mark(shared, entries))):
+            shared.mark_all(index)
+        self.is_held = not self._admission.is_silenced
+        shared.publish(until_us if self.is_held else 0, index, self._raft.commit_index)
+
+    def _mark(self, shared: SharedLease, entries: Sequence[Entry]) -> bool:
+        """Mark the keys that `entries` may change, and return False if they may change any key."""
+        for entry in entries:
+            if entry.kind != EntryKind.COMMAND:
+                continue
+            for _, _, _, proposal in unpack(entry.payload)[1]:
+                try:
+                    keys = self._write_set(unpack(proposal))
+                except BadRequest:
+                    return False
+                if keys is None:
+                    return False
+                shared.mark(keys, entry.index)
+        return True
