@@ -39,14 +39,14 @@ class Stream:
 class Cluster:
     """A Transport that replies by a script. `asked` records each request with its node and WriteId."""
 
-    def __init__(self, script: Script | None = None, nodes: int = 3) -> None:
+    def __init__(self, script: Script | None = None, nodes: int = 3, seed: int = 1) -> None:
         self.now_ns = 0
         self.asked: list[tuple[NodeEndpoint, Request, WriteId | None]] = []
         self.watched: list[tuple[NodeEndpoint, WatchRequest]] = []
         self.streams: list[Stream] = []
         self._script = script
         addresses = [(f"node{number}", 11000) for number in range(nodes)]
-        self.executor = RequestExecutor(addresses, generator=random.Random(1), now_ns=lambda: self.now_ns)
+        self.executor = RequestExecutor(addresses, generator=random.Random(seed), now_ns=lambda: self.now_ns)
 
     def run(self, steps: Steps[Any]) -> Any:
         return run(steps, self)
@@ -63,6 +63,9 @@ class Cluster:
             result.is_answer = result.is_answer or result.retry_after_s is None  # only nodes return permanent errors
             raise result
         return result
+
+    def spawn(self, steps: Steps[None]) -> None:
+        self.run(steps)
 
     def sleep(self, seconds: float) -> None:
         self.now_ns += int(seconds * NS_PER_S)

@@ -1,7 +1,7 @@
 """The logic that Client and AsyncClient share. It yields steps, and leaves all I/O to `_transport`.
 
 calls.py                   turns the arguments of a call into a request, and the reply into a result
-executor.py                sends a request with retries; nodes.py and ports.py choose where to
+executor.py                sends a request with retries; nodes.py, read_routing.py and ports.py choose where to
 sessions.py                the ids that make a retried write happen only once
 requests.py, steps.py      the requests and replies, and the interface to the transport
 ranges.py                  scans and watches

@@ -16,6 +16,7 @@ from vaultdb.client._core import forks
 from vaultdb.client._core.freshness import FreshnessProofs
 from vaultdb.client._core.nodes import NodeEndpoint, NodeSelector
 from vaultdb.client._core.ports import PortSelector
+from vaultdb.client._core.read_routing import ReadRouter
 from vaultdb.client._core.requests import (
     LINEARIZABLE,
     Batch,
@@ -58,13 +59,13 @@ _CALLS_BEFORE_DISCOVERY = 10
 """The number of calls after which a client first asks for the leader and the Redis protocol ports. Short-lived programs
 thus never ask.
 """
-_LEADER_READS_MAX = 2
-_LEADER_WRITES_MAX = 4
-"""The number of concurrent writes that go to the leader before other nodes get any. _LEADER_READS_MAX is the same limit
-for linearizable reads.
+_NODE_READS_MAX = 2
+_NODE_WRITES_MAX = 4
+"""The number of concurrent writes that go to the preferred node before other nodes get any. _NODE_READS_MAX is the same
+limit for linearizable reads.
 
-The leader is preferred because followers forward writes to it, and consult it for linearizable reads. Reads at other
-levels are spread immediately, so they continue while one node hangs.
+Followers forward writes to the leader, and each node that answers linearizable reads needs a lease or asks the leader.
+Reads at other levels are spread immediately, so they continue while one node hangs.
 """
 _DISCOVERY_TIMEOUT_S = 0.5
 _TIMEOUT_S_MIN = 0.001
@@ -73,8 +74,9 @@ _TIMEOUT_S_MIN = 0.001
 class _ProcessState:
     """The executor's state that a forked child must not share with its parent."""
 
-    def __init__(self) -> None:
+    def __init__(self, read_router: ReadRouter) -> None:
         self.generation = forks.generation
+        self.read_router = read_router
         self.sessions = SessionPool(uuid.uuid4().hex)
         self.lock = threading.RLock()  # reentrant, because a signal handler may make a call
 
@@ -104,7 +106,7 @@ class RequestExecutor:
         self.retry_log = RetryLog()
         self._calls = 0
         self._next_discovery_ns = 0
-        self._state = _ProcessState()
+        self._state = _ProcessState(ReadRouter(self.nodes, self.generator, now_ns))
 
     def level(self, read: Read) -> ReadLevel:
         if read == "linearizable":
@@ -160,7 +162,7 @@ class RequestExecutor:
         """Send the request to one node after another until it succeeds, fails permanently, or time runs out. With
         `is_final`, it is not retried once it may have happened.
         """
-        now_ns = self.now_ns
+        now_ns, router = self.now_ns, self._process_state().read_router
         started_ns = now_ns()
         self._calls += 1
         if self._calls > _CALLS_BEFORE_DISCOVERY and started_ns >= self._next_discovery_ns:
@@ -174,7 +176,8 @@ class RequestExecutor:
         budget.node = None
         calls_before = _spill_threshold(request, write_id)
         while True:
-            node = budget.node = self.nodes.choose(started_ns, budget.node, spill_at=calls_before)
+            order = router.order(request, started_ns)
+            node = budget.node = self.nodes.choose(started_ns, budget.node, spill_at=calls_before, order=order)
             node.in_flight.add(budget)
             try:
                 answer = yield from self.ports.send(node, request, write_id, budget.timeout_s(started_ns))
@@ -184,6 +187,7 @@ class RequestExecutor:
                 if error.retry_after_s is None and (error.is_answer or unknown is None):
                     raise
                 self.nodes.failed(node, now_ns(), started_ns)
+                router.failed(node, request)
                 if node.rank < 0:
                     self._next_discovery_ns = 0
                 unknown = error if isinstance(error, Unknown) else unknown
@@ -206,6 +210,7 @@ class RequestExecutor:
                 budget.log_retry(node_error or error)
             else:
                 node.backoff_ms = 0
+                router.answered(node, request, started_ns)
                 if answer.revision > self.revision:
                     self._observe_revision(answer.revision)
                 return answer
@@ -227,6 +232,7 @@ class RequestExecutor:
         else:
             assert isinstance(answer.result, MemberList)
             self.nodes.update(answer.result)
+            yield from self._process_state().read_router.update(answer.result)
 
     def _observe_revision(self, revision: int) -> None:
         with self._process_state().lock:
@@ -235,7 +241,9 @@ class RequestExecutor:
     def _process_state(self) -> _ProcessState:
         """Return the state of this process, which is reset after a fork."""
         if self._state.generation != forks.generation:
-            self._state = _ProcessState()
+            # With the parent's random numbers, all children would read from the same node.
+            self._state = _ProcessState(ReadRouter(self.nodes, random.Random(), self.now_ns))
+            self._next_discovery_ns = 0
             for node in self.nodes.all:
                 node.in_flight.clear()  # those calls belong to the parent's threads
         return self._state
@@ -244,10 +252,10 @@ class RequestExecutor:
 def _spill_threshold(request: Request, write_id: WriteId | None) -> int:
     """Return how many calls like this may be in flight at one node before the next node is used."""
     if write_id is not None:
-        return _LEADER_WRITES_MAX
+        return _NODE_WRITES_MAX
     if isinstance(request, Get | GetMany | ScanPage) and request.level != LINEARIZABLE:
         return 1
-    return _LEADER_READS_MAX
+    return _NODE_READS_MAX
 
 
 def _sequence_count(request: WriteRequest) -> int:

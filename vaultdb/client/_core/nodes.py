@@ -1,7 +1,8 @@
 """Parses node addresses, and chooses the node for each request. This module does no I/O.
 
-The leader is preferred, because it needs no extra hop for reads or writes. While several calls of this client are in
-flight at the leader, further calls go to other nodes. Nodes that failed recently are avoided.
+The leader is preferred, because it needs no extra hop for writes. Reads may prefer another node (read_routing.py).
+While several calls of this client are in flight at one node, further calls go to others. Nodes that failed recently are
+avoided.
 """
 
 from __future__ import annotations
@@ -107,15 +108,15 @@ class NodeEndpoint:
 class NodeSelector:
     """Distributes calls over the nodes.
 
-    Sequential calls go to the leader or, while it is unknown, to one node chosen at random. Concurrent calls are spread
-    over the nodes. A node that failed is avoided for a time that doubles with each failure.
+    By default, sequential calls go to the leader or, while it is unknown, to one node chosen at random. Concurrent
+    calls are spread over the nodes. A node that failed is avoided for a time that doubles with each failure.
     """
 
     def __init__(self, addresses: Sequence[tuple[str, int]], generator: random.Random) -> None:
         ranks = generator.sample(range(len(addresses)), len(addresses))
         self.all = [NodeEndpoint(host, port, rank) for (host, port), rank in zip(addresses, ranks, strict=True)]
         self._ranks = ranks
-        self._by_rank = sorted(self.all, key=attrgetter("rank"))
+        self.by_rank = sorted(self.all, key=attrgetter("rank"))
 
     @property
     def are_open(self) -> bool:
@@ -130,17 +131,25 @@ class NodeSelector:
         for node, rank in zip(self.all, self._ranks, strict=True):
             node.rank = -1 if (node.host, node.port) == leader else rank
             node.set_native_port(_native_port(node, members), members.cluster)
-        self._by_rank = sorted(self.all, key=attrgetter("rank"))
+        self.by_rank = sorted(self.all, key=attrgetter("rank"))
 
-    def choose(self, now_ns: int, avoid: NodeEndpoint | None = None, *, spill_at: int = 1) -> NodeEndpoint:
+    def choose(
+        self,
+        now_ns: int,
+        avoid: NodeEndpoint | None = None,
+        *,
+        spill_at: int = 1,
+        order: Sequence[NodeEndpoint] | None = None,
+    ) -> NodeEndpoint:
         """Return the node for the next attempt, other than `avoid` if possible. A node gets `spill_at` concurrent calls
-        before the next one gets any.
+        before the next one gets any. `order` replaces the default order of preference.
         """
-        for node in self._by_rank:
+        order = order or self.by_rank
+        for node in order:
             if len(node.in_flight) < spill_at and node.retry_at_ns <= now_ns and node is not avoid:
                 return node
         return min(
-            self._by_rank,
+            order,
             key=lambda node: (node is avoid, max(node.retry_at_ns - now_ns, 0), len(node.in_flight) // spill_at),
         )
 

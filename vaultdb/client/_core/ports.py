@@ -13,6 +13,7 @@ from collections.abc import Callable
 from vaultdb.client._core.nodes import NodeEndpoint, NodePort
 from vaultdb.client._core.requests import (
     NATIVE_CURSOR,
+    CheckHealth,
     HistoryRequest,
     ListMembers,
     NodeReply,
@@ -46,6 +47,7 @@ def must_be_http(request: Request) -> bool:
     """Return whether the request exists only in the HTTP API."""
     return (
         type(request) is ListMembers
+        or type(request) is CheckHealth
         or type(request) is HistoryRequest
         or (type(request) is ScanPage and bool(request.at))
     )

@@ -112,6 +112,12 @@ class ListMembers(NamedTuple):
     """Lists the members, as the responding node knows them."""
 
 
+class CheckHealth(NamedTuple):
+    """Checks that a node's api is running ("live"), or that it can answer a linearizable read ("ready")."""
+
+    check: Literal["live", "ready"]
+
+
 class HistoryRequest(NamedTuple):
     """An HTTP-only request that reads history or changes its retention. All such requests are safe to repeat."""
 
@@ -232,7 +238,7 @@ class OpenSession(NamedTuple):
     ttl_ms: int
 
 
-ReadRequest = Get | GetMany | ScanPage | WatchRequest | ListMembers | HistoryRequest
+ReadRequest = Get | GetMany | ScanPage | WatchRequest | ListMembers | CheckHealth | HistoryRequest
 WriteRequest = SingleWrite | DeleteRange | Txn | PutMany | Batch | GrantLease | KeepLease | RevokeLease | OpenSession
 SingleRequest = SingleWrite | GetMany
 """The requests that can be batched automatically."""
@@ -286,6 +292,8 @@ class MemberAddress(NamedTuple):
     host: str
     http_port: int
     native_port: int
+    is_behind: bool = False
+    """Whether the leader reports that the member is disconnected or lacks many entries."""
 
 
 class MemberList(NamedTuple):
@@ -294,6 +302,8 @@ class MemberList(NamedTuple):
     cluster: str
     leader: MemberAddress | None
     all: Sequence[MemberAddress]
+    has_read_leases: bool = False
+    """Whether followers can answer linearizable reads without asking the leader."""
 
 
 class NodeReply(NamedTuple):

@@ -49,6 +49,9 @@ class Transport(Protocol):
         longer kept, and Unavailable if the stream has ended.
         """
 
+    def spawn(self, steps: Steps[None]) -> None:
+        """Start to execute `steps` in the background, on connections of their own. They may never be finished."""
+
     def close(self) -> None:
         """Close the idle connections. Later calls open new ones."""
 
@@ -78,6 +81,13 @@ class ReceiveStep(NamedTuple):
         return transport.receive(*self)
 
 
+class SpawnStep(NamedTuple):
+    steps: Steps[None]
+
+    def execute(self, transport: Any) -> Any:
+        return transport.spawn(self.steps)
+
+
 class AwaitStep(NamedTuple):
     """Awaits the coroutine of a program's callback. The result is the exception that it raised, or None."""
 
@@ -96,7 +106,7 @@ class AwaitStep(NamedTuple):
         return None
 
 
-Step = SendStep | SleepStep | ReceiveStep | AwaitStep
+Step = SendStep | SleepStep | ReceiveStep | SpawnStep | AwaitStep
 T = TypeVar("T")
 Steps = Generator[Step, Any, T]
 

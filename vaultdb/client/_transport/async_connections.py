@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Self
 
-from vaultdb.client._core.event_loops import LoopLocal, fail
+from vaultdb.client._core.event_loops import LoopLocal, fail, start
 from vaultdb.client._core.nodes import NodePort
 from vaultdb.client._core.ports import CONNECT_TIMEOUT_S, NotConnected, must_be_native
 from vaultdb.client._core.requests import (
@@ -21,6 +21,7 @@ from vaultdb.client._core.requests import (
     WatchRequest,
     WriteId,
 )
+from vaultdb.client._core.steps import Steps, run_async
 from vaultdb.client._transport import in_memory
 from vaultdb.client._transport.native_format import INCOMPLETE, NotNative
 from vaultdb.client._transport.wires import Wire, wire_of
@@ -263,6 +264,7 @@ class _LoopState:
         pipelines many calls.
         """
         self.connecting: dict[NodePort, asyncio.Task[None]] = {}
+        self.spawned: set[asyncio.Task[None]] = set()
         self.opening: dict[str, asyncio.Task[NodeReply]] = {}
         """The task that is opening a session, by the session's idempotency key."""
 
@@ -386,6 +388,18 @@ class AsyncConnectionPool:
 
     # The other methods of the transport.
 
+    async def spawn(self, steps: Steps[None]) -> None:
+        async def execute() -> None:
+            pool = AsyncConnectionPool(self._trust, self._login)
+            try:
+                await run_async(steps, pool)
+            finally:
+                await pool.close()
+
+        spawned, task = self._loops.get().spawned, start(execute(), "vaultdb measures the nodes")
+        spawned.add(task)
+        task.add_done_callback(spawned.discard)
+
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
@@ -400,8 +414,10 @@ class AsyncConnectionPool:
 
     async def close(self) -> None:
         if (state := self._loops.pop()) is not None:
-            for task in state.connecting.values():
+            for task in (*state.connecting.values(), *state.spawned):
                 task.cancel()
             for connection in (one for some in (*state.idle.values(), *state.native.values()) for one in some):
                 connection.close()
+            if state.spawned:
+                await asyncio.wait(state.spawned)
         await asyncio.sleep(0)  # lets the loop close the sockets

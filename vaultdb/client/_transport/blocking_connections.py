@@ -18,6 +18,7 @@ from vaultdb.client._core import forks
 from vaultdb.client._core.nodes import NodePort
 from vaultdb.client._core.ports import CONNECT_TIMEOUT_S, NotConnected, must_be_native
 from vaultdb.client._core.requests import NodeReply, RawEvent, Request, WatchRequest, WriteId
+from vaultdb.client._core.steps import Steps, run
 from vaultdb.client._transport import in_memory
 from vaultdb.client._transport.native_format import INCOMPLETE, NotNative
 from vaultdb.client._transport.wires import Wire, wire_of
@@ -240,6 +241,14 @@ class BlockingConnectionPool:
                 connection.close()
         finally:
             self._connecting.discard(port)
+
+    def spawn(self, steps: Steps[None]) -> None:
+        def execute() -> None:
+            with contextlib.closing(BlockingConnectionPool(self._trust, self._login)) as pool:
+                run(steps, pool)
+
+        with contextlib.suppress(RuntimeError):  # no more threads are available, or the program is ending
+            threading.Thread(target=execute, name="vaultdb measures the nodes", daemon=True).start()
 
     def sleep(self, seconds: float) -> None:
         clock.sleep_ms(1000 * seconds)

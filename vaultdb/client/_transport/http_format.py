@@ -18,6 +18,7 @@ from vaultdb.client._core.requests import (
     Append,
     Batch,
     Bounded,
+    CheckHealth,
     Comparison,
     Delete,
     DeleteRange,
@@ -189,6 +190,7 @@ _ENCODERS: dict[type, Callable[[Any], _RequestParts]] = {
         request.method, _target(request.route, **request.query, **_level(request.level))
     ),
     ListMembers: lambda _request: _RequestParts("GET", "/cluster/members?consistency=stale"),
+    CheckHealth: lambda request: _RequestParts("GET", f"/health/{request.check}"),
     WatchRequest: _watch,
     DeleteRange: lambda request: _RequestParts(
         "DELETE", _target("/keys", **_range(request.range), limit=request.limit)
@@ -261,11 +263,18 @@ def _result_of(request: Request, document: Document) -> object:
     if isinstance(request, DeleteRange):
         return document["deleted"], document["more"]
     if isinstance(request, ListMembers):
-        members = {
-            one["id"]: MemberAddress(one["host"], one["http_port"], one["native_port"]) for one in document["members"]
-        }
-        return MemberList(document["cluster_id"], members.get(document["leader"]), [*members.values()])
+        return _member_list(document)
     return document.get("lease") or document.get("session")
+
+
+def _member_list(document: Document) -> MemberList:
+    members = {}
+    for one in document["members"]:
+        caught_up = one.get("caught_up")  # only the leader knows
+        is_behind = caught_up is not None and not (caught_up and one["connected"])
+        members[one["id"]] = MemberAddress(one["host"], one["http_port"], one["native_port"], is_behind)
+    leader = members.get(document["leader"])
+    return MemberList(document["cluster_id"], leader, [*members.values()], document.get("read_leases", False))
 
 
 def _original_result(request: Request, result: Any) -> object:

@@ -1,0 +1,127 @@
+"""Chooses the node that a client reads from. This module does no I/O.
+
+If followers can hold read leases, any node answers a read as quickly as the leader does. A client then measures its
+distance to the nodes in the background, picks one of the nearest at random, and stays with it. Different clients thus
+spread over the nodes, while each client makes only one node hold a lease. In other clusters a follower has to ask the
+leader for each linearizable read, so reads go to the leader, like writes.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Sequence
+
+from vaultdb.client._core.nodes import NodeEndpoint, NodeSelector
+from vaultdb.client._core.requests import CheckHealth, Get, GetMany, MemberList, ReadRequest, Request, ScanPage
+from vaultdb.client._core.steps import SendStep, SpawnStep, Steps
+from vaultdb.errors import VaultError
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, NS_PER_US
+
+SURVEY_INTERVAL_NS = 120 * NS_PER_S
+"""How often a client measures its distance to all nodes."""
+_RECHECK_NS = 10 * NS_PER_S
+"""The time after which a node that has failed may be measured again."""
+_CHECK_TIMEOUT_S = 2.0
+_ROUND_TRIPS = 3
+"""The number of round trips that are timed. The shortest one counts, since the client itself may be busy."""
+_NEAR_FACTOR = 1.5
+_NEAR_MARGIN_NS = 500 * NS_PER_US
+"""A node is near if its round trip takes at most _NEAR_FACTOR times as long as the shortest one, plus this margin."""
+_SLOW_NS = 100 * NS_PER_MS
+SLOW_READS_MAX = 3
+"""A node lags if this many consecutive reads of one key each take _SLOW_NS longer than the longest round trip."""
+REPLICATION_NS = 100 * NS_PER_MS
+"""How long after a write the followers may still lack it."""
+_ROUTED = (Get, GetMany, ScanPage)
+
+
+class ReadRouter:
+    """Orders the nodes by preference for reads. It needs no lock, because its collections are replaced, not changed."""
+
+    def __init__(self, nodes: NodeSelector, generator: random.Random, now_ns: Callable[[], int]) -> None:
+        self._nodes = nodes
+        self._shuffled = generator.sample(nodes.all, len(nodes.all))
+        self._now_ns = now_ns
+        self._round_trips_ns: dict[NodeEndpoint, int] = {}
+        """The distance to each node that is believed to work and to keep up."""
+        self._near: Sequence[NodeEndpoint] = ()
+        """The near nodes. The first is the one that this client reads from."""
+        self._order: Sequence[NodeEndpoint] | None = None
+        self._has_leases = False
+        self._next_survey_ns = 0
+        self._slow_ns = _SLOW_NS
+        self._slow_reads = 0
+        self._replicated_ns = 0
+
+    def order(self, request: Request, now_ns: int) -> Sequence[NodeEndpoint] | None:
+        """Return the nodes in order of preference for a request, or None if it should go where writes go.
+
+        Right after a write, a read at a weaker level prefers a near leader, which already has that write.
+        """
+        if self._order is None or not isinstance(request, _ROUTED):
+            return None
+        follows_write = now_ns < self._replicated_ns and request.level.read != "linearizable"
+        return None if follows_write and self._nodes.by_rank[0] in self._near else self._order
+
+    def update(self, members: MemberList) -> Steps[None]:
+        """Take the cluster's member list into account, and start measuring the nodes if that is due."""
+        self._has_leases = members.has_read_leases
+        behind = {(one.host, one.http_port) for one in members.all if one.is_behind}
+        candidates = [node for node in self._shuffled if (node.host, node.port) not in behind]
+        self._avoid(set(self._shuffled).difference(candidates))
+        if self._has_leases and len(self._shuffled) > 1 and self._now_ns() >= self._next_survey_ns:
+            self._next_survey_ns = self._now_ns() + SURVEY_INTERVAL_NS
+            yield SpawnStep(self._survey(candidates))
+
+    def answered(self, node: NodeEndpoint, request: Request, started_ns: int) -> None:
+        """Record that a node has executed a request, and leave the node if it lags."""
+        if self._order is None:
+            return
+        if type(request) is Get or (type(request) is GetMany and len(request.keys) == 1):
+            self._slow_reads = self._slow_reads + 1 if self._now_ns() - started_ns > self._slow_ns else 0
+            if self._slow_reads >= SLOW_READS_MAX:
+                self.failed(node, request)
+        elif not isinstance(request, ReadRequest):
+            self._replicated_ns = self._now_ns() + REPLICATION_NS
+
+    def failed(self, node: NodeEndpoint, request: Request) -> None:
+        """Record that a node has failed to execute a request."""
+        if isinstance(request, _ROUTED):
+            self._slow_reads = 0
+            self._avoid({node})
+
+    def _avoid(self, nodes: set[NodeEndpoint]) -> None:
+        """Stop preferring these nodes until they have been measured again."""
+        round_trips_ns = self._round_trips_ns
+        if not nodes.isdisjoint(round_trips_ns):
+            self._next_survey_ns = min(self._next_survey_ns, self._now_ns() + _RECHECK_NS)
+        self._reorder({node: time_ns for node, time_ns in round_trips_ns.items() if node not in nodes})
+
+    def _survey(self, nodes: Sequence[NodeEndpoint]) -> Steps[None]:
+        """Measure the distance to those of the nodes that can answer a linearizable read."""
+        round_trips_ns = {}
+        for node in nodes:
+            times_ns = []
+            try:
+                yield SendStep(node.http, CheckHealth("ready"), None, _CHECK_TIMEOUT_S)  # this also connects
+                for _ in range(_ROUND_TRIPS):
+                    started_ns = self._now_ns()
+                    yield SendStep(node.http, CheckHealth("live"), None, _CHECK_TIMEOUT_S)
+                    times_ns.append(self._now_ns() - started_ns)
+            except VaultError:
+                continue
+            round_trips_ns[node] = min(times_ns)
+        self._reorder(round_trips_ns)
+
+    def _reorder(self, round_trips_ns: dict[NodeEndpoint, int]) -> None:
+        """Put the near nodes first, beginning with the one in use, then the distant ones, and then all others."""
+        self._round_trips_ns = round_trips_ns
+        if not round_trips_ns or not self._has_leases:
+            self._near, self._order = (), None
+            return
+        limit_ns = _NEAR_FACTOR * min(round_trips_ns.values()) + _NEAR_MARGIN_NS
+        measured = [node for node in (*self._near[:1], *self._shuffled) if node in round_trips_ns]
+        near = [node for node in measured if round_trips_ns[node] <= limit_ns]
+        by_distance = sorted(round_trips_ns, key=round_trips_ns.__getitem__)
+        self._near, self._order = near, [*dict.fromkeys((*near, *by_distance, *self._nodes.by_rank))]
+        self._slow_ns = _SLOW_NS + max(round_trips_ns.values())
