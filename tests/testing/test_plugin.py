@@ -36,7 +36,10 @@ def test_the_real_node_is_one_for_all_tests_and_empty_for_each(tmp_path: Path) -
         "@pytest.mark.parametrize('number', range(2))\n"
         "def test_cluster(vault_cluster, vault_real_node, number):\n"
         "    assert list(vault_cluster.scan()) == []\n"
-        "    assert Client().put('a', b'') >= 1 + 2 * number\n"
+        "    assert vault_cluster.retention() == []\n"
+        "    assert Client().put('a', b'') == 1\n"
+        "    assert len(vault_cluster.history('a')) == 1\n"
+        "    vault_cluster.set_retention('a')\n"
         "    print('at', vault_real_node.address)\n"
     )
     said = outcome_of(tmp_path, "-s")

@@ -46,12 +46,12 @@ def vault_real_node() -> Iterator[RealNode]:
 
 @pytest.fixture
 def vault_cluster(vault_real_node: RealNode, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client[bytes]]:
-    """A client of `vault_real_node`, all of whose keys are deleted before the test. During the test, `Client()` without
-    arguments connects to the same node.
+    """A client of `vault_real_node`, which is reset before the test. During the test, `Client()` without arguments
+    connects to the same node.
     """
     from vaultdb import Client
 
     monkeypatch.setenv(_NODES, vault_real_node.address)
+    vault_real_node.reset()
     with Client(vault_real_node.address) as client:
-        client.delete_range(everything=True)
         yield client

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -32,14 +33,18 @@ class RealNode:
         directory = Path(self._directory.name)
         http_port, peer_port, native_port = _free_ports(3)
         self.address = f"http://{_HOST}:{http_port}"
-        configuration = directory / "node.toml"
-        configuration.write_text(
-            f'data_dir = {json.dumps(str(directory / "data"))}\n[[node]]\nid = 0\nname = "node0"\nhost = "{_HOST}"\n'
+        self._data = directory / "data"
+        self._configuration = directory / "node.toml"
+        self._configuration.write_text(
+            f'data_dir = {json.dumps(str(self._data))}\n[[node]]\nid = 0\nname = "node0"\nhost = "{_HOST}"\n'
             f"http_port = {http_port}\npeer_port = {peer_port}\nnative_port = {native_port}\n",
             encoding="utf-8",
         )
         self._log = directory / "log"
-        command = [sys.executable, "-m", "vaultdb.cli", "node", "--config", str(configuration), "--id", "0"]
+        self._start()
+
+    def _start(self) -> None:
+        command = [sys.executable, "-m", "vaultdb.cli", "node", "--config", str(self._configuration), "--id", "0"]
         environment = {name: value for name, value in os.environ.items() if not name.startswith("VAULTDB_")}
         with self._log.open("wb") as log:
             self._process = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
@@ -55,15 +60,30 @@ class RealNode:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def reset(self) -> None:
+        """Discard all keys, history, retention rules and tapes, so that revisions begin at 1 again.
+
+        The node is restarted on an empty directory, at the same address, unless nothing has been written to it.
+        """
+        with Client(self.address) as client:
+            if not client.snapshot("ready").revision:
+                return
+        self._stop()
+        shutil.rmtree(self._data)
+        self._start()
+
     def close(self) -> None:
         """Stop the node, and delete its data."""
+        self._stop()
+        self._directory.cleanup()
+
+    def _stop(self) -> None:
         self._process.terminate()
         try:
             self._process.wait(_STOP_S)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()
-        self._directory.cleanup()
 
     def _wait_until_serving(self) -> None:
         deadline_ns = deadline_after_ms(_START_MS)
