@@ -39,6 +39,9 @@ GROUPS = {
         "ycsb": Benchmark(
             "perf.ycsb.main", "YCSB workloads, compared with etcd and Redis or a commit", (*_OTHER_STORES, *_COMPILER)
         ),
+        "local-reads": Benchmark(
+            "perf.local_reads", "reads under read leases, and the cost of a holder's failure", _COMPILER
+        ),
         "random-keys": Benchmark("perf.random_keys", "pipelined GET and SET of random keys on all nodes", _COMPILER),
         "lua-scripts": Benchmark(
             "perf.lua_scripts", "throughput of scripts, and their effect on other clients", _COMPILER

@@ -2,11 +2,13 @@
 
 Each generator answers a different question:
 
-    player.py   How fast is it? Replays prepared requests at full speed (player.c, client_player.py; wrk.py for TLS).
+    player.py   How fast is it? Replays prepared requests at full speed or at a fixed rate (player.c, client_player.py;
+                wrk.py for TLS).
     paced.py    What happens under overload? Starts requests on schedule, whether or not the replies keep up.
     steady.py   How long does a fault interrupt service? Writes and reads at a low fixed rate, with retries.
     ledger.py   Is every value correct? Overwrites keys, and tracks which values each may have.
 
-dialects.py encodes requests for VaultDB, etcd and Redis. retrying_client.py retries a request on other nodes. sse.py
-reads one watch, and watcher.py resumes a watch across nodes. messages.py and mutations.py produce malformed input.
+dialects.py encodes requests for VaultDB, etcd (with grpc.py) and Redis. retrying_client.py retries a request on other
+nodes. sse.py reads one watch, and watcher.py resumes a watch across nodes. messages.py and mutations.py produce
+malformed input.
 """

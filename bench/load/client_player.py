@@ -55,7 +55,7 @@ async def _play(client: Any, calls: list[Any], concurrency: int, seconds: float,
     kinds = {}
     for number, times in times_ms.items():
         times.sort()
-        kinds[number] = [len(times), times[len(times) // 2], times[len(times) * 99 // 100]]
+        kinds[number] = [len(times), *(times[len(times) * per_mille // 1000] for per_mille in (500, 990, 999))]
     return {
         "all": answers,
         "failed": len(wrong),

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-from base64 import b64encode
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from hashlib import shake_128
 from typing import NamedTuple, Protocol
 
+from bench.load import grpc
 from bench.load.player import TapeRequest
 from vaultdb.cli.data.workloads import INSERT, MODIFY, READ, SCAN, UPDATE, scrambled
 
@@ -44,6 +44,8 @@ class WorkloadOperation(NamedTuple):
 class Dialect(Protocol):
     """Encodes requests as bytes for one protocol, and provides the text that a correct reply contains."""
 
+    protocol: str
+    """The protocol, as `RequestTape` names it."""
     greeting: str
     """A command that is sent first on each connection, or an empty string."""
 
@@ -85,6 +87,7 @@ def http_request(method: str, path: str, body: str = "") -> bytes:
 class HttpDialect:
     """Encodes requests for VaultDB's HTTP API."""
 
+    protocol = "http"
     greeting = ""
 
     def __init__(self, level: str = "linearizable") -> None:
@@ -104,9 +107,6 @@ class HttpDialect:
     def post(self, keys: Sequence[str]) -> bytes:
         return http_request("POST", "/key", json.dumps({key: value_of(key) for key in keys}))
 
-    def read_many(self, keys: Sequence[str]) -> bytes:
-        return http_request("POST", "/batch", json.dumps({"operations": [{"get": key} for key in keys]}))
-
     def scan(self, key: str, limit: int) -> bytes:
         return http_request("GET", f"/keys?start={key}&limit={limit}")
 
@@ -123,6 +123,8 @@ class HttpPostDialect(HttpDialect):
 
 class RespDialect:
     """Encodes requests for the native port (Redis protocol) of VaultDB, where database 2 serves stale reads."""
+
+    protocol = "redis"
 
     def __init__(self, level: str = "linearizable") -> None:
         self.greeting = "SELECT 2\r\n" if level == "stale" else ""
@@ -155,31 +157,26 @@ def redis_command(*words: str) -> bytes:
 
 
 class EtcdDialect:
-    """Encodes requests for etcd's JSON gateway."""
+    """Encodes requests for etcd's gRPC API. The field numbers are those of its rpc.proto."""
 
+    protocol = "grpc"
     greeting = ""
 
     def __init__(self, level: str = "linearizable") -> None:
-        self._options = {"serializable": True} if level == "stale" else {}
+        self._serializable = grpc.field(7, True) if level == "stale" else b""
 
     def read(self, key: str) -> bytes:
-        return http_request("POST", "/v3/kv/range", json.dumps({"key": _base64(key), **self._options}))
+        return grpc.call("/etcdserverpb.KV/Range", grpc.field(1, key.encode()) + self._serializable)
 
     def write(self, keys: Sequence[str]) -> bytes:
-        puts = [{"key": _base64(key), "value": _base64(value_of(key))} for key in keys]
+        puts = [grpc.field(1, key.encode()) + grpc.field(2, value_of(key).encode()) for key in keys]
         if len(keys) == 1:
-            return http_request("POST", "/v3/kv/put", json.dumps(puts[0]))
-        return http_request("POST", "/v3/kv/txn", json.dumps({"success": [{"requestPut": put} for put in puts]}))
+            return grpc.call("/etcdserverpb.KV/Put", puts[0])
+        return grpc.call("/etcdserverpb.KV/Txn", b"".join(grpc.field(2, grpc.field(2, put)) for put in puts))
 
     def scan(self, key: str, limit: int) -> bytes:
-        to_the_end = _base64("\0")
-        return http_request(
-            "POST", "/v3/kv/range", json.dumps({"key": _base64(key), "range_end": to_the_end, "limit": limit})
-        )
+        to_the_end = grpc.field(2, b"\0")
+        return grpc.call("/etcdserverpb.KV/Range", grpc.field(1, key.encode()) + to_the_end + grpc.field(3, limit))
 
     def expected(self, key: str) -> bytes:
-        return _base64(value_of(key)).encode()
-
-
-def _base64(text: str) -> str:
-    return b64encode(text.encode()).decode()
+        return value_of(key).encode()

@@ -1,6 +1,6 @@
 // Sends prepared requests to servers, and reports the replies and their latencies. player.py compiles and runs it.
 //
-//   player FILE http|redis CONNECTIONS PIPELINE GREETING SECONDS BEGIN PORT...
+//   player FILE http|grpc|redis CONNECTIONS PIPELINE RATE GREETING SECONDS BEGIN PORT...
 //
 // FILE holds the number of requests, an Entry for each request and one that marks the end, and then the bytes of all
 // requests. Every connection gets an equal part of the requests, starts at the fraction BEGIN (0 to 1) of that part, and
@@ -8,10 +8,17 @@
 // SECONDS is a warm-up and is not counted. If SECONDS is 0, each request is sent once. The connections are spread over
 // the ports.
 //
+// If RATE is not 0, that many requests are due per second, on one connection after the other. Latency is then measured
+// from the time at which a request was due, so it includes any wait for the connection's previous request.
+//
+// For gRPC, a request consists of the HTTP/2 frames of one call, and this program fills in their stream id. As with the
+// other protocols, a request costs one send. Replies are not decoded, and the server's pings are not acknowledged: it
+// would send a new one with nearly every reply, to estimate a window that these small requests do not need.
+//
 // The output is a series of records, each a request number, a length and that many bytes. They are samples of the
 // replies, except the last one, which has the number RESULT. It is JSON with the number of all replies, the seconds that
-// were counted and, for each kind of request, the number of counted replies and their median and 99th percentile latency
-// in ms.
+// were counted and, for each kind of request, the number of counted replies and the 50th, 99th and 99.9th percentile of
+// their latency in ms.
 
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -25,10 +32,13 @@
 #include <sys/epoll.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
+#include <sys/timerfd.h>
 #include <time.h>
 #include <unistd.h>
 
 enum { KINDS = 8, STEPS = 64 * 64, ANSWER_MAX = 1 << 20, SILENCE_MS = 10000, SAMPLED = 251, CONNECTIONS_MAX = 1000 };
+// HTTP/2: the size of a frame's header, the types of frames, and a flag.
+enum { FRAME_HEAD = 9, DATA = 0, HEADERS = 1, RST_STREAM = 3, GOAWAY = 7, END_STREAM = 1 };
 static const uint32_t RESULT = 0xffffffff;
 
 typedef struct {
@@ -41,15 +51,19 @@ typedef struct {
   int socket;
   uint32_t first, end, next; // its part of the requests, and the next one to send
   uint32_t open, sent;       // the number of requests in flight, and the first request of the last batch
-  uint64_t begun_ns;
+  uint32_t calls;            // the number of gRPC calls so far
+  int is_done;
+  uint64_t begun_ns, due_ns; // when the requests in flight began, and when the next one is due if there is a RATE
   char *answer;
   size_t bytes;
 } Connection;
 
 static const Entry *entries;
 static const char *requests;
-static int is_http;
-static uint32_t pipeline;
+static size_t (*parse_answer)(const char *text, size_t bytes, int *is_good);
+static uint32_t pipeline, busy;
+static uint64_t end_ns;    // when the run ends, or UINT64_MAX if each request is sent once
+static uint64_t period_ns; // the time between the requests of one connection, or 0 without a RATE
 static uint64_t counts[KINDS], steps[KINDS][STEPS], answered, failed;
 static char failure[400];
 
@@ -112,6 +126,34 @@ static size_t redis_answer(const char *text, size_t bytes, int *is_good) {
   return at <= stop ? (size_t)(at - text) : 0;
 }
 
+static size_t frame_bytes(const char *frame) {
+  const unsigned char *head = (const unsigned char *)frame;
+  return FRAME_HEAD + (head[0] << 16 | head[1] << 8 | head[2]);
+}
+
+// A call has succeeded if a message precedes its trailers. A call that fails has only trailers.
+static size_t grpc_answer(const char *text, size_t bytes, int *is_good) {
+  int has_message = 0;
+  for (size_t at = 0; at + FRAME_HEAD <= bytes;) {
+    char type = text[at + 3], flags = text[at + 4];
+    if ((at += frame_bytes(text + at)) > bytes) break;
+    has_message |= type == DATA;
+    *is_good = has_message && type == HEADERS;
+    if (type == RST_STREAM || type == GOAWAY || (type == HEADERS && flags & END_STREAM)) return at;
+  }
+  return 0;
+}
+
+// Returns a copy of the frames of a gRPC call, on the connection's next stream.
+static const char *on_next_stream(Connection *client, const char *frames, size_t bytes) {
+  static char copy[1 << 16];
+  if (bytes > sizeof copy) fail("a call has more than %zu bytes", sizeof copy);
+  uint32_t stream = htonl(2 * client->calls++ + 1);
+  memcpy(copy, frames, bytes);
+  for (size_t at = 0; at < bytes; at += frame_bytes(copy + at)) memcpy(copy + at + 5, &stream, sizeof stream);
+  return copy;
+}
+
 static void show(uint32_t number, const char *text, uint32_t bytes) {
   fwrite(&number, sizeof number, 1, stdout);
   fwrite(&bytes, sizeof bytes, 1, stdout);
@@ -125,8 +167,23 @@ static void send_batch(Connection *client) {
   client->next += client->open;
   size_t bytes = entries[client->next].at - entries[client->sent].at;
   if (client->sent == client->first || !entries[client->sent - 1].is_part) client->begun_ns = now_ns();
-  if (send(client->socket, requests + entries[client->sent].at, bytes, MSG_NOSIGNAL) != (ssize_t)bytes)
-    fail("a request could not be sent: %m");
+  const char *text = requests + entries[client->sent].at;
+  if (parse_answer == grpc_answer) text = on_next_stream(client, text, bytes);
+  if (send(client->socket, text, bytes, MSG_NOSIGNAL) != (ssize_t)bytes) fail("a request could not be sent: %m");
+}
+
+// Sends the next batch if the connection is idle and the batch is due, or notes that the connection is done.
+static void advance(Connection *client, uint64_t at_ns) {
+  if (client->open || client->is_done) return;
+  uint64_t due_ns = period_ns ? client->due_ns : at_ns;
+  if (end_ns == UINT64_MAX ? client->next == client->end : due_ns >= end_ns) {
+    client->is_done = 1;
+    busy--;
+  } else if (due_ns <= at_ns) {
+    send_batch(client);
+    if (period_ns) client->begun_ns = due_ns;
+    client->due_ns += period_ns;
+  }
 }
 
 static void receive(Connection *client, int is_counted) {
@@ -138,12 +195,12 @@ static void receive(Connection *client, int is_counted) {
   int is_good;
   while (client->open && done < client->bytes) {
     const char *answer = client->answer + done;
-    length = (is_http ? http_answer : redis_answer)(answer, client->bytes - done, &is_good);
+    length = parse_answer(answer, client->bytes - done, &is_good);
     if (length == 0) break;
     uint32_t number = client->next - client->open--;
     if (!is_good && !failed++)
       for (size_t at = 0; at < length && at < sizeof failure - 1; at++)
-        failure[at] = answer[at] < ' ' || strchr("\"\\", answer[at]) ? ' ' : answer[at]; // for JSON
+        failure[at] = answer[at] < ' ' || answer[at] > '~' || strchr("\"\\", answer[at]) ? ' ' : answer[at]; // for JSON
     if (is_good && answered++ % SAMPLED == 0) show(number, answer, length);
     if (is_counted && !entries[number].is_part) {
       counts[entries[number].kind]++;
@@ -154,11 +211,26 @@ static void receive(Connection *client, int is_counted) {
   memmove(client->answer, client->answer + done, client->bytes -= done);
 }
 
+// Begins HTTP/2 with the largest windows, so that no reply waits for a WINDOW_UPDATE.
+static void greet_http2(int socket, int port) {
+  static const char preface[] = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+                                "\0\0\6\4\0\0\0\0\0\0\4\x7f\xff\xff\xff" // SETTINGS: the window of each stream
+                                "\0\0\4\10\0\0\0\0\0\x7f\xff\0\0";       // WINDOW_UPDATE: that of the connection
+  static const char acknowledgement[] = "\0\0\0\4\1\0\0\0\0";
+  char first; // of the server's SETTINGS, which grpc_answer skips later
+  if (send(socket, preface, sizeof preface - 1, MSG_NOSIGNAL) < 0 || recv(socket, &first, 1, MSG_PEEK) < 1 || first ||
+      send(socket, acknowledgement, FRAME_HEAD, MSG_NOSIGNAL) < 0)
+    fail("port %d does not speak HTTP/2", port);
+}
+
 static int connected(int port, const char *greeting) {
   struct sockaddr_in address = {.sin_family = AF_INET, .sin_port = htons(port), .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
   int made = socket(AF_INET, SOCK_STREAM, 0), yes = 1;
   if (connect(made, (struct sockaddr *)&address, sizeof address)) fail("port %d cannot be reached: %m", port);
   setsockopt(made, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof yes);
+  struct timeval timeout = {.tv_sec = SILENCE_MS / 1000};
+  setsockopt(made, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
+  if (parse_answer == grpc_answer) greet_http2(made, port);
   char answer[100];
   size_t bytes = strlen(greeting);
   if (bytes && (send(made, greeting, bytes, 0) < 0 || recv(made, answer, sizeof answer, 0) < 1 || *answer != '+'))
@@ -177,15 +249,26 @@ static void open_requests(const char *path, uint32_t *count) {
   requests = (const char *)(entries + *count + 1); // the last entry says where the bytes end
 }
 
+// Makes `poll` report an event without a connection every `interval_ns` from `start_ns` on. Returns the timer.
+static int start_timer(int poll, uint64_t start_ns, uint64_t interval_ns) {
+  struct itimerspec times = {{interval_ns / 1000000000, interval_ns % 1000000000}, {start_ns / 1000000000, start_ns % 1000000000}};
+  struct epoll_event event = {.events = EPOLLIN, .data.ptr = NULL};
+  int timer = timerfd_create(CLOCK_MONOTONIC, 0);
+  if (timerfd_settime(timer, TFD_TIMER_ABSTIME, &times, NULL) || epoll_ctl(poll, EPOLL_CTL_ADD, timer, &event))
+    fail("the timer cannot be started: %m");
+  return timer;
+}
+
 int main(int argc, char **argv) {
   static Connection clients[CONNECTIONS_MAX];
-  if (argc < 9) fail("usage: player FILE http|redis CONNECTIONS PIPELINE GREETING SECONDS BEGIN PORT...");
+  if (argc < 10) fail("usage: player FILE http|grpc|redis CONNECTIONS PIPELINE RATE GREETING SECONDS BEGIN PORT...");
   uint32_t count, connections = atoi(argv[3]);
-  double seconds = atof(argv[6]), begin = atof(argv[7]);
+  double rate = atof(argv[5]), seconds = atof(argv[7]), begin = atof(argv[8]);
   open_requests(argv[1], &count);
-  is_http = !strcmp(argv[2], "http");
+  parse_answer = !strcmp(argv[2], "http") ? http_answer : !strcmp(argv[2], "grpc") ? grpc_answer : redis_answer;
   pipeline = atoi(argv[4]);
   if (connections < 1 || connections > CONNECTIONS_MAX || pipeline < 1 || count < connections) fail("too few or too many");
+  if (pipeline > 1 && (rate || parse_answer == grpc_answer)) fail("a PIPELINE is not possible with a RATE or with gRPC");
   int poll = epoll_create1(0);
   for (uint32_t number = 0; number < connections; number++) {
     Connection *client = &clients[number];
@@ -193,36 +276,44 @@ int main(int argc, char **argv) {
     client->end = (uint64_t)count * (number + 1) / connections;
     client->next = client->first + begin * (client->end - client->first);
     client->answer = malloc(ANSWER_MAX);
-    client->socket = connected(atoi(argv[8 + number % (argc - 8)]), argv[5]);
+    client->socket = connected(atoi(argv[9 + number % (argc - 9)]), argv[6]);
     struct epoll_event event = {.events = EPOLLIN, .data.ptr = client};
     epoll_ctl(poll, EPOLL_CTL_ADD, client->socket, &event);
   }
-  int is_once = seconds == 0;
-  uint64_t begun_ns = now_ns() + seconds * 2e8, end_ns = is_once ? UINT64_MAX : begun_ns + seconds * 8e8;
-  for (uint32_t number = 0; number < connections; number++) send_batch(&clients[number]);
-  for (uint32_t busy = connections; busy;) {
+  uint64_t start_ns = now_ns(), begun_ns = start_ns + seconds * 2e8, interval_ns = rate ? 1e9 / rate : 0;
+  end_ns = seconds ? begun_ns + (uint64_t)(seconds * 8e8) : UINT64_MAX;
+  period_ns = interval_ns * connections;
+  busy = connections;
+  int timer = rate ? start_timer(poll, start_ns, interval_ns) : -1;
+  for (uint32_t number = 0; number < connections; number++) {
+    clients[number].due_ns = start_ns + number * interval_ns;
+    advance(&clients[number], start_ns);
+  }
+  for (uint64_t heard_ns = start_ns, ticks; busy;) {
     struct epoll_event events[64];
     int ready = epoll_wait(poll, events, 64, SILENCE_MS);
-    if (ready <= 0) fail("no answer within %d ms", SILENCE_MS);
+    if (ready <= 0 || now_ns() - heard_ns > SILENCE_MS * 1000000ull) fail("no answer within %d ms", SILENCE_MS);
     for (int number = 0; number < ready; number++) {
       Connection *client = events[number].data.ptr;
-      uint64_t received_ns = now_ns();
-      receive(client, received_ns >= begun_ns && received_ns < end_ns);
-      if (client->open) continue;
-      if (is_once ? client->next < client->end : received_ns < end_ns)
-        send_batch(client);
-      else
-        busy--;
+      uint64_t at_ns = now_ns();
+      if (client != NULL) {
+        heard_ns = at_ns;
+        // With a RATE, every request that was due in the measured time counts, however late its reply is.
+        receive(client, rate ? client->begun_ns >= begun_ns : at_ns >= begun_ns && at_ns < end_ns);
+        advance(client, at_ns);
+      } else if (read(timer, &ticks, sizeof ticks) > 0) {
+        for (uint32_t other = 0; other < connections; other++) advance(&clients[other], at_ns);
+      }
     }
   }
-  double counted_s = ((is_once ? now_ns() : end_ns) - begun_ns) / 1e9;
+  double counted_s = ((rate || !seconds ? now_ns() : end_ns) - begun_ns) / 1e9;
   static char result[4096];
   int at = snprintf(result, sizeof result, "{\"all\": %lu, \"failed\": %lu, \"failure\": \"%s\", \"seconds\": %f, \"kinds\": {",
                     answered + failed, failed, failure, counted_s);
   for (int kind = 0, shown = 0; kind < KINDS; kind++)
     if (counts[kind])
-      at += snprintf(result + at, sizeof result - at, "%s\"%d\": [%lu, %f, %f]", shown++ ? ", " : "", kind,
-                     counts[kind], percentile_ms(kind, 0.5), percentile_ms(kind, 0.99));
+      at += snprintf(result + at, sizeof result - at, "%s\"%d\": [%lu, %f, %f, %f]", shown++ ? ", " : "", kind,
+                     counts[kind], percentile_ms(kind, 0.5), percentile_ms(kind, 0.99), percentile_ms(kind, 0.999));
   at += snprintf(result + at, sizeof result - at, "}}");
   show(RESULT, result, at);
   return 0;

@@ -1,7 +1,8 @@
 """Generates maximum load at little CPU cost, by replaying a tape of prepared requests and counting the replies.
 
 player.c replays raw bytes. It exists because wrk cannot report the latencies of reads and writes separately, and
-redis-benchmark cannot mix them. client_player.py replays calls of a Python client.
+redis-benchmark cannot mix them. It speaks HTTP, gRPC and the Redis protocol at about the same cost per request, so all
+stores are left the same share of the cores. client_player.py replays calls of a Python client.
 """
 
 from __future__ import annotations
@@ -50,11 +51,12 @@ class TapeCall(NamedTuple):
 
 
 class Latencies(NamedTuple):
-    """The number of completed operations of one kind, and their median and 99th percentile latency."""
+    """The number of completed operations of one kind, and the 50th, 99th and 99.9th percentile of their latency."""
 
     answered: int
     p50_ms: float
     p99_ms: float
+    p999_ms: float
 
 
 class PlayResult(NamedTuple):
@@ -108,13 +110,14 @@ class RequestTape:
         *,
         connections: int,
         pipeline: int = 1,
+        rate: float = 0.0,
         greeting: str = "",
     ) -> None:
-        """`program` comes from `compile_player`; the requests are stored beside it. `protocol` is http or redis.
-        `greeting` is sent first on each connection.
+        """`program` comes from `compile_player`; the requests are stored beside it. `protocol` is http, grpc or
+        redis. With a `rate`, that many requests are sent per second. `greeting` is sent first on each connection.
         """
         self._program = program
-        self._options = (protocol, connections, pipeline, greeting)
+        self._options = (protocol, connections, pipeline, rate, greeting)
         made = list(requests)
         self._expected = [request.expected for request in made]
         entries, at = array("I", [len(made)]), 0

@@ -122,10 +122,12 @@ def test_output_and_failure_of_a_real_process_are_passed_on() -> None:
         publish.run(["no-such-name"])
 
 
-def headers_of(name: str) -> set[str]:
+def headers_of(name: str, *options: str) -> set[str]:
+    if name == "ycsb" and "--compare" in options:
+        return {tables.row(report.comparison_columns(["VaultDB", options[options.index("--compare") + 1]]))}
     if name == "ycsb":
         both = (report.columns(["VaultDB", peer]) for peer in ("etcd", "Redis"))
-        return {tables.row(report.LOAD_COLUMNS), *map(tables.row, both)}
+        return set(map(tables.row, (report.LOAD_COLUMNS, report.FIXED_RATE_COLUMNS, *both)))
     module = scorecard if name == "scorecard" else importlib.import_module(f"bench.{BENCHMARKS[name].module}")
     return {tables.row(module.COLUMNS)}
 
@@ -137,7 +139,7 @@ def test_every_table_of_a_page_is_printed_by_the_commands_of_its_section(name: s
     sections = tables.sections(text)
     assert tables.find(text).keys() == tables.find("\n".join(sections.values())).keys()
     for heading, section in sections.items():
-        printed = {header for command in publish.commands(section) for header in headers_of(command[0])}
+        printed = {header for command in publish.commands(section) for header in headers_of(*command)}
         assert tables.find(section).keys() == printed, heading
 
 

@@ -1,12 +1,15 @@
 """Runs the YCSB workloads on VaultDB, compared with etcd and Redis, or with another version of VaultDB.
 
     python -m bench ycsb [--full] [--update docs/measurements/benchmarks.md]
-    python -m bench ycsb --compare d98ede6 [--rounds 5] [--rows PUT] [--kept]
+    python -m bench ycsb --compare 3e3d948 [--rounds 5] [--seconds 1] [--rows PUT] [--kept]
 
 All systems run at the same time and are measured in turns, so that changes in the machine's speed affect all of them.
 Each has its writes on disk before it acknowledges them: VaultDB and etcd on a majority of five nodes, all of which get
-requests, and Redis on its single node. The exit status is 0 only if no request failed and no sampled answer was wrong;
-otherwise the page stays as it is.
+requests, and Redis on its single node. Where VaultDB gets HTTP, etcd gets gRPC from the same load generator.
+
+No row depends on those before it: each begins with all records cached on all nodes, and a row without linearizable
+reads begins when all read leases have ended. The exit status is 0 only if no request failed and no sampled answer was
+wrong; otherwise the page stays as it is.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ import shutil
 import statistics
 import sys
 import tempfile
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from random import Random
@@ -29,8 +32,8 @@ from bench.harness.cluster import checkout
 from bench.load.dialects import (
     KEYS_PER_REQUEST,
     KINDS,
-    HttpDialect,
     HttpPostDialect,
+    RespDialect,
     WorkloadOperation,
     key_of,
     requests,
@@ -40,14 +43,18 @@ from bench.load.player import CallTape, PlayResult, RequestTape, Tape, TapeCall,
 from bench.perf.request_cost import CpuUsage
 from bench.perf.ycsb import report
 from bench.perf.ycsb.report import YcsbRound
-from bench.perf.ycsb.rows import COLD, POST, ROWS, ROWS_FULL, WORKLOADS, YcsbRow
+from bench.perf.ycsb.rows import POST, ROWS, ROWS_FULL, WORKLOADS, YcsbRow
 from bench.perf.ycsb.systems import SystemUnderTest, etcd, redis, vaultdb
-from vaultdb.cli.data.workloads import INSERT, SCAN, SCANNED_MAX, operation_kinds, record_chooser
-from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.cli.data.workloads import INSERT, MODIFY, SCAN, SCANNED_MAX, UPDATE, operation_kinds, record_chooser
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
 
 KEYS, KEYS_FULL = 100_000, 1_000_000
 _LOADERS = 8
 _SEED = 42
+_LEASES_END_MS = 1_500
+"""The time after the last linearizable read by which no node holds a read lease."""
+_FIXED_RATE_FACTOR = 7
+"""How many times longer a round at a fixed rate is. By default it then has the 1,000 writes that p99.9 needs."""
 
 
 def operations(row: YcsbRow, keys: int, new: int) -> list[WorkloadOperation]:
@@ -59,8 +66,6 @@ def operations(row: YcsbRow, keys: int, new: int) -> list[WorkloadOperation]:
     count = min(keys, KEYS)
     workload, random = WORKLOADS[row.workload], Random(_SEED)
     nexts = operation_kinds(workload, random)
-    if row.distribution == "once":
-        return [WorkloadOperation(next(nexts), key_of(record)) for record in random.sample(range(keys), count)]
     choose = record_chooser(workload, row.distribution, random)
     each = count // row.setup.connections
     found = []
@@ -88,27 +93,30 @@ class YcsbBenchmark:
         self._rounds = rounds
         self._new = keys
         """The number of the next new record."""
+        self._uncached = {key_of(record) for record in range(keys)}
+        """The keys that may have been written since all nodes last read them."""
 
     def load(self) -> dict[str, PlayResult]:
         """Write every record, many at once."""
+        names = [key_of(record) for record in range(self._keys)]
+        groups = [names[at : at + KEYS_PER_REQUEST] for at in range(0, self._keys, KEYS_PER_REQUEST)]
         found = {}
         for system in self._systems:
             protocol, ports = next(iter(system.ports.items()))
-            found[system.name] = self._play_all(protocol, ports, system.dialects[protocol]().write)
+            dialect = system.dialects[protocol]()
+            writes = [TapeRequest(0, dialect.write(group)) for group in groups]
+            found[system.name] = RequestTape(self._player, dialect.protocol, writes, connections=_LOADERS).play(ports)
         return found
 
-    def warm_up(self) -> None:
-        """Make every node of VaultDB read every record, so that its caches are filled as in normal use."""
-        for system in self._systems:
-            if system.program is not None:
-                for port in system.ports["http"]:
-                    self._play_all("http", [port], HttpDialect().read_many)
-
-    def _play_all(self, protocol: str, ports: Sequence[int], request: Callable[[Sequence[str]], bytes]) -> PlayResult:
-        names = [key_of(record) for record in range(self._keys)]
-        groups = (names[at : at + KEYS_PER_REQUEST] for at in range(0, self._keys, KEYS_PER_REQUEST))
-        made = [TapeRequest(0, request(group)) for group in groups]
-        return RequestTape(self._player, protocol, made, connections=_LOADERS).play(ports)
+    def _warm_up(self) -> None:
+        """Make every node of VaultDB read the records that it may not have cached. Each reads at least one, because a
+        node applies writes later if it has had no readers for a while. Raises OSError if a read fails.
+        """
+        reads = [TapeRequest(0, RespDialect().read(key)) for key in sorted({key_of(0), *self._uncached})]
+        tape = RequestTape(self._player, "redis", reads, connections=min(_LOADERS, len(reads)), pipeline=64)
+        for port in (port for system in self._systems if system.program for port in system.ports["redis"]):
+            if faults := tape.play([port]).faults:
+                raise OSError(f"while warming up: {faults[0]}")
 
     def measure(self, row: YcsbRow) -> dict[str, list[YcsbRound]]:
         """Measure one benchmark case several times on each store that supports it, and return the measurements by store
@@ -116,15 +124,20 @@ class YcsbBenchmark:
         """
         prepared = operations(row, self._keys, self._new)
         self._new += self._keys
+        seconds = self._seconds * (_FIXED_RATE_FACTOR if row.setup.rate else 1)
         tapes = [(system, tape) for system in self._systems if (tape := self._tape(row, system, prepared)) is not None]
         found: dict[str, list[YcsbRound]] = {system.name: [] for system, _ in tapes}
         has_new = INSERT in WORKLOADS[row.workload].shares
+        self._warm_up()
+        self._uncached = {key for kind, key, _ in prepared if kind in (UPDATE, MODIFY)}
+        if not row.takes_leases:
+            sleep_ms(_LEASES_END_MS)
         for round_number in range(self._rounds):
             begin = 0 if has_new else round_number / self._rounds  # a new record is written before it is read
             for system, tape in tapes if round_number % 2 else reversed(tapes):
                 protocol = "http" if row.setup.by_client and system.program else row.setup.protocol
                 before = CpuUsage.of(system.pids)
-                played = tape.play(system.ports[protocol], self._seconds, begin)
+                played = tape.play(system.ports[protocol], seconds, begin)
                 used = CpuUsage.of(system.pids).minus(before)
                 found[system.name].append(YcsbRound(played, used.cpu_us / played.answers))
         return found
@@ -143,19 +156,17 @@ class YcsbBenchmark:
         )
         made = requests(prepared, dialect)
         return RequestTape(
-            self._player, setup.protocol, made,
-            connections=setup.connections, pipeline=setup.pipeline, greeting=dialect.greeting,
+            self._player, dialect.protocol, made,
+            connections=setup.connections, pipeline=setup.pipeline, rate=setup.rate, greeting=dialect.greeting,
         )  # fmt: skip
 
 
 def run(bench: YcsbBenchmark, rows: Sequence[YcsbRow]) -> dict[YcsbRow, dict[str, list[YcsbRound]]]:
     found: dict[YcsbRow, dict[str, list[YcsbRound]]] = {}
-    for row in (COLD, *rows):
+    for row in rows:
         found[row] = bench.measure(row)
         rates = ", ".join(f"{name} {report.per_second(rounds):,.0f}/s" for name, rounds in found[row].items())
         print(f"{row.setup.name}: {row}: {rates}", file=sys.stderr, flush=True)
-        if row == COLD:
-            bench.warm_up()
     return found
 
 
@@ -189,13 +200,17 @@ def sync_p50_ms() -> float:
     return statistics.median(durations)
 
 
-def start(stack: ExitStack, directory: Path, other: str | None, *, is_kept: bool = False) -> list[SystemUnderTest]:
-    """Start VaultDB, and either etcd and Redis or the commit `other`. Closing `stack` stops them."""
+def start(
+    stack: ExitStack, directory: Path, other: str | None, protocols: Collection[str], *, is_kept: bool = False
+) -> list[SystemUnderTest]:
+    """Start VaultDB, and either the commit `other` or the stores that it is compared with on these protocols. Closing
+    `stack` stops them.
+    """
     begun = [vaultdb(is_kept=is_kept)]
     if other:
         begun.append(vaultdb(checkout(other, directory / "other"), other, other))
     else:
-        begun += [etcd(), redis()]
+        begun += [peer() for protocol, peer in (("http", etcd), ("redis", redis)) if protocol in protocols]
     systems = []
     for one in begun:
         try:
@@ -207,8 +222,9 @@ def start(stack: ExitStack, directory: Path, other: str | None, *, is_kept: bool
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, help="of a round; default: 1.5, or 1 with --compare")
+    parser.add_argument("--seconds", type=float, default=1.0, help="of a round; default: 1")
     parser.add_argument("--rounds", type=int, help="default: 3, or 5 with --compare")
+    parser.add_argument("--keys", type=int, help=f"default: {KEYS:,}")
     parser.add_argument("--full", action="store_true", help=f"all rows, and {KEYS_FULL:,} keys")
     parser.add_argument("--rows", type=re.compile, metavar="PATTERN", help="only these of all rows, such as '32 .*: A'")
     parser.add_argument("--kept", action="store_true", help="a rule of retention keeps every change of every key")
@@ -217,31 +233,45 @@ def main() -> int:
     arguments = parser.parse_args()
     if shutil.which("cc") is None:
         parser.error("there is no C compiler (apt install gcc)")
-    seconds = arguments.seconds or (1.0 if arguments.compare else 1.5)
+    seconds = arguments.seconds
     rounds = arguments.rounds or (5 if arguments.compare else 3)
-    keys = KEYS_FULL if arguments.full else KEYS
+    keys = arguments.keys or (KEYS_FULL if arguments.full else KEYS)
+    if rounds < 1 or seconds <= 0 or keys < _LOADERS * KEYS_PER_REQUEST:
+        parser.error(
+            f"--rounds and --seconds must be positive, and --keys must be at least {_LOADERS * KEYS_PER_REQUEST}"
+        )
     rows = (*ROWS, *ROWS_FULL) if arguments.full or arguments.rows else ROWS
     chosen = [row for row in rows if not arguments.rows or arguments.rows.search(f"{row.setup.name}: {row}")]
+    if not chosen:
+        parser.error("--rows matches none of these:\n" + "\n".join(f"{row.setup.name}: {row}" for row in rows))
+    protocols = {row.setup.protocol for row in chosen}
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ycsb")))
-        systems = start(stack, directory, arguments.compare, is_kept=arguments.kept)
+        systems = start(stack, directory, arguments.compare, protocols, is_kept=arguments.kept)
         bench = YcsbBenchmark(compile_player(directory), systems, keys, seconds, rounds)
         loaded = bench.load()
         found = run(bench, chosen)
     names = [system.name for system in systems]
     results = report.comparison(found, names) if arguments.compare else report.tables(found, names)
-    output = f"{conditions(systems, keys, seconds, rounds)}\n\n{load_table(systems, loaded)}\n\n{results}"
+    parts = (
+        conditions(systems, keys, seconds, rounds),
+        load_table(systems, loaded),
+        results,
+        report.fixed_rate_table(found),
+    )
+    output = "\n\n".join(filter(None, parts))
     print(output)
     faults = report.faults(found, loaded)
     for fault in faults:
         print(f"WRONG: {fault}", file=sys.stderr)
     if arguments.update and not faults:
         try:
-            tables.update(arguments.update, report.HEADING, output)
+            tables.update(arguments.update, report.COMPARISON_HEADING if arguments.compare else report.HEADING, output)
         except ValueError as error:
             print(f"The page is unchanged: {error}", file=sys.stderr)
             return 1
-        from bench.perf.ycsb import chart  # pygal is only a development dependency
+        if not arguments.compare:
+            from bench.perf.ycsb import chart  # pygal is only a development dependency
 
-        chart.draw(found, names[:2], arguments.update.parent)
+            chart.draw(found, names[:2], arguments.update.parent)
     return 1 if faults else 0

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import statistics
 from collections.abc import Mapping, Sequence
+from itertools import product
 from typing import NamedTuple
 
 from bench.harness.tables import table
 from bench.load.dialects import KINDS
 from bench.load.player import Latencies, PlayResult
 from bench.perf.ycsb.rows import YcsbRow
-from vaultdb.cli.data.workloads import READ, SCAN
+from vaultdb.cli.data.workloads import READ, SCAN, UPDATE
 
-HEADING = "YCSB"
+HEADING, COMPARISON_HEADING = "YCSB", "Compared with the previous release"
+"""The sections of the page that hold the comparison with other stores, and with another version."""
 CHART = "benchmarks-ycsb.svg"
 """The file name of the chart, which is stored beside the page."""
 LOAD_COLUMNS = ("system", "keys loaded/s, 100 per request")
+FIXED_RATE_COLUMNS = ("requests", "system", "per second", "p50, ms", "p99, ms", "p99.9, ms")
 _PEERS = {"http": "etcd", "redis": "Redis"}
 """The system that VaultDB is compared with, by protocol."""
 
@@ -49,7 +52,7 @@ def tables(found: YcsbResults, names: Sequence[str]) -> str:
     for protocol, peer in _PEERS.items():
         present = [names[0], peer] if peer in names else [names[0]]
         lines = []
-        for setup in dict.fromkeys(row.setup for row in found if row.setup.protocol == protocol):
+        for setup in dict.fromkeys(row.setup for row in found if row.setup.protocol == protocol and not row.setup.rate):
             for number, row in enumerate(row for row in found if row.setup == setup):
                 lines.append(["" if number else setup.name, str(row), *_cells(found[row], present)])
         if lines:
@@ -83,26 +86,41 @@ def _times(rounds: Sequence[YcsbRound], *, is_read: bool) -> str:
     )
 
 
+def fixed_rate_table(found: YcsbResults) -> str:
+    """Return the rates and latencies of the rows with a fixed rate, or an empty string if none was measured."""
+    lines = []
+    for by_name in (by_name for row, by_name in found.items() if row.setup.rate):
+        for (label, kind), (name, rounds) in product((("reads", READ), ("writes", UPDATE)), by_name.items()):
+            measured = [(one.played.kinds[KINDS.index(kind)], one.played.seconds) for one in rounds]
+            figures = [(times.answered / s, times.p50_ms, times.p99_ms, times.p999_ms) for times, s in measured]
+            rate, *latencies = map(statistics.median, zip(*figures, strict=True))
+            lines.append([label, name, f"{rate:,.0f}", *(f"{ms:.2f}" for ms in latencies)])
+    return table(FIXED_RATE_COLUMNS, lines) if lines else ""
+
+
+def comparison_columns(names: Sequence[str]) -> list[str]:
+    """Return the headings of a table of two versions."""
+    return ["workload", *(f"{name}, ops/s" for name in names), "ratio", "range", "ratio of CPU time", "range"]
+
+
 def comparison(found: YcsbResults, names: Sequence[str]) -> str:
     """Return a table that compares the two versions in `names`. Each ratio is computed between runs that were measured
     one after the other.
     """
-    lines = [
-        f"| | {names[0]} /s | {names[1]} /s | ratio | of the rounds | processor time | of the rounds |",
-        "|---|---|---|---|---|---|---|",
-    ]
+    lines = []
     for row, by_name in found.items():
         this, other = (by_name[name] for name in names)
         pairs = list(zip(this, other, strict=True))
         rates = _spread([one.played.per_second / beside.played.per_second for one, beside in pairs])
         costs = _spread([one.cpu_us / beside.cpu_us for one, beside in pairs])
-        medians = f"{per_second(this):,.0f} | {per_second(other):,.0f}"
-        lines.append(f"| {row.setup.name}: {row} | {medians} | {rates} | {costs} |")
-    return "\n".join([*lines, ""])
+        lines.append(
+            [f"{row.setup.name}: {row}", f"{per_second(this):,.0f}", f"{per_second(other):,.0f}", *rates, *costs]
+        )
+    return table(comparison_columns(names), lines)
 
 
-def _spread(ratios: Sequence[float]) -> str:
-    return f"{statistics.median(ratios):.2f} | {min(ratios):.2f} to {max(ratios):.2f}"
+def _spread(ratios: Sequence[float]) -> tuple[str, str]:
+    return f"{statistics.median(ratios):.2f}", f"{min(ratios):.2f} to {max(ratios):.2f}"
 
 
 def faults(found: YcsbResults, loaded: Mapping[str, PlayResult]) -> list[str]:

@@ -6,10 +6,14 @@ from typing import NamedTuple
 
 from vaultdb.cli.data import workloads
 
-PUT, POST = "PUT", "POST /key"
-WORKLOADS = workloads.WORKLOADS | dict.fromkeys((PUT, POST), workloads.YcsbWorkload({workloads.UPDATE: 1.0}))
-"""The standard YCSB workloads, and two extra workloads that only update keys: one uses PUT, and the other `POST
-/key`.
+PUT, POST, FIXED = "PUT", "POST /key", "2,000 reads and 200 writes a second"
+WORKLOADS = {
+    **workloads.WORKLOADS,
+    **dict.fromkeys((PUT, POST), workloads.YcsbWorkload({workloads.UPDATE: 1.0})),
+    FIXED: workloads.YcsbWorkload({workloads.READ: 2_000 / 2_200, workloads.UPDATE: 200 / 2_200}),
+}
+"""The standard YCSB workloads, two that only update keys (with PUT, and with `POST /key`), and the mix that is sent at
+a fixed rate.
 """
 
 
@@ -18,19 +22,22 @@ class ClientSetup(NamedTuple):
 
     name: str
     protocol: str
-    """The protocol, "http" or "redis". VaultDB speaks both, and is compared with etcd over HTTP and with Redis over its
-    own protocol.
+    """The protocol, "http" or "redis". VaultDB speaks both. Its HTTP is compared with etcd's gRPC, and its Redis
+    protocol with Redis.
     """
     connections: int
     pipeline: int = 1
     by_client: bool = False
     """Whether a Python client is used: VaultDB's, or redis-py."""
+    rate: int = 0
+    """The requests per second, or 0 for as many as possible."""
 
 
 HTTP = ClientSetup("HTTP, 64 connections", "http", 64)
 HTTP_FEW = ClientSetup("HTTP, 32 connections", "http", 32)
 HTTP_MANY = ClientSetup("HTTP, 128 connections", "http", 128)
 HTTP_SINGLE = ClientSetup("HTTP, one connection", "http", 1)
+HTTP_FIXED = ClientSetup("HTTP, fixed rate", "http", 64, rate=2_200)
 REDIS = ClientSetup("Redis, 64 connections", "redis", 64)
 REDIS_PIPELINED = ClientSetup("Redis, 64 pipelines of 16", "redis", 64, pipeline=16)
 CLIENT = ClientSetup("Python, 64 calls in flight", "redis", 64, by_client=True)
@@ -44,23 +51,28 @@ class YcsbRow(NamedTuple):
     level: str = "linearizable"
     """The consistency of reads: "linearizable", "stale", or "log", which goes through the leader's log."""
     distribution: str = "zipfian"
-    """How keys are chosen: "zipfian", "uniform", or "once", which reads no record twice."""
+    """How keys are chosen: "zipfian" or "uniform"."""
+
+    @property
+    def takes_leases(self) -> bool:
+        """Whether the row has linearizable reads, for which VaultDB's nodes take read leases."""
+        return self.level == "linearizable" and self.workload not in (PUT, POST)
 
     def __str__(self) -> str:
         level = {"linearizable": "", "stale": ", stale", "log": ", through the log"}[self.level]
-        return self.workload + level + {"zipfian": "", "uniform": ", uniform", "once": ", cold"}[self.distribution]
+        return self.workload + level + {"zipfian": "", "uniform": ", uniform"}[self.distribution]
 
 
-COLD = YcsbRow(HTTP, "C", distribution="once")
-"""The benchmark case that runs first, before any node has cached a record."""
 ROWS = (
     *(YcsbRow(HTTP, name) for name in "ABC"),
     YcsbRow(HTTP, "C", distribution="uniform"),
     YcsbRow(HTTP, "C", "stale"),
     YcsbRow(HTTP, "C", "log"),
+    YcsbRow(HTTP, PUT),
     YcsbRow(HTTP_SINGLE, "A"),
     YcsbRow(HTTP_SINGLE, PUT),
     YcsbRow(HTTP_MANY, PUT),
+    YcsbRow(HTTP_FIXED, FIXED),
     *(YcsbRow(REDIS, name) for name in "ABC"),
     *(YcsbRow(REDIS_PIPELINED, name) for name in "ABC"),
     YcsbRow(REDIS_PIPELINED, "C", distribution="uniform"),
@@ -69,7 +81,6 @@ ROWS = (
 )
 ROWS_FULL = (
     *(YcsbRow(HTTP, name) for name in "DEF"),
-    YcsbRow(HTTP, PUT),
     *(
         YcsbRow(setup, *what)
         for setup in (HTTP_FEW, HTTP_MANY)

@@ -31,7 +31,7 @@ class SystemUnderTest(NamedTuple):
     version: str
     ports: Mapping[str, list[int]]
     dialects: Mapping[str, type[Dialect]]
-    """The request encoding for each protocol, "http" or "redis"."""
+    """The request encoding for the rows of each protocol, "http" or "redis". For etcd, "http" means gRPC."""
     pids: list[int]
     """The pids of all processes that serve."""
     program: Path | None = None

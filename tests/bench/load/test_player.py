@@ -78,7 +78,9 @@ def test_each_request_is_sent_once_and_counted_by_kind(program: Path, server: Se
     assert server.asked == [[b"get", b"many", b"put"]]
     assert played.faults == []
     assert played.kinds.keys() == {0, 1, 2}
-    assert all(times.answered == 1 and 0 < times.p50_ms <= times.p99_ms for times in played.kinds.values())
+    assert all(
+        times.answered == 1 and 0 < times.p50_ms <= times.p99_ms <= times.p999_ms for times in played.kinds.values()
+    )
 
 
 def test_connections_have_parts_of_their_own(program: Path, server: Server) -> None:
@@ -91,6 +93,13 @@ def test_it_starts_at_the_given_position_and_wraps_around(program: Path, server:
     tape(program, "redis", "get", "many", "put").play([server.server_address[1]], seconds=0.5, begin=0.67)
     (asked,) = server.asked
     assert asked[:4] == [b"put", b"get", b"many", b"put"]
+
+
+def test_a_rate_fixes_the_number_of_requests_however_fast_the_server_is(program: Path, server: Server) -> None:
+    made = RequestTape(program, "redis", [TapeRequest(0, b"get\r\n")] * 8, connections=4, rate=200)
+    played = made.play([server.server_address[1]], seconds=0.5)
+    assert [len(asked) for asked in server.asked] == [25] * 4
+    assert (played.answered, played.faults) == (80, []), "the first fifth is a warm-up"
 
 
 def test_an_operation_of_two_requests_is_one(program: Path, server: Server) -> None:

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import shutil
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 import pytest
 
 from bench.harness.cluster import ROOT, LocalCluster
 from bench.load.dialects import HttpDialect, RespDialect, key_of
-from bench.load.player import compile_player
+from bench.load.player import PlayResult, TapeRequest, compile_player
 from bench.perf.ycsb import main
-from bench.perf.ycsb.rows import COLD, HTTP, ROWS, ROWS_FULL, YcsbRow
+from bench.perf.ycsb.rows import HTTP, PUT, ROWS, ROWS_FULL, YcsbRow
 from bench.perf.ycsb.systems import SystemUnderTest
 from vaultdb.cli.data.workloads import INSERT, READ
 
@@ -35,15 +36,41 @@ def test_a_connection_reads_new_records_that_it_has_written() -> None:
     assert sum(kind == READ and key in inserted for kind, key, _ in prepared) > 100
 
 
-def test_cold_reads_are_of_different_records() -> None:
-    assert len({key for _, key, _ in main.operations(COLD, KEYS, new=KEYS)}) == KEYS
+def test_each_row_begins_with_warm_caches_and_without_needless_leases(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bugs: only the first row warms the caches, and a row of writes follows the warm-up at once."""
+    ports, dialect = [1, 2], RespDialect()
+    uncached = {port: {dialect.read(key_of(record)) for record in range(KEYS)} for port in ports}
+    reads_by_write = {HttpDialect().write([key]): dialect.read(key) for key in map(key_of, range(KEYS))}
+    events: list[str] = []
+
+    class FakeTape:
+        def __init__(self, _program: Path, _protocol: str, requests: Iterable[TapeRequest], **_: object) -> None:
+            self._texts = {request.text for request in requests}
+
+        def play(self, targets: Sequence[int], seconds: float = 0.0, _begin: float = 0.0) -> PlayResult:
+            if seconds:
+                events.append("cold" if any(uncached.values()) else "warm")
+            for port in targets:
+                uncached[port] -= self._texts
+                uncached[port] |= {reads_by_write[text] for text in self._texts & reads_by_write.keys()}
+            return PlayResult({}, 1.0, 1, [])
+
+    monkeypatch.setattr(main, "RequestTape", FakeTape)
+    monkeypatch.setattr(main, "sleep_ms", lambda _: events.append("wait"))
+    system = SystemUnderTest("VaultDB", "", {"http": ports, "redis": ports}, {"http": HttpDialect}, [], ROOT)
+    bench = main.YcsbBenchmark(Path(), [system], KEYS, seconds=1.0, rounds=1)
+    for workload in ("A", PUT, "C"):
+        bench.measure(YcsbRow(HTTP, workload))
+    assert events == ["warm", "wait", "warm", "warm"]
 
 
 @pytest.mark.long
 @pytest.mark.system
 @pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
-def test_every_row_is_answered_correctly(tmp_path: Path) -> None:
+def test_every_row_is_answered_correctly(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """One node suffices, because the requests do not depend on the size of the cluster."""
+    monkeypatch.setattr(main, "_LEASES_END_MS", 0)
+    monkeypatch.setattr(main, "_FIXED_RATE_FACTOR", 1)
     with LocalCluster(1) as cluster:
         ports = cluster.ports(0)
         addresses = {"http": [ports["http"]], "redis": [ports["native"]]}
@@ -52,8 +79,7 @@ def test_every_row_is_answered_correctly(tmp_path: Path) -> None:
         )
         bench = main.YcsbBenchmark(compile_player(tmp_path), [system], KEYS, seconds=0.2, rounds=1)
         assert bench.load()["VaultDB"].faults == []
-        bench.warm_up()
-        for row in (COLD, *ROWS, *ROWS_FULL):
+        for row in (*ROWS, *ROWS_FULL):
             row = row._replace(
                 setup=row.setup._replace(connections=min(row.setup.connections, 13))
             )  # of 64 to five nodes

@@ -11,7 +11,7 @@ from bench.load.dialects import KINDS
 from bench.load.player import Latencies, PlayResult
 from bench.perf.ycsb import chart, main, report
 from bench.perf.ycsb.report import YcsbRound
-from bench.perf.ycsb.rows import COLD, HTTP, REDIS, ROWS, YcsbRow
+from bench.perf.ycsb.rows import FIXED, HTTP, HTTP_FIXED, REDIS, ROWS, YcsbRow
 from bench.perf.ycsb.systems import SystemUnderTest
 from bench.publish import PAGES
 from vaultdb.cli.data.workloads import READ, UPDATE
@@ -22,7 +22,7 @@ NAMES = ["VaultDB", "etcd", "Redis"]
 def played(reads: int, updates: int = 0, *faults: str) -> YcsbRound:
     """Return a round that lasted two seconds and used one second of CPU time."""
     counts = {READ: reads, UPDATE: updates}
-    kinds = {KINDS.index(kind): Latencies(n, n / 10, n) for kind, n in counts.items() if n}
+    kinds = {KINDS.index(kind): Latencies(n, n / 10, n, 2 * n) for kind, n in counts.items() if n}
     return YcsbRound(PlayResult(kinds, 2.0, reads + updates, list(faults)), 1e6 / (reads + updates))
 
 
@@ -60,6 +60,18 @@ def test_versions_are_compared_round_by_round() -> None:
     assert cells(text, f"{HTTP.name}: C") == ["450", "500", "0.90", "0.90 to 0.95", "1.11", "1.05 to 1.11"]
 
 
+def test_a_fixed_rate_has_its_own_table_with_three_percentiles() -> None:
+    rounds = [played(4_000, 400), played(10, 10), played(9_000, 900)]
+    found = {YcsbRow(HTTP_FIXED, FIXED): {"VaultDB": rounds, "etcd": [played(20, 2)]}}
+    assert report.tables(found, NAMES) == ""
+    assert report.fixed_rate_table(found).splitlines()[2:] == [
+        "| reads | VaultDB | 2,000 | 400.00 | 4000.00 | 8000.00 |",
+        "| reads | etcd | 10 | 2.00 | 20.00 | 40.00 |",
+        "| writes | VaultDB | 200 | 40.00 | 400.00 | 800.00 |",
+        "| writes | etcd | 1 | 0.20 | 2.00 | 4.00 |",
+    ]
+
+
 def test_faults_name_their_row_and_system() -> None:
     found = {YcsbRow(HTTP, "C"): {"etcd": [played(1), played(1, 0, "one is wrong")]}}
     assert report.faults(found, {"Redis": played(1, 0, "refused").played}) == [
@@ -70,10 +82,11 @@ def test_faults_name_their_row_and_system() -> None:
 
 def test_the_output_fits_the_page(tmp_path: Path) -> None:
     page = Path(shutil.copy(PAGES["benchmarks"], tmp_path))
-    found = {row: {name: [played(1_000)] for name in NAMES} for row in (COLD, *ROWS)}
+    found = {row: {name: [played(1_000)] for name in NAMES} for row in ROWS if not row.setup.rate}
+    fixed = report.fixed_rate_table({YcsbRow(HTTP_FIXED, FIXED): {name: [played(10, 1)] for name in NAMES[:2]}})
     systems = [SystemUnderTest(name, "1.0", {}, {}, []) for name in NAMES]
     loading = main.load_table(systems, dict.fromkeys(NAMES, played(0, 20).played))
-    tables.update(page, report.HEADING, f"{loading}\n\n{report.tables(found, NAMES)}")
+    tables.update(page, report.HEADING, f"{loading}\n\n{report.tables(found, NAMES)}\n\n{fixed}")
     text = page.read_text(encoding="utf-8")
     assert text.count("| 500 | 100.00 / 1000.0 |  | 1.00 |") == len(found)
     assert "| etcd 1.0 | 1,000 |" in text

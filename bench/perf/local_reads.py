@@ -1,0 +1,220 @@
+"""Measures linearizable reads at nodes that hold read leases, and the pause of writes when such a node fails.
+
+    python -m bench local-reads [--rounds 5] [--seconds 1] [--rows lone concurrent]
+
+lone, concurrent    One or 32 HTTP connections read at a follower, while 100 other keys are written per second. The
+                    baseline is the same load with stale reads, measured in turns.
+killed-holder, frozen-holder, killed-leader
+                    The longest time without an acknowledged write after the fault. Writes go to the other nodes, 200
+                    per second, and all nodes get linearizable reads.
+new-keys            Writes new keys, and reads five times as many at random on all nodes, in 64 pipelines of 16. The
+                    baseline is the same reads again, when each node has read those keys before.
+
+All rows use one cluster of five nodes. A ratio is the median of the ratios of the rounds. The exit status is 0 only if
+no request failed, no write was lost, and no checked read was stale or wrong.
+"""
+
+from __future__ import annotations
+
+import argparse
+import statistics
+import sys
+import tempfile
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import count
+from pathlib import Path
+from random import Random
+from typing import NamedTuple
+
+from bench.harness import tables
+from bench.harness.cluster import QUICK_RESTARTS, LocalCluster, kill_now, wait_until
+from bench.load.dialects import KEYS_PER_REQUEST, Dialect, HttpDialect, RespDialect, key_of
+from bench.load.player import PlayResult, RequestTape, TapeRequest, compile_player
+from bench.load.steady import Reader, Writer, lost_writes, running
+from vaultdb.runtime.clock import monotonic_ns, sleep_ms
+
+COLUMNS = ("measurement", "median", "worst", "baseline", "ratio")
+NODES = 5
+_FOLLOWER_KEYS = 1_000
+"""The number of keys that are read at the follower."""
+_READS_PER_NEW_KEY = 5
+_WRITES_BESIDE_READS_PER_S, _WRITES_IN_FAULTS_PER_S, _READS_IN_FAULTS_PER_S = 100, 200, 100
+_AFTER_FAULT_MS = 500
+"""How long a fault is still observed after writes have resumed, in case they pause again."""
+
+
+class Sample(NamedTuple):
+    """The result of one round."""
+
+    value: float
+    baseline: float | None = None
+
+
+class _UniqueWriter(Writer):
+    """Writes values that no earlier round wrote to the same keys, so that a lost write or a stale read shows."""
+
+    def _prepare(self, number: int) -> tuple[str, str, str]:
+        return "PUT", f"write/{number}", str(monotonic_ns())
+
+
+class LocalReadsBenchmark:
+    """Measures single rounds on a running cluster. Each public method leaves all nodes running."""
+
+    def __init__(self, cluster: LocalCluster, player: Path, seconds: float, keys: int) -> None:
+        """`seconds` is the length of a timed round, and `keys` is the number of keys that `new_keys` writes."""
+        self._cluster = cluster
+        self._player = player
+        self._seconds = seconds
+        self._keys = keys
+        self._records = count()
+        self._turns = count()
+        self.faults: list[str] = []
+        """A message for each request that failed, and for each broken guarantee."""
+        self._follower_keys = self._unused_keys(_FOLLOWER_KEYS)
+        self._write(self._follower_keys)
+        warm_up = RequestTape(player, "redis", _reads(self._follower_keys, RespDialect()), connections=1, pipeline=64)
+        for port in self._ports("native"):
+            self._play(warm_up, [port])
+
+    def lone(self) -> Sample:
+        """Return the median latency of linearizable and of stale reads."""
+        return Sample(*(played.kinds[0].p50_ms for played in self._read_at_follower(1)))
+
+    def concurrent(self) -> Sample:
+        """Return the rate of linearizable and of stale reads."""
+        return Sample(*(played.per_second for played in self._read_at_follower(32)))
+
+    def new_keys(self) -> Sample:
+        """Return the rate of the first reads after the keys were written, and of the same reads again."""
+        keys = self._unused_keys(self._keys)
+        reads = Random(0).choices(_reads(keys, RespDialect()), k=_READS_PER_NEW_KEY * len(keys))
+        tape = RequestTape(self._player, "redis", reads, connections=64, pipeline=16)
+        self._write(keys)
+        return Sample(*(self._play(tape, self._ports("native")).per_second for _ in range(2)))
+
+    def pause_of_writes(self, *, of_leader: bool, is_killed: bool) -> Sample:
+        """Kill or freeze the leader or a follower while all followers hold leases, and return the longest pause."""
+        cluster = self._cluster
+        leader = cluster.leader_of_all()
+        victim = leader if of_leader else (leader + 1) % NODES
+        pids = cluster.pids(victim)
+        writer = _UniqueWriter(cluster, _WRITES_IN_FAULTS_PER_S, [node for node in range(NODES) if node != victim])
+        reader = Reader(cluster, _READS_IN_FAULTS_PER_S, writer)
+        with running(writer):
+            writer.wait_for_success(0)  # until then, the reader would read a missing key
+            with running(reader):
+                for node in set(range(NODES)) - {leader}:
+                    wait_until(partial(self._holds_lease, node), f"node{node} holds a read lease")
+                fault_ns = monotonic_ns()
+                if is_killed:
+                    kill_now(pids)
+                with cluster.paused(*[] if is_killed else [victim]):
+                    writer.wait_for_success(monotonic_ns())
+                    sleep_ms(_AFTER_FAULT_MS)
+                    pause_ms = writer.longest_gap_ms(fault_ns, monotonic_ns())
+        if is_killed:
+            cluster.restart(victim)
+        counts = {
+            "requests were given up": writer.given_up + reader.given_up,
+            "reads were stale": reader.stale,
+            "writes were lost": len(lost_writes(cluster, writer)),
+        }
+        self.faults += [f"{number} {what}" for what, number in counts.items() if number]
+        return Sample(pause_ms)
+
+    def _holds_lease(self, node: int) -> bool:
+        consensus = self._cluster.status(node)["consensus"]
+        return bool(consensus and consensus["read_lease"]["held"])
+
+    def _read_at_follower(self, connections: int) -> list[PlayResult]:
+        """Measure linearizable and stale reads, and return them in that order. They take turns to go first."""
+        port = self._ports("http")[(self._cluster.leader_of_all() + 1) % NODES]
+        levels, played = ("linearizable", "stale"), {}
+        writer = Writer(self._cluster, _WRITES_BESIDE_READS_PER_S)
+        with running(writer):
+            for level in reversed(levels) if next(self._turns) % 2 else levels:
+                reads = _reads(self._follower_keys, HttpDialect(level))
+                tape = RequestTape(self._player, "http", reads, connections=connections)
+                played[level] = self._play(tape, [port], self._seconds)
+        if writer.given_up:
+            self.faults.append(f"{writer.given_up} writes were given up")
+        return [played[level] for level in levels]
+
+    def _unused_keys(self, number: int) -> list[str]:
+        return [key_of(next(self._records)) for _ in range(number)]
+
+    def _write(self, keys: Sequence[str]) -> None:
+        groups = [keys[at : at + KEYS_PER_REQUEST] for at in range(0, len(keys), KEYS_PER_REQUEST)]
+        writes = [TapeRequest(0, RespDialect().write(group)) for group in groups]
+        self._play(RequestTape(self._player, "redis", writes, connections=min(8, len(writes))), self._ports("native"))
+
+    def _play(self, tape: RequestTape, ports: Sequence[int], seconds: float = 0.0) -> PlayResult:
+        played = tape.play(ports, seconds)
+        self.faults += played.faults
+        return played
+
+    def _ports(self, kind: str) -> list[int]:
+        return [self._cluster.ports(node)[kind] for node in range(self._cluster.nodes)]
+
+
+def _reads(keys: Sequence[str], dialect: Dialect) -> list[TapeRequest]:
+    return [TapeRequest(0, dialect.read(key), dialect.expected(key)) for key in keys]
+
+
+class Row(NamedTuple):
+    """A row of the table."""
+
+    title: str
+    measure: Callable[[LocalReadsBenchmark], Sample]
+    template: str
+    """The format of a value, with its unit."""
+    worst: Callable[[Sequence[float]], float] = max
+
+    def cells(self, samples: Sequence[Sample]) -> list[str]:
+        values = [sample.value for sample in samples]
+        cells = [self.title, *map(self.template.format, (statistics.median(values), self.worst(values)))]
+        pairs = [(value, baseline) for value, baseline in samples if baseline is not None]
+        if not pairs:
+            return [*cells, "–", "–"]
+        ratio = statistics.median(value / baseline for value, baseline in pairs)
+        return [*cells, self.template.format(statistics.median(baseline for _, baseline in pairs)), f"{ratio:.2f}"]
+
+
+def _pause_row(fault: str, *, of_leader: bool = False, is_killed: bool = True) -> Row:
+    measure = partial(LocalReadsBenchmark.pause_of_writes, of_leader=of_leader, is_killed=is_killed)
+    return Row(f"Pause of writes when {fault}", measure, "{:,.0f} ms")
+
+
+ROWS = {
+    "lone": Row("Latency of one connection at a follower", LocalReadsBenchmark.lone, "{:.2f} ms"),
+    "concurrent": Row("Reads of 32 connections at a follower", LocalReadsBenchmark.concurrent, "{:,.0f}/s", min),
+    "killed-holder": _pause_row("a lease holder is killed"),
+    "frozen-holder": _pause_row("a lease holder is frozen", is_killed=False),
+    "killed-leader": _pause_row("the leader is killed", of_leader=True),
+    "new-keys": Row("First reads of new keys on all nodes", LocalReadsBenchmark.new_keys, "{:,.0f}/s", min),
+}
+"""The rows in the order in which they are measured. `new-keys` is last, because its data would slow restarts."""
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=1.0, help="of a round of lone and concurrent; default: 1")
+    parser.add_argument("--keys", type=int, default=100_000, help="of a round of new-keys; default: 100,000")
+    parser.add_argument("--rows", nargs="+", choices=ROWS, default=ROWS, help="default: all")
+    arguments = parser.parse_args()
+    if arguments.rounds < 1 or arguments.seconds <= 0 or arguments.keys < KEYS_PER_REQUEST:
+        parser.error(f"--rounds and --seconds must be positive, and --keys must be at least {KEYS_PER_REQUEST}")
+    with (
+        tempfile.TemporaryDirectory(prefix="vdb") as directory,
+        LocalCluster(NODES, settings=QUICK_RESTARTS) as cluster,
+    ):
+        bench = LocalReadsBenchmark(cluster, compile_player(Path(directory)), arguments.seconds, arguments.keys)
+        print(tables.table(COLUMNS), flush=True)
+        for name, row in ROWS.items():
+            if name in arguments.rows:
+                print(tables.row(row.cells([row.measure(bench) for _ in range(arguments.rounds)])), flush=True)
+    for fault in bench.faults:
+        print(f"WRONG: {fault}", file=sys.stderr)
+    return 1 if bench.faults else 0
