@@ -11,7 +11,7 @@ from tests.consensus.cluster import Cluster, Member
 from tests.consensus.programs import NEWER, NEXT, RELEASED, SAME, NextNode, Node, Program, SameNode, in_use
 from tests.consensus.test_membership import add_of, asked, formed, roster_of
 from vaultdb import versions
-from vaultdb.consensus.members.administration import CHANGE, UPGRADE, VERSIONS
+from vaultdb.consensus.members.administration import CHANGE, MEMBERS_HERE, UPGRADE, VERSIONS
 from vaultdb.errors import WrongRelease
 from vaultdb.raft.messages import NodeId
 from vaultdb.versions import FIRST
@@ -65,6 +65,14 @@ def upgrade(cluster: Cluster) -> None:
     renew(cluster)
     assert asked(cluster, cluster.follower(), 900, UPGRADE)["in_use"] == NEWER._asdict()
     cluster.until(lambda: in_use(cluster) == [NEWER] * 3)
+
+
+def test_clients_learn_of_read_leases_only_after_the_upgrade(cluster: Cluster) -> None:
+    """Until then, the leader answers their reads more quickly than a follower does."""
+    renew(cluster)
+    assert asked(cluster, cluster.follower(), 800, MEMBERS_HERE)["read_leases"] is False
+    upgrade(cluster)
+    assert asked(cluster, cluster.follower(), 801, MEMBERS_HERE)["read_leases"] is True
 
 
 def test_one_node_after_the_other_there_and_back(cluster: Cluster) -> None:

@@ -53,6 +53,7 @@ from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import Ready, Role, Snapshot
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_US
 from vaultdb.runtime.logs import logger
+from vaultdb.versions import PEERS_WITH_READ_LEASES
 from vaultdb.wire import ipc
 
 _EXPIRY_INTERVAL_NS = 50 * NS_PER_MS
@@ -187,6 +188,7 @@ class Driver:
         pending_reads = PendingReads(settings.leader_wait_ms, node.config.raft.election_timeout_min_ms, first_number)
         self._reads = ReadIndexService(raft, self._replies, pending_reads, self._behind_reason)
         self._lease = LeasePublisher(raft, self._admission, interfaces.lease, interfaces.write_set)
+        self._has_leases = node.config.raft.leases and interfaces.lease is not None
         self._administration = AdminRequests(
             node.id,
             raft,
@@ -553,7 +555,8 @@ class Driver:
             self._administration.update(now_ns, view)
 
     def _members_document(self) -> dict[str, Any]:
-        return status.members_of(self._raft, self._roster, self._peers.connected)
+        read_leases = self._has_leases and self._admission.in_use.peers >= PEERS_WITH_READ_LEASES
+        return status.members_of(self._raft, self._roster, self._peers.connected) | {"read_leases": read_leases}
 
     def _upgrade_status(self) -> UpgradeStatus:
         reached = {*self._peers.connected, self._id}

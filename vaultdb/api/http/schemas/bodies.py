@@ -273,6 +273,7 @@ RESPONSES: dict[str, Schema] = {
         **each("term index", COUNT),
         **each("committed joint", BOOLEAN),
         "members": array(ref("Member")),
+        "read_leases?": described("Whether followers can answer linearizable reads without the leader.", BOOLEAN),
     }),
     "Leader": record(each("leader term", COUNT)),
     "Finding": record({
