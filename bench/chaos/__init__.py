@@ -5,6 +5,7 @@ cluster, operator     the cluster under test, and the automation that keeps it r
 nemesis, plan         inject faults into a `target` on a schedule that the seed determines
 faults/               the kinds of faults
 clients, watchers     the client processes, and the watcher in each of them
+mirrors               reads of mirrors, which are checked against their bound
 workload/             the operations that clients send, each with its model
 transports/           HTTP, the native port and the Python client
 record, analysis      record the history, and pass it to bench.checkers

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 from bench.chaos.cluster import MachineAddress
 from bench.chaos.controls import with_planted_bug
+from bench.chaos.mirrors import BOUNDS_S, read_mirrors
 from bench.chaos.record import DONE, ClientRecord
 from bench.chaos.transports.base import DirectTransport
 from bench.chaos.transports.client import AsyncClientTransport
@@ -31,6 +32,8 @@ from bench.chaos.workload.mix import next_request
 from vaultdb.errors import VaultError
 
 _THREADS = 64
+_MIRROR_IDS = 90
+"""The client ids of a process's mirrors begin this far above its first id."""
 _HOT_KEY_IDS = 80
 """The ids of a process's clients of hot keys begin this far above its first id."""
 _CATCH_UP_S = 60.0
@@ -119,6 +122,7 @@ class _ClientWorker:
             load += [
                 self._run_lock_client(spec.first_id + spec.clients + n, key) for n, key in enumerate((LOCK, ELECTION))
             ]
+            load += [self._read_mirrors(spec.first_id + _MIRROR_IDS + n, bound_s) for n, bound_s in enumerate(BOUNDS_S)]
         if issubclass(TRANSPORTS[spec.transport], DirectTransport):
             load += [self._run_hot_key_client(spec.first_id + _HOT_KEY_IDS + n, n) for n in range(len(spec.addresses))]
         await asyncio.gather(*load)
@@ -170,6 +174,11 @@ class _ClientWorker:
                 self._record.outcomes["Turn", DONE] += 1
         self._record.operations += lock_client.operations
         self._record.lock_holds += lock_client.lock_holds
+
+    async def _read_mirrors(self, client_id: int, bound_s: float) -> None:
+        transport = TRANSPORTS[self._spec.transport](self._spec.addresses, random.Random(self._generator.random()))
+        assert isinstance(transport, AsyncClientTransport)
+        await read_mirrors(transport.client, bound_s, client_id, self._record, self._stopping.is_set)
 
     async def _watch(self) -> None:
         transport = TRANSPORTS[self._spec.transport](self._spec.addresses, random.Random(self._generator.random()))

@@ -39,6 +39,11 @@ def test_a_mirror_follows(client: Any) -> None:
     assert told[1].deleted == {"c/b"}
 
 
+def test_every_port_accepts_the_interval_of_progress_events(client: Any) -> None:
+    with client.mirror("c/", max_staleness_s=3_600) as mirror:
+        assert mirror._state._watcher._has_heartbeats
+
+
 def test_it_goes_on_where_history_is_gone(address: str, node: LocalCluster) -> None:
     """It then loads again, and tells what has changed."""
     told: list[Event[bytes]] = []

@@ -25,7 +25,7 @@ def test_the_tests_of_the_documentation_pass(tmp_path: Path) -> None:
     program, tests = programs("docs/developing/testing.md")
     (tmp_path / "desk.py").write_text(program.text)
     (tmp_path / "test_desk.py").write_text(tests.text)
-    assert "6 passed" in outcome_of(tmp_path)
+    assert "8 passed" in outcome_of(tmp_path)
 
 
 @pytest.mark.system

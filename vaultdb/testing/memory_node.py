@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import secrets
 import socket
@@ -16,6 +17,9 @@ from typing import Any, NoReturn, Self, TypeVar
 import uvloop
 from werkzeug.exceptions import NotFound as NoPage
 
+from vaultdb.api.auth import token_table
+from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
+from vaultdb.api.auth.rights import ALL_RIGHTS
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import Gateway
 from vaultdb.api.http.protocol import responses
@@ -31,7 +35,8 @@ from vaultdb.config import ApiSettings, StorageSettings
 from vaultdb.errors import NotFound, Unavailable, Undecided
 from vaultdb.kv import commands
 from vaultdb.kv.commands import KIND_FIELD, Command
-from vaultdb.runtime.clock import monotonic_ns
+from vaultdb.net import tokens
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.testing.backends import InMemoryConsensus, InMemoryStorage
 from vaultdb.versions import NEWEST
 
@@ -68,6 +73,8 @@ class MemoryNode:
         settings = ApiSettings()
         self._api = _FaultInjectingGateway(loop, self._consensus.link, self._storage.link, settings)
         self._handler = HttpHandler(self._api, NoPage(), ApiCounters())
+        self._author_handlers: dict[bytes, HttpHandler] = {}
+        """The handlers for requests with a token from `token`, by their `authorization` header."""
         self._connections = HttpConnections(
             self._handle, settings, ApiCounters(), request_cache=self._handler.request_cache
         )
@@ -102,10 +109,28 @@ class MemoryNode:
     def advance(self, seconds: float) -> None:
         """Move the node's clock forward at once, as if all programs had been idle meanwhile.
 
-        Keys and leases that expire in that time are gone when this returns.
+        Keys and leases that expire in that time are gone when this returns. Mirrors are older by that time until
+        they next hear from the node, which `unavailable` prevents.
         """
         duration_ms = round(1000 * seconds_of("what a node advances", seconds))
-        self._call_in_loop(lambda: self._consensus.advance(duration_ms))
+
+        def advance() -> None:
+            in_memory.advanced_ns[self.address] = in_memory.advanced_ns.get(self.address, 0) + duration_ms * NS_PER_MS
+            self._consensus.advance(duration_ms)
+
+        self._call_in_loop(advance)
+
+    def token(self, name: str) -> str:
+        """Return a token with all rights, whose writes have `name` as their author in watches and in the history.
+
+        Pass it as `Client(node.address, token=…)`. Raises BadRequest if a cluster would refuse the name.
+        """
+        token_table.parse_token_request(json.dumps({"name": name, "read": [""]}, default=repr).encode())
+        token = tokens.generate()
+        principal = Principal(token_table.AccessToken(name, tokens.digest_of(token), ALL_RIGHTS, 0, 0))
+        node = AuthorizedNode(self._api, principal, _is_valid)
+        self._author_handlers[f"Bearer {token}".encode()] = HttpHandler(node, NoPage(), ApiCounters())
+        return token
 
     def lose_next_write(self, *, done: bool) -> None:
         """Make the next write of keys raise Undecided. `done` says whether the write takes effect nevertheless.
@@ -130,7 +155,7 @@ class MemoryNode:
     def _handle(self, request: HttpRequest) -> HttpAnswer | None:
         if self._connections.is_stopping:
             return responses.problem(Unavailable(_REFUSAL))
-        return self._handler.handle(request)
+        return self._author_handlers.get(request.headers.get(b"authorization", b""), self._handler).handle(request)
 
     def _connect(self) -> socket.socket:
         if os.getpid() != self._pid:  # the node's thread does not exist in a forked process
@@ -177,7 +202,8 @@ class MemoryNode:
         self._connections.begin_shutdown()
         self._connections.abort_all()
         await self._connections.wait_closed()
-        await self._handler.drain()
+        for handler in (self._handler, *self._author_handlers.values()):
+            await handler.drain()
         self._storage.close()
 
 
@@ -229,6 +255,11 @@ class _FaultInjectingGateway(Gateway):
 
     async def backup(self, *, is_stale: bool) -> NoReturn:  # noqa: ARG002
         await self.status()
+
+
+async def _is_valid(_principal: Principal) -> bool:
+    """The tokens of an in-memory node are never revoked."""
+    return True
 
 
 def _undecided() -> Undecided:

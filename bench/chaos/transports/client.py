@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from bench.chaos.cluster import MachineAddress
 from bench.chaos.transports.base import REQUEST_TIMEOUT_S, OpResult, OpTransport, SendableOp, to_text
-from vaultdb.client import AsyncClient, Client, Codec, Entry, Event, Lock
+from vaultdb.client import AsyncClient, Client, Codec, Entry, Event, Lock, Mirror
 from vaultdb.client.batches import BatchBuilder
 from vaultdb.client.blocking import ScanIterator, WatchIterator
 
@@ -75,6 +75,11 @@ class _ThreadedClient:
     async def watch(self, *arguments: Any, **options: Any) -> AsyncIterator[_ThreadedWatch]:
         with await asyncio.to_thread(self._client.watch, *arguments, **options) as changes:
             yield _ThreadedWatch(changes)
+
+    @asynccontextmanager
+    async def mirror(self, *arguments: Any, **options: Any) -> AsyncIterator[Mirror[str]]:
+        with await asyncio.to_thread(self._client.mirror, *arguments, **options) as mirror:
+            yield mirror
 
     def batch(self) -> AbstractAsyncContextManager[BatchBuilder[str]]:
         return _enter_in_thread(self._client.batch())

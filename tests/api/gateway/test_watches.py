@@ -763,3 +763,29 @@ def test_pages_of_the_past_are_forgotten_where_a_purge_may_have_been_missed() ->
         assert await history.page(1) == (90, 80, [], False)
 
     asyncio.run(scenario())
+
+
+@in_world
+async def test_frequent_progress_reports_new_revisions_with_one_timer(world: FakeRangeNode) -> None:
+    """Promise: a watch with `progress_ms` learns of writes to other keys without a sweep, and an unchanged revision is
+    only repeated as a heartbeat.
+    """
+    hub = world.gateway.watches
+    watchers = [await watch(world, WatchSpec(Range(b"a", b"b"), progress_ms=5)) for _ in range(3)]
+    assert len(hub._timers._timers) == 1
+    for watcher in watchers:
+        assert watcher.stream.idle_ns == limits.WATCH_HEARTBEAT_MS * NS_PER_S // 1000
+        watcher.stream.idle_ns = 3_600 * NS_PER_S
+    first = watchers[0]
+    for revision in (1, 2):
+        world.write((b"x", b"v"))
+        await first.until(lambda revision=revision: first.events and first.events[-1].id == revision)
+        await asyncio.sleep(0.02)
+    assert [event.id for event in first.events] == [0, 1, 2]
+    first.stream.sent_ns -= first.stream.idle_ns
+    world.later(0)
+    await first.until(lambda: len(first.events) == 4, "a heartbeat")
+    check_chain(first, 0)
+    for watcher in watchers:
+        await watcher.close()
+    assert not hub._timers._timers

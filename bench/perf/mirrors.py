@@ -1,0 +1,217 @@
+"""Measures how well mirrors keep their bound under a feed of quotes, and how soon they have each quote.
+
+    python -m bench mirrors [--seconds 60] [--rate 2000] [--symbols 5000] [--mirrors 4] [--bound-ms 100]
+
+One AsyncClient puts the quotes at a fixed rate on five nodes. Each mirror runs in its own process, which reads a random
+symbol 500 times a second. Every accepted read is checked against the writer's acknowledgements: its age is the time
+since the first acknowledgement of a write that it lacks. The run fails if that age ever exceeds the bound.
+
+A mirror may have a quote before the writer has its acknowledgement. That counts as a delay of 0.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import multiprocessing
+import random
+import sys
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from contextlib import ExitStack
+from itertools import accumulate
+from multiprocessing.connection import Connection
+from typing import NamedTuple
+
+from bench.harness import results, tables
+from bench.harness.cluster import LocalCluster
+from vaultdb import AsyncClient, Client
+from vaultdb.errors import TooStale
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
+
+COLUMNS = (
+    "quotes/s",
+    "mirrors",
+    "bound, ms",
+    "reads",
+    "refused",
+    "older than the bound",
+    "oldest, ms",
+    "acknowledgement to mirror, ms",
+)
+_NODES = 5
+_PREFIX = "quotes/"
+_VALUE_BYTES = 100
+_READ_PAUSE_MS = 2
+_FEED_PAUSE_S = 0.001
+
+
+class Quote(NamedTuple):
+    """An acknowledged write. Its value is its `number`."""
+
+    number: int
+    symbol: int
+    revision: int
+    acknowledged_ns: int
+
+
+class MirrorRead(NamedTuple):
+    """An accepted read: when it began, the number of the quote that it returned, and the mirror's revision."""
+
+    at_ns: int
+    symbol: int
+    number: int
+    revision: int
+
+
+class MirrorLog(NamedTuple):
+    reads: list[MirrorRead]
+    refused: int
+    applied_ns: dict[int, int]
+    """When the mirror applied each revision."""
+
+
+class FirstAcknowledged:
+    """Finds the earliest acknowledgement among the writes that come after a given one."""
+
+    def __init__(self, writes: Iterable[tuple[int, int]]) -> None:
+        """Each write is given as its position in the order of writes, and the time of its acknowledgement."""
+        ordered = sorted(writes)
+        self._positions = [position for position, _ in ordered]
+        self._earliest_ns = [*accumulate((at_ns for _, at_ns in reversed(ordered)), min)][::-1]
+
+    def age_ns(self, position: int, at_ns: int) -> int:
+        """Return for how long a state that ends at `position` has lacked an acknowledged write."""
+        index = bisect_right(self._positions, position)
+        return max(at_ns - self._earliest_ns[index], 0) if index < len(self._positions) else 0
+
+
+def ages_ms(quotes: Sequence[Quote], reads: Iterable[MirrorRead]) -> list[float]:
+    """Return the age of each read, judged both by the mirror's revision and by the value that it returned."""
+    by_revision = FirstAcknowledged((quote.revision, quote.acknowledged_ns) for quote in quotes)
+    of_symbol = defaultdict(list)
+    for quote in quotes:
+        of_symbol[quote.symbol].append((quote.number, quote.acknowledged_ns))
+    by_symbol = defaultdict(lambda: FirstAcknowledged(()), {s: FirstAcknowledged(w) for s, w in of_symbol.items()})
+    return [
+        max(by_revision.age_ns(revision, at_ns), by_symbol[symbol].age_ns(number, at_ns)) / NS_PER_MS
+        for at_ns, symbol, number, revision in reads
+    ]
+
+
+def _key(symbol: int) -> str:
+    return f"{_PREFIX}{symbol}"
+
+
+def _value(number: int) -> bytes:
+    return b"%0*d" % (_VALUE_BYTES, number)
+
+
+async def _feed(nodes: str, options: argparse.Namespace) -> list[Quote]:
+    """Put quotes at the given rate, without waiting for one before sending the next."""
+    quotes: list[Quote] = []
+    generator = random.Random(1)
+
+    async def put(number: int, symbol: int) -> None:
+        revision = await client.put(_key(symbol), _value(number))
+        quotes.append(Quote(number, symbol, revision, monotonic_ns()))
+
+    async with AsyncClient(nodes) as client, asyncio.TaskGroup() as puts:
+        start_ns = monotonic_ns()
+        for number in range(1, int(options.rate * options.seconds) + 1):
+            while number > options.rate * (monotonic_ns() - start_ns) / NS_PER_S:
+                await asyncio.sleep(_FEED_PAUSE_S)
+            puts.create_task(put(number, generator.randrange(options.symbols)))
+    return quotes
+
+
+def _read(nodes: str, options: argparse.Namespace, parent: Connection) -> None:
+    """Read a mirror until the parent sends the last revision, and then send it the log."""
+    reads: list[MirrorRead] = []
+    applied_ns: dict[int, int] = {}
+    refused = 0
+    with Client(nodes).mirror(
+        _PREFIX,
+        on_change=lambda event: applied_ns.setdefault(event.revision, monotonic_ns()),
+        max_staleness_s=options.bound_ms / 1000,
+    ) as mirror:
+        parent.send(None)
+        parent.recv()
+        while not parent.poll(_READ_PAUSE_MS / 1000):
+            symbol, at_ns = random.randrange(options.symbols), monotonic_ns()
+            try:
+                reads.append(MirrorRead(at_ns, symbol, int(mirror[_key(symbol)]), mirror.revision))
+            except TooStale:
+                refused += 1
+        mirror.wait(parent.recv())
+    parent.send(MirrorLog(reads, refused, applied_ns.copy()))
+
+
+def measure(nodes: str, options: argparse.Namespace) -> tuple[list[Quote], list[MirrorLog], float]:
+    """Run the feed and the mirrors, and return their records and the seconds that the feed took."""
+    with Client(nodes) as client:
+        for first in range(0, options.symbols, 1_000):
+            client.put_many({_key(symbol): _value(0) for symbol in range(options.symbols)[first : first + 1_000]})
+    spawn = multiprocessing.get_context("spawn")
+    with ExitStack() as stack:
+        readers = []
+        for _ in range(options.mirrors):
+            near, far = spawn.Pipe()
+            process = spawn.Process(target=_read, args=(nodes, options, far), daemon=True)
+            process.start()
+            stack.callback(process.join)
+            stack.callback(process.kill)
+            far.close()
+            readers.append(near)
+        for reader in readers:
+            reader.recv()
+        for reader in readers:
+            reader.send(None)
+        start_ns = monotonic_ns()
+        quotes = asyncio.run(_feed(nodes, options))
+        seconds = (monotonic_ns() - start_ns) / NS_PER_S
+        for reader in readers:
+            reader.send(max(quote.revision for quote in quotes))
+        return quotes, [reader.recv() for reader in readers], seconds
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seconds", type=float, default=60.0)
+    parser.add_argument("--rate", type=int, default=2_000, help="quotes per second")
+    parser.add_argument("--symbols", type=int, default=5_000)
+    parser.add_argument("--mirrors", type=int, default=4)
+    parser.add_argument("--bound-ms", type=int, default=100)
+    options = parser.parse_args()
+    if min(vars(options).values()) <= 0 or options.rate * options.seconds < 1:
+        parser.error("all options must be above 0, and the run must be long enough for one quote")
+    with LocalCluster(_NODES) as cluster:
+        cluster.leader_of_all()
+        nodes = ",".join(f"127.0.0.1:{cluster.base_port + node}" for node in range(_NODES))
+        quotes, logs, seconds = measure(nodes, options)
+    ages = ages_ms(quotes, (read for log in logs for read in log.reads))
+    too_old, refused = sum(age > options.bound_ms for age in ages), sum(log.refused for log in logs)
+    delays = results.spread(
+        "ms",
+        [
+            max(log.applied_ns[quote.revision] - quote.acknowledged_ns, 0) / NS_PER_MS
+            for log in logs
+            for quote in quotes
+            if quote.revision in log.applied_ns  # a mirror that loads again skips revisions
+        ],
+    )
+    row = (
+        f"{len(quotes) / seconds:,.0f}",
+        options.mirrors,
+        options.bound_ms,
+        f"{len(ages) + refused:,}",
+        f"{100 * refused / max(len(ages) + refused, 1):.2f} %",
+        too_old,
+        f"{max(ages, default=0):.0f}",
+        f"{delays['ms_median']:.1f} / {delays['ms_p99']:.1f}",
+    )
+    print(tables.table(COLUMNS, [row]))
+    if too_old:
+        print(f"WRONG: {too_old:,} accepted reads were older than the bound", file=sys.stderr)
+    return 1 if too_old else 0
