@@ -82,7 +82,7 @@ class ReceiveStep(NamedTuple):
 
 
 class SpawnStep(NamedTuple):
-    steps: Steps[None]
+    steps: Generator[Any, Any, None]
 
     def execute(self, transport: Any) -> Any:
         return transport.spawn(self.steps)
