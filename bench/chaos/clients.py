@@ -26,7 +26,7 @@ from bench.chaos.transports.client import AsyncClientTransport
 from bench.chaos.transports.registry import TRANSPORTS
 from bench.chaos.watchers import WATCHERS
 from bench.chaos.workload.base import WorkloadState
-from bench.chaos.workload.hot_keys import HotKeyClient
+from bench.chaos.workload.hot_keys import HotKeyLoad, HotKeyNode
 from bench.chaos.workload.locks import ELECTION, LOCK, LockClient
 from bench.chaos.workload.mix import next_request
 from vaultdb.errors import VaultError
@@ -124,7 +124,7 @@ class _ClientWorker:
             ]
             load += [self._read_mirrors(spec.first_id + _MIRROR_IDS + n, bound_s) for n, bound_s in enumerate(BOUNDS_S)]
         if issubclass(TRANSPORTS[spec.transport], DirectTransport):
-            load += [self._run_hot_key_client(spec.first_id + _HOT_KEY_IDS + n, n) for n in range(len(spec.addresses))]
+            load.append(self._run_hot_keys())
         await asyncio.gather(*load)
         self._connection.send(None)
         await watch_task
@@ -155,10 +155,13 @@ class _ClientWorker:
             await asyncio.sleep(max(0.0, next_at - loop.time()))
         await transport.close()
 
-    async def _run_hot_key_client(self, client_id: int, node: int) -> None:
+    async def _run_hot_keys(self) -> None:
         spec, rng = self._spec, random.Random(self._generator.random())
-        connect = functools.partial(TRANSPORTS[spec.transport], [spec.addresses[node]], rng)
-        await HotKeyClient(connect, WorkloadState(client_id, rng), self._record).run(self._stopping)
+        nodes = [
+            HotKeyNode(functools.partial(TRANSPORTS[spec.transport], [address], rng), WorkloadState(client_id, rng))
+            for client_id, address in enumerate(spec.addresses, spec.first_id + _HOT_KEY_IDS)
+        ]
+        await HotKeyLoad(nodes, self._record, self._stopping).run()
 
     async def _run_lock_client(self, client_id: int, key: str) -> None:
         rng = random.Random(self._generator.random())

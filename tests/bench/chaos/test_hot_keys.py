@@ -8,7 +8,7 @@ import random
 from bench.chaos.record import DONE, ClientRecord
 from bench.chaos.transports.base import OpResult, OpTransport, SendableOp
 from bench.chaos.workload.base import WorkloadState
-from bench.chaos.workload.hot_keys import KINDS, HotKeyClient, HotPutOp
+from bench.chaos.workload.hot_keys import KINDS, HotKeyLoad, HotKeyNode, HotPutOp
 from bench.chaos.workload.reads import ReadManyOp
 
 
@@ -30,7 +30,7 @@ def test_reads_keep_starting_at_a_stalled_node() -> None:
             return request.result_at(1) if isinstance(request, HotPutOp) else OpResult(None)
 
     rng = random.Random(1)
-    client = HotKeyClient(lambda: StalledNode((), rng), WorkloadState(1, rng), record)
-    asyncio.run(asyncio.wait_for(client.run(resumed), 120))
+    load = HotKeyLoad([HotKeyNode(lambda: StalledNode((), rng), WorkloadState(1, rng))], record, resumed)
+    asyncio.run(asyncio.wait_for(load.run(), 120))
     assert set(record.outcomes) == {(kind, DONE) for kind in KINDS}
     assert sum(operation.is_point_read for operation in record.operations) >= 3
