@@ -9,7 +9,7 @@ BIN := $(VENV)/bin
 run: $(VENV)/run.stamp ## start a local cluster of five nodes
 	$(BIN)/python launcher.py
 
-demo: $(VENV)/run.stamp ## load real prices while the leader is killed, and verify them
+demo: $(VENV)/run.stamp ## trade on real prices while the leader is killed, and verify the result
 	$(BIN)/python launcher.py demo
 
 help: ## list these targets

@@ -47,6 +47,7 @@ GROUPS = {
             "perf.lua_scripts", "throughput of scripts, and their effect on other clients", _COMPILER
         ),
         "watchers": Benchmark("perf.watchers", "the cost of thousands of watches for writers"),
+        "mirrors": Benchmark("perf.mirrors", "the age of mirrors under a feed of quotes"),
         "encryption": Benchmark("perf.encryption", "the cost of TLS and CURVE"),
         "request-cost": Benchmark("perf.request_cost", "context switches and CPU time per request, by process"),
         "api-cpu": Benchmark("perf.api_cpu", "CPU time of the api process per request", _COMPILER),

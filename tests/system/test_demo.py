@@ -22,21 +22,25 @@ def test_the_data_set_is_whole() -> None:
 def test_demo_on_a_running_cluster_exits_zero_and_says_what_it_verified(fresh_cluster: LocalCluster) -> None:
     done = fresh_cluster.launch("demo", "--days", "100")
     assert "All 2,000 prices are there" in done.stdout
-    assert "All 5 nodes hold the same 2,020 keys" in " ".join(done.stdout.split())
+    said = " ".join(done.stdout.split())
+    assert "each once, and all 20 positions are exact" in said
+    assert "All 5 nodes hold the same" in said
 
 
 @pytest.mark.long
 def test_demo_notices_a_wrong_price(fresh_cluster: LocalCluster) -> None:
-    """The verification can fail: here the data set of the demo has one price that was never written."""
+    """The verification can fail: here the data set has one price that was never written, and no trade is booked."""
     script = (
         "import sys; from vaultdb import cli; from vaultdb.demo.scenario import Demo; whole = Demo._verify\n"
         "def verify(self):\n"
         "    self._days[7].prices['AAPL'] = '999.0'\n"
         "    return whole(self)\n"
         "Demo._verify = verify\n"
+        "from vaultdb.demo.desk import Desk; Desk._book_trades = lambda self: None\n"
         f"sys.argv = ['launcher.py', 'demo', '--days', '100', '--config', {str(fresh_cluster.config_path)!r}]\n"
         "cli.main()"
     )
     done = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, timeout=90)
     assert done.returncode == 1, done.stdout + done.stderr
     assert "1 of 2,020 prices are missing or wrong" in " ".join(done.stdout.split())
+    assert "The booked positions differ" in " ".join(done.stdout.split())

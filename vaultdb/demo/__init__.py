@@ -1,1 +1,1 @@
-"""The demo, and the prices that it loads."""
+"""The demo (scenario.py), the prices that it feeds (prices.py), and the desk that trades on them (desk.py)."""

@@ -9,7 +9,8 @@ from importlib import resources
 from typing import NamedTuple
 
 PREFIX = "price/"
-LATEST_KEY = "price/{symbol}"
+LATEST_PREFIX = "quote/"
+LATEST_KEY = "quote/{symbol}"
 DAY_KEY = "price/{symbol}/{date}"
 
 

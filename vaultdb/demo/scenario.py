@@ -1,7 +1,8 @@
-"""The demo: loads 33 years of prices of 20 companies while the leader is killed, and verifies that none is lost.
+"""The demo: feeds 33 years of prices of 20 companies to a trading desk while the leader is killed, and verifies that no
+price or trade is lost.
 
 Each trading day is one atomic command, which sets the day's 20 prices (`price/AAPL/2022-12-28`) and the 20 latest
-prices (`price/AAPL`). Several threads write concurrently. The last day is written after all others are acknowledged, so
+prices (`quote/AAPL`). Several threads write concurrently. The last day is written after all others are acknowledged, so
 that its prices are the latest ones. The writers need no code to handle the leader's death.
 """
 
@@ -19,7 +20,8 @@ from rich.table import Table
 from vaultdb.client import TEXT, Client
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.config import Config, NodeAddress
-from vaultdb.demo.prices import LATEST_KEY, PREFIX, TradingDay, trading_days
+from vaultdb.demo.desk import MAX_STALENESS_S, Desk
+from vaultdb.demo.prices import LATEST_KEY, LATEST_PREFIX, PREFIX, TradingDay, trading_days
 from vaultdb.errors import Unavailable
 from vaultdb.net import tokens
 from vaultdb.net.tls import CALLER, trust_of
@@ -67,13 +69,21 @@ class Demo:
     def run(self, kill: Callable[[str], Any], restart: Callable[[str], Any]) -> bool:
         leader = self._leader()
         self._console.print(f"{len(self._nodes)} nodes, leader {leader}; {len(self._days):,} trading days to load.")
-        gap = self._load(kill)
+        # The revision makes the prefix unique, so that the demo can run again on the same cluster.
+        desk = Desk(self._client, f"desk/{self._client.snapshot(LATEST_PREFIX).revision}/")
+        self._console.print(
+            f"A strategy reads a mirror of {LATEST_PREFIX} that is at most {1000 * MAX_STALENESS_S:.0f} ms old,"
+            f" and appends its trades to the tape {desk.tape}. A consumer books them."
+        )
+        with desk.trading():
+            gap = self._load(kill)
         self._show_prices(gap)
+        is_booked = self._verify_desk(desk)
         restart(gap.killed)
         self._console.print(f"{gap.killed} is started again and catches up.")
         equal = self._wait_for_equal_digests()
         wrong = self._verify()
-        return equal and not wrong
+        return is_booked and equal and not wrong
 
     # Writing.
 
@@ -129,6 +139,27 @@ class Demo:
             table.add_row(symbol, latest.value, node.name, str(latest.revision))
         self._console.print(table)
 
+    def _verify_desk(self, desk: Desk) -> bool:
+        """Compare the mirror with the file, and the tape and the positions with the strategy's own records."""
+        self._console.print(
+            f"The strategy read its mirror {desk.reads:,} times; {desk.refused_reads:,} of those reads were refused,"
+            " because the quotes might have been too old."
+        )
+        count = len(desk.numbers)
+        stored = [int(entry.key.removeprefix(desk.tape)) for entry in self._client.scan(desk.tape, keys_only=True)]
+        checks = {
+            "The mirror does not end on the latest prices.": desk.quotes == self._days[-1].prices,
+            "The tape has lost or repeated a trade.": desk.numbers == stored == [*range(1, count + 1)],
+            "The booked positions differ from the strategy's trades.": desk.booked() == desk.traded,
+        }
+        failures = [failure for failure, holds in checks.items() if not holds]
+        self._console.print(
+            f"[red]{' '.join(failures)}"
+            if failures
+            else f"The tape has its trades 1 to {count:,}, each once, and all {len(desk.traded)} positions are exact."
+        )
+        return not failures
+
     def _wait_for_equal_digests(self) -> bool:
         """Wait until all nodes report the same digest at the same applied index. Return False after CATCH_UP_MS."""
         deadline_ns = deadline_after_ms(CATCH_UP_MS)
@@ -157,7 +188,8 @@ class Demo:
         wrong: set[str] = set()
         for node in self._nodes:
             with self._client_of([node]) as client:
-                prices = self._with_progress(f"verifying {node.name}", client.scan(PREFIX, read="stale"), len(expected))
+                scans = itertools.chain(client.scan(PREFIX, read="stale"), client.scan(LATEST_PREFIX, read="stale"))
+                prices = self._with_progress(f"verifying {node.name}", scans, len(expected))
                 found = {entry.key: entry.value for entry in prices}
             wrong |= {key for key, price in expected.items() if found.get(key) != price}
         if wrong:

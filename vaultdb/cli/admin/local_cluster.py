@@ -242,7 +242,8 @@ def restart(options: ClusterOptions, name: str) -> None:
 def run_demo(setting: Setting, options: ClusterOptions, days: int | None) -> None:
     """Load real prices while the leader is killed.
 
-    The demo loads 33 years of prices, and verifies every price on every node. It uses the running cluster. If there is
+    The demo feeds 33 years of prices to a strategy that reads a mirror and appends its trades to a tape, which a
+    consumer books. It verifies the positions, and every price on every node. It uses the running cluster. If there is
     none, it starts one on a temporary directory, and deletes it afterwards.
     """
     from vaultdb.demo import scenario
