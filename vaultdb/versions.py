@@ -57,6 +57,8 @@ COMMANDS_WITH_NUMBERS = 5
 """From this version of `commands` on, transactions can compare values as decimal numbers."""
 COMMANDS_WITH_PURGE_RIGHT = 5
 """From this version of `commands` on, tokens and roles can have the right to purge the keys with chosen prefixes."""
+COMMANDS_WITH_BOUND_EVENTS = 5
+"""From this version of `commands` on, the history records which values were written with a TTL or lease."""
 COMMANDS_WITH_REMOVED_RULES = 5
 """From this version of `commands` on, removing a retention rule never shortens the history of other keys."""
 

@@ -185,6 +185,8 @@ class FakeStorageLink(FakeLink):
             number, from_revision, bytes_max, _ = fields
             self.waiting.append((number, from_revision, bytes_max))
             self.tell()
+        elif kind == ipc.HISTORY_QUERY:  # there are no retention rules
+            self.say(ipc.HISTORY_REPLY, fields[0], memory.revision, memory.revision, memory.oldest, [], None, [])
 
     def tell(self) -> None:
         """Reply to the waiting queries that can be answered now."""

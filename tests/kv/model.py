@@ -310,4 +310,7 @@ class Model:
             for key in touched:
                 item = self.state.data.get(key)
                 flat += [key, None if item is None else item.value]
-            self.events.append((self.revision, self.clock, flat, *([why] if why and self.version >= 4 else [])))
+            items = map(self.state.data.get, touched)
+            bound = [at for at, item in enumerate(items) if item and (item.deadline or item.lease)]
+            rest = [why] if why and self.version >= 4 else [None, bound] if bound and self.version >= 5 else []
+            self.events.append((self.revision, self.clock, flat, *rest))

@@ -5,6 +5,7 @@
     expressions.py, batches.py     transactions and explicit batches
     locks.py, mirrors.py           leases, locks, and local copies of a range
     consumers.py                   the consumers of tapes
+    changes.py                     the iterators over the changes of a range, and their export as CSV
     environment.py, times.py       default addresses, and time zones
     admin.py                       ClusterAdmin: members, tokens and backups
     node_http.py, http.py          plain HTTP requests to one node, blocking and asynchronous
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
     from vaultdb.client.locks import Lease, Lock
     from vaultdb.client.mirrors import AsyncMirror, Mirror
     from vaultdb.client.values import (
+        Change,
         ConsumerStatus,
         Difference,
         Entry,
@@ -39,6 +41,7 @@ if TYPE_CHECKING:
         Outcome,
         Purge,
         RetentionRule,
+        RevertPreview,
         Snapshot,
         TapeEntry,
         Version,
@@ -55,6 +58,7 @@ __all__ = [
     "AsyncConsumer",
     "AsyncMirror",
     "Bounded",
+    "Change",
     "Client",
     "Codec",
     "Consumer",
@@ -70,6 +74,7 @@ __all__ = [
     "Outcome",
     "Purge",
     "RetentionRule",
+    "RevertPreview",
     "Snapshot",
     "TapeEntry",
     "Version",
@@ -85,6 +90,7 @@ _MODULES = {
     "_core.requests": ("Bounded",),
     "locks": ("Lease", "Lock"),
     "values": (
+        "Change",
         "ConsumerStatus",
         "TapeEntry",
         "Difference",
@@ -94,6 +100,7 @@ _MODULES = {
         "Outcome",
         "Purge",
         "RetentionRule",
+        "RevertPreview",
         "Snapshot",
         "Version",
     ),

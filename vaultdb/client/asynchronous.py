@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, Generic, Self, TypeVar, overload
 
 from vaultdb.client._batching.async_batcher import AsyncBatcher
-from vaultdb.client._core import callbacks, event_loops, retention
+from vaultdb.client._core import callbacks, event_loops, retention, revert
 from vaultdb.client._core.calls import range_of, revision_of
 from vaultdb.client._core.history import HistoryCalls, Moment
 from vaultdb.client._core.requests import Comparison, Delete, Operation, Read, key_of
@@ -16,12 +16,23 @@ from vaultdb.client._core.steps import Steps, run_async
 from vaultdb.client._transport.async_connections import AsyncConnectionPool
 from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator, V
 from vaultdb.client.batches import BatchBuilder
+from vaultdb.client.changes import AsyncChangeIterator
 from vaultdb.client.codecs import Codec
 from vaultdb.client.consumers import AsyncConsumer, list_consumers
 from vaultdb.client.environment import whoami
 from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock, grant_lease
 from vaultdb.client.mirrors import AsyncMirror, MirrorState
-from vaultdb.client.values import ConsumerStatus, Difference, Entry, Event, History, Outcome, RetentionRule, Snapshot
+from vaultdb.client.values import (
+    ConsumerStatus,
+    Difference,
+    Entry,
+    Event,
+    History,
+    Outcome,
+    RetentionRule,
+    RevertPreview,
+    Snapshot,
+)
 
 W = TypeVar("W")
 T = TypeVar("T")
@@ -157,6 +168,21 @@ class AsyncClient(BaseClient[V]):
         """Return the retained changes of a key, newest first."""
         return await self._run(HistoryCalls(self._calls, read).history(key, limit))
 
+    def changes(
+        self,
+        prefix: str | None = None,
+        *,
+        start: str = "",
+        end: str = "",
+        from_revision: Moment | None = None,
+        to_revision: Moment | None = None,
+        limit: int | None = None,
+        read: Read | None = None,
+    ) -> AsyncChangeIterator[V]:
+        """Iterate over the changes in a range between two revisions or times, both inclusive, oldest first."""
+        pages = HistoryCalls(self._calls, read).changes(range_of(prefix, start, end), from_revision, to_revision, limit)
+        return AsyncChangeIterator(self, pages)
+
     async def diff(
         self,
         prefix: str | None = None,
@@ -172,6 +198,16 @@ class AsyncClient(BaseClient[V]):
         """
         span = range_of(prefix, start, end)
         return await self._run(HistoryCalls(self._calls, read).diff(span, from_revision, to_revision))
+
+    async def preview_revert(self, prefix: str, *, to: Moment) -> RevertPreview[V]:
+        """Return what `revert` would change, including the keys that had a ttl or a lease and would lose it."""
+        return await self._run(revert.preview(self._calls, prefix, to))
+
+    async def revert(self, prefix: str | RevertPreview[Any], *, to: Moment | None = None) -> int | None:
+        """Atomically restore the keys that begin with `prefix` to an earlier revision or time, or execute a preview.
+        Return the new revision, or None if no key differs.
+        """
+        return await self._run(revert.revert(self._calls, prefix, to))
 
     # Retention of history.
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Any, Generic, Self, TypeVar, overload
 
 from vaultdb.client._batching.blocking_batcher import BlockingBatcher
-from vaultdb.client._core import callbacks, retention
+from vaultdb.client._core import callbacks, retention, revert
 from vaultdb.client._core.background import BackgroundRunner
 from vaultdb.client._core.calls import range_of, revision_of
 from vaultdb.client._core.history import HistoryCalls, Moment
@@ -16,12 +16,23 @@ from vaultdb.client._core.steps import Steps, run
 from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
 from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator, V
 from vaultdb.client.batches import BatchBuilder
+from vaultdb.client.changes import ChangeIterator
 from vaultdb.client.codecs import Codec
 from vaultdb.client.consumers import Consumer, list_consumers
 from vaultdb.client.environment import whoami
 from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock, grant_lease
 from vaultdb.client.mirrors import Mirror, MirrorState
-from vaultdb.client.values import ConsumerStatus, Difference, Entry, Event, History, Outcome, RetentionRule, Snapshot
+from vaultdb.client.values import (
+    ConsumerStatus,
+    Difference,
+    Entry,
+    Event,
+    History,
+    Outcome,
+    RetentionRule,
+    RevertPreview,
+    Snapshot,
+)
 
 W = TypeVar("W")
 T = TypeVar("T")
@@ -157,6 +168,25 @@ class Client(BaseClient[V]):
         """Return the retained changes of a key, newest first."""
         return self._run(HistoryCalls(self._calls, read).history(key, limit))
 
+    def changes(
+        self,
+        prefix: str | None = None,
+        *,
+        start: str = "",
+        end: str = "",
+        from_revision: Moment | None = None,
+        to_revision: Moment | None = None,
+        limit: int | None = None,
+        read: Read | None = None,
+    ) -> ChangeIterator[V]:
+        """Iterate over the changes in a range between two revisions or times, both inclusive, oldest first.
+
+        The default is from the oldest change that is kept until now. If some are no longer kept, the iterator's
+        `missing_before` says so. Its `write_csv` exports the changes.
+        """
+        pages = HistoryCalls(self._calls, read).changes(range_of(prefix, start, end), from_revision, to_revision, limit)
+        return ChangeIterator(self, pages)
+
     def diff(
         self,
         prefix: str | None = None,
@@ -172,6 +202,19 @@ class Client(BaseClient[V]):
         """
         span = range_of(prefix, start, end)
         return self._run(HistoryCalls(self._calls, read).diff(span, from_revision, to_revision))
+
+    def preview_revert(self, prefix: str, *, to: Moment) -> RevertPreview[V]:
+        """Return what `revert` would change, including the keys that had a ttl or a lease and would lose it."""
+        return self._run(revert.preview(self._calls, prefix, to))
+
+    def revert(self, prefix: str | RevertPreview[Any], *, to: Moment | None = None) -> int | None:
+        """Atomically restore the keys that begin with `prefix` to an earlier revision or time, or execute a preview.
+        Return the new revision, or None if no key differs.
+
+        Restored keys never expire. Raises Compacted if an old value is no longer kept, Conflict if a key has a ttl or a
+        lease now, and PreconditionFailed if a key has changed since it was compared.
+        """
+        return self._run(revert.revert(self._calls, prefix, to))
 
     # Retention of history.
 

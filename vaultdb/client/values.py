@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeVar
@@ -80,6 +80,18 @@ class Version(NamedTuple, Generic[V]):
     """The cause of an automatic deletion: "ttl_over", "lease_ended" or "lease_revoked". Otherwise None."""
 
 
+class Change(NamedTuple, Generic[V]):
+    """One change in a range of keys. The fields after `key` are those of Version."""
+
+    key: str
+    revision: int
+    value: V | None
+    deleted: bool
+    time: datetime | None
+    by: str | None
+    cause: str | None
+
+
 @dataclass(frozen=True)
 class Purge:
     """The record of a purge, which erased the earlier values of a key."""
@@ -110,6 +122,17 @@ class Difference(NamedTuple, Generic[V]):
     after: Entry[V]
     bound: bool
     """Whether the key has a ttl or a lease now."""
+
+
+@dataclass(frozen=True)
+class RevertPreview(Generic[V]):
+    """What a revert would do. Pass it to `revert` to make exactly these changes."""
+
+    differences: Sequence[Difference[V]]
+    """The keys that would change from `after`, their current state, back to `before`."""
+    had_ttl: Sequence[str]
+    """Those of the keys that had a ttl or a lease. They would be restored without it, and never expire."""
+    _stored: Sequence[Difference[bytes]] = field(repr=False)
 
 
 @dataclass(frozen=True)

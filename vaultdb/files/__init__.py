@@ -5,6 +5,7 @@ exporter.py, disk_space.py            write an export atomically, and report ful
 store.py                              the HTTP requests of both
 records.py, encoding.py               the records that all readers yield, and text encodings
 csv_reader.py, csv_writer.py          CSV; layout.py and dialect.py detect its form, formulas.py escapes cells
+change_csv.py                         CSV of the changes of keys, which the api and the client write
 workbook.py, jsonlines.py, directory.py   the other formats
 redis_import.py                       copies from Redis, using redis_client.py and redis_cluster.py
 """

@@ -8,7 +8,7 @@ from itertools import repeat
 from vaultdb.kv import rows
 from vaultdb.kv.store import VALUE_FIELD, AppliedPosition, Changes, Event, Store, Versioned
 from vaultdb.kv.write_buffer import WriteBuffer
-from vaultdb.versions import COMMANDS_WITH_AUTHORS, Versions
+from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_BOUND_EVENTS, Versions
 
 READ_KEYS = 16
 """The number of keys that are read at a time. It is small because each value may be as large as a MiB."""
@@ -144,11 +144,16 @@ class ReplicatedState:
         self.revision += 1
         self.changes.update(changes)
         flat: list[bytes | None] = []
+        bound: list[int] = []
         for key, versioned in changes.items():
+            if versioned is not None and len(versioned) == 4:
+                bound.append(len(flat) // 2)
             flat.append(key)
             flat.append(None if versioned is None else versioned[VALUE_FIELD])
         if cause and self.in_use.commands >= COMMANDS_WITH_AUTHORS:
             self.events.append((self.revision, self.clock_ms, flat, cause))
+        elif bound and self.in_use.commands >= COMMANDS_WITH_BOUND_EVENTS:
+            self.events.append((self.revision, self.clock_ms, flat, None, bound))
         else:
             self.events.append((self.revision, self.clock_ms, flat))
         removed = flat[1::2].count(None)
@@ -174,8 +179,8 @@ class ReplicatedState:
         """
         events = self.events
         for at in range(first_event, len(events)):
-            revision, clock_ms, flat, *cause = events[at]
-            events[at] = (revision, clock_ms, flat, [cause[0], name] if cause else name)
+            revision, clock_ms, flat, *rest = events[at]
+            events[at] = (revision, clock_ms, flat, [rest[0], name] if rest and rest[0] else name, *rest[1:])
 
     def row(self, key: bytes) -> bytes | None:
         unwritten = self._rows.changes

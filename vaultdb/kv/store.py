@@ -39,13 +39,27 @@ Event = tuple[Any, ...]
 """The changes of one revision: (revision, clock_ms, changes) or (revision, clock_ms, changes, author).
 
 `changes` is [key, value, key, ...], with each key once, and None as the value of a removed key. The author is recorded
-only if it is known, and only since version 4 of the commands. Like Versioned, it is a plain tuple for speed.
+only if it is known, and only since version 4 of the commands. Since version 5, a revision that writes values with a TTL
+or lease has a fifth field, with the number of each such key in `changes`; its author may then be None. Like Versioned,
+it is a plain tuple for speed.
 """
 EVENT_REVISION: Final = 0
 EVENT_CLOCK_MS: Final = 1
 EVENT_CHANGES: Final = 2
 EVENT_AUTHOR: Final = 3
+EVENT_BOUND: Final = 4
 """The positions of the fields in an Event."""
+
+
+def bound_keys(event: Sequence[Any]) -> set[bytes]:
+    """Return the keys that an event has written with a TTL or lease."""
+    return {event[EVENT_CHANGES][2 * number] for numbers in event[EVENT_BOUND:] for number in numbers}
+
+
+def is_expiry(author: Author | None) -> bool:
+    """Return whether a change with this author removed a key because its TTL or lease had ended."""
+    return isinstance(author, int | list)
+
 
 Result = list[Any]
 """The result of a command, as sent to the api: [request, outcome, revision, count].

@@ -12,7 +12,9 @@ from typing import Any, NamedTuple
 from vaultdb.wire import ipc
 
 StoredValue = list[Any]
-"""A key's [value, revision]. If this is the current value and it expires, its deadline and lease id follow."""
+"""A key's [value, revision]. If this is the current value and it expires, its deadline and lease id follow. In the
+earlier state of a difference, True follows if the value had a deadline or lease.
+"""
 KeyState = StoredValue | int | None
 """The state of a key at some revision.
 
@@ -46,7 +48,7 @@ class SearchResult:
     next_key: bytes | None = None
     """For KEYS and DIFFERENCES, the key at which the next page starts."""
     next_revision: int | None = None
-    """For VERSIONS, the revision at which the next page starts."""
+    """For VERSIONS and CHANGE_LIST, the revision at which the next page starts."""
     known_from: int | None = None
     """The first revision at which the states of all examined keys are still stored.
 
@@ -117,7 +119,7 @@ def _decode_next(kind: int, next_: Any, result: SearchResult) -> None:
             result.is_time_ambiguous = True
         else:
             result.first_timed = TimedRevision(revision, time_ms)
-    elif kind == ipc.VERSIONS:
+    elif kind in (ipc.VERSIONS, ipc.CHANGE_LIST):
         result.next_revision = next_
     elif isinstance(next_, int):
         result.known_from = next_

@@ -76,6 +76,7 @@ api → storage
           VERSIONS          the latest changes of that one key, up to `revision`
           DIFFERENCES       the keys that changed between `revision` and `until`
           KEYS              the keys that existed at `revision`
+          CHANGE_LIST       the changes after `revision` and up to `until`, as far as they are stored
           REVISION_AT_TIME  the last revision whose recorded time is not after `revision`, which is a time in ms here
     CHECKPOINT, instance_id, batch, name
         Makes the current state, or a slightly later one, durable in checkpoints/name, with a manifest
@@ -109,11 +110,15 @@ storage → api
         author | nil] of the latest purges of the key, newest first. The rows depend on the kind:
           VALUE, DIFFERENCES: [key, before, after] for each key that changed, in key order. VALUE also has a row if the
             key did not change. A state is as in VALUES, or nil if the key did not exist. If it is no longer stored, it
-            is the revision of the first change that is. Only the current state has a deadline and lease.
+            is the revision of the first change that is. Only the current state has a deadline and lease. `before`
+            ends with true instead if it had one.
           VERSIONS: [revision, clock_ms, value | nil, time_ms, author | nil], newest first. The log time and the
             recorded time are 0 if they are unknown. The author is as in an event.
           KEYS: [key, value, revision]. A page may have few rows or none, and still a next key. If the state of a key
             is no longer stored, there are no rows, and next is the first revision at which all examined keys are known.
+          CHANGE_LIST: [revision, clock_ms, [key, value | nil, ...], author | nil, time_ms] for each revision, oldest
+            first, with the keys in order. The page ends with the revision that reaches rows_max changes, or earlier,
+            and may be empty. There are rows below `oldest` too, but other changes may be missing between them.
           REVISION_AT_TIME: one row [revision, last, now_ms]. The requested time belongs to a revision from `revision`
             to `last`, and the range is the same at all of them. now_ms is the recorded time of the current state.
             Without a row, next is [revision, time_ms] of the first revision whose time is known, or
@@ -196,6 +201,7 @@ VERSIONS = 2
 DIFFERENCES = 3
 REVISION_AT_TIME = 4
 KEYS = 5
+CHANGE_LIST = 6
 NOW = -1
 AMBIGUOUS_TIME = -2
 

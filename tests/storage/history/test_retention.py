@@ -19,7 +19,7 @@ from vaultdb.kv.machine import AppliedPosition, Changes, Event
 from vaultdb.kv.retention import PrefixRule
 from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.storage.db.engine import Engine
-from vaultdb.storage.db.layout import KEYSPACE_END, RETAINED, parse_retained_key, retained_key, retained_start
+from vaultdb.storage.db.layout import RETAINED, TIME_SAMPLES_END, parse_retained_key, retained_key, retained_start
 from vaultdb.storage.history import retention_worker
 from vaultdb.storage.history.key_history import KeyHistory
 from vaultdb.storage.history.retention_worker import PASS_INTERVAL_NS, RetentionWorker
@@ -115,7 +115,7 @@ class Node:
                     assert history.state_at(key, state) == self.states[state].get(key), (key, revision)
                 else:
                     assert state == self.states[revision].get(key), (key, revision)
-        stored, _ = self.engine.take(RETAINED, KEYSPACE_END, 1 << 30, 1 << 40)
+        stored, _ = self.engine.take(RETAINED, TIME_SAMPLES_END, 1 << 30, 1 << 40)
         extent = self.engine.retention.extent
         assert extent == (len(stored), sum(len(key) + len(row) for key, row in stored))
 

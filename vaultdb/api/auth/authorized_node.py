@@ -195,7 +195,9 @@ class AuthorizedNode(AwaitableKeys):
         self._rights.check_range(*self._node.scans.range_of(spec))
 
     async def history(self, spec: HistorySpec) -> HistoryResult:
-        if spec.what == ipc.DIFFERENCES:
+        if spec.what == ipc.CHANGE_LIST and not await self._is_authorized():  # a CSV file takes many queries
+            raise Unauthorized(_TOKEN_INVALID)
+        if spec.what in (ipc.DIFFERENCES, ipc.CHANGE_LIST):
             self._rights.check_range(*spec.range)
         else:
             self._rights.check_read(spec.range.start)

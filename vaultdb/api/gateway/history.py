@@ -1,5 +1,5 @@
-"""Reads earlier revisions: old values, the versions of a key, and differences. Storage does the search
-(storage/history/reader.py).
+"""Reads earlier revisions: old values, the versions of a key, differences and lists of changes. Storage does the
+search (storage/history/reader.py).
 """
 
 from __future__ import annotations
@@ -34,10 +34,12 @@ class HistoryClient:
         self._limit = ConcurrencyLimit(QUERIES_MAX, "history queries are in progress on this node")
 
     async def read(self, spec: HistorySpec) -> HistoryResult:
-        """Read an earlier value of a key, the list of its versions, or the differences in a range between two
-        revisions. Raises Compacted if the requested state is no longer kept.
+        """Read an earlier value of a key, the list of its versions, or the differences or changes in a range between
+        two revisions. Raises Compacted if the requested state is no longer kept.
         """
         with self._limit:
+            if spec.what == ipc.CHANGE_LIST:
+                return await self._changes(spec)
             spec = await self._resolve_times(spec)
             found, index = await self._query(spec)
             if spec.what == ipc.VALUE:
@@ -62,6 +64,31 @@ class HistoryClient:
                 found.result.known_from,
             )
         return spec.revision, found, index
+
+    async def _changes(self, spec: HistorySpec) -> HistoryResult:
+        """Read one page of the changes in a range. A period may begin before the oldest change that is kept."""
+        after, until, first_timed = spec.revision, spec.until, 0
+        if spec.time_ms is not None:
+            try:
+                after = (await self._revisions_at(spec, spec.time_ms))[0]
+            except Compacted as error:
+                if "oldest_time" not in error.about:
+                    raise
+                first_timed = error.about["oldest_revision"]
+                after = first_timed - 1
+        if spec.until_ms is not None:
+            until = (await self._revisions_at(spec, spec.until_ms))[-1]
+        if after > until != ipc.NOW:
+            raise BadRequest(f"the period starts at revision {after + 1}, which is after its end, {until}")
+        spec = spec._replace(revision=after, until=until, time_ms=None, until_ms=None)
+        found, index = await self._query(spec)
+        is_complete = found.oldest <= after + 1 and first_timed <= 1
+        return HistoryResult(
+            spec._replace(until=found.revision if until == ipc.NOW else until),
+            found,
+            index.age_ms,
+            missing_before=None if is_complete else max(found.oldest, first_timed),
+        )
 
     async def _resolve_times(self, spec: HistorySpec) -> HistorySpec:
         """Return `spec` with its times replaced by the corresponding revisions."""
@@ -136,7 +163,7 @@ def _check(spec: HistorySpec, found: HistoryReply) -> None:
     latest = max(spec.revision, spec.until)
     if latest > found.revision:
         raise BadRequest(f"there is no revision {latest} yet; the store is at {found.revision}")
-    if 0 <= spec.revision < found.oldest - 1:
+    if spec.what != ipc.CHANGE_LIST and 0 <= spec.revision < found.oldest - 1:
         raise _compacted(f"revision {spec.revision} is no longer kept on this node", found.oldest - 1)
 
 

@@ -19,15 +19,17 @@ class HistorySpec(NamedTuple):
     """Describes a read of earlier revisions."""
 
     what: int
-    """The kind of query: VALUE or VERSIONS of one key, or DIFFERENCES or KEYS of a range (wire/ipc.py)."""
+    """The kind of query: VALUE or VERSIONS of one key, or DIFFERENCES, KEYS or CHANGE_LIST of a range
+    (wire/ipc.py).
+    """
     range: Range
     revision: int
-    """The revision to read or, for DIFFERENCES, to compare from. ipc.NOW means the current one."""
+    """The revision to read, to compare from, or after which to list changes. ipc.NOW means the current one."""
     until: int = ipc.NOW
-    """The revision to compare to, for DIFFERENCES."""
+    """The revision to compare to, or up to which to list changes."""
     level: ConsistencyLevel = LINEARIZABLE
     limit: int = 1
-    """The maximum number of versions or keys to return."""
+    """The maximum number of versions, keys or changes to return."""
     start: bytes | None = None
     """The first key of this page, or None to begin at the start of the range."""
     time_ms: int | None = None
@@ -46,6 +48,8 @@ class HistoryResult(NamedTuple):
     """The maximum age of this node's state when the read was admitted, or None if it is unknown."""
     value: Versioned | None = None
     """For a VALUE query, the key's value, or None if it did not exist."""
+    missing_before: int | None = None
+    """For a CHANGE_LIST query, the revision before which requested changes may be missing, or None if none are."""
 
 
 def format_time(time_ms: int) -> str:

@@ -126,7 +126,7 @@ class Node(KeyAccess, Protocol):
     def scans(self) -> RangeReader: ...
 
     async def history(self, spec: HistorySpec) -> HistoryResult:
-        """Read an earlier value of a key, its versions, or the differences between two revisions."""
+        """Read an earlier value of a key, its versions, or the differences or changes between two revisions."""
         ...
 
     def check_watch(self, spec: WatchSpec) -> None:

@@ -2,76 +2,119 @@
 
 from __future__ import annotations
 
+import shlex
 from datetime import datetime
 from typing import TYPE_CHECKING
 
 import click
 
-from vaultdb import limits
 from vaultdb.cli import completion, output
 from vaultdb.cli.connection import data_command
 from vaultdb.cli.console import DataCommand
 from vaultdb.cli.data.keys import AS_HEX, AS_JSON, PREFIX, is_interactive
 from vaultdb.cli.moments import MOMENT
-from vaultdb.client.expressions import Key
-from vaultdb.errors import BadRequest, Compacted, Conflict, PreconditionFailed, TooLarge
 
 if TYPE_CHECKING:
     from vaultdb.client._core.history import Moment
-    from vaultdb.client._core.requests import Comparison, Operation
     from vaultdb.client.blocking import Client
-    from vaultdb.client.values import Difference, Entry, Purge
-
-_KEYS_MAX = limits.COMMAND_OPERATIONS_MAX // 2
-"""The maximum number of keys in a revert. Each needs one comparison and one operation in the transaction."""
+    from vaultdb.client.changes import ChangeIterator
+    from vaultdb.client.values import Change, Entry, Purge, Version
 
 
 @click.command(cls=DataCommand)
 @data_command
-@click.argument("words", metavar="[purge] KEY", nargs=-1, required=True, shell_complete=completion.complete_keys)
-@click.option("--limit", type=click.IntRange(1), metavar="N", help="Show only the last N changes.")
+@click.argument("words", metavar="[[purge] KEY]", nargs=-1, shell_complete=completion.complete_keys)
+@click.option(
+    "--prefix",
+    metavar="TEXT",
+    shell_complete=completion.complete_keys,
+    help="List the changes of all keys that start with TEXT.",
+)
+@click.option("--from", "first", type=MOMENT, metavar="REVISION|TIME", help="With --prefix: start at this point.")
+@click.option("--to", "last", type=MOMENT, metavar="REVISION|TIME", help="With --prefix: end at this point.")
+@click.option("--limit", type=click.IntRange(1), metavar="N", help="Show at most N changes.")
+@click.option("--csv", "as_csv", is_flag=True, help="With --prefix: write CSV.")
 @AS_JSON
 @AS_HEX
-def history(client: Client[bytes], words: tuple[str, ...], limit: int | None, as_json: bool, as_hex: bool) -> None:
-    """Show the retained changes of KEY, newest first.
+def history(
+    client: Client[bytes], words: tuple[str, ...], prefix: str | None, first: Moment | None, last: Moment | None,
+    limit: int | None, as_csv: bool, as_json: bool, as_hex: bool,
+) -> None:  # fmt: skip
+    """Show the retained changes of KEY, newest first, or those under a prefix, oldest first.
 
     With purge, erase all earlier values of KEY instead, such as a secret that was written by mistake. The current value
     stays.
 
-    Each line has the revision, the local time, the kind of change and the value, separated by tabs. The time is - if it
-    was not recorded. The kind names the token that the write came with, if there was one, and the cause of an automatic
-    deletion. If earlier values were purged, the last lines say when and by whom.
+    Each line has the revision, the local time, the kind of change, with --prefix the key, and the value, separated by
+    tabs. The time is - if it was not recorded. The kind names the token that the write came with, if there was one, and
+    the cause of an automatic deletion. If earlier values of KEY were purged, the last lines say when and by whom.
     """
     output.check_output_options(as_json=as_json, as_hex=as_hex)
-    *subcommand, key = words
-    if subcommand not in ([], ["purge"]):
-        raise click.UsageError("Write one KEY, or purge KEY.")
-    if subcommand:
-        client.purge(key)
+    if as_csv and (as_json or as_hex):
+        raise click.UsageError("--csv cannot be combined with --json or --hex.")
+    if prefix is not None and not words:
+        changes = client.changes(prefix, from_revision=first, to_revision=last, limit=limit)
+        _show_changes(changes, as_csv=as_csv, as_json=as_json, as_hex=as_hex)
+    elif prefix is not None or not words or words[:-1] not in ((), ("purge",)):
+        raise click.UsageError("Write one KEY, or purge KEY, or --prefix TEXT.")
+    elif as_csv or first is not None or last is not None:
+        raise click.UsageError("--from, --to and --csv require --prefix.")
+    elif len(words) == 1:
+        _show_key_history(client, words[0], limit, as_json=as_json, as_hex=as_hex)
+    else:
+        client.purge(words[1])
         click.echo(
-            f"Erased the earlier values of {key}. Copies may remain on the disks: see docs/developing/history.md."
+            f"Erased the earlier values of {words[1]}. Copies may remain on the disks: see docs/developing/history.md."
         )
-        return
+
+
+def _show_key_history(client: Client[bytes], key: str, limit: int | None, *, as_json: bool, as_hex: bool) -> None:
     changes = client.history(key, limit=limit)
     if not changes and not changes.purges:
-        click.echo("No changes found.", err=True)
-    for revision, value, deleted, time, by, cause in changes:
-        shown = _local(time)
-        if as_json:
-            fields = {"time": shown} if time else {}
-            fields |= {name: one for name, one in (("by", by), ("cause", cause)) if one}
-            output.print_json(
-                output.document(key, value, revision=revision, **fields, **({"deleted": True} if deleted else {}))
-            )
-            continue
-        origin = (f" by {by}" if by else "") + (f" ({cause.replace('_', ' ')})" if cause else "")
-        if value is None:
-            click.echo(f"{revision}\t{shown}\tdeleted{origin}")
-        else:
-            click.echo(f"{revision}\t{shown}\tput{origin}\t{value.hex() if as_hex else output.printable(value)}")
+        hint = f"For all keys that start with it, use: vaultdb history --prefix {shlex.quote(key)}"
+        click.echo(f"No changes found for this key. {hint}", err=True)
+    for change in changes:
+        _show_change(key, change, with_key=False, as_json=as_json, as_hex=as_hex)
     if len(changes) != limit:
         for purge in changes.purges:
             _show_purge(key, purge, as_json=as_json)
+
+
+def _show_changes(changes: ChangeIterator[bytes], *, as_csv: bool, as_json: bool, as_hex: bool) -> None:
+    count = changes.write_csv(_StandardOutput()) if as_csv else 0
+    for change in changes:
+        _show_change(change.key, change, with_key=True, as_json=as_json, as_hex=as_hex)
+        count += 1
+    if not count:
+        click.echo("No changes found.", err=True)
+    if changes.missing_before is not None:
+        click.echo(f"Changes before revision {changes.missing_before} may be missing: not all are kept.", err=True)
+
+
+class _StandardOutput:
+    """Writes lines of CSV in UTF-8, whatever the locale is."""
+
+    def write(self, line: str) -> None:
+        output.print_bytes((line.removesuffix("\r\n") + "\n" if output.is_terminal() else line).encode())
+
+
+def _show_change(
+    key: str, change: Version[bytes] | Change[bytes], *, with_key: bool, as_json: bool, as_hex: bool
+) -> None:
+    value, by, cause = change.value, change.by, change.cause
+    if as_json:
+        time = change.time and _local(change.time)
+        fields = {"time": time, "by": by, "cause": cause, "deleted": change.deleted}
+        given = {name: one for name, one in fields.items() if one}
+        output.print_json(output.document(key, value, revision=change.revision, **given))
+        return
+    origin = (f" by {by}" if by else "") + (f" ({cause.replace('_', ' ')})" if cause else "")
+    cells = [str(change.revision), _local(change.time), ("deleted" if value is None else "put") + origin]
+    if with_key:
+        cells.append(output.printable(key.encode()))
+    if value is not None:
+        cells.append(value.hex() if as_hex else output.printable(value))
+    click.echo("\t".join(cells))
 
 
 def _show_purge(key: str, purge: Purge, *, as_json: bool) -> None:
@@ -119,47 +162,24 @@ def diff(
 def revert(client: Client[bytes], prefix: str, moment: Moment, yes: bool) -> None:
     """Atomically restore the keys that start with PREFIX to an earlier revision.
 
-    The changes are shown first, as by `diff`. If one of the keys has changed since then, nothing happens, and the exit
-    status is 3.
+    The changes are shown first, as by `diff`, with a warning for each key that had a ttl or a lease. If one of the keys
+    has changed since then, nothing happens, and the exit status is 3.
     """
     if not prefix:
         raise click.UsageError("an empty prefix matches every key; name a prefix")
-    found = client.diff(prefix, from_revision=moment)
-    _check_revertible(found)
-    if not found:
+    preview = client.preview_revert(prefix, to=moment)
+    if not preview.differences:
         click.echo("Nothing to do: the keys are as they were then.", err=True)
         return
-    for one in found:
+    for one in preview.differences:
         _print_difference(one.key, one.after, one.before)
+    for key in preview.had_ttl:
+        click.echo(f"Warning: {key!r} had a ttl or a lease. Once restored, it will never expire.", err=True)
     if not yes:
         if not is_interactive():
             raise click.UsageError("a revert requires --yes if standard input is not a terminal")
-        click.confirm(f"Change {len(found)} keys?", abort=True)
-    compare: list[Comparison] = [Key(one.key).revision == one.after.revision for one in found]
-    then: list[Operation] = [_undo_operation(one) for one in found]
-    outcome = client.txn(*compare, then=then)
-    if not outcome:
-        raise PreconditionFailed("a key has changed in the meantime; nothing has happened", 0)
-    click.echo(outcome.revision)
-
-
-def _check_revertible(found: list[Difference[bytes]]) -> None:
-    """Raise an error with the reason if these differences cannot be reverted."""
-    if len(found) > _KEYS_MAX:
-        raise TooLarge(f"{len(found)} keys differ; one step can change {_KEYS_MAX}. Choose a longer prefix")
-    for one in found:
-        if "\ufffd" in one.key:
-            raise BadRequest(f"the name of {one.key!r} may not be text; only a client for bytes can change it")
-        if one.before is None:
-            raise Compacted(f"what {one.key!r} was then, if it existed, is no longer kept")
-        if one.bound:
-            raise Conflict(f"{one.key!r} has a ttl or a lease, which a revert would end. Choose a longer prefix")
-
-
-def _undo_operation(one: Difference[bytes]) -> Operation:
-    if one.before is None or one.before.value is None:
-        return Key(one.key).delete()
-    return Key(one.key).put(one.before.value)
+        click.confirm(f"Change {len(preview.differences)} keys?", abort=True)
+    click.echo(client.revert(preview))
 
 
 def _document(state: Entry[bytes] | None) -> dict[str, object] | None:

@@ -8,6 +8,7 @@ ranges.py                  scans and watches
 tapes.py                   reads a tape with a scan, and then with a watch
 freshness.py               the proofs from which a mirror knows its age
 history.py, retention.py   reads of earlier revisions, and the rules for keeping them
+revert.py                  restores a prefix to an earlier revision
 decoder.py, callbacks.py   calls into the program's codec and callbacks
 retry_log.py               warnings about long waits
 background.py, event_loops.py, forks.py   support for threads, asyncio and fork

@@ -1,19 +1,22 @@
-"""The client's reads of history: the changes of a key, earlier values, and diffs. This module does no I/O."""
+"""The client's reads of history: the changes of a key or a range, earlier values, and diffs. This module does no
+I/O.
+"""
 
 from __future__ import annotations
 
 from base64 import b64decode
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import datetime
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.decoder import ValueDecoder
 from vaultdb.client._core.ranges import Paginator
-from vaultdb.client._core.requests import HistoryRequest, KeyRange, Read, integer_of, key_of, keys_of
+from vaultdb.client._core.requests import HistoryRequest, KeyRange, Read, integer_of, key_of, keys_of, read_of
 from vaultdb.client._core.steps import Steps
 from vaultdb.client.times import utc_of
-from vaultdb.client.values import Difference, Entry, History, Purge, Version
+from vaultdb.client.values import Change, Difference, Entry, History, Purge, Version
 from vaultdb.errors import Compacted
 
 V = TypeVar("V")
@@ -30,7 +33,9 @@ class HistoryCalls(Generic[V]):
     def __init__(self, calls: ClientCalls[V], read: Read | None = None) -> None:
         self._calls = calls
         self._decoder = ValueDecoder(calls.codec)
-        self._level = calls.executor.level(calls.read_level if read is None else read)
+        self._level = calls.executor.level(calls.read_level if read is None else read_of(read))
+        self.bound_before: list[str] = []
+        """After `diff`, the keys in its result that had a ttl or a lease in their earlier state."""
 
     def history(self, key: str, limit: int | None, moment: Moment | None = None) -> Steps[History[V]]:
         """Return the changes of a key up to `moment`, newest first."""
@@ -94,9 +99,7 @@ class HistoryCalls(Generic[V]):
         query: dict[str, str | int] = {**moment_parameter(begin, "from_revision", "from"), "limit": _PAGE_ROWS}
         if until is not None:
             query |= moment_parameter(until, "to_revision", "to")
-        query |= {"prefix": span.prefix} if span.prefix is not None else {"start": span.start}
-        if span.end:
-            query["end"] = span.end
+        query |= _range_parameters(span)
         found: list[Difference[V]] = []
         while True:
             document = yield from self._query("/diff", query)
@@ -107,6 +110,15 @@ class HistoryCalls(Generic[V]):
                 query.pop(name, None)
                 query[f"{name}_revision"] = document[f"{name}_revision"]
             query["cursor"] = document["cursor"]
+
+    def changes(self, span: KeyRange, first: Moment | None, last: Moment | None, limit: int | None) -> ChangePages:
+        if limit is not None:
+            limit = integer_of("limit is a number of changes above 0", limit, least=1)
+        query = _range_parameters(span)
+        for name, moment in (("from", first), ("to", last)):
+            if moment is not None:
+                query |= moment_parameter(moment, f"{name}_revision", name)
+        return ChangePages(partial(self._query, "/history"), query, limit)
 
     def _query(self, route: str, query: dict[str, str | int]) -> Steps[Any]:
         return (yield from self._calls.read(HistoryRequest(route, dict(query), self._level))).result
@@ -120,6 +132,8 @@ class HistoryCalls(Generic[V]):
         key = _bytes_in(row, "key").decode(errors="replace")
         before, after = row["before"], row["after"]
         is_kept = before is None or "oldest_revision" not in before
+        if "bound" in (before or ()):
+            self.bound_before.append(key)
         return Difference(
             key, self._entry(key, before) if is_kept else None, self._entry(key, after), "bound" in (after or ())
         )
@@ -128,6 +142,44 @@ class HistoryCalls(Generic[V]):
         if state is None:
             return Entry(key, None, 0)
         return Entry(key, self._decoder.decode(key, _bytes_in(state, "value")), state["revision"])
+
+
+class ChangePages:
+    """Fetches the changes of a range page by page. The first page fixes the revision at which they end."""
+
+    def __init__(
+        self, fetch: Callable[[dict[str, str | int]], Steps[Any]], query: dict[str, str | int], limit: int | None
+    ) -> None:
+        self._fetch = fetch
+        self._query = query
+        self._remaining = limit
+        self.missing_before: int | None = None
+        self.is_exhausted = False
+
+    def next(self) -> Steps[list[Change[bytes]]]:
+        """Fetch the next page, which may be empty."""
+        document = yield from self._fetch({**self._query, "limit": min(self._remaining or _PAGE_ROWS, _PAGE_ROWS)})
+        found = [_change(row) for row in document["changes"][: self._remaining]]
+        if self._remaining is not None:
+            self._remaining -= len(found)
+        self.missing_before = max(self.missing_before or 0, document["missing_before"] or 0) or None
+        self.is_exhausted = not document["more"] or self._remaining == 0
+        self._query = {name: value for name, value in self._query.items() if name not in ("from", "to")}
+        last = document["to_revision"]
+        self._query |= {"from_revision": document["next_revision"], "to_revision": last, "min_revision": last}
+        return found
+
+
+def _change(row: dict[str, Any]) -> Change[bytes]:
+    key, deleted = _bytes_in(row, "key").decode(errors="replace"), "deleted" in row
+    value = None if deleted else _bytes_in(row, "value")
+    return Change(key, row["revision"], value, deleted, _time_in(row), row.get("by"), row.get("cause"))
+
+
+def _range_parameters(span: KeyRange) -> dict[str, str | int]:
+    if span.prefix is not None:
+        return {"prefix": span.prefix}
+    return {"start": span.start, "end": span.end} if span.end else {"start": span.start}
 
 
 def moment_parameter(moment: Moment, revision: str, time: str) -> dict[str, str | int]:

@@ -187,7 +187,7 @@ _ENCODERS: dict[type, Callable[[Any], _RequestParts]] = {
     Get: _get,
     ScanPage: _page,
     HistoryRequest: lambda request: _RequestParts(
-        request.method, _target(request.route, **request.query, **_level(request.level))
+        request.method, _target(request.route, **{**_level(request.level), **request.query})
     ),
     ListMembers: lambda _request: _RequestParts("GET", "/cluster/members?consistency=stale"),
     CheckHealth: lambda request: _RequestParts("GET", f"/health/{request.check}"),

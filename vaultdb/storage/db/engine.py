@@ -39,12 +39,12 @@ from vaultdb.storage.db.layout import (
     HEADER_BYTES,
     HISTORY_EXTENT,
     HISTORY_KEY,
-    KEYSPACE_END,
     POSITION,
     POSITION_KEY,
     PURGES_KEY,
     REVISION_MAX,
     STATE_END,
+    TIME_SAMPLES_END,
     data_range,
     decode,
     encode,
@@ -190,7 +190,7 @@ class Engine:
         history_update = self._history.prepare(events, self._position.revision, position.revision)
         retention_update = None
         if self._retention.prefixes or limits.RETENTION_KEY in changes:
-            retention_update = self._retention.prepare(changes, events)
+            retention_update = self._retention.prepare(changes, events, position.revision)
         for row_changes in (
             rows,
             {} if history_update is None else history_update.rows,
@@ -267,8 +267,8 @@ class Engine:
         return self._view(BOOKKEEPING)
 
     def view_with_history(self) -> DatabaseView:
-        """Return a read-only snapshot of everything that is stored now, including the history."""
-        return self._view(KEYSPACE_END)
+        """Return a read-only snapshot of the current data and its history, without the index by revision."""
+        return self._view(TIME_SAMPLES_END)
 
     def scan(self) -> ViewCursor:
         """Return a cursor over the current data in key order. It does not see later writes."""
@@ -381,7 +381,7 @@ class Engine:
         """
         if self.key_count.is_complete:
             return len(self.key_count)
-        rows = self._history.extent.rows + self._retention.extent.rows
+        rows = self._history.extent.rows + 2 * self._retention.extent.rows  # each has a row in the index
         estimate = self._db.property_int_value("rocksdb.estimate-num-keys") or 0
         return max(0, estimate - rows - (rows > 0))
 

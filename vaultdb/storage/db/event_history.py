@@ -16,7 +16,7 @@ from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import CorruptData
 from vaultdb.kv.machine import Event
-from vaultdb.kv.store import EVENT_AUTHOR, EVENT_CHANGES, EVENT_REVISION
+from vaultdb.kv.store import EVENT_AUTHOR, EVENT_BOUND, EVENT_CHANGES, EVENT_REVISION
 from vaultdb.storage.db.iterators import RawRow, key_after
 from vaultdb.storage.db.layout import HISTORY, HISTORY_END, HISTORY_EXTENT, HISTORY_KEY, history_key
 from vaultdb.storage.db.purge import PurgeRequest
@@ -131,6 +131,7 @@ class EventHistory:
                 for purge in purges:
                     if purge.affects(event):
                         event[EVENT_CHANGES] = _erase_value(event[EVENT_CHANGES], purge.key)
+                del event[EVENT_BOUND:]  # watchers do not need it
                 if ERASED in event[EVENT_CHANGES]:
                     event[EVENT_CHANGES] = _drop_erased(event[EVENT_CHANGES])
                 found.append(event)

@@ -13,6 +13,8 @@
                                                       revision on, the 0x05 rows have every change of the keys whose
                                                       longest prefix it is; nil while their values are being copied.
                                                       It may have the prefixes of removed rules (retention.py)
+    0x00  meta          "indexed"                     the revision, and the numbers in "kept", at which the 0x07 rows
+                                                      were complete, 8 bytes each; missing while they are being built
     0x00  meta          "gaps"                        msgpack [[backup revision, restored revision, restored_ms], ...]:
                                                       restores (history/key_history.py); missing while there are none
     0x00  meta          "purges"                      msgpack [[key, until, kept revision], ...]: the purges that are
@@ -26,11 +28,15 @@
     0x03  expiry index  see kv/rows.py                the deadlines of keys, leases and sessions
     0x04  history       its first revision, 8 bytes   msgpack [event, ...] (kv/store.py)
     0x05  retained      the key, with 0x00 escaped    msgpack [clock_ms, value | nil], followed by the event's author if
-          change        as 0x00 0x01; 0x00 0x00; the  it has one. nil alone: the key's state is unknown from this
-                        complement of the revision,   revision until its next row. With revision 0, older rows were
-                        8 bytes, so newest first      removed; with any other, values were purged
+          change        as 0x00 0x01; 0x00 0x00; the  it has one, or by author | nil and true if the value has a TTL or
+                        complement of the revision,   lease. nil alone: the key's state is unknown from this revision
+                        8 bytes, so newest first      until its next row. With revision 0, older rows were removed;
+                                                      with any other, values were purged
     0x06  time sample   a revision, 8 bytes           its log time in ms, 8 bytes. The revisions up to the next sample
                                                       are less than a second later
+    0x07  index of the  the length of a rule's        nothing. With revision 0: the last revision that was removed from
+          0x05 rows     prefix, 2 bytes; the prefix;  the key's changes, 8 bytes (revision_index.py)
+                        revision, 8 bytes; the key
     ====  ============  ============================  =================================================================
 
 All numbers are big-endian. Kinds 0x01 to 0x03 are the replicated state, which the state hash covers. The kinds from
@@ -63,7 +69,9 @@ HISTORY_END = b"\x05"
 RETAINED = b"\x05"
 RETAINED_END = b"\x06"
 TIME_SAMPLES = b"\x06"
-KEYSPACE_END = b"\x07"
+TIME_SAMPLES_END = b"\x07"
+REVISION_INDEX = b"\x07"
+KEYSPACE_END = b"\x08"
 """The first key after everything that is stored."""
 
 FORMAT_KEY = rows.FORMAT
@@ -71,12 +79,14 @@ POSITION_KEY = b"\x00position"
 HISTORY_KEY = b"\x00history"
 RETAINED_EXTENT_KEY = b"\x00kept"
 COMPLETE_KEY = b"\x00complete"
+INDEXED_KEY = b"\x00indexed"
 GAPS_KEY = b"\x00gaps"
 PURGES_KEY = b"\x00purges"
 FORMAT = struct.Struct(">I")
 POSITION = struct.Struct(">QQQ")
 HISTORY_EXTENT = struct.Struct(">QQQ")
 RETAINED_EXTENT = struct.Struct(">QQ")
+INDEXED = struct.Struct(">QQQ")
 
 RETAINED_CLOCK_MS: Final = 0
 RETAINED_VALUE: Final = 1
@@ -90,6 +100,7 @@ REVISION_MAX = (1 << _FLAGS_SHIFT) - 1
 _BOUND_BYTES = 8
 _COMPLEMENT = (1 << 64) - 1
 _NUMBER_BYTES = 8
+_PREFIX_LENGTH_BYTES = 2
 _RETAINED_SUFFIX = struct.Struct(">HQ")
 """The end of a retained row's key: 0x00 0x00, and the complement of the revision."""
 
@@ -128,6 +139,21 @@ def parse_retained_key(row: bytes) -> tuple[bytes, int]:
 def retained_revision(row: bytes) -> int:
     """Return the revision that is encoded in `row`, the RocksDB key of a retained change."""
     return _COMPLEMENT - int.from_bytes(row[-_NUMBER_BYTES:], "big")
+
+
+def index_section(prefix: bytes) -> bytes:
+    """Return the start of all RocksDB keys in the section of the index by revision for a rule's prefix."""
+    return REVISION_INDEX + len(prefix).to_bytes(_PREFIX_LENGTH_BYTES, "big") + prefix
+
+
+def parse_index_section(row: bytes) -> bytes:
+    """Return the prefix of the section to which `row`, a RocksDB key of the index by revision, belongs."""
+    at = len(REVISION_INDEX) + _PREFIX_LENGTH_BYTES
+    return row[at : at + int.from_bytes(row[len(REVISION_INDEX) : at], "big")]
+
+
+def index_key(section: bytes, revision: int, key: bytes) -> bytes:
+    return section + revision.to_bytes(_NUMBER_BYTES, "big") + key
 
 
 def time_sample_key(revision: int) -> bytes:

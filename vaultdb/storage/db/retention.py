@@ -1,7 +1,8 @@
 """Stores the changes of the keys that retention rules cover (kv/retention.py), indexed by key.
 
 They can outlive the event history. Each change is one row, written in the same batch as the data. So a row is never
-ahead of the state, and an entry that is applied again after a crash writes the same rows.
+ahead of the state, and an entry that is applied again after a crash writes the same rows. revision_index.py orders the
+same changes by revision.
 
 history/retention_worker.py copies the values that predate a rule, and removes the rows that a rule no longer keeps.
 """
@@ -13,14 +14,25 @@ from typing import NamedTuple, Protocol
 
 from vaultdb import limits
 from vaultdb.kv import retention
-from vaultdb.kv.machine import Changes, Event
+from vaultdb.kv.machine import AppliedPosition, Changes, Event
 from vaultdb.kv.retention import PrefixRule
 from vaultdb.kv.rows import parse_formats
-from vaultdb.kv.store import EVENT_AUTHOR, EVENT_CHANGES, EVENT_CLOCK_MS, EVENT_REVISION, VALUE_FIELD
+from vaultdb.kv.store import (
+    EVENT_AUTHOR,
+    EVENT_BOUND,
+    EVENT_CHANGES,
+    EVENT_CLOCK_MS,
+    EVENT_REVISION,
+    VALUE_FIELD,
+    bound_keys,
+)
 from vaultdb.storage.db.iterators import RawRow
 from vaultdb.storage.db.layout import (
     COMPLETE_KEY,
     FORMAT_KEY,
+    INDEXED,
+    INDEXED_KEY,
+    RETAINED,
     RETAINED_EXTENT,
     RETAINED_EXTENT_KEY,
     RETAINED_VALUE,
@@ -29,6 +41,7 @@ from vaultdb.storage.db.layout import (
     retained_key,
     time_sample_key,
 )
+from vaultdb.storage.db.revision_index import RevisionIndex
 from vaultdb.versions import COMMANDS_WITH_REMOVED_RULES
 from vaultdb.wire.codec import pack, packer, unpack
 
@@ -45,6 +58,8 @@ TIME_SAMPLE_INTERVAL_MS = 1_000
 class _Database(Protocol):
     """The methods of Engine that the retention store needs."""
 
+    def position(self) -> AppliedPosition: ...
+
     def floor(self, key: bytes) -> bytes | None:
         """Return the last key at or before `key`."""
 
@@ -58,7 +73,7 @@ class _Database(Protocol):
 
 class RetainedExtent(NamedTuple):
     """The number and total size of the RocksDB records that retention rules keep: the changes of keys, and the times of
-    revisions.
+    revisions. The index by revision is not counted.
     """
 
     rows: int = 0
@@ -101,13 +116,15 @@ class RetentionStore:
         """`rules` is the value stored under RETENTION_KEY, if there is one."""
         self._db = db
         self._pack = packer()
-        extent, complete = db.rows((RETAINED_EXTENT_KEY, COMPLETE_KEY))
+        extent, complete, indexed = db.rows((RETAINED_EXTENT_KEY, COMPLETE_KEY, INDEXED_KEY))
         self.extent = RetainedExtent() if extent is None else RetainedExtent(*RETAINED_EXTENT.unpack(extent))
         self.added_weight = 0
         """The size of the retained records that writes have added since the database was opened, plus ROW_WEIGHT for
         each record.
         """
         self._set_rules(RetentionState(retention.decode_rules(rules), {} if complete is None else unpack(complete)))
+        self.index = RevisionIndex(db, is_current=indexed == _indexed_state(db.position().revision, self.extent))
+        self.index.add_sections(self.prefixes)
         self._next_sample_ms = self._time_sample(REVISION_MAX)[1] + TIME_SAMPLE_INTERVAL_MS
 
     def _set_rules(self, rules: RetentionState) -> None:
@@ -120,14 +137,17 @@ class RetentionStore:
         that no rule covers, however many rules there are.
         """
 
-    def prepare(self, changes: Changes, events: Sequence[Event]) -> RetentionUpdate | None:
-        """Return the update for a write of `changes` and `events`, or None. Call `commit` once it has been written."""
+    def prepare(self, changes: Changes, events: Sequence[Event], revision: int) -> RetentionUpdate:
+        """Return the update for a write of `changes` and `events` that ends at `revision`. Call `commit` once it has
+        been written.
+        """
         rows: dict[bytes, bytes | None] = {}
         rules, prefixes = RetentionState(self.rules, self.complete), self.prefixes
         if limits.RETENTION_KEY in changes:
             versioned = changes[limits.RETENTION_KEY]
             rules = self._with_rules(retention.decode_rules(None if versioned is None else versioned[VALUE_FIELD]))
             prefixes = _prefixes(rules)
+            self.index.add_sections(prefixes)
         elif self._heads.isdisjoint([key[: self._head_bytes] for key in changes]):
             prefixes = ()  # no changed key can match, and this check is ten times as fast as `_add_changes`
         next_sample_ms = self._next_sample_ms
@@ -135,13 +155,11 @@ class RetentionStore:
             next_sample_ms = self._add_time_samples(rows, events)
         if rules.rules and rules.rules is not self.rules and events:  # gives the start of a rule an exact time
             rows[time_sample_key(events[-1][EVENT_REVISION])] = events[-1][EVENT_CLOCK_MS].to_bytes(8, "big")
-        if prefixes:
-            self._add_changes(rows, events, prefixes)
-        if not rows and rules.rules is self.rules:
-            return None
+        index_rows = self._add_changes(rows, events, prefixes) if prefixes else {}
         size_bytes = sum(map(len, rows)) + sum(map(len, rows.values()))  # type: ignore[arg-type]  # none is removed
         extent = RetainedExtent(self.extent.rows + len(rows), self.extent.bytes + size_bytes)
-        rows[RETAINED_EXTENT_KEY] = RETAINED_EXTENT.pack(*extent)
+        rows |= index_rows
+        rows |= self._summary_rows(revision, extent)
         if rules.rules is not self.rules:
             rows[COMPLETE_KEY] = pack(rules.complete)
         return RetentionUpdate(rows, extent, rules, next_sample_ms)
@@ -159,15 +177,25 @@ class RetentionStore:
 
     def _add_changes(
         self, rows: dict[bytes, bytes | None], events: Sequence[Event], prefixes: tuple[bytes, ...]
-    ) -> None:
-        pack_change = self._pack
+    ) -> dict[bytes, bytes]:
+        """Store the changes of the keys with these `prefixes` in `rows`, and return their rows for the index."""
+        index_rows: dict[bytes, bytes] = {}
+        pack_change, index_row = self._pack, self.index.new_row
         for event in events:
-            flat = event[EVENT_CHANGES]
+            flat, author = event[EVENT_CHANGES], event[EVENT_AUTHOR:EVENT_BOUND]
+            bound = bound_keys(event) if len(event) > EVENT_BOUND else ()
             for key, value in (flat,) if len(flat) == 2 else zip(flat[::2], flat[1::2], strict=True):
                 if key.startswith(prefixes) and key < limits.KEYS_END and not key.startswith(limits.MESSAGE_PREFIX):
                     rows[retained_key(key, event[EVENT_REVISION])] = pack_change(
-                        (event[EVENT_CLOCK_MS], value, *event[EVENT_AUTHOR:])
+                        (event[EVENT_CLOCK_MS], value, *((*author, True) if key in bound else author))
                     )
+                    index_rows[index_row(key, event[EVENT_REVISION])] = b""
+        return index_rows
+
+    def _summary_rows(self, revision: int, extent: RetainedExtent) -> dict[bytes, bytes | None]:
+        """Return the records that every batch updates: the size of what is retained, and the state of the index."""
+        indexed = _indexed_state(revision, extent) if self.index.is_complete else None
+        return {RETAINED_EXTENT_KEY: RETAINED_EXTENT.pack(*extent), INDEXED_KEY: indexed}
 
     def commit(self, update: RetentionUpdate) -> None:
         """Record that `update` has been written."""
@@ -186,22 +214,36 @@ class RetentionStore:
         count, size_bytes = self.extent
         for key, stored in old:
             rows[key] = None
+            if key.startswith(RETAINED):
+                rows |= dict.fromkeys(self.index.possible_rows(key))
             count -= 1
             size_bytes -= len(key) + len(stored)
         for key, stored in new.items():
             rows[key] = stored
+            if key.startswith(RETAINED):
+                rows |= dict.fromkeys(self.index.possible_rows(key)[:1], b"")
             count += 1
             size_bytes += len(key) + len(stored)
         if rows:
             extent = RetainedExtent(count, size_bytes)
-            self._db.amend({**rows, RETAINED_EXTENT_KEY: RETAINED_EXTENT.pack(*extent)})
+            self._db.amend(rows | self._summary_rows(self._db.position().revision, extent))
             self.extent = extent
 
-    def mark_truncated(self, key: bytes) -> None:
-        """Record that the state of `key` before its oldest retained change is unknown."""
+    def rebuild_index(self) -> bool:
+        """Do a limited part of building the index by revision again, and return whether it is complete."""
+        self.index.rebuild_slice()
+        if self.index.is_complete:
+            self._db.amend(self._summary_rows(self._db.position().revision, self.extent))
+        return self.index.is_complete
+
+    def mark_truncated(self, key: bytes, revision: int) -> None:
+        """Record that the changes of `key` up to `revision` are about to be removed, so that its state before its
+        oldest retained change is unknown.
+        """
         row = retained_key(key, 0)
         if self._db.rows((row,)) == [None]:
             self.replace((), {row: UNKNOWN})
+        self.index.record_removal(key, revision)
 
     def time_sample_row(self, revision: int, clock_ms: int) -> dict[bytes, bytes]:
         """Return a RocksDB record that stores the time of `revision`, so that the time stays known after a purge has
@@ -269,6 +311,11 @@ class RetentionStore:
                 if (outer := retention.longest_prefix(prefixes, prefix)) in aging:
                     complete[outer] = max(complete[outer] or 0, complete.pop(prefix) or 0)
         return RetentionState(rules, complete)
+
+
+def _indexed_state(revision: int, extent: RetainedExtent) -> bytes | None:
+    """Return the value of INDEXED_KEY for a complete index. A write or a pruning pass without the index changes it."""
+    return INDEXED.pack(revision, *extent) if extent.rows else None
 
 
 def _prefixes(rules: RetentionState) -> tuple[bytes, ...]:

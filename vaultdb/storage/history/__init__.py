@@ -4,8 +4,10 @@
     search              searches in the event history for a value, the versions of a key, or differences
     range_search        reconstructs a key range from the event history
     retained_search     answers the same queries from the retained changes, which `key_history` reads
+    change_search       lists the changes of a key range in order, from both sources
     time_search         finds the revision at a time of day
-    retention_worker    schedules `prune_job` and `purge_job`, and copies the current values for new rules
+    retention_worker    schedules `prune_job` and `purge_job`, copies the current values for new rules, and
+                        rebuilds the index by revision
 
 The rows themselves are written with the data, by db/event_history.py and db/retention.py.
 """

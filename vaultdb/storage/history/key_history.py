@@ -11,15 +11,15 @@ from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.kv import commands
+from vaultdb.kv.store import REVISION_FIELD, is_expiry
 from vaultdb.storage.db.engine import Engine
-from vaultdb.storage.db.iterators import DatabaseView
+from vaultdb.storage.db.iterators import DatabaseView, RawRow
 from vaultdb.storage.db.layout import (
     COMPLETE_KEY,
     GAPS_KEY,
-    KEYSPACE_END,
-    RETAINED_CLOCK_MS,
     RETAINED_VALUE,
     TIME_SAMPLES,
+    TIME_SAMPLES_END,
     parse_retained_key,
     retained_key,
     retained_range,
@@ -31,13 +31,6 @@ from vaultdb.storage.db.retention import UNKNOWN
 from vaultdb.wire.codec import pack, unpack
 from vaultdb.wire.history import KeyState
 
-_REVISION_BYTES = 8
-"""The size of the revision at the end of a retained change's RocksDB key. Comparing those bytes is faster than parsing
-the key.
-"""
-_TAKE_ROWS_MAX = 500
-_TAKE_BYTES = 64 * limits.KIB
-
 
 class RetainedChange(NamedTuple):
     revision: int
@@ -46,6 +39,8 @@ class RetainedChange(NamedTuple):
     value: bytes | None
     """The new value, or None if the key was deleted."""
     author: Any = None
+    is_bound: bool = False
+    """Whether the value was written with a TTL or lease."""
 
 
 class RestoreGap(NamedTuple):
@@ -95,11 +90,22 @@ class KeyHistory:
         return since if revision < since and type(state) is not int else state
 
     def state_if_retained(self, key: bytes, revision: int, unknown: int) -> KeyState:
-        """Return the state of `key` at `revision`, or the argument `unknown` if no retention rule covered the key
-        then.
+        """Return the state of `key` at `revision`, as in `mark_if_bound`, or the argument `unknown` if no retention
+        rule covered the key then.
         """
         since = self.complete_since(key, key + b"\x00")
-        return unknown if since is None or revision < since else self._find(key, revision)
+        return unknown if since is None or revision < since else self.mark_if_bound(key, self._find(key, revision))
+
+    def mark_if_bound(self, key: bytes, state: KeyState) -> KeyState:
+        """Return a retained state of `key`, followed by True if the value was written with a TTL or lease, or has
+        expired.
+        """
+        if type(state) is not list:
+            return state
+        row = retained_key(key, state[REVISION_FIELD])
+        written = _change_in(self._view.last(row, row + b"\x00"))
+        following = _change_in(self._view.last(retained_start(key), row))
+        return [*state, True] if written.is_bound or is_expiry(following.author) else state
 
     def changes(self, key: bytes, until: int, rows_max: int, bytes_max: int) -> tuple[list[RetainedChange], bool]:
         """Return the changes of a retained key up to revision `until`, newest first, and whether no older ones are
@@ -143,31 +149,6 @@ class KeyHistory:
             low = retained_start(following)
         return found, following
 
-    def change_times(self, start: bytes, end: bytes, after: int, until: int) -> Iterator[list[tuple[int, int]]]:
-        """Yield (revision, time on the replicated clock) for the changes to the keys in [start, end) that have
-        revisions in (after, until].
-
-        They come in small lists, which may be empty.
-        """
-        low, high = retained_range(start, end)
-        newest, too_old = (retained_key(b"", revision)[-_REVISION_BYTES:] for revision in (until, after))
-        keys = 1
-        while True:
-            # Short histories are read through, and long ones are skipped with a seek.
-            rows, ended = self._view.take(low, high, min(4 * keys, _TAKE_ROWS_MAX), _TAKE_BYTES)
-            yield [
-                (retained_revision(row), clock_ms)
-                for row, packed in rows
-                if newest <= row[-_REVISION_BYTES:] < too_old
-                and packed != UNKNOWN
-                and (clock_ms := unpack(packed)[RETAINED_CLOCK_MS])
-            ]
-            if ended:
-                return
-            keys = len({row[:-_REVISION_BYTES] for row, _ in rows})
-            key, revision = parse_retained_key(rows[-1][0])
-            low = retained_start(key + b"\x00") if revision <= after else retained_key(key, min(revision - 1, until))
-
     def time_sample(self, revision: int) -> tuple[int, int]:
         """Return the last revision at or before `revision` whose time is stored, and that time, or (0, 0) if there is
         none.
@@ -181,7 +162,7 @@ class KeyHistory:
     @property
     def first_sampled_revision(self) -> int | None:
         """The first revision whose time is stored, or None if no time is stored."""
-        rows, _ = self._view.take(TIME_SAMPLES, KEYSPACE_END, 1, limits.MIB)
+        rows, _ = self._view.take(TIME_SAMPLES, TIME_SAMPLES_END, 1, limits.MIB)
         return int.from_bytes(rows[0][0][len(TIME_SAMPLES) :], "big") if rows else None
 
     def _key_complete_since(self, key: bytes) -> int:
@@ -204,12 +185,37 @@ class KeyHistory:
         return None  # the newest value is never erased, so the key did not exist
 
 
+def retained_changes(
+    engine: Engine, start: bytes, end: bytes, after: int, until: int
+) -> Iterator[tuple[int, bytes, RetainedChange | None]]:
+    """Yield (revision, key, change) for the retained changes of the keys in [start, end) with revisions in (after,
+    until], in that order. The index by revision must be complete.
+
+    Changes that were examined but do not belong there are yielded as None, so that the caller can limit its work.
+    """
+    for revision, key in engine.retention.index.entries(start, end, after, until):
+        change = None
+        # The changes of a removed rule, and the messages that release 0.2.0 retained, stay until they are pruned.
+        if start <= key < end and key.startswith(engine.retention.prefixes):
+            (packed,) = engine.rows((retained_key(key, revision),))
+            if packed is not None and packed != UNKNOWN and not key.startswith(limits.MESSAGE_PREFIX):
+                change = RetainedChange(revision, *unpack(packed))
+        yield revision, key, change
+
+
 def with_gap(engine: Engine, gap: RestoreGap) -> dict[bytes, bytes]:
     """Return the RocksDB record that lists the revisions lost in restores, with `gap` appended. The caller writes
     it.
     """
     (stored,) = engine.rows((GAPS_KEY,))
     return {GAPS_KEY: pack([*([] if stored is None else unpack(stored)), gap])}
+
+
+def _change_in(row: RawRow | None) -> RetainedChange:
+    """Return the change in a retained row, or an empty change if there is none."""
+    if row is None or row[1] == UNKNOWN:
+        return RetainedChange(0, 0, None)
+    return RetainedChange(retained_revision(row[0]), *unpack(row[1]))
 
 
 def _read_meta(view: DatabaseView, key: bytes) -> Any:

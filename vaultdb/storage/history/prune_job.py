@@ -163,7 +163,7 @@ class PruneJob:
             return True
         if self._changes == rule.count > 0:
             self._remove_from = row_key
-            self._retention.mark_truncated(key)
+            self._retention.mark_truncated(key, revision)
             return True
         self._changes += 1
         if revision > self._cutoff:

@@ -103,4 +103,4 @@ class RangeSearch:
             if len(self.result.rows) == self._query.rows_max or (self.result.rows and size_bytes > ANSWER_BYTES_MAX):
                 self.result.next_key = key
                 return
-            self.result.rows.append([key, *state])
+            self.result.rows.append([key, *state[:2]])

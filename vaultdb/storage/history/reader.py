@@ -14,6 +14,7 @@ from vaultdb.kv.machine import Versioned
 from vaultdb.storage.db import purge
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.iterators import DatabaseView
+from vaultdb.storage.history.change_search import ChangeSearch
 from vaultdb.storage.history.key_history import KeyHistory
 from vaultdb.storage.history.range_search import RangeSearch
 from vaultdb.storage.history.retained_search import RetainedRangeSearch, RetainedValueSearch, RetainedVersionsSearch
@@ -32,7 +33,7 @@ from vaultdb.wire.history import HistoryReply, PurgeRecord, SearchResult, encode
 QUERIES_MAX = 16
 """The most queries that may run at once. Each keeps a snapshot of the database open."""
 
-_KINDS = {ipc.VALUE, ipc.VERSIONS, ipc.DIFFERENCES, ipc.REVISION_AT_TIME, ipc.KEYS}
+_KINDS = {ipc.VALUE, ipc.VERSIONS, ipc.DIFFERENCES, ipc.REVISION_AT_TIME, ipc.KEYS, ipc.CHANGE_LIST}
 
 
 def parse_query(sender: bytes, message: Any) -> HistoryQuery | None:
@@ -84,7 +85,11 @@ class HistoryReader:
         view = self._engine.view_with_history()
         retained = KeyHistory(view) if self._engine.retention.prefixes else None
         if query.kind == ipc.REVISION_AT_TIME:
-            self._running.append(_RunningQuery(query, TimeSearch(view, query, until, oldest, retained), view, oldest))
+            times = TimeSearch(self._engine, view, query, until, retained)
+            self._running.append(_RunningQuery(query, times, view, oldest))
+            return
+        if query.kind == ipc.CHANGE_LIST and query.revision <= until <= current:
+            self._running.append(_RunningQuery(query, ChangeSearch(self._engine, view, query, until), view, oldest))
             return
         since = None if retained is None else retained.complete_since(query.start, query.end)
         first = oldest if since is None else min(oldest, since + 1)
@@ -92,7 +97,7 @@ class HistoryReader:
             gap = None if retained is None else retained.gap(revision)
             if gap is not None and revision < gap.restored_revision:
                 first = max(first, gap.restored_revision + 1)
-        if 0 <= query.revision < first - 1 or max(query.revision, until) > current:
+        if query.kind == ipc.CHANGE_LIST or 0 <= query.revision < first - 1 or max(query.revision, until) > current:
             view.close()
             self._refuse(query, oldest=first)
             return
@@ -165,6 +170,8 @@ class HistoryReader:
     def _finish(self, query: HistoryQuery, search: HistorySearch, view: DatabaseView, oldest: int) -> None:
         if isinstance(search, VersionsSearch | RetainedVersionsSearch):
             oldest = max(oldest, search.complete_from + 1)
+        elif isinstance(search, ChangeSearch):
+            oldest = search.oldest
         records = purge.read_records(view, query.start) if query.kind in (ipc.VALUE, ipc.VERSIONS) else []
         times = RecordedTimes(view)
         purges = [

@@ -44,7 +44,7 @@ class RetainedVersionsSearch:
         changes, is_complete = retained.changes(query.start, last, query.rows_max, ANSWER_BYTES_MAX)
         rows = [
             [revision, clock_ms, value, times.recorded_ms(revision, clock_ms) if clock_ms else 0, author]
-            for revision, clock_ms, value, author in changes
+            for revision, clock_ms, value, author, _ in changes
         ]
         before = changes[-1].revision - 1 if changes else last
         is_truncated = type(retained.state_at(query.start, before)) is int
@@ -107,4 +107,4 @@ class RetainedRangeSearch:
         earlier, later = before.get(key), after.get(key)
         if earlier == later and type(later) is not int:
             return None
-        return [key, earlier, with_expiry(key, later, self._read_current)]
+        return [key, self._retained.mark_if_bound(key, earlier), with_expiry(key, later, self._read_current)]

@@ -3,12 +3,12 @@
 A new rule needs the current values of its keys, which are their states before their first retained change. These are
 copied from a view that was opened after the rule took effect. Once all are copied, the rule is complete from the
 revision of that view. After a restart, the copy starts again with a new view. Changes that rules no longer keep are
-removed in passes (prune_job.py).
+removed in passes (prune_job.py). If an earlier release has run on the data, the index by revision is built again first.
 
-Jobs run in slices of a few milliseconds, and all but purges take at most a twentieth of the time. That alone would let
-fast writers fill the disk. So after each write, a pass also reads _READ_FACTOR times as much as the write has added.
-The pass then ends before the rows have grown by a third, and they never take much more than twice the space of what the
-rules keep.
+Jobs run in slices of a few milliseconds, and those that no query waits for take at most a twentieth of the time. That
+alone would let fast writers fill the disk. So after each write, a pass also reads _READ_FACTOR times as much as the
+write has added. The pass then ends before the rows have grown by a third, and they never take much more than twice the
+space of what the rules keep.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class RetentionWorker:
                 self._next_pass_ns = now_ns
                 return
             self.next_ns = now_ns
-            if not self._purges:  # history queries wait for purges, so these run without pauses
+            if not self._purges and self._engine.retention.index.is_complete:  # history queries wait for both
                 self.next_ns += _SLICE_PAUSE_FACTOR * (self._clock() - begun_ns)
 
     def _run_job(self, job: _Job, now_ns: int) -> None:
@@ -152,6 +152,8 @@ class RetentionWorker:
         if self._purges:
             return PurgeJob(self._engine)
         retention = self._engine.retention
+        if not retention.index.is_complete:
+            return _IndexJob(self._engine)
         waiting = [prefix for prefix, since in retention.complete.items() if since is None]
         if waiting:
             return _BackfillJob(self._engine, max(waiting, key=len))
@@ -166,6 +168,19 @@ class RetentionWorker:
     @property
     def _removed(self) -> int:
         return self._removed_before + (0 if self._pass is None else self._pass.removed)
+
+
+class _IndexJob:
+    """Builds the index by revision again. The index keeps track of the progress, so a purge may interrupt the job."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._retention = engine.retention
+
+    def advance(self) -> bool:
+        return self._retention.rebuild_index()
+
+    def close(self) -> None:
+        """Do nothing: the job holds no resources."""
 
 
 class _BackfillJob:

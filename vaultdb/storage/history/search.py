@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, Protocol
 from vaultdb import limits
 from vaultdb.kv import rows
 from vaultdb.kv.machine import Versioned
-from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD, Author
+from vaultdb.kv.store import EVENT_BOUND, REVISION_FIELD, VALUE_FIELD, Author, bound_keys, is_expiry
 from vaultdb.storage.db.event_history import ERASED
 from vaultdb.storage.db.iterators import DatabaseView
 from vaultdb.storage.db.layout import HISTORY, history_key
@@ -37,8 +37,10 @@ ReadRetained = Callable[[bytes, int, int], KeyState]
 """A function (key, revision, default) that returns the key's state at that revision from the changes that retention
 rules keep, or `default` if no rule covered the key then.
 """
-_Change = tuple[int, int, bytes, Any, Author | None]
-"""(revision, clock_ms, key, value, author). The value is bytes, None for a deletion, or ERASED."""
+_Change = tuple[int, int, bytes, Any, Author | None, bool]
+"""(revision, clock_ms, key, value, author, whether it has a TTL or lease). The value is bytes, None for a deletion, or
+ERASED.
+"""
 
 
 class HistoryQuery(NamedTuple):
@@ -65,7 +67,7 @@ class _ChangeCursor:
         self._view = view
         self._low = history_key(oldest)
         self._start, self._end = query.start, query.end or limits.KEYS_END
-        self._common_prefix = _common_prefix(self._start, self._end)
+        self._common_prefix = common_prefix(self._start, self._end)
         """The prefix that all keys of the range share. A stored group of events whose bytes do not contain it need not
         be unpacked.
         """
@@ -81,18 +83,18 @@ class _ChangeCursor:
             self._high = rows[-1][0]
             self.reached = int.from_bytes(self._high[len(HISTORY) :], "big")
         start, end, until = self._start, self._end, self._until
-        return [
-            (revision, clock_ms, key, value, author[0] if author else None)
-            for _, packed in rows
-            if self._common_prefix in packed
-            for revision, clock_ms, flat, *author in reversed(unpack(packed))
-            if revision <= until
-            for key, value in zip(flat[::2], flat[1::2], strict=True)
-            if start <= key < end and not key.startswith(limits.MESSAGE_PREFIX)
-        ], ended
+        changes: list[_Change] = []
+        for _, packed in rows:
+            for event in reversed(unpack(packed)) if self._common_prefix in packed else ():
+                revision, clock_ms, flat, *rest = event
+                bound = bound_keys(event) if len(event) > EVENT_BOUND else ()
+                for key, value in zip(flat[::2], flat[1::2], strict=True) if revision <= until else ():
+                    if start <= key < end and not key.startswith(limits.MESSAGE_PREFIX):
+                        changes.append((revision, clock_ms, key, value, rest[0] if rest else None, key in bound))
+        return changes, ended
 
 
-def _common_prefix(start: bytes, end: bytes) -> bytes:
+def common_prefix(start: bytes, end: bytes) -> bytes:
     differs = (position for position, (one, other) in enumerate(zip(start, end, strict=False)) if one != other)
     return start[: next(differs, min(len(start), len(end)))]
 
@@ -154,6 +156,8 @@ class _StatePair:
     so far.
     """
     after: KeyState
+    was_bound: bool = False
+    """Whether the earlier value was written with a TTL or lease, or the oldest change seen so far is its expiry."""
 
 
 class DiffSearch:
@@ -206,7 +210,7 @@ class DiffSearch:
         is found, or the history is exhausted.
         """
         changes, ended = self._changes.take()
-        for revision, _, key, value, _ in changes:
+        for revision, _, key, value, author, is_bound in changes:
             states = self._states.get(key)
             state: KeyState = None if value is None else [value, revision]
             if value is ERASED:
@@ -219,7 +223,9 @@ class DiffSearch:
                     self._erased.add(key)
                     continue
                 states.before = state
+                states.was_bound |= is_bound
             elif states is not None:
+                states.was_bound = is_expiry(author)
                 if value is not ERASED:
                     states.before = revision
                 continue
@@ -227,6 +233,7 @@ class DiffSearch:
                 self._states[key] = _StatePair(
                     before=self._current if value is ERASED else revision,
                     after=state if self._include_later else None,
+                    was_bound=is_expiry(author),
                 )
                 self._unresolved += 1
                 self._bytes += _ROW_FRAMING_BYTES + len(key)
@@ -253,6 +260,8 @@ class DiffSearch:
 
     def _row(self, key: bytes) -> list[Any]:
         before, after = self._before(key), self._states[key].after
+        if type(before) is list and self._states[key].was_bound:
+            before = [*before[:2], True]
         return [key, before, with_expiry(key, after, self._read_current)]
 
     def _truncate(self) -> None:
@@ -315,7 +324,7 @@ class VersionsSearch:
         change is older than the event history.
         """
         if type(first) is list and first[REVISION_FIELD] < oldest:
-            self._older.append((first[REVISION_FIELD], 0, query.start, first[VALUE_FIELD], None))
+            self._older.append((first[REVISION_FIELD], 0, query.start, first[VALUE_FIELD], None, False))
         self.result = SearchResult()
         self.complete_from = 0
         """The revision of the oldest listed change if the change before it was erased, or else 0."""
@@ -335,7 +344,7 @@ class VersionsSearch:
         if self._changes is None:
             return True
         changes, ended = self._changes.take()
-        for revision, clock_ms, _, value, author in [*changes, *self._older] if ended else changes:
+        for revision, clock_ms, _, value, author, _ in [*changes, *self._older] if ended else changes:
             if value is ERASED:
                 self.complete_from = self._last_revision
                 return True  # all earlier values were erased too

@@ -7,17 +7,18 @@ from collections.abc import Iterator
 from vaultdb import limits
 from vaultdb.kv import rows
 from vaultdb.kv.store import EVENT_CLOCK_MS
+from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.iterators import DatabaseView
 from vaultdb.storage.db.layout import HISTORY, history_key
 from vaultdb.storage.db.retention import TIME_SAMPLE_INTERVAL_MS
-from vaultdb.storage.history.key_history import KeyHistory, RestoreGap
+from vaultdb.storage.history.key_history import KeyHistory, RestoreGap, retained_changes
 from vaultdb.storage.history.search import HistoryQuery, RecordedTimes
 from vaultdb.wire.codec import unpack
 from vaultdb.wire.history import SearchResult, TimedRevision
 
 _CLOCK_SKEW_MS = 5_000
 """The difference between the clocks of two machines that is still considered normal."""
-_SLICE_PORTIONS = 10
+_SLICE_CHANGES = 100
 
 
 class TimeSearch:
@@ -34,10 +35,12 @@ class TimeSearch:
     """
 
     def __init__(
-        self, view: DatabaseView, query: HistoryQuery, until: int, oldest: int, retained: KeyHistory | None
+        self, engine: Engine, view: DatabaseView, query: HistoryQuery, until: int, retained: KeyHistory | None
     ) -> None:
-        """`oldest` is the first revision in the event history. `retained` may have older changes, with their times."""
+        """`retained` may have changes that are older than the event history, with their times."""
+        oldest = engine.history.extent.oldest
         self.result = SearchResult()
+        self._engine = engine
         self._view = view
         self._query = query
         self._time_ms = query.revision
@@ -81,18 +84,17 @@ class TimeSearch:
         """
         assert self._retained is not None, "the event history has exact times"
         self._low, _ = self._retained.time_sample(self._high)
-        portions = self._retained.change_times(self._query.start, self._query.end, self._low, self._high)
-        for number, portion in enumerate(portions, 1):
-            for revision, clock_ms in portion:
-                if not self._low < revision <= self._high:
-                    continue
-                if RecordedTimes(self._view).recorded_ms(revision, clock_ms) <= self._time_ms:
-                    self._low = revision
-                else:
+        while not self._engine.retention.index.is_complete:
+            yield False
+        span = self._query.start, self._query.end or limits.KEYS_END
+        changes = retained_changes(self._engine, *span, self._low, self._high)
+        for number, (revision, _, change) in enumerate(changes, 1):
+            if change is not None and change.clock_ms and revision > self._low:
+                if RecordedTimes(self._view).recorded_ms(revision, change.clock_ms) > self._time_ms:
                     self._high = revision - 1
-            if self._low == self._high:
-                return
-            if number % _SLICE_PORTIONS == 0:
+                    return
+                self._low = revision
+            if number % _SLICE_CHANGES == 0:
                 yield False
 
     def _latest_time_of(self, revision: int) -> int:

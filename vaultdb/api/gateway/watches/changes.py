@@ -1,21 +1,27 @@
-"""Fetches changes from storage, and caches a few pages of older changes for watches that are catching up."""
+"""Fetches changes from storage, and caches a few pages of older changes for watches that are catching up. Changes
+from before the event history come from the retention rules.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from operator import itemgetter
-from typing import Any
+from typing import Any, TypeVar
 
 from vaultdb import limits
 from vaultdb.api.gateway.ipc.channel import IpcChannel
 from vaultdb.api.gateway.ipc.query import IpcQuery
+from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.watches import ChangeEvent, ChangesReply
 from vaultdb.kv.store import EVENT_CHANGES, EVENT_REVISION
 from vaultdb.runtime.clock import deadline_after_ms
 from vaultdb.wire import ipc
+from vaultdb.wire.history import decode_reply
+
+T = TypeVar("T")
 
 PAGE_BYTES = 256 * limits.KIB
 """The number of bytes requested in one query. A single event may be larger."""
@@ -26,6 +32,11 @@ PAGES_KEPT = 8
 FETCHES_MAX = 4
 """The maximum number of concurrent queries for older changes, for all watches together."""
 _TIMEOUT_MARGIN_MS = 2_000
+_RETAINED_CHANGES = 400
+"""The number of retained changes requested in one query. They are not cached, so it is about what fits into one chunk
+of a watch.
+"""
+_BUSY_PAUSE_S = 0.2
 
 
 class ChangeReader:
@@ -35,7 +46,8 @@ class ChangeReader:
         self._storage = storage
         self._pages: deque[ChangesReply] = deque(maxlen=PAGES_KEPT)
         self._fetch_slots = asyncio.Semaphore(FETCHES_MAX)
-        self._in_flight: set[IpcQuery[ChangesReply | None]] = set()
+        self._retained_slots = asyncio.Semaphore(FETCHES_MAX)
+        self._in_flight: set[IpcQuery[Any]] = set()
         self._stopped = False
 
     async def fetch(self, from_revision: int, *, for_watches: bool = False) -> ChangesReply | None:
@@ -46,22 +58,11 @@ class ChangeReader:
         `from_revision`. An event's keys are in the order in which they were written. With `for_watches` they are
         sorted, so that the keys of a watched range are adjacent.
         """
-        if self._stopped:
-            return None
         fields = (from_revision, PAGE_BYTES, deadline_after_ms(WAIT_MS))
-        parse = partial(_changes_of, for_watches)
-        query = IpcQuery(
-            deadline_after_ms(WAIT_MS + _TIMEOUT_MARGIN_MS), ipc.POLL_CHANGES, fields, parse, lambda _: None
-        )
-        self._in_flight.add(query)
-        try:
-            self._storage.submit(query)
-            changes = await query.future
-            if changes is not None and (changes.purges or changes.oldest > from_revision):
-                self._pages.clear()  # a purge may also be among the changes that are no longer kept
-            return changes
-        finally:
-            self._in_flight.discard(query)
+        changes = await self._query(ipc.POLL_CHANGES, fields, partial(_changes_of, for_watches))
+        if changes is not None and (changes.purges or changes.oldest > from_revision):
+            self._pages.clear()  # a purge may also be among the changes that are no longer kept
+        return changes
 
     async def page(self, from_revision: int) -> ChangesReply | None:
         """Return a page of events from `from_revision` on, for a watch that is catching up, or None if storage does not
@@ -76,6 +77,46 @@ class ChangeReader:
             if changes is not None and changes.events:
                 self._pages.append(changes)
             return changes
+
+    async def retained_page(self, watched: Range, first: int, last: int) -> ChangesReply | None:
+        """Return a page of the events of a range from revision `first` on, and at most up to `last`, from what
+        retention rules keep. Returns None if storage does not reply.
+
+        The page has no events if a change may be missing. Otherwise it begins and ends with an empty event, for the
+        first and the last revision that it covers.
+        """
+        async with self._retained_slots:
+            fields = (
+                0,
+                last,
+                deadline_after_ms(WAIT_MS),
+                ipc.CHANGE_LIST,
+                *watched,
+                first - 1,
+                last,
+                _RETAINED_CHANGES,
+            )
+            found = await self._query(ipc.HISTORY_QUERY, fields, partial(decode_reply, ipc.CHANGE_LIST))
+            if found is None or found.is_busy:
+                await asyncio.sleep(0 if self._stopped else _BUSY_PAUSE_S)
+                return None
+        if found.oldest > first:
+            return ChangesReply(found.revision, found.oldest, [])
+        events = [(revision, clock_ms, flat, by) for revision, clock_ms, flat, by, _ in found.result.rows]
+        covered = last if found.result.next_revision is None else found.result.next_revision - 1
+        return ChangesReply(found.revision, found.oldest, [(first, 0, [], None), *events, (covered, 0, [], None)])
+
+    async def _query(self, kind: int, fields: tuple[object, ...], parse: Callable[..., T]) -> T | None:
+        if self._stopped:
+            return None
+        deadline_ns = deadline_after_ms(WAIT_MS + _TIMEOUT_MARGIN_MS)
+        query: IpcQuery[T | None] = IpcQuery(deadline_ns, kind, fields, parse, lambda _: None)
+        self._in_flight.add(query)
+        try:
+            self._storage.submit(query)
+            return await query.future
+        finally:
+            self._in_flight.discard(query)
 
     def stop(self) -> None:
         """Make all pending and future queries return None."""

@@ -86,6 +86,11 @@ class WatchFilter(NamedTuple):
         start, end = self.range
         return not (start.startswith(b"\x00") and end and end <= b"\x01")
 
+    @property
+    def may_match_messages(self) -> bool:
+        start, end = self.range
+        return not self._hides_messages and start < _MESSAGES.end and _MESSAGES.start < end
+
     def matches(self, key: bytes) -> bool:
         start, end = self.range
         is_in_range = key >= start and (not end or key < end)

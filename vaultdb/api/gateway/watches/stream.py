@@ -16,7 +16,7 @@ from vaultdb.api.gateway.watches.changes import ChangeReader
 from vaultdb.api.gateway.watches.channel import MatchedChange, WatchChannel, WatchFilter
 from vaultdb.api.gateway.watches.encoded import EncodedChanges
 from vaultdb.api.gateway.watches.ring import EventRing
-from vaultdb.api.model.watches import WatchEncoder
+from vaultdb.api.model.watches import ChangesReply, WatchEncoder
 from vaultdb.kv.store import EVENT_REVISION
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
@@ -296,7 +296,7 @@ class WatchStream:
         else:
             try:
                 async with asyncio.timeout(PAGE_S):
-                    changes = await self._hub.changes.page(self.position + 1)
+                    changes = await self._older_page()
             except TimeoutError:
                 return None
             if changes is None:
@@ -314,6 +314,16 @@ class WatchStream:
         if taken == len(matched):
             self.position = max(self.position, events[-1][EVENT_REVISION])
         return text
+
+    async def _older_page(self) -> ChangesReply | None:
+        """Fetch the next events from the event history or, if they have left it, from what retention rules keep.
+        Published messages are never retained.
+        """
+        reader, first = self._hub.changes, self.position + 1
+        page = await reader.page(first)
+        if page is None or page.events or page.oldest <= first or self.watch_filter.may_match_messages:
+            return page
+        return await reader.retained_page(self.watch_filter.range, first, page.oldest - 1)
 
     # Encoding.
 

@@ -7,13 +7,14 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from vaultdb.api.gateway.scans import cursors
-from vaultdb.api.http.endpoints import reads
+from vaultdb.api.http.endpoints import changes, reads
 from vaultdb.api.http.endpoints.reads import HttpReadPlan
 from vaultdb.api.http.protocol import params, responses
 from vaultdb.api.http.protocol.checks import Headers, Parameters, RequestKind, parameters
-from vaultdb.api.http.protocol.json_rows import author_members, member
+from vaultdb.api.http.protocol.json_rows import change_members, member
 from vaultdb.api.http.protocol.params import optional_number, parse_level, parse_revision_or_time
 from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.protocol.streams import ResponseStream
 from vaultdb.api.model.history import HistorySpec, format_time
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
@@ -28,17 +29,11 @@ ROWS_MAX = 1_000
 """The maximum number of changes or keys in one page."""
 
 READ_PARAMETERS: Parameters = {**params.LEVEL_PARAMETERS, "revision": None, "at": None}
-HISTORY_PARAMETERS: Parameters = {"key": None, "revision": None, "at": None, "limit": None, **params.LEVEL_PARAMETERS}
-DIFF_PARAMETERS: Parameters = {
-    **params.RANGE_PARAMETERS,
-    "from_revision": None,
-    "from": None,
-    "to_revision": None,
-    "to": None,
-    "limit": None,
-    "cursor": None,
-    **params.LEVEL_PARAMETERS,
-}
+_PERIOD: Parameters = {**params.RANGE_PARAMETERS, "from_revision": None, "from": None, "to_revision": None, "to": None}
+_OF_KEY: Parameters = {"key": None, "revision": None, "at": None}
+_OF_RANGE: Parameters = {**_PERIOD, "format": ("json", "csv")}
+HISTORY_PARAMETERS: Parameters = {**_OF_KEY, **_OF_RANGE, "limit": None, **params.LEVEL_PARAMETERS}
+DIFF_PARAMETERS: Parameters = {**_PERIOD, "limit": None, "cursor": None, **params.LEVEL_PARAMETERS}
 
 
 class HistoryPlan(NamedTuple):
@@ -49,6 +44,10 @@ class HistoryPlan(NamedTuple):
     """For a request that reads an earlier value of one key, this is the same request parsed as an ordinary read. It
     determines the format of the response. It is None for /history and /diff.
     """
+    is_csv: bool = False
+    """Whether all changes of a range are wanted, as one CSV file."""
+    head: bool = False
+    """Whether the method is HEAD, so that the file is not sent."""
     kind: RequestKind = RequestKind.READ
     body_bytes_max: int = 0
 
@@ -75,11 +74,25 @@ def plan_history(_: bytes, query: bytes, _headers: Headers) -> HistoryPlan:
     """Parse a request for GET /history."""
     given = parameters(query, HISTORY_PARAMETERS)
     if "key" not in given:
-        raise BadRequest("key= is missing: the key whose history is wanted")
+        return _plan_changes(given)
+    if others := given.keys() & _OF_RANGE.keys():
+        raise BadRequest(f"{min(others)}= is for the history of a range, and cannot be combined with key=")
     key = Range.of_key(params.parse_key("key", given["key"]))
     revision, time_ms = parse_revision_or_time(given, "revision", "at")
     spec = HistorySpec(ipc.VERSIONS, key, revision, level=parse_level(given), limit=_limit(given), time_ms=time_ms)
     return HistoryPlan(spec)
+
+
+def _plan_changes(given: Mapping[str, str]) -> HistoryPlan:
+    listed = params.parse_range(given)
+    if listed is None:
+        raise BadRequest("key= is missing: the key whose history is wanted; or prefix=, for all keys under it")
+    if others := given.keys() & _OF_KEY.keys():
+        raise BadRequest(f"{min(others)}= is for the history of a key; for a range, use to_revision= or to=")
+    is_csv = given.get("format") == "csv"
+    if is_csv and "limit" in given:
+        raise BadRequest("limit= cannot be combined with format=csv, which returns all changes at once")
+    return HistoryPlan(changes.parse_spec(given, listed, ROWS_MAX if is_csv else _limit(given)), is_csv=is_csv)
 
 
 def plan_diff(_: bytes, query: bytes, _headers: Headers) -> HistoryPlan:
@@ -111,9 +124,15 @@ def _limit(given: Mapping[str, str]) -> int:
     return optional_number(given, "limit", 1, ROWS_MAX, default=ROWS_DEFAULT)
 
 
-async def respond(node: Node, plan: HistoryPlan) -> HttpResponse:
+async def respond(node: Node, plan: HistoryPlan) -> HttpResponse | ResponseStream:
     """Read earlier revisions, and return the response. Raises Rejected."""
-    spec, found, staleness_ms, versioned = await node.history(plan.spec)
+    page = await node.history(plan.spec)
+    spec, found, staleness_ms, versioned, _ = page
+    if plan.is_csv:
+        stream = changes.csv_response(node, page)
+        return stream.without_body() if plan.head else stream
+    if spec.what == ipc.CHANGE_LIST:
+        return changes.page_response(page)
     if plan.read is None:
         return _versions_response(spec, found) if spec.what == ipc.VERSIONS else _diff_response(spec, found)
     value, revision, *_ = versioned or (None, 0)
@@ -122,12 +141,7 @@ async def respond(node: Node, plan: HistoryPlan) -> HttpResponse:
 
 
 def _versions_response(spec: HistorySpec, found: HistoryReply) -> HttpResponse:
-    rows = []
-    for revision, clock_ms, value, time_ms, by in found.result.rows:
-        time = f',"time":"{format_time(time_ms)}"' if time_ms else ""
-        time += f',"time_ms":{clock_ms}' if clock_ms else ""
-        what = '"deleted":true' if value is None else member("value", value)
-        rows.append(f'{{"revision":{revision}{time}{author_members(by)},{what}}}')
+    rows = [f"{{{change_members(*row)}}}" for row in found.result.rows]
     fields = {
         "revision": found.revision if spec.revision < 0 else spec.revision,
         "oldest_revision": found.oldest - 1,

@@ -10,6 +10,7 @@ import json
 from base64 import b64encode
 from collections.abc import Callable, Iterable
 
+from vaultdb.api.model.history import format_time
 from vaultdb.api.model.scans import Row
 from vaultdb.api.model.watches import author_of
 from vaultdb.kv.store import Author
@@ -33,6 +34,14 @@ def author_members(by: Author | None) -> str:
     name, cause = author_of(by)
     text = "" if name is None else f',"by":{quoted(name)}'
     return text if cause is None else f'{text},"cause":"{cause}"'
+
+
+def change_members(revision: int, clock_ms: int, value: bytes | None, time_ms: int, by: Author | None) -> str:
+    """Return the JSON members for a change in the history. Times of 0 are unknown, and are left out."""
+    time = f',"time":"{format_time(time_ms)}"' if time_ms else ""
+    time += f',"time_ms":{clock_ms}' if clock_ms else ""
+    what = '"deleted":true' if value is None else member("value", value)
+    return f'"revision":{revision}{time}{author_members(by)},{what}'
 
 
 def rows(found: Iterable[Row]) -> list[str]:

@@ -49,7 +49,9 @@ _PARAMETERS: dict[str, tuple[Schema, str]] = {
     "age_ms": (bodies.TTL_MS, "keep changes for this long, at least a minute"),
     "/append?prefix": (bodies.TAPE, "the tape; the key is this prefix and the next number in 20 digits"),
     "/retention?count": (_POSITIVE, "keep this many changes of each key"),
-    "/history?limit": (_ROWS, "the maximum number of changes"),
+    "/history?limit": (_ROWS, "the maximum number of changes; the page of a range ends with a whole revision"),
+    "/history?from_revision": (COUNT, "for a range: the first revision to list, instead of the oldest that is kept"),
+    "/history?format": (TEXT, "for a range: `csv` returns all changes as one file, instead of pages"),
     "/diff?limit": (_ROWS, "the maximum number of keys"),
     "/watch?from_revision": (_POSITIVE, "the revision to begin with"),
 }

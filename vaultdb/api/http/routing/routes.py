@@ -200,8 +200,9 @@ _OPERATIONS = (
         query=watches.WATCH_PARAMETERS, types=("text/event-stream",), page="watch.md",
         items="WatchEvent", headers=header_schemas.WATCH),
     Endpoint("GET", "/history", history.plan_history, KEYS,
-        "lists the changes of a key",
-        _HISTORY, query=history.HISTORY_PARAMETERS, page="history.md", returns="History", required=("key",)),
+        "lists the changes of a key or a range",
+        _HISTORY, query=history.HISTORY_PARAMETERS, page="history.md", returns="AnyHistory",
+        types=(JSON, "text/csv"), headers=header_schemas.HISTORY),
     Endpoint("DELETE", "/history", retention.plan_purge, MEMBERS,
         "erases a key's earlier values (also allowed by `--purge`)",
         {"key": "price", "revision": 4711}, query=retention.KEY, returns="Purged", required=("key",)),
@@ -342,7 +343,7 @@ def plan(method: str, path: bytes, query: bytes, headers: Headers) -> Plan:
     operation = route.operations.get("GET" if method == "HEAD" else method)
     if operation is not None:
         planned = operation.plan(name, query, headers)
-        if method == "HEAD" and isinstance(planned, ScanPlan | WatchPlan):
+        if method == "HEAD" and isinstance(planned, ScanPlan | WatchPlan | history.HistoryPlan):
             return planned._replace(head=True)
         return planned
     if method != "OPTIONS":

@@ -49,6 +49,14 @@ _AUTHOR = {
     "by?": described("The name of the token that made the change.", TEXT),
     "cause?": described("The reason for an automatic deletion.", enum("ttl_over", "lease_ended", "lease_revoked")),
 }
+_CHANGE = {
+    **_REVISION,
+    "time?": described("The time of day, as in RFC 3339.", TEXT),
+    "time_ms?": described("The log time, by which keys expire.", COUNT),
+    **_AUTHOR,
+    **_VALUE_OR_BASE64,
+    "deleted?": _TRUE,
+}
 _NEXT_PAGE = {"more": BOOLEAN, "cursor": described("Send it as `cursor` for the next page.", nullable(TEXT))}
 _RULE = {"prefix": TEXT, **each("age_ms count", described("Null stands for no limit.", nullable(COUNT)))}
 _RIGHTS = {
@@ -220,14 +228,7 @@ RESPONSES: dict[str, Schema] = {
     ),
 
     # History.
-    "Change": record({
-        **_REVISION,
-        "time?": described("The time of day, as in RFC 3339.", TEXT),
-        "time_ms?": described("The log time, by which keys expire.", COUNT),
-        **_AUTHOR,
-        **_VALUE_OR_BASE64,
-        "deleted?": _TRUE,
-    }),
+    "Change": record(_CHANGE),
     "History": record({
         "key": TEXT,
         "changes": array(ref("Change")),
@@ -239,6 +240,14 @@ RESPONSES: dict[str, Schema] = {
         "more": BOOLEAN,
         "next_revision": described("Send it as `revision` for the next page.", nullable(COUNT)),
     }),
+    "RangeHistory": record({
+        "changes": array(record({**_KEY_OR_BASE64, **_CHANGE})),
+        **each("from_revision to_revision", COUNT),
+        "missing_before": described("Changes before this revision may be missing. Null if none are.", nullable(COUNT)),
+        "more": BOOLEAN,
+        "next_revision": described("The `from_revision` of the next page. Also send `to_revision`.", nullable(COUNT)),
+    }),
+    "AnyHistory": any_of(ref("History"), ref("RangeHistory")),
     "Purged": record({"key": TEXT, **_REVISION}),
     "KeyState": any_of(
         record({**_VALUE_OR_BASE64, **_REVISION, "bound?": described("The key had a ttl or a lease.", _TRUE)}),

@@ -34,6 +34,7 @@ RESPONSE_HEADERS: dict[str, tuple[Schema, str]] = {
     "Vaultdb-Staleness-Ms": (COUNT, "The maximum age of the state that was read."),
     "Vaultdb-Expires-At": (COUNT, "The log time at which the key expires, in milliseconds."),
     "Vaultdb-Lease": (TEXT, "The lease of the key."),
+    "Vaultdb-Missing-Before": (COUNT, "Changes before this revision may be missing from the CSV file."),
     "Location": (TEXT, "The path of the new lease or session."),
     "Content-Disposition": (TEXT, "Suggests a file name."),
     "Cache-Control": (TEXT, "Forbids caching."),
@@ -68,5 +69,6 @@ DELETE = HeaderNames(PUT.request, (*WRITE.response, "Vaultdb-Ack"))
 READ = HeaderNames(_CONDITIONS, (*_STATE, "Vary", "ETag", "Vaultdb-Expires-At", "Vaultdb-Lease"))
 SCAN = HeaderNames((), _STATE)
 WATCH = HeaderNames(("Last-Event-ID",), ("Vaultdb-Revision", "Cache-Control", "X-Accel-Buffering"))
+HISTORY = HeaderNames((), ("Vaultdb-Revision", "Vaultdb-Missing-Before", "Cache-Control"))
 BACKUP = HeaderNames((), ("Vaultdb-Revision", "Vaultdb-Applied-Index", "Content-Disposition"))
 ERROR_HEADERS = (*READ.response, "Idempotent-Replayed", "Retry-After", "Allow", "WWW-Authenticate")

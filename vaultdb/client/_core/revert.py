@@ -1,0 +1,80 @@
+"""Restores the keys of a prefix to an earlier state, for the client and `vaultdb revert`. This module does no I/O."""
+
+from __future__ import annotations
+
+from typing import Any, TypeVar
+
+from vaultdb import limits
+from vaultdb.client._core.calls import ClientCalls
+from vaultdb.client._core.decoder import ValueDecoder
+from vaultdb.client._core.history import HistoryCalls, Moment
+from vaultdb.client._core.requests import KeyRange, Operation, key_of
+from vaultdb.client._core.steps import Steps
+from vaultdb.client.codecs import BYTES
+from vaultdb.client.expressions import Key
+from vaultdb.client.values import Difference, Entry, RevertPreview
+from vaultdb.errors import BadRequest, Compacted, Conflict, PreconditionFailed, TooLarge
+
+V = TypeVar("V")
+
+_KEYS_MAX = limits.COMMAND_OPERATIONS_MAX // 2
+"""The maximum number of keys in a revert. Each needs one comparison and one operation in the transaction."""
+
+
+def preview(calls: ClientCalls[V], prefix: str, moment: Moment) -> Steps[RevertPreview[V]]:
+    """Find out what a revert would change. Raises an error with the reason if it is not possible."""
+    stored = yield from _stored_preview(calls, prefix, moment)
+    decoder = ValueDecoder(calls.codec)
+
+    def decoded(entry: Any) -> Entry[V]:
+        return Entry(entry.key, None if entry.value is None else decoder.decode(entry.key, entry.value), entry.revision)
+
+    differences = [Difference(one.key, decoded(one.before), decoded(one.after), one.bound) for one in stored._stored]
+    return decoder.checked(RevertPreview(differences, stored.had_ttl, stored._stored))
+
+
+def revert(calls: ClientCalls[Any], target: str | RevertPreview[Any], moment: Moment | None) -> Steps[int | None]:
+    """Execute a preview, or revert the prefix `target` to `moment`. Return the revision, or None if nothing differs.
+
+    The stored bytes are written back, so the codec plays no part.
+    """
+    if isinstance(target, RevertPreview) == (moment is not None):
+        raise BadRequest("revert takes either a prefix and a revision or time in `to`, or only a preview")
+    if not isinstance(target, RevertPreview):
+        assert moment is not None
+        target = yield from _stored_preview(calls, target, moment)
+    if not target._stored:
+        return None
+    compare = [Key(one.key).revision == one.after.revision for one in target._stored]
+    outcome = yield from _with_bytes(calls).txn(compare, map(_undo_operation, target._stored), (), once=True)
+    if not outcome:
+        raise PreconditionFailed("a key has changed in the meantime; nothing has happened", 0)
+    return outcome.revision
+
+
+def _stored_preview(calls: ClientCalls[Any], prefix: str, moment: Moment) -> Steps[RevertPreview[bytes]]:
+    if prefix == "":
+        raise BadRequest("an empty prefix matches every key; name a prefix")
+    history = HistoryCalls(_with_bytes(calls))
+    found = yield from history.diff(KeyRange(key_of(prefix)), moment, None)
+    if len(found) > _KEYS_MAX:
+        raise TooLarge(f"{len(found)} keys differ; one step can change {_KEYS_MAX}. Choose a longer prefix")
+    for one in found:
+        if "\ufffd" in one.key:
+            raise BadRequest(f"the name of {one.key!r} may not be text; only a client for bytes can change it")
+        if one.before is None:
+            raise Compacted(f"what {one.key!r} was then, if it existed, is no longer kept")
+        if one.bound:
+            raise Conflict(f"{one.key!r} has a ttl or a lease, which a revert would end. Choose a longer prefix")
+    return RevertPreview(found, history.bound_before, found)
+
+
+def _with_bytes(calls: ClientCalls[Any]) -> ClientCalls[bytes]:
+    """Return the calls for stored bytes. They are linearizable, because a stale diff would leave keys out."""
+    return ClientCalls(calls.executor, BYTES, timeout_s=calls.timeout_s)
+
+
+def _undo_operation(one: Difference[bytes]) -> Operation:
+    if one.before is None or one.before.value is None:
+        return Key(one.key).delete()
+    return Key(one.key).put(one.before.value)

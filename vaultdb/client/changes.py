@@ -1,0 +1,107 @@
+"""The iterators that `changes` returns. They fetch one page at a time, from any node."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Any, Generic, Self
+
+from vaultdb.client._core.history import ChangePages
+from vaultdb.client.base import V
+from vaultdb.client.values import Change
+from vaultdb.files import change_csv
+
+if TYPE_CHECKING:
+    from _typeshed import SupportsWrite
+
+
+class _BaseChangeIterator(Generic[V]):
+    """Iterates over the changes of a range, oldest first.
+
+    Raises Unreadable for a value that the codec cannot read. The iteration can be continued after that.
+    """
+
+    def __init__(self, client: Any, pages: ChangePages) -> None:
+        self._client = client
+        self._pages = pages
+        self._changes: deque[Change[bytes]] = deque()
+
+    @property
+    def missing_before(self) -> int | None:
+        """The revision before which changes may be missing because they are no longer kept, or None if no change is
+        missing. Check it after the iteration.
+        """
+        return self._pages.missing_before
+
+    @property
+    def _needs_page(self) -> bool:
+        return not self._changes and not self._pages.is_exhausted
+
+    def _decode_next(self) -> Change[V]:
+        change: Any = self._changes.popleft()
+        if not change.deleted:
+            change = change._replace(value=self._client._calls.decode(change.key, change.value))
+        return change  # type: ignore[no-any-return]
+
+    def _write_buffered(self, file: SupportsWrite[str]) -> int:
+        count = len(self._changes)
+        while self._changes:
+            key, revision, value, _, time, by, cause = self._changes.popleft()
+            text = None if time is None else time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+            file.write(change_csv.line(revision, text, key, value, by, cause))
+        return count
+
+
+class ChangeIterator(_BaseChangeIterator[V]):
+    """The iterator that `Client.changes` returns."""
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Change[V]:
+        if not self._fill():
+            raise StopIteration
+        return self._decode_next()
+
+    def write_csv(self, file: SupportsWrite[str]) -> int:
+        """Write a header and the remaining changes to a text file that was opened with `newline=""`, and return their
+        number. Values are written as they are stored, without the codec.
+        """
+        self._fill()
+        file.write(change_csv.HEADER)
+        count = 0
+        while self._fill():
+            count += self._write_buffered(file)
+        return count
+
+    def _fill(self) -> bool:
+        while self._needs_page:
+            self._changes += self._client._run(self._pages.next())
+        return bool(self._changes)
+
+
+class AsyncChangeIterator(_BaseChangeIterator[V]):
+    """The asynchronous iterator that `AsyncClient.changes` returns."""
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Change[V]:
+        if not await self._fill():
+            raise StopAsyncIteration
+        return self._decode_next()
+
+    async def write_csv(self, file: SupportsWrite[str]) -> int:
+        """Write a header and the remaining changes to a text file that was opened with `newline=""`, and return their
+        number.
+        """
+        await self._fill()
+        file.write(change_csv.HEADER)
+        count = 0
+        while await self._fill():
+            count += self._write_buffered(file)
+        return count
+
+    async def _fill(self) -> bool:
+        while self._needs_page:
+            self._changes += await self._client._run(self._pages.next())
+        return bool(self._changes)

@@ -1,0 +1,186 @@
+"""An index of the retained changes (retention.py) by revision, so that a range's changes can be read in order.
+
+Each retained row has one index row, which is written and deleted in the same batch. The index has a section for each
+rule, so that a quiet prefix is not read together with a busy one. A key is indexed in the section with its longest
+prefix at that time, and is not moved when the rules change. Readers therefore merge all sections that overlap their
+range.
+
+Release 0.2.0 ignores the index, and changes retained rows without it. So each batch also records the state that the
+index belongs to. If that is not the state of the database when it is opened, the index is built again.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from itertools import groupby
+from typing import Protocol
+
+from vaultdb import limits
+from vaultdb.kv.commands import end_of_prefix
+from vaultdb.storage.db.iterators import RawRow, key_after
+from vaultdb.storage.db.layout import (
+    INDEXED_KEY,
+    KEYSPACE_END,
+    RETAINED,
+    RETAINED_END,
+    REVISION_INDEX,
+    index_key,
+    index_section,
+    parse_index_section,
+    parse_retained_key,
+)
+
+_SLICE_ROWS = 500
+_SLICE_BYTES = 128 * limits.KIB
+_FIRST_TAKE_ROWS = 4
+_REVISION_BYTES = 8
+_RANGES_CACHED = 32
+"""The number of key ranges for which the last removal is cached. It exceeds the number of concurrent queries."""
+
+
+class _Database(Protocol):
+    """The methods of Engine that the index needs."""
+
+    def take(self, low: bytes, high: bytes, keys_max: int, bytes_max: int) -> tuple[list[RawRow], bool]: ...
+
+    def amend(self, rows: Mapping[bytes, bytes | None]) -> None: ...
+
+
+@dataclass(slots=True)
+class _LastRemoval:
+    """The last revision of which a rule's count has removed a change in some range, as far as it has been searched."""
+
+    revision: int
+    unread: list[tuple[bytes, bytes]]
+    """The ranges of RocksDB keys that remain to be searched."""
+
+
+class RevisionIndex:
+    """Names the index rows of retained changes, and reads them from the current state of the database."""
+
+    def __init__(self, db: _Database, *, is_current: bool) -> None:
+        """Unless the stored index `is_current`, it cannot be read until `rebuild_slice` has completed it."""
+        self._db = db
+        self._sections: dict[bytes, bytes] = {}
+        """The start of the RocksDB keys of each section, by its prefix."""
+        self._lengths: list[int] = []
+        """The lengths of those prefixes, in descending order."""
+        self.add_sections(self._stored_prefixes())
+        self._rebuild_from = None if is_current else REVISION_INDEX
+        """The next RocksDB key that the rebuild examines: first in the index, and then among the retained rows."""
+        self._newer_revision = 0
+        """The revision of the retained row that the rebuild has examined last."""
+        self._removals: dict[tuple[bytes, bytes], _LastRemoval] = {}
+
+    @property
+    def is_complete(self) -> bool:
+        return self._rebuild_from is None
+
+    # Writing.
+
+    def add_sections(self, prefixes: Iterable[bytes]) -> None:
+        self._sections |= {prefix: index_section(prefix) for prefix in prefixes}
+        self._lengths = sorted({*map(len, self._sections)}, reverse=True)
+
+    def new_row(self, key: bytes, revision: int) -> bytes:
+        """Return the RocksDB key under which to index a change. A rule must cover `key`."""
+        for length in self._lengths:
+            if section := self._sections.get(key[:length]):
+                return index_key(section, revision, key)
+        raise KeyError(key)
+
+    def possible_rows(self, retained_row: bytes) -> list[bytes]:
+        """Return the RocksDB keys under which a retained row may be indexed. New changes go under the first."""
+        key, revision = parse_retained_key(retained_row)
+        sections = (self._sections.get(key[:length]) for length in self._lengths)
+        return [index_key(section, revision, key) for section in sections if section]
+
+    def record_removal(self, key: bytes, revision: int) -> None:
+        """Record that the changes of `key` up to `revision` are being removed, because they exceed a rule's count."""
+        self._db.amend({self.new_row(key, 0): revision.to_bytes(_REVISION_BYTES, "big")})
+        for (start, end), removal in self._removals.items():
+            if start <= key < end:
+                removal.revision = max(removal.revision, revision)
+
+    def rebuild_slice(self) -> None:
+        """Delete some rows of the outdated index or, once they are gone, index some retained rows."""
+        low = self._rebuild_from
+        assert low is not None
+        changes: dict[bytes, bytes | None] = {INDEXED_KEY: None}
+        if low >= REVISION_INDEX:
+            rows, ended = self._db.take(low, KEYSPACE_END, _SLICE_ROWS, _SLICE_BYTES)
+            self._db.amend(changes | {row: None for row, _ in rows})
+            self._rebuild_from = RETAINED if ended else key_after(rows)
+            return
+        rows, ended = self._db.take(low, RETAINED_END, _SLICE_ROWS, _SLICE_BYTES)
+        newer = self._newer_revision
+        for row, _ in rows:
+            _, revision = parse_retained_key(row)
+            for indexed in self.possible_rows(row)[:1]:
+                # It is not known which changes were removed, only that they were older than the oldest that is left.
+                changes[indexed] = b"" if revision else max(0, newer - 1).to_bytes(_REVISION_BYTES, "big")
+            newer = revision
+        self._db.amend(changes)
+        self._rebuild_from, self._newer_revision = None if ended else key_after(rows), newer
+
+    # Reading.
+
+    def entries(self, start: bytes, end: bytes, after: int, until: int) -> Iterator[tuple[int, bytes]]:
+        """Yield (revision, key) for the retained changes in (after, until], in that order.
+
+        These are all changes of the keys in [start, end), but also those of other keys in the same sections, so that
+        the caller can limit its work. A change may have been removed by the time that it is yielded.
+        """
+        merged = heapq.merge(*(self._read(section, after, until) for section in self._overlapping(start, end)))
+        for entry, _ in groupby(merged):
+            yield int.from_bytes(entry[:_REVISION_BYTES], "big"), entry[_REVISION_BYTES:]
+
+    def last_removal(self, start: bytes, end: bytes) -> int | None:
+        """Return the last revision of which a rule's count has removed a change in [start, end), or 0.
+
+        The first answer for a range examines each key that has lost changes, a limited number per call. The result is
+        None until then.
+        """
+        removal = self._removals.pop((start, end), None)
+        if removal is None:
+            spans = [(index_key(one, 0, start), index_key(one, 0, end)) for one in self._overlapping(start, end)]
+            removal = _LastRemoval(0, spans)
+        self._removals[start, end] = removal
+        if len(self._removals) > _RANGES_CACHED:
+            del self._removals[next(iter(self._removals))]
+        if removal.unread:
+            low, high = removal.unread.pop()
+            rows, ended = self._db.take(low, high, _SLICE_ROWS, _SLICE_BYTES)
+            removal.revision = max([removal.revision, *(int.from_bytes(stored, "big") for _, stored in rows)])
+            if not ended:
+                removal.unread.append((key_after(rows), high))
+        return None if removal.unread else removal.revision
+
+    def _overlapping(self, start: bytes, end: bytes) -> list[bytes]:
+        return [
+            section
+            for prefix, section in self._sections.items()
+            if prefix < end and start < (end_of_prefix(prefix) or limits.KEYS_END)
+        ]
+
+    def _read(self, section: bytes, after: int, until: int) -> Iterator[bytes]:
+        """Yield the revision and key of each row as one string. The first reads are short, as there may be many
+        sections.
+        """
+        low, high = index_key(section, after + 1, b""), index_key(section, until + 1, b"")
+        rows_max = _FIRST_TAKE_ROWS
+        while True:
+            rows, ended = self._db.take(low, high, rows_max, _SLICE_BYTES)
+            yield from [row[len(section) :] for row, _ in rows]
+            if ended:
+                return
+            low, rows_max = key_after(rows), min(4 * rows_max, _SLICE_ROWS)
+
+    def _stored_prefixes(self) -> Iterator[bytes]:
+        low = REVISION_INDEX
+        while rows := self._db.take(low, KEYSPACE_END, 1, _SLICE_BYTES)[0]:
+            prefix = parse_index_section(rows[0][0])
+            yield prefix
+            low = index_section(prefix) + b"\xff"
