@@ -145,18 +145,22 @@ class AsyncClient(BaseClient[V]):
         on_change = callbacks.for_async("on_change", on_change)
         copy = MirrorState(self._calls, range_of(prefix, start, end), on_change, asyncio.current_task)
         await self._run(copy.start(max_staleness_s))
-        task = event_loops.start(self._run(copy.follow()), "vaultdb follows a mirror")
-        task.add_done_callback(lambda _: copy.end())  # It may be cancelled before it starts.
+        tasks = [event_loops.start(self._run(steps), name) for name, steps in copy.background_work().items()]
+        tasks[0].add_done_callback(lambda _: copy.end())  # It may be cancelled before it starts.
+
+        def cancel() -> None:
+            for task in tasks:
+                task.cancel()
 
         def stop() -> None:
             with suppress(RuntimeError):  # The loop is closed.
-                task.get_loop().call_soon_threadsafe(task.cancel)
+                tasks[0].get_loop().call_soon_threadsafe(cancel)
 
         mirror = AsyncMirror(copy, stop, max_staleness_s)  # Without this reference it could be collected, and stop.
         try:
             yield mirror
         finally:
-            task.cancel()
+            cancel()
 
     # History.
 

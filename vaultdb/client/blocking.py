@@ -155,8 +155,8 @@ class Client(BaseClient[V]):
         """
         copy = MirrorState(self._calls, range_of(prefix, start, end), callbacks.for_blocking("on_change", on_change))
         self._run(copy.start(max_staleness_s))
-        watcher = BackgroundRunner(copy.follow(), self._transport, "vaultdb follows a mirror")
-        return Mirror(copy, watcher.stop, max_staleness_s)
+        runners = [BackgroundRunner(steps, self._transport, name) for name, steps in copy.background_work().items()]
+        return Mirror(copy, lambda: [runner.stop() for runner in runners], max_staleness_s)
 
     # History.
 

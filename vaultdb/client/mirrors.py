@@ -2,7 +2,8 @@
 
 A mirror is loaded at one revision, and its watch starts at the next. So it misses no change and never goes back in
 time. Its age is the time since the client asked for the latest proof (_core/freshness.py) whose revision the mirror has
-reached. To stay within a bound, it asks for proofs, and for progress events, several times within that bound.
+reached. To stay within a bound, it asks for proofs, and for progress events, several times within that bound. A
+second thread or task asks for the proofs, because under load a read takes long enough to delay the changes.
 """
 
 from __future__ import annotations
@@ -93,14 +94,41 @@ class MirrorState(Generic[V]):
         yield from self.load()
         deadline_ns = self._executor.now_ns() + int(min(_CATCH_UP_S, self._calls.timeout_s) * NS_PER_S)
         try:
-            while self._watcher is None or (not self.is_within(bound_s / 2) and self._executor.now_ns() < deadline_ns):
-                for raw in (yield from self._receive()):
-                    self._apply(raw)
+            yield from self._catch_up()
+            while not self.is_within(bound_s / 2) and self._executor.now_ns() < deadline_ns:
+                yield from self._catch_up()
         except Compacted:
             self._close_watch()  # `follow` gets the same error, and loads the range again
         except BaseException:
             self._close_watch()
             raise
+
+    def _catch_up(self) -> Steps[None]:
+        """Take one step of both `follow` and `prove`, without calling the callback."""
+        watcher = self._watch()
+        watcher.take_s = self._check_s
+        for raw in (yield from watcher.next()):
+            self._apply(raw)
+        watcher.take_s = CHECK_S
+        yield from watcher.probe(self._check_s)
+
+    def background_work(self) -> dict[str, Steps[None]]:
+        """Return the generators that keep the mirror up to date, by the name of the thread or task that runs each."""
+        work = {"vaultdb follows a mirror": self.follow()}
+        if self._check_s < CHECK_S:
+            work["vaultdb proves a mirror fresh"] = self.prove()
+        return work
+
+    def prove(self) -> Steps[None]:
+        """Ask for proofs as often as the bound needs, until the updates end."""
+        while not self._is_ended:
+            watcher = self._watcher
+            if watcher is None or watcher.stream is None:
+                yield SleepStep(self._check_s)
+            else:
+                yield from watcher.probe(self._check_s)
+                if (pause_s := watcher.until_probe_s(self._check_s)) > 0:
+                    yield SleepStep(pause_s)
 
     def load(self) -> Steps[Event[V] | None]:
         """Load the range, and return its differences from the previous contents as an event, or None if there are
@@ -137,7 +165,8 @@ class MirrorState(Generic[V]):
                     is_behind = False
                     if event:
                         yield from self._notify(event)
-                    for raw in (yield from self._receive()):
+                    self.is_within(CHECK_S)  # uses a recent proof before newer ones displace it
+                    for raw in (yield from self._watch().next()):
                         event = self._apply(raw)
                         if raw.changes:
                             yield from self._notify(event)
@@ -165,13 +194,12 @@ class MirrorState(Generic[V]):
         self._close_watch()
         self._wake_waiters()
 
-    def _receive(self) -> Steps[Sequence[RawEvent]]:
+    def _watch(self) -> ResumingWatcher:
         if self._watcher is None:
             progress_ms = min(round(1000 * self._check_s), _PROGRESS_MS_MAX)
             watch = WatchRequest(self._range, self.revision + 1, progress_ms=progress_ms)
-            self._watcher = ResumingWatcher(self._executor, watch, self._calls.timeout_s, self._check_s)
-        self.is_within(CHECK_S)  # uses a recent proof before newer ones displace it
-        return self._watcher.next()
+            self._watcher = ResumingWatcher(self._executor, watch, self._calls.timeout_s)
+        return self._watcher
 
     def _close_watch(self) -> None:
         watcher, self._watcher = self._watcher, None

@@ -83,6 +83,8 @@ class BusyCluster(Cluster):
         return NodeReply(KeyState(None, 0), revision)
 
     def receive(self, stream: Any, timeout_s: float) -> Sequence[RawEvent]:
+        if stream.is_closed:
+            raise Unavailable("the stream was aborted")
         wait_s = max(stream.due_ns - self.now_ns, 0) / NS_PER_S
         if stream.node in self.frozen or wait_s > timeout_s:
             self.sleep(timeout_s)
@@ -108,8 +110,7 @@ class BusyCluster(Cluster):
 
         self.after_step, end_ns = sample, self.now_ns + seconds * NS_PER_S
         while self.now_ns < end_ns:
-            for event in self.run(mirror._receive()):
-                mirror._apply(event)
+            self.run(mirror._catch_up())
         return ages
 
     def seconds_to_leave(self, watcher: ResumingWatcher, limit_s: float) -> float | None:
@@ -144,6 +145,17 @@ def test_the_age_is_never_understated(reply_s: float, lag_ms: int) -> None:
     cluster.reply_s, cluster.lag_ns = reply_s, lag_ms * NS_PER_MS
     assert 0.2 <= max(cluster.ages(mirror, 3)) < 1
     assert len(cluster.watched) == 1
+
+
+def test_proofs_are_requested_beside_the_watch_as_often_as_the_bound_needs() -> None:
+    cluster = BusyCluster()
+    assert len(cluster.mirror(60).background_work()) == 1
+    mirror = cluster.mirror(0.05)
+    _, prove = mirror.background_work().values()
+    end_ns, cluster.probes = cluster.now_ns + NS_PER_S, 0
+    cluster.after_step = lambda: cluster.now_ns < end_ns or mirror.end()
+    cluster.run(prove)
+    assert 95 <= cluster.probes <= 105
 
 
 def test_the_mirrors_of_a_client_share_their_proofs() -> None:

@@ -20,7 +20,7 @@ _RESTARTS_MAX = 10
 _PAGE_TIMEOUT_S = 10.0
 _PAGE_ATTEMPTS = 3
 CHECK_S = 1.0
-"""The default interval at which a watch asks for the cluster's revision."""
+"""The interval at which a watch asks for the cluster's revision."""
 _PATIENCE_S_MIN = 1.0
 """A watch leaves a node that sends nothing for this long, or that is behind and makes no progress. The time doubles
 while no node does better, so that a watch also gets through on an overloaded cluster.
@@ -95,24 +95,22 @@ class ResumingWatcher:
     keeps reporting that nothing changes, so the watch also probes the cluster's revision (freshness.py).
     """
 
-    def __init__(
-        self, executor: RequestExecutor, watch: WatchRequest, timeout_s: float, check_s: float = CHECK_S
-    ) -> None:
-        """`timeout_s` is how long to keep trying while no node serves. `check_s` is the interval between probes."""
+    def __init__(self, executor: RequestExecutor, watch: WatchRequest, timeout_s: float) -> None:
+        """`timeout_s` is how long to keep trying while no node serves."""
         self._executor = executor
         self._proofs = executor.proofs
         self._generation = forks.generation
         self._watch = watch._replace(progress_ms=watch.progress_ms or limits.WATCH_HEARTBEAT_MS)
         self._timeout_s = timeout_s
         self._budget = RetryBudget(executor, timeout_s)
-        self._check_ns = int(check_s * NS_PER_S)
-        self.take_s = check_s
+        self.take_s = CHECK_S
         """The longest time that `next` waits for events."""
         self._backoff_s = BACKOFF_S_MIN
         self._node: NodeEndpoint | None = None
         self._previous: int | None = None
         self._buffered: Sequence[RawEvent] = ()
-        self._probe_after_ns = self._proofs.now_ns() + self._check_ns
+        self._probe_from_ns = self._proofs.now_ns()
+        """The earliest time from which the interval to the next probe is counted."""
         self._patience_s = _PATIENCE_S_MIN
         self._has_heartbeats = True
         """Whether the node has accepted the request for frequent progress events."""
@@ -164,9 +162,8 @@ class ResumingWatcher:
         if self.stream is None:
             yield from self.open()
         if not self._buffered:
-            yield from self._receive(min(self.take_s, self._until_probe_s()))
-        if self.stream is not None and self._until_probe_s() <= _WAIT_S_MIN:
-            yield from self._probe()  # if this is interrupted, the next call returns the waiting events
+            yield from self._receive(min(self.take_s, self.until_probe_s(CHECK_S)))
+        yield from self.probe(CHECK_S)  # if this is interrupted, the next call returns the waiting events
         events, self._buffered = self._buffered, ()
         return events
 
@@ -268,24 +265,27 @@ class ResumingWatcher:
             self._watch = self._watch._replace(from_revision=one.revision + 1)
         return events
 
-    def _until_probe_s(self) -> float:
-        """Return the time until the next probe. A probe by any watch of the client counts."""
-        due_ns = max(self._proofs.asked_ns + self._check_ns, self._probe_after_ns)
-        return (due_ns - self._proofs.now_ns()) / NS_PER_S
+    def until_probe_s(self, interval_s: float) -> float:
+        """Return the time until the next probe is due. A probe by any watch of the client counts."""
+        return interval_s - (self._proofs.now_ns() - max(self._proofs.asked_ns, self._probe_from_ns)) / NS_PER_S
 
-    def _probe(self) -> Steps[None]:
-        """Read the cluster's revision, and add it to the client's proofs."""
+    def probe(self, interval_s: float) -> Steps[None]:
+        """Read the cluster's revision and add it to the client's proofs, if the watch is connected and a probe is due.
+
+        Another thread or task may call this while one waits in `next`.
+        """
+        if self.stream is None or self.until_probe_s(interval_s) > _WAIT_S_MIN:
+            return
         proofs = self._proofs
         asked_ns = proofs.asked_ns = proofs.now_ns()
         try:
             answer = yield from self._read_anywhere(Get(proofs.key))
         except VaultError as error:
             span = self._watch.range
-            if isinstance(error, Forbidden) and not proofs.prefix:
-                # A token that may watch a range may read all keys that begin with its start.
-                proofs.prefix = span.prefix or span.start
+            if isinstance(error, Forbidden) and proofs.prefix != (start := span.prefix or span.start):
+                proofs.prefix = start  # a token that may watch a range may read all keys that begin with its start
             else:
-                self._probe_after_ns = proofs.now_ns() + max(self._check_ns, _PROBE_RETRY_NS)
+                self._probe_from_ns = proofs.now_ns() + _PROBE_RETRY_NS
         else:
             if answer.result == KeyState(None, 0):
                 proofs.add(asked_ns, answer.revision)
@@ -294,7 +294,7 @@ class ResumingWatcher:
         """Read from the watched node or, if that fails, from any. The watch leaves its node only if another one
         answers, so that it survives an outage of the whole cluster, however long.
         """
-        executor, node, started_ns = self._executor, self._node, self._executor.now_ns()
+        executor, stream, node, started_ns = self._executor, self.stream, self._node, self._executor.now_ns()
         assert node is not None
         timeout_s = min(max(self._patience_left_s(self._heard_ns), _PROBE_TIMEOUT_S_MIN), _PROBE_TIMEOUT_S_MAX)
         try:
@@ -305,8 +305,8 @@ class ResumingWatcher:
         self._check_ended()
         executor.nodes.failed(node, executor.now_ns(), started_ns)
         answer, other = yield from executor.read_with_node(request, RetryBudget(executor, _PROBE_TIMEOUT_S_MAX))
-        if other is not node:
-            self.close()
+        if other is not node and stream is not None:
+            stream.abort()
         return answer
 
 
