@@ -15,6 +15,7 @@ from pydantic import BaseModel
 from tests.monitor.fakes import member, process, status, with_members
 from vaultdb.health import node_status
 from vaultdb.health.node_status import describe_exit, parse_status
+from vaultdb.runtime.histograms import BOUNDS_US
 
 ODD: list[Any] = [
     None,
@@ -67,6 +68,14 @@ def test_hits_in_the_cache_of_the_api_count_too() -> None:
     answer = status(2, leader_id=2, term=7)
     answer["api"]["cached_reads"] = 25
     assert parse_status(answer).cache_hits == 1_000
+
+
+def test_the_share_of_local_reads_is_that_of_the_linearizable_ones() -> None:
+    answer = status(2, leader_id=2, term=7)
+    assert parse_status(answer).local_reads_percent is None
+    counts = [40] + [0] * len(BOUNDS_US)
+    answer["api"] |= {"local_reads": 30, "times": {"read_linearizable": {"counts": counts, "sum_ns": 1}}}
+    assert parse_status(answer).local_reads_percent == 75
 
 
 @pytest.mark.long

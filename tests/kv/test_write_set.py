@@ -57,7 +57,9 @@ def test_a_planted_bug_hides_a_change(monkeypatch: pytest.MonkeyPatch, command, 
 
 def test_a_missing_key_is_never_accepted() -> None:
     """Mirrors prove their freshness by the revision of a read of a missing key."""
-    assert not SharedLease(bytearray(4096)).are_current([b"k"], [None], 1)
+    lease = SharedLease(bytearray(4096))
+    assert not lease.are_current([b"k"], [None], 1)
+    assert not lease.are_current([b"vaultdb:none"], [(b"created by a user", 1)], 1)
 
 
 def test_reads_leases_and_sessions_mark_no_keys() -> None:

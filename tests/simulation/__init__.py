@@ -13,6 +13,7 @@
     node, pace          one member: the real driver and core inside the loop of consensus/process.py
     clients, history    load, and what it was answered; bench.checkers.linearizability judges that, too
     nemesis, ambushes   faults; faults at the worst moment
+    lease_ambushes      faults at the worst moment for a read lease
     changes             changes of members and leaders
     observed, checkers  the promises of Raft, checked at every step
     leases              the promises of read leases; read_leases.pml is a model of them for Spin

@@ -26,6 +26,7 @@ from tests.simulation.checkers import (
 )
 from tests.simulation.clients import Client, Numbers
 from tests.simulation.history import Operation, Witness
+from tests.simulation.lease_ambushes import LeaseAmbushes
 from tests.simulation.leases import ReadLeaseChecker
 from tests.simulation.liveness import Liveness
 from tests.simulation.nemesis import Nemesis
@@ -124,6 +125,7 @@ class Cluster:
         self.clients = [self.client(number) for number in range(self.plan.clients)]
         self.nemesis = Nemesis(self)
         self.network.on_late_order = self.nemesis.ambushes.on_late_order
+        self._lease_ambushes = LeaseAmbushes(self)
         self.administrator = Administrator(self)
         self.keys = self.undecided_keys = 0
 
@@ -193,6 +195,8 @@ class Cluster:
             self.checks.elections.on_sent(item)
         self.checks.durability.on_sent(item, member.disk)
         self.nemesis.ambushes.on_sent(member, item)
+        if self.plan.read_leases:
+            self._lease_ambushes.on_sent(member, item)
 
     def _heal(self) -> None:
         self.world.note("everything heals")

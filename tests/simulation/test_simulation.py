@@ -58,7 +58,7 @@ def test_reads_by_read_leases_are_linearizable_under_faults(first: int, seeds: i
     figures = Counter[str]()
     for seed in range(first, first + seeds):
         figures.update(run_seed(READ_LEASE_SEEDS + seed).figures())
-    assert figures["reads_by_marks"] > 2 * seeds
+    assert figures["reads_by_marks"] >= seeds // 2
     assert figures["undecided_keys"] == 0
 
 

@@ -399,6 +399,9 @@ class NodeStatus(_Lenient):
     membership_index: Count = _at("consensus.membership.index", 0)
     member_roles: Rows[MemberRole] = _at("consensus.membership.members", ())
     cluster_id: Text | None = _at("consensus.membership.cluster_id")
+    holds_lease: StrictBool | None = _at("consensus.read_lease.held")
+    """Whether the node answers linearizable reads by itself, or None if its release does not report that."""
+    lease_waits_total: Count | None = _at("consensus.counters.lease_waits_total")
     consensus_times: dict[str, OnErrorOmit[_Histogram]] | None = _at("consensus.times")
 
     state_hashes: Rows[StateHash] = _at("storage.state_hashes", ())
@@ -417,6 +420,7 @@ class NodeStatus(_Lenient):
     machine: MachineInfo = Field(default_factory=MachineInfo, validation_alias=AliasPath("api", "machine"))
     connections: Count | None = _at("api.connections")
     api_cache_hits: Count = _at("api.cached_reads", 0)
+    local_reads: Count | None = _at("api.local_reads")
     writes_total: Count | None = _at("api.writes_total")
     reads_total: Count | None = _at("api.reads_total")
     failed_total: Count | None = _at("api.requests_total.failed")
@@ -466,6 +470,12 @@ class NodeStatus(_Lenient):
     def cache_hits(self) -> int | None:
         """The hits in the caches of the api and storage processes together."""
         return None if self.storage_cache_hits is None else self.storage_cache_hits + self.api_cache_hits
+
+    @property
+    def local_reads_percent(self) -> float | None:
+        """The share of the linearizable reads that the node has answered by itself, or None if there were none."""
+        total = sum(self.histograms.get("read_linearizable", ()))
+        return None if self.local_reads is None or not total else min(100.0, 100 * self.local_reads / total)
 
     @property
     def errors_total(self) -> int | None:

@@ -38,6 +38,8 @@ _READ_AT = 8
 """This word has a cache line of its own, because the api writes it for every read."""
 _MARKS = 16
 _PLAIN_VALUE_FIELDS = 2
+_FRESHNESS_KEY = b"vaultdb:none"
+"""The mirrors of released clients read this key, which they expect to be missing, to learn the current revision."""
 
 
 class SharedLease:
@@ -106,6 +108,6 @@ class SharedLease:
         for key, value in zip(keys, found, strict=True):
             if value is None or len(value) > _PLAIN_VALUE_FIELDS or len(key) > KEY_BYTES_MAX:
                 return False
-            if marks[crc32(key) % groups] > applied_index:
+            if marks[crc32(key) % groups] > applied_index or key == _FRESHNESS_KEY:
                 return False
         return True

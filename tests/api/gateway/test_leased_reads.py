@@ -158,6 +158,7 @@ def test_a_pending_write_delays_only_reads_of_its_keys_and_reads_of_the_revision
         leader.publish(LONG_US, 6, keys=[b"other"])
         assert gateway.read_cached([KEY], LINEARIZABLE) == ReadValues([(b"v", 3)], 5, 5, 0)
         assert gateway.read_cached([KEY], LATEST) is None
+        assert gateway.read_cached([KEY], ConsistencyLevel("bounded", 10)) is None
         leader.publish(LONG_US, 7, keys=[KEY])
         assert gateway.read_cached([KEY], LINEARIZABLE) is None
 

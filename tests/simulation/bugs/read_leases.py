@@ -8,7 +8,6 @@ from tests.simulation.bugs.planting import STALE, Patches, bug
 from tests.simulation.plan import READ_LEASE_SEEDS
 from vaultdb.consensus.requests.lease import LeasePublisher
 from vaultdb.raft import read_leases
-from vaultdb.raft.log import RaftLog
 from vaultdb.raft.protocol import Protocol
 from vaultdb.raft.read_leases import HeldLease, LeaseGrants
 from vaultdb.raft.replication import Replication
@@ -22,7 +21,7 @@ def the_leader_commits_without_the_holders(patches: Patches) -> None:
     patches.setattr(LeaseGrants, "commit_limit", property(lambda _: read_leases.UNLIMITED))
 
 
-@lease_bug()
+@lease_bug(seeds=3000, needs=lambda plan: not (plan.pre_vote or plan.is_fifo) and plan.nodes == 3 and plan.reads > 0.9)
 def a_deposed_leader_votes_while_its_grants_last(patches: Patches) -> None:
     original = Protocol._become
 
@@ -47,7 +46,7 @@ def a_transfer_does_not_wait_for_the_grants(patches: Patches) -> None:
     patches.setattr(Protocol, "_continue_transfer", continue_transfer)
 
 
-@lease_bug()
+@lease_bug(needs=lambda plan: plan.nodes == 5 and not plan.loses_disks)
 def a_membership_is_committed_while_grants_last(patches: Patches) -> None:
     patches.setattr(Replication, "_lease_limit", property(lambda self: self.grants.commit_limit))
 
@@ -67,11 +66,21 @@ def a_holder_ignores_the_index_of_a_grant(patches: Patches) -> None:
 
 
 @lease_bug()
-def a_late_grant_counts_from_the_newest_request(patches: Patches) -> None:
-    original = HeldLease.on_grant
-    patches.setattr(
-        HeldLease, "on_grant", lambda self, grant: original(self, grant._replace(requested_us=self._requested_us))
-    )
+def a_lease_counts_from_the_receipt_of_the_grant(patches: Patches) -> None:
+    original, original_time = HeldLease.on_grant, Protocol.set_time
+    durations_us: dict[HeldLease, int] = {}
+
+    def on_grant(self, grant):
+        original(self, grant)
+        durations_us[self] = grant.duration_us
+
+    def set_time(self, now_us):
+        original_time(self, now_us)
+        if self.held in durations_us:
+            self.held.until_us = now_us + durations_us.pop(self.held)
+
+    patches.setattr(HeldLease, "on_grant", on_grant)
+    patches.setattr(Protocol, "set_time", set_time)
 
 
 @lease_bug()
@@ -99,14 +108,12 @@ def entries_are_confirmed_although_some_were_not_marked(patches: Patches) -> Non
 @lease_bug()
 def a_restart_leaves_the_old_lease_in_shared_memory(patches: Patches) -> None:
     original = LeasePublisher.__init__
-    patches.setattr(
-        LeasePublisher,
-        "__init__",
-        lambda self, raft, admission, shared, write_set: (
-            original(self, raft, admission, None, write_set),
-            setattr(self, "_shared", shared),
-        )[0],
-    )
+
+    def init(self, raft, admission, shared, write_set):
+        original(self, raft, admission, None, write_set)
+        self._shared = shared
+
+    patches.setattr(LeasePublisher, "__init__", init)
 
 
 @lease_bug()
@@ -121,8 +128,7 @@ def a_holder_trusts_entries_of_an_earlier_leader(patches: Patches) -> None:
     original = Protocol.take_lease
 
     def take_lease(self):
-        log: RaftLog = self.log
-        previous, update = self._lease_index, original(self)
+        log, previous, update = self.log, self._lease_index, original(self)
         if update.until_us and update.entries is None and previous is not None and previous >= log.base_index:
             return update._replace(entries=log.slice(previous + 1, min(update.index, log.last_index), 1 << 20)[0])
         return update

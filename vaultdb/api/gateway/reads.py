@@ -180,12 +180,14 @@ class ReadBatcher:
             if lease is None or (index := lease.index(now_us)) is None:
                 return None
             values = cache.values(keys, 0, min_revision, 0)
-            if values is None or (
-                values.applied_index < index
-                and (covers_all_keys or not lease.are_current(keys, values.found, values.applied_index))
+            if values is None:
+                return None
+            is_linearizable = staleness_ms == NO_BOUND  # A bounded read reports the age of the whole state.
+            if values.applied_index < index and not (
+                is_linearizable and not covers_all_keys and lease.are_current(keys, values.found, values.applied_index)
             ):
                 return None
-            if staleness_ms == NO_BOUND:
+            if is_linearizable:
                 lease.record_read(now_us)
                 self.local += len(keys)
         if values is not None:
