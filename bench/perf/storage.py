@@ -86,7 +86,7 @@ def measure(path: Path, keys_count: int, value_bytes: int) -> None:
         report(title, keys_count, partial(apply, entries))
     for per_read in (1, 10, 100):
         wanted = shuffled(keys)[: min(keys_count, 100_000)]
-        store.read(wanted)
+        cache.fill(wanted, engine.read(wanted))
         misses = cache.misses
         report(f"get, {per_read} a read, cached", len(wanted), partial(read, store, wanted, per_read))
         assert cache.misses == misses, "the cache is too small for this measurement"

@@ -181,7 +181,9 @@ def test_arm_is_mentioned(examine: Examine, monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(platform, "machine", lambda: "aarch64")
     status, checks = examine()
     assert (status, checks["processor"]["verdict"]) == (0, "warning")
-    assert checks["processor"]["text"].startswith("aarch64 is not x86-64, so the api's cache and its use of the leader")
+    assert checks["processor"]["text"].startswith(
+        "aarch64 is not x86-64, so the api uses neither the cache nor a lease"
+    )
 
 
 def test_a_missing_directory_of_backups_is_reported(cluster: LaunchedCluster, examine: Examine) -> None:

@@ -351,7 +351,7 @@ def test_status_names_what_it_promises(node: StorageNode) -> None:
     assert (status["applied_index"], status["flushed_index"], status["revision"]) == (1, 0, 2)
     assert status["clock_ms"] == 1
     assert status["keys_estimate"] >= 1
-    assert (status["cache"]["entries"], status["cache"]["hits"], status["cache"]["misses"]) == (1, 1, 2)
+    assert (status["cache"]["entries"], status["cache"]["hits"], status["cache"]["misses"]) == (3, 2, 1)
     assert status["rocksdb"]["memtable_bytes"] > 0
     assert {"level0_files", "compaction_pending", "write_stall_us", "write_amplification"} <= status["rocksdb"].keys()
     assert status["takes_writes"] is True

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import mmap
 from pathlib import Path
 
 import pytest
@@ -9,8 +11,9 @@ import pytest
 from vaultdb import config
 from vaultdb.cluster import defaults
 from vaultdb.config import Config
+from vaultdb.errors import ConfigInvalid
 from vaultdb.limits import GIB, MIB
-from vaultdb.supervisor.memory import fit_to_memory
+from vaultdb.supervisor.memory import fit_to_memory, map_cache
 
 
 def caches(loaded: Config) -> int:
@@ -85,3 +88,16 @@ def test_the_cache_of_the_api_follows_the_machine_unless_its_size_is_set(
     found = fit_to_memory(config.load(defaults.LOCAL, environment={}, overrides=settings), nodes, tmp_path)
     assert found.api.cache_bytes == expected_mib * MIB
     assert fit_to_memory(found, 1, tmp_path) == found
+
+
+def test_the_cache_has_the_size_of_both_settings_or_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    loaded = config.load(defaults.LOCAL, environment={}, overrides=[f"api.cache_bytes={MIB}"])
+    with map_cache(loaded) as memory:
+        assert len(memory) == 65 * MIB
+
+    def refuse(*_: int) -> None:
+        raise OSError(errno.ENOMEM, "Cannot allocate memory")
+
+    monkeypatch.setattr(mmap, "mmap", refuse)
+    with pytest.raises(ConfigInvalid, match="65 MiB cannot be reserved: Cannot allocate memory"):
+        map_cache(loaded)

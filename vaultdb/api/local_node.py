@@ -23,6 +23,7 @@ from vaultdb.errors import Unavailable
 from vaultdb.kv.commands import Command
 from vaultdb.runtime.supervisor_link import SupervisorLink
 from vaultdb.wire.applied_table import AppliedTable
+from vaultdb.wire.cache import CacheReader
 from vaultdb.wire.lease import SharedLease
 
 _HEALTH_CHECKS_MAX = 4
@@ -51,6 +52,7 @@ class LocalNode(Gateway):
             instance_id=secrets.randbits(63),
             counters=counters,
             applied=AppliedTable.of(supervision.shared),
+            cache=CacheReader.of(supervision.cache_memory),
             lease=SharedLease.of(supervision.lease_memory),
             commands_in_use=supervision.commands_in_use,
         )

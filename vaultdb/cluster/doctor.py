@@ -237,7 +237,7 @@ def _memory(config: Config, nodes: int) -> DoctorCheck:
 
 def _processor() -> Iterator[DoctorCheck]:
     if not applied_table.is_supported():
-        effect = "so the api's cache and its use of the leader's lease are off; reads are correct, but slower"
+        effect = "so the api uses neither the cache nor a lease; reads are correct, but slower"
         yield DoctorCheck("processor", CheckLevel.WARNING, f"{platform.machine()} is not x86-64, {effect}")
 
 

@@ -84,6 +84,11 @@ class Config:
         return f"{self.security.http_scheme}://{address.http_address}"
 
     @property
+    def cache_bytes(self) -> int:
+        """The size of a node's cache of values."""
+        return self.storage.cache_bytes + self.api.cache_bytes
+
+    @property
     def monitor_url(self) -> str:
         return f"{self.security.http_scheme}://{self.monitor.address}"
 

@@ -173,9 +173,7 @@ class DiskSettings:
 @dataclass(frozen=True, config=STRICT)
 class StorageSettings:
     cache_bytes: Bytes = 64 * limits.MIB
-    """The size of the cache for values that transactions read. If the api has no cache, it also holds those that
-    clients read.
-    """
+    """A node has one cache of recently written and read values. Its size is this plus `api.cache_bytes`."""
     block_cache_bytes: Bytes = 32 * limits.MIB
     """The size of RocksDB's block cache."""
     memtable_bytes: Bytes = 32 * limits.MIB
@@ -207,12 +205,12 @@ class ApiSettings:
     connections_max: Annotated[int, Field(ge=1, le=65_536)] = limits.HTTP_CONNECTIONS_MAX
     """The maximum number of client connections."""
     cache_bytes: Annotated[int, Field(ge=0, le=1 << 40)] = 64 * limits.MIB
-    """The size of the api process's read cache; 0 turns it off. If you do not set it, `cache_percent` determines the
-    size, and the default is the minimum.
+    """This is added to `storage.cache_bytes` to give the size of the node's cache. If you do not set it,
+    `cache_percent` determines it, and the default is the minimum.
     """
     cache_percent: Annotated[int, Field(ge=0, le=100)] = 2
-    """The caches of the nodes that are started together share this much of the machine's memory, or of their cgroup's
-    limit. That gives each at most 512 MiB. A configuration that sets only `cache_bytes` gets exactly that size.
+    """Raises `cache_bytes` so that the nodes that are started together share this much of the machine's memory, or of
+    their cgroup's limit, up to 512 MiB each. A configuration that sets only `cache_bytes` gets exactly that size.
     """
     slow_request_ms: Annotated[int, Field(ge=0, le=3_600_000)] = 1_000
     """HTTP requests that take at least this long are logged, with the time of each stage; 0 turns this off."""

@@ -468,7 +468,7 @@ class NodeStatus(_Lenient):
 
     @property
     def cache_hits(self) -> int | None:
-        """The hits in the caches of the api and storage processes together."""
+        """The cache hits of the api and storage processes together."""
         return None if self.storage_cache_hits is None else self.storage_cache_hits + self.api_cache_hits
 
     @property

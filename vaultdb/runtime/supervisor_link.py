@@ -24,16 +24,10 @@ from vaultdb.versions import FIRST
 
 HEARTBEAT_INTERVAL_MS = 250
 """A main loop must iterate at least this often, even when it is idle."""
-SHARED_BYTES = 512 * 1024
-"""The minimum size of the memory that the processes of a node share (wire/applied_table.py)."""
+SHARED_BYTES = 4096
+"""The size of the shared memory for the words below, and for those of wire/applied_table.py."""
 LEASE_BYTES = 256 * 1024
 """The size of the shared memory for the node's lease (wire/lease.py)."""
-_CACHE_BYTES_PER_MARK = 256
-"""The number of bytes of the api process's cache for which shared memory has one invalidation slot.
-
-A write updates the slot that its key hashes to, which invalidates all cached keys of that slot. At this ratio, a write
-invalidates on average at most one or two keys besides its own.
-"""
 _STARTS_AT = 48
 """The offset in shared memory of the node's start count, which the supervisor writes. wire/applied_table.py uses the
 bytes before it.
@@ -56,11 +50,6 @@ def die_with_parent(signal_number: int = signal.SIGKILL) -> None:
         ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal_number, 0, 0, 0)
 
 
-def shared_bytes(cache_bytes: int) -> int:
-    """Return the size of a node's shared memory if its api process has a cache of `cache_bytes`."""
-    return SHARED_BYTES + cache_bytes // _CACHE_BYTES_PER_MARK * 8
-
-
 def publish_start_count(shared: mmap.mmap, starts: int) -> None:
     """Write the number of starts in the last hour to shared memory, for the node's processes to read."""
     shared[_STARTS_AT : _STARTS_AT + 8] = starts.to_bytes(8, sys.byteorder)
@@ -79,11 +68,19 @@ class SupervisorLink:
     """
 
     def __init__(
-        self, heartbeat_fd: int, parent_pid: int, shared: mmap.mmap | None = None, lease_memory: mmap.mmap | None = None
+        self,
+        heartbeat_fd: int,
+        parent_pid: int,
+        shared: mmap.mmap | None = None,
+        lease_memory: mmap.mmap | None = None,
+        cache_memory: mmap.mmap | None = None,
     ) -> None:
-        """All processes of the node share `shared` and `lease_memory`, which start as zeros and survive restarts."""
+        """All processes of the node share `shared`, `lease_memory` and `cache_memory`, which start as zeros and survive
+        restarts.
+        """
         self.shared = shared
         self.lease_memory = lease_memory
+        self.cache_memory = cache_memory
         self._fd = heartbeat_fd
         self._parent_pid = parent_pid
         self._next_heartbeat_ns = 0

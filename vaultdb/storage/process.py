@@ -1,10 +1,12 @@
 """The storage process of a node, which runs a single-threaded loop.
 
 Writes: consensus streams committed entries. `_apply_entries` runs them through the state machine and writes one RocksDB
-batch. Only then does it send the results of this node's own commands to the api, and report the applied index.
+batch. It publishes the new values in the cache, which the api reads in shared memory. Only then does it send the
+results of this node's own commands to the api, and report the applied index.
 
-Reads: `_serve_requests` passes each one to reads/dispatcher.py, which answers from the cache and RocksDB as soon as the
-requested index is applied. Results are sent after the write, so a read that follows a result sees it.
+Reads: the api sends those that it cannot answer from the cache. `_serve_requests` passes each to reads/dispatcher.py,
+which answers from the cache and RocksDB as soon as the requested index is applied. Results are sent after the write, so
+a read that follows a result sees it.
 
 A crash loses RocksDB's unflushed writes. The process then starts at an older, consistent position, reports it in
 SUBSCRIBE, and receives the rest again.
@@ -16,6 +18,7 @@ sockets. To the api and consensus, this looks like a restart.
 from __future__ import annotations
 
 import gc
+import mmap
 import os
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -94,7 +97,7 @@ def run(node: NodeConfig, supervision: SupervisorLink) -> int:
     """Serve until the supervisor asks to stop. Raise Fatal if the disk, the data or the socket path is unusable."""
     installation.recover(node, supervision.heartbeat)
     while (install := _open_and_serve(node, supervision)) is not None:
-        gc.unfreeze()  # the previous StorageProcess, especially its cache, is garbage now
+        gc.unfreeze()  # the previous StorageProcess is garbage now
         gc.collect()
         installation.swap_in(node, install.name, supervision.heartbeat)
         logger("storage").info("state installed", name=install.name, index=install.index)
@@ -110,7 +113,13 @@ def _open_and_serve(node: NodeConfig, supervision: SupervisorLink) -> InstallReq
         installation.confirm(node.database_dir, engine.position())
         applied = AppliedTable.of(supervision.shared)
         process = StorageProcess(
-            node, engine, context, supervision.heartbeat, applied, supervision.publish_commands_version
+            node,
+            engine,
+            context,
+            supervision.heartbeat,
+            applied,
+            supervision.publish_commands_version,
+            supervision.cache_memory,
         )
         tune_garbage_collector()
         try:
@@ -139,16 +148,16 @@ class StorageProcess:
         heartbeat: Callable[[], None] = lambda: None,
         applied: AppliedTable | None = None,
         publish_command_version: Callable[[int], None] = lambda _: None,
+        cache_memory: mmap.mmap | None = None,
     ) -> None:
         """Open the sockets and create the components. `publish_command_version` tells the api process which version of
-        the command format is active.
+        the command format is active. `cache_memory` is shared with the api process; without it the cache is private.
         """
         settings = node.config.storage
         self._node = node
         self._engine = engine
-        self._cache = ValueCache(settings.cache_bytes)
-        api_caches = applied is not None and node.config.api.cache_bytes > 0
-        store = CachedStore(engine, self._cache, heartbeat, applied, api_caches)
+        self._cache = ValueCache(node.config.cache_bytes, cache_memory)
+        store = CachedStore(engine, self._cache, heartbeat, applied)
         self._machine = StateMachine(store)
         self._publish_command_version = publish_command_version
         publish_command_version(self._machine.in_use.commands)

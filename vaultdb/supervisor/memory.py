@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import contextlib
+import mmap
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
 from vaultdb import limits
 from vaultdb.config import Config
+from vaultdb.errors import ConfigInvalid
 
 _CGROUPS = "sys/fs/cgroup"
 _SHARE_BYTES_MAX = 512 * limits.MIB
-"""The largest size that `api.cache_percent` can give a node's read cache.
+"""The largest size that `api.cache_percent` can give `api.cache_bytes`.
 
-The cache's hash tables take an eighth of its size even if it holds few keys.
+The cache's hash table takes a sixteenth of its size even if it holds few keys.
 """
 
 
 def with_api_cache_share(config: Config, nodes: int, root: Path = Path("/")) -> Config:
-    """Return `config` with the api's read cache enlarged to `api.cache_percent` of the memory, divided by `nodes`."""
+    """Return `config` with `api.cache_bytes` enlarged to `api.cache_percent` of the memory, divided by `nodes`."""
     api = config.api
     share_bytes = min((limit_bytes(root) or 0) * api.cache_percent // 100 // nodes, _SHARE_BYTES_MAX)
     return replace(config, api=replace(api, cache_bytes=max(api.cache_bytes, share_bytes), cache_percent=0))
@@ -58,7 +60,19 @@ def fit_to_memory(config: Config, nodes: int, root: Path = Path("/")) -> Config:
 def caches_bytes(config: Config) -> int:
     """Return the total size of the caches and memtables of one node."""
     storage = config.storage
-    return storage.cache_bytes + storage.block_cache_bytes + storage.memtable_bytes + config.api.cache_bytes
+    return config.cache_bytes + storage.block_cache_bytes + storage.memtable_bytes
+
+
+def map_cache(config: Config) -> mmap.mmap:
+    """Return new shared memory for a node's cache of values. The operating system allocates its pages on first use.
+
+    Raises ConfigInvalid if the system refuses that much.
+    """
+    try:
+        return mmap.mmap(-1, config.cache_bytes)
+    except OSError as error:
+        fault = f"a cache of {config.cache_bytes >> 20:,} MiB cannot be reserved: {error.strerror}"
+        raise ConfigInvalid("storage.cache_bytes and api.cache_bytes", [fault]) from error
 
 
 def limit_bytes(root: Path = Path("/")) -> int | None:

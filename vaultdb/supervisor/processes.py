@@ -103,13 +103,14 @@ def fork_child(
     logging: LoggingSettings,
     shared: mmap.mmap | None = None,
     lease_memory: mmap.mmap | None = None,
+    cache_memory: mmap.mmap | None = None,
     **bound: str | int,
 ) -> Child:
     """Fork a child that runs `main` under the supervision of this process. Raises OSError if the fork fails.
 
-    Both share `shared` and `lease_memory`. `release` runs in the child and closes what belongs to the parent, above all
-    the pipes of sibling processes, since an open pipe would hide the death of its owner. `bound` is added to every log
-    line.
+    Both share `shared`, `lease_memory` and `cache_memory`. `release` runs in the child and closes what belongs to the
+    parent, above all the pipes of sibling processes, since an open pipe would hide the death of its owner. `bound` is
+    added to every log line.
     """
     exit_message = ExitMessage()
     read_fd, write_fd = os.pipe()
@@ -121,7 +122,7 @@ def fork_child(
         os.close(read_fd)
         release()
         setproctitle.setproctitle(title)
-        supervision = SupervisorLink(write_fd, parent_pid, shared, lease_memory)
+        supervision = SupervisorLink(write_fd, parent_pid, shared, lease_memory, cache_memory)
         supervision.install_signal_handlers()
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         return main(supervision)

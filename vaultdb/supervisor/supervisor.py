@@ -23,8 +23,8 @@ from vaultdb.errors import ExitCode
 from vaultdb.runtime import logs
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns, wall_ms
 from vaultdb.runtime.service import Service
-from vaultdb.runtime.supervisor_link import LEASE_BYTES, apply_log_level, publish_start_count, shared_bytes
-from vaultdb.supervisor import process_state, restore_note, status
+from vaultdb.runtime.supervisor_link import LEASE_BYTES, SHARED_BYTES, apply_log_level, publish_start_count
+from vaultdb.supervisor import memory, process_state, restore_note, status
 from vaultdb.supervisor.identity import ProcessIdentity
 from vaultdb.supervisor.ownership import (
     DataLock,
@@ -85,7 +85,8 @@ class Supervisor:
             slot = self._slots[REBUILD] = ProcessSlot(REBUILD, mains["rejoin"], RestartPolicy(REBUILD, self._settings))
             self._rebuild = RebuildScheduler(node, slot, mains["replace"], mains["rejoin"])
         self._lease_memory = mmap.mmap(-1, LEASE_BYTES)
-        self._shared = mmap.mmap(-1, shared_bytes(node.config.api.cache_bytes))
+        self._shared = mmap.mmap(-1, SHARED_BYTES)
+        self._cache_memory = memory.map_cache(node.config)
         self._log = logs.logger("supervisor")
         self._state = "running"
         self._failure: GiveUp | None = None
@@ -193,6 +194,8 @@ class Supervisor:
         """Restart all processes after the data was replaced, discarding the state of the api and the shared memory."""
         self._stop("api", monotonic_ns() + self._stop_share_ns)
         self._shared[:] = bytes(len(self._shared))
+        self._cache_memory.close()  # filling it with zeros would allocate all its pages
+        self._cache_memory = memory.map_cache(self._node.config)
         for name in START_ORDER:
             self._slots[name].last_exit, self._slots[name].restart_at_ns = None, now_ns
 
@@ -230,6 +233,7 @@ class Supervisor:
             logging=self._node.config.logging,
             shared=self._shared,
             lease_memory=self._lease_memory,
+            cache_memory=self._cache_memory,
             node=self._node.name,
             process=slot.name,
         )

@@ -4,6 +4,7 @@ ipc              the messages between the processes of a node
 history          the reply to a history query, with named fields
 codec            msgpack
 sockets          ZeroMQ sockets and their options
-applied_table    shared memory by which the api validates its read cache
+applied_table    shared memory with a few words of status
+cache            shared memory with the values that storage has cached, and how to read it
 lease            shared memory with the node's lease, and the keys of pending writes
 """

@@ -128,7 +128,6 @@ class AuthNode(StoreKeys):
         self.confirmed_ns = monotonic_ns()
         self.awaited_cluster_id: str | None = None
         self.applied = AppliedTable(mmap.mmap(-1, 1 << 16))
-        self.applied.begin(0, 0)
         settings = SecuritySettings(tokens=True, root_token_sha256=tokens.digest_of(ROOT))
         self.door = Authenticator(cast(Node, self), self, settings, self.applied if has_marks else None)
 
@@ -150,7 +149,7 @@ class AuthNode(StoreKeys):
         by: str = "",
     ) -> None:
         def marked(outcomes: list[WriteOutcome]) -> None:
-            self.applied.record_write([limits.TOKENS_KEY], self.store.applied, self.store.revision)
+            self.applied.record_tokens_change(self.store.applied)
             callback(outcomes)
 
         super().propose(commands, marked, idempotency_keys, queued=queued, by=by)

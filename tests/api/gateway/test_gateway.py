@@ -26,10 +26,13 @@ from vaultdb.api.model.scans import ScanSpec
 from vaultdb.errors import FAILURES, BadRequest, BrokenInvariant, Busy, NotLeader, Rejected, Unavailable, Unknown
 from vaultdb.kv import commands
 from vaultdb.kv.failures import MESSAGES
+from vaultdb.kv.store import AppliedPosition
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 from vaultdb.runtime.supervisor_link import SHARED_BYTES
+from vaultdb.storage.db.cache import ValueCache
 from vaultdb.wire import ipc
 from vaultdb.wire.applied_table import AppliedTable
+from vaultdb.wire.cache import CacheReader
 from vaultdb.wire.codec import pack, unpack
 
 
@@ -796,28 +799,14 @@ async def test_reads_that_are_refused_are_counted(node: ScriptedNode) -> None:
     assert node.counters.reads == sum(node.counters.read_times["linearizable"].counts) == 3
 
 
-@pytest.mark.parametrize(
-    ("changed", "changed_later", "asked"),
-    [
-        pytest.param([], None, [], id="nothing has changed"),
-        pytest.param([0], None, [[0]], id="one key has changed"),
-        pytest.param([0, 2], [4], [[0, 2]], id="another key changes later"),
-        pytest.param([0], [0], [[0]], id="the key changes again"),
-        pytest.param([0], [1], [[0], [0, 1, 2, 3]], id="a key that was known changes later"),
-        pytest.param([0, 1, 2, 3], [1], [[0, 1, 2, 3]], id="all have changed"),
-    ],
-)
-def test_storage_is_asked_for_the_keys_that_are_not_known(
-    changed: list[int], changed_later: list[int] | None, asked: list[list[int]]
-) -> None:
-    """Promise: all values are of one state, that of the last answer.
-
-    Planted bug: what was known is put beside the values of a later state.
-    """
+def test_storage_is_asked_only_for_reads_with_a_key_that_is_not_cached() -> None:
+    """Promise: all values are of one state. Planted bug: what was cached is put beside the values of a later state."""
 
     async def scenario() -> None:
-        table = AppliedTable(mmap.mmap(-1, SHARED_BYTES))
-        table.begin(5, 5)
+        memory = mmap.mmap(-1, 1 << 20)
+        cache = ValueCache(len(memory), memory)
+        cache.begin(AppliedPosition(4, 4))
+        cache.write({b"a": (b"old", 5), b"deleted": None}, AppliedPosition(5, 5))
         consensus, storage = ScriptedLink(), ScriptedLink()
         gateway = Gateway(
             asyncio.get_running_loop(),
@@ -826,34 +815,16 @@ def test_storage_is_asked_for_the_keys_that_are_not_known(
             SETTINGS,
             instance_id=ME,
             counters=ApiCounters(),
-            applied=table,
+            cache=CacheReader(memory),
         )
-        names = [b"%d" % number for number in range(5)]
-        state = dict.fromkeys(names, 5)
-
-        def write(keys: list[int], index: int) -> None:
-            table.record_write([names[key] for key in keys], index, index)
-            state.update((names[key], index) for key in keys)
-
-        def answer(expected: list[int]) -> None:
-            number, _, _, _, keys = storage.take(ipc.READ)
-            assert keys == [names[key] for key in expected]
-            storage.say(ipc.VALUES, number, max(state.values()), 7, [[b"v", state[key]] for key in keys])
-
-        first = read(gateway, names, STALE)
+        assert (await read(gateway, [b"a", b"deleted"], STALE)).found == [(b"old", 5), None]
+        found = read(gateway, [b"a", b"b"], STALE)
         await turn()
-        answer([0, 1, 2, 3, 4])
-        await first
-        write(changed, 6)
-        found = read(gateway, names[:4], STALE)
-        await turn()
-        if changed_later is not None:
-            write(changed_later, 7)
-        for keys in asked:
-            answer(keys)
-        assert storage.sent == []
-        assert [one and one[1] for one in (await found).found] == [state[name] for name in names[:4]]
-        assert gateway.operations == 0
+        number, _, _, _, keys = storage.take(ipc.READ)
+        assert (keys, storage.sent) == ([b"a", b"b"], [])
+        storage.say(ipc.VALUES, number, 6, 6, [[b"new", 6], [b"new", 6]])
+        assert (await found).found == [[b"new", 6]] * 2
+        assert (gateway.operations, gateway.stats()["cached_reads"]) == (0, 2)
 
     asyncio.run(scenario())
 

@@ -18,10 +18,12 @@ from vaultdb.api.model.node import PART_KEYS_MAX, read_parts
 from vaultdb.api.model.results import ReadResult, ReadValues
 from vaultdb.errors import Unavailable
 from vaultdb.kv import commands
+from vaultdb.kv.store import AppliedPosition
 from vaultdb.runtime.clock import NS_PER_US, monotonic_ns
-from vaultdb.runtime.supervisor_link import LEASE_BYTES, SHARED_BYTES
+from vaultdb.runtime.supervisor_link import LEASE_BYTES
+from vaultdb.storage.db.cache import ValueCache
 from vaultdb.wire import ipc
-from vaultdb.wire.applied_table import AppliedTable
+from vaultdb.wire.cache import CacheReader
 from vaultdb.wire.lease import WANTED_US, SharedLease
 
 KEY = b"k"
@@ -34,9 +36,9 @@ class Leader:
     def __init__(self, patches: pytest.MonkeyPatch) -> None:
         self.now_ns = 1_000_000_000
         patches.setattr(reads, "boot_ns", lambda: self.now_ns)
-        memory = mmap.mmap(-1, SHARED_BYTES)
-        self.table, self.lease = AppliedTable(memory), SharedLease(bytearray(LEASE_BYTES))
-        self.table.begin(5, 5)
+        memory = mmap.mmap(-1, 1 << 20)
+        self.cache, self.lease = ValueCache(len(memory), memory), SharedLease(bytearray(LEASE_BYTES))
+        self.cache.begin(AppliedPosition(5, 5))
         self.consensus, self.storage = ScriptedLink(), ScriptedLink()
         self.gateway = Gateway(
             asyncio.get_running_loop(),
@@ -45,7 +47,7 @@ class Leader:
             SETTINGS,
             instance_id=ME,
             counters=ApiCounters(),
-            applied=self.table,
+            cache=CacheReader(memory),
             lease=self.lease,
         )
 
@@ -55,6 +57,7 @@ class Leader:
         await turn()
         self.confirm(5)
         number, *_ = self.storage.take(ipc.READ)
+        self.cache.fill([KEY], [(b"v", 3)])
         self.storage.say(ipc.VALUES, number, 5, 5, [[b"v", 3]])
         assert (await asked).value == b"v"
 

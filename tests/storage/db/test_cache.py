@@ -1,121 +1,130 @@
-"""The value cache stays consistent and within its size, and a hit does not touch RocksDB."""
+"""What the cache keeps, how much memory it takes, and that a hit does not touch RocksDB.
+
+tests/wire/test_cache.py has the races between storage and the api.
+"""
 
 from __future__ import annotations
 
-import tracemalloc
+import mmap
 from collections.abc import Sequence
-from concurrent.futures import Executor
 from pathlib import Path
+from random import Random
+from typing import Any
 
+import psutil
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from tests.storage.databases import open_engine
 from vaultdb import limits
-from vaultdb.kv.machine import AppliedPosition, Versioned
-from vaultdb.storage.db.cache import ENTRY_OVERHEAD_BYTES, LARGEST_VALUE_FRACTION, ValueCache
+from vaultdb.kv.machine import AppliedPosition, Changes, Versioned
+from vaultdb.storage.db.cache import WRITE_THROUGH_BYTES_MAX, ValueCache
 from vaultdb.storage.db.cached_store import CachedStore
+from vaultdb.wire.applied_table import AppliedTable
+from vaultdb.wire.cache import CacheReader
 
-CAPACITY_BYTES = 64 * limits.KIB
-
-
-def cost(key: bytes, value: bytes) -> int:
-    return len(key) + len(value) + ENTRY_OVERHEAD_BYTES
+START = AppliedPosition(10, 5)
 
 
-def test_the_least_recently_used_goes_first() -> None:
-    cache = ValueCache(3 * cost(b"a", b"1"))
-    cache._value_bytes_max = 1
-    cache.put_all({b"a": (b"1", 1), b"b": (b"1", 1), b"c": (b"1", 1)})
-    cache.lookup([b"a"])
-    cache.put_all({b"d": (b"1", 2)})
-    assert [key for key in (b"a", b"b", b"c", b"d") if key in cache] == [b"a", b"c", b"d"]
-    assert cache.evictions == 1
+def shared_cache(capacity_bytes: int = limits.MIB, start: AppliedPosition = START) -> tuple[ValueCache, CacheReader]:
+    memory = mmap.mmap(-1, capacity_bytes)
+    cache = ValueCache(capacity_bytes, memory)
+    cache.begin(start)
+    return cache, CacheReader(memory)
 
 
-def test_a_value_at_the_limit_is_kept_and_one_byte_more_is_not() -> None:
-    cache = ValueCache(CAPACITY_BYTES)
-    largest = b"v" * (CAPACITY_BYTES // LARGEST_VALUE_FRACTION)
-    cache.put_all({b"fits": (largest, 1), b"too large": (largest + b"v", 1)})
-    assert b"fits" in cache
-    assert b"too large" not in cache
+def kept(api: CacheReader, keys: Sequence[bytes]) -> int:
+    return sum(api.lookup([key], 0, 0) is not None for key in keys)
 
 
-def test_a_value_that_grew_too_large_leaves_no_old_one_behind() -> None:
-    """Planted bug: returning before the old entry is removed. The cache then answers with a value long overwritten."""
-    cache = ValueCache(CAPACITY_BYTES)
-    cache.put_all({b"k": (b"old", 1)})
-    cache.put_all({b"k": (b"v" * CAPACITY_BYTES, 2)})
-    assert cache.lookup([b"k"]) == ([None], [0])
-    assert cache.size_bytes == 0
-
-
-def test_statistics() -> None:
-    cache = ValueCache(CAPACITY_BYTES)
-    cache.put_all({b"a": (b"1", 1)})
-    assert cache.lookup([b"a", b"x", b"a", b"y"]) == ([(b"1", 1), None, (b"1", 1), None], [1, 3])
-    assert cache.statistics() == {
-        "bytes": cost(b"a", b"1"),
-        "capacity": CAPACITY_BYTES,
-        "entries": 1,
-        "hits": 2,
-        "misses": 2,
-        "evictions": 0,
+def test_the_api_reads_a_write_at_once_unless_it_needs_a_later_one() -> None:
+    cache, api = shared_cache()
+    changes: Changes = {
+        b"a": (b"", 6),
+        b"ttl": (b"v", 6, 77, 0),
+        b"leased": (b"v" * 2_000, 6, 0, 2**64 - 1),
+        b"x": None,
     }
+    cache.write(changes, AppliedPosition(11, 6))
+    assert api.lookup([*changes], 11, 6) == ([*changes.values()], 6, 11)
+    assert api.lookup([b"a"], 12, 0) is api.lookup([b"a"], 0, 7) is api.lookup([b"a", b"other"], 0, 0) is None
 
 
-CHANGES = st.dictionaries(
-    st.binary(min_size=1, max_size=2),
-    st.one_of(st.none(), st.tuples(st.integers(0, 5_000).map(bytes), st.integers(1, 9))),
-    max_size=30,
-)
+def test_a_node_without_a_state_does_not_say_that_a_key_is_missing() -> None:
+    assert CacheReader(mmap.mmap(-1, limits.MIB)).lookup([b"a"], 0, 0) is None
+    cache, api = shared_cache(start=AppliedPosition())
+    cache.fill([b"a"], [None])
+    assert api.lookup([b"a"], 0, 0) is None
 
 
-def test_a_write_drops_what_it_changes_and_nothing_else() -> None:
-    cache = ValueCache(CAPACITY_BYTES)
-    cache.put_all({b"a": (b"1", 1), b"b": (b"1", 1)})
-    cache.invalidate({b"a": (b"2", 2), b"c": (b"2", 2)}.keys())
-    assert cache._entries == {b"b": (b"1", 1)}
-    assert cache.size_bytes == cost(b"b", b"1")
+def test_a_large_value_is_cached_when_it_is_read_and_leaves_no_old_one() -> None:
+    cache, api = shared_cache()
+    largest = bytes(WRITE_THROUGH_BYTES_MAX)
+    cache.write({b"k": (largest, 6)}, START)
+    assert api.lookup([b"k"], 0, 0) == ([(largest, 6)], 5, 10)
+    cache.write({b"k": (largest + b"v", 7)}, START)
+    assert api.lookup([b"k"], 0, 0) is None
+    cache.fill([b"k"], [(largest + b"v", 7)])
+    assert api.lookup([b"k"], 0, 0) == ([(largest + b"v", 7)], 5, 10)
 
 
-@given(st.lists(st.tuples(CHANGES, st.booleans()), max_size=20))
-def test_never_over_capacity_and_never_wrong(writes: list[tuple[dict[bytes, Versioned | None], bool]]) -> None:
-    cache = ValueCache(CAPACITY_BYTES)
-    truth: dict[bytes, Versioned] = {}
-    for changes, is_read in writes:
-        if is_read:
-            cache.put_all(changes)
-        else:
-            cache.invalidate(changes.keys())
-        truth |= {key: versioned for key, versioned in changes.items() if versioned is not None}
-        truth = {key: versioned for key, versioned in truth.items() if changes.get(key, versioned) is not None}
-        assert cache.size_bytes <= CAPACITY_BYTES
-        keys = list(truth)
-        found, missing = cache.lookup(keys)
-        assert all(versioned in (None, truth[key]) for key, versioned in zip(keys, found, strict=True))
-        assert missing == [place for place, versioned in enumerate(found) if versioned is None]
-        held = [(key, truth[key][0]) for key in keys if key in cache]
-        assert len(cache) == len(held)
-        assert cache.size_bytes == sum(cost(key, value) for key, value in held)
+def test_a_lookup_copies_no_more_than_a_message_holds() -> None:
+    cache, api = shared_cache(64 * limits.MIB)
+    cache.fill([b"k"], [(bytes(limits.MIB), 1)])
+    most = limits.MESSAGE_BYTES_MAX // limits.MIB
+    assert api.lookup([b"k"] * most, 0, 0) is not None
+    assert api.lookup([b"k"] * (most + 1), 0, 0) is None
 
 
-def allocated_and_counted(entries: int) -> tuple[int, int]:
-    cache = ValueCache(1 << 40)
-    tracemalloc.start()
-    try:
-        for number in range(entries):
-            cache.put_all({b"key%08d" % number: (b"%0100d" % number, 1_000_000 + number)})
-        return tracemalloc.get_traced_memory()[0], cache.size_bytes
-    finally:
-        tracemalloc.stop()
+@pytest.mark.parametrize("capacity_bytes", [0, 20_000, 300_000, 4 * limits.MIB])
+def test_a_key_has_its_latest_value_or_none(capacity_bytes: int) -> None:
+    """Long keys that begin alike share buckets here, and some keys and values are too large for the cache."""
+    rng, cache = Random(capacity_bytes), ValueCache(capacity_bytes)
+    cache.begin(START)
+    keys = [b"k" * size for size in (1, 254, 255, 256, 4_103, 70_000)] + [b"k" * 255 + b"%d" % n for n in range(100)]
+    truth: dict[bytes, Any] = {}
+    for revision in range(1_000):
+        value = rng.randbytes(rng.choice([0, 1, 100, 1_024, 1_025, 20_000]))
+        key = rng.choice(keys)
+        truth[key] = rng.choice([None, (value, revision), (value, revision, 2**62, 0)])
+        cache.write({key: truth[key]}, START)
+        asked = [key, *rng.sample(keys, 3)]
+        found, misses = cache.lookup(asked)
+        assert found == [None if position in misses else truth[key] for position, key in enumerate(asked)]
+    assert cache.hits > 300 or not capacity_bytes
 
 
-def test_the_capacity_is_about_the_memory_it_takes(fresh_process: Executor) -> None:
-    """The fixed overhead of an entry was measured; this test fails when it no longer holds."""
-    allocated, counted = fresh_process.submit(allocated_and_counted, 50_000).result()
-    assert 0.8 < allocated / counted < 1.25, f"{allocated} bytes of memory counted as {counted}"
+def test_keys_that_have_room_are_all_kept_and_the_oldest_go_first() -> None:
+    """A value of 100 bytes takes 155 with its key of 16."""
+    cache, api = shared_cache()
+    keys = [b"key:%012d" % number for number in range(limits.MIB // 155)]
+    cache.write(dict.fromkeys(keys, (b"x" * 100, 1)), START)
+    assert kept(api, keys) == len(keys)
+    newer = [b"new:%012d" % number for number in range(len(keys) // 2)]
+    cache.write(dict.fromkeys(newer, (b"x" * 100, 1)), START)
+    assert (kept(api, keys[:100]), kept(api, keys[-100:]), kept(api, newer)) == (0, 100, len(newer))
+    statistics = cache.statistics()
+    assert statistics["entries"] == kept(api, keys + newer) == len(keys + newer) - statistics["evictions"]
+    assert 0.99 * limits.MIB < statistics["bytes"] <= statistics["capacity"] == limits.MIB
+
+
+def test_a_key_that_changes_all_the_time_hides_its_neighbour_until_that_is_read_again() -> None:
+    """The two keys have the same checksum. Planted bug: a lookup follows a chain of any length."""
+    cache, api = shared_cache()
+    cache.write({b"plumless": None}, START)
+    for revision in range(100):
+        cache.write({b"buckeroo": (b"v", revision)}, START)
+    assert kept(api, [b"plumless"]) == 0
+    cache.fill([b"plumless"], [None])
+    assert kept(api, [b"plumless", b"buckeroo"]) == 2
+
+
+def test_untouched_pages_take_no_memory_even_after_restarts() -> None:
+    before, memory = psutil.Process().memory_info().rss, mmap.mmap(-1, 512 * limits.MIB)
+    for _ in range(3):
+        cache = ValueCache(len(memory), memory)
+        cache.begin(START)
+        cache.write({b"a": (b"1", 1)}, START)
+    assert psutil.Process().memory_info().rss - before < 30 * limits.MIB
 
 
 class Unreachable:
@@ -128,22 +137,31 @@ class Unreachable:
 
 
 @pytest.mark.sources
-def test_a_hit_touches_no_rocksdb(tmp_path: Path) -> None:
+def test_what_was_written_or_read_before_touches_no_rocksdb(tmp_path: Path) -> None:
     engine = open_engine(tmp_path / "db")
-    store = CachedStore(engine, ValueCache(CAPACITY_BYTES))
-    store.write({b"a": (b"1", 1), b"b": (b"2", 1)}, AppliedPosition(1, 1, 0))
-    store.read([b"a", b"b"])
-    store._engine = Unreachable()  # type: ignore[assignment]
-    assert store.read([b"b", b"a"]) == [(b"2", 1), (b"1", 1)]
-    assert store.existing([b"a", b"b"]) == [b"a", b"b"]
-    engine.close()
-
-
-def test_a_miss_is_kept_for_the_next_time(tmp_path: Path) -> None:
-    engine = open_engine(tmp_path / "db")
-    engine.write({b"a": (b"1", 1)}, AppliedPosition(1, 1, 0))
-    cache = ValueCache(CAPACITY_BYTES)
+    engine.write({b"read": (b"1", 1), b"deleted": (b"1", 1)}, AppliedPosition(1, 1, 0))
+    cache = ValueCache(limits.MIB)
     store = CachedStore(engine, cache)
-    assert store.read([b"a", b"x"]) == store.read([b"a", b"x"]) == [(b"1", 1), None]
-    assert (cache.hits, cache.misses) == (1, 3)
+    store.read([b"read", b"absent", b"deleted"])
+    store.write({b"written": (b"2", 2), b"deleted": None}, AppliedPosition(2, 2, 0))
+    store._engine = Unreachable()  # type: ignore[assignment]
+    keys = [b"written", b"deleted", b"read", b"absent"]
+    assert store.read(keys) == [(b"2", 2), None, (b"1", 1), None]
+    assert (cache.hits, cache.misses) == (4, 3)
+    assert store.existing(keys) == [b"written", b"read"]
     engine.close()
+
+
+def test_the_api_learns_when_the_tokens_may_have_changed(tmp_path: Path) -> None:
+    """Planted bugs: a start from a snapshot is no change; a start at an older position hides a later change."""
+    applied = AppliedTable(mmap.mmap(-1, mmap.PAGESIZE))
+    engine, older = open_engine(tmp_path / "db"), open_engine(tmp_path / "older")
+    engine.write({}, AppliedPosition(5, 0, 0))
+    store = CachedStore(engine, ValueCache(0), applied=applied)
+    store.write({b"a": (b"1", 1)}, AppliedPosition(6, 1, 0))
+    assert [applied.are_tokens_current(index) for index in (4, 5)] == [False, True]
+    store.write({limits.TOKENS_KEY: (b"1", 2)}, AppliedPosition(7, 2, 0))
+    CachedStore(older, ValueCache(0), applied=applied)
+    assert [applied.are_tokens_current(index) for index in (6, 7)] == [False, True]
+    engine.close()
+    older.close()

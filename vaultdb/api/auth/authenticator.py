@@ -5,8 +5,8 @@ Authentication maps a token to a `Principal`, which holds the node restricted to
 
 All tokens are stored in one value of the replicated state (token_table.py), and this module caches the copy that was
 read last. Storage marks each change in shared memory before it replies to any request (wire/applied_table.py), so one
-check of that value's mark shows whether the copy is current: a revoked token stops working on every node that has
-applied the revocation. If the mark has moved, the tokens are first read from storage again.
+check of that mark shows whether the copy is current: a revoked token stops working on every node that has applied the
+revocation. If the mark has moved, the tokens are first read again.
 
 A node without contact to a leader cannot learn of revocations, so it accepts no token after `security.cut_off_ms`. The
 root token cannot be revoked, so it still works for the requests that an operator needs to diagnose and repair such a
@@ -79,7 +79,7 @@ class Authenticator:
         self._node = node
         self._contact = contact
         self._cut_off_ns = settings.cut_off_ms * NS_PER_MS
-        self._change_mark = None if applied is None else applied.track(limits.TOKENS_KEY)
+        self._applied = applied
         self._root = AccessToken(ROOT, settings.root_token_sha256, ALL_RIGHTS, 0, 0)
         self._root_principal = self._make_principal(self._root)
         self._read_at_index = -1
@@ -99,10 +99,9 @@ class Authenticator:
         """Whether `authenticate` may be called without `refresh`. That is the case if the stored tokens have not
         changed since they were cached, and this node has recently had contact with a leader.
         """
-        mark = self._change_mark
         return (
-            mark is not None
-            and (mark.words[0] == mark.sequence or mark.is_current())
+            self._applied is not None
+            and self._applied.are_tokens_current(self._read_at_index)
             and monotonic_ns() - self._contact.confirmed_ns < self._cut_off_ns
         )
 
@@ -249,8 +248,6 @@ class Authenticator:
         found = (await read(self._node, (limits.TOKENS_KEY,), level)).result()
         if found.applied_index >= self._read_at_index:
             self._read_at_index, self._revision = found.applied_index, found.revision
-            if self._change_mark is not None:
-                self._change_mark.record_read(found.applied_index)
             if found.value_revision != self._value_revision:
                 self._value_revision = found.value_revision
                 self._replace_tokens(token_table.decode(found.value).tokens)

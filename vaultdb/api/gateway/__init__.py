@@ -2,7 +2,6 @@
 
 gateway.py                              the entry point: admission control, and the routing of replies
 writes.py, reads.py                     batch the writes and reads of keys
-cache/                                  the read cache
 scans/, watches/, history.py            ranges of keys, their changes, and earlier revisions
 backup.py, retention.py                 administrative requests
 readiness.py                            probes whether the node can serve

@@ -53,6 +53,7 @@ from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns
 from vaultdb.versions import FIRST
 from vaultdb.wire import ipc
 from vaultdb.wire.applied_table import AppliedTable
+from vaultdb.wire.cache import CacheReader
 from vaultdb.wire.codec import unpack
 from vaultdb.wire.lease import SharedLease
 
@@ -88,11 +89,13 @@ class Gateway(AwaitableKeys):
         instance_id: int,
         counters: ApiCounters,
         applied: AppliedTable | None = None,
+        cache: CacheReader | None = None,
         lease: SharedLease | None = None,
         commands_in_use: Callable[[], int] = lambda: FIRST.commands,
     ) -> None:
-        """`applied` enables the read cache. `lease` lets linearizable reads skip consensus while this node holds a
-        lease. `commands_in_use` returns the version of the command format that the cluster uses.
+        """`applied` tells consensus that clients read here. `cache` lets reads skip storage, and `lease` lets
+        linearizable reads skip consensus while this node holds a lease. `commands_in_use` returns the version of the
+        command format that the cluster uses.
         """
         self._commands_in_use = commands_in_use
         self.instance_id = instance_id
@@ -113,7 +116,7 @@ class Gateway(AwaitableKeys):
         self._writes = WriteBatcher(self._consensus, counters)
         self._flush_soon = TickBatcher(loop, self._flush).schedule
         self._reads = ReadBatcher(
-            loop, self._consensus, self._storage, counters, settings, applied, lease, self._flush_soon
+            loop, self._consensus, self._storage, counters, settings, applied, cache, lease, self._flush_soon
         )
         self.read_cached = self._reads.read_cached
         """Implements `KeyAccess.read_cached`. It is the bound method itself, to save a call on the hottest path."""

@@ -16,7 +16,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
-from vaultdb.api.gateway.cache.read_cache import ReadCache
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.ipc.channel import WHEN_LOST_ONLY, IpcChannel
 from vaultdb.api.gateway.ipc.query import storage_timeout_message
@@ -31,7 +30,8 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, NS_PER_US, boot_ns, deadl
 from vaultdb.runtime.disks import slow_disk_message
 from vaultdb.runtime.histograms import Histogram
 from vaultdb.wire import ipc
-from vaultdb.wire.applied_table import AppliedTable, CacheLookup
+from vaultdb.wire.applied_table import AppliedTable
+from vaultdb.wire.cache import CacheReader
 from vaultdb.wire.codec import pack
 from vaultdb.wire.lease import SharedLease
 
@@ -105,15 +105,6 @@ class ReadQuery:
         self.on_rejected(partial(Unavailable, self.timeout_message(sent)))
 
 
-class StorageFetch(NamedTuple):
-    """The keys of a read that must be fetched from storage."""
-
-    read: ClientRead
-    keys: Sequence[bytes]
-    cached: CacheLookup[Versioned | None] | None
-    """The values of the read's other keys, which were cached, or None if all keys are fetched."""
-
-
 class ReadBatcher:
     """Batches reads, and tracks each from its submission to its callback."""
 
@@ -125,12 +116,13 @@ class ReadBatcher:
         counters: ApiCounters,
         settings: ApiSettings,
         applied: AppliedTable | None,
+        cache: CacheReader | None,
         lease: SharedLease | None,
         flush_soon: Callable[[], None],
     ) -> None:
-        """`applied` is the table in shared memory that shows which keys storage has changed; it enables the read cache.
-        `lease` lets linearizable reads skip consensus while this node holds a lease. `flush_soon` schedules
-        a call of `flush`.
+        """`applied` is the table in shared memory that shows whether the disk is slow. `cache` lets reads skip storage,
+        and `lease` lets linearizable reads skip consensus while this node holds a lease. `flush_soon` schedules a call
+        of `flush`.
         """
         self._loop = loop
         self._consensus = consensus
@@ -141,7 +133,7 @@ class ReadBatcher:
         if there were no leader.
         """
         self._applied = applied
-        self._cache = None if applied is None or not settings.cache_bytes else ReadCache(applied, settings.cache_bytes)
+        self._cache = cache
         self._lease = lease
         self._flush_soon = flush_soon
         self.readiness = Readiness(lambda: self.probe(deadline_after_ms(READY_TIMEOUT_MS)), lambda: self.failed)
@@ -174,26 +166,28 @@ class ReadBatcher:
         if cache is None:
             return None
         if name not in CONSENSUS_LEVELS:
-            values = cache.values(keys, 0, min_revision, None)
+            if (cached := cache.lookup(keys, 0, min_revision)) is None:
+                return None
+            values = ReadValues(*cached)
         else:
             now_us = boot_ns() // NS_PER_US
             if lease is None or (index := lease.index(now_us)) is None:
                 return None
-            values = cache.values(keys, 0, min_revision, 0)
-            if values is None:
+            if (cached := cache.lookup(keys, 0, min_revision)) is None:
                 return None
+            found, revision, applied_index = cached
             is_linearizable = staleness_ms == NO_BOUND  # A bounded read reports the age of the whole state.
-            if values.applied_index < index and not (
-                is_linearizable and not covers_all_keys and lease.are_current(keys, values.found, values.applied_index)
+            if applied_index < index and not (
+                is_linearizable and not covers_all_keys and lease.are_current(keys, found, applied_index)
             ):
                 return None
+            values = ReadValues(found, revision, applied_index, 0)
             if is_linearizable:
                 lease.record_read(now_us)
                 self.local += len(keys)
-        if values is not None:
-            self.cached += len(keys)
-            self._counters.reads += len(keys)
-            self._counters.read_times[name].observe_instant(len(keys))
+        self.cached += len(keys)
+        self._counters.reads += len(keys)
+        self._counters.read_times[name].observe_instant(len(keys))
         return values
 
     def submit(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
@@ -212,7 +206,7 @@ class ReadBatcher:
         future: asyncio.Future[ReadValues] = self._loop.create_future()
         self.in_flight += 1
         read = ClientRead((READY_KEY,), LINEARIZABLE, partial(resolve, future), Histogram(), monotonic_ns())
-        fetch = partial(self._fetch, deadline_ns, [StorageFetch(read, read.keys, None)])
+        fetch = partial(self._fetch, deadline_ns, [read])
         self._obtain_index(NO_BOUND, deadline_ns, fetch, partial(self._fail, [read]), margin_ns=REJECTION_MARGIN_NS)
         return future
 
@@ -272,7 +266,7 @@ class ReadBatcher:
             self._loop.call_later(INDEX_QUERY_WAIT_NS / NS_PER_S, self._flush_waiting)
 
     def abandon(self) -> None:
-        """Fail all reads that have not been started, and drop the cache, because the node is stopping."""
+        """Fail all reads that have not been started, and stop using the cache, because the node is stopping."""
         self._cache = None
         left = [read for reads in (self._local, *self._waiting.values()) for read in reads]
         self._local, self._waiting = [], defaultdict(list)
@@ -357,61 +351,49 @@ class ReadBatcher:
             )
         )
 
-    def _serve(
-        self, reads: Sequence[ClientRead], index: ReadIndex, deadline_ns: int, *, is_retry: bool = False
-    ) -> None:
-        """Complete the reads whose keys are all cached at the read index `index`. For the remaining reads, fetch the
-        uncached keys from storage. With `is_retry`, fetch all their keys instead, so that a change to a cached key
-        cannot force another retry.
+    def _serve(self, reads: Sequence[ClientRead], index: ReadIndex, deadline_ns: int) -> None:
+        """Complete the reads whose keys are all cached at the read index `index`. The others go to storage with all
+        their keys, so that each gets the values of one state.
         """
         hits: list[tuple[ClientRead, ReadValues]] = []
-        fetches = []
+        misses = []
+        cache = self._cache
         for read in reads:
-            cached = None
-            if self._cache is not None:
-                cached = self._cache.lookup_partial(read.keys, index.index, read.level.min_revision)
-            if cached is not None and not cached.missing:
-                hits.append((read, ReadValues(cached.found, cached.revision, cached.index, index.age_ms)))
-            elif cached is None or is_retry or len(cached.missing) == len(read.keys):
-                fetches.append(StorageFetch(read, read.keys, None))
-                continue
+            if cache is None or (cached := cache.lookup(read.keys, index.index, read.level.min_revision)) is None:
+                misses.append(read)
             else:
-                fetches.append(StorageFetch(read, [read.keys[position] for position in cached.missing], cached))
-            if not is_retry:
-                self.cached += len(read.keys) - len(cached.missing)
-        self._fetch(deadline_ns, fetches, index)
+                hits.append((read, ReadValues(*cached, index.age_ms)))
+                self.cached += len(read.keys)
+        self._fetch(deadline_ns, misses, index)
         self._complete(hits)
 
-    def _fetch(self, deadline_ns: int, fetches: Sequence[StorageFetch], index: ReadIndex) -> None:
+    def _fetch(self, deadline_ns: int, reads: Sequence[ClientRead], index: ReadIndex) -> None:
         """Ask storage for the values, in as few messages as they fit into."""
         now_ns = monotonic_ns()
-        by_revision: dict[int, list[StorageFetch]] = {}
-        """The fetches for the next messages, by the revision that storage must have reached."""
+        by_revision: dict[int, list[ClientRead]] = {}
+        """The reads for the next messages, by the revision that storage must have reached."""
         free_keys: dict[int, int] = {}
-        for fetch in fetches:
-            if fetch.read.stages is not None:
-                fetch.read.stages.enter(STORAGE, now_ns)
-            min_revision = fetch.read.level.min_revision
-            if free_keys.get(min_revision, 0) < len(fetch.keys):
+        for read in reads:
+            if read.stages is not None:
+                read.stages.enter(STORAGE, now_ns)
+            min_revision = read.level.min_revision
+            if min_revision not in by_revision or free_keys[min_revision] < len(read.keys):
                 if min_revision in by_revision:
                     self._query_storage(deadline_ns, by_revision[min_revision], index, min_revision)
                 by_revision[min_revision], free_keys[min_revision] = [], FETCH_KEYS_MAX
-            by_revision[min_revision].append(fetch)
-            free_keys[min_revision] -= len(fetch.keys)
+            by_revision[min_revision].append(read)
+            free_keys[min_revision] -= len(read.keys)
         for min_revision, group in by_revision.items():
             self._query_storage(deadline_ns, group, index, min_revision)
 
-    def _query_storage(
-        self, deadline_ns: int, fetches: list[StorageFetch], index: ReadIndex, min_revision: int
-    ) -> None:
+    def _query_storage(self, deadline_ns: int, reads: list[ClientRead], index: ReadIndex, min_revision: int) -> None:
         def on_rejected(error: _ErrorFactory) -> None:
-            reads = [fetch.read for fetch in fetches]
             if index.is_committed:
                 self._fail(reads, error)
             else:
                 self._request_index(NO_BOUND, reads, deadline_ns)
 
-        keys = [key for fetch in fetches for key in fetch.keys]
+        keys = [key for read in reads for key in read.keys]
         until_ns = deadline_ns if index.is_committed else min(deadline_ns, monotonic_ns() + UNCOMMITTED_WAIT_NS)
         self._storage.submit(
             ReadQuery(
@@ -419,7 +401,7 @@ class ReadBatcher:
                 ipc.READ,
                 (index.index, min_revision, until_ns, keys),
                 WHEN_LOST_ONLY if min_revision else FETCH_RESEND_MS * NS_PER_MS,
-                partial(self._on_values, deadline_ns, fetches, index),
+                partial(self._on_values, deadline_ns, reads, index),
                 on_rejected,
                 lambda sent: self.timeout_message(sent, min_revision),
             )
@@ -428,36 +410,30 @@ class ReadBatcher:
     def _on_values(
         self,
         deadline_ns: int,
-        fetches: list[StorageFetch],
+        reads: list[ClientRead],
         index: ReadIndex,
         applied_index: int,
         revision: int,
         values: Sequence[Versioned | None],
     ) -> None:
         """Handle the values that storage has read. They may cover only the first keys if the message was full. Reads
-        that got no values are retried, and so are reads whose cached keys have changed in the meantime.
+        that got no values are retried.
         """
         if not applied_index and index.age_ms is None:  # consensus was not asked for an index
-            self._fail([fetch.read for fetch in fetches], self.no_state_error)
+            self._fail(reads, self.no_state_error)
             return
         completed: list[tuple[ClientRead, ReadValues]] = []
         retries: list[ClientRead] = []
-        begin, cache = 0, self._cache
-        for read, keys, cached in fetches:
-            found = values[begin : begin + len(keys)]
-            begin += len(keys)
-            if cache is not None:
-                cache.put(keys, applied_index, found)
-            if cached and cache and len(found) == len(keys) and cache.is_valid_at(cached, read.keys, applied_index):
-                for position, versioned in zip(cached.missing, found, strict=True):
-                    cached.found[position] = versioned
-                found = cached.found
-            elif cached is not None or (keys and not found):
+        begin = 0
+        for read in reads:
+            found = values[begin : begin + len(read.keys)]
+            begin += len(read.keys)
+            if read.keys and not found:
                 retries.append(read)
-                continue
-            completed.append((read, ReadValues(found, revision, applied_index, index.age_ms)))
+            else:
+                completed.append((read, ReadValues(found, revision, applied_index, index.age_ms)))
         if retries:
-            self._serve(retries, index, deadline_ns, is_retry=True)
+            self._serve(retries, index, deadline_ns)
         self._complete(completed)
 
     def _complete(self, completed: Sequence[tuple[ClientRead, ReadValues]]) -> None:

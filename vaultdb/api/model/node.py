@@ -63,7 +63,7 @@ class KeyAccess(Protocol):
         ...
 
     def read_cached(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues | None:
-        """Return the values of all keys if this process can serve them from its cache at the consistency `level`.
+        """Return the values of all keys if this process can serve them from the cache at the consistency `level`.
         Otherwise return None; the caller must then use `submit_read`.
         """
         ...

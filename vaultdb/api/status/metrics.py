@@ -103,7 +103,7 @@ METRIC_FIELDS = (
     MetricField("vaultdb_writes_total", "api.writes_total", "Writes that clients asked this node for."),
     MetricField("vaultdb_reads_total", "api.reads_total", "Reads of one key that clients asked this node for."),
     MetricField("vaultdb_cached_reads_total", "api.cached_reads",
-        "Reads of one key that the api answered from its cache."),
+        "Reads of one key that the api answered from the cache."),
     MetricField("vaultdb_local_reads_total", "api.local_reads",
         "Linearizable reads of one key that the api answered by its lease, without asking the leader."),
     MetricField("vaultdb_operations", "api.operations", "Writes and reads of one key that are in progress."),

@@ -69,7 +69,7 @@ def node(
         if configuration != memory.with_api_cache_share(given, nodes=1):
             logs.logger("supervisor").info(
                 "the caches are smaller than configured, to fit into the cgroup's memory",
-                cache_bytes=configuration.storage.cache_bytes,
+                cache_bytes=configuration.cache_bytes,
             )
         code = supervisor.run(this_node, parts.mains)
     except Fatal as error:

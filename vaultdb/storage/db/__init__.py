@@ -8,7 +8,7 @@ Its modules are:
     event_history          the latest revisions, for watches and history queries
     retention, purge       the changes that retention rules keep, and the requests to erase old values
     revision_index         the index of the retained changes by revision
-    cached_store, cache    the engine behind an LRU cache, as the state machine's Store
+    cached_store, cache    the engine behind the node's cache, as the state machine's Store
     flusher, compaction    when RocksDB flushes and compacts; both check `disk_space`
     key_count, statistics  figures for /status
 """

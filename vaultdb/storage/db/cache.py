@@ -1,91 +1,160 @@
-"""An LRU cache of values, limited to a fixed number of bytes."""
+"""Fills the node's cache of values. wire/cache.py describes its format, and why the api can read it at any moment."""
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from collections.abc import KeysView, Sequence
-from typing import TypeGuard
+import mmap
+from collections.abc import Iterable, Sequence
+from typing import Final
+from zlib import crc32
 
-from vaultdb.kv.machine import Changes, Versioned
-from vaultdb.kv.store import VALUE_FIELD
+from vaultdb import limits
+from vaultdb.errors import BrokenInvariant
+from vaultdb.kv.machine import AppliedPosition, Changes, Versioned
+from vaultdb.wire.cache import (
+    ABSENT,
+    BINDING,
+    COMMIT,
+    END,
+    EXPIRING,
+    HEADER,
+    OLDEST,
+    SEGMENTS,
+    SHORT_KEY_BYTES_MAX,
+    CacheReader,
+)
 
-ENTRY_OVERHEAD_BYTES = 256
-"""The memory of an entry's object headers, tuple, revision and table slot. CPython 3.11 takes 230 to 270 bytes."""
-LARGEST_VALUE_FRACTION = 16
-"""A value larger than the capacity divided by this number is not cached, because it would evict too many others."""
+WRITE_THROUGH_BYTES_MAX: Final = 16 * limits.KIB
+"""A larger value is cached only when it is read, so that writes of large values neither slow down nor evict much."""
+_KEY_BYTES_MAX: Final = 0xFFFF
+_CAPACITY_BYTES_MIN: Final = limits.KIB
+"""This much has room for commit records, but for no value."""
 
 
 class ValueCache:
-    """Maps keys to their stored values, and evicts the least recently used first."""
+    """Caches the values that were written or read last, and which keys do not exist. It evicts the oldest first."""
 
-    def __init__(self, capacity_bytes: int) -> None:
-        self.capacity_bytes = capacity_bytes
-        self._value_bytes_max = capacity_bytes // LARGEST_VALUE_FRACTION
-        self.size_bytes = 0
+    def __init__(self, capacity_bytes: int, shared: mmap.mmap | None = None) -> None:
+        """`shared` is memory of `capacity_bytes` that the api can read. Without it, the cache is private. The operating
+        system allocates its pages on first use. Call `begin` before anything else.
+        """
+        self._memory = shared or mmap.mmap(-1, max(capacity_bytes, _CAPACITY_BYTES_MIN), flags=mmap.MAP_PRIVATE)
+        self._reader = CacheReader(self._memory)
+        self._state = AppliedPosition()
+        self._next = self._segment_end = 0
+        """The positions at which the next record starts, and at which the current segment ends."""
+        self._segment = 0
+        self._records = [0] * SEGMENTS
+        """The number of value records in each segment."""
+        self._used_bytes = 0
+        """The size of all segments that were begun, counting each once for every lap."""
         self.hits = 0
         self.misses = 0
         self.evictions = 0
-        self._entries: OrderedDict[bytes, Versioned] = OrderedDict()
 
-    def __len__(self) -> int:
-        return len(self._entries)
-
-    def __contains__(self, key: bytes) -> bool:
-        """Return whether the key is cached. This counts neither as a use nor in the statistics."""
-        return key in self._entries
+    def begin(self, state: AppliedPosition) -> None:
+        """Discard what an earlier storage process has cached, and publish the position at which this one starts."""
+        reader = self._reader
+        # No position above `oldest` plus one lap has been used.
+        start = (reader.words[OLDEST] // reader.lap_bytes + 2) * reader.lap_bytes
+        reader.words[OLDEST] = self._next = self._segment_end = start
+        self._commit(state)
 
     def lookup(self, keys: Sequence[bytes]) -> tuple[list[Versioned | None], list[int]]:
         """Return the cached value of each key or None, and the positions in `keys` of the cache misses."""
-        entries = self._entries
-        found = [entries.get(key) for key in keys]
-        missing = []
-        use = entries.move_to_end
-        for position, key in enumerate(keys):
-            if found[position] is None:
-                missing.append(position)
-            else:
-                use(key)
-        self.misses += len(missing)
-        self.hits += len(keys) - len(missing)
-        return found, missing
+        misses: list[int] = []
+        cached = self._reader.lookup(keys, 0, 0, misses)
+        if cached is None:
+            raise BrokenInvariant("the cache has no published state, or a second process writes to it")
+        self.misses += len(misses)
+        self.hits += len(keys) - len(misses)
+        return cached[0], misses
 
-    def invalidate(self, keys: KeysView[bytes]) -> None:
-        """Drop the keys that a write has changed.
+    def write(self, changes: Changes, state: AppliedPosition) -> None:
+        """Publish a write that has reached `state`. Call this before replying to the write."""
+        self._append(changes.items(), WRITE_THROUGH_BYTES_MAX)
+        self._commit(state)
 
-        The new values are not cached: few are read before their next write, and caching them would cost as much as
-        RocksDB's own write.
+    def fill(self, keys: Sequence[bytes], values: Sequence[Versioned | None]) -> None:
+        """Cache values that were read from the state of the last write.
+
+        A node that has applied nothing cannot know whether a key exists, so it caches nothing.
         """
-        for key in keys & self._entries.keys():
-            self._drop(key)
-
-    def put_all(self, read: Changes) -> None:
-        """Cache values that were just read from the store."""
-        entries = self._entries
-        for key, versioned in read.items():
-            if key in entries:
-                self._drop(key)
-            if self._fits(versioned):
-                entries[key] = versioned
-                self.size_bytes += len(key) + len(versioned[VALUE_FIELD]) + ENTRY_OVERHEAD_BYTES
-        self._evict()
-
-    def _fits(self, versioned: Versioned | None) -> TypeGuard[Versioned]:
-        return versioned is not None and len(versioned[VALUE_FIELD]) <= self._value_bytes_max
-
-    def _drop(self, key: bytes) -> None:
-        self.size_bytes -= len(key) + len(self._entries.pop(key)[VALUE_FIELD]) + ENTRY_OVERHEAD_BYTES
-
-    def _evict(self) -> None:
-        while self.size_bytes > self.capacity_bytes:
-            self._drop(next(iter(self._entries)))
-            self.evictions += 1
+        if self._state.applied_index:
+            self._append(zip(keys, values, strict=True), self._reader.segment_bytes)
+            self._commit(self._state)
 
     def statistics(self) -> dict[str, int]:
+        """Return the figures for /status. Entries and evictions include values that newer ones have replaced."""
+        reader = self._reader
+        ring_bytes = min(self._used_bytes - (self._segment_end - self._next), SEGMENTS * reader.segment_bytes)
         return {
-            "bytes": self.size_bytes,
-            "capacity": self.capacity_bytes,
-            "entries": len(self._entries),
+            "bytes": reader.ring_at + ring_bytes,
+            "capacity": len(self._memory),
+            "entries": sum(self._records),
             "hits": self.hits,
             "misses": self.misses,
             "evictions": self.evictions,
         }
+
+    def _append(self, items: Iterable[tuple[bytes, Versioned | None]], body_bytes_max: int) -> None:
+        """Append a record for each key. If one is too large, empty its bucket, which may hold the key's old value.
+
+        Every node runs this loop for every key that is written, so it works on local variables.
+        """
+        reader, write, pack = self._reader, self._memory.write, HEADER.pack
+        buckets, bucket_count = reader.buckets, reader.bucket_count
+        position, segment_end, records = self._next, self._segment_end, 0
+        for key, versioned in items:
+            if versioned is None:
+                body, revision, size, body_bytes = b"", 0, ABSENT, 0
+            elif len(versioned) == 2:
+                body, revision = versioned
+                size = body_bytes = len(body)
+            else:
+                value, revision, deadline_ms, lease = versioned
+                body = value + BINDING.pack(deadline_ms, lease)
+                size, body_bytes = len(value) + EXPIRING, len(body)
+            bucket = crc32(key) % bucket_count
+            key_bytes = len(key)
+            if body_bytes > body_bytes_max or key_bytes > _KEY_BYTES_MAX:
+                buckets[bucket] = 0
+                continue
+            short_bytes = key_bytes if key_bytes < SHORT_KEY_BYTES_MAX else SHORT_KEY_BYTES_MAX
+            record = body + pack(buckets[bucket], revision, size, key_bytes, short_bytes) + key
+            record_end = position + len(record)
+            if record_end > segment_end:
+                if len(record) > reader.segment_bytes:
+                    buckets[bucket] = 0
+                    continue
+                self._records[self._segment] += records
+                self._begin_segment()
+                position, segment_end, records = self._next, self._segment_end, 0
+                record_end = position + len(record)
+            write(record)
+            buckets[bucket] = position + body_bytes
+            position = record_end
+            records += 1
+        self._next = position
+        self._records[self._segment] += records
+
+    def _commit(self, state: AppliedPosition) -> None:
+        if self._next + COMMIT.size > self._segment_end:
+            self._begin_segment()
+        self._memory.write(COMMIT.pack(state.applied_index, state.revision))
+        self._reader.words[END] = self._next
+        self._next += COMMIT.size
+        self._state = state
+
+    def _begin_segment(self) -> None:
+        """Evict the records of the next segment, and continue there."""
+        reader = self._reader
+        start = self._segment_end
+        if start % reader.lap_bytes == 0:
+            start += reader.ring_at
+        self._next, self._segment_end = start, start + reader.segment_bytes
+        reader.words[OLDEST] = max(reader.words[OLDEST], self._segment_end - reader.lap_bytes)
+        self._memory.seek(start % reader.lap_bytes)
+        self._segment = (self._segment + 1) % SEGMENTS
+        self._used_bytes += reader.segment_bytes
+        self.evictions += self._records[self._segment]
+        self._records[self._segment] = 0

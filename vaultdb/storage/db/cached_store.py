@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar
 
+from vaultdb import limits
 from vaultdb.kv.machine import AppliedPosition, Changes, Event, Versioned
 from vaultdb.kv.store import NO_ROWS, VALUE_FIELD
 from vaultdb.storage.db.cache import ValueCache
@@ -36,36 +37,27 @@ class CachedStore:
         cache: ValueCache,
         heartbeat: Callable[[], None] = lambda: None,
         applied: AppliedTable | None = None,
-        api_caches: bool = False,
     ) -> None:
-        """Each write is recorded in `applied`, a table in shared memory from which the api process learns which of its
-        cached values are outdated.
-
-        `api_caches` says that the api process has a cache of its own. Values that it reads are then not cached here,
-        because a second copy would seldom be used.
-        """
-        self._api_caches = api_caches
+        """`applied` is the table in shared memory from which the api process learns that the tokens have changed."""
         self._engine = engine
         self._cache = cache
         self._heartbeat = heartbeat
         self._applied = applied
+        position = engine.position()
         if applied is not None:
-            position = engine.position()
-            applied.begin(position.applied_index, position.revision)
+            applied.record_tokens_change(position.applied_index)
+        cache.begin(position)
 
     def position(self) -> AppliedPosition:
         return self._engine.position()
 
-    def read(self, keys: Sequence[bytes], fill_cache: bool = True) -> list[Versioned | None]:
-        """Return the value of each key, or None, from the cache where possible. With `fill_cache`, misses are
-        cached.
-        """
+    def read(self, keys: Sequence[bytes]) -> list[Versioned | None]:
+        """Return the value of each key, or None, from the cache where possible. Misses are cached."""
         found, missing = self._cache.lookup(keys)
         if missing:
             missing_keys = keys if len(missing) == len(keys) else [keys[position] for position in missing]
             stored = self._fetch_in_chunks(self._engine.read, missing_keys)
-            if fill_cache:
-                self._cache.put_all(dict(zip(missing_keys, stored, strict=True)))
+            self._cache.fill(missing_keys, stored)
             if missing_keys is keys:
                 return stored
             for position, versioned in zip(missing, stored, strict=True):
@@ -77,7 +69,7 @@ class CachedStore:
         found: list[Versioned | None] = []
         count = _FIRST_KEYS
         while len(found) < len(keys):
-            for versioned in self.read(keys[len(found) : len(found) + count], not self._api_caches):
+            for versioned in self.read(keys[len(found) : len(found) + count]):
                 bytes_max -= _FRAMING_BYTES if versioned is None else _FRAMING_BYTES + len(versioned[VALUE_FIELD])
                 if bytes_max < 0 and found:
                     return found
@@ -86,12 +78,9 @@ class CachedStore:
         return found
 
     def existing(self, keys: Sequence[bytes]) -> list[bytes]:
-        uncached = [key for key in keys if key not in self._cache]
-        if not uncached:
-            return list(keys)
-        present = self._fetch_in_chunks(self._engine.existing, uncached)
-        absent = set(uncached).difference(present)
-        return [key for key in keys if key not in absent]
+        found, missing = self._cache.lookup(keys)
+        present = set(self._fetch_in_chunks(self._engine.existing, [keys[position] for position in missing]))
+        return [key for key, versioned in zip(keys, found, strict=True) if versioned is not None or key in present]
 
     def keys_in(self, start: bytes, end: bytes, limit: int) -> list[bytes]:
         found: list[bytes] = []
@@ -119,9 +108,9 @@ class CachedStore:
         events: Sequence[Event] = (),
     ) -> None:
         self._engine.write(changes, position, rows, events)
-        self._cache.invalidate(changes.keys())
-        if self._applied is not None:
-            self._applied.record_write(changes, position.applied_index, position.revision)
+        if self._applied is not None and limits.TOKENS_KEY in changes:
+            self._applied.record_tokens_change(position.applied_index)
+        self._cache.write(changes, position)
 
     def _fetch_in_chunks(self, fetch: Callable[[Sequence[bytes]], list[T]], keys: Sequence[bytes]) -> list[T]:
         """Call `fetch` on chunks of `keys`, with heartbeats in between, and concatenate the results."""

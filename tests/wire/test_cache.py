@@ -1,0 +1,196 @@
+"""The api gets the values of exactly one state from the cache, wherever storage dies and wherever the api is paused.
+
+Each process is interrupted between any two bytecode instructions, by a trace function. The planted bugs are edits of
+the source code of the writer or the reader.
+"""
+
+from __future__ import annotations
+
+import inspect
+import mmap
+import sys
+from collections.abc import Callable
+from functools import partial
+from random import Random
+from types import FrameType, ModuleType
+from typing import Any
+
+import pytest
+
+from vaultdb.kv.store import AppliedPosition, Changes
+from vaultdb.storage.db import cache as writing
+from vaultdb.wire import cache as reading
+
+pytestmark = pytest.mark.sources
+
+KEYS = [b"a", b"b", b"plumless", b"buckeroo"]
+"""The last two have the same checksum."""
+MEMORY_BYTES = 3_000
+"""A segment holds one or two records, so the ring is reused all the time."""
+TOO_LARGE = bytes(100)
+
+
+class KilledError(Exception):
+    """Ends a storage process."""
+
+
+def interrupted(action: Callable[[], Any], module: ModuleType, between: Callable[[], None]) -> Any:
+    """Run `action`, and call `between` before each instruction that it executes in `module`."""
+
+    def trace(frame: FrameType, event: str, _: object) -> Any:
+        if frame.f_globals is not vars(module):
+            return None
+        frame.f_trace_opcodes = True
+        if event == "opcode":
+            between()
+        return trace
+
+    before = sys.gettrace()
+    sys._getframe().f_trace_opcodes = True  # Python 3.12 needs this before the trace function is set
+    sys.settrace(trace)
+    try:
+        return action()
+    finally:
+        sys.settrace(before)
+
+
+class Node:
+    """A storage process that applies a random log, and an api process that checks what it reads against that log."""
+
+    def __init__(self, seed: int, writer: ModuleType, reader: ModuleType) -> None:
+        self.rng = Random(seed)
+        self.writer, self.reader = writer, reader
+        self.memory = mmap.mmap(-1, MEMORY_BYTES)
+        self.api = reader.CacheReader(self.memory)
+        self.log: list[Changes] = [dict.fromkeys(KEYS)]
+        """The state at each index."""
+        self.index = self.hits = 0
+        self.acknowledged = 0
+        """The index of the last write that the running storage process has replied to."""
+        self.starts = 0
+        self.start()
+
+    def state(self, index: int) -> Changes:
+        while len(self.log) <= index:
+            at = len(self.log)
+            value = b"%d" % at * self.rng.randint(0, 6)
+            choices: list[Any] = [None, (value, at), (value, at), (value, at, 2**63, 0), (TOO_LARGE, at)]
+            changed = self.rng.sample(KEYS, self.rng.randint(0, 3))
+            self.log.append(self.log[-1] | {key: self.rng.choice(choices) for key in changed})
+        return self.log[index]
+
+    def start(self) -> None:
+        """Storage starts at an older position, or from a snapshot at a newer one."""
+        self.index, self.acknowledged = max(0, self.index + self.rng.randint(-6, 6)), 0
+        self.starts += 1
+        self.storage = self.writer.ValueCache(MEMORY_BYTES, self.memory)
+        self.storage.begin(AppliedPosition(self.index, 2 * self.index))
+
+    def write(self) -> None:
+        before = self.state(self.index)
+        self.index += self.rng.randint(1, 2)
+        changes = {key: value for key, value in self.state(self.index).items() if value != before[key]}
+        self.storage.write(changes, AppliedPosition(self.index, 2 * self.index))
+        self.acknowledged = self.index
+
+    def fill(self) -> None:
+        keys = self.rng.sample(KEYS, 2)
+        self.storage.fill(keys, [self.state(self.index)[key] for key in keys])
+
+    def step(self) -> None:
+        self.rng.choices([self.write, self.fill, self.start], [20, 20, 1])[0]()
+
+    def read(self, run: Callable[[Callable[[], Any]], Any] = lambda lookup: lookup()) -> None:
+        keys, acknowledged, starts = self.rng.sample(KEYS, self.rng.randint(1, 3)), self.acknowledged, self.starts
+        if (cached := run(partial(self.api.lookup, keys, 0, 0))) is not None:
+            found, revision, index = cached
+            assert index >= acknowledged or starts != self.starts
+            assert revision == 2 * index
+            assert found == [self.state(index)[key] for key in keys]
+            self.hits += 1
+
+    def interrupt_storage(self) -> None:
+        """The api reads after any instruction of storage, which may be its last."""
+
+        def between() -> None:
+            chance = self.rng.random()
+            if chance < 0.1:
+                self.read()
+            if chance < 0.001:
+                raise KilledError
+
+        step = self.step
+        while True:
+            try:
+                interrupted(step, self.writer, between)
+            except KilledError:
+                self.read()
+                step = self.start
+            else:
+                return
+
+    def interrupt_api(self) -> None:
+        """Storage does a little, or goes round the ring, while the api is paused."""
+
+        def between() -> None:
+            if self.rng.random() < 0.01:
+                for _ in range(self.rng.choice([1, 1, 1, 25])):
+                    self.step()
+
+        self.read(lambda lookup: interrupted(lookup, self.reader, between))
+
+
+def run(writer: ModuleType = writing, reader: ModuleType = reading) -> int:
+    hits = 0
+    for seed in range(4):
+        node = Node(seed, writer, reader)
+        for _ in range(150):
+            node.interrupt_storage()
+            node.interrupt_api()
+        hits += node.hits
+    return hits
+
+
+def test_every_lookup_gives_one_state_of_the_log() -> None:
+    assert run() > 1_000
+
+
+def edited(module: ModuleType, old: str, new: str) -> ModuleType:
+    source = inspect.getsource(module)
+    assert source.count(old) == 1
+    copy = ModuleType(module.__name__)
+    exec(source.replace(old, new), vars(copy))
+    return copy
+
+
+BUGS = {
+    "torn records are not noticed": (reading, " if words[OLDEST] == oldest else None", ""),
+    "an unpublished write is read": (reading, " or position > end", ""),
+    "keys are not compared": (reading, "stored_key != key or ", ""),
+    "evicted records are read": (reading, "while position >= oldest", "while position"),
+    "a successor keeps the old records": (writing, "lap_bytes + 2)", "lap_bytes)"),
+    "a segment is reused unannounced": (writing, "self._segment_end - reader.lap_bytes)", "0)"),
+    "a large value leaves the old one": (
+        writing,
+        "segment_bytes:\n                    buckets[bucket] = 0",
+        "segment_bytes:",
+    ),
+    "a commit is published before it is written": (
+        writing,
+        "self._memory.write(COMMIT",
+        "self._reader.words[END] = self._next; self._memory.write(COMMIT",
+    ),
+    "a write is published before its keys": (
+        writing,
+        "self._append(changes",
+        "self._commit(state); self._append(changes",
+    ),
+}
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_planted_bugs_are_found(name: str) -> None:
+    module, old, new = BUGS[name]
+    faulty = edited(module, old, new)
+    with pytest.raises(AssertionError):
+        run(writer=faulty) if module is writing else run(reader=faulty)

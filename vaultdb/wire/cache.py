@@ -1,0 +1,135 @@
+"""The format of a node's cache of values, and how to read it. Storage is its only writer (storage/db/cache.py), and the
+api reads it in shared memory, without a lock or a message. The memory has these parts:
+
+    oldest    a word: the position below which records may have been overwritten; 0 until storage has started
+    end       a word: the position of the last commit record
+    buckets   a word for each group of keys (by checksum): the position of the group's newest record
+    ring      SEGMENTS segments of records, which are reused in order. No record crosses the end of a segment
+
+A *position* is an offset in the memory plus `lap_bytes` for each lap of the ring, so positions only grow. A record is
+never changed: a key's new value is a new record, which points to the previous record of its bucket. (This is the design
+of FASTER's hybrid log.) The records of a bucket thus form a chain from the newest to the oldest, and a key's old value
+is always evicted before its new one. There are two kinds of record:
+
+    value     the value; if the key expires, its deadline and lease id (BINDING); HEADER; the key. Its position is that
+              of the header
+    commit    COMMIT: the log index and the revision of the state that the records before it belong to
+
+Storage appends a record for every key that a write changes, or else empties the key's bucket. It then appends a commit
+record, and publishes the whole write with one store to `end`, before it replies to any request. A reader loads `end`
+first, and ignores all later records. So it sees exactly one state, even if storage writes or dies meanwhile.
+
+Storage raises `oldest` before it reuses a segment. A reader that finds `oldest` changed after its lookup may have seen
+torn records, and discards the result. A new storage process may start at any log index, so it raises `oldest` above all
+positions that were ever used.
+
+Both sides rely on other processors seeing stores in order, as on x86. On other architectures only storage reads.
+"""
+
+from __future__ import annotations
+
+import mmap
+from collections.abc import Sequence
+from struct import Struct
+from typing import Final, Self
+from zlib import crc32
+
+from vaultdb import limits
+from vaultdb.wire.applied_table import is_supported
+
+OLDEST: Final = 0
+END: Final = 1
+SEGMENTS: Final = 32
+HEADER: Final = Struct("<QQIHB")
+"""The position of the bucket's previous record, the value's revision, the value's size with EXPIRING or ABSENT added,
+the key's size, and the key's size again, up to SHORT_KEY_BYTES_MAX.
+"""
+BINDING: Final = Struct("<QQ")
+COMMIT: Final = Struct("<QQ")
+EXPIRING: Final = 1 << 28
+ABSENT: Final = 1 << 29
+SHORT_KEY_BYTES_MAX: Final = 255
+
+_HEADER_AND_KEY: Final = Struct("<QQIH256p")
+"""Reads the last byte of HEADER and the key as a Pascal string, which decodes both in one call if the key is short."""
+_BUCKETS_AT: Final = 64
+_BYTES_PER_BUCKET: Final = 128
+"""There is one bucket for this many bytes of memory. A ring full of 100-byte values has about one record in each."""
+_STEPS_MAX: Final = 16
+"""The most records that a lookup examines for one key. A key that changes often makes its bucket's chain long."""
+_SMALL_VALUE_BYTES_MAX: Final = limits.KIB
+"""A lookup copies at most MESSAGE_BYTES_MAX of values that are larger than this. Smaller ones are not counted."""
+
+Cached = tuple[bytes, int] | tuple[bytes, int, int, int] | None
+"""A Versioned (kv/store.py), or None for a key that does not exist."""
+
+
+class CacheReader:
+    """Looks up keys in the cache that fills `memory`. It never writes there."""
+
+    def __init__(self, memory: mmap.mmap) -> None:
+        self.memory = memory
+        self.bucket_count = len(memory) // _BYTES_PER_BUCKET
+        self.ring_at = _BUCKETS_AT + 8 * self.bucket_count
+        # Room is left after the ring, so that a header can be decoded at any offset.
+        self.segment_bytes = (len(memory) - self.ring_at - _HEADER_AND_KEY.size) // SEGMENTS
+        self.lap_bytes = self.ring_at + SEGMENTS * self.segment_bytes
+        self.words = memoryview(memory)[:_BUCKETS_AT].cast("Q")
+        self.buckets = memoryview(memory)[_BUCKETS_AT : self.ring_at].cast("Q")
+
+    @classmethod
+    def of(cls, memory: mmap.mmap | None) -> Self | None:
+        """Return a reader of `memory`, or None if there is no shared memory or the architecture is not supported."""
+        return cls(memory) if memory is not None and is_supported() else None
+
+    def lookup(
+        self, keys: Sequence[bytes], min_index: int, min_revision: int, misses: list[int] | None = None
+    ) -> tuple[list[Cached], int, int] | None:
+        """Return the values of `keys` in the last published state, and that state's revision and log index.
+
+        Return None if the state is older than `min_index` or `min_revision`, if storage overwrote records meanwhile, or
+        if a key is not cached. If `misses` is given, such a key gets the value None instead, and its position in `keys`
+        is appended there.
+        """
+        memory, words, lap_bytes = self.memory, self.words, self.lap_bytes
+        oldest, end = words[OLDEST], words[END]
+        index, revision = COMMIT.unpack_from(memory, end % lap_bytes)
+        if not 0 < oldest <= end or index < min_index or revision < min_revision:
+            return None
+        buckets, bucket_count, unpack = self.buckets, self.bucket_count, _HEADER_AND_KEY.unpack_from
+        found: list[Cached] = []
+        bytes_left = limits.MESSAGE_BYTES_MAX
+        for key in keys:
+            position = buckets[crc32(key) % bucket_count]
+            steps = _STEPS_MAX
+            while position >= oldest:
+                at = position % lap_bytes
+                previous, value_revision, size, key_bytes, stored_key = unpack(memory, at)
+                if key_bytes > SHORT_KEY_BYTES_MAX:
+                    stored_key = memory[at + HEADER.size : at + HEADER.size + key_bytes]
+                if stored_key != key or position > end:
+                    steps -= 1
+                    position = previous if steps else 0
+                elif size <= _SMALL_VALUE_BYTES_MAX:
+                    found.append((memory[at - size : at], value_revision))
+                    break
+                elif size == ABSENT:
+                    found.append(None)
+                    break
+                elif (value_bytes := size % EXPIRING) > bytes_left:
+                    position = 0
+                else:
+                    bytes_left -= value_bytes
+                    if size == value_bytes:
+                        found.append((memory[at - size : at], value_revision))
+                    else:
+                        at -= BINDING.size
+                        deadline_ms, lease = BINDING.unpack_from(memory, at)
+                        found.append((memory[at - value_bytes : at], value_revision, deadline_ms, lease))
+                    break
+            else:
+                if misses is None:
+                    return None
+                misses.append(len(found))
+                found.append(None)
+        return (found, revision, index) if words[OLDEST] == oldest else None  # checked last
