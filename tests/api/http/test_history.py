@@ -27,7 +27,8 @@ from vaultdb.api.http.endpoints.history import HistoryPlan
 from vaultdb.api.http.routing import routes
 from vaultdb.api.model.history import HistorySpec
 from vaultdb.api.model.node import Node
-from vaultdb.errors import BadRequest, Forbidden
+from vaultdb.api.model.ranges import Range
+from vaultdb.errors import BadRequest, Forbidden, Unauthorized
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.history.reader import parse_query
 from vaultdb.wire import ipc
@@ -245,6 +246,14 @@ def test_a_cursor_that_somebody_made_up_is_refused() -> None:
         ("/history?key=", "key"),
         ("/history?key=a&limit=0", "limit"),
         ("/history?key=a&revision=2", "no revision 2 yet"),
+        ("/history?key=a&prefix=a", "prefix= is for the history of a range"),
+        ("/history?key=a&format=csv", "format= is for the history of a range"),
+        ("/history?prefix=a&revision=1", "revision= is for the history of a key"),
+        ("/history?prefix=a&format=csv&limit=1", "limit= cannot be combined"),
+        ("/history?prefix=a&from_revision=2&to_revision=1", "after its end"),
+        ("/history?prefix=a&from=2026-01-02T00:00:00Z&to=2026-01-01T00:00:00Z", "after its end"),
+        ("/history?prefix=a&from_revision=3", "no revision 2 yet"),
+        ("/history?prefix=a&to_revision=2", "no revision 2 yet"),
         ("/diff?prefix=a", "from_revision= is missing"),
         ("/diff?from_revision=1&to_revision=0", "after to_revision"),
         ("/diff?from_revision=0&to_revision=2", "no revision 2 yet"),
@@ -279,6 +288,9 @@ async def _admits(_: Principal) -> bool:
         ("/key/b?revision=0", False),
         ("/history?key=a/1", True),
         ("/history?key=b", False),
+        ("/history?prefix=a/", True),
+        ("/history?prefix=a", False),
+        ("/history?start=a/1&format=csv", False),
         ("/diff?prefix=a/&from_revision=0", True),
         ("/diff?prefix=a&from_revision=0", False),
         ("/diff?from_revision=0", False),
@@ -304,6 +316,35 @@ def test_the_past_takes_the_rights_of_the_present(target: str, may: bool) -> Non
         with pytest.raises(Forbidden):
             asyncio.run(guard.history(plan.spec))
     assert bool(asked) == may
+
+
+def test_a_revoked_token_gets_no_further_page_of_changes() -> None:
+    """A CSV file is one request, but many queries."""
+
+    async def is_valid(_: Principal) -> bool:
+        return False
+
+    guard = AuthorizedNode(cast(Node, None), Principal(AccessToken("desk", "", Rights((b"",), ()), 0, 0)), is_valid)
+    with pytest.raises(Unauthorized):
+        asyncio.run(guard.history(HistorySpec(ipc.CHANGE_LIST, Range(), 0)))
+
+
+def test_the_changes_of_a_range_come_in_pages_of_whole_revisions(stage: HistoryFrontend) -> None:
+    stage.desk.write({b"r/b": b"1", b"r/a": b"\xff"}, {b"other": b"1"}, {b"r/a": None})
+    assert stage.get("/history?prefix=r/&limit=1").json == {
+        "changes": [
+            {"key": "r/a", "revision": 1, "time_ms": 1_001, "value_base64": "/w=="},
+            {"key": "r/b", "revision": 1, "time_ms": 1_001, "value": "1"},
+        ],
+        "from_revision": 1, "to_revision": 3, "missing_before": None, "more": True, "next_revision": 2,
+    }  # fmt: skip
+    last = stage.get("/history?prefix=r/&from_revision=2&to_revision=3").json
+    assert (last["changes"], last["more"]) == (
+        [{"key": "r/a", "revision": 3, "time_ms": 1_003, "deleted": True}],
+        False,
+    )
+    assert stage.get("/history?prefix=r/&from_revision=4").json["changes"] == []
+    assert stage.get("/history?prefix=r/&from_revision=3&format=csv").body.endswith(b"\r\n3,,r/a,deleted,,,,\r\n")
 
 
 def test_a_time_may_be_in_lower_case_and_is_rounded_down(stage: HistoryFrontend) -> None:
