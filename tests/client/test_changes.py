@@ -10,11 +10,13 @@ from collections.abc import Iterator
 from contextlib import closing
 from datetime import timedelta
 from http.client import HTTPConnection, IncompleteRead
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.client.test_commands import output_of, run
+from tests.documentation.pages import blocks
 from tests.model.node import HOST, ListeningNode
 from tests.resp.wire import Wire
 from vaultdb import AsyncClient, Client
@@ -111,7 +113,8 @@ def test_all_ways_export_the_same_csv(
             await client.changes("@").write_csv(text := io.StringIO(newline=""))
             return text.getvalue()
 
-    assert vault.using(codec=JSON).changes("@").write_csv(file := io.StringIO(newline="")) == 5
+    file = io.StringIO(newline="")
+    assert vault.using(codec=JSON).changes("@").write_csv(file) == 5
     rows = list(csv.DictReader(io.StringIO(file.getvalue(), newline="")))
     assert [(row["change"], row["value"], row["value_base64"]) for row in rows] == [
         ("put", "'=1+1", ""), ("put", "-5", ""), ("put", 'é,"\n', ""), ("put", "", "/w=="), ("deleted", "", ""),
@@ -221,3 +224,16 @@ def test_a_preview_warns_of_keys_that_had_a_ttl(node: ListeningNode, vault: Clie
     assert vault.preview_revert("r/", to=begun).had_ttl == ["r/expired", "r/overwritten", "r/renewed"]
     assert [one.by for one in vault.changes("r/", limit=1)] == ["desk7"]
     assert run("revert", "r/", "--to", str(begun), "--yes").stderr.count("will never expire") == 3
+
+
+def test_the_programs_of_the_documentation(
+    vault: Client[bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    for value in (b"500", b"900", b"500"):
+        vault.put("risk/AAPL", value)
+    for block in blocks("docs/developing/history.md"):
+        if block.language == "python":
+            exec(block.text, {})
+    assert len((tmp_path / "audit.csv").read_text(encoding="utf-8").splitlines()) == 4
+    assert [one.value for one in vault.changes("risk/", from_revision=4)] == [b"900", b"500"]

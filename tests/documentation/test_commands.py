@@ -52,6 +52,13 @@ ELSEWHERE = {
         "test_the_tests_of_the_documentation_pass",
     ),
     "import pytest\n": ("testing/test_plugin.py", "test_the_tests_of_the_documentation_pass"),
+    **dict.fromkeys(
+        (
+            'from vaultdb import Client\n\nwith Client() as client, open("audit.csv"',
+            "from vaultdb import Client\n\nwith Client() as client:\n    preview",
+        ),
+        ("client/test_changes.py", "test_the_programs_of_the_documentation"),
+    ),
     "import redis\n": ("resp/test_redis_py.py", "test_the_programs_of_the_documentation"),
     **dict.fromkeys(
         ("import os\n\nfrom redis.", "import { Redis }", "import { createSentinel }"),
