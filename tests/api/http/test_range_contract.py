@@ -414,6 +414,7 @@ class TestWatches:
             ("key=a&prefix=b", {}, "key="),
             ("key=", {}, "empty"),
             ("conflate=1", {}, "conflate"),
+            ("progress_ms=4", {}, "from 5 to 5000"),
             ("limit=1", {}, "unknown"),
         ],
     )

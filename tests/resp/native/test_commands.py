@@ -375,6 +375,7 @@ def test_a_key_of_the_greatest_length_is_a_range() -> None:
         "VAULT.ONCE xy 1 1 VAULT.PUT a 1",
         "VAULT.IDEMPOTENT a,b VAULT.PUT a 1",
         "VAULT.WATCH w FROM 0",
+        "VAULT.WATCH w PROGRESS 4",
     ],
 )
 def test_bad_requests(line: str) -> None:
