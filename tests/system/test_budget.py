@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
+from functools import partial
+
+import psutil
 import pytest
 
 from bench.harness.cluster import LocalCluster
 from bench.perf.request_cost import RequestCostMeter
+from tests.processes import wait_until
+from vaultdb.errors import Unavailable, Unknown
 from vaultdb.wire.applied_table import is_supported
 
 pytestmark = pytest.mark.system
@@ -18,6 +24,26 @@ def test_a_read_of_a_value_that_was_read_before_wakes_the_api_alone() -> None:
         works = RequestCostMeter(cluster).measure("get stale", 300)
     assert works["asked: storage"].switches < 0.5
     assert works["asked: consensus"].switches < 0.5
+
+
+@pytest.mark.skipif(not is_supported(), reason="this machine shares no memory in order")
+def test_the_api_reads_what_was_just_written_without_storage() -> None:
+    """Planted bugs: storage does not write through; its successor writes to other memory than the api reads."""
+    with LocalCluster(1) as cluster:
+        for value in ("first", "second"):
+            wait_until(partial(is_written, cluster, value), "a write succeeds")
+            storage = psutil.Process(cluster.pids(0)["storage"])
+            storage.suspend()
+            try:
+                assert cluster.get(0, "key", "stale") == value
+            finally:
+                storage.kill()
+
+
+def is_written(cluster: LocalCluster, value: str) -> bool:
+    with contextlib.suppress(Unavailable, Unknown):
+        return cluster.put(0, "key", value).status == 200
+    return False
 
 
 def test_a_put_wakes_no_api_but_that_of_the_node_that_was_asked() -> None:
