@@ -20,7 +20,9 @@ import statistics
 import tempfile
 import time
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 from zlib import crc32
 
 import psutil
@@ -39,8 +41,11 @@ from vaultdb.storage.db.cached_store import CachedStore
 from vaultdb.storage.db.disk_space import DiskSpace
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.flusher import Flusher
+from vaultdb.storage.history.change_search import ChangeSearch
 from vaultdb.storage.history.key_history import KeyHistory
 from vaultdb.storage.history.retention_worker import RetentionWorker
+from vaultdb.storage.history.search import HistoryQuery
+from vaultdb.wire import ipc
 
 SECOND_MS = 1_000
 HOUR_MS = 3_600 * SECOND_MS
@@ -167,16 +172,25 @@ class SimulatedDays:
         first_hour = (position.clock_ms - DAY_MS) // HOUR_MS + 1
         replayed: Counter[int] = Counter()
         count = 0
-        with contextlib.closing(self._storage.engine.view_with_history()) as view:
-            history = KeyHistory(view)
-            for key in self._keys:
-                changes, _ = history.changes(key, position.revision, position.revision, 1 << 40)
-                for revision, clock_ms, value, _ in changes:
-                    if clock_ms // HOUR_MS >= first_hour:
-                        replayed[clock_ms // HOUR_MS] += hash((revision, clock_ms, key, value))
-                        count += 1
+        for revision, clock_ms, (key, value), *_ in self._retained_events():
+            if clock_ms // HOUR_MS >= first_hour:
+                replayed[clock_ms // HOUR_MS] += hash((revision, clock_ms, key, value))
+                count += 1
         assert replayed == {hour: checksum for hour, checksum in self._watched.items() if hour >= first_hour}
         return count
+
+    def _retained_events(self) -> Iterator[list[Any]]:
+        """Yield the event of every revision that is kept, read in pages as for `GET /history?prefix=`."""
+        engine = self._storage.engine
+        first: int | None = 1
+        while first is not None:
+            query = HistoryQuery(0, 0, 0, b"", 0, 0, ipc.CHANGE_LIST, b"", b"", first - 1, ipc.NOW, BATCH_SIZE)
+            with contextlib.closing(engine.view_with_history()) as view:
+                search = ChangeSearch(engine, view, query, view.position.revision)
+                while not search.advance():
+                    pass
+            yield from search.result.rows
+            first = search.result.next_revision
 
     def _watch(self) -> None:
         while self._unseen <= self._storage.machine.revision:
@@ -208,5 +222,8 @@ def simulate_days(path: Path, revisions_a_day: int, keys: int) -> None:
             f" {days.read_us():6.0f} us a read",
             flush=True,
         )
-    print(f"the replay of {days.replay():,} changes is what the watch has seen")
+    started = time.thread_time()
+    count = days.replay()
+    replay_us = (time.thread_time() - started) * 1e6 / count
+    print(f"the replay of {count:,} changes is what the watch has seen, and took {replay_us:.0f} us a change")
     storage.close()

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Any, Generic, Self
+from typing import Any, Generic, Protocol, Self
 
 from vaultdb.client._core.history import ChangePages
 from vaultdb.client.base import V
 from vaultdb.client.values import Change
 from vaultdb.files import change_csv
 
-if TYPE_CHECKING:
-    from _typeshed import SupportsWrite
+
+class TextFile(Protocol):
+    def write(self, text: str, /) -> object: ...
 
 
 class _BaseChangeIterator(Generic[V]):
@@ -42,7 +43,7 @@ class _BaseChangeIterator(Generic[V]):
             change = change._replace(value=self._client._calls.decode(change.key, change.value))
         return change  # type: ignore[no-any-return]
 
-    def _write_buffered(self, file: SupportsWrite[str]) -> int:
+    def _write_buffered(self, file: TextFile) -> int:
         count = len(self._changes)
         while self._changes:
             key, revision, value, _, time, by, cause = self._changes.popleft()
@@ -62,7 +63,7 @@ class ChangeIterator(_BaseChangeIterator[V]):
             raise StopIteration
         return self._decode_next()
 
-    def write_csv(self, file: SupportsWrite[str]) -> int:
+    def write_csv(self, file: TextFile) -> int:
         """Write a header and the remaining changes to a text file that was opened with `newline=""`, and return their
         number. Values are written as they are stored, without the codec.
         """
@@ -90,7 +91,7 @@ class AsyncChangeIterator(_BaseChangeIterator[V]):
             raise StopAsyncIteration
         return self._decode_next()
 
-    async def write_csv(self, file: SupportsWrite[str]) -> int:
+    async def write_csv(self, file: TextFile) -> int:
         """Write a header and the remaining changes to a text file that was opened with `newline=""`, and return their
         number.
         """
