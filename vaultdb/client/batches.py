@@ -90,13 +90,19 @@ class BatchBuilder(Generic[V]):
         error, if any.
         """
         self._is_sent = True
+        not_sent = Unavailable("it was not sent, because the call timed out or was interrupted before")
+        for pending in self._pending:
+            pending._resolve(None, not_sent)
+        yield from self._calls.executor.write_order().run(Batch(self._operations), self._calls.timeout_s, self._send)
+
+    def _send(self, timeout_s: float) -> Steps[None]:
         remaining = iter(self._pending)
         for part in _split(self._operations):
             part_results = list(itertools.islice(remaining, len(part)))
             for pending in part_results:
                 pending._resolve(None, Undecided("the program was interrupted before there was an answer"))
             try:
-                answer = yield from self._calls.write(Batch(part))
+                answer = yield from self._calls.executor.write(Batch(part), timeout_s)
             except VaultError as error:
                 for pending in part_results:
                     pending._resolve(None, error)
@@ -104,6 +110,7 @@ class BatchBuilder(Generic[V]):
                     pending._resolve(None, Unavailable(f"it was not sent, because what came before failed: {error}"))
                 raise
             result: Any = answer.result
+            timeout_s = self._calls.timeout_s
             for pending, operation, one in zip(part_results, part, result, strict=True):
                 self._deliver(pending, operation, one)
         for pending in self._pending:
@@ -128,7 +135,7 @@ def _split(operations: Sequence[Operation]) -> Iterator[Sequence[Operation]]:
     size = 0
     for operation in operations:
         value = operation.value if isinstance(operation, Put | Append) else b""
-        needs = _OVERHEAD_BYTES + len(operation.key) + len(value)
+        needs = _OVERHEAD_BYTES + len(operation.key.encode()) + len(value)
         if part and (len(part) == limits.BATCH_OPERATIONS_MAX or size + needs > _PAYLOAD_BYTES_MAX):
             yield part
             part, size = [], 0

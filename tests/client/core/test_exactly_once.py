@@ -14,7 +14,7 @@ import pytest
 from tests.client.scripted import Cluster, led_by
 from tests.kv.node import Node as Replica
 from tests.kv.node import by_key, by_session
-from vaultdb.client._core.requests import Increment, ListMembers, NodeReply, OpenSession, WriteId
+from vaultdb.client._core.requests import Increment, KeepSession, ListMembers, NodeReply, OpenSession, WriteId
 from vaultdb.client._core.steps import SendStep, SleepStep, Step, Steps
 from vaultdb.errors import SequenceNotOpen, SessionNotFound, Unavailable, Undecided, Unknown, VaultError
 from vaultdb.kv import commands
@@ -24,6 +24,7 @@ from vaultdb.runtime.clock import NS_PER_MS
 WRITERS = 6
 WRITES = 30
 COUNTED = b"n"
+INCREMENT = commands.increment(COUNTED, 1)
 ERRORS = {"session_not_found": SessionNotFound, "sequence_not_open": SequenceNotOpen}
 
 
@@ -86,7 +87,7 @@ class World:
             raise Unavailable("refused")
         if fate < 0.6:
             self._pass(1_000 * step.timeout_s)
-            if step.write_id is not None:
+            if step.write_id is not None and isinstance(step.request, Increment):
                 self._late.append(step.write_id)
             raise Unknown("in progress")
         if isinstance(step.request, ListMembers):
@@ -95,16 +96,18 @@ class World:
             session = step.request.key.encode()
             self._do(commands.session_open(session, step.request.ttl_ms), by_key(session))
             answer = NodeReply(session.hex(), 0)
+        elif isinstance(step.request, KeepSession):
+            answer = self._write(commands.session_keep(bytes.fromhex(step.request.session)), step.write_id)
         else:
-            answer = self._increment(step.write_id)
+            answer = self._write(INCREMENT, step.write_id)
         if fate < 1:
             raise Unknown("the answer is lost")
         return answer
 
-    def _increment(self, name: WriteId | None) -> NodeReply:
+    def _write(self, command: Any, name: WriteId | None) -> NodeReply:
         assert name is not None
         once = by_session(bytes.fromhex(name.session), name.sequence, name.lowest)
-        outcome, revision, _, body, *_ = self._do(commands.increment(COUNTED, 1), once)
+        outcome, revision, _, body, *_ = [*self._do(command, once), None]
         if outcome != DONE:
             raise ERRORS[body[0]](body[0])
         return NodeReply(body, revision)
@@ -112,7 +115,7 @@ class World:
     def _arrive(self) -> None:
         name = self._late.pop(self._random.randrange(len(self._late)))
         try:
-            self._increment(name)
+            self._write(INCREMENT, name)
         except VaultError:
             return  # refused, as it must be when its client has given it up
 

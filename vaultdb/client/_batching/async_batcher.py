@@ -3,26 +3,88 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from copy import copy
 from functools import lru_cache, partial
-from typing import Any, NamedTuple
+from typing import Any, TypeVar
 
-from vaultdb.client._batching.batch_queue import IN_FLIGHT_MAX, QUEUES_MAX, BatchQueue, execute_one, kind_of
+from vaultdb.client._batching.batch_queue import (
+    IN_FLIGHT_MAX,
+    QUEUES_MAX,
+    BatchQueue,
+    execute_one,
+    execute_unqueued,
+    kind_of,
+)
 from vaultdb.client._core.event_loops import LoopLocal, fail
 from vaultdb.client._core.executor import RequestExecutor
-from vaultdb.client._core.requests import SingleRequest
-from vaultdb.client._core.steps import Steps, run_async
+from vaultdb.client._core.order import Ticket, WriteOrder, waited_too_long
+from vaultdb.client._core.requests import Request, SingleRequest
+from vaultdb.client._core.steps import SleepStep, Steps, run_async
 from vaultdb.errors import Undecided, VaultError
 
+T = TypeVar("T")
 
-class _AsyncCall(NamedTuple):
-    request: SingleRequest
-    future: asyncio.Future[Any]
+
+def _is_own_task() -> bool:
+    """Return whether the current call of the client is a task by itself, as in `create_task(client.put(…))`.
+
+    Such a call starts only in the next iteration of the event loop. A write that is awaited directly therefore lets one
+    iteration pass before it takes its ticket, so that it does not overtake the calls that were made before it.
+    """
+    task = asyncio.current_task()
+    return task is not None and getattr(task.get_coro(), "__qualname__", "").startswith("AsyncClient.")
+
+
+class _TaskTicket(Ticket):
+    """The ticket of a write that is not batched."""
+
+    def __init__(self, request: Request) -> None:
+        super().__init__(request)
+        self._wakeup = asyncio.Event()
+
+    def wake(self) -> None:
+        with suppress(RuntimeError):  # The loop is closed.
+            self._wakeup.set()
+
+    async def wait(self, timeout_s: float) -> None:
+        self._wakeup.clear()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self._wakeup.wait()
+
+
+class AsyncWriteOrder(WriteOrder):
+    """The unfinished writes of a client's tasks in one event loop."""
+
+    def run(self, request: Request, timeout_s: float, execute: Callable[[float], Steps[T]]) -> Steps[T]:
+        if not _is_own_task():
+            yield SleepStep(0)
+        return (yield from self._run(_TaskTicket(request), timeout_s, execute))
+
+
+class _AsyncCall(Ticket):
+    """A call that is batched. If it has to wait for an earlier write, `on_wake` queues it afterwards."""
+
+    on_wake: Callable[[_AsyncQueue, _AsyncCall], None]
+    queue: _AsyncQueue
+
+    def __init__(self, request: SingleRequest) -> None:
+        self.request = request
+        self.future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
 
     @property
-    def is_abandoned(self) -> bool:
+    def is_abandoned(self) -> bool:  # type: ignore[override]
         return self.future.done()
+
+    def wake(self) -> None:
+        if not self.future.get_loop().is_closed():
+            self.on_wake(self.queue, self)
+
+    def time_out(self) -> None:
+        if not self.is_batched:
+            fail(self.future, waited_too_long())
 
 
 class _AsyncQueue(BatchQueue[_AsyncCall]):
@@ -37,6 +99,11 @@ class _AsyncQueue(BatchQueue[_AsyncCall]):
     """Whether the queued calls are scheduled to be sent in the next iteration of the event loop."""
     timer: asyncio.TimerHandle | None = None
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether a call is sent without being queued."""
+        return self.recent_batch_size == 1 and self.in_flight < IN_FLIGHT_MAX
+
 
 class AsyncBatcher:
     """Executes the calls of an AsyncClient, batching those that are concurrent."""
@@ -44,38 +111,63 @@ class AsyncBatcher:
     def __init__(self, executor: RequestExecutor, transport: Any, *, joint_puts: bool = False) -> None:
         """With `joint_puts`, concurrent plain puts may be merged into one transaction."""
         self._executor = executor
+        executor.write_order = LoopLocal(partial(AsyncWriteOrder, executor.now_ns)).get
         self._transport = transport
-        self._queues = LoopLocal(lambda: lru_cache(QUEUES_MAX)(partial(_AsyncQueue, executor, joint_puts=joint_puts)))
+        self._joint_puts = joint_puts
+        self._queues = LoopLocal(lambda: lru_cache(QUEUES_MAX)(partial(_AsyncQueue, executor)))
         self._tasks: set[asyncio.Task[None]] = set()
 
     def submit(self, request: SingleRequest, timeout_s: float) -> Awaitable[Any]:
         """Execute a request, possibly batched with others, and return an awaitable of its result."""
-        kind = kind_of(request, self._executor.nodes)
+        kind = kind_of(request, self._executor.nodes, self._joint_puts)
         if kind is None:
-            return self._execute_one(request, timeout_s)
+            return self._execute_unqueued(request, timeout_s)
         queue = self._queues.get()(kind, timeout_s)
-        loop = asyncio.get_running_loop()
-        if queue.in_flight < IN_FLIGHT_MAX:
-            if queue.recent_batch_size == 1:
-                return self._execute_unbatched(queue, request)
-            if not queue.is_flush_scheduled:  # more calls may arrive in this iteration of the loop
-                queue.is_flush_scheduled = True
-                loop.call_soon(self._flush, queue)
-        future: asyncio.Future[Any] = loop.create_future()
-        queue.waiting.append(_AsyncCall(request, future))
+        if queue.has_writes:
+            return self._write(queue, request)
+        if queue.is_idle:
+            return self._execute_unbatched(queue, request)
+        call = _AsyncCall(request)
+        self._enqueue(queue, call)
+        return call.future
+
+    async def _write(self, queue: _AsyncQueue, request: SingleRequest) -> Any:
+        """Execute a write after the earlier writes of its key."""
+        if not _is_own_task():
+            await asyncio.sleep(0)
+        call, timer = _AsyncCall(request), None
+        try:
+            if not queue.add_write(call):
+                call.on_wake = self._enqueue
+                timer = call.future.get_loop().call_later(queue.timeout_s, call.time_out)
+            elif queue.is_idle:
+                return await self._execute_unbatched(queue, request)
+            else:
+                self._enqueue(queue, call)
+            return await call.future
+        finally:
+            if timer is not None:
+                timer.cancel()
+            if not call.is_batched:
+                queue.order.finish([call])
+
+    def _enqueue(self, queue: _AsyncQueue, call: _AsyncCall) -> None:
+        if queue.in_flight < IN_FLIGHT_MAX and not queue.is_flush_scheduled:
+            queue.is_flush_scheduled = True  # more calls may arrive in this iteration of the loop
+            asyncio.get_running_loop().call_soon(self._flush, queue)
+        queue.waiting.append(call)
         if queue.timer is None:
             self._start_timer(queue)
-        return future
 
-    async def _execute_one(self, request: SingleRequest, timeout_s: float) -> Any:
-        return (await run_async(execute_one(self._executor, request, timeout_s), self._transport)).result
+    async def _execute_unqueued(self, request: SingleRequest, timeout_s: float) -> Any:
+        return (await run_async(execute_unqueued(self._executor, request, timeout_s), self._transport)).result
 
     async def _execute_unbatched(self, queue: _AsyncQueue, request: SingleRequest) -> Any:
         """Send a call directly from the caller's task. This is the fast path under low load."""
         queue.in_flight += 1
         queue.started += 1
         try:
-            return await self._execute_one(request, queue.timeout_s)
+            return (await run_async(execute_one(self._executor, request, queue.timeout_s), self._transport)).result
         finally:
             queue.in_flight -= 1
             self._flush(queue)
@@ -113,18 +205,20 @@ class AsyncBatcher:
     ) -> None:
         try:
             results = await run_async(steps, self._transport)
-            for (_, future), result in zip(calls, results, strict=True):
+            for call, result in zip(calls, results, strict=True):
                 if isinstance(result, VaultError):
-                    fail(future, result)
-                elif not future.done():  # its caller was not cancelled
-                    future.set_result(result)
+                    fail(call.future, result)
+                elif not call.future.done():  # its caller was not cancelled
+                    call.future.set_result(result)
         except VaultError as error:
-            for _, future in calls:
-                fail(future, copy(error))
+            for call in calls:
+                fail(call.future, copy(error))
         except BaseException:
-            for _, future in calls:
-                fail(future, Undecided("the event loop was stopped"))
+            for call in calls:
+                fail(call.future, Undecided("the event loop was stopped"))
             raise
         finally:
+            if queue.has_writes:
+                queue.order.finish(calls)
             queue.in_flight -= 1
             self._flush(queue)

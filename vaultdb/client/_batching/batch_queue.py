@@ -6,19 +6,23 @@ requests finishes, and are then sent together. So batches grow with the load.
 Writes are sent as a Batch, in which each has its own outcome and revision. With `joint_puts`, plain puts of different
 keys become one transaction instead. That costs the cluster a sixth as much, because they share one WriteId, one stored
 result and one revision.
+
+A queue holds at most one write per key. Later writes of that key wait in the WriteOrder, and the batch that takes the
+first one takes them along if it has room. A burst on one key therefore needs only a few requests.
 """
 
 from __future__ import annotations
 
 import contextlib
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import islice
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, TypeVar
 
 from vaultdb import limits
 from vaultdb.client._core.executor import RequestExecutor
 from vaultdb.client._core.nodes import NodeSelector
+from vaultdb.client._core.order import Ticket
 from vaultdb.client._core.requests import (
     LINEARIZABLE,
     STALE,
@@ -53,75 +57,74 @@ PUTS, WRITES, READS, STALE_READS, ENTRIES = "puts", "writes", "reads", "stale re
 APPENDS = "appends"
 
 
-class QueuedCall(Protocol):
-    """A call that waits in a BatchQueue."""
-
-    @property
-    def request(self) -> Any: ...
-
-    @property
-    def is_abandoned(self) -> bool:
-        """Whether the caller has stopped waiting for the result."""
-
-
-C = TypeVar("C", bound=QueuedCall)
+C = TypeVar("C", bound=Ticket)
 
 
 class BatchQueue(Generic[C]):
     """A queue of calls that have the same kind and timeout, and so can be sent in one request."""
 
-    def __init__(self, executor: RequestExecutor, kind: str, timeout_s: float, *, joint_puts: bool) -> None:
-        """With `joint_puts`, concurrent plain puts may be merged into one transaction."""
+    def __init__(self, executor: RequestExecutor, kind: str, timeout_s: float) -> None:
         self.timeout_s = timeout_s
         self.delay_s_max = min(DELAY_S_MAX, timeout_s / _DELAY_DIVISOR)
         self.waiting: deque[C] = deque()
+        self.order = executor.write_order()
+        self.has_writes = kind in (PUTS, WRITES, APPENDS)
         self._executor = executor
-        self._joint_puts = joint_puts and kind == PUTS
+        self._joint_puts = kind == PUTS
+
+    def add_write(self, call: C) -> bool:
+        """Give a write its place in the order, and return whether it is the first of its key and may be queued."""
+        call.keys, call.queue = [call.request.key], self
+        return self.order.add(call, self.timeout_s)
 
     def next_batch(self) -> tuple[Sequence[C], Steps[Sequence[Any]]]:
         """Dequeue the next batch. Returns its calls, and a generator of the I/O operations that execute them. The
-        generator returns a result or an error for each call.
+        generator returns a result or an error for each call. After it has ended, pass the calls to `order.finish`.
         """
-        calls = self._take()
-        if self._joint_puts:
-            calls = self._first_of_each_key(calls)
-        requests = [call.request for call in calls]
-        return calls, execute_batch(self._executor, requests, self.timeout_s, joint_puts=self._joint_puts)
+        with self.order.lock:
+            calls = self._take()
+        requests, timeout_s = [call.request for call in calls], self.timeout_s
+        if all(call.deadline_ns is not None for call in calls):
+            timeout_s = max((self.order.time_left_s(call, timeout_s) for call in calls), default=0)
+        return calls, execute_batch(self._executor, requests, timeout_s, joint_puts=self._joint_puts)
 
     def _take(self) -> list[C]:
         """Take as many of the waiting calls as fit into one request."""
         calls: list[C] = []
         room_bytes = _BYTES_MAX
-        while self.waiting and len(calls) < _BATCH_CALLS_MAX and room_bytes > 0:
-            call = self.waiting.popleft()
+        for call in self._candidates(calls):
             if not call.is_abandoned:
+                call.is_batched = True
                 calls.append(call)
                 request = call.request
                 if type(request) is Put or type(request) is Append:
                     room_bytes -= len(request.value)
                 elif type(request) is GetMany:
                     room_bytes -= len(request.keys) * _READ_BYTES
+                if len(calls) == _BATCH_CALLS_MAX or room_bytes <= 0:
+                    break
         return calls
 
-    def _first_of_each_key(self, calls: list[C]) -> list[C]:
-        """Return the first put to each key, and put the later ones back at the front of the queue. If more than half of
-        the puts would be put back, return `calls` unchanged instead.
+    def _candidates(self, taken: Sequence[C]) -> Iterator[C]:
+        """Dequeue the waiting calls one by one, and then yield the later writes of the keys that have been `taken`.
+
+        Joint puts take the later writes along only if those are the majority, since they cannot join a transaction.
         """
-        first: dict[str, C] = {}
-        others = [call for call in calls if first.setdefault(call.request.key, call) is not call]
-        if len(others) > len(first):
-            return calls
-        self.waiting.extendleft(reversed(others))
-        return [*first.values()]
+        while self.waiting:
+            yield self.waiting.popleft()
+        if self.has_writes:
+            later = [*islice(self.order.followers(taken), _BATCH_CALLS_MAX)]
+            if not self._joint_puts or len(later) > len(taken):
+                yield from later
 
 
-def kind_of(request: SingleRequest, nodes: NodeSelector) -> str | None:
+def kind_of(request: SingleRequest, nodes: NodeSelector, joint_puts: bool) -> str | None:
     """Return the kind of a request, or None if it cannot be batched. Only requests of the same kind share a batch."""
     if type(request) is Put:
         _, value, ttl_ms, lease, if_revision = request
         if len(value) >= _BYTES_MAX // 16:
             return None
-        return PUTS if ttl_ms is None and lease is None and if_revision is None else WRITES
+        return PUTS if joint_puts and ttl_ms is None and lease is None and if_revision is None else WRITES
     if type(request) is Append:  # in batches of their own, because an earlier release refuses a batch that has one
         return APPENDS if len(request.value) < _BYTES_MAX // 16 else None
     if type(request) is GetMany:
@@ -132,8 +135,15 @@ def kind_of(request: SingleRequest, nodes: NodeSelector) -> str | None:
     return WRITES
 
 
+def execute_unqueued(executor: RequestExecutor, request: SingleRequest, timeout_s: float) -> Steps[NodeReply]:
+    """Execute a request that bypasses the queues. A write still waits for the earlier writes of its key."""
+    if isinstance(request, GetMany):
+        return execute_one(executor, request, timeout_s)
+    return executor.write_in_order(request, timeout_s)
+
+
 def execute_one(executor: RequestExecutor, request: SingleRequest, timeout_s: float) -> Steps[NodeReply]:
-    """Execute one request without batching."""
+    """Execute one request now, without batching."""
     if not isinstance(request, GetMany):
         return executor.write(request, timeout_s)
     return _read_many(executor, request, timeout_s) if len(request.keys) > 1 else executor.read(request, timeout_s)

@@ -7,17 +7,24 @@ bypasses the queue, because the interrupted thread cannot serve it.
 
 from __future__ import annotations
 
-import contextlib
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from copy import copy
 from functools import lru_cache, partial
 from itertools import chain
 from typing import Any
 
-from vaultdb.client._batching.batch_queue import IN_FLIGHT_MAX, QUEUES_MAX, BatchQueue, execute_one, kind_of
+from vaultdb.client._batching.batch_queue import (
+    IN_FLIGHT_MAX,
+    QUEUES_MAX,
+    BatchQueue,
+    execute_one,
+    execute_unqueued,
+    kind_of,
+)
 from vaultdb.client._core import forks
 from vaultdb.client._core.executor import RequestExecutor
+from vaultdb.client._core.order import ThreadTicket, WriteOrder
 from vaultdb.client._core.requests import SingleRequest
 from vaultdb.client._core.steps import Steps, Transport, resume, run
 from vaultdb.errors import Undecided, Unknown, VaultError
@@ -29,24 +36,12 @@ its batch was interrupted, as by Ctrl-C, before it could hand the batch over.
 """
 
 
-class _BlockingCall:
+class _BlockingCall(ThreadTicket):
     """A queued call. Its thread is woken when `result` is set to a value or an error, or when it should send a
     batch.
     """
 
-    __slots__ = ("is_abandoned", "request", "result", "wakeup")
-
-    def __init__(self, request: SingleRequest) -> None:
-        self.request = request
-        self.result: Any = None
-        self.is_abandoned = False
-        """True once the caller has stopped waiting for the result."""
-        self.wakeup = threading.Lock()
-        self.wakeup.acquire()
-
-    def wake(self) -> None:
-        with contextlib.suppress(RuntimeError):  # already woken
-            self.wakeup.release()
+    result: Any = None
 
 
 class _RunningBatch:
@@ -57,7 +52,7 @@ class _RunningBatch:
         self.steps = steps
         self._is_started = False
 
-    def execute(self, transport: Transport) -> None:
+    def execute(self, transport: Transport, order: WriteOrder) -> None:
         """Execute the batch, and give each call its result or error. After an interrupt, another thread can call this
         again to resume.
         """
@@ -67,6 +62,7 @@ class _RunningBatch:
             results = resume(self.steps, transport, interruption)
         except VaultError as error:
             results = [_undecided(error) for _ in self.calls]
+        order.finish(self.calls)
         for call, one in zip(self.calls, results, strict=True):
             call.result = one
             call.wake()
@@ -82,25 +78,24 @@ class _BlockingQueue(BatchQueue[_BlockingCall]):
     the queue.
     """
 
-    def __init__(self, executor: RequestExecutor, kind: str, timeout_s: float, *, joint_puts: bool) -> None:
-        super().__init__(executor, kind, timeout_s, joint_puts=joint_puts)
+    def __init__(self, executor: RequestExecutor, kind: str, timeout_s: float) -> None:
+        super().__init__(executor, kind, timeout_s)
         self.in_flight: dict[int, _RunningBatch | None] = {}
         """The batch that each sending thread has in flight, by thread id. The value is None for an unbatched call."""
         self._interrupted: list[_RunningBatch] = []
         self._lock = threading.Lock()
 
-    def enqueue(self, request: SingleRequest, thread: int) -> _BlockingCall | None:
-        """Queue a call and return it. Returns None instead if the queue is empty and the thread may send its request
-        immediately.
+    def enqueue(self, call: _BlockingCall, thread: int) -> bool:
+        """Queue a call and return True. Returns False instead if the queue is empty and the thread may send its request
+        immediately. A write that had to wait for an earlier one is always queued, so that it takes later ones along.
         """
         with self._lock:
             self.in_flight.pop(thread, None)  # an interrupt may have left a stale entry
-            if len(self.in_flight) < IN_FLIGHT_MAX and not self.waiting:
+            if len(self.in_flight) < IN_FLIGHT_MAX and not self.waiting and call.deadline_ns is None:
                 self.in_flight[thread] = None
-                return None
-            call = _BlockingCall(request)
+                return False
             self.waiting.append(call)
-            return call
+            return True
 
     def claim_batch(self, call: _BlockingCall, thread: int, *, is_late: bool) -> _RunningBatch | None:
         """Return the batch that this thread should send now, or None. `is_late` says that the call has been queued for
@@ -119,8 +114,8 @@ class _BlockingQueue(BatchQueue[_BlockingCall]):
             self.in_flight[thread] = batch
             return batch
 
-    def finish(self, thread: int) -> None:
-        """Record that this thread no longer has a request in flight, and wake a waiting thread to send the next batch.
+    def finish(self, thread: int, own: _BlockingCall) -> None:
+        """Record that this thread has left its call `own`, and wake a waiting thread to send the next batch.
         If this thread's batch was interrupted, it is kept for another thread to resume.
         """
         with self._lock:
@@ -130,21 +125,27 @@ class _BlockingQueue(BatchQueue[_BlockingCall]):
                     self._interrupted.append(batch)
                 else:
                     batch.steps.close()
+                    self.order.finish(batch.calls)
+            if self.has_writes and not own.is_finished and not (own.is_batched and self._is_running(own)):
+                self.order.finish([own])
             if self.waiting or self._interrupted:  # rare: most calls are not batched
                 for call in chain(*(batch.calls for batch in self._interrupted), self.waiting):
                     if not call.is_abandoned:
                         call.wake()
                         return
 
+    def _is_running(self, call: _BlockingCall) -> bool:
+        """Return whether the batch of a call is still to be completed. An interrupt may have lost the batch."""
+        return any(call in batch.calls for batch in (*self.in_flight.values(), *self._interrupted) if batch is not None)
+
 
 class _BatcherState:
     """The batcher's state that a forked child must not share with its parent."""
 
-    def __init__(self, make: Callable[[str, float], _BlockingQueue]) -> None:
+    def __init__(self, executor: RequestExecutor) -> None:
         self.generation = forks.generation
-        self.queues = lru_cache(QUEUES_MAX)(make)
-        self.calling_threads: set[int] = set()
-        """The ids of the threads that are inside a call, used to detect nested calls."""
+        self.queues = lru_cache(QUEUES_MAX)(partial(_BlockingQueue, executor))
+        self.order = executor.write_order()
 
 
 class BlockingBatcher:
@@ -154,33 +155,33 @@ class BlockingBatcher:
         """With `joint_puts`, concurrent plain puts may be merged into one transaction."""
         self._executor = executor
         self._transport = transport
-        self._new_queue = partial(_BlockingQueue, executor, joint_puts=joint_puts)
-        self._state = _BatcherState(self._new_queue)
+        self._joint_puts = joint_puts
+        self._state = _BatcherState(executor)
 
     def submit(self, request: SingleRequest, timeout_s: float) -> Any:
         """Execute a request, possibly batched with others, and return its result."""
         state = self._state
         if state.generation != forks.generation:
-            state = self._state = _BatcherState(self._new_queue)
-        thread = threading.get_ident()
-        kind = kind_of(request, self._executor.nodes)
-        if kind is None or thread in state.calling_threads:
-            return self._execute_one(request, timeout_s)
-        queue = state.queues(kind, timeout_s)
-        state.calling_threads.add(thread)
-        call = None
+            state = self._state = _BatcherState(self._executor)
+        thread, order = threading.get_ident(), state.order
+        kind = kind_of(request, self._executor.nodes, self._joint_puts)
+        if kind is None or thread in order.calling_threads:
+            return run(execute_unqueued(self._executor, request, timeout_s), self._transport).result
+        queue, call = state.queues(kind, timeout_s), _BlockingCall(request)
         try:
-            call = queue.enqueue(request, thread)
-            return self._execute_one(request, timeout_s) if call is None else self._wait(queue, call, thread)
+            order.calling_threads.add(thread)
+            if queue.has_writes and not queue.add_write(call):
+                run(order.wait(call), self._transport)
+            if call.is_batched or queue.enqueue(call, thread):
+                return self._wait(queue, call, thread)
+            return run(execute_one(self._executor, request, timeout_s), self._transport).result
         finally:
-            if call is not None:
-                call.is_abandoned = True
-            if thread in queue.in_flight or (call is not None and call.result is None):
-                queue.finish(thread)
-            state.calling_threads.discard(thread)
-
-    def _execute_one(self, request: SingleRequest, timeout_s: float) -> Any:
-        return run(execute_one(self._executor, request, timeout_s), self._transport).result
+            call.is_abandoned = True
+            try:
+                if thread in queue.in_flight or call.result is None:
+                    queue.finish(thread, call)
+            finally:
+                order.calling_threads.discard(thread)
 
     def _wait(self, queue: _BlockingQueue, call: _BlockingCall, thread: int) -> Any:
         deadline_ns = clock.deadline_after_ms(1000 * (2 * queue.timeout_s + _GRACE_S))
@@ -189,7 +190,7 @@ class BlockingBatcher:
             if clock.ms_until(deadline_ns) < 0:
                 raise Undecided("an interrupted thread has taken it along")
             if batch := queue.claim_batch(call, thread, is_late=is_late):
-                batch.execute(self._transport)
+                batch.execute(self._transport, queue.order)
             else:
                 is_late = not call.wakeup.acquire(timeout=queue.delay_s_max)
         if isinstance(call.result, VaultError):

@@ -2,7 +2,8 @@
 
 calls.py                   turns the arguments of a call into a request, and the reply into a result
 executor.py                sends a request with retries; nodes.py, read_routing.py and ports.py choose where to
-sessions.py                the ids that make a retried write happen only once
+sessions.py                the ids that make a retried write happen only once, and never after a later one
+order.py                   sends the writes of each key in the order of the calls
 requests.py, steps.py      the requests and replies, and the interface to the transport
 ranges.py                  scans and watches
 tapes.py                   reads a tape with a scan, and then with a watch

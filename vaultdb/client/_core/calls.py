@@ -5,6 +5,7 @@ replies into results.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Any, Generic, TypeVar
 
 from vaultdb import limits
@@ -147,7 +148,7 @@ class ClientCalls(Generic[V]):
         return self.executor.read(request, self.timeout_s)
 
     def write(self, request: WriteRequest) -> Steps[NodeReply]:
-        return self.executor.write(request, self.timeout_s)
+        return self.executor.write_in_order(request, self.timeout_s)
 
     def put_many(self, values: Mapping[str, V], ttl_s: float | None, lease: Any) -> Steps[int]:
         if not isinstance(values, Mapping):
@@ -158,10 +159,14 @@ class ClientCalls(Generic[V]):
     def delete_range(self, span: KeyRange, everything: bool) -> Steps[int]:
         if span == ALL_KEYS and not everything:
             raise BadRequest("without a prefix, a start or an end this deletes every key: say everything=True")
+        request = DeleteRange(span)
+        return (yield from self.executor.write_order().run(request, self.timeout_s, partial(self._delete_all, request)))
+
+    def _delete_all(self, request: DeleteRange, timeout_s: float) -> Steps[int]:
         deleted = 0
         while True:
-            result: Any = (yield from self.write(DeleteRange(span))).result
-            count, is_more = result
+            result: Any = (yield from self.executor.write(request, timeout_s)).result
+            (count, is_more), timeout_s = result, self.timeout_s
             deleted += int(count)
             if not is_more:
                 return deleted
@@ -182,7 +187,7 @@ class ClientCalls(Generic[V]):
         once: bool,
     ) -> Steps[Outcome]:
         request = Txn([self._comparison(one) for one in compare], self._operations(then), self._operations(otherwise))
-        answer = yield from self.executor.write(request, self.timeout_s, once=once)
+        answer = yield from self.executor.write_in_order(request, self.timeout_s, once=once)
         assert isinstance(answer.result, TxnReply)
         done = request.then if answer.result.succeeded else request.otherwise
         results: list[Any] = []

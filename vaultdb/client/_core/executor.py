@@ -10,11 +10,13 @@ import random
 import threading
 import uuid
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from vaultdb.client._core import forks
 from vaultdb.client._core.freshness import FreshnessProofs
 from vaultdb.client._core.nodes import NodeEndpoint, NodeSelector
+from vaultdb.client._core.order import WriteOrder
 from vaultdb.client._core.ports import PortSelector
 from vaultdb.client._core.read_routing import ReadRouter
 from vaultdb.client._core.requests import (
@@ -23,6 +25,7 @@ from vaultdb.client._core.requests import (
     Get,
     GetMany,
     KeepLease,
+    KeepSession,
     ListMembers,
     MemberList,
     NodeReply,
@@ -40,7 +43,7 @@ from vaultdb.client._core.requests import (
 from vaultdb.client._core.retry_log import RetryLog
 from vaultdb.client._core.sessions import SessionPool
 from vaultdb.client._core.steps import SleepStep, Steps
-from vaultdb.errors import SessionNotFound, Unavailable, Undecided, Unknown, Untrusted, VaultError
+from vaultdb.errors import Rejected, SessionNotFound, Unavailable, Undecided, Unknown, Untrusted, VaultError
 from vaultdb.net.tokens import NO_TOKEN, TokenSource
 from vaultdb.runtime import clock
 
@@ -74,8 +77,9 @@ _TIMEOUT_S_MIN = 0.001
 class _ProcessState:
     """The executor's state that a forked child must not share with its parent."""
 
-    def __init__(self, read_router: ReadRouter) -> None:
+    def __init__(self, read_router: ReadRouter, now_ns: Callable[[], int]) -> None:
         self.generation = forks.generation
+        self.order = WriteOrder(now_ns)
         self.read_router = read_router
         self.sessions = SessionPool(uuid.uuid4().hex)
         self.lock = threading.RLock()  # reentrant, because a signal handler may make a call
@@ -106,7 +110,9 @@ class RequestExecutor:
         self.retry_log = RetryLog()
         self._calls = 0
         self._next_discovery_ns = 0
-        self._state = _ProcessState(ReadRouter(self.nodes, self.generator, now_ns))
+        self._state = _ProcessState(ReadRouter(self.nodes, self.generator, now_ns), now_ns)
+        self.write_order: Callable[[], WriteOrder] = lambda: self._process_state().order
+        """Returns the order that the caller's writes belong to. AsyncClient replaces it with one per event loop."""
 
     def level(self, read: Read) -> ReadLevel:
         if read == "linearizable":
@@ -127,25 +133,35 @@ class RequestExecutor:
         assert budget.node is not None
         return answer, budget.node
 
+    def write_in_order(self, request: WriteRequest, timeout_s: float, *, once: bool = True) -> Steps[NodeReply]:
+        """Execute a write once the earlier writes to its keys have ended."""
+        return self.write_order().run(request, timeout_s, partial(self.write, request, once=once))
+
     def write(self, request: WriteRequest, timeout_s: float, *, once: bool = True) -> Steps[NodeReply]:
-        """Execute a write. Raises Undecided if the timeout expires and the write may have happened. After any other
+        """Execute a write now. Raises Undecided if the timeout expires and the write may have happened. After any other
         error, it has not happened.
 
         With `once=False` the write gets no WriteId, so it is not retried if it may have happened.
         """
         budget = RetryBudget(self, timeout_s)
-        if not once:
-            return (yield from self._send_with_retries(request, None, budget, is_final=True))
         sessions = self._process_state().sessions
+        if not once:
+            while fence := sessions.needed_fence(request, None):
+                yield from self._fence(sessions, *fence, budget)
+            return (yield from self._send_with_retries(request, None, budget, is_final=True))
         count = _sequence_count(request)
         while True:
             write_id = sessions.claim(count)
             while isinstance(write_id, str):
                 opened = yield from self._send_with_retries(OpenSession(write_id, SESSION_TTL_MS), None, budget)
                 write_id = sessions.opened(write_id, str(opened.result), count)
+            if fence := sessions.needed_fence(request, write_id):
+                sessions.release(write_id)
+                yield from self._fence(sessions, *fence, budget)
+                continue
             started_ns = self.now_ns()
             try:
-                return (yield from self._send_with_retries(request, write_id, budget))
+                answer = yield from self._send_with_retries(request, write_id, budget)
             except SessionNotFound as error:
                 sessions.forget(write_id.session)
                 if self.now_ns() - started_ns > SESSION_TTL_MS * clock.NS_PER_MS // 2:
@@ -153,8 +169,33 @@ class RequestExecutor:
                 # If any attempt had been executed, the session would exist. So none was, and no delayed one will be.
                 if budget.backoff_s() is None:
                     raise Unavailable(f"the time was over before it could be sent again: {error}") from error
+            except BaseException as error:
+                if not isinstance(error, Rejected):
+                    sessions.abandon(request, write_id, count)
+                raise
+            else:
+                if _has_written(request, answer):
+                    sessions.executed(write_id)
+                return answer
             finally:
                 sessions.release(write_id)
+
+    def _fence(self, sessions: SessionPool, session: str, lowest: int, budget: RetryBudget) -> Steps[None]:
+        """Make the nodes refuse all delayed writes of the session with numbers below `lowest`. Raises Rejected."""
+        message = "it was not sent, because an earlier write with an unknown outcome could still overwrite it"
+        while (write_id := sessions.claim_fence(session, lowest)) is None:
+            if (pause_s := budget.backoff_s()) is None:
+                raise Unavailable(message)
+            yield SleepStep(pause_s)
+        try:
+            yield from self._send_with_retries(KeepSession(session), write_id, budget)
+            sessions.executed(write_id)
+        except SessionNotFound:
+            sessions.forget(session)
+        except Undecided as error:
+            raise Unavailable(message) from error
+        finally:
+            sessions.release(write_id)
 
     def _send_with_retries(
         self, request: Request, write_id: WriteId | None, budget: RetryBudget, *, is_final: bool = False
@@ -242,7 +283,7 @@ class RequestExecutor:
         """Return the state of this process, which is reset after a fork."""
         if self._state.generation != forks.generation:
             # With the parent's random numbers, all children would read from the same node.
-            self._state = _ProcessState(ReadRouter(self.nodes, random.Random(), self.now_ns))
+            self._state = _ProcessState(ReadRouter(self.nodes, random.Random(), self.now_ns), self.now_ns)
             self._next_discovery_ns = 0
             for node in self.nodes.all:
                 node.in_flight.clear()  # those calls belong to the parent's threads
@@ -261,6 +302,14 @@ def _spill_threshold(request: Request, write_id: WriteId | None) -> int:
 def _sequence_count(request: WriteRequest) -> int:
     """Return how many sequence numbers a write uses in its session."""
     return len(request.operations) if isinstance(request, Batch) else 1
+
+
+def _has_written(request: WriteRequest, answer: NodeReply) -> bool:
+    """Return whether a reply shows that the state machine has executed a command. In the reply to a batch, only the
+    result of a successful write is an int.
+    """
+    results: Any = answer.result
+    return type(request) is not Batch or any(isinstance(one, int) for one in results)
 
 
 def _raise_if_retryable(answer: NodeReply) -> None:

@@ -238,11 +238,17 @@ class OpenSession(NamedTuple):
     ttl_ms: int
 
 
+class KeepSession(NamedTuple):
+    """Renews a write session. It serves as a fence, because it changes no key (see sessions.py)."""
+
+    session: str
+
+
 ReadRequest = Get | GetMany | ScanPage | WatchRequest | ListMembers | CheckHealth | HistoryRequest
 WriteRequest = SingleWrite | DeleteRange | Txn | PutMany | Batch | GrantLease | KeepLease | RevokeLease | OpenSession
 SingleRequest = SingleWrite | GetMany
 """The requests that can be batched automatically."""
-Request = ReadRequest | WriteRequest
+Request = ReadRequest | WriteRequest | KeepSession
 
 
 class WriteId(NamedTuple):

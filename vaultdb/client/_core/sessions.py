@@ -4,6 +4,10 @@ A WriteId is a session and a sequence number in it. The numbers of a session's u
 limits.SESSION_WINDOW. A slow write would therefore block later ones, so those continue in another session, which is
 kept for reuse. The server expires a session some time after its last write; it need not be closed.
 
+A write that the client has abandoned without learning its outcome may still be on its way. A node refuses it once the
+session has executed a command whose `lowest` is above the write's numbers. Such a command is a *fence*. A later write
+to the same key is usually its own fence; if it is not, it has to wait for one.
+
 Every method is thread-safe, and may be called from a signal handler or finalizer that interrupts another one.
 """
 
@@ -15,7 +19,8 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from vaultdb import limits
-from vaultdb.client._core.requests import WriteId
+from vaultdb.client._core.order import RANGES, written_keys
+from vaultdb.client._core.requests import WriteId, WriteRequest
 
 _PRIVATE = "/own/"
 
@@ -29,9 +34,9 @@ class _WriteSession:
     that the write uses.
     """
 
-    def claim(self, count: int) -> WriteId | None:
+    def claim(self, count: int, lowest_min: int = 1) -> WriteId | None:
         lowest = next(iter(self.pending), self.next)
-        if self.next + count - lowest > limits.SESSION_WINDOW:
+        if self.next + count - lowest > limits.SESSION_WINDOW or lowest < lowest_min:
             return None
         write_id = WriteId(self.id, self.next, lowest)
         self.pending[self.next] = count
@@ -51,6 +56,8 @@ class SessionPool:
         self._opened = 0
         self._private_count = itertools.count()
         self._released: deque[WriteId] = deque()
+        self._abandoned: dict[str, dict[str | None, int]] = {}
+        """For each session, the keys of its abandoned writes, with the `lowest` that fences them."""
 
     def claim(self, count: int = 1) -> WriteId | str:
         """Reserve `count` sequence numbers, and return the WriteId.
@@ -84,13 +91,61 @@ class SessionPool:
         return self.claim(count)
 
     def release(self, write_id: WriteId) -> None:
-        """Mark a write as finished or abandoned. The server will soon reject any delayed attempt with this id."""
+        """Mark a write as finished or abandoned, so that `lowest` can pass it."""
         self._released.append(write_id)
 
     def forget(self, session: str) -> None:
         """Drop a session that the server no longer knows."""
         with self._lock:
             self._sessions = [one for one in self._sessions if one.id != session]
+            self._abandoned.pop(session, None)
+
+    def abandon(self, request: WriteRequest, write_id: WriteId, count: int) -> None:
+        """Record that a write, which uses `count` sequence numbers, may still take effect."""
+        end = write_id.sequence + count
+        with self._lock:
+            for key in written_keys(request):
+                ends = self._abandoned.setdefault(write_id.session, {})
+                ends[key] = max(end, ends.get(key, 0))
+
+    def needed_fence(self, request: WriteRequest, write_id: WriteId | None) -> tuple[str, int] | None:
+        """Return the session and the `lowest` of a fence that must precede a write, or None if it may be sent."""
+        if not self._abandoned:
+            return None
+        keys = written_keys(request)
+        with self._lock:
+            for session, ends in [*self._abandoned.items()] if keys else ():
+                end = max(ends.values() if RANGES in keys else [ends.get(key, 0) for key in (RANGES, *keys)], default=0)
+                if end > (write_id.lowest if write_id is not None and write_id.session == session else 0):
+                    return session, end
+        return None
+
+    def claim_fence(self, session: str, lowest: int) -> WriteId | None:
+        """Reserve the sequence number for a fence. Returns None while writes below `lowest` are still in flight, since
+        the fence would discard their results, or while the session has no room.
+        """
+        with self._lock:
+            if self._is_claiming:
+                return None
+            self._is_claiming = True
+            try:
+                self._apply_releases()
+                for one in self._sessions:
+                    if one.id == session:
+                        return one.claim(1, lowest)
+                return WriteId(session, lowest, lowest)  # the private session of a signal handler
+            finally:
+                self._is_claiming = False
+
+    def executed(self, write_id: WriteId) -> None:
+        """Record that the state machine has executed a command, which fences the writes below its `lowest`."""
+        if write_id.session in self._abandoned:
+            with self._lock:
+                ends = self._abandoned.get(write_id.session, {})
+                for key in [key for key, end in [*ends.items()] if end <= write_id.lowest]:
+                    ends.pop(key, None)
+                if not ends:
+                    self._abandoned.pop(write_id.session, None)
 
     def _apply_releases(self) -> None:
         while self._released:

@@ -7,7 +7,7 @@ so both clients share one implementation, and tests can run it without I/O.
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Generator, Sequence
+from collections.abc import Callable, Coroutine, Generator, Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from vaultdb.client._core.nodes import NodePort
@@ -73,6 +73,16 @@ class SleepStep(NamedTuple):
         return transport.sleep(*self)
 
 
+class WaitStep(NamedTuple):
+    """Waits for another call of the client. `wait` blocks, or in AsyncClient returns an awaitable."""
+
+    wait: Callable[[float], Any]
+    timeout_s: float
+
+    def execute(self, _transport: Any) -> Any:
+        return self.wait(self.timeout_s)
+
+
 class ReceiveStep(NamedTuple):
     stream: EventStream
     timeout_s: float
@@ -106,7 +116,7 @@ class AwaitStep(NamedTuple):
         return None
 
 
-Step = SendStep | SleepStep | ReceiveStep | SpawnStep | AwaitStep
+Step = SendStep | SleepStep | WaitStep | ReceiveStep | SpawnStep | AwaitStep
 T = TypeVar("T")
 Steps = Generator[Step, Any, T]
 

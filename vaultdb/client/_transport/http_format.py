@@ -27,6 +27,7 @@ from vaultdb.client._core.requests import (
     GrantLease,
     HistoryRequest,
     KeepLease,
+    KeepSession,
     KeyRange,
     KeyState,
     Last,
@@ -200,6 +201,7 @@ _ENCODERS: dict[type, Callable[[Any], _RequestParts]] = {
     GrantLease: lambda request: _post("/lease", {"ttl_ms": request.ttl_ms}),
     KeepLease: lambda request: _RequestParts("POST", f"/lease/{quote(request.lease, safe='')}/keepalive"),
     RevokeLease: lambda request: _RequestParts("DELETE", f"/lease/{quote(request.lease, safe='')}"),
+    KeepSession: lambda request: _RequestParts("POST", f"/session/{request.session}/keepalive"),
     OpenSession: lambda request: _post("/session", {"ttl_ms": request.ttl_ms})._replace(
         headers=f"Idempotency-Key: {request.key}\r\n"
     ),

@@ -26,6 +26,7 @@ from vaultdb.client._core.requests import (
     GrantLease,
     Increment,
     KeepLease,
+    KeepSession,
     KeyRange,
     KeyState,
     Last,
@@ -179,6 +180,7 @@ _ENCODERS: dict[type, Callable[[Any], Words]] = {
     GrantLease: lambda request: ("VAULT.LEASE", "GRANT", request.ttl_ms),
     KeepLease: lambda request: ("VAULT.LEASE", "KEEP", request.lease),
     RevokeLease: lambda request: ("VAULT.LEASE", "REVOKE", request.lease),
+    KeepSession: lambda request: ("VAULT.SESSION", "KEEP", request.session),
     OpenSession: lambda request: ("VAULT.IDEMPOTENT", request.key, "VAULT.SESSION", "OPEN", request.ttl_ms),
 }
 
@@ -264,6 +266,7 @@ _DECODERS: dict[type, Callable[[Any, Any], NodeReply]] = {
     GrantLease: _id_of,
     KeepLease: _id_of,
     RevokeLease: _id_of,
+    KeepSession: _id_of,
     OpenSession: _id_of,
 }
 

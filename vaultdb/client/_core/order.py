@@ -1,0 +1,213 @@
+"""Makes the writes of one client to one key take effect in the order of the calls. This module does no I/O.
+
+Each write has a ticket in the list of every key that it may change, and is sent once it is first in all of them. So at
+most one request per key is in flight, and neither a retry nor another connection can overtake it. A request may carry
+several consecutive writes of a key, because a node executes a batch in order.
+
+A ticket ends with its request, even if the outcome is unknown. sessions.py keeps such a write from taking effect after
+a later one.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+from typing import Any, TypeVar
+
+from vaultdb.client._core.requests import Batch, DeleteRange, KeyRange, PutMany, Request, SingleWrite, Txn
+from vaultdb.client._core.steps import Steps, WaitStep
+from vaultdb.errors import Unavailable
+from vaultdb.runtime.clock import NS_PER_S
+
+T = TypeVar("T")
+
+RANGES = None
+"""Takes the place of a key for all deletions of ranges."""
+_RECHECK_S = 0.2
+"""How often a waiting thread looks for itself whether it is next, because an interrupt may have lost its wake-up."""
+
+
+def written_keys(request: Request) -> list[str | None]:
+    """Return the distinct keys that a write may change."""
+    operations: Sequence[Any]
+    if type(request) is PutMany:
+        return [*request.keys]
+    if type(request) is DeleteRange:
+        return [RANGES]
+    if type(request) is Txn:
+        operations = [*request.then, *request.otherwise]
+    else:
+        operations = request.operations if type(request) is Batch else [request]
+    return [*dict.fromkeys([one.key for one in operations if isinstance(one, SingleWrite)])]
+
+
+def waited_too_long() -> Unavailable:
+    return Unavailable("it was not sent, because an earlier write of this client to the same key has not ended in time")
+
+
+class Ticket:
+    """The place of one call in the order. A subclass defines how the caller waits."""
+
+    keys: Sequence[str | None] = ()
+    queue: object = None
+    """The batch queue through which the call is sent, if any."""
+    deadline_ns: int | None = None
+    """The time at which the call times out. It is set only if the call has to wait for an earlier one."""
+    is_abandoned = False
+    """Whether the caller has stopped waiting for the result."""
+    is_batched = False
+    """Whether a batch has taken the call. The ticket then lasts until the batch ends, even if it is abandoned."""
+    is_finished = False
+
+    def __init__(self, request: Any) -> None:
+        self.request = request
+
+    @property
+    def has_ended(self) -> bool:
+        return self.is_finished or (self.is_abandoned and not self.is_batched)
+
+    def wake(self) -> None:
+        """Tell the caller that the ticket has become the first of a key."""
+        raise NotImplementedError
+
+    def wait(self, timeout_s: float) -> Any:
+        """Wait for `wake`, for at most `timeout_s`."""
+        raise NotImplementedError
+
+
+class ThreadTicket(Ticket):
+    """The ticket of a call that blocks its thread."""
+
+    def __init__(self, request: Any) -> None:
+        self.request = request
+        self.wakeup = threading.Lock()
+        self.wakeup.acquire()
+
+    def wake(self) -> None:
+        with contextlib.suppress(RuntimeError):  # already woken
+            self.wakeup.release()
+
+    def wait(self, timeout_s: float) -> None:
+        self.wakeup.acquire(timeout=min(timeout_s, _RECHECK_S))
+
+
+class WriteOrder:
+    """The unfinished writes of a client's threads in one process. It is thread-safe."""
+
+    def __init__(self, now_ns: Callable[[], int]) -> None:
+        self.lock = threading.RLock()
+        self.calling_threads: set[int] = set()
+        """The ids of the threads that are inside a call. Another call in such a thread comes from a signal handler or
+        finalizer. It gets no ticket, because the call that it would wait for cannot continue.
+        """
+        self._now_ns = now_ns
+        self._tickets: dict[str | None, list[Ticket]] = {}
+
+    def run(self, request: Request, timeout_s: float, execute: Callable[[float], Steps[T]]) -> Steps[T]:
+        """Wait for the earlier writes to the keys of `request`, and then run `execute` with the time that is left.
+        Later writes to these keys wait until it ends. Raises Unavailable if `timeout_s` passes first.
+        """
+        thread = threading.get_ident()
+        if thread in self.calling_threads:
+            return (yield from execute(timeout_s))
+        try:
+            self.calling_threads.add(thread)
+            return (yield from self._run(ThreadTicket(request), timeout_s, execute))
+        finally:
+            self.calling_threads.discard(thread)
+
+    def _run(self, ticket: Ticket, timeout_s: float, execute: Callable[[float], Steps[T]]) -> Steps[T]:
+        ticket.keys = written_keys(ticket.request)
+        try:
+            if not self.add(ticket, timeout_s):
+                yield from self.wait(ticket)
+            return (yield from execute(self.time_left_s(ticket, timeout_s)))
+        finally:
+            ticket.is_abandoned = True  # This ends the ticket even if the next line is interrupted.
+            self.finish([ticket])
+
+    def add(self, ticket: Ticket, timeout_s: float) -> bool:
+        """Append a ticket to the lists of its keys, and return whether its write may be sent now."""
+        with self.lock:
+            lists = self._tickets
+            if type(ticket.request) is DeleteRange:
+                ticket.keys = [RANGES, *(key for key in lists if key and _contains(ticket.request.range, key))]
+            elif RANGES in lists:
+                self._add_ranges(ticket.keys)
+            is_next = True
+            for key in ticket.keys:
+                if key in lists:
+                    lists[key].append(ticket)
+                    is_next = False
+                else:
+                    lists[key] = [ticket]
+            if not is_next:
+                ticket.deadline_ns = self._now_ns() + int(timeout_s * NS_PER_S)
+            return is_next
+
+    def _add_ranges(self, keys: Sequence[Any]) -> None:
+        """Start the list of each new key with the unfinished deletions of ranges that contain it."""
+        new_keys = [key for key in keys if key not in self._tickets]
+        for ticket in self._tickets[RANGES]:
+            for key in new_keys:
+                if not ticket.has_ended and _contains(ticket.request.range, key):
+                    ticket.keys.append(key)  # type: ignore[attr-defined]
+                    self._tickets.setdefault(key, []).append(ticket)
+
+    def wait(self, ticket: Ticket) -> Steps[None]:
+        """Wait until the ticket is the first of all its keys, or a batch has taken it. Raises Unavailable."""
+        while True:
+            with self.lock:
+                if ticket.is_batched or all(self._first(key) is ticket for key in ticket.keys):
+                    return
+                left_s = self.time_left_s(ticket, 0)
+                if left_s <= 0:
+                    ticket.is_abandoned = True
+                    raise waited_too_long()
+            yield WaitStep(ticket.wait, left_s)
+
+    def time_left_s(self, ticket: Ticket, timeout_s: float) -> float:
+        """Return `timeout_s`, less the time that the call has waited for earlier writes."""
+        return timeout_s if ticket.deadline_ns is None else (ticket.deadline_ns - self._now_ns()) / NS_PER_S
+
+    def followers(self, batch: Sequence[Ticket]) -> Iterator[Any]:
+        """Yield the later writes that can join a batch, whose tickets are each the first of their only key. The caller
+        must hold `lock`.
+        """
+        for first in batch:
+            for ticket in islice(self._tickets[first.keys[0]], 1, None):
+                if not ticket.has_ended:
+                    if ticket.queue is not first.queue:
+                        break
+                    yield ticket
+
+    def finish(self, tickets: Sequence[Ticket]) -> None:
+        """End the tickets, and wake the calls that come next. This may be repeated."""
+        with self.lock:
+            for ticket in tickets:
+                ticket.is_finished = True
+            for ticket in tickets:
+                for key in ticket.keys:
+                    self._first(key)
+
+    def _first(self, key: str | None) -> Ticket | None:
+        """Remove the ended tickets from the front of a key's list, and return the first remaining one. It is woken if
+        it has just become the first.
+        """
+        tickets = self._tickets.get(key, [])
+        for position, ticket in enumerate(tickets):
+            if not ticket.has_ended:
+                if position:
+                    del tickets[:position]
+                    ticket.wake()
+                return ticket
+        self._tickets.pop(key, None)
+        return None
+
+
+def _contains(span: KeyRange, key: str) -> bool:
+    if span.prefix is not None:
+        return key.startswith(span.prefix)
+    return span.start <= key and (not span.end or key < span.end)
