@@ -11,7 +11,7 @@ import sys
 import tarfile
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -55,8 +55,8 @@ def refusal_of(release: Path) -> Refusal:
 class MixedNodes(StandaloneCluster):
     """Each node runs the program that it was given last."""
 
-    def __init__(self, nodes: int, program: Path, *, is_secure: bool = False) -> None:
-        super().__init__(nodes, is_secure=is_secure)
+    def __init__(self, nodes: int, program: Path, **options: Any) -> None:
+        super().__init__(nodes, **options)
         self._programs = dict.fromkeys(range(nodes), program)
 
     def program_of(self, node: int) -> Path:
