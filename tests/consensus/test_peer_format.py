@@ -73,3 +73,12 @@ def test_the_version_in_use_stands_first_and_what_is_for_every_program_in_the_fi
 def test_what_does_not_fit_is_refused(envelope: list[Any]) -> None:
     with pytest.raises(BadRequest):
         peer_format.decode(pack(envelope))
+
+
+def test_the_messages_that_version_5_adds_keep_their_bytes() -> None:
+    frame = bytes.fromhex("9a05a163a16900010203040193960a0001020304970b000102030405950c00010203")
+    assert peer_format.decode(frame).items == [
+        raft.LeaseRequest(src=0, dst=1, term=2, heartbeat_us=3, requested_us=4),
+        raft.LeaseGrant(src=0, dst=1, term=2, requested_us=3, duration_us=4, index=5),
+        raft.LeaseConfirmation(src=0, dst=1, term=2, index=3),
+    ]

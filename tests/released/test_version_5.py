@@ -1,4 +1,4 @@
-"""Version 5 of the commands is refused while nodes of release 0.2.0 may run, and works after the upgrade."""
+"""Version 5 of the commands and of the peer format is not used until a cluster of release 0.2.0 has been upgraded."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from bench.harness.cluster import ROOT
-from tests.processes import PATIENCE_S
+from tests.processes import PATIENCE_S, wait_until
 from tests.released import past
 from tests.released.releases import HERE
 from tests.released.test_rolling_upgrade import MixedNodes, check_out
@@ -34,6 +34,12 @@ def check_messages(cluster: MixedNodes, sender: int, receiver: int) -> None:
         assert [subscription.get_message(timeout=PATIENCE_S)["data"] for _ in range(2)] == [b"first", b"second"]
 
 
+def holds_lease_after_a_read(cluster: MixedNodes, node: int) -> bool:
+    assert cluster.get(node, "risk/a") == "10000"
+    consensus = cluster.request(node, "GET", "/status").json["consensus"]
+    return consensus["role"] == "follower" and consensus["read_lease"]["held"]
+
+
 def test_a_mixed_cluster_agrees_and_refuses_new_commands_until_the_upgrade(tmp_path: Path) -> None:
     older = check_out(HERE / "3e3d948", tmp_path / "older")
     with MixedNodes(3, older) as cluster:
@@ -49,6 +55,7 @@ def test_a_mixed_cluster_agrees_and_refuses_new_commands_until_the_upgrade(tmp_p
         refused = cluster.request(NEW, "POST", "/txn", ORDER)
         assert (refused.status, refused.json["code"]) == (409, "change_refused")
         assert "vaultdb cluster upgrade" in refused.json["detail"]
+        assert not any(holds_lease_after_a_read(cluster, NEW) for _ in range(50))
         cluster.digests()
 
         cluster.replace(NEW, older)  # It reads what the new release has written.
@@ -60,4 +67,7 @@ def test_a_mixed_cluster_agrees_and_refuses_new_commands_until_the_upgrade(tmp_p
         cluster.launch("cluster", "upgrade")
         assert cluster.request(NEW, "POST", "/txn", ORDER).json["succeeded"]
         assert cluster.get(OLD, "order") == "sent"
+        wait_until(
+            lambda: any(holds_lease_after_a_read(cluster, node) for node in range(3)), "a follower holds a lease"
+        )
         cluster.digests()

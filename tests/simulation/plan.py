@@ -82,7 +82,9 @@ class Plan:
         plan = Plan._draw(rng)
         if seed < READ_LEASE_SEEDS:
             return plan
-        # Only near nodes get a lease, and a lease ends so soon that faults must be frequent and quick to meet one.
+        # Only near nodes get a lease, and a lease ends so soon that faults must be frequent and quick to meet one. In
+        # calm runs there are hardly any faults but the ambushes, which then meet a healthy cluster.
+        is_calm = rng.random() < 0.4
         return replace(
             plan,
             read_leases=True,
@@ -96,9 +98,9 @@ class Plan:
             clients=4,
             keys=4,
             reads=rng.choice((0.5, 0.8, 0.98)),
-            fault_ms=rng.choice((250.0, 500.0)),
+            fault_ms=4_000.0 if is_calm else rng.choice((250.0, 500.0)),
             partition_ms=200.0,
-            change_ms=rng.choice((250.0, 1000.0)),
+            change_ms=4_000.0 if is_calm else rng.choice((250.0, 1000.0)),
         )
 
     @staticmethod

@@ -21,7 +21,11 @@ def the_leader_commits_without_the_holders(patches: Patches) -> None:
     patches.setattr(LeaseGrants, "commit_limit", property(lambda _: read_leases.UNLIMITED))
 
 
-@lease_bug(seeds=3000, needs=lambda plan: not (plan.pre_vote or plan.is_fifo) and plan.nodes == 3 and plan.reads > 0.9)
+@lease_bug(
+    pinned=308,
+    seeds=3000,
+    needs=lambda plan: not (plan.pre_vote or plan.is_fifo) and plan.nodes == 3 and plan.reads > 0.9,
+)
 def a_deposed_leader_votes_while_its_grants_last(patches: Patches) -> None:
     original = Protocol._become
 
@@ -33,7 +37,7 @@ def a_deposed_leader_votes_while_its_grants_last(patches: Patches) -> None:
     patches.setattr(Protocol, "_become", become)
 
 
-@lease_bug()
+@lease_bug(pinned=26)
 def a_transfer_does_not_wait_for_the_grants(patches: Patches) -> None:
     original = Protocol._continue_transfer
 
@@ -46,12 +50,12 @@ def a_transfer_does_not_wait_for_the_grants(patches: Patches) -> None:
     patches.setattr(Protocol, "_continue_transfer", continue_transfer)
 
 
-@lease_bug(needs=lambda plan: plan.nodes == 5 and not plan.loses_disks)
+@lease_bug(pinned=43, needs=lambda plan: plan.nodes == 5 and not plan.loses_disks)
 def a_membership_is_committed_while_grants_last(patches: Patches) -> None:
     patches.setattr(Replication, "_lease_limit", property(lambda self: self.grants.commit_limit))
 
 
-@lease_bug()
+@lease_bug(pinned=2)
 def a_lease_is_granted_without_a_quorum(patches: Patches) -> None:
     def grant_leases(self, replication):
         may_grant = self.transfer is None and not self.has_handed_over and not replication.is_unsettled
@@ -83,7 +87,7 @@ def a_lease_counts_from_the_receipt_of_the_grant(patches: Patches) -> None:
     patches.setattr(Protocol, "set_time", set_time)
 
 
-@lease_bug()
+@lease_bug(pinned=2)
 def a_renewal_counts_as_a_confirmation(patches: Patches) -> None:
     original = LeaseGrants._open
 
@@ -94,12 +98,12 @@ def a_renewal_counts_as_a_confirmation(patches: Patches) -> None:
     patches.setattr(LeaseGrants, "_open", open_grant)
 
 
-@lease_bug()
+@lease_bug(pinned=8)
 def a_grant_has_no_margin_for_clock_drift(patches: Patches) -> None:
     patches.setattr(read_leases, "CLOCK_DRIFT_PERCENT", 0)
 
 
-@lease_bug()
+@lease_bug(pinned=3)
 def entries_are_confirmed_although_some_were_not_marked(patches: Patches) -> None:
     original = LeasePublisher._mark
     patches.setattr(LeasePublisher, "_mark", lambda self, shared, entries: original(self, shared, entries[-1:]))
