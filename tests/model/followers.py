@@ -11,8 +11,7 @@ from collections.abc import Callable
 
 from tests.model.model import Span
 from tests.model.world import Mismatch, World, expect
-from vaultdb.errors import Compacted
-from vaultdb.runtime import clock
+from vaultdb.errors import Compacted, TooStale
 
 
 class Watch:
@@ -69,16 +68,16 @@ class Mirror:
         self._mirror = world.stack.enter_context(world.client.mirror(**self._span._asdict()))
 
     def __call__(self) -> None:
-        model, deadline_ns = self._world.model, clock.deadline_after_ms(1000 * self._world.patience_s)
+        model = self._world.model
         last = max(model.last_change(key, model.revision) for key in self._span.names)
-        while True:
+        for wanted in (0, last):
+            try:
+                self._mirror.wait(wanted, timeout_s=self._world.patience_s)
+            except TooStale as error:
+                raise Mismatch(f"{self._span}: {error}") from error
             revision, values = self._mirror.snapshot()
+            expect(revision >= wanted, True)
             expect(values, {entry.key: entry.value for entry in model.entries(self._span, revision)})
-            if revision >= last:
-                return
-            if clock.ms_until(deadline_ns) <= 0:
-                raise Mismatch(f"the mirror of {self._span} stays at revision {revision}, before {last}")
-            clock.sleep_ms(1)
 
 
 class Subscriber:

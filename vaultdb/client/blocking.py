@@ -156,7 +156,12 @@ class Client(BaseClient[V]):
         copy = MirrorState(self._calls, range_of(prefix, start, end), callbacks.for_blocking("on_change", on_change))
         self._run(copy.start(max_staleness_s))
         runners = [BackgroundRunner(steps, self._transport, name) for name, steps in copy.background_work().items()]
-        return Mirror(copy, lambda: [runner.stop() for runner in runners], max_staleness_s)
+
+        def stop() -> None:
+            for runner in runners:
+                runner.stop()
+
+        return Mirror(copy, stop, max_staleness_s)
 
     # History.
 

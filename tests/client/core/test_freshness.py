@@ -137,7 +137,7 @@ def test_a_tight_bound_holds_on_a_quiet_prefix_from_the_first_read(readable: str
     assert cluster.probes <= 2.2 / 0.01
 
 
-@pytest.mark.parametrize(("reply_s", "lag_ms"), [(0.2, 1), (0.001, 200)])
+@pytest.mark.parametrize(("reply_s", "lag_ms"), [(0.2, 1), (0.2, 150), (0.001, 200)])
 def test_the_age_is_never_understated(reply_s: float, lag_ms: int) -> None:
     """Planted bugs: the age counts from the reply; a proof counts before the mirror has reached its revision."""
     cluster = BusyCluster()
