@@ -22,6 +22,7 @@ import contextlib
 import json
 import os
 import random
+import re
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -114,7 +115,10 @@ CASES = {"vaultdb": ("http writes", "http mixed", "redis writes"), "etcd": ("etc
 
 
 class MemorySampler:
-    """Records the resident memory of processes once per second during the context."""
+    """Records the resident memory of processes once per second during the context.
+
+    Shared memory is left out. It holds the cache, which has a fixed size, and which writes fill steadily.
+    """
 
     def __init__(self, cluster: AnyCluster) -> None:
         self._pids = {
@@ -136,8 +140,9 @@ class MemorySampler:
     def _sample(self) -> None:
         while not self._is_over.wait(1.0):
             for name, pid in self._pids.items():
-                pages = int(Path(f"/proc/{pid}/statm").read_bytes().split()[1])
-                self.samples[name].append(pages * os.sysconf("SC_PAGESIZE") / 1e6)
+                status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
+                sizes_kib = re.findall(r"^Rss(?:Anon|File):\s*(\d+)", status, re.MULTILINE)
+                self.samples[name].append(sum(map(int, sizes_kib)) * 1_024 / 1e6)
 
     @property
     def peak_mb(self) -> tuple[float, str]:

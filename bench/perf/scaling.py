@@ -292,7 +292,7 @@ def measure(share: float) -> list[ScalingResult]:
     """Measure every workload at its usual size, and then every workload at ten times that size. The order matters,
     because running on a large store is part of the test.
     """
-    with LocalCluster(1, settings={"api.cache_percent": "0"}) as cluster:  # the cache must fit into CAP_BYTES
+    with LocalCluster(1, settings={"api.cache_percent": "0"}) as cluster:  # the same cache on every machine
         node = MeasuredNode(cluster)
         usual, large = (
             [node.cost(kind.work, max(1, int(kind.usual * share)) * times) for kind in KINDS] for times in (1, SCALE)
