@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from bench.chaos.nemesis import NemesisEvent
 from bench.chaos.record import DONE
 from bench.chaos.run import ChaosRun
-from bench.chaos.workload import hot_keys
+from bench.chaos.workload import feed, hot_keys
 from bench.checkers.suite import check_history
 from bench.checkers.timeline import render
 from bench.checkers.violations import ConsistencyViolation
@@ -20,7 +20,7 @@ from bench.harness.results import CampaignResult
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 
 _RATE_MIN = 100
-"""The minimum number of operations per second in a valid run, without those on hot keys."""
+"""The minimum number of operations per second in a valid run, without those on hot keys and those of the feed."""
 _KIND_RATE_MIN = 0.05
 """The minimum number of operations of each kind per second in a valid run."""
 _FAULT_RATE_MIN = 0.05
@@ -30,9 +30,13 @@ _FAULT_RATE_MIN = 0.05
 def violations(run: ChaosRun) -> list[ConsistencyViolation]:
     lock_holds = [item for record in run.records for item in record.lock_holds]
     history_results = [item for record in run.records for item in record.history_results]
-    return check_history(
-        run.operations, run.traces(), lock_holds, history_results=history_results, max_silent=run.silent_revisions
-    )
+    operations, traces = run.operations, run.traces()
+    return [
+        *check_history(
+            operations, traces, lock_holds, history_results=history_results, max_silent=run.silent_revisions
+        ),
+        *feed.violations(operations, traces),
+    ]
 
 
 def analyze(run: ChaosRun) -> CampaignResult:
@@ -92,7 +96,7 @@ def void_reasons(run: ChaosRun) -> list[str]:
         kind: count for kind, count in done.items() if count < _KIND_RATE_MIN * seconds and kind not in run.unsupported
     }
     reasons = [f"void: only {count} of {kind}" for kind, count in rare.items()]
-    mixed = done.total() - sum(done[kind] for kind in hot_keys.KINDS)
+    mixed = done.total() - sum(done[kind] for kind in (*hot_keys.KINDS, feed.KIND))
     if mixed < _RATE_MIN * seconds:
         reasons.append(f"void: only {mixed} operations in {seconds:.0f} s")
     if run.lease_holders is not None and not (run.lease_holders and run.local_reads):

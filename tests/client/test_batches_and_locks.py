@@ -60,15 +60,15 @@ def test_a_batch_tells_each_operation_what_became_of_it(client: Any, monkeypatch
     sent: list[int] = []
     other = client.using(codec=JSON)
     calls = other._calls if isinstance(other, Client) else other._wrapped._calls
-    write = calls.write
+    write = calls.executor.write
 
-    def lose(request: Any) -> Any:
+    def lose(request: Any, timeout_s: float) -> Any:
         sent.append(len(request.operations))
         if len(sent) == 2:
             raise errors.Undecided("lost")
-        return write(request)
+        return write(request, timeout_s)
 
-    monkeypatch.setattr(calls, "write", lose)
+    monkeypatch.setattr(calls.executor, "write", lose)
     batch = other.batch()
     operations = batch.__enter__()
     unreadable = operations.get("k")
