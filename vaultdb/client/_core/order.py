@@ -188,9 +188,14 @@ class WriteOrder:
         with self.lock:
             for ticket in tickets:
                 ticket.is_finished = True
+            lists = self._tickets
             for ticket in tickets:
+                alone = [ticket]
                 for key in ticket.keys:
-                    self._first(key)
+                    if lists.get(key) == alone:  # the usual case
+                        del lists[key]
+                    else:
+                        self._first(key)
 
     def _first(self, key: str | None) -> Ticket | None:
         """Remove the ended tickets from the front of a key's list, and return the first remaining one. It is woken if
