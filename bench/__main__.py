@@ -46,6 +46,7 @@ GROUPS = {
         "lua-scripts": Benchmark(
             "perf.lua_scripts", "throughput of scripts, and their effect on other clients", _COMPILER
         ),
+        "tape": Benchmark("perf.tape", "appends and consumers through kills, and appends against puts", _COMPILER),
         "watchers": Benchmark("perf.watchers", "the cost of thousands of watches for writers"),
         "mirrors": Benchmark("perf.mirrors", "the age of mirrors under a feed of quotes"),
         "encryption": Benchmark("perf.encryption", "the cost of TLS and CURVE"),

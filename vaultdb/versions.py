@@ -55,6 +55,8 @@ COMMANDS_WITH_RETENTION = 4
 
 COMMANDS_WITH_NUMBERS = 5
 """From this version of `commands` on, transactions can compare values as decimal numbers."""
+COMMANDS_WITH_TAPES = 5
+"""From this version of `commands` on, values can be appended to tapes (kv/tapes.py)."""
 COMMANDS_WITH_PURGE_RIGHT = 5
 """From this version of `commands` on, tokens and roles can have the right to purge the keys with chosen prefixes."""
 COMMANDS_WITH_BOUND_EVENTS = 5

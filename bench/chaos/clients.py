@@ -29,9 +29,12 @@ from bench.chaos.workload.base import WorkloadState
 from bench.chaos.workload.hot_keys import HotKeyLoad, HotKeyNode
 from bench.chaos.workload.locks import ELECTION, LOCK, LockClient
 from bench.chaos.workload.mix import next_request
+from bench.chaos.workload.tapes import ConsumerClient
 from vaultdb.errors import VaultError
 
 _THREADS = 64
+_CONSUMER_CLIENT = 90
+"""The id of the client that consumes the tape, counted from the first id of its process."""
 _MIRROR_IDS = 90
 """The client ids of a process's mirrors begin this far above its first id."""
 _HOT_KEY_IDS = 80
@@ -122,6 +125,7 @@ class _ClientWorker:
             load += [
                 self._run_lock_client(spec.first_id + spec.clients + n, key) for n, key in enumerate((LOCK, ELECTION))
             ]
+            load.append(self._run_consumer(spec.first_id + _CONSUMER_CLIENT))
             load += [self._read_mirrors(spec.first_id + _MIRROR_IDS + n, bound_s) for n, bound_s in enumerate(BOUNDS_S)]
         if issubclass(TRANSPORTS[spec.transport], DirectTransport):
             load.append(self._run_hot_keys())
@@ -182,6 +186,12 @@ class _ClientWorker:
         transport = TRANSPORTS[self._spec.transport](self._spec.addresses, random.Random(self._generator.random()))
         assert isinstance(transport, AsyncClientTransport)
         await read_mirrors(transport.client, bound_s, client_id, self._record, self._stopping.is_set)
+
+    async def _run_consumer(self, client_id: int) -> None:
+        rng = random.Random(self._generator.random())
+        transport = TRANSPORTS[self._spec.transport](self._spec.addresses, rng)
+        assert isinstance(transport, AsyncClientTransport)
+        await ConsumerClient(transport.client, WorkloadState(client_id, rng), self._record).run(self._stopping)
 
     async def _watch(self) -> None:
         transport = TRANSPORTS[self._spec.transport](self._spec.addresses, random.Random(self._generator.random()))

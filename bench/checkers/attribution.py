@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from bench.checkers.history import Changes, ModelCommand, RecordedOp, binding, removed, visible
 from bench.checkers.replay import ExpiryRevision, HistoryReplay
 from bench.checkers.violations import format_changes
+from vaultdb.limits import TAPE_NUMBER_DIGITS
 
 _SHOWN_MAX = 3
 
@@ -172,5 +173,7 @@ class _PendingOps:
                     del self._by_key[key][operation.command]
 
     def touching(self, key: str) -> Iterator[tuple[ModelCommand, Iterable[RecordedOp]]]:
-        for command, operations in self._by_key[key].items():
+        """Yields the commands that may write the key, including the appends to a tape whose entry it may be."""
+        appends = self._by_key[key[:-TAPE_NUMBER_DIGITS]]
+        for command, operations in (*self._by_key[key].items(), *appends.items()):
             yield command, operations.values()

@@ -9,7 +9,7 @@ from typing import Protocol
 
 State = Mapping[str, str]
 """The contents of the store, as a map from key to value. A key that is attached to a lease has a second entry, under
-`binding(key)`, with the name of that lease.
+`binding(key)`, with the name of that lease. The last number of a tape is under `binding(prefix)`.
 """
 Changes = Mapping[str, str | None]
 """The changes that a command makes: a map from each changed key to its new value, or to None if the key is deleted."""
@@ -25,7 +25,7 @@ class ModelCommand(Protocol):
 
     @property
     def keys(self) -> frozenset[str]:
-        """Every key that the command may read or change."""
+        """Every key that the command may read or change. An append gives the prefix of its tape instead."""
         ...
 
     def step(self, state: State) -> tuple[object, Changes]:

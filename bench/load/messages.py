@@ -5,6 +5,7 @@ mutation.
 from __future__ import annotations
 
 from vaultdb.client._core.requests import (
+    Append,
     Batch,
     Bounded,
     Delete,
@@ -15,6 +16,7 @@ from vaultdb.client._core.requests import (
     Increment,
     KeepLease,
     KeyRange,
+    Last,
     ListMembers,
     OpenSession,
     Put,
@@ -57,6 +59,8 @@ WRITES: tuple[Request, ...] = (
         [Get("b")],
     ),
     Batch(_OPERATIONS),
+    Append("t/", b"\xff", 60_000),
+    Txn([], [Append("t/", b"1"), Last("t/")]),
     GrantLease(5_000),
     KeepLease("1f"),
     RevokeLease("1f"),
@@ -79,6 +83,7 @@ def http() -> list[bytes]:
     found += [f"GET {path} HTTP/1.1\r\nHost: x\r\nAccept: */*\r\n\r\n".encode() for path in _VIEWS]
     body = b"5;a=b\r\n" + b'{"a":' + b'\r\n6\r\n "1"}\n\r\n0\r\nEnd: x\r\n\r\n'
     found.append(b"POST /key HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n" + body)
+    found.append(b"POST /append?prefix=t/&ttl_ms=60000 HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n1")
     found.append(b"PUT /key/a HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\n1")
     found.append(b'GET /key/a HTTP/1.1\r\nHost: x\r\nIf-None-Match: "7", "8"\r\nConnection: close\r\n\r\n')
     found.append(b"GET http://x/key/a HTTP/1.1\r\nHost: x\r\nUpgrade: h2c\r\nConnection: Upgrade\r\n\r\n")

@@ -10,7 +10,9 @@ from tests.documentation import tutorial
 pytestmark = pytest.mark.system
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/developing/client.md", "docs/developing/recipes.md"])
+@pytest.mark.parametrize(
+    "page", ["README.md", "docs/developing/client.md", "docs/developing/recipes.md", "docs/developing/tapes.md"]
+)
 def test_the_programs_of_a_page_run(
     page: str, node: LocalCluster, address: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

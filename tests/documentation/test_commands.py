@@ -78,7 +78,7 @@ ELSEWHERE = {
 """Blocks that this module does not run, by their beginning, and the test that does the same."""
 
 PROGRAMS = dict.fromkeys(
-    ("README.md", "docs/developing/client.md", "docs/developing/recipes.md"),
+    ("README.md", "docs/developing/client.md", "docs/developing/recipes.md", "docs/developing/tapes.md"),
     ("client/test_tutorial.py", "test_the_programs_of_a_page_run"),
 )
 """Pages whose programs in Python run one after the other, and the test that does it."""

@@ -53,6 +53,7 @@ class State:
     data: dict[bytes, Item] = field(default_factory=dict)
     leases: dict[int, Lease] = field(default_factory=dict)
     sessions: dict[bytes, Session] = field(default_factory=dict)
+    tapes: dict[bytes, int] = field(default_factory=dict)
     touched: dict[bytes, bool] = field(default_factory=dict)
     """Keys that this command has written or removed (True) or only renewed (False), in the order of their first use."""
 
@@ -190,7 +191,7 @@ class Model:
             compares, then, otherwise = operands
             succeeded = all(self._holds(*compare) for compare in compares)
             return [succeeded, [self._op(op) for op in (then if succeeded else otherwise)]]
-        elif kind == c.INCREMENT:
+        elif kind in (c.INCREMENT, c.APPEND):
             return self._op(command)
         elif kind == c.DELETE_RANGE:
             start, end, limit = operands
@@ -239,6 +240,12 @@ class Model:
             return None if item is None else [item.value, item.revision]
         if kind == c.GET_REVISION:
             return 0 if item is None else item.revision
+        if kind == c.LAST:
+            return self._last_number(key)
+        if kind == c.APPEND:
+            number = state.tapes[key] = self._last_number(key) + 1
+            self._op([c.PUT, b"%b%020d" % (key, number), *operands])
+            return number
         if kind == c.EXPIRE:
             if item is not None:
                 (ttl,) = operands
@@ -272,6 +279,12 @@ class Model:
             return total
         state.touched[key] = True
         return 1 if kind == c.DELETE else None
+
+    def _last_number(self, prefix: bytes) -> int:
+        """Entries that were not appended count only on a new tape, or if one has the next number."""
+        found = [int(key[-20:]) for key in self.state.data if re.fullmatch(prefix + rb"\d{20}", key)]
+        last = self.state.tapes.get(prefix, 0)
+        return max(found, default=0) if not last or last + 1 in found else last
 
     def _holds(self, key: bytes, target: int, relation: int, operand: Any) -> bool:
         item = self.state.data.get(key)

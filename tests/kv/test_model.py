@@ -37,6 +37,8 @@ LEASES = st.sampled_from([1, 1, 1, 2, 2, 3, 4])
 SESSIONS = st.sampled_from([b"S", b"S", b"S", b"SS", b"T"])
 BOUNDS = st.none() | st.integers(-3, 3)
 INCREMENTS = st.tuples(KEYS, st.integers(-4, 4), BOUNDS, BOUNDS).map(lambda drawn: [c.INCREMENT, *drawn])
+TAPES = st.sampled_from([b"b", b"b", b"b0"])
+APPENDS = st.tuples(TAPES, VALUES, st.just(0) | TTLS).map(lambda drawn: [c.APPEND, *drawn])
 BINDINGS = st.one_of(st.just((0, 0)), TTLS.map(lambda ttl: (ttl, 0)), LEASES.map(lambda lease: (0, lease)))
 RELATIONS = st.integers(0, 3)
 STATES = st.lists(st.integers(0, 9), min_size=1, max_size=1) | st.tuples(st.integers(0, 9), TTLS, st.just(0)).map(list)
@@ -55,6 +57,8 @@ OPS = st.one_of(
     KEYS.map(lambda key: [c.GET_REVISION, key]),
     st.tuples(KEYS, st.just(0) | TTLS).map(lambda drawn: [c.EXPIRE, *drawn]),
     INCREMENTS,
+    APPENDS,
+    TAPES.map(lambda prefix: [c.LAST, prefix]),
 )
 FLATS = st.lists(st.tuples(KEYS, VALUES), min_size=1, max_size=4).map(
     lambda pairs: [part for pair in pairs for part in pair]
@@ -68,6 +72,8 @@ COMMANDS = st.one_of(
         lambda drawn: [c.TXN, *drawn]
     ),
     INCREMENTS,
+    APPENDS,
+    st.tuples(TAPES, st.integers(1, 6)).map(lambda drawn: [c.PUT, [c.entry_key(*drawn), b"put"]]),
     st.tuples(KEYS | st.just(b""), KEYS | st.just(b""), st.integers(1, 4)).map(lambda drawn: [c.DELETE_RANGE, *drawn]),
     st.tuples(LEASES, LONG_TTLS).map(lambda drawn: [c.LEASE_GRANT, *drawn]),
     st.tuples(st.sampled_from([c.LEASE_KEEP, c.LEASE_KEEP, c.LEASE_REVOKE]), LEASES).map(list),
@@ -173,8 +179,9 @@ class Replicas(RuleBasedStateMachine):
                 shown[3] = result[3][0]
             is_whole = type(command) is list and command[0] != 99 and command not in ([c.PUT, [b"a"]],)
             is_whole = is_whole and not (command[0] == c.TXN and [c.DELETE] in command[2])
+            is_whole = is_whole and not (command[0] == c.APPEND and self.in_use == FIRST)
             if is_whole and command[0] == c.TXN and self.in_use == FIRST:
-                is_new = [op for op in command[2] + command[3] if op[0] == c.EXPIRE]
+                is_new = [op for op in command[2] + command[3] if op[0] in (c.EXPIRE, c.APPEND, c.LAST)]
                 is_whole = not is_new and all(compare[1] not in (c.STATE, c.NUMBER) for compare in command[1])
             assert shown == self.model.apply(command, once, is_whole=is_whole), (command, once)
         data = {
@@ -282,7 +289,7 @@ class Replicas(RuleBasedStateMachine):
             entries += 1
             assert entries < 500, "expiry does not come to its end"
         assert {len(versioned) for versioned in store.data.values()} <= {2}
-        assert {row[:2] for row in store.bookkeeping} <= {b"\x02c", b"\x00f"}
+        assert {row[:2] for row in store.bookkeeping} <= {b"\x02c", b"\x02n", b"\x00f"}
 
 
 class WithNewestCommands(Replicas):

@@ -15,7 +15,12 @@ from vaultdb.client import Entry, RetentionRule
 KEYS = ("a", "a/1", "a/2", "a/b/1", "a/b/2", "b/1", "b/é")
 """There are so few that all operations meet on the same keys."""
 PREFIXES = ("", "a/", "a/b/", "b/")
-_NAMES = (*KEYS, *PREFIXES)
+TAPE = "a/t"
+ENTRIES = tuple(f"{TAPE}{number:020}" for number in range(1, 11))
+"""The keys of all entries that a run may append."""
+POSITION, CONSUMER_LOCK = f"consumer/c/{TAPE}", f"lock/consumer/c/{TAPE}"
+ALL_KEYS = tuple(sorted((*KEYS, *ENTRIES, POSITION, CONSUMER_LOCK)))
+_NAMES = (*ALL_KEYS, *PREFIXES)
 """A prefix stands for all keys under it that were never written."""
 
 
@@ -71,6 +76,7 @@ class Draft:
     keys: dict[str, Item]
     revision: int
     now_ms: int
+    last_number: int
     changes: dict[str, bytes | None] = field(default_factory=dict)
     messages: list[tuple[bytes, bytes]] = field(default_factory=list)
 
@@ -82,6 +88,11 @@ class Draft:
         self.keys[key] = item._replace(revision=self.revision)
         self.changes[key] = item.value
         return self.revision
+
+    def append(self, item: Item) -> int:
+        self.put(ENTRIES[self.last_number], item)
+        self.last_number += 1
+        return self.last_number
 
     def delete(self, key: str) -> bool:
         if self.keys.pop(key, None) is None:
@@ -102,6 +113,7 @@ class Model:
     def __init__(self, history_revisions: int, now_ms: int) -> None:
         self.now_ms = now_ms
         self.keys: dict[str, Item] = {}
+        self.last_number = 0
         self.leases: dict[str, Lease] = {}
         self.rules: dict[str, RetentionRule] = {}
         self.messages: list[tuple[bytes, bytes]] = []
@@ -120,10 +132,10 @@ class Model:
     # Writing.
 
     def draft(self) -> Draft:
-        return Draft(dict(self.keys), self.revision + 1, self.now_ms)
+        return Draft(dict(self.keys), self.revision + 1, self.now_ms, self.last_number)
 
     def commit(self, draft: Draft, cause: str | None = None) -> None:
-        self.keys = draft.keys
+        self.keys, self.last_number = draft.keys, draft.last_number
         self.messages += draft.messages
         if draft.changes:
             self.log.append(Revision(self.now_ms, draft.changes, cause))
@@ -201,7 +213,7 @@ class Model:
         return Entry(key, value, 0 if value is None else written)
 
     def entries(self, span: Span, revision: int) -> list[Entry[bytes]]:
-        entries = (self.entry(key, revision) for key in KEYS if span.has(key))
+        entries = (self.entry(key, revision) for key in ALL_KEYS if span.has(key))
         return [entry for entry in entries if entry.revision]
 
     # What the node must still know.

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.model.model import KEYS, PREFIXES, Span
+from tests.model.model import ALL_KEYS, PREFIXES, Span
 from tests.model.world import Moment, World, expect, time_of
 from vaultdb.client import Difference, Entry
 from vaultdb.errors import BadRequest, Compacted, Rejected
@@ -29,7 +29,7 @@ def reader(function: Reader) -> Reader:
 @reader
 def get(world: World) -> None:
     model, key = world.model, world.key()
-    expect(world.client.get_many(KEYS), {key: item.value for key, item in model.keys.items()})
+    expect(world.client.get_many(ALL_KEYS), {key: item.value for key, item in model.keys.items()})
     expect(world.client.entry(key), model.entry(key, model.revision))
 
 
@@ -152,7 +152,7 @@ def diff(world: World) -> None:
         return
     unknown = [difference.key for difference in found if difference.before is None]
     wanted = []
-    for key in filter(span.has, KEYS):
+    for key in filter(span.has, ALL_KEYS):
         before, after, item = model.entry(key, begin.revision), model.entry(key, end.revision), model.keys.get(key)
         is_bound = item is not None and item.revision == after.revision and item.is_bound
         if key in unknown:

@@ -14,7 +14,7 @@ from unittest.mock import patch
 import click
 from click.testing import CliRunner
 
-from tests.model.model import KEYS, PREFIXES, Model, Span
+from tests.model.model import ENTRIES, KEYS, PREFIXES, Model, Span
 from tests.model.node import HOST, ListeningNode
 from tests.resp.wire import Wire
 from vaultdb import Client
@@ -126,6 +126,8 @@ class World:
 
     def key(self) -> str:
         """One key is more frequent than the others, so that it reaches the limits of rules and has a past to purge."""
+        if self.model.last_number and self.chance(0.05):
+            return ENTRIES[self.model.last_number - 1]
         return self._hot_key if self.chance(0.35) else self.pick(KEYS)
 
     def span(self) -> Span:

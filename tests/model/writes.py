@@ -9,12 +9,25 @@ from typing import Any
 
 import pytest
 
-from tests.model.model import KEYS, PREFIXES, Draft, Failed, Item, Lease, Span
+from tests.model.model import (
+    ALL_KEYS,
+    CONSUMER_LOCK,
+    ENTRIES,
+    KEYS,
+    POSITION,
+    PREFIXES,
+    TAPE,
+    Draft,
+    Failed,
+    Item,
+    Lease,
+    Span,
+)
 from tests.model.redis_commands import COMMANDS, Effect
 from tests.model.world import DURATIONS_MS, Mismatch, World, expect
 from tests.resp.wire import Request
 from vaultdb import errors
-from vaultdb.client import Key, RetentionRule
+from vaultdb.client import Entry, Key, RetentionRule
 from vaultdb.client._core.requests import Comparison, Operation
 
 Write = Callable[[World], None]
@@ -107,7 +120,7 @@ def delete_range(world: World) -> None:
     span = world.span()
     world.note("delete_range", span)
     arguments: dict[str, Any] = {"everything": True} if span == Span("") else span._asdict()
-    expect(world.client.delete_range(**arguments), world.model.delete(filter(span.has, KEYS)))
+    expect(world.client.delete_range(**arguments), world.model.delete(filter(span.has, ALL_KEYS)))
 
 
 @write(3)
@@ -122,6 +135,53 @@ def increment(world: World) -> None:
     else:
         expect(world.client.increment(key, -3), total)
         world.model.commit(draft)
+
+
+@write(4)
+def append(world: World) -> None:
+    model, value, ttl_ms = world.model, world.value(), world.pick((0, 0, *DURATIONS_MS))
+    if model.last_number == len(ENTRIES):
+        return
+    draft, ttl_s = model.draft(), ttl_ms / 1000 or None
+    number = draft.append(Item(value, deadline_ms=ttl_ms and model.now_ms + ttl_ms))
+    world.note("append", value, ttl_ms)
+    if world.chance(0.7):
+        expect(world.client.append(TAPE, value, ttl_s=ttl_s), number)
+    else:
+        key = world.key()
+        operations = [Key(TAPE).append(value, ttl_s=ttl_s), Key(key).put(value), Key(TAPE).last_number()]
+        expect(list(world.client.txn(then=operations).results), [number, draft.put(key, Item(value)), number])
+    model.commit(draft)
+
+
+@write(2)
+def consume(world: World) -> None:
+    """A consumer takes its lock, reads up to the end of the tape, may commit, and releases the lock."""
+    model = world.model
+
+    def written(key: str, value: bytes) -> None:
+        draft = model.draft()
+        draft.put(key, Item(value))
+        model.commit(draft)
+        model.end_step()
+
+    world.note("consume")
+    with world.client.consume(TAPE, "c", ttl_s=3_600, owner="model") as consumer:
+        written(CONSUMER_LOCK, b"model")
+        if POSITION not in model.keys:
+            written(POSITION, b"0")
+        wanted = [model.draft().entry(key) for key in ENTRIES[int(model.keys[POSITION].value) : model.last_number]]
+        found: list[Entry[bytes]] = []
+        for _ in wanted:
+            try:
+                found += [Entry(*entry[1:]) for entry in consumer.poll(wait_s=0)]
+            except errors.Gap as gap:
+                found += [Entry(key, None, 0) for key in ENTRIES[gap.first - 1 : gap.last]]
+        expect(found, wanted)
+        if world.chance(0.6):
+            consumer.commit()
+            written(POSITION, b"%d" % model.last_number)
+    model.delete([CONSUMER_LOCK], "lease_revoked")
 
 
 def _comparison(world: World) -> tuple[Comparison, Callable[[Draft], bool]]:

@@ -56,6 +56,7 @@ def test_a_mixed_cluster_agrees_and_refuses_new_commands_until_the_upgrade(tmp_p
         assert (refused.status, refused.json["code"]) == (409, "change_refused")
         assert "vaultdb cluster upgrade" in refused.json["detail"]
         assert not any(holds_lease_after_a_read(cluster, NEW) for _ in range(50))
+        assert cluster.request(NEW, "POST", "/append?prefix=tape/", b"early").json["code"] == "change_refused"
         cluster.digests()
 
         cluster.replace(NEW, older)  # It reads what the new release has written.
@@ -66,6 +67,7 @@ def test_a_mixed_cluster_agrees_and_refuses_new_commands_until_the_upgrade(tmp_p
         cluster.replace_all(ROOT)
         cluster.launch("cluster", "upgrade")
         assert cluster.request(NEW, "POST", "/txn", ORDER).json["succeeded"]
+        assert cluster.request(NEW, "POST", "/append?prefix=tape/", b"first").json["number"] == 1
         assert cluster.get(OLD, "order") == "sent"
         wait_until(
             lambda: any(holds_lease_after_a_read(cluster, node) for node in range(3)), "a follower holds a lease"

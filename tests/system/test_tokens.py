@@ -22,10 +22,11 @@ from tests.documentation.answers import is_shown
 from tests.documentation.pages import blocks, commands
 from tests.monitor.browser import WatchedPage
 from tests.processes import PATIENCE_S, wait_until
+from vaultdb import Client
 from vaultdb.api.http.routing import routes
 from vaultdb.api.http.routing.route import ANY_TOKEN, KEYS, PUBLIC, WRITE
 from vaultdb.api.resp.commands import COMMANDS
-from vaultdb.errors import Unknown
+from vaultdb.errors import Forbidden, Unknown
 from vaultdb.files.redis_client import RedisAddress, RedisClient
 from vaultdb.net import tokens
 
@@ -60,6 +61,7 @@ ROUTES = {
     "PUT /key/<key>/increment": Line(KEYS, "/key/own/a/increment", b"1"),
     "DELETE /key/<key>/increment": Line(KEYS, "/key/own/a/increment"),
     "POST /key/<key>/increment": Line(KEYS, "/key/own/n/increment"),
+    "POST /append": Line(KEYS, "/append?prefix=own/t/", b"1"),
     "GET /keys": Line(KEYS, "/keys?prefix=own/"),
     "DELETE /keys": Line(KEYS, "/keys?prefix=own/"),
     "GET /watch": Line(KEYS, "/watch?prefix=own/"),
@@ -142,7 +144,7 @@ FAST: dict[str, str] = {
             "VAULT.GET linearizable own/a", "VAULT.VALUES stale own/a own/b", "VAULT.SCAN linearizable PREFIX own/",
             "VAULT.PUT own/a 1", "VAULT.MPUT own/a 1 own/b 2", "VAULT.DELETE own/a", "VAULT.INCREMENT own/n",
             "VAULT.DELETERANGE PREFIX own/", "VAULT.TXN IF EXISTS own/a THEN GET own/a", "VAULT.WATCH w PREFIX own/",
-            "VAULT.BATCH GET own/a", "VAULT.NEXT CURSOR",
+            "VAULT.BATCH GET own/a", "VAULT.APPEND own/t/ 1", "VAULT.NEXT CURSOR",
             "VAULT.IDEMPOTENT k VAULT.PUT own/a 1", "VAULT.ONCE 01 1 1 VAULT.PUT own/a 1",
         ),
         KEYS,
@@ -340,6 +342,25 @@ def test_what_one_token_subscribed_ends_with_it(node: Guarded) -> None:
         publisher.execute("PUBLISH", "own/c", "secret")
         with pytest.raises(Unknown, match="closed the connection"):
             client.execute("PING")
+
+
+def test_a_writer_and_a_consumer_of_a_tape_need_only_the_documented_rights(node: Guarded) -> None:
+    node.make("feed", write=["tape/"])
+    own = ["consumer/risk/", "lock/consumer/risk/"]
+    node.make("risk", read=["tape/", *own], write=own)
+    address = f"{node.cluster.host}:{node.cluster.base_port}"
+    with Client(address, token=node.tokens["feed"]) as feed, Client(address, token=node.tokens["risk"]) as risk:
+        assert feed.append("tape/", b"1") == 1
+        with pytest.raises(Forbidden):
+            feed.last_number("tape/")
+        with pytest.raises(Forbidden):
+            risk.append("tape/", b"2")
+        with risk.consume("tape/", "risk", ttl_s=600) as consumer:
+            first = next(consumer)
+            feed.append("tape/", b"2")
+            assert [first.value, next(consumer).value] == [b"1", b"2"]
+            assert consumer.commit()
+        assert risk.history(first.key)[0].by == "feed"
 
 
 def test_idempotency_keys_are_each_token_s_own(node: Guarded) -> None:

@@ -39,7 +39,7 @@ from vaultdb.kv.store import (
 )
 from vaultdb.kv.transactions import PendingTransaction, execute_transaction
 from vaultdb.kv.validation import RawArray, is_valid_command, match_plain_write, match_put_only_txn
-from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_NUMBERS, Versions
+from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_TAPES, Versions
 
 __all__ = [
     "DONE",
@@ -218,7 +218,7 @@ class StateMachine:
         """Like `_put_run`, for consecutive appends."""
         state = self._state
         prefixes = [prefix for prefix, _ in run.pairs]
-        numbers = tapes.next_numbers(state, prefixes) if state.in_use.commands >= COMMANDS_WITH_NUMBERS else None
+        numbers = tapes.next_numbers(state, prefixes) if state.in_use.commands >= COMMANDS_WITH_TAPES else None
         if numbers is None or (row_keys := self._deduplicator.reserve_rows(run)) is None:
             return [self._execute_deduplicated(*arguments) for arguments in run.as_requests()]
         keys = map(commands.entry_key, prefixes, numbers)

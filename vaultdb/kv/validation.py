@@ -34,7 +34,7 @@ from vaultdb.kv.commands import (
     VALUE,
 )
 from vaultdb.limits import SESSION_BYTES_MAX
-from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_NUMBERS, FIRST, NEWEST
+from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_NUMBERS, COMMANDS_WITH_TAPES, FIRST, NEWEST
 
 RawArray = list[Any]
 """A command, operation or comparison as msgpack decodes it: a list with the fields of its type in commands.py.
@@ -126,7 +126,7 @@ def _version_needed(transaction: RawArray) -> int:
     targets = {target for _, target, _, _ in compares}
     kinds = {op[KIND_FIELD] for op in chain(then, otherwise)}
     if APPEND in kinds or LAST in kinds:
-        return COMMANDS_WITH_NUMBERS
+        return COMMANDS_WITH_TAPES
     if NUMBER in targets:
         return COMMANDS_WITH_NUMBERS
     if STATE in targets or EXPIRE in kinds:
@@ -197,7 +197,7 @@ _VALIDATORS: dict[int, Callable[[RawArray], bool]] = {
     commands.SESSION_KEEP: _is_session,
     commands.SESSION_CLOSE: _is_session,
 }
-_MIN_VERSIONS: dict[int, int] = {APPEND: COMMANDS_WITH_NUMBERS}
+_MIN_VERSIONS: dict[int, int] = {APPEND: COMMANDS_WITH_TAPES}
 """The first command version of each kind that was added later.
 
 Replicas that run an older program refuse such a command, so newer ones must refuse it too until its version is active.

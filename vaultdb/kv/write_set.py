@@ -13,6 +13,7 @@ from vaultdb.kv import commands
 
 _NO_KEYS = frozenset(
     {
+        commands.APPEND,
         commands.LEASE_GRANT,
         commands.LEASE_KEEP,
         commands.LEASE_REVOKE,
@@ -21,8 +22,8 @@ _NO_KEYS = frozenset(
         commands.SESSION_CLOSE,
     }
 )
-"""The commands that change no key without a TTL or a lease."""
-_READ_OPS = frozenset({commands.GET, commands.GET_REVISION})
+"""The commands that change no existing key without a TTL or a lease."""
+_NO_KEY_OPS = frozenset({commands.GET, commands.GET_REVISION, commands.APPEND, commands.LAST})
 _WRITE_OPS = frozenset({commands.PUT, commands.DELETE, commands.INCREMENT, commands.EXPIRE})
 
 
@@ -55,7 +56,7 @@ def _add_keys(command: Any, keys: list[bytes]) -> bool:
         for op in (*then, *otherwise):
             if op[commands.KIND_FIELD] in _WRITE_OPS:
                 keys.append(op[commands.OP_KEY_FIELD])
-            elif op[commands.KIND_FIELD] not in _READ_OPS:
+            elif op[commands.KIND_FIELD] not in _NO_KEY_OPS:
                 return False
     else:
         return kind in _NO_KEYS

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack, asynccontextmanager
 from typing import Any, TypeVar
 
@@ -58,11 +58,13 @@ class _ThreadedClient:
     """Gives a Client the interface of an AsyncClient."""
 
     def __init__(self, client: Any) -> None:
-        """`client` is a Client, or the view of an earlier revision that `Client.at` returns."""
+        """`client` is a Client, a Consumer, or the view of an earlier revision that `Client.at` returns."""
         self._client = client
 
-    def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
+    def __getattr__(self, name: str) -> Any:
         method = getattr(self._client, name)
+        if not callable(method):
+            return method
         return lambda *arguments, **options: asyncio.to_thread(method, *arguments, **options)
 
     def scan(self, *arguments: Any, **options: Any) -> _ThreadedScan:
@@ -80,6 +82,14 @@ class _ThreadedClient:
     async def mirror(self, *arguments: Any, **options: Any) -> AsyncIterator[Mirror[str]]:
         with await asyncio.to_thread(self._client.mirror, *arguments, **options) as mirror:
             yield mirror
+
+    @asynccontextmanager
+    async def consume(self, *arguments: Any, **options: Any) -> AsyncIterator[_ThreadedClient]:
+        consumer = await asyncio.to_thread(self._client.consume, *arguments, **options)
+        try:
+            yield _ThreadedClient(consumer)
+        finally:
+            await asyncio.to_thread(consumer.close)
 
     def batch(self) -> AbstractAsyncContextManager[BatchBuilder[str]]:
         return _enter_in_thread(self._client.batch())

@@ -17,7 +17,7 @@ from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 LOCK, ELECTION = "lock/chaos", "lock/election/chaos"
 FENCED = "fenced"
-_TTL_S = 2.0
+TTL_S = 2.0
 _WAIT_S = 5.0
 _WRITES_MAX = 6
 
@@ -34,7 +34,7 @@ class AcquireOp:
 
     @property
     def lease(self) -> ModelLease:
-        return ModelLease(self.owner, int(_TTL_S * NS_PER_S))
+        return ModelLease(self.owner, int(TTL_S * NS_PER_S))
 
     def step(self, state: State) -> tuple[object, Changes]:
         return (False, {}) if self.key in state else (True, put({self.key: self.owner}, self.lease))
@@ -87,8 +87,8 @@ class LockClient:
 
     def _lock(self, acquire: AcquireOp) -> AbstractAsyncContextManager[Lock]:
         if acquire.key == ELECTION:
-            return self._client.elect("chaos", acquire.owner, ttl_s=_TTL_S, wait_s=_WAIT_S)
-        return self._client.lock("chaos", owner=acquire.owner, ttl_s=_TTL_S, wait_s=_WAIT_S)
+            return self._client.elect("chaos", acquire.owner, ttl_s=TTL_S, wait_s=_WAIT_S)
+        return self._client.lock("chaos", owner=acquire.owner, ttl_s=TTL_S, wait_s=_WAIT_S)
 
     async def _write(self, acquire: AcquireOp, lock: Lock) -> None:
         command = WriteFencedOp(acquire.key, acquire.owner, self._workload.value())

@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from bench.chaos.transports.registry import VAULTDB_TRANSPORTS
-from bench.chaos.workload import historical, leases, reads, writes
+from bench.chaos.workload import historical, leases, reads, tapes, writes
 from bench.chaos.workload.base import WorkloadOp, WorkloadState
 
 
@@ -36,6 +36,7 @@ OPERATIONS = (
     WeightedOp(writes.TransferOp.generate, 6),
     WeightedOp(writes.ExchangeOp.generate, 6),
     WeightedOp(writes.BatchOp.generate, 4),
+    WeightedOp(tapes.AppendOp.generate, 5),
     WeightedOp(leases.generate, 6, transports=("http", "native")),
     WeightedOp(historical.ReadThenOp.generate, 4, transports=historical.TRANSPORTS),
     WeightedOp(historical.ScanThenOp.generate, 3, transports=historical.TRANSPORTS),
@@ -43,7 +44,11 @@ OPERATIONS = (
     WeightedOp(historical.DiffOp.generate, 2, transports=historical.TRANSPORTS),
 )
 
-NEED_NEWEST_FORMATS = ("Withdraw",)
+NEED_NEWEST_FORMATS = (
+    "Withdraw",
+    "Append",
+    "Consume",
+)
 """The operations that need the newest data formats. A cluster that was created by an earlier release must refuse
 them.
 """

@@ -55,6 +55,7 @@ def test_the_audit_log_is_written_at_every_level(capfd: pytest.CaptureFixture[st
 
 
 PUT = commands.put([(b"users/1", b""), (b"other", b"")])
+APPEND = commands.append(b"users/", b"")
 TXN = commands.txn(
     [], [commands.op_get(b"users/1"), commands.op_delete(b"users/2")], [commands.op_put(b"users/3", b"")]
 )
@@ -69,10 +70,14 @@ TXN = commands.txn(
         (PUT, Unknown("no answer"), {"event": "write with unknown outcome", "keys": ["users/1"]}),
         (PUT, Busy("too much"), None),
         (commands.put([(b"other", b"")]), WriteResult(5, 1), None),
-        (TXN, WriteResult(5, 1, body=[True, []]), {"keys": ["users/2"]}),
-        (TXN, WriteResult(5, 1, body=[False, []]), {"keys": ["users/3"]}),
+        (TXN, WriteResult(5, 1, body=[True, [None, 1]]), {"keys": ["users/2"]}),
+        (TXN, WriteResult(5, 1, body=[False, [None]]), {"keys": ["users/3"]}),
         (commands.delete([b"users/1"]), WriteResult(5, 0), None),
         (commands.increment(b"users/n", 1), WriteResult(5, 1), {"keys": ["users/n"]}),
+        (APPEND, WriteResult(5, 1, body=7), {"keys": [f"users/{7:020}"]}),
+        (APPEND, Unknown("no answer"), {"event": "write with unknown outcome", "keys": ["users/"]}),
+        (commands.txn([], [APPEND]), WriteResult(5, 1, body=[True, [7]]), {"keys": [f"users/{7:020}"]}),
+        (commands.append(b"user", b""), WriteResult(5, 1, body=7), None),
         (commands.delete_range(b"a", b""), WriteResult(5, 3), {"start": "a", "end": ""}),
         (commands.delete_range(b"v", b""), WriteResult(5, 3), None),
     ],

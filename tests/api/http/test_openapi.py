@@ -90,7 +90,7 @@ def test_every_field_that_the_server_parses_is_described() -> None:
         "Comparison": {*transactions._COMPARE_FIELDS},
         "Operation": {*transactions.OPERATION_FIELDS},
         "Batch": {*batches._FIELDS},
-        "BatchOperation": {*batches._OPERATION_FIELDS},
+        "BatchOperation": {*batches._OPERATION_FIELDS} - {"last"},  # it is parsed only to be refused clearly
         "MemberChange": cluster_requests._TYPES.keys() - {"level"},
         "NewToken": {field.name for field in dataclasses.fields(TokenSpec)},
         "NewRole": {field.name for field in dataclasses.fields(RoleSpec)},
@@ -177,6 +177,7 @@ def _keys(ask: SchemaCheckedNode) -> None:
         ask("PUT /key/a", b"1", {"Idempotency-Key": "a", "If-None-Match": "*", "X-Request-Id": "mine"})
         ask("POST /key/n/increment", {"by": 5}, {"Vaultdb-Session": f"{session}; seq=1; lowest=1"})
         ask("POST /key/n/increment", {"max": 5}, {"Idempotency-Key": "n"}, status=409)
+        assert ask("POST /append?prefix=t/&ttl_ms=600000", b"\xff", {"Idempotency-Key": "t"})["number"] == 1
     ask("PUT /key/a", b"2", {"If-Match": '"999"'}, status=412)
     ask("PUT /key/bytes?ttl_ms=600000", b"\xff")
     ask("PUT /key/b?lease=1", b"1", status=404)
@@ -200,6 +201,7 @@ def _transactions(ask: SchemaCheckedNode) -> None:
         {"put": "u", "value_base64": "/w=="},
         {"increment": "n", "by": -1, "min": 0},
         {"delete": "queued"},
+        {"append": "t/", "value": "1", "ttl_ms": 600_000},
         *({"get": key} for key in ("n", "bytes", "missing")),
     ]
     compare = [
@@ -211,6 +213,7 @@ def _transactions(ask: SchemaCheckedNode) -> None:
         {"key": "bytes", "value_base64": "/w=="},
     ]
     assert ask("POST /txn", {"compare": compare, "then": operations, "else": []})["succeeded"]
+    assert ask("POST /txn", {"then": [{"last": "t/"}]})["results"] == [{"key": "t/", "number": 2}]
     assert ask("POST /txn", {"then": [{"increment": "n", "min": 99}]}, status=409)["min"] == 99
     assert ask("POST /txn", json.dumps({"then": [{"colour": 1}]}).encode(), status=400)["field"] == "colour"
     failing = [{"increment": "n", "max": 0}, {"delete": "n", "if_revision": 0}, {"put": "l", "value": "", "lease": "1"}]

@@ -44,6 +44,10 @@ def batch_item(operation: Op, if_revision: int | None) -> BatchItem:
     kind, key = operation[:2]
     if if_revision is not None and if_revision < 0:
         raise BadRequest(f"if_revision is {if_revision}; it must be 0 (no such key) or a revision")
+    if kind == commands.LAST:
+        raise BadRequest("the last number of a tape can be read in a transaction, but not in a batch")
+    if kind == commands.APPEND and if_revision is not None:
+        raise BadRequest("if_revision does not belong to append, whose key is always new; use a transaction")
     if kind == commands.GET:
         return kind, key, if_revision, None
     if if_revision is None:

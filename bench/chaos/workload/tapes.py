@@ -1,0 +1,159 @@
+"""Appends to a tape, and consumers that compete to read it through the Python client.
+
+The model keeps the tape's counter under an internal key, so every number, and the absence of gaps, is checked like any
+other output. A consumer's commit must continue exactly where the last commit ended, with the values that were appended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+from bench.chaos.record import DONE, ClientRecord
+from bench.chaos.transports.base import OpResult, SendHttp, SendNative
+from bench.chaos.workload.base import SingleKeyOp, WorkloadState
+from bench.chaos.workload.locks import TTL_S, AcquireOp
+from bench.checkers.history import Changes, EndOp, ModelLease, RecordedOp, State, binding, put
+from vaultdb.client import AsyncClient, AsyncConsumer, Key
+from vaultdb.errors import Gap, Unknown, VaultError
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+
+TAPE = "tape/"
+CONSUMED = "consumed"
+"""The key in which consumers count the entries that they have passed."""
+_NAME = "chaos"
+_POSITION = f"consumer/{_NAME}/{TAPE}"
+_LOCK = f"lock/{_POSITION}"
+_WAIT_S = 5.0
+_PAUSE_S = 0.5
+_POLLS_MAX = 20
+_TTL_CHANCE = 0.2
+
+
+def _entry(number: int) -> str:
+    return f"{TAPE}{number:020}"
+
+
+@dataclass(frozen=True)
+class AppendOp(SingleKeyOp):
+    """Appends to the tape `key`, with a time to live unless `ttl_ms` is 0. The output is the entry's number."""
+
+    value: str
+    ttl_ms: int
+
+    @classmethod
+    def generate(cls, workload: WorkloadState) -> AppendOp:
+        return cls(TAPE, workload.value(), workload.ttl_ms() if workload.rng.random() < _TTL_CHANCE else 0)
+
+    def renews(self, _result: OpResult | None) -> ModelLease | None:
+        return ModelLease(self.value, self.ttl_ms * NS_PER_MS) if self.ttl_ms else None
+
+    def step(self, state: State) -> tuple[object, Changes]:
+        number = int(state.get(binding(self.key), "0")) + 1
+        return number, {**put({_entry(number): self.value}, self.renews(None)), binding(self.key): str(number)}
+
+    async def via_http(self, send: SendHttp) -> OpResult:
+        ttl = f"&ttl_ms={self.ttl_ms}" if self.ttl_ms else ""
+        reply = (await send("POST", f"/append?prefix={self.key}{ttl}", self.value.encode())).json
+        return OpResult(reply["number"], reply["revision"])
+
+    async def via_native(self, send: SendNative) -> OpResult:
+        ttl: tuple[str | int, ...] = ("TTL", self.ttl_ms) if self.ttl_ms else ()
+        revision, number = await send("VAULT.APPEND", self.key, self.value, *ttl)
+        return OpResult(number, revision)
+
+    async def via_client(self, client: AsyncClient[str]) -> OpResult:
+        return OpResult(await client.append(self.key, self.value, ttl_s=self.ttl_ms / 1000 or None))
+
+
+@dataclass(frozen=True)
+class CreatePositionOp:
+    """Stores the position 0, unless there is a position."""
+
+    keys = frozenset((_POSITION,))
+
+    def step(self, state: State) -> tuple[object, Changes]:
+        return (False, {}) if _POSITION in state else (True, {_POSITION: "0"})
+
+
+@dataclass(frozen=True)
+class CommitOp:
+    """Commits the entries after the number `after`. The output is True, or else what makes the commit wrong."""
+
+    owner: str
+    after: int
+    values: tuple[str | None, ...]
+    """The value that the consumer got for each entry, or None if the entry was reported as a gap."""
+
+    @property
+    def keys(self) -> frozenset[str]:
+        return frozenset((_LOCK, _POSITION, CONSUMED, *self._entries))
+
+    @property
+    def _entries(self) -> dict[str, str | None]:
+        return {_entry(number): value for number, value in enumerate(self.values, self.after + 1)}
+
+    def step(self, state: State) -> tuple[object, Changes]:
+        if state.get(_LOCK) != self.owner:
+            return "deposed", {}
+        if state.get(_POSITION) != str(self.after):
+            return "another position", {}
+        if any(state.get(key, value) != value for key, value in self._entries.items()):  # it may have expired since
+            return "other entries", {}
+        consumed = int(state.get(CONSUMED, "0")) + len(self.values)
+        return True, {CONSUMED: str(consumed), _POSITION: str(self.after + len(self.values))}
+
+
+class ConsumerClient:
+    """A client that becomes the active consumer again and again, and records what that writes."""
+
+    def __init__(self, client: AsyncClient[str], workload: WorkloadState, record: ClientRecord) -> None:
+        self._client = client
+        self._workload = workload
+        self._record = record
+
+    async def run(self, stopping: asyncio.Event) -> None:
+        while not stopping.is_set():
+            try:
+                await self._take_turn(stopping)
+            except VaultError as error:
+                self._record.count_error("Consume", error)
+            await asyncio.sleep(_PAUSE_S)
+
+    async def _take_turn(self, stopping: asyncio.Event) -> None:
+        """Waits to become active, commits a few times, and steps down. The writes of starting and stopping are recorded
+        with an unknown outcome, because the client does not report them.
+        """
+        acquire, client = AcquireOp(_LOCK, self._workload.value()), self._workload.client
+        end = RecordedOp(client, EndOp(acquire.owner, acquire.keys), monotonic_ns())
+        self._record.operations += [
+            RecordedOp(client, acquire, end.invoked_ns, renews=acquire.lease),
+            RecordedOp(client, CreatePositionOp(), end.invoked_ns),
+            end,
+        ]
+        async with self._client.consume(TAPE, _NAME, ttl_s=TTL_S, wait_s=_WAIT_S, owner=acquire.owner) as consumer:
+            try:
+                for _ in range(self._workload.rng.randint(1, _POLLS_MAX)):
+                    if not stopping.is_set():
+                        await self._consume(consumer, acquire.owner)
+            finally:
+                end.invoked_ns = monotonic_ns()
+
+    async def _consume(self, consumer: AsyncConsumer[str], owner: str) -> None:
+        after = consumer.position
+        values: list[str | None]
+        try:
+            values = [entry.value for entry in await consumer.poll(wait_s=_PAUSE_S)]
+        except Gap as gap:
+            values = [None] * (gap.last - gap.first + 1)
+        if not values:
+            return
+        operation = RecordedOp(self._workload.client, CommitOp(owner, after, tuple(values)), monotonic_ns())
+        try:
+            outcome = await consumer.commit(then=Key(CONSUMED).increment(len(values)))
+        except Unknown:
+            self._record.operations.append(operation)
+            raise
+        operation.returned_ns, operation.output, operation.revision = monotonic_ns(), True, outcome.revision
+        self._record.operations.append(operation)
+        self._record.outcomes["Consume", DONE] += 1

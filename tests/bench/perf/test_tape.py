@@ -1,0 +1,31 @@
+"""`python -m bench tape`."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+
+from bench.harness import tables
+from bench.perf import tape
+
+
+def test_lost_repeated_and_miscounted_trades_are_found() -> None:
+    numbers = {7: 1, 8: 2}
+    stored = {f"{tape.TRADES}{number:020}": str(trade) for trade, number in numbers.items()}
+    sums = {tape.POSITION: str(tape.quantity_of(7) + tape.quantity_of(8)), tape.CONSUMED: "2"}
+    assert tape.tape_faults(numbers, stored, sums) == []
+    assert tape.tape_faults({7: 1, 8: 3}, stored, sums)
+    assert tape.tape_faults(numbers, stored | {f"{tape.TRADES}{3:020}": "8"}, sums)
+    assert tape.tape_faults(numbers, stored, sums | {tape.POSITION: "0"})
+
+
+@pytest.mark.long
+@pytest.mark.system
+def test_a_tape_is_exact_after_a_leader_and_a_consumer_were_killed(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(tape, "NODES", 3)
+    monkeypatch.setattr(sys, "argv", ["tape", "--parts", "kills", "--trades", "3000", "--writers", "2", "--kills", "1"])
+    assert tape.main() == 0
+    assert "each once, exact sum" in tables.find(capsys.readouterr().out)[tables.row(tape.COLUMNS)]
