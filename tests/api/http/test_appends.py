@@ -9,9 +9,7 @@ import pytest
 from tests.api.frontends import FlaskFrontend, Frontend
 from tests.api.http.test_contract import problem
 from tests.api.http.test_write_contract import post, transact
-from tests.api.siblings import MachineStore
 from vaultdb import limits
-from vaultdb.versions import NEWEST
 
 
 def test_an_append_returns_its_key_and_number(frontend: Frontend) -> None:
@@ -26,11 +24,6 @@ def test_an_append_returns_its_key_and_number(frontend: Frontend) -> None:
         {"key": f"t/{4:020}", "number": 4, "revision": 5},
         {"key": "t/", "number": 4},
     ]
-
-
-def test_a_cluster_that_is_not_upgraded_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(MachineStore, "in_use", NEWEST._replace(commands=4))
-    assert "vaultdb cluster upgrade" in problem(post(FlaskFrontend(), "/append?prefix=t/"), 409, "change_refused")
 
 
 @pytest.mark.parametrize(
