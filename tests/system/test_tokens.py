@@ -111,7 +111,7 @@ FAST: dict[str, str] = {
             "PING", "ECHO a", "TIME", "SELECT 0", "INFO", "CONFIG GET port", "CLIENT ID", "WAIT 0 0", "READONLY",
             "READWRITE", "COMMAND COUNT", "MULTI", "DISCARD", "UNWATCH", "EXEC", "UNSUBSCRIBE", "PUNSUBSCRIBE",
             "PUBSUB CHANNELS", "SLOWLOG LEN", "LATENCY LATEST", "MODULE LIST", "ACL WHOAMI", "ROLE",
-            "SENTINEL MASTERS", "SUBSCRIBE +switch-master", "PSUBSCRIBE [-+]sdown",
+            "SENTINEL MASTER other", "PSUBSCRIBE [-+]sdown",
         ),
         ANY_TOKEN,
     ),
