@@ -67,6 +67,11 @@ def test_reads_leases_and_sessions_mark_no_keys() -> None:
     assert write_set([[1, command] for command in commands]) == [b"k"]
 
 
+def test_appends_mark_no_keys() -> None:
+    append = [c.APPEND, b"t/", b"v", 0]
+    assert write_set([[1, append], [2, [c.TXN, [], [append, [c.LAST, b"t/"], [c.PUT, b"k", b"v"]], []]]]) == [b"k"]
+
+
 @pytest.mark.parametrize("requests", [None, 5, [5], [[1]], [[1, []]], [[1, [c.PUT, 5]]], [[1, [c.DELETE, [5]]]]])
 def test_a_malformed_proposal_may_change_any_key(requests) -> None:
     assert write_set(requests) is None

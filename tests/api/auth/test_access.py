@@ -100,6 +100,16 @@ def test_who_may_only_write_is_told_nothing() -> None:
             writer.check_command(command)
 
 
+def test_an_append_needs_only_the_right_to_write_the_whole_prefix() -> None:
+    writer, append = Rights(write=(b"t/",)), commands.append(b"t/", b"")
+    writer.check_command(append)
+    writer.check_command(commands.txn([], [append]))
+    shorter = commands.append(b"t", b"")
+    for command in (shorter, commands.txn([], [], [shorter]), commands.txn([], [commands.op_last(b"t/")])):
+        with pytest.raises(Forbidden):
+            writer.check_command(command)
+
+
 def test_rights_that_can_be_given() -> None:
     assert ALL_RIGHTS.covers(DESK)
     assert DESK.covers(Rights((b"a/x",), (b"a/x/",)))
