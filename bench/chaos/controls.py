@@ -10,7 +10,7 @@ from bench.chaos.transports.base import OpResult, OpTransport, SendableOp
 from bench.chaos.workload.historical import ReadThenOp
 from bench.chaos.workload.reads import ReadOp
 from bench.chaos.workload.writes import IncrementOp
-from bench.checkers.history import DiffResult, KeyHistoryResult
+from bench.checkers.history import DiffResult, KeyHistoryResult, RangeHistoryResult
 from bench.checkers.watches import CHANGE
 
 _BUG_CHANCE = 0.2
@@ -50,7 +50,7 @@ class DoubleIncrements(_BuggyTransport):
 
 
 class WrongHistory(_BuggyTransport):
-    """Serves historical reads from an older revision than requested, and drops the first entry of key histories and
+    """Serves historical reads from an older revision than requested, and drops the first entry of histories and
     diffs, as a lookup that skips a change would.
     """
 
@@ -59,7 +59,7 @@ class WrongHistory(_BuggyTransport):
             result = await self._transport.execute(replace(request, revision=request.revision * 2 // 3))
             return result._replace(revision=request.revision)
         result = await self._transport.execute(request)
-        if isinstance(result.output, KeyHistoryResult):
+        if isinstance(result.output, KeyHistoryResult | RangeHistoryResult):
             return result._replace(output=replace(result.output, changes=result.output.changes[1:]))
         if isinstance(result.output, DiffResult):
             return result._replace(output=replace(result.output, differences=result.output.differences[1:]))
@@ -80,6 +80,7 @@ _EXPECTED_MESSAGES = {
     "a change that a watcher does not receive": "over client: reliable",
     "an earlier state in the place of another": "was right at revision",
     "a history without a change": "the history of",
+    "a range's history without a change": "the changes from revision",
     "differences without a key": "the differences between",
 }
 """Maps each planted bug to a fragment of the message with which a checker reports it."""

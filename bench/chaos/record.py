@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from bench.chaos.transports.base import OpResult, OpTransport
 from bench.chaos.workload.base import OUTPUT_ERROR_CODES, WorkloadOp, WorkloadState
-from bench.checkers.history import DiffResult, KeyHistoryResult, LockHold, RecordedOp
+from bench.checkers.history import HistoryResult, LockHold, RecordedOp
 from bench.checkers.watches import WatchSegment
 from vaultdb.errors import Unknown, VaultError
 from vaultdb.runtime.clock import monotonic_ns
@@ -34,7 +34,7 @@ class ClientRecord:
     examples: dict[str, str] = field(default_factory=dict)
     """Error code → the first message that had this code."""
     lock_holds: list[LockHold] = field(default_factory=list)
-    history_results: list[KeyHistoryResult | DiffResult] = field(default_factory=list)
+    history_results: list[HistoryResult] = field(default_factory=list)
     segments: list[Sequence[WatchSegment]] = field(default_factory=list)
     """The events that each watcher received, grouped by the connection on which they arrived."""
 
@@ -71,7 +71,7 @@ class ClientRecord:
                 self.operations.append(operation)
             return
         self.outcomes[kind, DONE] += 1
-        if isinstance(outcome, OpResult) and isinstance(outcome.output, KeyHistoryResult | DiffResult):
+        if isinstance(outcome, OpResult) and isinstance(outcome.output, HistoryResult):
             self.history_results.append(outcome.output)
             return
         self.operations.append(operation)

@@ -119,6 +119,23 @@ class DiffResult:
     """Each key that differs, with its (value, revision) before and after. A missing key has (None, 0)."""
 
 
+@dataclass(frozen=True)
+class RangeHistoryResult:
+    """The result of a history query for a range: all of its changes from one revision to another, the oldest first."""
+
+    keys: Sequence[str]
+    """All keys that may ever be in the range."""
+    first: int
+    last: int
+    changes: Sequence[tuple[int, str, str | None]]
+    """The revision, key and new value of each change."""
+    missing_before: int | None = None
+    """The revision before which the store says that changes may be missing."""
+
+
+HistoryResult = KeyHistoryResult | DiffResult | RangeHistoryResult
+
+
 def binding(key: str) -> str:
     """Returns the internal key under which a `State` stores the name of the lease that `key` is attached to. Watches do
     not report it.

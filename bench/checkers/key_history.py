@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import islice, pairwise
+from itertools import islice, pairwise, takewhile
 
-from bench.checkers.history import DiffResult, KeyHistoryResult
+from bench.checkers.history import DiffResult, HistoryResult, KeyHistoryResult, RangeHistoryResult
 from bench.checkers.states import VersionedState
 from bench.checkers.violations import ConsistencyViolation, format_value
 
 
-def check(states: VersionedState, results: Sequence[KeyHistoryResult | DiffResult]) -> Iterator[ConsistencyViolation]:
+def check(states: VersionedState, results: Sequence[HistoryResult]) -> Iterator[ConsistencyViolation]:
     """Yields a violation for each result that disagrees with the replayed states. The store must retain every change of
     the run.
     """
     yield from _check_diffs(states, [result for result in results if isinstance(result, DiffResult)])
+    yield from _check_ranges(states, [result for result in results if isinstance(result, RangeHistoryResult)])
     histories = [result for result in results if isinstance(result, KeyHistoryResult)]
     yield from _check_times(histories)
     for history in histories:
@@ -37,6 +38,22 @@ def _check_diffs(states: VersionedState, diffs: Sequence[DiffResult]) -> Iterato
                 f"the differences between the revisions {result.earlier} and {result.later} are reported as"
                 f" {format_value(result.differences)}, but they are {format_value(expected)}"
             )
+
+
+def _check_ranges(states: VersionedState, results: Sequence[RangeHistoryResult]) -> Iterator[ConsistencyViolation]:
+    for result in results:
+        expected = sorted(change for key in result.keys for change in _changes(states, key, result.first, result.last))
+        if result.last <= states.last and (list(result.changes) != expected or result.missing_before is not None):
+            missing = "" if result.missing_before is None else f", with some missing before {result.missing_before}"
+            yield ConsistencyViolation(
+                f"the changes from revision {result.first} to {result.last} are reported as"
+                f" {format_value(result.changes)}{missing}, but they are {format_value(expected)}"
+            )
+
+
+def _changes(states: VersionedState, key: str, first: int, last: int) -> Iterator[tuple[int, str, str | None]]:
+    for revision, value in takewhile(lambda change: change[0] >= first, states.changes(key, last)):
+        yield revision, key, value
 
 
 def _check_times(histories: Sequence[KeyHistoryResult]) -> Iterator[ConsistencyViolation]:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from bench.checkers import key_history, leases, locks, revisions, watches
-from bench.checkers.history import DiffResult, KeyHistoryResult, LockHold, RecordedOp
+from bench.checkers.history import HistoryResult, LockHold, RecordedOp
 from bench.checkers.violations import ConsistencyViolation
 from bench.checkers.watches import WatchTrace
 
@@ -16,7 +16,7 @@ def check_history(
     traces: Sequence[WatchTrace],
     lock_holds: Sequence[LockHold] = (),
     late_ns_max: int | None = None,
-    history_results: Sequence[KeyHistoryResult | DiffResult] = (),
+    history_results: Sequence[HistoryResult] = (),
     max_silent: int = 0,
 ) -> list[ConsistencyViolation]:
     """Returns the violations in a history that began with an empty store.

@@ -34,7 +34,7 @@ class Watch:
                 self._open(world.span(), world.revision() + 1)
                 self._follow()
         except Compacted as error:
-            world.refused(error, must_answer=self._next >= world.model.oldest)
+            world.refused(error, must_answer=world.model.must_list(self._span.names, self._next))
             self._watch.close()
             self._open(world.span(), world.model.revision + 1)
 

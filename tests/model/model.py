@@ -226,6 +226,10 @@ class Model:
     def is_retained(self, key: str, revision: int) -> bool:
         return revision >= self._retained.get(key, self.revision + 1)
 
+    def must_list(self, names: Iterable[str], revision: int) -> bool:
+        """Whether the node must know all changes of these keys from this revision on."""
+        return revision >= self.oldest or all(self.is_retained(name, revision - 1) for name in names)
+
     def must_know(self, key: str, revision: int) -> bool:
         """Whether the node must know the state of the key at this revision."""
         written = self.last_change(key, revision)

@@ -13,7 +13,7 @@ import pytest
 
 from tests.model.model import ALL_KEYS, PREFIXES, Span
 from tests.model.world import Moment, World, expect, time_of
-from vaultdb.client import Difference, Entry
+from vaultdb.client import Change, Difference, Entry
 from vaultdb.errors import BadRequest, Compacted, Rejected
 
 Reader = Callable[[World], None]
@@ -135,6 +135,40 @@ def history(world: World) -> None:
             expect((version.time, version.cause), (time_of(time_ms), cause))
     purges = [(one, time_of(model.log[one].time_ms)) for purged, one in reversed(model.purges) if purged == key]
     expect([(purge.revision, purge.time) for purge in found.purges], purges)
+
+
+@reader
+def changes(world: World) -> None:
+    """Changes may be missing only before the revision that the list names, and only those that need not be known."""
+    model, span, limit = world.model, world.span(), world.pick(_LIMITS)
+    now = Moment(model.revision, model.revision)
+    begin, end = sorted((world.moment(), world.pick((now, world.moment()))), key=lambda one: (one.revision, str(one)))
+    world.note("changes", span, limit, "from", repr(begin), "to", repr(end))
+    until = None if end is now else end.argument
+    listed = world.client.changes(**span._asdict(), from_revision=begin.argument, to_revision=until, limit=limit)
+    try:
+        found = list(listed)
+    except Compacted as error:
+        world.refused(error, must_answer=isinstance(end.argument, int) or world.must_know(span.names, end))
+        return
+    complete_from = listed.missing_before or 0
+    if complete_from:
+        world.refused(
+            f"some are missing before {complete_from}", must_answer=model.must_list(span.names, complete_from - 1)
+        )
+    times = {(one.key, one.revision): one.time for one in found}
+    wanted = []
+    for number, (time_ms, written, cause) in enumerate(model.log[: end.revision + 1]):
+        is_dated = isinstance(begin.argument, datetime)
+        if (time_of(time_ms) if is_dated else number) < begin.argument:
+            continue
+        for key in sorted(filter(span.has, written)):
+            is_required = number >= complete_from or (not is_dated and model.must_list([key], number))
+            if (key, number) not in model.erased and (is_required or (key, number) in times):
+                is_copied = not is_required and times[key, number] is None
+                time = None if is_copied else time_of(time_ms)
+                wanted.append(Change(key, number, written[key], written[key] is None, time, None, cause))
+    expect(found, wanted[:limit])
 
 
 @reader

@@ -24,6 +24,7 @@ from vaultdb.client.mirrors import MirrorState
 from vaultdb.kv.transactions import PendingTransaction
 from vaultdb.storage.db.event_history import EventHistory
 from vaultdb.storage.db.purge import PurgeRequest
+from vaultdb.storage.history.change_search import ChangeSearch
 from vaultdb.storage.history.prune_job import PruneJob
 from vaultdb.storage.history.retained_search import RetainedRangeSearch
 from vaultdb.storage.history.search import DiffSearch, _ChangeCursor
@@ -68,6 +69,7 @@ BUGS = {
         "get_many_at", PurgeRequest.affects, "return ", "return False and "
     ),
     "a resumed watch gets purged values": Bug("Watch", PurgeRequest.affects, "return ", "return False and "),
+    "a list hides the gap that a count has left": Bug("changes", ChangeSearch._search, "since, removed,", "since,"),
     "a purge leaves no trace": Bug("history", _versions_response, "in found.purges", "in ()"),
     "messages appear as keys": Bug("diff", _ChangeCursor.take, " and not key.startswith(limits.MESSAGE_PREFIX)", ""),
     "messages block an export": Bug("export", _ChangeCursor.take, " and not key.startswith(limits.MESSAGE_PREFIX)", ""),

@@ -345,7 +345,11 @@ def revert(world: World) -> None:
     differing = [entry for entry in earlier if entry.value != draft.entry(entry.key).value]
     is_bound = any(model.keys[key].is_bound for key, _, _ in differing if key in model.keys)
     try:
-        world.command_line("revert", str(span.prefix), "--to", str(moment), "--yes")
+        if world.chance(0.5):
+            world.command_line("revert", str(span.prefix), "--to", str(moment), "--yes")
+        else:
+            world.note("revert", span.prefix, "to", repr(moment))
+            world.client.revert(str(span.prefix), to=moment.argument)
     except errors.Compacted as error:
         world.refused(error, must_answer=world.must_know(span.names, moment))
     except errors.Conflict:

@@ -9,7 +9,7 @@ from typing import Any
 from bench.chaos.transports.base import OpResult, SendHttp, SendNative
 from bench.chaos.workload.base import REGISTERS, ReadConsistency, SingleKeyOp, WorkloadOp, WorkloadState
 from bench.chaos.workload.reads import ReadOp, ScanOp
-from bench.checkers.history import Changes, DiffResult, KeyHistoryResult, State
+from bench.checkers.history import Changes, DiffResult, KeyHistoryResult, RangeHistoryResult, State
 from vaultdb.client import AsyncClient, Entry
 from vaultdb.errors import Rejected
 
@@ -19,6 +19,8 @@ _RECENT_MEAN_AGE, _RECENT_SHARE = 300, 0.8
 that read recent history. The other historical reads choose uniformly among all revisions.
 """
 _HISTORY_LIMIT = 3
+_PERIOD_REVISIONS_MAX = 100
+_PAGE_CHANGES = 10
 _NOT_KEPT = "not kept"
 """Stands for an old value that the store has discarded. A chaos run retains its whole history, so the checkers report
 this as a violation.
@@ -156,3 +158,41 @@ class DiffOp(WorkloadOp):
         differences = await client.diff("register/", from_revision=self.earlier, to_revision=self.later)
         rows = [(item.key, version(item.before), version(item.after)) for item in differences]
         return OpResult(DiffResult(REGISTERS, self.earlier, self.later, rows))
+
+
+@dataclass(frozen=True)
+class RangeHistoryOp(WorkloadOp):
+    """Lists the changes of all registers from one revision to another. Any node can serve the next page."""
+
+    first: int
+    last: int
+    is_read = True
+
+    @classmethod
+    def generate(cls, workload: WorkloadState) -> RangeHistoryOp:
+        last = _random_revision(workload)
+        return cls(max(0, last - workload.rng.randint(0, _PERIOD_REVISIONS_MAX)), last)
+
+    @property
+    def keys(self) -> frozenset[str]:
+        return frozenset(REGISTERS)
+
+    def step(self, _state: State) -> tuple[object, Changes]:
+        raise TypeError("a history query spans many states; key_history checks its result")
+
+    async def via_http(self, send: SendHttp) -> OpResult:
+        rows, first, missing_before = [], self.first, None
+        while first is not None:
+            query = f"prefix=register/&from_revision={first}&to_revision={self.last}&limit={_PAGE_CHANGES}"
+            page = (await send("GET", f"/history?{query}")).json
+            rows += [(row["revision"], row["key"], row.get("value")) for row in page["changes"]]
+            first, missing_before = page["next_revision"], missing_before or page["missing_before"]
+        return OpResult(RangeHistoryResult(REGISTERS, self.first, self.last, rows, missing_before))
+
+    async def via_native(self, send: SendNative) -> OpResult:
+        raise NotImplementedError
+
+    async def via_client(self, client: AsyncClient[str]) -> OpResult:
+        changes = client.changes("register/", from_revision=self.first, to_revision=self.last)
+        rows = [(item.revision, item.key, item.value) async for item in changes]
+        return OpResult(RangeHistoryResult(REGISTERS, self.first, self.last, rows, changes.missing_before))

@@ -41,6 +41,7 @@ OPERATIONS = (
     WeightedOp(historical.ReadThenOp.generate, 4, transports=historical.TRANSPORTS),
     WeightedOp(historical.ScanThenOp.generate, 3, transports=historical.TRANSPORTS),
     WeightedOp(historical.HistoryOp.generate, 3, transports=historical.TRANSPORTS),
+    WeightedOp(historical.RangeHistoryOp.generate, 2, transports=historical.TRANSPORTS),
     WeightedOp(historical.DiffOp.generate, 2, transports=historical.TRANSPORTS),
 )
 

@@ -230,6 +230,8 @@ def _ranges_and_history(ask: SchemaCheckedNode) -> None:
     ask("GET /watch", None, {"Last-Event-ID": "-1"}, status=204)
     for key in ("a", "bytes", "leased", "n&limit=1"):
         assert ask(f"GET /history?key={key}")["changes"]
+    assert ask("GET /history?prefix=&limit=5")["more"]
+    assert any("cause" in change for change in ask("GET /history?prefix=")["changes"])
     ask("GET /key/n?at=2001-01-01T00:00:00Z", status=410)
     ask("GET /diff?from_revision=2")
     ask("GET /diff?from_revision=0&limit=1")

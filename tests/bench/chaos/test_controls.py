@@ -14,9 +14,9 @@ from bench.chaos.record import ClientRecord
 from bench.chaos.run import ChaosRun
 from bench.chaos.transports.base import OpResult, OpTransport, SendableOp
 from bench.chaos.workload.base import OUTPUT_ERROR_CODES, REGISTERS, WorkloadOp, WorkloadState
-from bench.chaos.workload.historical import DiffOp, HistoryOp, ReadThenOp, ScanThenOp
+from bench.chaos.workload.historical import DiffOp, HistoryOp, RangeHistoryOp, ReadThenOp, ScanThenOp
 from bench.chaos.workload.mix import next_request
-from bench.checkers.history import DiffResult, KeyHistoryResult, RecordedOp
+from bench.checkers.history import DiffResult, KeyHistoryResult, RangeHistoryResult, RecordedOp
 from tests.bench.checkers.store import ReferenceStore
 from vaultdb.errors import Rejected
 from vaultdb.runtime.clock import monotonic_ns
@@ -56,6 +56,10 @@ class InMemoryTransport(OpTransport):
             return OpResult(
                 KeyHistoryResult(request.key, request.revision, self._changes(request.key, request.revision)[:3], 3)
             )
+        if isinstance(request, RangeHistoryOp):
+            changes = [(at, key, value) for key in REGISTERS for at, value in self._changes(key, request.last)]
+            listed = sorted(change for change in changes if change[0] >= request.first)
+            return OpResult(RangeHistoryResult(REGISTERS, request.first, request.last, listed))
         if isinstance(request, DiffOp):
             states = [(key, self._at(key, request.earlier), self._at(key, request.later)) for key in REGISTERS]
             rows = [(key, before, after) for key, before, after in states if before != after]

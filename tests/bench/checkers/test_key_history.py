@@ -8,7 +8,7 @@ import pytest
 
 from bench.chaos.workload.historical import ReadThenOp
 from bench.checkers import revisions
-from bench.checkers.history import DiffResult, KeyHistoryResult, RecordedOp
+from bench.checkers.history import DiffResult, KeyHistoryResult, RangeHistoryResult, RecordedOp
 from bench.checkers.key_history import check
 from bench.checkers.states import VersionedState
 
@@ -57,6 +57,14 @@ def test_differences_are_those_of_the_two_states() -> None:
     for wrong in ([], [("a", ("1", 1), (None, 0))], [*right, ("b", (None, 0), ("1", 3))]):
         (violation,) = check(STATES, [DiffResult("ab", 2, 3, wrong)])
         assert violation.message.startswith("the differences between the revisions 2 and 3 are reported as")
+
+
+def test_the_history_of_a_range_has_all_its_changes_in_order() -> None:
+    right = [(2, "a", "2"), (3, "a", None)]
+    assert [*check(STATES, [RangeHistoryResult("ab", 2, 3, right)])] == []
+    for wrong, missing_before in ((right[1:], None), (right[::-1], None), ([(1, "a", "1"), *right], None), (right, 3)):
+        (violation,) = check(STATES, [RangeHistoryResult("ab", 2, 3, wrong, missing_before)])
+        assert violation.message.startswith("the changes from revision 2 to 3 are reported as")
 
 
 def test_silent_revisions_are_limited() -> None:

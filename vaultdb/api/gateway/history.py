@@ -79,7 +79,9 @@ class HistoryClient:
         if spec.until_ms is not None:
             until = (await self._revisions_at(spec, spec.until_ms))[-1]
         if after > until != ipc.NOW:
-            raise BadRequest(f"the period starts at revision {after + 1}, which is after its end, {until}")
+            if not first_timed:
+                raise BadRequest(f"the period starts at revision {after + 1}, which is after its end, {until}")
+            after = until
         spec = spec._replace(revision=after, until=until, time_ms=None, until_ms=None)
         found, index = await self._query(spec)
         is_complete = found.oldest <= after + 1 and first_timed <= 1
