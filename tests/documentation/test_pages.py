@@ -28,7 +28,7 @@ from vaultdb.runtime.checkpoint import Manifest
 PROGRAM = re.compile(r"^(?:sudo )?(?:python3? launcher\.py|launcher\.py|vaultdb|…) (?=[a-z])")
 PLACEHOLDERS = {"PROCESS": "storage", "SECONDS": "60", "N": "3", "REVISION": "3"}
 """Words of a usage that must be something else than a name."""
-STATUS_FIELDS = {"api.watches", "storage.state_hashes"}
+STATUS_FIELDS = {"api.local_reads", "api.watches", "storage.state_hashes"}
 """Those of /status that look like settings."""
 
 
