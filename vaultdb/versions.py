@@ -61,6 +61,8 @@ COMMANDS_WITH_PURGE_RIGHT = 5
 """From this version of `commands` on, tokens and roles can have the right to purge the keys with chosen prefixes."""
 COMMANDS_WITH_BOUND_EVENTS = 5
 """From this version of `commands` on, the history records which values were written with a TTL or lease."""
+COMMANDS_WITH_ORIGIN_READS = 5
+"""From this version of `commands` on, a transaction of gets alone is executed only by the node that proposed it."""
 COMMANDS_WITH_REMOVED_RULES = 5
 """From this version of `commands` on, removing a retention rule never shortens the history of other keys."""
 

@@ -11,7 +11,8 @@ from tests.kv.memory_store import MemoryStore
 from tests.kv.node import Node, as_decoded, by_key, by_session
 from vaultdb import limits
 from vaultdb.kv import commands
-from vaultdb.kv.machine import DONE, FAILED, StateMachine, Versioned
+from vaultdb.kv.machine import DONE, FAILED, REFUSED, StateMachine, Versioned
+from vaultdb.versions import FIRST, NEWEST
 
 
 class CountingStore(MemoryStore):
@@ -107,6 +108,22 @@ def test_commands_of_one_entry_read_so_much(node: Node, kind: str, monkeypatch: 
     assert len(failed) >= 98
     assert node.store.keys_read <= 3, "what is over reads no more"
     assert codes(node.entry([1, READS[kind](b"099")])) != ["too_much_at_once"], "the first of an entry always fits"
+
+
+def test_only_the_origin_executes_gets_and_all_replicas_still_agree(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: charging them to the entry's budget, so that the delete fails on the origin alone."""
+    monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 250)
+    get, malformed = READS["get"](b"000"), [commands.TXN, [], [[commands.GET, 5]], []]
+    requests = as_decoded([[1, get], [2, get], [3, malformed], [4, READS["delete"](b"000")]])
+    origin, other, released = (Node(in_use=in_use) for in_use in (NEWEST, NEWEST, FIRST))
+    for node in (origin, other, released):
+        fill(node, 1, b"1".zfill(100))
+        node.machine.begin(2, 0)
+    read, too_much, refused, deleted = origin.machine.apply(requests)
+    assert read == [1, DONE, 1, 0, [True, [[b"1".zfill(100), 1]]], False]
+    assert (codes([too_much, deleted]), refused[1]) == (["too_much_at_once", ""], REFUSED)
+    assert other.machine.apply(requests, is_origin=False) == [deleted]
+    assert codes(released.machine.apply(requests, is_origin=False)[3:]) == ["too_much_at_once"], "as on older nodes"
 
 
 def test_what_is_too_much_for_an_entry_of_its_own_says_so(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:

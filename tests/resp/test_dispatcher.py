@@ -17,9 +17,11 @@ from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
 from vaultdb.api.model.results import OnValues
 from vaultdb.api.resp.budget import COMMANDS_MAX
 from vaultdb.api.resp.commands import keyspace
+from vaultdb.api.resp.pipeline import READS_BETWEEN_MAX
 from vaultdb.errors import Busy, Forbidden, InsufficientStorage, Unavailable, Unknown
 from vaultdb.kv import commands
 from vaultdb.runtime.clock import monotonic_ns
+from vaultdb.versions import FIRST, NEWEST, Versions
 
 
 def scenario(run: Callable[[], Awaitable[None]]) -> None:
@@ -83,16 +85,18 @@ def test_a_command_sees_what_those_before_it_did() -> None:
             await turns()
         answered = replies_of(client.client.got)
         assert answered == [None, None, b"OK", *[b"1", None] * 3, b"OK", 2, b"23", None, b"behind"]
-        assert [kind for kind, _ in client.node.messages] == ["read", "write", "read"] + ["write", "read"] * 2
+        assert [kind for kind, _ in client.node.messages] == ["read", "write", "read", "write", "read"]
 
     scenario(run)
 
 
-def test_reads_between_writes_stay_out_of_the_log() -> None:
-    """Promise: only writes are proposed, and each read sees all earlier commands and no later one."""
+@pytest.mark.parametrize(("in_use", "proposed"), [(NEWEST, [8]), (FIRST, [1, 1, 1, 1])])
+def test_only_reads_between_writes_are_proposed(in_use: Versions, proposed: list[int]) -> None:
+    """Promise: each read sees all earlier commands and no later one. None is proposed if all nodes would execute it."""
 
     async def run() -> None:
         client = Client()
+        client.node.store.in_use = in_use
         await client.ask(("MSET", "x", "old", "n", 5))
         client.node.messages.clear()
         requests: list[Request] = [
@@ -110,7 +114,29 @@ def test_reads_between_writes_stay_out_of_the_log() -> None:
         ]
         answers = [b"old", b"OK", b"1", b"old", b"OK", b"", 1, 0, 6, b"6", 0]
         assert await client.ask(*requests) == answers
-        assert [count for kind, count in client.node.messages if kind == "write"] == [1, 1, 1, 1]
+        assert [count for kind, count in client.node.messages if kind == "write"] == proposed
+
+    scenario(run)
+
+
+def test_many_reads_between_writes_are_not_proposed() -> None:
+    async def run() -> None:
+        client = Client()
+        gets = [("GET", "a")] * (READS_BETWEEN_MAX + 1)
+        assert await client.ask(("SET", "a", 1), *gets, ("SET", "a", 2)) == [b"OK", *[b"1"] * len(gets), b"OK"]
+        assert client.node.messages == [("write", 1), ("read", len(gets)), ("write", 1)]
+
+    scenario(run)
+
+
+def test_a_proposed_read_is_never_of_unknown_outcome() -> None:
+    """Promise: only writes fail with UNKNOWN."""
+
+    async def run() -> None:
+        client = Client()
+        client.node.ending = Unknown("x")
+        answers = await client.ask(("SET", "a", 1), ("GET", "a"), ("SET", "b", 1))
+        assert [answer.partition(" ")[0] for answer in answers] == ["-UNKNOWN", "-CLUSTERDOWN", "-UNKNOWN"]
 
     scenario(run)
 

@@ -38,8 +38,8 @@ from vaultdb.kv.store import (
     Versioned,
 )
 from vaultdb.kv.transactions import PendingTransaction, execute_transaction
-from vaultdb.kv.validation import RawArray, is_valid_command, match_plain_write, match_put_only_txn
-from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_TAPES, Versions
+from vaultdb.kv.validation import RawArray, is_get_only_txn, is_valid_command, match_plain_write, match_put_only_txn
+from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_ORIGIN_READS, COMMANDS_WITH_TAPES, Versions
 
 __all__ = [
     "DONE",
@@ -67,6 +67,10 @@ class StateMachine:
         state = ReplicatedState(store)
         self._state = state
         self._budget = EntryBudget()
+        self._origin_budget = EntryBudget()
+        """The budget of the transactions that other replicas skip. They must not affect the outcome of other
+        commands.
+        """
         self._deadlines = DeadlineIndex(state)
         self._leases = LeaseTable(state, self._deadlines)
         self._sessions = SessionTable(state, self._deadlines)
@@ -108,7 +112,7 @@ class StateMachine:
     @property
     def read_bytes(self) -> int:
         """The approximate size of the values that the commands of the last entry read and returned."""
-        return self._budget.read_bytes
+        return self._budget.read_bytes + self._origin_budget.read_bytes
 
     @property
     def keys_written(self) -> int:
@@ -128,6 +132,7 @@ class StateMachine:
         if index != state.applied_index + 1:
             raise BrokenInvariant(f"entry {index} was given to a machine that has applied {state.applied_index}")
         self._budget.reset()
+        self._origin_budget.reset()
         state.applied_index = index
         if behind_ms is not None:
             recorded_time.record_clock_offset(state, behind_ms)
@@ -139,11 +144,14 @@ class StateMachine:
         """Activate these format versions from the current entry on."""
         self._state.activate_versions(in_use)
 
-    def apply(self, requests: object, *, continues_proposal: bool = False) -> list[Result]:
+    def apply(self, requests: object, *, continues_proposal: bool = False, is_origin: bool = True) -> list[Result]:
         """Apply the requests of one proposal in order, and return a result for each.
 
         A request is `[request, command]` or `[request, command, dedup_key]`. A string in the list names the author of
         the requests after it. With `continues_proposal`, the author carries over from the previous call.
+
+        Only the node that proposed the requests (`is_origin`) sends results, so the others skip a transaction of gets
+        alone, and return no result for it.
 
         `requests` is unvalidated msgpack. An item that is not such a list with an integer request id cannot be
         answered, and is skipped.
@@ -175,6 +183,9 @@ class StateMachine:
                 elif kind == commands.DELETE:
                     count = self._delete(operands)
                     results.append([request, DONE, state.revision, count])
+                elif is_get_only_txn(command) and state.in_use.commands >= COMMANDS_WITH_ORIGIN_READS:
+                    if is_origin:
+                        results.append(self._execute_gets(request, command))
                 else:
                     flat = match_put_only_txn(command)
                     if flat is None and not is_valid_command(command, state.in_use.commands):
@@ -260,6 +271,17 @@ class StateMachine:
             return self._failed(request, failed)
         result: Result = [request, DONE, self._state.revision, count]
         return result if body is None else [*result, body, False]
+
+    def _execute_gets(self, request: int, command: object) -> Result:
+        """Execute a transaction of gets alone, without any effect on the state or on later commands."""
+        if not is_valid_command(command, self._state.in_use.commands):
+            return self._refused(request)
+        transaction = PendingTransaction(self._state, self._leases, self._origin_budget, limits.TXN_READ_BYTES_MAX)
+        try:
+            count, body = execute_transaction(transaction, *command[1:])
+        except CommandFailed as failed:
+            return self._failed(request, failed)
+        return [request, DONE, self._state.revision, count, body, False]
 
     def _dispatch(self, command: RawArray, answer_bytes_max: int) -> tuple[int, Any]:
         """Execute a valid command, and return the number of keys that it changed and its return value.

@@ -89,6 +89,16 @@ def match_put_only_txn(command: object) -> list[bytes] | None:
     return flat if set(map(type, flat)) == {bytes} and all(keys) else None
 
 
+def is_get_only_txn(command: object) -> bool:
+    """Return whether the command is a transaction that has no comparisons and only gets. It may still be malformed."""
+    if type(command) is not list or len(command) != 4:
+        return False
+    kind, compares, ops, otherwise = command
+    if kind != commands.TXN or compares != [] or otherwise != [] or type(ops) is not list:
+        return False
+    return all(type(op) is list and op[:1] == [GET] for op in ops)
+
+
 def is_valid_command(command: object, version: int = FIRST.commands) -> TypeGuard[RawArray]:
     """Return whether the command is well-formed, and exists in this `version` of the command format."""
     if type(command) is not list or not command:

@@ -203,7 +203,7 @@ class CommandDispatcher:
             if len(plan.keys) > 1:  # they must be read at one instant, which only a transaction ensures
                 plan = None
         if plan is not None:
-            return batch.add_plan(command, plan)
+            return batch.add_plan(command, plan, self._node.commands_in_use)
         if batch.replies:
             return False
         if isinstance(command, NodeCommand):

@@ -1,11 +1,12 @@
 """Batches the pipelined commands of one connection. A batch is some writes, followed by some reads.
 
 Each command must see the effects of all earlier commands and of no later one, and other clients must observe the same
-order. So the writes of a batch are proposed in one message, its reads begin when the writes have finished, and a write
-that follows a read belongs to the next batch. This holds for different keys too: if two clients each set one key and
-then get the other's, at least one of them must find it set.
+order. This holds for different keys too: if two clients each set one key and then get the other's, at least one of them
+must find it set. So the writes of a batch are proposed in one message, and its reads begin when the writes have
+finished. They are served from one state, so that a later read never sees an older state than an earlier one.
 
-The reads of a batch are served from one state, so that a later read never sees an older state than an earlier one.
+A write that follows a read would need another commit. To save that, a few reads between two writes are proposed with
+them, as transactions that only this node executes (kv/machine.py).
 """
 
 from __future__ import annotations
@@ -21,17 +22,28 @@ from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.node import KeyAccess
 from vaultdb.api.model.results import ReadValues, WriteOutcome, WriteResult
 from vaultdb.api.resp.command import RedisCommand
-from vaultdb.api.resp.plans import CommandPlan, ReadPlan, WritePlan
+from vaultdb.api.resp.plans import CommandPlan, ReadPlan
 from vaultdb.api.resp.replies import CommandError, Reply, error_reply
 from vaultdb.api.resp.session import RedisSession
-from vaultdb.errors import Forbidden, VaultError
+from vaultdb.errors import Forbidden, Unavailable, Unknown, VaultError
+from vaultdb.kv import commands
 from vaultdb.runtime.logs import logger
+from vaultdb.versions import COMMANDS_WITH_ORIGIN_READS
 
 COMMANDS_MAX = 500
 KEYS_MAX = 64
 """The maximum number of keys that one connection reads at a time. At 1 MiB for the largest value, this bounds the reply
 to 64 MiB.
 """
+READS_BETWEEN_MAX = 7
+"""The maximum number of reads that are proposed with the writes of a batch. Together, such reads in one log entry may
+read at most 16 MiB. Each value counts twice toward that limit, once for being read and once for being returned.
+"""
+_READ_BYTES_MAX = message_bytes(commands.txn([], [commands.op_get(b"k" * limits.KEY_BYTES_MAX)]))
+_WRITE_BYTES_MAX = limits.BATCH_BYTES_MAX - READS_BETWEEN_MAX * _READ_BYTES_MAX
+
+assert 2 * READS_BETWEEN_MAX * limits.VALUE_BYTES_MAX < limits.ENTRY_READ_BYTES_MAX
+assert limits.COMMAND_BYTES_MAX < _WRITE_BYTES_MAX
 
 _PlannedRead = tuple[int, RedisCommand, ReadPlan]
 """A read of one key in a batch: the position of its reply, the command, and its plan."""
@@ -43,14 +55,17 @@ class PipelineBatch:
     def __init__(self, session: RedisSession) -> None:
         self.replies: list[Reply] = []
         """The replies in request order, with None for those that are still outstanding."""
-        self.writes: list[tuple[int, RedisCommand, WritePlan]] = []
+        self.writes: list[tuple[int, RedisCommand, CommandPlan]] = []
+        """The commands to propose: the writes, and the reads between them."""
+        self._reads_between = 0
         self._reads: list[_PlannedRead] = []
+        """The reads after the last write."""
         self.needs_node = False
         """Whether the batch has a read or a write."""
         self.is_full = False
         """Whether no more commands may be added."""
         self._session = session
-        self._remaining_bytes = limits.BATCH_BYTES_MAX
+        self._remaining_bytes = _WRITE_BYTES_MAX
         self._has_idempotency_keys = False
 
     def add_reply(self, reply: Reply) -> None:
@@ -58,7 +73,7 @@ class PipelineBatch:
         self.replies.append(reply)
         self.is_full = len(self.replies) == COMMANDS_MAX
 
-    def add_plan(self, command: RedisCommand, plan: CommandPlan) -> bool:
+    def add_plan(self, command: RedisCommand, plan: CommandPlan, commands_in_use: int) -> bool:
         """Add a write, or a read of one key. Return False if it belongs in the next batch."""
         if isinstance(plan, ReadPlan):
             if len(self._reads) == KEYS_MAX:
@@ -66,13 +81,27 @@ class PipelineBatch:
             self._reads.append((len(self.replies), command, plan))
         else:
             self._remaining_bytes -= message_bytes(plan.command, plan.idempotency_key)
-            if self._reads or (self._remaining_bytes < 0 and self.writes):
+            if self._remaining_bytes < 0 and self.writes:
                 return False
+            if self._reads:
+                if not self._may_propose_reads(commands_in_use):
+                    return False
+                self._reads_between += len(self._reads)
+                self.writes += self._reads
+                self._reads = []
             self.writes.append((len(self.replies), command, plan))
             self._has_idempotency_keys = self._has_idempotency_keys or plan.idempotency_key is not None
         self.needs_node = True
         self.add_reply(None)
         return True
+
+    def _may_propose_reads(self, commands_in_use: int) -> bool:
+        return (
+            bool(self.writes)
+            and commands_in_use >= COMMANDS_WITH_ORIGIN_READS
+            and self._reads_between + len(self._reads) <= READS_BETWEEN_MAX
+            and all(plan.level is None for _, _, plan in self._reads)
+        )
 
     def begin(self, node: KeyAccess, callback: Callable[[list[Reply]], None]) -> None:
         """Execute the batch. `callback` is called with all replies, after this method has returned."""
@@ -145,9 +174,12 @@ def outcome_reply(
     the session's revision.
     """
     if isinstance(outcome, Exception):
-        return failure_reply(command, outcome)
+        is_lost = isinstance(outcome, Unknown) and isinstance(plan, ReadPlan)
+        return failure_reply(command, Unavailable(f"the value was not read: {outcome}") if is_lost else outcome)
     if isinstance(outcome, WriteResult):
         session.revision = max(session.revision, outcome.revision)
+        if isinstance(plan, ReadPlan):
+            outcome = ReadValues(outcome.op_results, outcome.revision, 0)
     try:
         return plan.make_reply(outcome)  # type: ignore[arg-type]
     except Exception as error:  # noqa: BLE001  one request's bug must not end the node's other requests

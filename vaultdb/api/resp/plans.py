@@ -25,6 +25,15 @@ class ReadPlan(NamedTuple):
     """The read level, or None for that of the connection."""
 
     @property
+    def idempotency_key(self) -> None:
+        """Always None, because a read can be repeated safely."""
+
+    @property
+    def command(self) -> commands.Command:
+        """The read as a read-only transaction that goes through the log. Raises BadRequest or TooLarge."""
+        return commands.txn([], self.operations())
+
+    @property
     def is_conditional(self) -> bool:
         return False
 

@@ -150,10 +150,11 @@ class Applier:
             if proposal.requests is None:
                 self._counters.proposals_unreadable_total += 1
             slices = _slices(proposal.requests) if len(payload) > _SMALL_BYTES else (proposal.requests,)
+            is_origin = proposal.origin == self._node_id
             for number, requests in enumerate(slices):
-                results = self._machine.apply(requests, continues_proposal=number > 0)
+                results = self._machine.apply(requests, continues_proposal=number > 0, is_origin=is_origin)
                 self._counters.commands_total += len(results)
-                if proposal.origin == self._node_id and results:
+                if is_origin and results:
                     self._results.setdefault(proposal.instance_id, []).extend(results)
                 self._heartbeat()
         self._read_bytes += self._machine.read_bytes
