@@ -25,6 +25,7 @@ from bench.chaos.transports.base import DirectTransport
 from bench.chaos.transports.client import AsyncClientTransport
 from bench.chaos.transports.registry import TRANSPORTS
 from bench.chaos.watchers import WATCHERS
+from bench.chaos.workload import feed
 from bench.chaos.workload.base import WorkloadState
 from bench.chaos.workload.hot_keys import HotKeyLoad, HotKeyNode
 from bench.chaos.workload.locks import ELECTION, LOCK, LockClient
@@ -39,6 +40,8 @@ _MIRROR_IDS = 90
 """The client ids of a process's mirrors begin this far above its first id."""
 _HOT_KEY_IDS = 80
 """The ids of a process's clients of hot keys begin this far above its first id."""
+_FEED_CLIENT = 70
+"""The id of the client that publishes quotes, counted from the first id of its process."""
 _CATCH_UP_S = 60.0
 """How long watchers may take to catch up once the cluster is healed."""
 _FINISH_S = 30.0
@@ -127,6 +130,8 @@ class _ClientWorker:
             ]
             load.append(self._run_consumer(spec.first_id + _CONSUMER_CLIENT))
             load += [self._read_mirrors(spec.first_id + _MIRROR_IDS + n, bound_s) for n, bound_s in enumerate(BOUNDS_S)]
+        if TRANSPORTS[spec.transport] is AsyncClientTransport:  # A pool of threads would start the puts in any order.
+            load.append(self._run_feed(spec.first_id + _FEED_CLIENT))
         if issubclass(TRANSPORTS[spec.transport], DirectTransport):
             load.append(self._run_hot_keys())
         await asyncio.gather(*load)
@@ -158,6 +163,11 @@ class _ClientWorker:
             next_at = max(next_at + rng.uniform(0, 2 * pause_s), loop.time() - 1)
             await asyncio.sleep(max(0.0, next_at - loop.time()))
         await transport.close()
+
+    async def _run_feed(self, client_id: int) -> None:
+        rng = random.Random(self._generator.random())
+        transport = TRANSPORTS[self._spec.transport](self._spec.addresses, rng)
+        await feed.publish(transport, WorkloadState(client_id, rng), self._record, self._stopping)
 
     async def _run_hot_keys(self) -> None:
         spec, rng = self._spec, random.Random(self._generator.random())

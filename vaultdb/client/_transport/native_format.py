@@ -129,7 +129,7 @@ def _single_command(one: Operation) -> Words:
     return ("VAULT.BATCH", word, *rest) if _goes_as_batch(one) else (f"VAULT.{word}", *rest)
 
 
-def _goes_as_batch(request: Request) -> bool:
+def _goes_as_batch(request: Request | Operation) -> bool:
     """Return whether a single write must be sent as a VAULT.BATCH with one operation, as it always is over HTTP.
 
     This matters only with `if_revision=0`. The node then builds different commands for a batch and for a standalone
