@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from tests.kv.node import Node, as_decoded, by_key, by_session
+from tests.kv.node import Node, by_key, by_session
 from vaultdb import limits
 from vaultdb.errors import BadRequest, TooLarge
-from vaultdb.kv import commands
+from vaultdb.kv import commands, machine, tapes
 from vaultdb.kv.commands import APPEND, entry_key
 from vaultdb.kv.machine import DONE, REFUSED
 from vaultdb.versions import NEWEST
@@ -84,6 +84,12 @@ def test_an_append_never_overwrites_a_key(node: Node) -> None:
     assert [node.value(entry_key(TAPE, number)) for number in (3, 4, 6, 8)] == [b"put"] * 4
 
 
+def test_a_long_run_takes_any_prefix(node: Node) -> None:
+    append(node, b"%d%")
+    node.entry(*[[7, commands.append(b"%d%", b"")]] * 20)
+    assert list(node.store.data) == [entry_key(b"%d%", number) for number in range(1, 22)]
+
+
 def test_the_numbers_end(node: Node) -> None:
     put_entries(node, limits.TAPE_NUMBER_MAX)
     assert node.code(ONE) == "out_of_range"
@@ -126,15 +132,20 @@ ODD_ONES: list[Any] = [
 
 
 @pytest.mark.parametrize("odd", ODD_ONES, ids=range(len(ODD_ONES)))
-def test_a_run_of_appends_has_the_effect_of_single_ones(odd: Any) -> None:
+@pytest.mark.parametrize("in_session", [range(0), range(9), range(4)], ids=["none", "all", "some"])
+@pytest.mark.parametrize("lookups_per_seek", [2, 100])
+def test_a_run_of_appends_has_the_effect_of_single_ones(
+    odd: Any, in_session: range, lookups_per_seek: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Planted bugs: a run does not look for existing keys, or does not store the counter."""
+    monkeypatch.setattr(tapes, "_LOOKUPS_PER_SEEK", lookups_per_seek)
     together, alone = Node(in_use=NEWEST), Node(in_use=NEWEST)
     for node in (together, alone):
         node.entry([1, commands.session_open(b"S", 80_000)], [2, ONE], [3, commands.append(b"u/", b"")])
-    requests = [[number, odd if number == 3 else ONE, by_session(b"S", number)] for number in range(1, 7)]
-    alone.restart()  # a machine that does not know the session executes each request by itself
-    for _ in range(2):  # the second time, all are retries
-        alone.machine.begin(alone.machine.applied_index + 1, 0)
-        assert alone.machine.apply(as_decoded(requests)) == together.entry(*requests)
-        alone.machine.write()
+    requests = [[n, odd if n == 3 else ONE, by_session(b"S", n)][: 2 + (n in in_session)] for n in range(1, 7)]
+    for _ in range(2):  # the second time, those in a session are retries
+        with monkeypatch.context() as patch:
+            patch.setattr(machine, "group_put_runs", iter)
+            wanted = alone.entry(*requests)
+        assert together.entry(*requests) == wanted
         assert alone.store.__dict__ == together.store.__dict__

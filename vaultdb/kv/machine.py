@@ -187,11 +187,7 @@ class StateMachine:
                     if is_origin:
                         results.append(self._execute_gets(request, command))
                 else:
-                    flat = match_put_only_txn(command)
-                    if flat is None and not is_valid_command(command, state.in_use.commands):
-                        results.append(self._refused(request))
-                    else:
-                        results.append(self._execute(request, command, flat, limits.TXN_READ_BYTES_MAX))
+                    results.append(self._execute_checked(request, command))
             else:
                 results.append(self._execute_deduplicated(*item))
         self._set_author(first_event)
@@ -226,18 +222,29 @@ class StateMachine:
         return [[request, DONE, revision, 1] for request, revision in zip(run.requests, revisions, strict=True)]
 
     def _append_run(self, run: PutRun) -> list[Result]:
-        """Like `_put_run`, for consecutive appends."""
+        """Like `_put_run`, for consecutive appends, which need not belong to a session."""
         state = self._state
-        prefixes = [prefix for prefix, _ in run.pairs]
-        numbers = tapes.next_numbers(state, prefixes) if state.in_use.commands >= COMMANDS_WITH_TAPES else None
-        if numbers is None or (row_keys := self._deduplicator.reserve_rows(run)) is None:
+        prefixes, values = zip(*run.pairs, strict=True)
+        entries = tapes.next_entries(state, prefixes) if state.in_use.commands >= COMMANDS_WITH_TAPES else None
+        row_keys = self._deduplicator.reserve_rows(run) if entries and run.fingerprints else None
+        if run.fingerprints and row_keys is None:
             return [self._execute_deduplicated(*arguments) for arguments in run.as_requests()]
-        keys = map(commands.entry_key, prefixes, numbers)
-        revisions = state.put_each([[key, value] for key, (_, value) in zip(keys, run.pairs, strict=True)])
+        if entries is None:
+            return [self._execute_checked(*arguments) for arguments in run.as_requests()]
+        numbers, keys = entries
+        revisions = state.put_each([*map(list, zip(keys, values, strict=True))])
         tapes.store_last_numbers(state, dict(zip(prefixes, numbers, strict=True)))
-        state.set_rows(zip(row_keys, rows.pack_appended(run.fingerprints, revisions, numbers), strict=True))
+        if row_keys is not None:
+            state.set_rows(zip(row_keys, rows.pack_appended(run.fingerprints, revisions, numbers), strict=True))
         results = zip(run.requests, revisions, numbers, strict=True)
         return [[request, DONE, revision, 1, number, False] for request, revision, number in results]
+
+    def _execute_checked(self, request: int, command: object) -> Result:
+        """Execute a command that has no deduplication key, or refuse it if it is not valid."""
+        flat = match_put_only_txn(command)
+        if flat is None and not is_valid_command(command, self._state.in_use.commands):
+            return self._refused(request)
+        return self._execute(request, command, flat, limits.TXN_READ_BYTES_MAX)
 
     def _execute_deduplicated(self, request: int, command: object, raw_dedup_key: object) -> Result:
         """Execute a command unless its result is already stored. Refusals and deduplication errors are not stored."""

@@ -18,6 +18,8 @@ _KEYS_PER_SEEK = 16
 """The search for the highest entry sees past this many consecutive keys that sort among the entries but are not
 entries.
 """
+_LOOKUPS_PER_SEEK = 16
+"""One seek costs about as much as looking up this many missing keys."""
 SEEK_BYTES = limits.KIB
 """Each seek counts as reading this many bytes, in addition to the keys that it finds."""
 
@@ -46,18 +48,25 @@ def last_number(state: ReplicatedState, prefix: bytes, low: int, charge: Callabl
     return low
 
 
-def next_numbers(state: ReplicatedState, prefixes: Sequence[bytes]) -> list[int] | None:
-    """Return the numbers that consecutive appends to `prefixes` would get, or None if any of them needs `last_number`
-    to search. This changes nothing.
+def next_entries(state: ReplicatedState, prefixes: Sequence[bytes]) -> tuple[Sequence[int], list[bytes]] | None:
+    """Return the numbers and the keys that consecutive appends to `prefixes` would get, or None if any of them might
+    need `last_number` to search. This changes nothing.
     """
-    last = {prefix: counter(state, prefix) for prefix in dict.fromkeys(prefixes)}
-    if not all(0 < number <= limits.TAPE_NUMBER_MAX - len(prefixes) for number in last.values()):
+    last = {prefix: counter(state, prefix) for prefix in set(prefixes)}
+    if min(last.values()) == 0 or max(last.values()) + len(prefixes) > limits.TAPE_NUMBER_MAX:
         return None
+    if len(last) == 1 and len(prefixes) >= _LOOKUPS_PER_SEEK:
+        ((prefix, number),) = last.items()
+        consecutive = range(number + 1, number + 1 + len(prefixes))
+        template = prefix.replace(b"%", b"%%") + b"%%0%dd" % limits.TAPE_NUMBER_DIGITS
+        keys = [*map(template.__mod__, consecutive)]  # like `entry_key`, in a third of the time
+        return None if state.keys_in(keys[0], keys[-1] + b"\x00", 1) else (consecutive, keys)
     numbers = []
     for prefix in prefixes:
         last[prefix] += 1
         numbers.append(last[prefix])
-    return None if state.existing([*map(entry_key, prefixes, numbers)]) else numbers
+    keys = [*map(entry_key, prefixes, numbers)]
+    return None if state.existing(keys) else (numbers, keys)
 
 
 def store_last_numbers(state: ReplicatedState, numbers: dict[bytes, int]) -> None:
