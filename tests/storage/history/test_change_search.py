@@ -141,6 +141,15 @@ def test_a_range_that_no_rule_covers_is_incomplete(node: Node) -> None:
     assert (index_rows(node), node.engine.rows([INDEXED_KEY])) == ([], [None])
 
 
+def test_a_copied_value_does_not_hide_the_time_of_its_revision(node: Node) -> None:
+    with_rules(node, PrefixRule(b"b"))
+    revision = node.write({b"a": b"1", b"b": b"1"})
+    with_rules(node, PrefixRule(b"a"), PrefixRule(b"b"))
+    push_out_of_history(node)
+    (row,) = HistoryHarness(node.engine).ask(ipc.CHANGE_LIST, b"a", b"c", 0).rows
+    assert row[:3] == [revision, node.clock_ms, [b"a", b"1", b"b", b"1"]]
+
+
 def test_purged_values_are_not_listed(node: Node) -> None:
     with_rules(node, PrefixRule(b"a"))
     _, deleted = write(node, {b"a": b"secret"}, {b"a": None})

@@ -92,7 +92,10 @@ class ChangeSearch:
                 break
             last = step.revision
             if step.pairs:
-                found.setdefault(last, step._replace(pairs=[])).pairs.extend(step.pairs)
+                if (earlier := found.setdefault(last, step)) is not step:
+                    earlier.pairs.extend(step.pairs)
+                    if step.clock_ms > earlier.clock_ms:  # values that a new rule has copied have no time or author
+                        found[last] = step._replace(pairs=earlier.pairs)
                 changes += len(step.pairs)
                 size_bytes += sum(len(key) + len(value or b"") for key, value in step.pairs)
             weight += step.weight + _CHANGE_WEIGHT * len(step.pairs)
