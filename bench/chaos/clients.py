@@ -34,7 +34,7 @@ from bench.chaos.workload.tapes import ConsumerClient
 from vaultdb.errors import VaultError
 
 _THREADS = 64
-_CONSUMER_CLIENT = 90
+_CONSUMER_CLIENT = 60
 """The id of the client that consumes the tape, counted from the first id of its process."""
 _MIRROR_IDS = 90
 """The client ids of a process's mirrors begin this far above its first id."""
