@@ -5,15 +5,15 @@ from __future__ import annotations
 import asyncio
 import functools
 import random
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack, asynccontextmanager
 from typing import Any, TypeVar
 
 from bench.chaos.cluster import MachineAddress
 from bench.chaos.transports.base import REQUEST_TIMEOUT_S, OpResult, OpTransport, SendableOp, to_text
-from vaultdb.client import AsyncClient, Client, Codec, Entry, Event, Lock, Mirror
+from vaultdb.client import AsyncClient, Client, Codec, Event, Lock, Mirror
 from vaultdb.client.batches import BatchBuilder
-from vaultdb.client.blocking import ScanIterator, WatchIterator
+from vaultdb.client.blocking import WatchIterator
 
 T = TypeVar("T")
 _CODEC = Codec("text or base64", str.encode, to_text)
@@ -70,6 +70,9 @@ class _ThreadedClient:
     def scan(self, *arguments: Any, **options: Any) -> _ThreadedScan:
         return _ThreadedScan(self._client.scan(*arguments, **options))
 
+    def changes(self, *arguments: Any, **options: Any) -> _ThreadedScan:
+        return _ThreadedScan(self._client.changes(*arguments, **options))
+
     def at(self, revision: int) -> _ThreadedClient:
         return _ThreadedClient(self._client.at(revision))
 
@@ -109,14 +112,15 @@ async def _enter_in_thread(context: AbstractContextManager[T]) -> AsyncIterator[
 
 
 class _ThreadedScan:
-    def __init__(self, scan: ScanIterator[str]) -> None:
+    """Makes the iterator of a scan or of a list of changes asynchronous."""
+
+    def __init__(self, scan: Iterable[Any]) -> None:
         self._scan = scan
 
-    @property
-    def revision(self) -> int:
-        return self._scan.revision
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._scan, name)
 
-    async def __aiter__(self) -> AsyncIterator[Entry[str]]:
+    async def __aiter__(self) -> AsyncIterator[Any]:
         for entry in await asyncio.to_thread(list, self._scan):
             yield entry
 
