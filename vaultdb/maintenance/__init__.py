@@ -1,6 +1,7 @@
 """Operations on stored data: backup, restore, repair and inspection.
 
 backup, verify      write a backup, and check one
+archive             keep backups and the log continuously, in a directory or an object store
 restore             create a new cluster from a backup
 rebuild             replace one node's damaged data with a copy from the cluster
 rebuild_plan        the file that lets an interrupted rebuild resume

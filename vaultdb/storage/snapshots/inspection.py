@@ -12,6 +12,7 @@ from typing import NamedTuple
 from vaultdb import limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import IoFailed
+from vaultdb.kv import rows as kv_rows
 from vaultdb.kv.machine import AppliedPosition
 from vaultdb.runtime import disks
 from vaultdb.storage.db.engine import Engine
@@ -88,6 +89,13 @@ def _read(engine: Engine, low: bytes, high: bytes) -> None:
     while not is_all:
         rows, is_all = engine.take(low, high, _SLICE_ROWS_MAX, limits.MIB)
         low = key_after(rows) if rows else high
+
+
+def recorded_ms(directory: Path) -> int:
+    """Return the recorded time (kv/recorded_time.py) of the database's last entry, or its log time if it has none."""
+    with open_read_only(directory) as engine:
+        clock_ms, (stored,) = engine.position().clock_ms, engine.rows((kv_rows.TIME,))
+    return clock_ms if stored is None else kv_rows.parse_time(stored).recorded_ms(clock_ms)
 
 
 def keys_estimate(directory: Path) -> int:

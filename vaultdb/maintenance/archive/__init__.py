@@ -1,0 +1,7 @@
+"""The archive: base backups and the committed log, from which any moment can be restored.
+
+store, object_store   where an archive is kept: a directory, or S3, GCS or Azure
+format                the names and contents of an archive's objects
+reader                lists and reads timelines, bases and the log
+writer                adds to a timeline, and prunes it
+"""

@@ -1,0 +1,96 @@
+"""Adds bases, log segments and the results of checks to a timeline, and prunes it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator, Sequence
+from itertools import takewhile
+from pathlib import Path
+
+import msgpack
+
+from vaultdb.errors import IoFailed
+from vaultdb.maintenance.archive import format as fmt
+from vaultdb.maintenance.archive.format import Position, Segment
+from vaultdb.maintenance.archive.reader import Timeline
+from vaultdb.maintenance.archive.store import Store
+from vaultdb.runtime import checkpoint, clock
+from vaultdb.storage.snapshots import inspection
+
+
+class TimelineWriter(Timeline):
+    """A timeline that can be changed. Every method raises Unavailable if the store fails, and can then be repeated."""
+
+    @classmethod
+    def begin(cls, store: Store) -> TimelineWriter:
+        """Return a new timeline. It appears in the store with its first object."""
+        return cls(store, fmt.new_timeline_name(clock.wall_ms()))
+
+    def add_base(self, directory: Path, on_bytes: Callable[[int], None] = lambda _: None) -> Position:
+        """Upload the backup in `directory`, whose checksums the caller has verified, and return its position.
+
+        Parts that the timeline already has are not sent again. `on_bytes` is called with the size of each part, sent or
+        not. Raises CorruptData or IoFailed if the backup cannot be read.
+        """
+        present = set(self.store.names(self.path(fmt.FILES)))
+        try:
+            manifest = checkpoint.load(directory)
+            base = Position(manifest.index, manifest.revision, inspection.recorded_ms(directory))
+            for file in manifest.files:
+                with (directory / file.name).open("rb") as content:
+                    for number, part in enumerate(fmt.part_names(file)):
+                        if (name := self.path(fmt.FILES, part)) not in present:
+                            content.seek(number * fmt.PART_BYTES)
+                            self.store.create(name, content.read(fmt.PART_BYTES))
+                        on_bytes(min(fmt.PART_BYTES, file.bytes - number * fmt.PART_BYTES))
+        except OSError as error:
+            raise IoFailed(f"{error.filename or directory}: {error.strerror}") from error
+        self._create(fmt.BASES, fmt.position_name(base), json.dumps(manifest.document(), indent=1).encode())
+        return base
+
+    def add_segment(self, payloads: Sequence[bytes], end: Position) -> None:
+        """Upload consecutive log entries, of which the last has the index `end.index`. `Segment` explains `end`."""
+        assert 0 < len(payloads) <= fmt.SEGMENT_ENTRIES_MAX
+        self._create(fmt.LOG, fmt.segment_name(Segment(end.index - len(payloads) + 1, end)), msgpack.packb(payloads))
+
+    def add_check(self, checked: Position, digest: str) -> None:
+        """Record that the state at `checked.index` was restored at `checked.time_ms`, and had the cluster's hash."""
+        self._create(fmt.CHECKS, fmt.position_name(checked), digest.encode())
+
+    def discard_file(self, sha256: str) -> None:
+        """Delete a damaged file, so that the next base which contains it sends it again."""
+        for name in list(self.store.names(self.path(fmt.FILES))):
+            if name.startswith(self.path(fmt.FILES, sha256)):
+                self.store.delete(name)
+
+    def prune(self, oldest_ms: int, before_delete: Callable[[], None] = lambda: None) -> int:
+        """Delete what is not needed to restore `oldest_ms` or any later time, and return the number of objects.
+
+        The newest base is always kept. No base may be uploaded meanwhile, because its files would look unused.
+        `before_delete` can stop the pruning by raising an error.
+        """
+        count = 0
+        for name in self._unneeded(oldest_ms):
+            before_delete()
+            self.store.delete(name)
+            count += 1
+        return count
+
+    def _unneeded(self, oldest_ms: int) -> Iterator[str]:
+        """Yield the manifests first, so that no base is listed without its files and its log."""
+        bases = self.bases()
+        if not bases:
+            return
+        first = max((at for at, base in enumerate(bases) if base.time_ms <= oldest_ms), default=0)
+        files = {file for base in bases[first:] for file in self.manifest(base).files}
+        needed = {self.path(fmt.FILES, part) for file in files for part in fmt.part_names(file)}
+        yield from (self.path(fmt.BASES, fmt.position_name(base)) for base in bases[:first])
+        yield from [name for name in self.store.names(self.path(fmt.FILES)) if name not in needed]
+        for segment in takewhile(lambda segment: segment.first_index <= bases[first].index, self.segments()):
+            if segment.end.index <= bases[first].index:
+                yield self.path(fmt.LOG, fmt.segment_name(segment))
+        yield from (self.path(fmt.CHECKS, fmt.position_name(check)) for check in self.checks()[:-1])
+
+    def _create(self, folder: str, name: str, body: bytes) -> None:
+        path = self.path(folder, name)
+        self.store.create(path, fmt.encode(path, body))
