@@ -30,7 +30,7 @@ class Expirer:
         self._sessions = sessions
         self._deduplicator = answers
 
-    def expire(self) -> None:
+    def expire(self, *, keep_leases: bool = False) -> None:
         """Remove the keys, leases, sessions and idempotency keys that have expired, oldest deadline first.
 
         It stops after removing limits.EXPIRIES_PER_ENTRY stored records or reading limits.EXPIRED_BYTES_PER_ENTRY of
@@ -38,7 +38,8 @@ class Expirer:
         item is always removed, however large it is.
 
         Keys whose TTL has expired are removed as one revision, and keys whose lease has ended as another. Before
-        command version 4, both groups share one revision.
+        command version 4, both groups share one revision. With `keep_leases`, the second revision is left to the next
+        entry.
         """
         due = self._deadlines.due(limits.EXPIRIES_PER_ENTRY)
         versions = self._state.iter_values([name for _, kind, name, _ in due if kind == rows.DATA])
@@ -66,7 +67,8 @@ class Expirer:
                 if binding_of(versioned) == (deadline_ms, 0):
                     removed[name] = TTL_EXPIRED
             elif kind == rows.LEASES:
-                removed.update(dict.fromkeys(self._leases.revoke(rows.parse_number(name)), LEASE_ENDED))
+                if not keep_leases:
+                    removed.update(dict.fromkeys(self._leases.revoke(rows.parse_number(name)), LEASE_ENDED))
             elif kind == rows.SESSIONS:
                 self._sessions.end(name, answers)
             else:

@@ -122,11 +122,12 @@ class StateMachine:
     def keys_deleted(self) -> int:
         return self._state.keys_deleted
 
-    def begin(self, index: int, stamp_ms: int, behind_ms: int | None = None) -> None:
+    def begin(self, index: int, stamp_ms: int, behind_ms: int | None = None, *, keep_leases: bool = False) -> None:
         """Start the entry at `index`: advance the clock, and expire what is due. Its commands follow through `apply`.
 
-        `behind_ms` is how far the entry's timestamp `stamp_ms` is behind the wall clock, if the entry says so. Raise
-        BrokenInvariant, without changing anything, if the entry is not the next one.
+        `behind_ms` is how far the entry's timestamp `stamp_ms` is behind the wall clock, if the entry says so.
+        `keep_leases` is for a replay that stops between the two revisions of an expiry. Raise BrokenInvariant, without
+        changing anything, if the entry is not the next one.
         """
         state = self._state
         if index != state.applied_index + 1:
@@ -138,7 +139,7 @@ class StateMachine:
             recorded_time.record_clock_offset(state, behind_ms)
         state.clock_ms = max(state.clock_ms, stamp_ms)
         if 0 < self._deadlines.next_due_ms <= state.clock_ms:
-            self._expirer.expire()
+            self._expirer.expire(keep_leases=keep_leases)
 
     def activate_versions(self, in_use: Versions) -> None:
         """Activate these format versions from the current entry on."""

@@ -1,16 +1,17 @@
-"""Replays the log of a stopped node onto a copy of its database, and saves the result as a checkpoint."""
+"""Applies a log to a database that no node is using: a base from an archive, or a copy of a stopped node's database."""
 
 from __future__ import annotations
 
 import contextlib
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 from vaultdb.config import StorageSettings
 from vaultdb.errors import CorruptData
-from vaultdb.kv.machine import AppliedPosition, StateMachine
+from vaultdb.kv import rows
+from vaultdb.kv.machine import AppliedPosition, Result, StateMachine, Store
 from vaultdb.runtime.checkpoint import load
 from vaultdb.storage.apply.applier import Applier
 from vaultdb.storage.counters import StorageCounters
@@ -24,6 +25,139 @@ _NO_NODE = -1
 """The node id under which a log is replayed. The applier collects only the results of its own node's proposals, so with
 this id it collects none.
 """
+
+
+class Until(NamedTuple):
+    """Where a replay stops. Without any limit, it applies all entries that it is given."""
+
+    index: int | None = None
+    """The last entry to apply."""
+    revision: int | None = None
+    """The last revision to make. The rest of its entry is not applied."""
+    time_ms: int | None = None
+    """A wall-clock time. Entries whose recorded time (kv/recorded_time.py) is later are not applied."""
+
+
+NO_LIMIT = Until()
+
+
+class Replay:
+    """Opens the database in a directory, and applies entries to it in place. Close it afterwards.
+
+    If the directory has a manifest, the database is checked against it, and the manifest is deleted. All methods may
+    raise CorruptData or IoFailed.
+    """
+
+    def __init__(self, database: Path, settings: StorageSettings, until: Until = NO_LIMIT) -> None:
+        self.engine = Engine(database, settings, auto_compaction=False)
+        try:
+            confirm(database, self.engine.position())
+            self._machine = _BoundedMachine(CachedStore(self.engine, ValueCache(settings.cache_bytes)), until)
+        except BaseException:
+            self.close()
+            raise
+        self._applier = Applier(self._machine, _NO_NODE, StorageCounters())
+        self._memtable_bytes = settings.memtable_bytes
+
+    @property
+    def position(self) -> AppliedPosition:
+        """How far the replay has come, even if `run` has raised an error."""
+        return AppliedPosition(self._machine.applied_index, self._machine.revision, self._machine.clock_ms)
+
+    @property
+    def time_ms(self) -> int:
+        """The recorded time of `position`, or 0 if the cluster did not record times yet."""
+        return self._machine.time_ms
+
+    def run(self, entries: Iterable[tuple[int, bytes]], on_entries: Callable[[int], None] = lambda _: None) -> bool:
+        """Apply the (index, payload) pairs, and return whether the limit was reached before they ended.
+
+        Entries that the database has already are skipped, and a gap raises CorruptData. `on_entries` is called with the
+        number of entries applied since its last call.
+        """
+        machine, reported = self._machine, self._machine.applied_index
+        with contextlib.suppress(_LaterEntry):
+            for index, payload in () if machine.is_at_limit else entries:
+                if not self._applier.apply(index, [payload]):
+                    raise CorruptData(f"the log lacks the entries {machine.applied_index + 1} to {index - 1}")
+                if machine.is_at_limit:
+                    break
+                if self._applier.is_full:
+                    self._write()
+                    on_entries(machine.applied_index - reported)
+                    reported = machine.applied_index
+        self._write()
+        on_entries(machine.applied_index - reported)
+        return machine.is_at_limit
+
+    def checkpoint(self, target: Path) -> AppliedPosition:
+        """Copy the database to the new directory `target`, with hard links where possible, and return its position."""
+        self.engine.flush()
+        return self.engine.checkpoint(target)
+
+    def close(self) -> None:
+        self.engine.close()
+
+    def _write(self) -> None:
+        self._applier.write()
+        if self.engine.memtable_bytes >= self._memtable_bytes:
+            self.engine.flush()
+        if not self.engine.auto_compaction and self.engine.would_stall_writes:
+            self.engine.set_auto_compaction(True)  # the next write waits for the compaction
+
+
+class _LaterEntry(Exception):
+    """The next entry was written after the time at which the replay stops."""
+
+
+class _BoundedMachine(StateMachine):
+    """A state machine that does not go beyond a limit."""
+
+    def __init__(self, store: Store, until: Until) -> None:
+        super().__init__(store)
+        self._until = until
+        self._has_seen_later_entry = False
+        (stored,) = store.rows((rows.TIME,))
+        self._offset = None if stored is None else rows.parse_time(stored)
+
+    @property
+    def time_ms(self) -> int:
+        return 0 if self._offset is None else self._offset.recorded_ms(self.clock_ms)
+
+    @property
+    def is_at_limit(self) -> bool:
+        index, revision, _ = self._until
+        return (
+            self._has_seen_later_entry
+            or (index is not None and self.applied_index >= index)
+            or (revision is not None and self.revision >= revision)
+        )
+
+    def begin(self, index: int, stamp_ms: int, behind_ms: int | None = None, *, keep_leases: bool = False) -> None:
+        _, revision, time_ms = self._until
+        offset = self._offset if behind_ms is None else rows.TimeRow(behind_ms, self.time_ms)
+        if time_ms is not None and offset is not None and offset.recorded_ms(max(self.clock_ms, stamp_ms)) > time_ms:
+            self._has_seen_later_entry = True
+            raise _LaterEntry
+        self._offset = offset
+        if revision == self.revision + 1:  # an expiry may make two revisions, of which only the first is wanted
+            self.write()
+        super().begin(index, stamp_ms, behind_ms, keep_leases=keep_leases)
+        if revision is not None and self.revision > revision:
+            self.revert()
+            super().begin(index, stamp_ms, behind_ms, keep_leases=True)
+
+    def apply(self, requests: object, *, continues_proposal: bool = False, is_origin: bool = True) -> list[Result]:
+        if self._until.revision is None or type(requests) is not list:
+            return super().apply(requests, continues_proposal=continues_proposal, is_origin=is_origin)
+        results: list[Result] = []
+        at = 0
+        while at < len(requests) and (count := self._until.revision - self.revision) > 0:
+            # A request makes at most one revision, so this many cannot pass the limit.
+            part = requests[at : at + count]
+            results += super().apply(part, continues_proposal=continues_proposal, is_origin=is_origin)
+            at, continues_proposal = at + count, True
+        return results
 
 
 class ReplayLog(NamedTuple):
@@ -55,37 +189,23 @@ def replay(
         database = _find_database(node_dir, entries)
         if database is not None:
             link_database(database, view)
-        engine = Engine(view, settings, auto_compaction=False)
-        try:
-            confirm(view, engine.position())
-            stored_index = engine.position().applied_index
+        with contextlib.closing(Replay(view, settings)) as copy:
+            stored_index = copy.position.applied_index
             if not entries.base_index <= stored_index <= entries.last_index:
                 raise CorruptData(
                     f"the database in {node_dir} stands at index {stored_index}, but its log holds"
                     f" ({entries.base_index}, {entries.last_index}]: one of them was lost or replaced"
                 )
             on_entries(stored_index - entries.base_index)
-            _apply(engine, entries, settings, on_entries)
-            engine.flush()
-            return ReplayResult(engine.checkpoint(target), stored_index)
-        finally:
-            engine.close()
+            copy.run(_entries_after(entries, stored_index), on_entries)
+            return ReplayResult(copy.checkpoint(target), stored_index)
 
 
-def _apply(engine: Engine, entries: ReplayLog, settings: StorageSettings, on_entries: Callable[[int], None]) -> None:
-    machine = StateMachine(CachedStore(engine, ValueCache(settings.cache_bytes)))
-    applier = Applier(machine, _NO_NODE, StorageCounters())
-    while (applied := machine.applied_index) < entries.last_index:
-        applier.apply(applied + 1, entries.payloads(applied + 1))
-        applier.write()
-        while applier.has_backlog:
-            applier.apply_backlog()
-            applier.write()
-        if engine.memtable_bytes >= settings.memtable_bytes:
-            engine.flush()
-        if engine.would_stall_writes:
-            engine.set_auto_compaction(True)  # the next write waits for the compaction
-        on_entries(machine.applied_index - applied)
+def _entries_after(entries: ReplayLog, index: int) -> Iterator[tuple[int, bytes]]:
+    while index < entries.last_index:
+        payloads = entries.payloads(index + 1)
+        yield from enumerate(payloads, index + 1)
+        index += len(payloads)
 
 
 def _find_database(node_dir: Path, entries: ReplayLog) -> Path | None:

@@ -1,0 +1,79 @@
+"""A replay stops exactly at an index, a revision or a time."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.storage.databases import SMALL, entry
+from vaultdb import versions
+from vaultdb.errors import CorruptData
+from vaultdb.kv import commands
+from vaultdb.storage.snapshots.replay import Replay, Until
+from vaultdb.wire.codec import pack, unpack
+
+KEYS = [b"a", b"b", b"leased", b"ttl"]
+
+
+def put(key: bytes, value: bytes, **expiry: int) -> Any:
+    return commands.put([(key, value)], **expiry)
+
+
+def timed(payload: bytes, behind_ms: int) -> bytes:
+    return pack([*unpack(payload), behind_ms])
+
+
+LOG = [
+    pack([versions.NEWEST._asdict()]),
+    timed(entry(put(b"a", b"1"), commands.delete([b"b"]), put(b"b", b"2"), put(b"a", b"3"), stamp_ms=100), 5_000),
+    entry(commands.lease_grant(7, 50), put(b"leased", b"4", lease=7), put(b"ttl", b"5", ttl_ms=60), stamp_ms=200),
+    timed(entry(put(b"a", b"8"), stamp_ms=300), 6_000),
+    entry(stamp_ms=400),
+]
+STATES = [b"----", b"1---", b"12--", b"32--", b"324-", b"3245", b"324-", b"32--", b"82--"]
+"""The values of KEYS at each revision."""
+
+
+def replayed(path: Path, until: Until, log: Any = None) -> tuple[bool, int, int, bytes]:
+    with contextlib.closing(Replay(path, SMALL, until)) as replay:
+        is_reached = replay.run(enumerate(LOG, 1) if log is None else log)
+        assert replay.engine.position() == replay.position
+        values = b"".join(b"-" if found is None else found[0] for found in replay.engine.read(KEYS))
+        return is_reached, replay.position.revision, replay.time_ms, values
+
+
+@pytest.mark.parametrize("revision", range(len(STATES)))
+def test_a_revision_stops_inside_its_entry(tmp_path: Path, revision: int) -> None:
+    is_reached, reached, _, values = replayed(tmp_path, Until(revision=revision))
+    assert (is_reached, reached, values) == (True, revision, STATES[revision])
+
+
+def test_a_lease_that_was_about_to_end_ends_with_the_next_entry(tmp_path: Path) -> None:
+    replayed(tmp_path, Until(revision=6))
+    assert replayed(tmp_path, Until())[3] == b"32--"
+
+
+@pytest.mark.parametrize(
+    ("time_ms", "expected"),
+    [(5_199, (True, 3, 5_100)), (5_200, (True, 5, 5_200)), (6_299, (True, 5, 5_200)), (6_400, (False, 8, 6_400))],
+)
+def test_a_time_is_compared_with_the_wall_clock_of_the_leader(tmp_path: Path, time_ms: int, expected: Any) -> None:
+    replayed(tmp_path, Until(index=2))
+    assert replayed(tmp_path, Until(time_ms=time_ms))[:3] == expected
+
+
+def test_nothing_is_read_beyond_the_limit(tmp_path: Path) -> None:
+    def damaged() -> Iterator[tuple[int, bytes]]:
+        yield from enumerate(LOG[:2], 1)
+        raise CorruptData("damaged")
+
+    assert replayed(tmp_path, Until(revision=3), damaged())[0]
+
+
+def test_a_gap_is_an_error(tmp_path: Path) -> None:
+    with pytest.raises(CorruptData, match="lacks the entries 2 to 3"):
+        replayed(tmp_path, Until(), [(1, LOG[0]), (4, LOG[3])])
