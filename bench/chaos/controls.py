@@ -59,7 +59,9 @@ class WrongHistory(_BuggyTransport):
             result = await self._transport.execute(replace(request, revision=request.revision * 2 // 3))
             return result._replace(revision=request.revision)
         result = await self._transport.execute(request)
-        if isinstance(result.output, KeyHistoryResult | RangeHistoryResult):
+        if isinstance(result.output, KeyHistoryResult):
+            return result._replace(output=replace(result.output, changes=result.output.changes[1:]))
+        if isinstance(result.output, RangeHistoryResult):
             return result._replace(output=replace(result.output, changes=result.output.changes[1:]))
         if isinstance(result.output, DiffResult):
             return result._replace(output=replace(result.output, differences=result.output.differences[1:]))

@@ -35,9 +35,9 @@ pytestmark = pytest.mark.sources
 SEEDS = range(1, 41)
 FIRST_SEEDS = {
     "a rule keeps one change too few": 4,
-    "a resumed watch gets purged values": 9,
+    "a resumed watch gets purged values": 17,
     "messages appear as keys": 4,
-    "two unknown states count as equal": 5,
+    "two unknown states count as equal": 2,
 }
 """Seeds that are known to find a rare bug, and are tried first to save time."""
 

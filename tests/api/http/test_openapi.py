@@ -167,7 +167,8 @@ def test_a_real_node_answers_as_described(node: SchemaCheckedNode) -> None:
     for story in (_keys, _transactions, _ranges_and_history, _tokens, _cluster):
         story(node)
     assert node.succeeded == {(path, method) for path, methods in DOCUMENT["paths"].items() for method in methods}
-    assert DOCUMENT["components"]["headers"].keys() - node.headers_seen == {"Allow", "Retry-After"}
+    unseen = DOCUMENT["components"]["headers"].keys() - node.headers_seen
+    assert unseen == {"Allow", "Retry-After", "Vaultdb-Missing-Before"}
 
 
 def _keys(ask: SchemaCheckedNode) -> None:
@@ -232,6 +233,7 @@ def _ranges_and_history(ask: SchemaCheckedNode) -> None:
         assert ask(f"GET /history?key={key}")["changes"]
     assert ask("GET /history?prefix=&limit=5")["more"]
     assert any("cause" in change for change in ask("GET /history?prefix=")["changes"])
+    assert ask("GET /history?prefix=&format=csv").startswith(b"revision,")
     ask("GET /key/n?at=2001-01-01T00:00:00Z", status=410)
     ask("GET /diff?from_revision=2")
     ask("GET /diff?from_revision=0&limit=1")
