@@ -130,7 +130,7 @@ def test_a_position_can_be_set_by_hand(vault: Client[bytes]) -> None:
         assert numbers(consumer, 1) == [3]
     for position, error in ((b"4", "beyond the last number"), (b"x", "not an entry's number")):
         vault.put("consumer/risk/t/", position)
-        with pytest.raises(errors.Conflict, match=error), vault.consume("t/", "risk", wait_s=0) as consumer:
+        with pytest.raises(errors.Conflict, match=error), vault.consume("t/", "risk", ttl_s=LONG_S) as consumer:
             consumer.poll(wait_s=0)
 
 

@@ -107,6 +107,8 @@ def test_a_restored_cluster_may_have_one_node(cluster: LocalCluster, tmp_path: P
     directory = tmp_path / "backup"
     leader = cluster.leader()
     assert cluster.put(0, "k", "v").status == 200
+    entry = cluster.request(0, "POST", "/append?prefix=tape/", b"v").json["key"]
+    assert cluster.request(0, "DELETE", f"/key/{entry}").status == 200
     cluster.launch("backup", "create", "--node", f"node{(leader + 1) % NODES}", str(directory))  # a follower
     cluster.stop()
     alone = LocalCluster(1)
@@ -114,7 +116,8 @@ def test_a_restored_cluster_may_have_one_node(cluster: LocalCluster, tmp_path: P
         alone.launch("restore", str(directory), "--bump-revisions", "10")
         alone.start()
         assert alone.get(0, "k") == "v"
-        assert alone.put(0, "k", "w").headers["etag"] == '"12"'
+        assert alone.put(0, "k", "w").headers["etag"] == '"14"'
+        assert alone.request(0, "POST", "/append?prefix=tape/", b"w").json["number"] == 2, "the counter was kept"
     finally:
         alone.close()
 
