@@ -24,6 +24,7 @@ from vaultdb.api.http.routing import routes
 from vaultdb.api.http.server.request import HttpRequest
 from vaultdb.errors import BadRequest, CursorExpired, Rejected
 from vaultdb.kv.validation import is_valid_command
+from vaultdb.versions import NEWEST
 from vaultdb.wire.codec import pack, unpack
 
 _HTTP = messages.http()
@@ -162,7 +163,7 @@ def http_request(data: bytes) -> None:
         plan = routes.plan(parsed.parser.get_method().decode(), unquote_to_bytes(path), query, headers)
         if isinstance(plan, HttpWritePlan | MultiMatchPlan):
             for action in [plan] if isinstance(plan, HttpWritePlan) else plan.attempts:
-                assert is_valid_command(unpack(pack(action.make_command(action.key, parsed.body))))
+                assert is_valid_command(unpack(pack(action.make_command(action.key, parsed.body))), NEWEST.commands)
         elif isinstance(plan, BatchPlan):
             batches.parse_items(parsed.body, plan.idempotency_key)
         elif isinstance(plan, AdminPlan):

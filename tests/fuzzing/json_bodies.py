@@ -17,6 +17,7 @@ from vaultdb.errors import Rejected
 from vaultdb.kv import hashes
 from vaultdb.kv.commands import Txn
 from vaultdb.kv.validation import is_valid_command
+from vaultdb.versions import NEWEST
 from vaultdb.wire.codec import pack, unpack
 
 _WORDS = (
@@ -95,7 +96,7 @@ def json_of_operations(body: bytes) -> None:
         if isinstance(quick, list | Txn):
             _read(body)
             commands = [item[3] for item in quick if item[3]] if read is _items_of else [quick]
-            assert all(is_valid_command(unpack(pack(command))) for command in commands)
+            assert all(is_valid_command(unpack(pack(command)), NEWEST.commands) for command in commands)
 
 
 _CHANGES = (
