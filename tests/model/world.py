@@ -72,10 +72,10 @@ class World:
         self.node = stack.enter_context(
             ListeningNode(history_revisions=history_revisions, start_ms=_START_MS, announces_native_port=is_native)
         )
-        self._address = f"{HOST}:{self.node.http_port}"
-        self.client: Client[bytes] = stack.enter_context(Client(self._address, timeout_s=patience_s))
+        self.address = f"{HOST}:{self.node.http_port}"
+        self.client: Client[bytes] = stack.enter_context(Client(self.address, timeout_s=patience_s))
         self.redis = self.connect()
-        self.http = stack.enter_context(closing(HTTPConnection(self._address, timeout=patience_s)))
+        self.http = stack.enter_context(closing(HTTPConnection(self.address, timeout=patience_s)))
 
     def connect(self) -> Wire:
         wire = self.stack.enter_context(closing(Wire(self.node.native_port)))
@@ -87,7 +87,7 @@ class World:
         self.note("vaultdb", name, *arguments)
         command = cli.get_command(click.Context(cli), name)
         assert command is not None
-        arguments += ("--nodes", self._address)
+        arguments += ("--nodes", self.address)
         return (
             CliRunner().invoke(command, arguments, obj=Setting(), catch_exceptions=False, standalone_mode=False).stdout
         )

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import operator
 import re
 from collections.abc import Callable
+from decimal import Decimal
 from typing import Any
 
 import pytest
@@ -26,8 +28,8 @@ from tests.model.model import (
 from tests.model.redis_commands import COMMANDS, Effect
 from tests.model.world import DURATIONS_MS, Mismatch, World, expect
 from tests.resp.wire import Request
-from vaultdb import errors
-from vaultdb.client import Entry, Key, RetentionRule
+from vaultdb import AsyncClient, errors
+from vaultdb.client import DECIMAL, Entry, Key, RetentionRule
 from vaultdb.client._core.requests import Comparison, Operation
 
 Write = Callable[[World], None]
@@ -106,6 +108,29 @@ def batch(world: World) -> None:
                 operations.delete(key)
                 draft.delete(key)
             world.model.commit(draft)
+
+
+@write(2)
+def concurrent_writes(world: World) -> None:
+    """Four writes of one key start at once. The second and third share a request, and so an entry of the log."""
+    key, first, second, model = world.key(), world.value(), world.value(), world.model
+    world.note("without waiting: put", key, first, "delete, put", second, "txn with DECIMAL 1.50")
+
+    async def send() -> list[Any]:
+        async with AsyncClient(world.address, timeout_s=world.patience_s) as client:
+            last = Key(key, codec=DECIMAL).put(Decimal("1.50"))
+            calls = client.put(key, first), client.delete(key), client.put(key, second), client.txn(then=last)
+            *results, outcome = await asyncio.gather(*calls)
+            return [*results, outcome.revision]
+
+    wanted = []
+    for value in (first, None, second, b"1.50"):
+        draft = model.draft()
+        wanted.append(draft.delete(key) if value is None else draft.put(key, Item(value)))
+        model.commit(draft)
+        if value is not None:
+            model.end_step()
+    expect(asyncio.run(send()), wanted)
 
 
 @write(4)
