@@ -73,6 +73,7 @@ def cluster_summary(collector: Collector, now_ns: int) -> dict[str, Any]:
 
     Its `condition` is one of: starting, serving, impaired (serving, but something needs attention), no_leader,
     no_quorum, split (several clusters have this name) and unknown (the nodes reject the monitor's token).
+    `nodes_running` counts the nodes that answer, and `nodes_up` those of them that are ready.
     """
     condition, headline = _condition(collector)
     leader = collector.leader
@@ -90,6 +91,7 @@ def cluster_summary(collector: Collector, now_ns: int) -> dict[str, Any]:
         "term": max((status.term for status in up if status.term is not None), default=None),
         "leaderless_ms": _age_ms(collector.leaderless_since_ns, now_ns),
         "nodes_total": len(collector.nodes),
+        "nodes_running": len(up),
         "nodes_up": sum(node.is_up for node in collector.nodes),
         "quorum": collector.cluster.quorum,
         "commit_index": max((status.commit_index for status in up if status.commit_index is not None), default=None),
@@ -119,6 +121,9 @@ def _condition(collector: Collector) -> tuple[str, str]:
             return _CONDITIONS[finding.code], finding.what
     if not findings:
         return "serving", "Serving"
+    is_critical = any(finding.severity is Severity.CRITICAL for finding in findings)
+    if not is_critical and any(finding.code == availability.QUORUM_AT_RISK for finding in findings):
+        return "impaired", "Serving – losing one more node stops writes"
     return "impaired", f"Serving – {findings[0].what if len(findings) == 1 else f'{len(findings)} findings'}"
 
 
@@ -128,6 +133,7 @@ def _node(collector: Collector, node: TrackedNode, now_ns: int) -> dict[str, Any
         "id": address.id,
         "name": address.name,
         "http_address": address.http_address,
+        "docs_url": f"{collector.config.url_of(address)}/docs",
         "status_url": f"{collector.config.url_of(address)}/status",
         "contact": node.contact,
         "contact_ms": _age_ms(node.contact_since_ns or None, now_ns),

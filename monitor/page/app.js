@@ -3,7 +3,7 @@
 // All data is inserted as text (see dom.js), never as markup.
 
 import { Charts, sum } from "./charts.js";
-import { byId, set, text } from "./dom.js";
+import { byId, message, set, text } from "./dom.js";
 import { EventList, EVENTS_MAX } from "./events.js";
 import { FindingList } from "./findings.js";
 import { clockTime, duration, integer, keys, milliseconds, perSecond, utc } from "./format.js";
@@ -38,7 +38,7 @@ function receive(report) {
   store.report = report;
   store.incarnation = report.incarnation;
   byId("logout-button").hidden = !report.has_login;
-  text(byId("exposure"), report.exposure ?? "");
+  message(byId("exposure"), report.exposure ?? "");
   byId("exposure").hidden = !report.exposure;
   text(byId("silences"), report.silences.map((silence) => silence.sentence).join(". "));
   byId("silences").hidden = !report.silences.length;
@@ -47,6 +47,7 @@ function receive(report) {
   store.events = (fresh ? report.events : store.events.concat(report.events)).slice(-EVENTS_MAX);
   events.update(report.events, fresh);
   if (!fresh && report.events.length) text(byId("announcer"), report.events.map((event) => event.text).join(". "));
+  set(byId("docs-link"), { href: (report.nodes.find((node) => node.contact === "up") ?? report.nodes[0]).docs_url });
   picture.update(report.nodes);
   showTiles(report.cluster);
   showCharts();
@@ -112,10 +113,11 @@ function showHeadline(cluster, sinceMs) {
   if (cluster.leader) parts.push(`Leader ${cluster.leader}`);
   else if (cluster.leaderless_ms !== null) parts.push(`no leader for ${duration(cluster.leaderless_ms + sinceMs)}`);
   if (cluster.term !== null) parts.push(`term ${integer(cluster.term)}`);
-  parts.push(`${cluster.nodes_up} of ${cluster.nodes_total} nodes up`, `quorum ${cluster.quorum}`);
+  const { nodes_up: up, nodes_running: running, nodes_total: total } = cluster;
+  parts.push(up === running ? `${up} of ${total} nodes up` : `${running} of ${total} nodes running, ${up} serving`, `quorum ${cluster.quorum}`);
   const lost = link.state === "lost";
   set(byId("headline"), { "data-condition": lost ? "unknown" : cluster.condition });
-  text(byId("headline-text"), lost ? `Last known: ${cluster.headline}` : cluster.headline);
+  message(byId("headline-text"), lost ? `Last known: ${cluster.headline}` : cluster.headline);
   text(byId("headline-detail"), parts.join(" · "));
   const verdict = lost ? "… monitor lost" : `${CONDITION_SIGNS[cluster.condition]} ${cluster.headline}`;
   document.title = `${verdict} – ${shownNode() ?? "VaultDB"} ${cluster.name}`;

@@ -15,6 +15,7 @@ export class LineChart {
   #parts; // (sample) → a value or null for each thin line
   #names; // the names of the thin lines, or null if there is one for each node
   #format; // (value) → text
+  #scaleMin; // the axis reaches at least this value, so that insignificant changes look small
   #title;
   #onCursor;
   #root;
@@ -28,11 +29,12 @@ export class LineChart {
   #cursorMs = null;
   #data = { samples: [], names: [], windowMs: 300000, nowMs: 0, marks: [], pollMs: 1000 };
 
-  constructor(panel, { main, parts, names = null, format, onCursor }) {
+  constructor(panel, { main, parts, names = null, format, scaleMin = 1, onCursor }) {
     this.#main = main;
     this.#parts = parts;
     this.#names = names;
     this.#format = format;
+    this.#scaleMin = scaleMin;
     this.#onCursor = onCursor;
     this.#title = panel.querySelector("h3").textContent;
     this.#when = h("span", { class: "note chart-when" }, "now");
@@ -90,7 +92,7 @@ export class LineChart {
     const totals = samples.map(this.#main.of);
     const shown = samples.flatMap((sample) => this.#parts(sample).filter((_, line) => !this.#hidden.has(this.#lines[line])));
     const most = [...totals, ...shown].reduce((a, b) => Math.max(a, b ?? 0), 0);
-    const step = niceStep(Math.max(1, most) / 4);
+    const step = niceStep(Math.max(this.#scaleMin, most) / 4);
     const top = step * Math.max(4, Math.ceil(most / step));
     const y = (value) => TOP + (1 - value / top) * (HEIGHT - TOP - BOTTOM);
     const at = this.#sampleAt(samples);
@@ -217,7 +219,7 @@ export class LineChart {
     const seen = totals.filter((total) => total !== null);
     const minutes = this.#data.windowMs / 60000;
     const label = seen.length
-      ? `${this.#title}, ${this.#main.name}: ${this.#format(seen.at(-1))} at last, at most ${this.#format(Math.max(...seen))} in ${minutes} minutes. Arrow keys read single values.`
+      ? `${this.#title}, ${this.#main.name}: latest ${this.#format(seen.at(-1))}, maximum ${this.#format(Math.max(...seen))} in ${minutes} minutes. Arrow keys read single values.`
       : `${this.#title}: no values yet.`;
     set(this.#frame, { "aria-label": label });
   }

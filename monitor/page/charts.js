@@ -3,6 +3,7 @@
 import { LineChart } from "./chart.js";
 import { byId } from "./dom.js";
 import { compact, milliseconds } from "./format.js";
+import { LAG_NOTABLE } from "./state.js";
 
 const [WRITES, READS, LAG, WRITE_MS, READ_MS, FAILURES] = [1, 2, 3, 4, 5, 6]; // positions in a sample, see monitor/report.py
 const STAGES = ["p99 queued", "p99 leader’s disk", "p99 majority", "p99 applied"]; // in the order of STAGES in monitor/load.py
@@ -21,7 +22,7 @@ const CHARTS = {
   "chart-failures": { ...byNode(FAILURES, "total", sum), names: ["errors", "refusals"] },
   "chart-reads": byNode(READS, "total", sum),
   "chart-read-latency": latency(READ_MS, []),
-  "chart-lag": byNode(LAG, "most", most),
+  "chart-lag": { ...byNode(LAG, "max", most), scaleMin: LAG_NOTABLE },
 };
 
 export class Charts {

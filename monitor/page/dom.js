@@ -1,6 +1,7 @@
 // Helpers for all changes to the document. They set text and attributes, never markup.
 
 const SVG = "http://www.w3.org/2000/svg";
+const shownMessages = new WeakMap();
 
 export const byId = (id) => document.getElementById(id);
 
@@ -28,6 +29,15 @@ export function set(element, attributes) {
       if (element.getAttribute(name) !== text) element.setAttribute(name, text);
     }
   }
+}
+
+/** Show a message of the product, in which backticks enclose code. Keys, values and names go through `plain` instead. */
+export function message(element, words) {
+  if (shownMessages.get(element) !== words) {
+    element.replaceChildren(...words.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h("code", {}, part) : part)));
+  }
+  shownMessages.set(element, words);
+  return element;
 }
 
 export function text(element, value) {

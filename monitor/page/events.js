@@ -1,6 +1,6 @@
 // Shows the events of the whole cluster or of one node, the newest first.
 
-import { h, set, text } from "./dom.js";
+import { h, message, set, text } from "./dom.js";
 import { eventTime, unbroken, utc } from "./format.js";
 
 export const EVENTS_MAX = 500;
@@ -35,5 +35,5 @@ function makeRow(event, nowMs) {
   const time = h("time", { datetime: new Date(event.at_ms).toISOString(), title: utc(event.at_ms) }, eventTime(event.at_ms, nowMs));
   const sign = h("span", { class: "event-sign", role: "img" }, SIGNS[event.level] ?? SIGNS.info);
   set(sign, { "aria-label": event.level });
-  return h("li", { "data-level": event.level, "data-kind": event.kind }, time, sign, h("span", { class: "event-text" }, unbroken(event.text)));
+  return h("li", { "data-level": event.level, "data-kind": event.kind }, time, sign, message(h("span", { class: "event-text" }), unbroken(event.text)));
 }

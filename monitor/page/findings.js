@@ -1,7 +1,7 @@
 // Shows the findings: the problem, its duration, its effect on clients, and the recommended command. A finding keeps its
 // row element across updates, so that a selected command stays selected while the duration changes.
 
-import { h, set, text } from "./dom.js";
+import { h, message, set, text } from "./dom.js";
 import { SIGNS } from "./events.js";
 import { duration, eventTime, unbroken, utc } from "./format.js";
 
@@ -52,11 +52,11 @@ function fillRow(row, finding, nowMs) {
   set(row.item, { "data-level": finding.severity, "data-code": finding.code });
   set(row.sign, { "aria-label": finding.severity });
   text(row.sign, SIGNS[finding.severity]);
-  text(row.what, unbroken(finding.what));
+  message(row.what, unbroken(finding.what));
   text(row.since, finding.since_ms === null ? "" : sinceWhen(finding, nowMs));
   set(row.since, { title: finding.since_ms === null ? null : utc(finding.since_ms) });
-  text(row.why, finding.why ? unbroken(punctuated(finding.why)) : "");
-  text(row.effect, finding.effect ? `Effect: ${unbroken(finding.effect)}.` : "");
+  message(row.why, finding.why ? unbroken(punctuated(finding.why)) : "");
+  message(row.effect, finding.effect ? `Effect: ${unbroken(finding.effect)}.` : "");
   row.cure.hidden = !finding.command;
   text(row.place, finding.host ? `On ${finding.host}, run` : "Run");
   text(row.command, finding.command ?? "");

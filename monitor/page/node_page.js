@@ -1,6 +1,6 @@
 // The page of one node: its findings, its machine, its links, its processes and its events.
 
-import { h, set, text } from "./dom.js";
+import { h, message, set, text } from "./dom.js";
 import { EventList } from "./events.js";
 import { FindingList } from "./findings.js";
 import { bytes, dayAndTime, decimal, duration, integer, keys, milliseconds, NONE, percent } from "./format.js";
@@ -16,7 +16,7 @@ const FACTS = {
     ["Disk full in", ({ disk }) => (disk.full_in_s === null ? "not filling" : `about${"\u00a0"}${duration(1000 * disk.full_in_s)}`)],
     ["Clock", ({ clock_ahead_ms: ms }) => clock(ms), ({ clock_ahead_ms: ms }) => Math.abs(ms) > 5000],
     ["Certificate", certificate, (status) => status.certificate_fault !== null],
-    ["Starts in the last hour", (status) => `${integer(status.starts_last_hour)}${status.last_end ? `; last end: ${status.last_end}` : ""}`],
+    ["Starts in the last hour", (status) => `${integer(status.starts_last_hour)}${status.last_end ? `; last exit: ${status.last_end}` : ""}`],
   ],
   Data: [
     ["Keys", keys],
@@ -27,7 +27,7 @@ const FACTS = {
     ["Cache hits", (status) => percent(hitShare(status))],
     ["Read lease", ({ holds_lease: held }) => (held === null ? NONE : held ? "held" : "not held")],
     ["Linearizable reads answered locally", (status) => percent(status.local_reads_percent)],
-    ["Pauses of writes for a lease", (status) => integer(status.lease_waits)],
+    ["Write pauses for read leases", (status) => integer(status.lease_waits)],
     ["HTTP connections", (status) => integer(status.connections)],
     ["Release", (status) => status.version ?? NONE],
   ],
@@ -36,13 +36,13 @@ const LINKS = [
   ["To", (link) => link.to],
   ["Connection", (link) => (link.connected ? "connected" : "✕ not connected")],
   ["Round trip", (link) => (link.connected ? milliseconds(link.round_trip_ms) : NONE)],
-  ["Packets lost", (link) => (link.connected ? percent(link.lost_percent) : NONE)],
+  ["Packet loss", (link) => (link.connected ? percent(link.lost_percent) : NONE)],
 ];
 const PROCESSES = [
   ["Process", (process) => process.name],
   ["State", (process) => process.state ?? NONE],
-  ["Pid", (process) => String(process.pid ?? NONE)],
-  ["Up for", (process) => (process.uptime_s === null ? NONE : duration(1000 * process.uptime_s))],
+  ["PID", (process) => String(process.pid ?? NONE)],
+  ["Uptime", (process) => (process.uptime_s === null ? NONE : duration(1000 * process.uptime_s))],
   ["CPU", (process) => percent(process.cpu_percent)],
   ["Memory", (process) => bytes(process.memory_bytes)],
   ["Restarts", (process) => integer(process.restarts)],
@@ -76,20 +76,20 @@ export class NodePage {
     this.#eventsShown = newest;
     parts.findings.update(report.findings.filter((finding) => finding.node === name), nowMs);
     parts.facts.hidden = !node;
-    text(parts.condition, node ? conditionOf(node, sinceMs, report.poll_ms) : "The cluster has no node of this name.");
+    message(parts.condition, node ? conditionOf(node, sinceMs, report.poll_ms) : "The cluster has no node of this name.");
     if (!node) return;
     const [badge, kind] = badgeOf(node);
     text(parts.badge, badge);
     set(parts.badge, { "data-kind": kind });
     set(parts.link, { href: node.status_url });
-    text(parts.link, `All that ${node.name} says, as JSON`);
+    text(parts.link, `Full status of ${node.name} as JSON`);
     text(parts.address, node.http_address);
     set(parts.facts, { "data-contact": node.contact });
     for (const [value, read, isNotable] of parts.values) {
-      text(value, node.status ? read(node.status, report.cluster, nowMs) : NONE);
+      message(value, node.status ? read(node.status, report.cluster, nowMs) : NONE);
       set(value, { "data-notable": Boolean(node.status && isNotable?.(node.status)) });
     }
-    const silence = node.contact === "down" ? `None is known: ${node.reason}.` : "The node has not reported any.";
+    const silence = node.contact === "down" ? `Unknown: ${node.reason}.` : "The node has not reported any.";
     parts.links(node.contact === "down" ? [] : (node.status?.links ?? []), silence);
     parts.processes(node.status?.processes ?? [], silence);
   }
@@ -133,7 +133,7 @@ function makeTable(title, columns) {
   const none = h("p", { class: "empty" });
   const frame = h("div", { class: "table-frame", tabindex: "0", role: "group", "aria-label": title }, table);
   const fill = (rows, silence) => {
-    text(none, silence);
+    message(none, silence);
     none.hidden = rows.length > 0;
     frame.hidden = !rows.length;
     while (body.rows.length > rows.length) body.lastElementChild.remove();

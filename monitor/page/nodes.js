@@ -1,11 +1,11 @@
 // The table of nodes. Rows are created once and then updated in place.
 
-import { h, set, text } from "./dom.js";
+import { h, message, set, text } from "./dom.js";
 import { bytes, decimal, integer, keys, milliseconds, percent } from "./format.js";
 import { badgeOf, conditionOf, pageOf } from "./state.js";
 
 const FIGURES = [
-  ["Behind", (node) => integer(node.lag), "Entries that the leader has committed and this node has not applied yet", (node) => node.lag > 1000],
+  ["Lag", (node) => integer(node.lag), "Entries that the leader has committed and this node has not applied yet", (node) => node.lag > 1000],
   ["Writes/s", (node) => decimal(node.writes_per_s), "Writes requested by the clients of this node"],
   ["Reads/s", (node) => decimal(node.reads_per_s), "Reads requested by the clients of this node"],
   ["Keys", (node) => keys(node.status ?? {}), "Exact up to 16,384"],
@@ -60,8 +60,8 @@ function fillRow(row, node, sinceMs, pollMs) {
   const [badge, kind] = badgeOf(node);
   text(row.badge, badge);
   set(row.badge, { "data-kind": kind });
-  text(row.condition, conditionOf(node, sinceMs, pollMs));
-  set(row.condition, { title: node.reason ?? node.not_ready_reason });
+  message(row.condition, conditionOf(node, sinceMs, pollMs));
+  set(row.condition, { title: node.reason?.replaceAll("`", "") ?? null });
   FIGURES.forEach(([, figure, , isNotable], index) => {
     text(row.cells[index], figure(node));
     set(row.cells[index], { "data-notable": Boolean(isNotable?.(node)) });

@@ -1,8 +1,9 @@
 // The cluster diagram: the leader on the left, and a line to each other node, labelled with the link's measurements.
+// Without a leader, a node that answers takes its place, so that the diagram keeps its shape and shows who is connected.
 
 import { h, s, set, text } from "./dom.js";
 import { decimal, integer, milliseconds } from "./format.js";
-import { badgeOf, pageOf } from "./state.js";
+import { badgeOf, LAG_NOTABLE, pageOf } from "./state.js";
 
 const ROW = 56;
 const BOX = { height: 42, widthMax: 168, share: 0.3 };
@@ -15,6 +16,7 @@ export class Picture {
   #root = s("svg", { role: "group" }, this.#wires, this.#noLeader);
   #members = new Map(); // node elements are reused across updates, so that no click is lost
   #nodes = [];
+  #hub = null; // the name of the node on the left
   #width = 0;
 
   constructor(panel) {
@@ -32,21 +34,24 @@ export class Picture {
   }
 
   #draw() {
-    if (this.#width < 80) return;
+    if (this.#width < 80 || !this.#nodes.length) return;
     const leader = this.#nodes.find((node) => node.leads) ?? null;
-    const others = this.#nodes.filter((node) => node !== leader);
+    const candidates = [...this.#nodes.filter((node) => node.name === this.#hub), ...this.#nodes];
+    const hub = leader ?? candidates.find((node) => node.contact === "up") ?? candidates[0];
+    this.#hub = hub.name;
+    const others = this.#nodes.filter((node) => node !== hub);
     const troubled = pairs(others).filter(([one, other]) => ["bad", "cut"].includes(stateOf(linkOf(one, other))));
     const box = Math.min(BOX.widthMax, BOX.share * this.#width);
     const right = this.#width - box - (troubled.length ? BOW : 1);
-    const height = ROW * Math.max(1, others.length);
+    const height = ROW * Math.max(leader ? 1 : 2, others.length);
     const y = (index) => ROW * (index + 0.5);
-    set(this.#root, { width: this.#width, height, viewBox: `0 0 ${this.#width} ${height}`, "aria-label": describe(leader, others) });
+    set(this.#root, { width: this.#width, height, viewBox: `0 0 ${this.#width} ${height}`, "aria-label": describe(leader, leader ? others : this.#nodes) });
     this.#wires.replaceChildren(
-      ...(leader ? others.map((node, index) => drawLink(leader, node, { x: box, y: height / 2 }, { x: right, y: y(index) })) : []),
+      ...others.map((node, index) => drawLink(hub, node, { x: box, y: height / 2 }, { x: right, y: y(index) })),
       ...troubled.map(([one, other]) => drawBow(one, other, right + box, y(others.indexOf(one)), y(others.indexOf(other)))),
     );
-    set(this.#noLeader, { y: height / 2, display: leader ? "none" : null });
-    if (leader) this.#place(leader, 1, height / 2, box);
+    set(this.#noLeader, { y: height / 2 - BOX.height / 2 - 10, display: leader ? "none" : null });
+    this.#place(hub, 1, height / 2, box);
     others.forEach((node, index) => this.#place(node, right, y(index), box));
     for (const [name, member] of this.#members) {
       if (this.#nodes.some((node) => node.name === name)) continue;
@@ -72,13 +77,13 @@ export class Picture {
   }
 }
 
-/** Draw the link from the leader to a node: a curve, then a straight part with labels above and below it. */
-function drawLink(leader, node, from, to) {
-  const link = linkOf(leader, node);
+/** Draw the link from the node on the left to another: a curve, then a straight part with labels above and below it. */
+function drawLink(hub, node, from, to) {
+  const link = linkOf(hub, node);
   const bend = from.x + 0.25 * (to.x - from.x);
   const half = (from.x + bend) / 2;
   const words = wordsOf(link, node);
-  if (to.x - bend < 220) words.splice(link?.is_bad ? 2 : 1, 1); // only two labels fit, so drop the loss or the lag
+  if (to.x - bend < 220 && words[2]) words.splice(link?.is_bad ? 2 : 1, 1); // only two labels fit, so drop the loss or the lag
   const label = (y, ...parts) => s("text", { x: (bend + to.x) / 2, y, "text-anchor": "middle" }, parts.filter(Boolean).join(" · "));
   return s("g", { class: "wire", "data-state": stateOf(link) },
     s("path", { d: `M${from.x} ${from.y}C${half} ${from.y} ${half} ${to.y} ${bend} ${to.y}H${to.x}` }),
@@ -86,9 +91,9 @@ function drawLink(leader, node, from, to) {
     label(to.y + 15, ...words.slice(1)));
 }
 
-/** Return the labels for round-trip time, loss and lag. A label is empty if its value is unknown. */
+/** Return the labels for round-trip time, loss and lag. A label is empty if its value is unknown or insignificant. */
 function wordsOf(link, node) {
-  const lag = node.lag === null ? "" : `${integer(node.lag)} behind`;
+  const lag = node.lag >= LAG_NOTABLE ? `${integer(node.lag)} behind` : "";
   if (stateOf(link) === "cut") return ["not connected", "", lag];
   if (!link || link.round_trip_ms === null) return ["", "", lag];
   return [milliseconds(link.round_trip_ms), `${decimal(link.lost_percent)} % lost`, lag];

@@ -2,12 +2,15 @@
 
 import { duration } from "./format.js";
 
+/** A healthy follower is a few entries behind whenever writes are in flight. Less lag than this is not emphasised. */
+export const LAG_NOTABLE = 100;
+
 export const pageOf = (name) => `#/node/${encodeURIComponent(name)}`;
 
 /** Return [text, kind] for the node's badge. The kind selects the colour. */
 export function badgeOf(node) {
   if (node.contact === "down") return node.refuses ? ["▲ no report", "warn"] : ["✕ down", "bad"];
-  if (node.contact === "unknown") return ["… asking", "plain"];
+  if (node.contact === "unknown") return ["… connecting", "plain"];
   if (node.leads) return ["★ leader", "leader"];
   if (node.not_ready_reason) return ["▲ not serving", "warn"];
   const role = node.status?.role;

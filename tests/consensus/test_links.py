@@ -39,6 +39,15 @@ def test_what_arrived_late_was_not_lost() -> None:
     assert parse_tcp_info(b"") is None
 
 
+@pytest.mark.parametrize(("smoothed_us", "expected_us"), [(20_000, 30), (120_000, 120_000)])
+def test_delayed_acknowledgements_are_not_part_of_a_round_trip(smoothed_us: int, expected_us: int) -> None:
+    """A link that has become slow is still noticed at once, although the kernel remembers a short round trip."""
+    info = bytearray(240)
+    for at, time_us in ((68, smoothed_us), (148, 30)):
+        info[at : at + 4] = time_us.to_bytes(4, sys.byteorder)
+    assert parse_tcp_info(bytes(info)) == (0, 0, expected_us)
+
+
 class LinkScenario:
     """The link to node 3, over which so many packets go in five seconds."""
 

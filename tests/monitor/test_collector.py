@@ -169,7 +169,7 @@ def test_a_node_that_refuses_is_down_and_one_timeout_is_only_late(script: Script
         f"node1 is down (for 5s): refused{ELSEWHERE}",
         f"node2 does not answer (for 5s): no answer within 900 ms{ELSEWHERE}",
     ]
-    assert script.summary()["headline"] == "Serving – 3 findings"
+    assert script.summary()["headline"] == "Serving – losing one more node stops writes"
     assert [one["code"] for one in script.report()["findings"]] == ["quorum_at_risk", "node_down", "node_silent"]
 
 
@@ -269,6 +269,7 @@ def test_a_node_that_answers_and_does_not_serve_is_not_up(script: ScriptedCluste
     script.answers[3] = status(3, **unready, not_ready_ms=400)
     assert script.poll() == []
     assert (script.summary()["nodes_up"], script.summary()["condition"]) == (4, "serving")
+    assert script.summary()["nodes_running"] == 5
     script.answers[3] = status(3, **unready, not_ready_ms=15_000)
     assert script.poll() == [f"node3 does not serve (for 15s): {reason}{ELSEWHERE}"]
     assert script.summary()["headline"] == "Serving – node3 does not serve"

@@ -32,7 +32,7 @@ def test_the_page_of_a_node(cluster: FakeCluster, free_port: int, watched_page: 
         assert shown.replace("\u00a0", " ") == "node1 – node3: 212 ms, 4.1 % lost"
         page.locator('[data-member="node3"]').click()
         watched_page.wait_for_text("#node-view h1", "node3")
-        for known in ("310 ms", "61.0 GB", "agrees with the monitor’s", "for 40 days", f"2; last end: {MARKUP}"):
+        for known in ("310 ms", "61.0 GB", "agrees with the monitor’s", "for 40 days", f"2; last exit: {MARKUP}"):
             watched_page.wait_for_text('[aria-label="Machine"]', known)
         watched_page.wait_for_text("#node-view .findings", "The disk of node3 takes 310 ms a sync")
         watched_page.wait_for_text('section[aria-label="Links"]', "212 ms\t4.1 %")
@@ -51,7 +51,7 @@ def test_the_page_of_a_node(cluster: FakeCluster, free_port: int, watched_page: 
         assert page.locator(f'#node-view a[href="{status_url}"]').is_visible()
 
         cluster.lose(3)
-        watched_page.wait_for_text('section[aria-label="Processes"]', "None is known: connection refused.")
+        watched_page.wait_for_text('section[aria-label="Processes"]', "Unknown: connection refused.")
         assert "4031" not in watched_page.text("#node-view")
         watched_page.wait_for_text("#node-view .events", "node3 is down")
         page.go_back()

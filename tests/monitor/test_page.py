@@ -29,7 +29,7 @@ def test_page_tells_leader_changes_and_lost_nodes(
 
         unready = {"ready": False, "not_ready_reason": "no leader confirmed the read in time", "not_ready_ms": 15_000}
         cluster.nodes[3].update(**unready)
-        watched_page.wait_for_text("#headline-detail", "4 of 5 nodes up")
+        watched_page.wait_for_text("#headline-detail", "5 of 5 nodes running, 4 serving")
         assert "not serving" in watched_page.text('[data-node="node3"] .badge')
         said = watched_page.text('[data-node="node3"] .condition').replace("\u00a0", " ")
         assert re.fullmatch(r"has not served for \d+ s: no leader confirmed the read in time", said)
@@ -63,6 +63,14 @@ def test_page_tells_leader_changes_and_lost_nodes(
         cluster.elect(None, 4)
         watched_page.wait_for_text("#headline-text", "There is no quorum")
         assert page.title().startswith("✕ There is no quorum")
+        for node_id in (2, 4):
+            cluster.nodes[node_id].update(ready=False, not_ready_reason="see `vaultdb health`")
+        watched_page.wait_for_text("#headline-detail", "2 of 5 nodes running, 0 serving")
+        watched_page.wait_for_text('[data-node="node2"] .condition code', "vaultdb health")
+        assert "`" not in watched_page.text("main")
+        assert page.locator("#picture .wire").count() == 4
+        assert page.locator('#picture .wire[data-state="cut"]').count() == 3
+        assert page.locator("#chart-lag .tick[text-anchor=end]").last.text_content() == "100"
         assert watched_page.errors == []
 
 

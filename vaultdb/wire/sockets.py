@@ -39,11 +39,14 @@ from vaultdb.errors import AddressTaken, BrokenInvariant, IoFailed
 Socket = zmq.Socket[bytes]
 Context = zmq.Context[Socket]
 
-_ROUND_TRIP_AT, _RESENT_AT, _SENT_AT, _SPURIOUS_AT = 68, 100, 156, 216
-"""The offsets of tcpi_rtt, tcpi_total_retrans, tcpi_data_segs_out and tcpi_dsack_dups in Linux's `struct tcp_info`.
+_SMOOTHED_AT, _RESENT_AT, _SHORTEST_AT, _SENT_AT, _SPURIOUS_AT = 68, 100, 148, 156, 216
+"""The offsets of tcpi_rtt, tcpi_total_retrans, tcpi_min_rtt, tcpi_data_segs_out and tcpi_dsack_dups in Linux's `struct
+tcp_info`.
 
 They are stable, because the struct only grows at its end.
 """
+_DELAYED_ACK_US = 45_000
+"""How long Linux may delay an acknowledgement on a fast link: 40 ms, and a tick of its timer."""
 
 
 class PacketCounts(NamedTuple):
@@ -58,12 +61,18 @@ def parse_tcp_info(info: bytes) -> PacketCounts | None:
     """Return the packet counts in a `struct tcp_info`, or None if it is too short to have them.
 
     Spurious retransmissions do not count as losses. Those packets were only late, as when one of the machines is busy.
+
+    The kernel's smoothed round-trip time includes the peer's delayed acknowledgements, so its minimum of the last five
+    minutes is used instead. If such delays cannot explain the difference between the two, the link has become slower,
+    and the smoothed time is used.
     """
     if len(info) < _SENT_AT + 4:
         return None
-    sent, resent, spurious, round_trip_us = (
-        int.from_bytes(info[at : at + 4], sys.byteorder) for at in (_SENT_AT, _RESENT_AT, _SPURIOUS_AT, _ROUND_TRIP_AT)
+    sent, resent, spurious, smoothed_us, shortest_us = (
+        int.from_bytes(info[at : at + 4], sys.byteorder)
+        for at in (_SENT_AT, _RESENT_AT, _SPURIOUS_AT, _SMOOTHED_AT, _SHORTEST_AT)
     )
+    round_trip_us = shortest_us if 0 < shortest_us <= smoothed_us <= shortest_us + _DELAYED_ACK_US else smoothed_us
     return PacketCounts(sent, max(0, resent - spurious), round_trip_us)
 
 

@@ -57,6 +57,8 @@ def test_every_route_is_described() -> None:
             if operation.summary:
                 assert paths[path][method.lower()]["summary"] == operation.summary
                 assert f"<b>{method}</b> {route.path.replace('<', '&lt;').replace('>', '&gt;')}<" in page
+                anchor = paths[path][method.lower()]["operationId"]
+                assert page.count(f"<a href=#{anchor}>") == page.count(f"<h2 id={anchor}>") == 1
 
 
 @pytest.mark.system

@@ -102,7 +102,7 @@ def _describe_operation(route: Route, method: str, operation: Endpoint) -> dict[
     headers = (*operation.headers.request, *header_schemas.ALWAYS.request)
     described: dict[str, Any] = {
         "summary": operation.summary,
-        "operationId": re.sub(r"\W+", "_", f"{method.lower()}{route.path}").strip("_"),
+        "operationId": _operation_id(route, method),
         "parameters": [
             *(
                 {"name": name, "in": "path", "required": True, "schema": TEXT, "description": _IN_PATH[name]}
@@ -122,6 +122,10 @@ def _describe_operation(route: Route, method: str, operation: Endpoint) -> dict[
         content = {JSON: _json(operation.takes, operation.example_body)}
         described["requestBody"] = {"required": "body" in operation.required, "content": content}
     return described
+
+
+def _operation_id(route: Route, method: str) -> str:
+    return re.sub(r"\W+", "_", f"{method.lower()}{route.path}").strip("_")
 
 
 def required_token(right: str) -> str:
@@ -190,10 +194,16 @@ p { margin: .3rem 0 }
 td { padding: 0 1rem 0 0; vertical-align: top }
 pre { background: #f3f5f8; padding: .6rem .8rem; overflow-x: auto; border-radius: 4px }
 small { color: #5a6b7d }
+a { color: #0b6bcb }
+nav { columns: 17rem; margin: 1.2rem 0; font: .9rem/1.75 ui-monospace, monospace }
+nav a { display: block; text-decoration: none }
+nav b { display: inline-block; width: 7ch }
+h2 a { float: right; font: .85rem/1.75 system-ui, sans-serif }
 @media (prefers-color-scheme: dark) {
   body { background: #12181f; color: #dbe4ee }
   pre { background: #1d2732 }
-  h2 b { color: #6db3ff }
+  h2 b, a { color: #6db3ff }
+  small { color: #9ba6b5 }
 }
 """
 
@@ -201,17 +211,25 @@ small { color: #5a6b7d }
 def page(routes: Sequence[Route]) -> str:
     parts = [
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>",
-        f"<title>VaultDB's HTTP API</title><style>{_STYLE}</style><h1>VaultDB {escape(__version__)}: HTTP API</h1>",
+        f"<title>VaultDB's HTTP API</title><style>{_STYLE}</style>",
+        f"<main><h1>VaultDB {escape(__version__)}: HTTP API</h1>",
         "<p>Any node answers every request. For programs: <a href=/openapi.json>openapi.json</a>.",
+        "<nav id=index aria-label=Index>",
+        *(
+            f"<a href=#{_operation_id(route, method)}><b>{method}</b>{escape(route.path)}</a>"
+            for route in routes
+            for method in route.documented
+        ),
+        "</nav>",
     ]
     for route in routes:
         for method, operation in route.documented.items():
             parts += _section(route, method, operation)
-    return "\n".join(parts)
+    return "\n".join([*parts, "</main>"])
 
 
 def _section(route: Route, method: str, operation: Endpoint) -> Iterator[str]:
-    yield f"<h2><b>{method}</b> {escape(route.path)}</h2>"
+    yield f"<h2 id={_operation_id(route, method)}><b>{method}</b> {escape(route.path)}<a href=#index>Index</a></h2>"
     yield f"<p>{_code_spans(operation.summary)} <small>({_code_spans(required_token(operation.right))})</small>"
     if operation.query:
         yield "<table>"
@@ -219,7 +237,7 @@ def _section(route: Route, method: str, operation: Endpoint) -> Iterator[str]:
             values = " ".join(parameter["schema"].get("enum", ()))
             yield f"<tr><td><code>{parameter['name']}</code><td>{_code_spans(parameter['description'])}<td>{values}"
         yield "</table>"
-    yield f"<pre>{escape(_curl_example(route, method, operation))}</pre>"
+    yield f"<pre tabindex=0>{escape(_curl_example(route, method, operation))}</pre>"
 
 
 def _curl_example(route: Route, method: str, operation: Endpoint) -> str:
