@@ -954,7 +954,7 @@ def test_each_machine_restores_its_own_node(original: Path, config: Config) -> N
         (("backup", "/tmp/" + "x" * 300), 1, f"/tmp/{'x' * 300}: File name too long"),
         (("backup", "verify", "x" * 300), 1, f"{'x' * 300}: File name too long"),
         (("restore", "x" * 300), 1, f"{'x' * 300}: File name too long"),
-        (("restore",), 2, "Missing argument 'DIR'"),
+        (("restore",), 2, "Missing argument 'DIR|ARCHIVE'"),
         (("restore", "/nowhere"), 1, "there is no backup /nowhere"),
         (("restore", "/etc"), 1, "has no manifest.json"),
         (("restore", "/etc", "--bump-revisions", "0"), 2, "0 is not in the range"),

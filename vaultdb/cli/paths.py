@@ -1,4 +1,4 @@
-"""The types of all arguments and options that name a local file or directory."""
+"""The types of all arguments and options that name a local file or directory, or an archive."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+_URL = re.compile(r"[A-Za-z][A-Za-z0-9+]*://")
 _REMOTE = re.compile(r"[^/]+:/")
 """Matches a URL, and host:/path as scp and rsync write it. As a path, it would create a directory with a colon."""
 
@@ -28,6 +29,15 @@ class LocalPath(click.Path):
         return super().convert(value, param, ctx)
 
 
+class ArchiveLocation(LocalPath):
+    """A directory or the URL of an object store, as a string."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        return value if _URL.match(value) else super().convert(value, param, ctx)
+
+
+ARCHIVE = ArchiveLocation(readable=False)
+TIMELINE = click.option("--timeline", metavar="NAME", help="The archive's timeline, if several have that moment.")
 PATH = LocalPath(path_type=Path)
 PATH_TEXT = LocalPath(readable=False)
 """Like PATH, but keeps the argument as a string and leaves all other checks to the command."""

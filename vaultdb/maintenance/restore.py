@@ -140,7 +140,8 @@ def make_nodes(
 def new_cluster_id(config: Config, manifest: Manifest, revisions_bump: int) -> str:
     """Derive the restored cluster's id, 32 hexadecimal digits, from the backup and the configuration."""
     nodes = sorted((address.id, address.name) for address in config.nodes)  # addresses may differ between machines
-    inputs = json.dumps([manifest.document(), revisions_bump, config.cluster.name, nodes], sort_keys=True)
+    state = manifest.document() | {"files": []}  # two replays of an archive give the same state in different files
+    inputs = json.dumps([state, revisions_bump, config.cluster.name, nodes], sort_keys=True)
     return hashlib.blake2b(inputs.encode(), digest_size=16).hexdigest()
 
 

@@ -1,4 +1,4 @@
-"""The commands `backup`, `restore` and `rebuild`."""
+"""The commands `backup` and `rebuild`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from vaultdb.client.admin import ClusterAdmin
 from vaultdb.cluster import view
 from vaultdb.config import Config, NodeConfig
 from vaultdb.errors import ConfigInvalid, CorruptData
-from vaultdb.maintenance import backup, progress, rebuild, restore, stopped_node, verify
+from vaultdb.maintenance import backup, progress, rebuild, stopped_node, verify
 from vaultdb.runtime import clock
 from vaultdb.supervisor.ownership import lock_holder
 
@@ -151,37 +151,6 @@ def verify_backup(options: ClusterOptions, directory: Path) -> None:
     )
 
 
-@click.command("restore")
-@cluster_options
-@click.argument("directory", metavar="DIR", type=PATH)
-@click.option(
-    "--bump-revisions",
-    "bump",
-    type=click.IntRange(1, 1 << 50),
-    default=restore.REVISIONS_BUMP,
-    show_default=True,
-    metavar="N",
-    help="Must exceed the number of writes since the backup.",
-)
-@click.option("--node", "names", metavar="NODE", multiple=True, help="Restore only this node; repeatable.")
-@exit_on_termination()
-def restore_backup(options: ClusterOptions, directory: Path, bump: int, names: tuple[str, ...]) -> None:
-    """Create the data of a new cluster from the backup DIR. The cluster must not be running; start it afterwards."""
-    configuration, _ = options.load()
-    chosen = {node.id: node for node in (find_node(configuration, name) for name in names)}
-    nodes = list(chosen.values()) or [configuration.node(address.id) for address in configuration.nodes]
-    manifest = verify.load(directory)
-    restore.check_targets(configuration, nodes)
-    verify.read_all(directory, manifest)
-    with progress.display("restore", manifest.total_bytes) as advance:
-        restored = restore.restore(configuration, directory, manifest, bump, advance, only=nodes)
-    names_text = ", ".join(node.name for node in nodes)
-    click.echo(
-        f"Restored {names_text} in {configuration.data_path} from {directory} (revision {manifest.revision}). The next"
-        f" revision is {restored.revision + 1}. You can start the new cluster now."
-    )
-
-
 @click.command("rebuild")
 @cluster_options
 @click.argument("name", metavar="NODE")
@@ -204,4 +173,4 @@ def rebuild_node(options: ClusterOptions, name: str, force: bool, discard: bool)
     click.echo(f"{name} is rebuilt.")
 
 
-COMMANDS = (backups, restore_backup, rebuild_node)
+COMMANDS = (backups, rebuild_node)

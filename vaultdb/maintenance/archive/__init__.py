@@ -3,5 +3,6 @@
 store, object_store   where an archive is kept: a directory, or S3, GCS or Azure
 format                the names and contents of an archive's objects
 reader                lists and reads timelines, bases and the log
+replay                reconstructs the state of a moment
 writer                adds to a timeline, and prunes it
 """

@@ -1,0 +1,130 @@
+"""`restore` of a moment in an archive, and `archive list`."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from tests.launcher.archives import START_MS, ArchivedCluster
+from tests.launcher.test_backup import command, config  # noqa: F401
+from tests.storage.databases import SMALL, flip_byte
+from vaultdb import limits
+from vaultdb.cli import Setting
+from vaultdb.cli.admin.restore import list_archive
+from vaultdb.config import Config
+from vaultdb.errors import BadRequest, CorruptData, NotFound
+from vaultdb.kv import commands
+from vaultdb.maintenance import restore
+from vaultdb.maintenance.archive import reader, replay
+from vaultdb.maintenance.archive.store import open_store
+from vaultdb.storage.snapshots.inspection import open_read_only
+from vaultdb.storage.snapshots.replay import Until
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Revision r sets k to r. Second s has the revisions up to 2 * s, and there are bases at 0 and 4."""
+    archive = tmp_path_factory.mktemp("original") / "archive"
+    with ArchivedCluster.writing(archive) as cluster:
+        for last in (2, 4, 6, 8):
+            cluster.write(*((commands.PUT, [b"k", b"%d" % r, limits.TOKENS_KEY, b"t"]) for r in (last - 1, last)))
+            if last == 4:
+                cluster.base()
+    return archive
+
+
+@pytest.fixture
+def archive(original: Path, tmp_path: Path) -> Path:
+    return shutil.copytree(original, tmp_path / "archive")
+
+
+def objects(archive: Path, folder: str) -> list[Path]:
+    return sorted(path for path in archive.glob(f"timelines/*/{folder}/**/*") if path.is_file())
+
+
+def value_at(archive: Path, until: Until) -> int:
+    timeline = replay.choose_timeline(open_store(str(archive)), until)
+    with replay.replayed(timeline, until, SMALL, archive.parent, on_damaged_base=lambda _: None) as (state, _):
+        (found,) = state.engine.read([b"k"])
+        return int(found[0]) if found else 0
+
+
+@pytest.mark.parametrize(
+    ("at", "revision"), [((), 8), (("--at", "5"), 5), (("--at", replay.time_text(START_MS + 1_999)), 2)]
+)
+def test_a_moment_is_restored_like_a_backup(original: Path, config: Config, at: tuple[str, ...], revision: int) -> None:  # noqa: F811
+    done = command(config, "restore", str(original), *at, "--node", "node1")
+    assert done.exit_code == 0, done.output
+    with open_read_only(config.node(1).database_dir) as engine:
+        assert engine.read([b"k", limits.TOKENS_KEY]) == [(b"%d" % revision, revision), None]
+        assert engine.position().revision == revision + restore.REVISIONS_BUMP
+    assert not list(config.data_path.parent.glob("**/vaultdb-replay-*"))
+
+
+def test_machines_that_replay_the_same_moment_form_one_cluster(original: Path, config: Config, tmp_path: Path) -> None:  # noqa: F811
+    (timeline,) = reader.timelines(open_store(str(original)))
+    manifests = [replay.write_backup(timeline, Until(revision=5), SMALL, tmp_path / name) for name in "ab"]
+    assert len({restore.new_cluster_id(config, manifest, 10) for manifest in manifests}) == 1
+
+
+def test_no_revision_of_the_archive_is_used_again(original: Path, config: Config) -> None:  # noqa: F811
+    done = command(config, "restore", str(original), "--at", "2", "--bump-revisions", "6")
+    assert (done.exit_code, "has 6 later revisions" in done.output) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("until", "phrase"),
+    [
+        (Until(revision=9), "ends at revision 8"),
+        (Until(time_ms=START_MS + 4_001), "ends at revision 8"),
+        (Until(time_ms=START_MS - 1), "begins at revision 0"),
+    ],
+)
+def test_a_moment_outside_the_archive_is_refused(original: Path, until: Until, phrase: str) -> None:
+    with pytest.raises(NotFound, match=phrase):
+        value_at(original, until)
+
+
+def test_a_damaged_segment_is_named_with_the_last_moment_before_it(archive: Path) -> None:
+    last = objects(archive, "log")[-1]
+    flip_byte(last, 100)
+    with pytest.raises(CorruptData, match=f"{last.name} is damaged.* can be restored is revision 6 "):
+        value_at(archive, Until())
+    assert value_at(archive, Until(revision=6)) == 6
+
+
+def test_a_gap_is_listed_and_only_its_moments_are_lost(archive: Path) -> None:
+    objects(archive, "log")[1].unlink()
+    with pytest.raises(CorruptData, match=r"lacks the entries 4 to 4\. .* is revision 2 "):
+        value_at(archive, Until(revision=3))
+    assert [value_at(archive, Until(revision=revision)) for revision in (2, 4, 7)] == [2, 4, 7]
+    (listed,) = json.loads(CliRunner().invoke(list_archive, [str(archive), "--json"], obj=Setting()).output)
+    assert [(one["from"]["revision"], one["to"]["revision"]) for one in listed["ranges"]] == [(0, 2), (4, 8)]
+    assert "a gap" in CliRunner().invoke(list_archive, [str(archive)], obj=Setting()).output
+
+
+def test_an_older_base_replaces_a_damaged_one_only_if_the_log_reaches_as_far(archive: Path) -> None:
+    flip_byte(objects(archive, "bases")[-1], 100)
+    assert value_at(archive, Until()) == 8
+    for segment in objects(archive, "log")[1:]:
+        segment.unlink()
+    with pytest.raises(CorruptData, match=r"bases/.* is damaged.* lacks the entries .* is revision 2 "):
+        value_at(archive, Until())
+
+
+@pytest.mark.parametrize("start_s", [3, 10])
+def test_timelines_that_overlap_must_be_chosen_by_name(archive: Path, start_s: int) -> None:
+    with ArchivedCluster.writing(archive, START_MS + 1_000 * start_s) as second:
+        for _ in range(2):
+            second.write(commands.put([(b"k", b"100")]))
+    assert value_at(archive, Until(time_ms=START_MS + 2_000)) == value_at(archive, Until(revision=4)) == 4
+    with pytest.raises(BadRequest, match="--timeline") if start_s == 3 else contextlib.nullcontext():
+        assert value_at(archive, Until()) == 100
+    with pytest.raises(BadRequest, match="--timeline"):
+        value_at(archive, Until(revision=1))
+    assert replay.choose_timeline(open_store(str(archive)), Until(), second.timeline.name).name == second.timeline.name

@@ -1,0 +1,220 @@
+"""Reconstructs the state of a moment from an archive: it chooses a timeline and a base, and replays the log on it.
+
+Besides the errors of reader.py, everything here raises NotFound for a moment that the archive does not cover, and
+IoFailed if the local disk fails.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+
+from vaultdb import __version__
+from vaultdb.config import StorageSettings
+from vaultdb.errors import BadRequest, CorruptData, IoFailed, NotFound
+from vaultdb.maintenance import progress
+from vaultdb.maintenance.archive import reader
+from vaultdb.maintenance.archive.format import Position
+from vaultdb.maintenance.archive.reader import Timeline
+from vaultdb.maintenance.archive.store import Store
+from vaultdb.maintenance.restore import check_free_space
+from vaultdb.runtime import checkpoint, clock
+from vaultdb.runtime.checkpoint import Manifest
+from vaultdb.storage.snapshots.replay import NO_LIMIT, Replay, Until
+
+Display = Callable[[str, int | None, str], AbstractContextManager[progress.Advance]]
+"""A function like `progress.display`, which takes the title, the total and the unit of a step."""
+OnDamagedBase = Callable[[CorruptData], None]
+
+_CLOCK_SKEW_MS = 30_000
+
+
+def until_of(moment: int | datetime | None) -> Until:
+    """Return the limit for a revision, a time, or the latest state if `moment` is None. Raises BadRequest."""
+    if not isinstance(moment, datetime):
+        return Until(revision=moment)
+    time_ms = round(moment.timestamp() * 1_000_000) // 1000
+    if time_ms > clock.wall_ms() + _CLOCK_SKEW_MS:
+        raise BadRequest(f"{time_text(time_ms)} is in the future")
+    return Until(time_ms=time_ms)
+
+
+def time_text(time_ms: int) -> str:
+    """Format a time as local time, in a form that `--at` accepts."""
+    return datetime.fromtimestamp(time_ms / 1000, UTC).astimezone().isoformat(timespec="milliseconds")
+
+
+def moment_text(revision: int, time_ms: int) -> str:
+    return f"revision {revision} ({time_text(time_ms)})" if time_ms else f"revision {revision}"
+
+
+def restorable_timelines(store: Store) -> list[Timeline]:
+    """Return the timelines that have a base, oldest first. There is at least one."""
+    found = [timeline for timeline in reader.timelines(store) if timeline.bases()]
+    if not found:
+        raise NotFound(f"there is no archive with a base backup in {store.location}")
+    return found
+
+
+def end_of(timeline: Timeline, base: Position | None = None, until: Until = NO_LIMIT) -> Position:
+    """Return the position at which the log after `base` has passed `until`, or ends. The default is the newest base."""
+    end = base or timeline.bases()[-1]
+    for segment in timeline.segments(end.index):
+        end = reader.latest(end, segment.end)
+        if not _is_at_or_before(end, until):
+            break
+    return end
+
+
+def choose_timeline(store: Store, until: Until, name: str | None = None) -> Timeline:
+    """Return the timeline called `name`, or else the one that has the moment. Raises BadRequest if several have it."""
+    found = restorable_timelines(store)
+    if name is not None:
+        names = ", ".join(timeline.name for timeline in found)
+        if not (found := [timeline for timeline in found if timeline.name == name]):
+            raise NotFound(f"{store.location} has no timeline {name}; it has {names}")
+    if len(found) == 1:
+        return found[0]
+    firsts = {timeline: timeline.bases()[0] for timeline in found}
+    ends = {timeline: end_of(timeline) for timeline in found if _is_at_or_before(firsts[timeline], until)}
+    if not ends:
+        return min(found, key=lambda timeline: firsts[timeline].time_ms)
+    newest = max(reversed(ends), key=lambda timeline: ends[timeline].time_ms)
+    if until == NO_LIMIT:  # A trial restore may have outlived its original.
+        rivals = [one for one in ends if one.name < newest.name and ends[one].time_ms > firsts[newest].time_ms]
+        rivals.append(newest)
+    else:
+        rivals = [one for one, end in ends.items() if _is_at_or_after(end, until)] or [newest]
+        rivals = [one for one in rivals if ends[one] != firsts[one]] or rivals[-1:]  # single backups come last
+    if len(rivals) > 1:
+        names = " and ".join(timeline.name for timeline in rivals)
+        raise BadRequest(f"the timelines {names} overlap; choose one with --timeline (see `vaultdb archive list`)")
+    return rivals[0]
+
+
+@contextmanager
+def replayed(
+    timeline: Timeline,
+    until: Until,
+    settings: StorageSettings,
+    parent: Path | None = None,
+    display: Display = progress.display,
+    on_damaged_base: OnDamagedBase | None = None,
+) -> Iterator[tuple[Replay, Manifest]]:
+    """Yield the state at `until`, and the manifest of its base. Its files are in a temporary directory in `parent`.
+
+    With `on_damaged_base`, a damaged base is reported to it, and an older one is tried. A CorruptData error names the
+    missing or damaged objects, and the last moment before them that can be restored.
+    """
+    faults: list[CorruptData] = []
+    reached: Position | None = None
+    for base in _bases_to_try(timeline, until):
+        if reached is not None and base.index <= reached.index:
+            continue  # Its log has the same damage.
+        with ExitStack() as cleanup:
+            directory = cleanup.enter_context(temporary_directory(parent))
+            try:
+                check_free_space([directory], size_bytes := timeline.manifest(base).total_bytes)
+                with display("base", size_bytes, "bytes") as advance:
+                    manifest = timeline.fetch_base(base, directory, advance)
+                replay = cleanup.enter_context(closing(Replay(directory, settings, until)))
+            except CorruptData as error:
+                if on_damaged_base is None:
+                    raise
+                on_damaged_base(error)
+                faults.append(error)
+                continue
+            try:
+                _apply_log(timeline, base, until, replay, display)
+            except CorruptData as error:
+                faults.append(error)
+                reached = Position(replay.position.applied_index, replay.position.revision, replay.time_ms)
+                continue
+            yield replay, manifest
+            return
+    advice = "Nothing before it can be restored"
+    if reached is not None:
+        advice = f"The last moment before it that can be restored is {moment_text(reached.revision, reached.time_ms)}"
+    raise CorruptData(f"{timeline.store.location}: {'; '.join(map(str, faults))}. {advice}")
+
+
+def write_backup(
+    timeline: Timeline,
+    until: Until,
+    settings: StorageSettings,
+    target: Path,
+    display: Display = progress.display,
+    on_damaged_base: OnDamagedBase | None = None,
+) -> Manifest:
+    """Write the state at `until` as an ordinary backup to the new directory `target`, and return its manifest.
+
+    Apart from its files, the manifest depends only on the state. Its `created` is the time of that state. After an
+    error, the caller must delete `target`.
+    """
+    with replayed(timeline, until, settings, target.parent, display, on_damaged_base) as (replay, base):
+        index, revision, clock_ms = replay.checkpoint(target)
+        created = f"{datetime.fromtimestamp(replay.time_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+        manifest = dataclasses.replace(
+            base, node=0, index=index, revision=revision, clock_ms=clock_ms,
+            created=created if replay.time_ms else base.created, version=__version__,
+        )  # fmt: skip
+    try:
+        with display("checksums", sum(path.stat().st_size for path in target.iterdir()), "bytes") as advance:
+            return checkpoint.seal(target, manifest, on_bytes=advance)
+    except OSError as error:
+        raise IoFailed(f"{error.filename or target}: {error.strerror}") from error
+
+
+def _bases_to_try(timeline: Timeline, until: Until) -> list[Position]:
+    """Return the bases from which `until` may be reached, the best one first."""
+    bases = timeline.bases()
+    usable = [base for base in reversed(bases) if _is_at_or_before(base, until)]
+    if not usable:
+        first = f"begins at {moment_text(bases[0].revision, bases[0].time_ms)}" if bases else "has no base backup"
+        raise NotFound(f"the archive does not go back that far: the timeline {timeline.name} {first}")
+    # A base at the revision itself may contain later commands that made no revision, such as a change of a ttl.
+    exact = [base for base in usable if base.revision != until.revision]
+    return [*exact[:1], *reversed(usable[: len(usable) - len(exact)]), *exact[1:]]
+
+
+def _apply_log(timeline: Timeline, base: Position, until: Until, replay: Replay, display: Display) -> None:
+    end = end_of(timeline, base, until)
+    with closing(timeline.entries(base.index)) as batches, display("log", end.index - base.index, "entries") as advance:
+        if replay.run((entry for first, payloads in batches for entry in enumerate(payloads, first)), advance):
+            return
+    index, revision, _ = replay.position
+    reached = reader.latest(end, Position(index, revision, replay.time_ms))
+    if until.time_ms is not None and not replay.time_ms:
+        raise NotFound("the cluster recorded no times before `vaultdb cluster upgrade`; give a revision")
+    if until != NO_LIMIT and _is_at_or_after(reached, until):
+        return
+    if (known := max(timeline.bases()[-1:] + timeline.checks()[-1:])).index > index:
+        raise CorruptData(f"{timeline.path('log')} lacks the entries {index + 1} to {known.index}")
+    if until != NO_LIMIT:
+        last = moment_text(revision, reached.time_ms)
+        raise NotFound(f"the archive does not have that moment: the timeline {timeline.name} ends at {last}")
+
+
+def _is_at_or_before(position: Position, until: Until) -> bool:
+    return all(limit is None or value <= limit for value, limit in zip(position, until, strict=True))
+
+
+def _is_at_or_after(position: Position, until: Until) -> bool:
+    return all(limit is None or value >= limit for value, limit in zip(position, until, strict=True))
+
+
+@contextmanager
+def temporary_directory(parent: Path | None) -> Iterator[Path]:
+    try:
+        directory = Path(tempfile.mkdtemp(prefix="vaultdb-replay-", dir=parent))
+    except OSError as error:
+        raise IoFailed(f"{parent or tempfile.gettempdir()}: {error.strerror}") from error
+    try:
+        yield directory
+    finally:
+        shutil.rmtree(directory, ignore_errors=True)
