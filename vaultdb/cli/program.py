@@ -22,13 +22,13 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "watch": ("data.keys", "Show changes to keys as they happen, until you press Ctrl-C."),
         "append": ("data.tapes", "Store VALUE as the next entry of the tape PREFIX, and show its number."),
         "consumers": ("data.tapes", "Show the position and the lag of each consumer."),
-        "history": ("data.history", "Show the retained changes of KEY, newest first."),
+        "history": (
+            "data.history",
+            "Show the retained changes of KEY, newest first, or those under a prefix, oldest first.",
+        ),
         "retention": ("data.retention", "Set, list and remove the rules for how long history is kept."),
         "diff": ("data.history", "Show the keys that differ between two revisions."),
-        "revert": (
-            "data.history",
-            "Atomically restore the keys that start with PREFIX to an earlier revision.",
-        ),
+        "revert": ("data.history", "Restore the keys that start with PREFIX to an earlier revision."),
         "txn": ("data.txn", "Execute several operations in one atomic step."),
         "import": ("transfer.files", "Import CSV, an Excel sheet, JSON or a directory of files."),
         "export": ("transfer.files", "Export keys to CSV, JSON Lines or a directory of files."),

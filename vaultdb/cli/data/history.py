@@ -160,7 +160,7 @@ def diff(
 @click.option("--to", "moment", type=MOMENT, required=True, metavar="REVISION|TIME", help="The state to return to.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def revert(client: Client[bytes], prefix: str, moment: Moment, yes: bool) -> None:
-    """Atomically restore the keys that start with PREFIX to an earlier revision.
+    """Restore the keys that start with PREFIX to an earlier revision.
 
     The changes are shown first, as by `diff`, with a warning for each key that had a ttl or a lease. If one of the keys
     has changed since then, nothing happens, and the exit status is 3.
