@@ -30,7 +30,7 @@ this id it collects none.
 class Until(NamedTuple):
     """Where a replay stops. Without any limit, it applies all entries that it is given."""
 
-    index: int | None = None
+    index: int | None = None  # type: ignore[assignment]  # shadows the unused tuple.index
     """The last entry to apply."""
     revision: int | None = None
     """The last revision to make. The rest of its entry is not applied."""
