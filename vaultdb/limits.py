@@ -51,6 +51,8 @@ TOKENS_MAX = 1_000
 ROLES_MAX = 100
 TOKEN_RULES_MAX = 100
 """The number of prefixes that one token may read, and likewise that it may write."""
+TOKEN_LIMIT_MAX = 10**12
+"""The highest value of a token's limit."""
 BATCH_ANSWER_BYTES_MAX = 8 * MIB
 """The total size of the values in one response to POST /batch. A get that would exceed it fails with an error."""
 
@@ -189,6 +191,18 @@ DNS_LOOKUPS_MAX = 16
 """The number of concurrent DNS lookups. Each takes a thread."""
 DRAIN_MESSAGES_MAX = 512
 """The number of messages that an event loop reads from one socket before it processes them."""
+
+# The load that a node reports.
+LOAD_WINDOW_S = 5
+"""The time over which the rates of clients and keys are averaged."""
+LOAD_CLIENTS_MAX = 1_000
+"""The number of clients without a token that are told apart in one second. Further ones are counted together."""
+LOAD_CLIENT_ROWS_MAX = 100
+LOAD_KEY_ROWS_MAX = 20
+"""The number of the busiest keys that are reported, and likewise of prefixes."""
+SLOW_REQUESTS_MAX = 128
+TOKEN_LABELS_MAX = 50
+"""The number of tokens that have metrics of their own. Further ones share a label."""
 
 # Names.
 IPC_PATH_BYTES_MAX = 107

@@ -59,6 +59,8 @@ COMMANDS_WITH_TAPES = 5
 """From this version of `commands` on, values can be appended to tapes (kv/tapes.py)."""
 COMMANDS_WITH_PURGE_RIGHT = 5
 """From this version of `commands` on, tokens and roles can have the right to purge the keys with chosen prefixes."""
+COMMANDS_WITH_LIMITS = 5
+"""From this version of `commands` on, tokens and roles can have limits."""
 COMMANDS_WITH_BOUND_EVENTS = 5
 """From this version of `commands` on, the history records which values were written with a TTL or lease."""
 COMMANDS_WITH_ORIGIN_READS = 5

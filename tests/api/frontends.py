@@ -25,6 +25,7 @@ from vaultdb.api.http.endpoints import batches
 from vaultdb.api.http.endpoints.auth import TokenPlan
 from vaultdb.api.http.routing.route import RangePlan
 from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.load.node_load import NodeLoad
 from vaultdb.api.model.admin import AdminRequest
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.batches import BatchItems
@@ -89,6 +90,9 @@ class FakeService:
     def status(self) -> dict[str, Any]:
         return {"node": "node0"}
 
+    def load(self) -> dict[str, Any]:
+        return {"node": "node0"} | NodeLoad().report(bool)
+
     def health(self, token: str) -> dict[str, Any]:
         return {"serves": True, "findings": [], "token": token}
 
@@ -136,6 +140,9 @@ class FakeLoopService(AwaitableKeys, StoreKeys):
 
     async def status(self) -> dict[str, Any]:
         return self.service.status()
+
+    async def load(self) -> dict[str, Any]:
+        return self.service.load()
 
     async def health(self, token: str) -> dict[str, Any]:
         return self.service.health(token)

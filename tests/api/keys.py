@@ -45,6 +45,9 @@ class StoreKeys:
     def read_cached(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues | None:
         return None if self.cache is None or level.needs_consensus else self._cached(keys)
 
+    def reserve_reads(self, _count: int) -> Any:
+        return self
+
     def submit_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
         self.levels.append(level)
         refusal = self.refusal or (self.store.failure if level.needs_consensus else None)

@@ -6,7 +6,7 @@ from typing import Any
 
 from monitor.load import NO_LOAD, LoadMeter, quantile_ms
 from tests.monitor.fakes import status, times
-from vaultdb.api.gateway.counters import ApiCounters
+from vaultdb.api.gateway.counters import Outcomes
 from vaultdb.health.node_status import NodeStatus, parse_status
 from vaultdb.runtime.clock import NS_PER_S
 
@@ -78,7 +78,7 @@ def test_quantiles() -> None:
 
 def test_what_a_node_calls_a_refusal() -> None:
     """Guards: the requests that were in order. A missing key or a condition that does not hold is none."""
-    counters = ApiCounters()
+    counters = Outcomes()
     for code in (200, 404, 412, 429, 500, 503, 504, 507):
         counters.count(code)
     assert (counters.unserved, counters.rejected) == (3, 5)

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from vaultdb.api.gateway.counters import ApiCounters
+from vaultdb.api.gateway.counters import Outcomes
 from vaultdb.api.resp import budget
 from vaultdb.api.resp.budget import SHARED_COMMANDS_MAX, CommandBudget
 from vaultdb.runtime.clock import NS_PER_MS
@@ -16,7 +16,7 @@ def test_the_budget_is_smaller_while_http_is_used(monkeypatch: pytest.MonkeyPatc
     """Promise: HTTP clients hardly notice that the Redis port is busy, even if they read only missing keys. Planted
     bug: the budget does not check whether HTTP is still in use.
     """
-    counters, now_ns = ApiCounters(), 0
+    counters, now_ns = Outcomes(), 0
     monkeypatch.setattr(budget, "monotonic_ns", lambda: now_ns)
 
     async def is_short() -> bool:

@@ -246,7 +246,7 @@ def test_subscribing_answers_as_that_of_redis(ports: tuple[int, int]) -> None:
 
 
 GROUPS = ("string", "hash", "generic", "transactions", "scripting", "pubsub", "connection", "server")
-FEWER_ARGUMENTS = {"CLIENT LIST", "COMMAND GETKEYS", "COMMAND LIST"}
+FEWER_ARGUMENTS = {"CLIENT KILL", "CLIENT LIST", "COMMAND GETKEYS", "COMMAND LIST"}
 
 
 def hints(port: int) -> dict[str, str]:

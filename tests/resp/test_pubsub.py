@@ -15,6 +15,7 @@ from tests.resp.wire import Request, Wire, replies_of
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.auth.rights import Rights
+from vaultdb.api.load.clients import ClientTable
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.pubsub import subscriber_counts
 from vaultdb.api.resp.session import DATABASES
@@ -194,7 +195,7 @@ def test_notifications_arrive_in_every_database(database: int) -> None:
 
 @pytest.mark.parametrize("database", range(len(DATABASES)))
 def test_notifications_need_the_right_to_read_their_keys(database: int) -> None:
-    login = RedisLogin(cast(Authenticator, None), "")
+    login = RedisLogin(cast(Authenticator, None), ClientTable().connect(""))
     login.principal = cast(Principal, SimpleNamespace(rights=Rights(read=(b"own:",))))
     assert login.check_channel(b"__keyspace@%d__:own:*" % database, is_pattern=True)
     for pattern in (b"__keyspace@%d__:*", b"__keyspace@%d__:other", b"__keyevent@%d__:own:"):

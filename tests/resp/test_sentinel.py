@@ -13,6 +13,7 @@ from tests.resp.wire import Request, replies_of
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.auth.rights import MESSAGE_PREFIX, Rights
+from vaultdb.api.load.clients import ClientTable
 from vaultdb.api.model.admin import AdminRequest
 from vaultdb.api.resp import sentinel
 from vaultdb.api.resp.login import RedisLogin
@@ -212,7 +213,9 @@ def test_any_token_may_subscribe_until_it_is_revoked() -> None:
         node = MemberNode()
         client = Client(node)
         subscriber = client.protocol.dispatcher.session.subscriber
-        subscriber.login = RedisLogin(cast(Authenticator, SimpleNamespace(revalidate=is_valid)), "")
+        subscriber.login = RedisLogin(
+            cast(Authenticator, SimpleNamespace(revalidate=is_valid)), ClientTable().connect("")
+        )
         subscriber.login.principal = cast(Principal, WithoutRights())
         with pytest.raises(Forbidden):
             subscriber.login.check_channel(b"+*", is_pattern=True)

@@ -4,6 +4,7 @@ A package imports only those above it in this list, and http/ and resp/ do not i
 
     transport/     listening sockets, and the set of a server's connections
     model/         plain types and the `Node` interface; no I/O
+    load/          counts requests by client, samples hot keys, and lists slow requests
     gateway/       implements `Node` with messages to the consensus and storage processes
     status/        the status page, metrics and health checks
     auth/          tokens, rights and the audit log

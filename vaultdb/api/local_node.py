@@ -31,7 +31,7 @@ _HEALTH_CHECKS_MAX = 4
 
 
 class LocalNode(Gateway):
-    """Extends the gateway with status, health checks, backups, the log level and the write audit."""
+    """Extends the gateway with status, load, health checks, backups, the log level and the write audit."""
 
     def __init__(
         self,
@@ -87,6 +87,9 @@ class LocalNode(Gateway):
             readiness.mark_not_ready(reason)
         supervisor = report.read_supervisor(self._config.supervisor_status_path)
         return report.compose(self._config, statuses, self._process_stats(), supervisor, readiness.not_ready())
+
+    async def load(self, may_read: Callable[[bytes], bool] = lambda _: True) -> Fields:
+        return {"node": self._config.name} | self._counters.load.report(may_read)
 
     async def admin(self, request: AdminRequest) -> Fields:
         if request.operation != LOG_LEVEL:

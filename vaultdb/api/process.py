@@ -14,11 +14,12 @@ import zmq
 from vaultdb import __version__
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.flask_app import create_app
-from vaultdb.api.gateway.counters import ApiCounters
+from vaultdb.api.gateway.counters import OUTCOMES, ApiCounters
 from vaultdb.api.gateway.ipc.link import DealerLink
 from vaultdb.api.http.server.connections import HttpConnections
 from vaultdb.api.http.server.handler import HttpHandler
 from vaultdb.api.http.server.state import refusal_without_tls
+from vaultdb.api.load.node_load import NodeLoad
 from vaultdb.api.local_node import LocalNode
 from vaultdb.api.model.results import Fields
 from vaultdb.api.resp.connection import RedisConnections
@@ -90,7 +91,7 @@ class ApiProcess:
         self._supervision = supervision
         self._loop = loop
         self._log = logger("api")
-        self._counters = ApiCounters()
+        self._counters = ApiCounters(NodeLoad(node.config.api.slow_request_ms))
         self._started_ns = monotonic_ns()
         self._stop_deadline_ns: int | None = None
         self._certificates = certificates_of(node.config.security, node.name)
@@ -104,7 +105,8 @@ class ApiProcess:
             authenticator = Authenticator(
                 local, local.readiness, node.config.security, AppliedTable.of(supervision.shared)
             )
-        self._handler = HttpHandler(local, create_app(None), self._counters, authenticator, settings.slow_request_ms)
+            self._counters.load.token_limits = authenticator.token_limits
+        self._handler = HttpHandler(local, create_app(None), self._counters, authenticator)
         self._http = HttpConnections(
             self._handler.handle, settings, self._counters, authenticator, self._handler.request_cache
         )
@@ -123,7 +125,7 @@ class ApiProcess:
             settings.connections_max,
             settings.body_timeout_ms,
             authenticator,
-            lambda: self._counters.answered,
+            self._counters,
         )
         self._redis = RedisServer(self._redis_connections, addresses, self._certificates)
 
@@ -200,15 +202,12 @@ class ApiProcess:
 
     def _stats(self) -> Fields:
         counters = self._counters
+        http, redis = counters.http, counters.redis
         return {
-            "requests_total": {
-                "done": counters.done,
-                "rejected": counters.rejected,
-                "unknown": counters.unknown,
-                "failed": counters.failed,
-                "refused": counters.refused,
-            },
-            "unserved_total": counters.unserved,
+            "requests_total": {name: getattr(http, name) + getattr(redis, name) for name in OUTCOMES},
+            "unserved_total": http.unserved + redis.unserved,
+            "slow_total": counters.load.slow.total,
+            "tokens": counters.load.clients.token_totals(),
             "writes_total": counters.writes,
             "reads_total": counters.reads,
             "resent_total": counters.resent,

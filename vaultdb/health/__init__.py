@@ -1,6 +1,7 @@
 """Health checks: turns what the nodes report about themselves into a list of findings (problems).
 
     status_client   fetches /status from a node; the only module here that does I/O
+    load            parses /load, and merges it for the whole cluster
     no_answer       the error for a node that gave no status
     node_status     parses /status into checked values
     observations    describes one node, and the whole cluster, as seen from outside

@@ -65,7 +65,7 @@ class StatusClient:
 
     async def fetch(self) -> NodeStatus:
         """Return the node's /status. Raises NoAnswer."""
-        document = await self._get_json("/status")
+        document = await self.get_json("/status")
         try:
             return parse_status(document)
         except ValueError as error:
@@ -74,10 +74,11 @@ class StatusClient:
 
     async def token_info(self) -> dict[str, Any]:
         """Return the name and the rights of this client's token. Raises NoAnswer."""
-        return await self._get_json("/auth/self")
+        return await self.get_json("/auth/self")
 
-    async def _get_json(self, path: str) -> dict[str, Any]:
-        response = await self.request("GET", path, headers=[("Accept", "application/json")])
+    async def get_json(self, path: str, *, bytes_max: int = STATUS_BYTES_MAX) -> dict[str, Any]:
+        """Return the JSON object at `path`. Raises NoAnswer."""
+        response = await self.request("GET", path, headers=[("Accept", "application/json")], bytes_max=bytes_max)
         document = response.document()
         if response.status != 200:
             detail = str(response.error())[:TEXT_CHARACTERS_MAX]

@@ -245,7 +245,10 @@ class _FaultInjectingGateway(Gateway):
             self._loop.call_soon(lose)
 
     async def status(self) -> NoReturn:
-        raise NotFound("an in-memory node has no status, members' health, tokens or backups")
+        raise NotFound("an in-memory node has no status, load, members' health, tokens or backups")
+
+    async def load(self, _may_read: object = None) -> NoReturn:
+        await self.status()
 
     async def health(self, _token: str) -> NoReturn:
         await self.status()

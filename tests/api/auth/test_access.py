@@ -23,6 +23,7 @@ from vaultdb.api.flask_app import create_app
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.readiness import NotReady
 from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.load.clients import ClientTable
 from vaultdb.api.model import token_requests
 from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.levels import ConsistencyLevel
@@ -375,7 +376,7 @@ def test_a_connection_stays_when_the_role_of_its_token_changes() -> None:
     async def story(stage: AuthNode) -> None:
         await stage.order(token_requests.SET_ROLE, "trader", b'{"read": ["a/"]}')
         made = await stage.order(token_requests.CREATE, body=b'{"name": "ann", "role": "trader"}')
-        login = RedisLogin(stage.door, "1.2.3.4")
+        login = RedisLogin(stage.door, ClientTable().connect("1.2.3.4"))
         await stage.door.refresh()
         login.authenticate(made["token"].encode())
         await stage.order(token_requests.SET_ROLE, "trader", b'{"read": ["b/"]}')

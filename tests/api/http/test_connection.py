@@ -341,7 +341,7 @@ def test_an_answer_that_is_known_leaves_at_once() -> None:
             conversation.say(STALE)
             conversation.say(STALE + STALE)
             assert conversation.client.statuses == [200] * 3
-            assert counters.done == 3
+            assert counters.http.done == 3
 
     asyncio.run(story())
 
@@ -354,7 +354,7 @@ def test_a_refusal_is_an_answer_and_is_counted() -> None:
             conversation.say(PUT)
             node.answer()
             assert conversation.client.statuses == [503]
-            assert (counters.rejected, counters.refused) == (1, 0)
+            assert (counters.http.rejected, counters.http.refused) == (1, 0)
 
     asyncio.run(story())
 

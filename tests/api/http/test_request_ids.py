@@ -17,9 +17,11 @@ from tests.api.http.test_connection import GET, PUT, STALE, Keys
 from tests.api.links import ScriptedNode, scripted, turn
 from vaultdb.api.gateway import reads, stages, writes
 from vaultdb.api.gateway.counters import ApiCounters
-from vaultdb.api.http.server import slow_log
+from vaultdb.api.http.server import handler as http_handler
 from vaultdb.api.http.server.handler import HttpHandler
-from vaultdb.api.http.server.slow_log import LINES_MAX
+from vaultdb.api.load import slow_log
+from vaultdb.api.load.node_load import NodeLoad
+from vaultdb.api.load.slow_log import LINES_MAX
 from vaultdb.api.model.node import Node
 from vaultdb.config import LoggingSettings
 from vaultdb.runtime import logs
@@ -34,8 +36,8 @@ def _all_levels(_quiet_logs: None) -> None:
 
 @contextmanager
 def conversation_with(node: object, slow_ms: int = 0) -> Iterator[MemoryConnection]:
-    counters = ApiCounters()
-    handler = HttpHandler(cast(Node, node), lambda *_: [], counters, slow_ms=slow_ms)
+    counters = ApiCounters(NodeLoad(slow_ms))
+    handler = HttpHandler(cast(Node, node), lambda *_: [], counters)
     with MemoryConnection(handler.handle, counters) as conversation:
         conversation.connections.request_cache = handler.request_cache
         yield conversation
@@ -120,7 +122,7 @@ class Clock:
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     clock = Clock()
-    for module in (slow_log, stages, reads, writes):
+    for module in (http_handler, stages, reads, writes):
         monkeypatch.setattr(module, "monotonic_ns", clock)
     return clock
 

@@ -27,6 +27,8 @@ _EVENTS = {
     token_requests.REVOKE: "token revoked",
     token_requests.SET_ROLE: "role set",
     token_requests.DELETE_ROLE: "role deleted",
+    token_requests.LIMIT_TOKEN: "limits of a token set",
+    token_requests.LIMIT_ROLE: "limits of a role set",
 }
 """The name of the audit event for each kind of admin request. A request that did not succeed is logged as _REFUSED or
 _UNKNOWN instead, with this name in the field `order`.

@@ -25,6 +25,7 @@ from vaultdb import limits
 from vaultdb.api.auth import token_table
 from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
 from vaultdb.api.auth.login_throttle import LoginThrottle
+from vaultdb.api.auth.rate_limits import NO_LIMITS
 from vaultdb.api.auth.rights import ALL_RIGHTS
 from vaultdb.api.auth.token_table import ROOT, AccessToken
 from vaultdb.api.gateway.readiness import NotReady
@@ -47,7 +48,7 @@ _TOKEN_REQUIRED = "a token is needed: Authorization: Bearer <token>, or VAULTDB_
 _STATUS = b"/status"
 _REPAIR_PATHS = frozenset(
     (_STATUS, b"/metrics", b"/digest", b"/log-level", b"/cluster/health", b"/cluster/members", b"/cluster/backup")
-)
+) | {b"/load"}
 """The paths for which the root token is accepted even without a leader."""
 _DAY_MS = 24 * 3600 * 1000
 _CACHED_HEADERS_MAX = 4 * limits.TOKENS_MAX
@@ -219,6 +220,11 @@ class Authenticator:
                 found.append({"name": token.name, "ends_ms": token.expires_ms})
         return found
 
+    def token_limits(self) -> list[Fields]:
+        """Return the limits of the cached tokens that have any."""
+        cached = [principal.token for principal in self._principals.values()]
+        return [{"token": token.name, **token.limits._asdict()} for token in cached if token.limits != NO_LIMITS]
+
     def is_current(self, principal: Principal) -> bool:
         """Return whether the principal's token is still valid and has the same rights."""
         return self.current_principal(principal) is principal
@@ -253,7 +259,7 @@ class Authenticator:
                 self._replace_tokens(token_table.decode(found.value).tokens)
 
     def _replace_tokens(self, valid: Sequence[AccessToken]) -> None:
-        """Rebuild the cached principals from the tokens in `valid`. A token that has not changed keeps its existing
+        """Rebuild the cached principals from the tokens in `valid`. A token whose rights have not changed keeps its
         `Principal` object.
         """
         before, self._principals = self._principals, {}
@@ -262,12 +268,16 @@ class Authenticator:
             principal = before.get(token.sha256)
             if principal is None or principal.token != token:
                 principal = self._make_principal(token)
+            elif principal.token.limits != token.limits:
+                principal.token = token
+                principal.node.set_limits(token.limits)
             self._principals[token.sha256] = principal
         self._principals[self._root.sha256] = self._root_principal
 
     def _make_principal(self, token: AccessToken) -> Principal:
         principal = Principal(token)
         principal.node = AuthorizedNode(self._node, principal, self.revalidate)
+        principal.node.set_limits(token.limits)
         return principal
 
     def _login_error(self, reason: str, address: str, name: str | None = None) -> Rejected:

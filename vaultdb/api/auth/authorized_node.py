@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from itertools import takewhile
 from typing import TypeVar
 
 from vaultdb.api.auth import token_admin
+from vaultdb.api.auth.rate_limits import EXEMPT_COMMANDS, NO_LIMITS, Limits, RateLimiter
 from vaultdb.api.auth.rights import BACKUP, JOIN, MEMBERS, METRICS
 from vaultdb.api.auth.token_table import AccessToken
 from vaultdb.api.gateway import retention
@@ -30,8 +31,8 @@ from vaultdb.api.model.results import Digest, Fields, OnOutcomes, OnValues, Read
 from vaultdb.api.model.scans import OpenScan, PageReply, RangePage, Row, ScanEncoder, ScanSpec
 from vaultdb.api.model.token_requests import TokenRequest
 from vaultdb.api.model.watches import OpenWatch, WatchEncoder, WatchSpec
-from vaultdb.errors import Forbidden, Unauthorized
-from vaultdb.kv.commands import Command
+from vaultdb.errors import Busy, Forbidden, Rejected, Unauthorized
+from vaultdb.kv.commands import KIND_FIELD, Command
 from vaultdb.wire import ipc
 
 T = TypeVar("T")
@@ -67,7 +68,9 @@ class Principal:
 
 
 class AuthorizedNode(AwaitableKeys):
-    """Implements the node's interface for one token. Operations that the token does not allow fail with Forbidden."""
+    """Implements the node's interface for one token. Operations that the token does not allow fail with Forbidden, and
+    those beyond its limits with Busy. Requests about the cluster and its tokens are never limited.
+    """
 
     def __init__(self, node: Node, principal: Principal, revalidate: Callable[[Principal], Awaitable[bool]]) -> None:
         self._node = node
@@ -75,6 +78,23 @@ class AuthorizedNode(AwaitableKeys):
         self._rights = principal.rights
         self._is_authorized = partial(revalidate, principal)
         self.reveals_leases = b"" in principal.rights.write
+        self._revalidate = revalidate
+        self._limiter: RateLimiter | None = None
+
+    def set_limits(self, limits: Limits) -> None:
+        """Enforce these rates from now on, starting with a full allowance."""
+        has_rates = limits._replace(connections=None) != NO_LIMITS
+        self._limiter = RateLimiter(self._principal.name, limits) if has_rates else None
+
+    def _admit_reads(self, count: int = 1) -> None:
+        """Charge reads to the token's limit. Raises Busy."""
+        if self._limiter is not None:
+            self._limiter.admit_reads(count)
+
+    def _charge_rows(self, count: int) -> None:
+        """Charge the rows of a scan, whose number is known only afterwards."""
+        if self._limiter is not None:
+            self._limiter.charge_reads(count)
 
     # Keys.
 
@@ -83,23 +103,35 @@ class AuthorizedNode(AwaitableKeys):
         return self._node.commands_in_use
 
     def read_cached(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues | None:
-        """Return cached values, or None on a cache miss or if a key may not be read. The uncached read then reports
-        Forbidden.
+        """Return cached values, or None on a cache miss or if the read is not allowed. The uncached read then reports
+        Forbidden or Busy.
         """
-        rights = self._rights
-        if rights.reads_all or all(map(rights.may_read, keys)):
+        rights, limiter = self._rights, self._limiter
+        if not (rights.reads_all or all(map(rights.may_read, keys))):
+            return None
+        if limiter is None:
             return self._node.read_cached(keys, level)
-        return None
+        values = self._node.read_cached(keys, level) if limiter.may_read() else None
+        if values is not None:
+            limiter.charge_reads(len(keys))
+        return values
 
     def submit_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
         allowed = keys if self._rights.reads_all else [*takewhile(self._rights.may_read, keys)]
-        if allowed:
-            self._node.submit_read(allowed, level, callback)
-            return
         try:
-            self._rights.check_read(keys[0])
-        except Forbidden as refusal:
-            asyncio.get_running_loop().call_soon(callback, None, refusal)
+            if not allowed:
+                self._rights.check_read(keys[0])
+            self._admit_reads(len(allowed))
+        except (Forbidden, Busy) as refusal:
+            asyncio.get_running_loop().call_soon(callback, None, refusal.with_traceback(None))
+        else:
+            self._node.submit_read(allowed, level, callback)
+
+    def reserve_reads(self, count: int) -> AuthorizedNode:
+        if self._limiter is None or not count:
+            return self
+        self._limiter.admit_reads(count)
+        return AuthorizedNode(self._node, self._principal, self._revalidate)
 
     def propose(
         self,
@@ -111,15 +143,26 @@ class AuthorizedNode(AwaitableKeys):
         by: str = "",
     ) -> None:
         """Propose the commands that the token allows, in order and under the token's name. Each command that it does
-        not allow fails with Forbidden.
+        not allow fails with Forbidden. Beyond a limit, all the others fail with Busy, unless they are exempt.
         """
         by = by or self._principal.name
-        refusals: dict[int, Forbidden] = {}
+        refusals: dict[int, Rejected] = {}
         for position, command in enumerate(commands):
             try:
                 self._rights.check_command(command)
             except Forbidden as refusal:
                 refusals[position] = refusal
+        if self._limiter is not None:
+            charged = {
+                position: command
+                for position, command in enumerate(commands)
+                if position not in refusals and command[KIND_FIELD] not in EXEMPT_COMMANDS
+            }
+            try:
+                if charged:
+                    self._limiter.admit_commands([*charged.values()])
+            except Busy as refusal:
+                refusals |= dict.fromkeys(charged, refusal.with_traceback(None))
         if not refusals:
             self._node.propose(commands, callback, idempotency_keys, queued=queued, by=by)
             return
@@ -157,25 +200,35 @@ class AuthorizedNode(AwaitableKeys):
 
     async def keys(self, spec: ScanSpec) -> PageReply:
         self._rights.check_range(*spec.range)
+        self._admit_reads()
         return await self._node.scans.keys(spec)
 
     async def rows(self, spec: ScanSpec) -> AsyncIterator[list[Row]]:
         self._rights.check_range(*spec.range)
+        self._admit_reads()
         async for rows in self._node.scans.rows(spec):
+            self._charge_rows(len(rows))
             yield rows
 
     async def count(self, spec: ScanSpec) -> tuple[PageReply, ReadIndex]:
         self._rights.check_range(*spec.range)
+        self._admit_reads()
         return await self._node.scans.count(spec)
 
     async def page(self, spec: ScanSpec, convert: Callable[[list[Row]], list[T]]) -> RangePage[T]:
         self._check_scan(spec)
-        return await self._node.scans.page(spec, convert)
+
+        def charged(rows: list[Row]) -> list[T]:
+            self._charge_rows(len(rows))
+            return convert(rows)
+
+        return await self._node.scans.page(spec, charged)
 
     async def stream(self, spec: ScanSpec, encoder: ScanEncoder) -> AuthorizedScan:
         """Stream a range of keys. The stream ends when the token becomes invalid."""
         self._check_scan(spec)
-        return AuthorizedScan(await self._node.scans.stream(spec, encoder), self._is_authorized, encoder)
+        scan = await self._node.scans.stream(spec, _ChargingEncoder(encoder, self._charge_rows))
+        return AuthorizedScan(scan, self._is_authorized, encoder)
 
     def check_watch(self, spec: WatchSpec) -> None:
         self._rights.check_range(*spec.range)
@@ -186,13 +239,15 @@ class AuthorizedNode(AwaitableKeys):
         revocation is sent.
         """
         self._rights.check_range(*spec.range)
+        self._admit_reads()
         return AuthorizedWatch(await self._node.watch(spec, encoder), self._is_authorized, encoder)
 
     def _check_scan(self, spec: ScanSpec) -> None:
         """Check that the token may read the whole range of a scan. For a scan that continues from a cursor, the range
-        is taken from the cursor, which may have been issued to a client with another token.
+        is taken from the cursor, which may have been issued to a client with another token. Also charge one read.
         """
         self._rights.check_range(*self._node.scans.range_of(spec))
+        self._admit_reads()
 
     async def history(self, spec: HistorySpec) -> HistoryResult:
         if spec.what == ipc.CHANGE_LIST and not await self._is_authorized():  # a CSV file takes many queries
@@ -201,6 +256,7 @@ class AuthorizedNode(AwaitableKeys):
             self._rights.check_range(*spec.range)
         else:
             self._rights.check_read(spec.range.start)
+        self._admit_reads()
         return await self._node.history(spec)
 
     # The node and its cluster.
@@ -211,6 +267,10 @@ class AuthorizedNode(AwaitableKeys):
     async def status(self) -> Fields:
         self._rights.check(METRICS)
         return await self._node.status()
+
+    async def load(self, may_read: Callable[[bytes], bool] = lambda _: True) -> Fields:
+        self._rights.check(METRICS)
+        return await self._node.load(lambda key: self._rights.may_read(key) and may_read(key))
 
     async def health(self, token: str) -> Fields:
         self._rights.check(METRICS)
@@ -241,6 +301,19 @@ class AuthorizedNode(AwaitableKeys):
 
     async def tokens(self, request: TokenRequest) -> Fields:
         return await token_admin.handle_request(self._node, self._principal.token, request)
+
+
+class _ChargingEncoder:
+    """A ScanEncoder that reports the number of rows that it passes to another."""
+
+    def __init__(self, encoder: ScanEncoder, charge: Callable[[int], None]) -> None:
+        self._encoder = encoder
+        self._charge = charge
+        self.begin, self.end, self.error = encoder.begin, encoder.end, encoder.error
+
+    def rows(self, rows: list[Row]) -> Iterable[bytes]:
+        self._charge(len(rows))
+        return self._encoder.rows(rows)
 
 
 class AuthorizedScan:

@@ -1,5 +1,5 @@
-"""Creates, lists and revokes tokens, and sets roles. Each change is one transaction on the value that holds all tokens
-and roles.
+"""Creates, lists and revokes tokens, and sets roles and limits. Each change is one transaction on the value that holds
+all tokens and roles.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from vaultdb import limits
 from vaultdb.api.auth import token_table
+from vaultdb.api.auth.rate_limits import NO_LIMITS
 from vaultdb.api.auth.rights import TOKENS, Rights
 from vaultdb.api.auth.token_table import AccessToken, TokenSpec, TokenTable
 from vaultdb.api.model import token_requests
@@ -19,7 +20,7 @@ from vaultdb.api.model.token_requests import TokenRequest
 from vaultdb.errors import ChangeRefused, Forbidden
 from vaultdb.net import tokens
 from vaultdb.runtime.clock import wall_ms
-from vaultdb.versions import COMMANDS_WITH_PURGE_RIGHT
+from vaultdb.versions import COMMANDS_WITH_LIMITS, COMMANDS_WITH_PURGE_RIGHT
 
 
 async def handle_request(node: KeyAccess, caller: AccessToken, request: TokenRequest) -> Fields:
@@ -45,6 +46,8 @@ async def handle_request(node: KeyAccess, caller: AccessToken, request: TokenReq
             **role.document(),
             "revision": await _update_table(node, lambda current: token_table.with_role(current, role)),
         }
+    if operation in (token_requests.LIMIT_TOKEN, token_requests.LIMIT_ROLE):
+        return await _set_limits(node, request)
     without = token_table.without_token if operation == token_requests.REVOKE else token_table.without_role
     return {"name": name, "revision": await _update_table(node, lambda current: without(current, name))}
 
@@ -57,12 +60,34 @@ async def _create(node: KeyAccess, caller: AccessToken, spec: TokenSpec) -> Fiel
     def with_new(current: TokenTable) -> TokenTable:
         nonlocal new
         if new.role:
-            new = replace(new, rights=current.role(new.role).rights)
+            role = current.role(new.role)
+            new = replace(new, rights=role.rights, role_limits=role.limits)
         _check_may_grant(caller, new.rights)
         return token_table.with_token(current, new, now_ms)
 
     revision = await _update_table(node, with_new)
     return {**new.document(), "token": text, "revision": revision}
+
+
+async def _set_limits(node: KeyAccess, request: TokenRequest) -> Fields:
+    """Change the limits of a token or role, and return those that are in effect afterwards."""
+    operation, name, body = request
+    changes, result = token_table.parse_limits_request(body), NO_LIMITS
+    if node.commands_in_use < COMMANDS_WITH_LIMITS:  # An older node would ignore them, and drop them from the table.
+        raise ChangeRefused("limits need a newer format; run `vaultdb cluster upgrade` first")
+
+    def with_limits(table: TokenTable) -> TokenTable:
+        nonlocal result
+        if operation == token_requests.LIMIT_TOKEN:
+            table = token_table.with_token_limits(table, name, changes)
+            result = table.token(name).limits
+        else:
+            table = token_table.with_role_limits(table, name, changes)
+            result = table.role(name).limits
+        return table
+
+    revision = await _update_table(node, with_limits)
+    return {"name": name, "limits": result._asdict(), "revision": revision}
 
 
 def _check_may_grant(caller: AccessToken, rights: Rights) -> None:

@@ -3,10 +3,10 @@
 The table is JSON under one key of the replicated state that no client can name:
 
     {"tokens": [{"name", "sha256", "role", "read": [prefix], "write": [prefix], "purge": [prefix], "may": [right],
-                 "expires_ms", "created_ms"}],
-     "roles": [{"name", "read", "write", "purge", "may"}]}
+                 "expires_ms", "created_ms", "limits": {"reads", "writes", "written_bytes", "connections"}}],
+     "roles": [{"name", "read", "write", "purge", "may", "limits"}]}
 
-"purge" is missing in tables that were written by release 0.2.0 or earlier.
+"purge" is missing in tables that were written by release 0.2.0 or earlier, and "limits" if there are none.
 
 Each node keeps this value in memory, so it can refuse an unknown token without a read. A token with a role has the
 current rights of that role, and its own are ignored. Times are wall-clock times in ms; `expires_ms` is 0 for a token
@@ -24,6 +24,7 @@ from pydantic import Field, TypeAdapter, ValidationError
 from pydantic.dataclasses import dataclass
 
 from vaultdb import limits
+from vaultdb.api.auth.rate_limits import NO_LIMITS, Limits
 from vaultdb.api.auth.rights import JOIN, Rights
 from vaultdb.config import STRICT, Name
 from vaultdb.errors import BadRequest, Conflict, NotFound, TooLarge, TooMany, Unauthorized, shown
@@ -78,11 +79,18 @@ class AccessToken:
     created_ms: int
     role: str = ""
     """The role that `rights` come from, or "" if the token has its own rights."""
+    own_limits: Limits = dataclasses.field(default=NO_LIMITS, compare=False)
+    role_limits: Limits = dataclasses.field(default=NO_LIMITS, compare=False)
+    """Limits are not compared, because a token stays the same when they change: its watches continue."""
+
+    @property
+    def limits(self) -> Limits:
+        return self.own_limits.falling_back_to(self.role_limits)
 
     def document(self) -> dict[str, Any]:
         """Return the fields that users may see: everything but the hash."""
         times = {"expires_ms": self.expires_ms, "created_ms": self.created_ms}
-        return {"name": self.name, "role": self.role or None} | _document(self.rights) | times
+        return {"name": self.name, "role": self.role or None} | _document(self.rights, self.limits) | times
 
 
 class AccessRole(NamedTuple):
@@ -90,14 +98,23 @@ class AccessRole(NamedTuple):
 
     name: str
     rights: Rights
+    limits: Limits = NO_LIMITS
+    """The limits of each of its tokens, except where a token has its own."""
 
     def document(self) -> dict[str, Any]:
-        return {"name": self.name} | _document(self.rights)
+        return {"name": self.name} | _document(self.rights, self.limits)
 
 
 class TokenTable(NamedTuple):
     tokens: Sequence[AccessToken] = ()
     roles: Sequence[AccessRole] = ()
+
+    def token(self, name: str) -> AccessToken:
+        """Return the token with this name. Raises NotFound."""
+        found = next((token for token in self.tokens if token.name == name), None)
+        if found is None:
+            raise NotFound(f"there is no token named {shown(name)}")
+        return found
 
     def role(self, name: str) -> AccessRole:
         """Return the role with this name. Raises NotFound."""
@@ -115,6 +132,9 @@ ROOT = "root"
 
 _TOKEN_SPEC = TypeAdapter(TokenSpec)
 _ROLE_SPEC = TypeAdapter(RoleSpec)
+_LIMITS_SPEC: TypeAdapter[dict[str, int | None]] = TypeAdapter(
+    dict[str, Annotated[int, Field(strict=True, ge=0, le=limits.TOKEN_LIMIT_MAX)] | None]
+)
 _NAME: TypeAdapter[str] = TypeAdapter(Name)
 
 
@@ -146,19 +166,30 @@ def parse_token_request(body: bytes) -> TokenSpec:
     return found
 
 
+def parse_limits_request(body: bytes) -> dict[str, int | None]:
+    """Parse a request that changes limits, and return the fields of `Limits` that it names. Raises BadRequest."""
+    changes = _validate(_LIMITS_SPEC, body, '{"writes": 100}')
+    for name in changes:
+        if name not in Limits._fields:
+            raise BadRequest(f"{shown(name)} is none of {', '.join(Limits._fields)}").naming(field=name)
+    return changes
+
+
 def decode(value: bytes | None) -> TokenTable:
     """Decode the stored table. None, the value before the first token or role is created, gives an empty table."""
     document = {} if value is None else json.loads(value)
-    roles = [AccessRole(row["name"], _rights(row)) for row in document.get("roles", ())]
-    rights = {role.name: role.rights for role in roles}
+    roles = [AccessRole(row["name"], _rights(row), _limits(row)) for row in document.get("roles", ())]
+    by_name = {role.name: role for role in roles}
     tokens = [
         AccessToken(
             row["name"],
             row["sha256"],
-            rights[role] if (role := row.get("role") or "") else _rights(row),
+            by_name[role].rights if (role := row.get("role") or "") else _rights(row),
             row["expires_ms"],
             row["created_ms"],
             role,
+            _limits(row),
+            by_name[role].limits if role else NO_LIMITS,
         )
         for row in document.get("tokens", ())
     ]
@@ -167,7 +198,8 @@ def decode(value: bytes | None) -> TokenTable:
 
 def encode(table: TokenTable) -> bytes:
     """Encode the table for storage. Raises TooLarge if it does not fit into one value."""
-    rows = [{"sha256": token.sha256, **token.document()} for token in table.tokens]
+    own = [dataclasses.replace(token, role_limits=NO_LIMITS) for token in table.tokens]
+    rows = [{"sha256": token.sha256, **token.document()} for token in own]
     for row in rows:
         if row["role"]:
             row |= _document(Rights())
@@ -179,7 +211,10 @@ def encode(table: TokenTable) -> bytes:
 
 
 def with_role(table: TokenTable, new: AccessRole) -> TokenTable:
-    """Return the table with the role `new`, which replaces any role of that name. Raises TooMany."""
+    """Return the table with the role `new`, which replaces any role of that name but keeps its limits. Raises
+    TooMany.
+    """
+    new = next((new._replace(limits=role.limits) for role in table.roles if role.name == new.name), new)
     others = [role for role in table.roles if role.name != new.name]
     if len(others) >= limits.ROLES_MAX:
         raise TooMany(f"there are {len(others)} roles already; that is the limit")
@@ -209,10 +244,26 @@ def with_token(table: TokenTable, new: AccessToken, now_ms: int) -> TokenTable:
 
 def without_token(table: TokenTable, name: str) -> TokenTable:
     """Return the table without the named token. Raises NotFound."""
-    kept = [token for token in table.tokens if token.name != name]
-    if len(kept) == len(table.tokens):
-        raise NotFound(f"there is no token named {shown(name)}")
-    return table._replace(tokens=kept)
+    removed = table.token(name)
+    return table._replace(tokens=[token for token in table.tokens if token is not removed])
+
+
+def with_token_limits(table: TokenTable, name: str, changes: Mapping[str, int | None]) -> TokenTable:
+    """Return the table with these limits of the named token changed. Raises NotFound, or BadRequest for the root
+    token.
+    """
+    if name == ROOT:
+        raise BadRequest("the root token cannot be limited; give the client a token of its own")
+    old = table.token(name)
+    new = dataclasses.replace(old, own_limits=old.own_limits._replace(**changes))
+    return table._replace(tokens=[new if token is old else token for token in table.tokens])
+
+
+def with_role_limits(table: TokenTable, name: str, changes: Mapping[str, int | None]) -> TokenTable:
+    """Return the table with these limits of the named role changed. Raises NotFound."""
+    old = table.role(name)
+    new = old._replace(limits=old.limits._replace(**changes))
+    return table._replace(roles=[new if role is old else role for role in table.roles])
 
 
 def without_used_token(table: TokenTable, used: AccessToken) -> TokenTable:
@@ -245,13 +296,17 @@ def _rights(row: Mapping[str, Any]) -> Rights:
     )
 
 
-def _document(rights: Rights) -> dict[str, Any]:
+def _limits(row: Mapping[str, Any]) -> Limits:
+    return Limits(*map(row.get("limits", {}).get, Limits._fields))
+
+
+def _document(rights: Rights, token_limits: Limits = NO_LIMITS) -> dict[str, Any]:
     return {
         "read": [prefix.decode() for prefix in rights.read],
         "write": [prefix.decode() for prefix in rights.write],
         "purge": [prefix.decode() for prefix in rights.purge],
         "may": sorted(rights.may),
-    }
+    } | ({} if token_limits == NO_LIMITS else {"limits": token_limits._asdict()})
 
 
 def _prefixes(texts: Sequence[str]) -> tuple[bytes, ...]:

@@ -148,6 +148,9 @@ class Gateway(AwaitableKeys):
     def commands_in_use(self) -> int:
         return self._commands_in_use()
 
+    def reserve_reads(self, count: int) -> Gateway:  # noqa: ARG002
+        return self
+
     def submit_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
         if (make_error := self._admission_error()) is not None:
             self._loop.call_soon(callback, None, make_error())
@@ -294,6 +297,7 @@ class Gateway(AwaitableKeys):
         self._consensus.sweep(now_ns)
         self._storage.sweep(now_ns)
         self.watches.sweep(now_ns)
+        self._counters.load.sweep(now_ns)
         self._adapt_limits()
 
     def stop_streams(self) -> None:

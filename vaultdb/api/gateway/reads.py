@@ -128,6 +128,7 @@ class ReadBatcher:
         self._consensus = consensus
         self._storage = storage
         self._counters = counters
+        self._sampler = counters.load.read_keys
         self._index_resend_ns = (settings.leader_wait_ms + 1_000) * NS_PER_MS
         """How long to wait for a read index before asking again. By then, consensus would have rejected the first query
         if there were no leader.
@@ -162,7 +163,7 @@ class ReadBatcher:
         process. Otherwise return None.
         """
         name, staleness_ms, min_revision, covers_all_keys = level
-        cache, lease = self._cache, self._lease
+        cache, lease, count = self._cache, self._lease, len(keys)
         if cache is None:
             return None
         if name not in CONSENSUS_LEVELS:
@@ -184,15 +185,22 @@ class ReadBatcher:
             values = ReadValues(found, revision, applied_index, 0)
             if is_linearizable:
                 lease.record_read(now_us)
-                self.local += len(keys)
-        self.cached += len(keys)
-        self._counters.reads += len(keys)
-        self._counters.read_times[name].observe_instant(len(keys))
+                self.local += count
+        counters, sampler = self._counters, self._sampler
+        self.cached += count
+        counters.reads += count
+        counters.read_times[name].observe_instant(count)
+        sampler.countdown -= count
+        if sampler.countdown < 0:
+            sampler.sample(keys)
         return values
 
     def submit(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
         """Add a read to the current batch. `callback` is called once, after this method has returned."""
         self._counters.reads += len(keys)
+        self._sampler.countdown -= len(keys)
+        if self._sampler.countdown < 0:
+            self._sampler.sample(keys)
         self.in_flight += 1
         read = ClientRead(
             keys, level, callback, self._counters.read_times[level.name], monotonic_ns(), CURRENT_TIMER.get()

@@ -13,6 +13,7 @@ from vaultdb import limits
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.ipc.channel import IpcChannel
 from vaultdb.api.gateway.stages import API, CONSENSUS, CURRENT_TIMER, STORAGE, StageTimer
+from vaultdb.api.load.hot_keys import SMALL_COMMAND_BYTES_MAX
 from vaultdb.api.model.callbacks import run_callbacks
 from vaultdb.api.model.idempotency import IdempotencyKey, IdempotencyKeys
 from vaultdb.api.model.results import OnOutcomes, WriteOutcome, WriteResult
@@ -107,6 +108,7 @@ class WriteBatcher:
     def __init__(self, channel: IpcChannel, counters: ApiCounters) -> None:
         self._channel = channel
         self._counters = counters
+        self._sampler = counters.load.written_keys
         self._last_request = 0
         self.in_flight: dict[int, _PendingWrite] = {}
         """Maps the request number of each command in flight to the `propose` call that the command belongs to."""
@@ -150,6 +152,10 @@ class WriteBatcher:
         self.in_flight.update(dict.fromkeys(numbers, write))
         self.size_bytes += size_bytes
         self._counters.writes += count
+        sampler = self._sampler
+        sampler.countdown -= count
+        if sampler.countdown < 0 or size_bytes > SMALL_COMMAND_BYTES_MAX * count:
+            sampler.sample_commands(commands, size_bytes)
         (self._queued_batch if queued else self._batch).append(write)
         return None
 

@@ -16,7 +16,7 @@ from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.node import KeyAccess, read, write_all
 from vaultdb.api.model.operations import as_command, conditional, conditional_result
 from vaultdb.api.model.results import Versioned, WriteResult
-from vaultdb.errors import BadRequest, Forbidden, PreconditionFailed, TooLarge, Unavailable, VaultError, shown
+from vaultdb.errors import BadRequest, Busy, Forbidden, PreconditionFailed, TooLarge, Unavailable, VaultError, shown
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command, Op
 from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD
@@ -59,22 +59,37 @@ def batch_item(operation: Op, if_revision: int | None) -> BatchItem:
 async def execute_batch(
     node: KeyAccess, items: list[BatchItem], idempotency_key: IdempotencyKey | None
 ) -> list[BatchOutcome]:
-    """Execute a batch, and return the outcome of each item. The gets are read while the writes are in flight."""
+    """Execute a batch, and return the outcome of each item. The gets are read while the writes are in flight.
+
+    Raises Busy if a limit of the client's token refuses the batch, which then has no effect. A limit never refuses only
+    the gets, because clients retry such a batch, and would finally report that its writes did not happen.
+    """
     gets = [key for _, key, _, command in items if command is None]
+    reader = node.reserve_reads(len(gets)) if gets else node
     if len(gets) == len(items):
-        outcomes = await _read(node, gets)
+        outcomes = await _read(reader, gets)
     else:
         writes = [(position, command) for position, (_, _, _, command) in enumerate(items) if command is not None]
         idempotency_keys = (
             None if idempotency_key is None else [idempotency_key.nth(position) for position, _ in writes]
         )
         pending = write_all(node, [command for _, command in writes], idempotency_keys)
-        outcomes = await _read(node, gets) if gets else []
-        for (position, _), outcome in zip(writes, await pending, strict=True):
+        outcomes = await _read(reader, gets) if gets else []
+        written = await pending
+        if isinstance(first := written[0], Busy) and "limit" in first.about:
+            raise first
+        for (position, _), outcome in zip(writes, written, strict=True):
             outcomes.insert(position, outcome)
     for position in [position for position, (_, _, if_revision, _) in enumerate(items) if if_revision is not None]:
         outcomes[position] = _check_revision(items[position], outcomes[position])
     return outcomes
+
+
+def counted_status(status: int) -> int:
+    """Return the status under which a batch is counted, given that of its first operation. A batch succeeds even if its
+    operations fail, but the counters must show when the node cannot serve them.
+    """
+    return status if status >= 500 or status == Busy.http_status else 200
 
 
 async def _read(node: KeyAccess, keys: Sequence[bytes]) -> list[BatchOutcome]:

@@ -48,7 +48,7 @@ PART_KEYS_MAX = limits.BATCH_OPERATIONS_MAX
 
 
 class KeyAccess(Protocol):
-    """Reads and writes keys. No method raises: errors are passed to the callback."""
+    """Reads and writes keys. The methods with a callback never raise, but pass errors to it."""
 
     reveals_leases: bool
     """Whether clients may see which lease a key is bound to. A client that knows a lease's id can revoke it, and so
@@ -74,6 +74,12 @@ class KeyAccess(Protocol):
 
         The result may cover only the first keys: it ends where a message from storage is full, or before a key that the
         client may not read. The read fails with Forbidden only if the client may not read the first key.
+        """
+        ...
+
+    def reserve_reads(self, count: int) -> KeyAccess:
+        """Charge `count` reads to the client's limit, and return an interface whose reads that limit does not refuse. A
+        request that needs several reads is thus refused as a whole, or not at all. Raises Busy.
         """
         ...
 
@@ -146,6 +152,10 @@ class Node(KeyAccess, Protocol):
         ...
 
     async def status(self) -> Fields: ...
+
+    async def load(self, may_read: Callable[[bytes], bool] = ...) -> Fields:
+        """Return the busiest clients and keys, and the slow requests. Only keys that `may_read` allows are named."""
+        ...
 
     async def health(self, token: str) -> Fields:
         """Check the health of the whole cluster, and return the problems found. `token`, which may be empty, is
@@ -231,6 +241,7 @@ async def read_parts(
     """
     parts: list[ReadValues] = []
     count = size_bytes = 0
+    node = node.reserve_reads(len(keys))
     if len(keys) > PART_KEYS_MAX:
         level = level._replace(covers_all_keys=True)
     while count < len(keys) and size_bytes <= bytes_max:

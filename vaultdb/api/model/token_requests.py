@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 LIST, SELF, CREATE, REVOKE = "list", "self", "create", "revoke"
 LIST_ROLES, SET_ROLE, DELETE_ROLE = "list roles", "set role", "delete role"
+LIMIT_TOKEN, LIMIT_ROLE = "limit token", "limit role"
 
 
 class TokenRequest(NamedTuple):
@@ -15,6 +16,6 @@ class TokenRequest(NamedTuple):
 
     operation: str
     name: str = ""
-    """The name of the token or role, for REVOKE, SET_ROLE and DELETE_ROLE."""
+    """The name of the token or role, if the request changes one."""
     body: bytes = b""
-    """The JSON that describes the new token or role, for CREATE and SET_ROLE."""
+    """The JSON that describes the new token, role or limits."""

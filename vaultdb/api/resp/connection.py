@@ -7,11 +7,12 @@ most one deadline, and a sweep over all of them runs several times a second.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Collection
 from typing import cast
 
 from vaultdb import limits
 from vaultdb.api.auth.authenticator import Authenticator
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.model.levels import STALE, ConsistencyLevel
 from vaultdb.api.model.node import Node
 from vaultdb.api.resp.budget import CommandBudget
@@ -47,15 +48,16 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
         connections_max: int,
         timeout_ms: int,
         authenticator: Authenticator | None = None,
-        http_responses: Callable[[], int] = lambda: 0,
+        counters: ApiCounters | None = None,
     ) -> None:
-        """With an `authenticator`, clients use `node` only within the rights of their token. `http_responses` returns
-        the number of HTTP responses so far, so that Redis commands can leave time for active HTTP clients.
+        """With an `authenticator`, clients use `node` only within the rights of their token. `counters` are shared
+        with the HTTP server, so that Redis commands can leave time for active HTTP clients.
         """
         super().__init__(connections_max, timeout_ms)
         self.authenticator = authenticator
         self.node = node
-        self.budget = CommandBudget(http_responses)
+        self.counters = counters or ApiCounters()
+        self.budget = CommandBudget(lambda: self.counters.http.answered)
         self.identity = identity
         self.broker = broker
         self.subscriber_counts = SubscriberCounts(node, identity.name, broker)
@@ -64,15 +66,13 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
         self.transactions = TxnCoordinator(broker, ScriptStore(node, script_process.check), script_process)
         self.accepted = 0
         self.started_ns = monotonic_ns()
-        self._commands_of_closed = 0
-        """The number of commands that closed connections have processed."""
 
     def __call__(self) -> RedisConnection:
         return RedisConnection(self)
 
     @property
     def commands_total(self) -> int:
-        return self._commands_of_closed + sum(connection.dispatcher.commands_processed for connection in self.open)
+        return self.counters.redis.answered
 
     @property
     def has_authors(self) -> bool:
@@ -87,10 +87,12 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
             if DATABASES[connection.dispatcher.session.database] != STALE.name:
                 connection.disconnect()
 
-    def remove(self, connection: RedisConnection) -> None:
-        if connection in self.open:
-            self._commands_of_closed += connection.dispatcher.commands_processed
-        super().remove(connection)
+    def kill(self, client_ids: Collection[int]) -> None:
+        for connection in list(self.open):
+            if connection.dispatcher.session.client_id in client_ids:
+                connection.transport.abort()
+                connection.disconnect()
+                self.remove(connection)
 
 
 class RedisConnection(asyncio.Protocol):
@@ -118,21 +120,25 @@ class RedisConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         connections = self._connections
         self.transport = cast(asyncio.Transport, transport)
-        self._writer = RespWriter(self.transport)
+        host, port, *_ = transport.get_extra_info("peername") or ("", 0)
+        self._load = connections.counters.load.clients.connect(host)
+        self._writer = RespWriter(self.transport, self._load)
         self._subscriber = Subscriber(connections.broker, self._push, lambda: self.transport.abort())
         self._watches = ConnectionWatches(self._writer)
-        host, port, *_ = transport.get_extra_info("peername") or ("", 0)
         address = hosts.with_port(host, port)
         local_host, *_ = transport.get_extra_info("sockname") or ("",)
-        session = RedisSession(connections, self._subscriber, self._watches, connections.accepted, address, local_host)
+        session = RedisSession(
+            connections, self._subscriber, self._watches, self._load, connections.accepted, address, local_host
+        )
         if connections.authenticator is not None:
-            login = RedisLogin(connections.authenticator, host, client_common_name(transport))
+            login = RedisLogin(connections.authenticator, self._load, client_common_name(transport))
             session.login = self._subscriber.login = login
         self.dispatcher = CommandDispatcher(
             connections.node, session, connections.budget, self._writer.write, self._update_state
         )
         if len(connections.open) >= connections.connections_max:
             self.transport.write(error("ERR max number of clients reached"))  # clients recognize this exact text
+            connections.counters.redis.refused += 1
             transport.close()
             self._is_ending = True
             return
@@ -148,9 +154,11 @@ class RedisConnection(asyncio.Protocol):
         self.dispatcher.waiting.clear()
         self._subscriber.close()
         self._watches.close()
+        self._load.close()
         self._connections.remove(self)
 
     def data_received(self, data: bytes) -> None:
+        self._load.received_bytes += len(data)
         dispatcher, level = self.dispatcher, self._single_get_level
         if level is not None and (key := single_get_key(data)) is not None and dispatcher.try_single_get(key, level):
             if dispatcher.is_in_flight:
@@ -216,6 +224,9 @@ class RedisConnection(asyncio.Protocol):
         """Stop reading. The error is sent after the replies to all earlier requests."""
         self._final_error = error(f"ERR Protocol error: {reason}")
         self._is_ending = True
+        self._connections.counters.redis.refused += 1
+        self._load.requests += 1
+        self._load.errors += 1
 
     def _push(self, message: list[bytes]) -> None:
         self._writer.write(encode_push(message, self.dispatcher.session.protocol))

@@ -18,12 +18,14 @@ takes a fifth of the time of a plan for each. A GET or a write that arrives alon
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import deque
 from collections.abc import Callable
 from functools import partial
 from itertools import islice
 
 from vaultdb import limits
+from vaultdb.api.load.slow_log import REDIS
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import ReadValues, WriteOutcome
@@ -35,11 +37,21 @@ from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.parser import RespRequest
 from vaultdb.api.resp.pipeline import KEYS_MAX, PipelineBatch, failure_reply, outcome_reply
 from vaultdb.api.resp.plans import ReadPlan, WritePlan
-from vaultdb.api.resp.replies import QUEUED, WRONG_PORT_RESPONSE, CommandError, Reply, bulk_strings, encode, null_reply
+from vaultdb.api.resp.replies import (
+    QUEUED,
+    WRONG_PORT_RESPONSE,
+    CommandError,
+    Reply,
+    bulk_strings,
+    encode,
+    null_reply,
+    status_of,
+)
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.attempt import TxnResult
 from vaultdb.errors import Forbidden, Rejected, Unavailable
 from vaultdb.kv import commands
+from vaultdb.runtime.clock import monotonic_ns
 
 _WHILE_SUBSCRIBED = frozenset(
     ("subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset")
@@ -49,6 +61,9 @@ _SUBSCRIBED = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are 
 _BEFORE_LOGIN = frozenset(("auth", "hello", "quit", "reset"))
 _NO_LOGIN = "NOAUTH Authentication required."
 _GET = (b"GET", b"get")
+_NO_REQUEST: RespRequest = []
+_WRAPPER_WORDS = {"vault.once": 4, "vault.idempotent": 2}
+"""For the commands that execute another, the number of words before that."""
 
 
 class CommandDispatcher:
@@ -69,7 +84,13 @@ class CommandDispatcher:
         self.session = session
         self.waiting: deque[RespRequest] = deque()
         self.is_write_paused = False
-        self.commands_processed = 0
+        self._load = session.load
+        self._outcomes = session.server.counters.redis
+        self._slow_log = session.server.counters.load.slow
+        self._started_ns = 0
+        """The time at which the running operation began."""
+        self._first_request: RespRequest = _NO_REQUEST
+        """The first request of the running operation, by which it is listed if it is slow."""
         self._node: Node | None = node
         """The node, restricted to the rights of the connection's token. It is None while a required login is missing,
         or the token cannot be checked.
@@ -114,12 +135,14 @@ class CommandDispatcher:
                 return
             if session.login is not None and not self._update_rights(session.login):
                 return
-            count = len(waiting)
+            count, first = len(waiting), waiting[0]
             # Within MULTI, without replies, or while subscribed, commands behave differently, so no fast path applies.
             is_special = session.queue is not None or session.replies_to_suppress or session.subscriber.count
             node = None if is_special else self._node
             if node is None or not (self._try_gets(node) or (count == 1 and self._try_single_write(node))):
                 self._begin_batch(is_unrestricted=node is not None)
+            if self.is_in_flight:
+                self._first_request, self._started_ns = first, monotonic_ns()
             if count > 1:  # a single command delays no other connection
                 budget.spend(count - len(waiting))
 
@@ -140,6 +163,7 @@ class CommandDispatcher:
         if session.has_quit:
             waiting.clear()
         if batch.needs_node:
+            self._load.write_requests += len(batch.writes)
             assert self._node is not None, "commands that need the node are refused before login"
             self.is_in_flight = True
             if batch.writes and self._broker.pending_subscriptions:
@@ -210,6 +234,7 @@ class CommandDispatcher:
             self._task = asyncio.ensure_future(self._run_node_handler(command, arguments))
         else:
             self._begin_transaction(self._node, command, arguments)
+        self._load.write_requests += command.writes
         self.is_in_flight = batch.is_full = True
         return True
 
@@ -234,23 +259,34 @@ class CommandDispatcher:
             reply = await command.handler(self._node, self.session, arguments)
         except Exception as error:  # noqa: BLE001  one request's bug must not end the others
             reply = failure_reply(command, error)
-        self._finish([reply])
+        status, self.session.batch_status = self.session.batch_status, 200
+        self._finish([reply], status)
 
-    def _finish(self, replies: list[Reply]) -> None:
-        """Send the replies of the operation in flight, and continue with the waiting requests."""
-        self._send_replies(replies)
+    def _finish(self, replies: list[Reply], status: int = 200) -> None:
+        """Send the replies of the operation in flight, and continue with the waiting requests. `status` is the HTTP
+        status under which replies that are not errors are counted.
+        """
+        if monotonic_ns() - self._started_ns >= self._slow_log.threshold_ns:
+            self._log_slow(max(status, *map(status_of, replies)))
+        self._first_request = _NO_REQUEST
+        self._send_replies(replies, status)
         self._resume()
 
-    def _send_replies(self, replies: list[Reply]) -> None:
-        protocol = self.session.protocol
-        self.commands_processed += len(replies)
-        if self.session.replies_to_suppress:
-            replies = self.session.unsuppressed(replies)
+    def _send_replies(self, replies: list[Reply], status: int = 200) -> None:
+        session, protocol = self.session, self.session.protocol
+        sent = session.unsuppressed(replies) if session.replies_to_suppress else replies
         try:
-            encoded = [encode(reply, protocol) for reply in replies]
+            data = b"".join([encode(reply, protocol) for reply in sent])
         except Exception as error:  # noqa: BLE001  one request's bug must not end the others
-            encoded = [encode(failure_reply(None, error), protocol)] * len(replies)
-        self._send(b"".join(encoded))
+            replies = [failure_reply(None, error)] * len(replies)
+            data = encode(replies[0], protocol) * len(sent)
+        if status == 200 and sent is replies and data[:1] != b"-" and (len(sent) == 1 or b"\n-" not in data):
+            self._outcomes.done += len(replies)
+            self._load.requests += len(replies)
+        else:
+            for reply in replies:
+                self._count(max(status, status_of(reply)), 1)
+        self._send(data)
 
     def _resume(self) -> None:
         """Continue with the waiting requests after an asynchronous operation has finished."""
@@ -258,6 +294,28 @@ class CommandDispatcher:
         if self.waiting:
             self.dispatch()
         self._on_progress()
+
+    # Counting.
+
+    def _count(self, status: int, requests: int) -> None:
+        """Count requests whose replies have the meaning of this HTTP status."""
+        self._load.requests += requests
+        if status == 200:
+            self._outcomes.done += requests
+        else:
+            self._outcomes.count(status, requests)
+            self._load.count_failure(status, requests)
+
+    def _log_slow(self, status: int) -> None:
+        """Record the running operation as slow, under the name and the first key of its first command."""
+        request, name, keys = self._first_request, "unknown", []
+        with contextlib.suppress(CommandError, HttpOnRedisPort, IndexError):
+            command = lookup_command(request)
+            request = request[_WRAPPER_WORDS.get(command.name, 0) :]
+            command = lookup_command(request)
+            name, keys = command.name.upper(), command.keys_of(request[1:])
+        duration_ns = monotonic_ns() - self._started_ns
+        self._slow_log.add(self._load, REDIS, name, keys[0] if keys else b"", status, duration_ns)
 
     # Login and rights.
 
@@ -292,7 +350,10 @@ class CommandDispatcher:
         if session.subscriber.count and session.protocol == 2 and name not in _WHILE_SUBSCRIBED:
             raise CommandError(f"ERR Can't execute '{name}': {_SUBSCRIBED}")
         if self._node is None and name not in _BEFORE_LOGIN:
-            raise Unavailable(self._refresh_error) if self._refresh_error else CommandError(_NO_LOGIN)
+            if self._refresh_error:
+                raise Unavailable(self._refresh_error)
+            refusal = None if session.login is None else session.login.refusal
+            raise CommandError(_NO_LOGIN) if refusal is None else refusal.with_traceback(None)
 
     # Fast paths for GETs.
 
@@ -306,11 +367,13 @@ class CommandDispatcher:
             return False
         values = node.read_cached((key,), level)
         if values is None:
-            self.waiting.append([b"GET", key])
+            self._first_request, self._started_ns = [b"GET", key], monotonic_ns()
+            self.waiting.append(self._first_request)
             self.is_in_flight, self._gets_in_flight = True, 1
             node.submit_read((key,), level, self._on_values)
         else:
-            self.commands_processed += 1
+            self._outcomes.done += 1
+            self._load.requests += 1
             self._send(bulk_strings(values.found, null_reply(self.session.protocol)))
         return True
 
@@ -339,14 +402,17 @@ class CommandDispatcher:
 
     def _on_values(self, values: ReadValues | None, error: Exception | None) -> None:
         """Reply to the GETs at the head of the queue with the values that were read, or with the error."""
+        failure = None if error is None else failure_reply(None, error)
+        if monotonic_ns() - self._started_ns >= self._slow_log.threshold_ns:
+            self._log_slow(status_of(failure))
         if values is not None:
             self._reply_to_first(len(values.found), bulk_strings(values.found, null_reply(self.session.protocol)))
         elif error is not None:
             count = 1 if isinstance(error, Forbidden) else self._gets_in_flight  # Forbidden is about the first key only
-            self._reply_to_first(count, encode(failure_reply(None, error), self.session.protocol) * count)
+            self._reply_to_first(count, encode(failure, self.session.protocol) * count, status_of(failure))
         self._resume()
 
-    def _reply_to_first(self, count: int, encoded: bytes) -> None:
+    def _reply_to_first(self, count: int, encoded: bytes, status: int = 200) -> None:
         """Send the replies to the first `count` requests and dequeue them. The queue is empty if the client has
         disconnected.
         """
@@ -355,7 +421,7 @@ class CommandDispatcher:
         else:
             for _ in range(count):
                 self.waiting.popleft()
-        self.commands_processed += count
+        self._count(status, count)
         self._send(encoded)
 
     # The fast path for a single write.
@@ -388,6 +454,7 @@ class CommandDispatcher:
         except Exception:  # noqa: BLE001  the general path plans it again and reports the error
             return False
         self.waiting.clear()
+        self._load.write_requests += 1
         self.is_in_flight = True
         return True
 

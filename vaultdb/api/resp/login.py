@@ -6,11 +6,13 @@ from typing import cast
 
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal
+from vaultdb.api.auth.rate_limits import limit_error
+from vaultdb.api.load.clients import ConnectionLoad
 from vaultdb.api.model.node import Node
 from vaultdb.api.resp.patterns import GlobPattern
 from vaultdb.api.resp.pubsub.sentinel_channels import SENTINEL_CHANNELS
 from vaultdb.api.resp.replies import CommandError
-from vaultdb.errors import Unauthorized
+from vaultdb.errors import Busy, Unauthorized
 
 NOTIFICATION_PREFIX = b"__key"
 """The prefix of the channels of keyspace notifications."""
@@ -26,12 +28,14 @@ WRONG_PASSWORD = "WRONGPASS invalid username-password pair or user is disabled."
 class RedisLogin:
     """Tracks which token a connection is logged in with, by AUTH or by its client certificate."""
 
-    def __init__(self, authenticator: Authenticator, address: str, certificate: str = "") -> None:
-        """`address` is the client's address. `certificate` is the name in its TLS certificate, or "" if it has none."""
+    def __init__(self, authenticator: Authenticator, load: ConnectionLoad, certificate: str = "") -> None:
+        """`certificate` is the name in the client's TLS certificate, or "" if it has none."""
         self.authenticator = authenticator
         self._certificate = certificate
-        self._address = address
+        self._load = load
         self.principal: Principal | None = None
+        self.refusal: Busy | None = None
+        """The error if the last login was refused because its token had too many connections."""
 
     def authorized_node(self) -> Node | None:
         """Return the node restricted to the connection's rights, or None if it has no valid token. Call this only while
@@ -40,19 +44,34 @@ class RedisLogin:
         principal = self.principal
         if principal is not None:
             principal = self.principal = self.authenticator.current_principal(principal)
+            if principal is None:
+                self.log_out()
         if principal is None and self._certificate:
-            principal = self.principal = self.authenticator.principal_of_certificate(self._certificate)
+            self._log_in(self.authenticator.principal_of_certificate(self._certificate))
+            principal = self.principal
         return None if principal is None else cast(Node, principal.node)
 
     def authenticate(self, token: bytes, name: bytes = _DEFAULT_USER) -> None:
         """Log in with a token. `name` must be "default" or the token's name. Raises CommandError or Busy."""
         try:
-            principal = self.authenticator.authenticate_token(token, self._address)
+            principal = self.authenticator.authenticate_token(token, self._load.address)
         except Unauthorized as error:
             raise CommandError(WRONG_PASSWORD) from error
         if name not in (_DEFAULT_USER, principal.name.encode()):
             raise CommandError(WRONG_PASSWORD)
-        self.principal = principal
+        self._log_in(principal)
+        if self.refusal is not None:
+            raise self.refusal
+
+    def log_out(self) -> None:
+        self.principal = self.refusal = None
+        self._load.log_out()
+
+    def _log_in(self, principal: Principal | None) -> None:
+        """Adopt this principal. If its token has too many connections, set `refusal`, and adopt none."""
+        self.principal, self.refusal = principal, None
+        if principal is not None and not self._load.log_in(principal.name, limit := principal.token.limits.connections):
+            self.principal, self.refusal = None, limit_error(principal.name, "connections", limit)
 
     def scope_arguments(self, command: str, arguments: list[bytes]) -> list[bytes]:
         """Return the arguments of a command. An idempotency key among them is made private to the principal, as over

@@ -67,6 +67,8 @@ _ERROR_CODES: tuple[tuple[type[VaultError], str], ...] = (
     (Busy, "TRYAGAIN"),
     (Unavailable, "CLUSTERDOWN"),
 )
+_STATUSES = {code.encode(): kind.http_status for kind, code in _ERROR_CODES}
+_INTERNAL_ERROR = "UNKNOWN internal error; the log of this node has more about it"
 _LINE_ENDS = str.maketrans("\r\n", "  ")
 
 
@@ -95,7 +97,16 @@ def error_reply(exception: Exception) -> EncodedReply:
         return error(OVERFLOW)
     if isinstance(exception, VaultError):
         return error(f"{error_code(exception)} {exception}")
-    return error("UNKNOWN internal error; the log of this node has more about it")
+    return error(_INTERNAL_ERROR)
+
+
+def status_of(reply: Reply) -> int:
+    """Return the HTTP status that has the same meaning as a reply."""
+    if type(reply) is not EncodedReply or not reply.startswith(b"-"):
+        return 200
+    if reply.startswith(_INTERNAL_ERROR.encode(), 1):
+        return 500
+    return _STATUSES.get(reply[1:16].partition(b" ")[0], 400)
 
 
 def error_code(exception: VaultError) -> str:

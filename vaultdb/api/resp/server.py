@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 
+from vaultdb.api.gateway.counters import OUTCOMES
 from vaultdb.api.model.results import Fields
 from vaultdb.api.resp.connection import RedisConnections
 from vaultdb.api.resp.replies import error
@@ -107,4 +108,5 @@ class RedisServer:
             "fault": self._listen_error,
             "connections": len(self._connections.open),
             "commands_total": self._connections.commands_total,
+            "requests_total": {name: getattr(self._connections.counters.redis, name) for name in OUTCOMES},
         }

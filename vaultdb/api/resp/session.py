@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
 from vaultdb import limits
+from vaultdb.api.gateway.counters import ApiCounters
+from vaultdb.api.load.clients import ConnectionLoad
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
 from vaultdb.api.resp.arguments import parse_integer
 from vaultdb.api.resp.login import RedisLogin
@@ -16,6 +19,7 @@ from vaultdb.api.resp.sentinel import Sentinel
 from vaultdb.api.resp.txn.buffer import CommandCall, KeyState
 from vaultdb.api.resp.txn.coordinator import TxnCoordinator
 from vaultdb.api.resp.writer import ConnectionWatches
+from vaultdb.net import hosts
 from vaultdb.runtime.clock import monotonic_ns
 
 REDIS_VERSION = "7.0.0"
@@ -52,6 +56,7 @@ class RedisServerState(Protocol):
     subscriber_counts: SubscriberCounts
     sentinel: Sentinel
     transactions: TxnCoordinator
+    counters: ApiCounters
     connections_max: int
     accepted: int
     started_ns: int
@@ -66,6 +71,10 @@ class RedisServerState(Protocol):
 
     def sessions(self) -> list[RedisSession]: ...
 
+    def kill(self, client_ids: Collection[int]) -> None:
+        """Close these connections at once. Their commands in flight are still executed, but not answered."""
+        ...
+
 
 @dataclass(slots=True)
 class RedisSession:
@@ -74,6 +83,7 @@ class RedisSession:
     server: RedisServerState
     subscriber: Subscriber
     watches: ConnectionWatches
+    load: ConnectionLoad
     client_id: int
     """The number of the connection, unique within this process."""
     address: str = ""
@@ -93,12 +103,22 @@ class RedisSession:
     """Whether a command could not be queued, so that EXEC must fail."""
     watched: dict[bytes, KeyState] = field(default_factory=dict)
     """The watched keys, with their state at the time of WATCH."""
+    batch_status: int = 200
+    """The HTTP status under which the running VAULT.BATCH is counted, although its reply is not an error."""
     has_quit: bool = False
     """Whether the connection closes after the outstanding replies, as after QUIT."""
     replies_to_suppress: int = 0
     """The number of upcoming commands that get no reply (CLIENT REPLY), or SUPPRESS_ALL."""
     login: RedisLogin | None = None
     """The login state, or None if the node requires no tokens."""
+
+    @property
+    def local_address(self) -> str:
+        return hosts.with_port(self.local_host, self.server.identity.port)
+
+    def rename(self, name: bytes) -> None:
+        self.name = name
+        self.load.rename(name)
 
     @property
     def user(self) -> str:
@@ -149,6 +169,7 @@ class RedisSession:
         self.end_transaction()
         self.subscriber.unsubscribe_all()
         self.watches.end_all()
-        self.protocol, self.database, self.name, self.replies_to_suppress = 2, 0, b"", 0
+        self.protocol, self.database, self.replies_to_suppress = 2, 0, 0
+        self.rename(b"")
         if self.login is not None:
-            self.login.principal = None
+            self.login.log_out()

@@ -9,6 +9,7 @@ import asyncio
 from dataclasses import dataclass
 
 from vaultdb import limits
+from vaultdb.api.load.clients import ConnectionLoad
 from vaultdb.api.model.watches import OpenWatch
 
 
@@ -17,7 +18,8 @@ class RespWriter:
     is let in between them. Push messages wait while the client is not reading.
     """
 
-    def __init__(self, transport: asyncio.Transport) -> None:
+    def __init__(self, transport: asyncio.Transport, load: ConnectionLoad) -> None:
+        self._load = load
         self._transport = transport
         self._is_paused = False
         self._partial_sender: object = None
@@ -34,6 +36,7 @@ class RespWriter:
         if self._transport.is_closing():
             return
         if self._partial_sender is None:
+            self._load.sent_bytes += len(data)
             self._transport.write(data)
         else:
             self._held.append(data)

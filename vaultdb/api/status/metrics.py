@@ -106,6 +106,7 @@ METRIC_FIELDS = (
         "Reads of one key that the api answered from the cache."),
     MetricField("vaultdb_local_reads_total", "api.local_reads",
         "Linearizable reads of one key that the api answered by its lease, without asking the leader."),
+    MetricField("vaultdb_slow_requests_total", "api.slow_total", "Requests that took at least `api.slow_request_ms`."),
     MetricField("vaultdb_operations", "api.operations", "Writes and reads of one key that are in progress."),
     MetricField("vaultdb_watches", "api.watches", "Open watches."),
     MetricField("vaultdb_scans", "api.scans", "Scans that are being streamed."),
@@ -116,7 +117,16 @@ METRIC_FIELDS = (
     MetricField("vaultdb_time_seconds", "api.time_ms", "This node's clock, in Unix time.", _MS),
 )  # fmt: skip
 
-HTTP_REQUESTS = "HTTP requests by outcome: refused ones were turned away before they reached a route."
+TOKEN_METRICS = {
+    "requests_total": "Requests with this token, over both protocols.",
+    "write_requests_total": "Those of its requests that write.",
+    "errors_total": "Those that failed, other than refused ones and reads of missing keys.",
+    "refused_total": "Those that were refused because of a limit, overload, a full disk or a missing leader.",
+    "received_bytes_total": "Bytes that its clients sent.",
+    "sent_bytes_total": "Bytes that were sent to its clients.",
+    "connections": "Its open connections.",
+}
+"""The help texts of the metrics by token, by their names in `api.tokens`."""
 
 HISTOGRAMS = {
     "write_queued": "From the api until a write is in a log entry or on its way to the leader: at the node asked.",
@@ -147,8 +157,7 @@ class _StatusCollector(Collector):
         yield from _findings(status)
         yield from _cluster(status)
         yield from _processes(status)
-        outcomes = (_field(status, "api.requests_total") or {}).items()
-        yield _metric("vaultdb_http_requests_total", HTTP_REQUESTS, [({"outcome": name}, n) for name, n in outcomes])
+        yield from _requests(status)
         yield from _times(status)
 
 
@@ -252,6 +261,25 @@ def _processes(status: Fields) -> Iterator[Metric]:
         "Memory that a process has in use, with what it shares with others.",
         [(labels, row["rss_bytes"]) for labels, row in rows if "rss_bytes" in row],
     )
+
+
+def _requests(status: Fields) -> Iterator[Metric]:
+    redis = _field(status, "api.redis.requests_total") or {}
+    http = {name: count - redis.get(name, 0) for name, count in (_field(status, "api.requests_total") or {}).items()}
+    yield _metric(
+        "vaultdb_requests_total",
+        "Requests by protocol and outcome: refused ones were turned away before they reached a route or command.",
+        [
+            ({"protocol": protocol, "outcome": name}, count)
+            for protocol, outcomes in (("http", http), ("redis", redis))
+            for name, count in outcomes.items()
+        ],
+    )
+    samples = [({"outcome": name}, count) for name, count in http.items()]
+    yield _metric("vaultdb_http_requests_total", "The same for HTTP alone.", samples)
+    tokens = (_field(status, "api.tokens") or {}).items()
+    for name, description in TOKEN_METRICS.items():
+        yield _metric(f"vaultdb_token_{name}", description, [({"token": token}, row[name]) for token, row in tokens])
 
 
 def _times(status: Fields) -> Iterator[Metric]:

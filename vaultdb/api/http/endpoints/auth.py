@@ -9,6 +9,8 @@ GET    /auth/self           the caller's token, as in the list
 GET    /auth/roles          {"roles": [{"name", "read", "write", "may"}, ...]}
 PUT    /auth/roles/<name>   {"read", "write", "may"}; applies to the role's tokens from the returned revision on
 DELETE /auth/roles/<name>   {"name", "revision"}; 409 while a token has the role
+POST   /auth/tokens/<name>/limits, /auth/roles/<name>/limits
+                            {"reads", "writes", "written_bytes", "connections"}; changes those that it names
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from vaultdb import limits
 from vaultdb.api.http.protocol import responses
 from vaultdb.api.http.protocol.checks import Headers, RequestKind, admin_parameters, parameters
 from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.model import token_requests
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.token_requests import CREATE, DELETE_ROLE, LIST, LIST_ROLES, REVOKE, SELF, SET_ROLE, TokenRequest
 
@@ -51,6 +54,8 @@ plan_revoke = partial(plan, RequestKind.DELETE, REVOKE, 0)
 plan_list_roles = partial(plan, RequestKind.READ, LIST_ROLES, 0)
 plan_set_role = partial(plan, RequestKind.PUT, SET_ROLE, limits.ADMIN_BODY_BYTES_MAX)
 plan_delete_role = partial(plan, RequestKind.DELETE, DELETE_ROLE, 0)
+plan_limit_token = partial(plan, RequestKind.POST, token_requests.LIMIT_TOKEN, limits.SMALL_BODY_BYTES_MAX)
+plan_limit_role = partial(plan, RequestKind.POST, token_requests.LIMIT_ROLE, limits.SMALL_BODY_BYTES_MAX)
 plan_self = partial(plan, RequestKind.READ, SELF, 0)
 
 

@@ -9,6 +9,7 @@ model/operations.py describes an operation. Here each may also have "if_revision
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable
 from itertools import repeat
 from typing import Any
@@ -23,6 +24,7 @@ from vaultdb.api.model.batches import (
     BatchItem,
     BatchOutcome,
     batch_item,
+    counted_status,
     execute_batch,
 )
 from vaultdb.api.model.errors import error_fields
@@ -38,6 +40,9 @@ from vaultdb.errors import (
 )
 from vaultdb.kv import commands
 from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD
+
+_FIRST_STATUS = re.compile(rb'\{"results": \[\{"status": (\d+)')
+_FIRST_GET = re.compile(rb'[^}]{0,64}"get"\s*:')
 
 
 def parse_items(body: bytes, idempotency_key: IdempotencyKey | None) -> list[BatchItem]:
@@ -134,6 +139,17 @@ def _document(position: int, item: BatchItem, outcome: BatchOutcome) -> dict[str
     if outcome.replayed:
         document["replayed"] = True
     return document
+
+
+def first_status(response: HttpResponse) -> int:
+    """Return the status under which the response to a batch is counted."""
+    first = _FIRST_STATUS.match(response.body)
+    return response.status if first is None else counted_status(int(first[1]))
+
+
+def begins_with_get(body: bytes) -> bool:
+    """Return whether the first operation of a batch is a get. The batch then counts as a read."""
+    return _FIRST_GET.match(body) is not None
 
 
 def response(results: list[str]) -> HttpResponse:

@@ -86,6 +86,10 @@ async def _metrics(node: Node) -> HttpResponse:
     return responses.page(metrics.CONTENT_TYPE, metrics.exposition(await node.status()))
 
 
+async def _load(node: Node) -> HttpResponse:
+    return responses.document(await node.load())
+
+
 def _plan_health(_name: bytes, query: bytes, headers: Headers) -> InfoPlan:
     parameters(query, {})
     scheme, _, token = headers.get(b"authorization", b"").decode("latin-1").partition(" ")
@@ -130,6 +134,9 @@ _SESSION = {"session": "9c3be1", "revision": 4711}
 _TTL = {"ttl_ms": 60_000}
 _RIGHTS = {"read": ["prices/"], "write": ["orders/"], "purge": [], "may": ["metrics"]}
 _TOKEN = {"name": "desk", "role": None, **_RIGHTS, "expires_ms": 0, "created_ms": 1_700_000_000_000}
+_LIMITS = {"reads": None, "writes": 100, "written_bytes": None, "connections": None}
+_LIMITS_SET = {"name": "desk", "limits": _LIMITS, "revision": 4711}
+_LOAD = {"node": "node0", "window_s": 5.0, "keys": [{"key": "price", "reads_per_s": 2000.0, "writes_per_s": 0.0}]}
 _MEMBERS = {"leader": 1, "term": 4, "members": [{"id": 1, "name": "node0", "role": "voter"}]}
 _VERSIONS = {"in_use": {"log": 2, "commands": 2}, "newest": {"log": 2, "commands": 2}, "obstacles": []}
 _RULE = {"prefix": "risk/", "age_ms": None, "count": None}
@@ -249,6 +256,8 @@ _OPERATIONS = (
         {"node": "node0", "role": "leader", "ready": True}, returns="Status"),
     Endpoint("GET", "/metrics", _info(_metrics), METRICS,
         "returns Prometheus metrics", types=("text/plain",), page="metrics.md"),
+    Endpoint("GET", "/load", _info(_load), METRICS,
+        "lists this node's busiest clients and keys, and slow requests", _LOAD, page="load.md", returns="Load"),
     Endpoint("PUT", "/log-level", cluster.plan_log_level, MEMBERS,
         "sets this node's log level until it restarts",
         {"level": "debug", "configured": "info"}, {"level": "debug"}, page="failures.md",
@@ -288,6 +297,9 @@ _OPERATIONS = (
         takes="NewToken", returns="TokenCreated", required=_BODY),
     Endpoint("DELETE", "/auth/tokens/<name>", auth.plan_revoke, TOKENS,
         "revokes a token", {"name": "desk", "revision": 4711}, returns="Removed"),
+    Endpoint("POST", "/auth/tokens/<name>/limits", auth.plan_limit_token, TOKENS,
+        "changes the limits of a token", _LIMITS_SET, {"writes": 100}, page="load.md",
+        takes="NewLimits", returns="LimitsSet", required=_BODY),
     Endpoint("GET", "/auth/roles", auth.plan_list_roles, TOKENS,
         "lists the roles", {"roles": [{"name": "desk", **_RIGHTS}]}, page="security.md",
         returns="Roles"),
@@ -296,6 +308,9 @@ _OPERATIONS = (
         takes="NewRole", returns="RoleSet", required=_BODY),
     Endpoint("DELETE", "/auth/roles/<name>", auth.plan_delete_role, TOKENS,
         "deletes an unused role", {"name": "desk", "revision": 4711}, returns="Removed"),
+    Endpoint("POST", "/auth/roles/<name>/limits", auth.plan_limit_role, TOKENS,
+        "changes the limits of a role", _LIMITS_SET, {"writes": 100}, page="load.md",
+        takes="NewLimits", returns="LimitsSet", required=_BODY),
     Endpoint("GET", "/auth/self", auth.plan_self, ANY_TOKEN, "describes the caller's token", _TOKEN,
         returns="Token"),
     Endpoint("GET", "/health/live", _static_page(lambda: responses.document({"live": True})), PUBLIC,

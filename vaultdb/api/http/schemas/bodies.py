@@ -9,7 +9,7 @@ from typing import get_args
 
 from vaultdb import limits
 from vaultdb.api.auth import rights
-from vaultdb.api.http.schemas import status_schema
+from vaultdb.api.http.schemas import load_schema, status_schema
 from vaultdb.api.http.schemas.json_schema import (
     BASE64,
     BOOLEAN,
@@ -70,6 +70,7 @@ _TOKEN = {
     **_RIGHTS,
     "expires_ms": described("Milliseconds since the Unix epoch, or 0 if the token does not expire.", COUNT),
     "created_ms": COUNT,
+    "limits?": described("Its own limits, or else those of its role. Missing if it has none.", ref("Limits")),
 }
 _BOUNDS = {"by?": described("The amount to add, 1 by default.", INTEGER), **each("min? max?", INTEGER)}
 _OUTCOME = described(
@@ -149,6 +150,7 @@ REQUESTS: dict[str, Schema] = {
     "NewLeader": closed({"id?": described("By default, the most suitable voter.", _MEMBER_ID)}),
     "NewToken": closed({"name": TEXT, "role?": nullable(TEXT), **_WANTED_RIGHTS, "ttl_ms?": nullable(TTL_MS)}),
     "NewRole": closed(_WANTED_RIGHTS),
+    "NewLimits": load_schema.NEW_LIMITS,
 }  # fmt: skip
 
 RESPONSES: dict[str, Schema] = {
@@ -264,6 +266,7 @@ RESPONSES: dict[str, Schema] = {
 
     # Nodes and the cluster.
     **status_schema.SCHEMAS,
+    **load_schema.SCHEMAS,
     "LogLevel": record(each("level configured", _LOG_LEVEL)),
     "Digest": record({**each("applied_index revision keys", COUNT), "digest": TEXT}),
     "Member": record({
@@ -307,7 +310,7 @@ RESPONSES: dict[str, Schema] = {
     "Token": record(_TOKEN),
     "Tokens": record({"tokens": array(ref("Token"))}),
     "TokenCreated": record({**_TOKEN, "token": described("The secret. It is never shown again.", TEXT), **_REVISION}),
-    "Roles": record({"roles": array(record({"name": TEXT, **_RIGHTS}))}),
+    "Roles": record({"roles": array(record({"name": TEXT, **_RIGHTS, "limits?": ref("Limits")}))}),
     "RoleSet": record({"name": TEXT, **_RIGHTS, **_REVISION}),
     "Removed": record({"name": TEXT, **_REVISION}),
 }  # fmt: skip

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from vaultdb.api.gateway.counters import OUTCOMES
 from vaultdb.api.http.schemas.json_schema import (
     BOOLEAN,
     COUNT,
@@ -18,9 +19,11 @@ from vaultdb.api.http.schemas.json_schema import (
     record,
     ref,
 )
+from vaultdb.api.load.clients import COUNTERS
 
 _TEXT_OR_NULL, _COUNT_OR_NULL, _NUMBER_OR_NULL = nullable(TEXT), nullable(COUNT), nullable(NUMBER)
 _FIGURES = described("Counters and gauges by name. The names may change between releases.", mapping(NUMBER))
+_OUTCOMES = record(dict.fromkeys(OUTCOMES, COUNT))
 _UNTIL_JOINED = "The optional fields are missing until the node has founded or joined a cluster."
 _TIMES = described("Latencies by stage.", mapping(ref("Histogram")))
 
@@ -109,11 +112,21 @@ SCHEMAS: dict[str, Schema] = {
         "times": _TIMES,
     }),
     "ApiStatus": record({
-        "requests_total": record(each("done rejected unknown failed refused", COUNT)),
+        "requests_total": described("Over HTTP and the Redis protocol together.", _OUTCOMES),
+        "slow_total": COUNT,
+        "tokens": described(
+            "The requests of each token. Beyond a fixed number, tokens are counted together as `(other)`.",
+            mapping(record({"connections": COUNT, **{f"{name}_total": COUNT for name in COUNTERS}})),
+        ),
         **each("unserved_total writes_total reads_total resent_total stray_total watches scans connections", COUNT),
         **each("incarnation time_ms operations cached_reads local_reads outbox_bytes outbox_messages", COUNT),
         "uptime_s": NUMBER,
-        "redis": record({"port": _COUNT_OR_NULL, "fault": _TEXT_OR_NULL, **each("connections commands_total", COUNT)}),
+        "redis": record({
+            "port": _COUNT_OR_NULL,
+            "fault": _TEXT_OR_NULL,
+            **each("connections commands_total", COUNT),
+            "requests_total": _OUTCOMES,
+        }),
         "times": _TIMES,
         "machine": record({
             "disk_full_in_s": described("The time until the disk is full, or null if it is stable.", _NUMBER_OR_NULL),

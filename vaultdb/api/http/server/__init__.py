@@ -6,5 +6,4 @@ request.py                a request, as the connection passes it to the handler
 handler.py                authenticates, plans and executes a request
 request_cache.py          the fast path for repeated requests
 wsgi.py                   runs Flask for the documentation pages
-slow_log.py               logs slow requests
 """

@@ -86,6 +86,7 @@ class HttpConnection(asyncio.Protocol):
         self.transport = cast(asyncio.Transport, transport)
         peer = transport.get_extra_info("peername")
         self.address = peer[0] if peer else ""
+        self.load = shared.counters.load.clients.connect(self.address)
         name = "" if shared.authenticator is None else client_common_name(transport)
         self._certificate_auth = (
             shared.authenticator.certificate_header(name) if shared.authenticator is not None and name else None
@@ -107,9 +108,11 @@ class HttpConnection(asyncio.Protocol):
                 request.task.cancel()
         self._requests.clear()
         self._parser = None  # it refers back to this connection
+        self.load.close()
         self._shared.remove(self)
 
     def data_received(self, data: bytes) -> None:
+        self.load.received_bytes += len(data)
         if self._is_closing:
             self._discarded_bytes += len(data)
             if self._discarded_bytes > LINGER_BYTES_MAX:
@@ -175,6 +178,8 @@ class HttpConnection(asyncio.Protocol):
             self._target = http_head.origin_form(self._target, fields)
         http_head.check(method, version, fields)
         headers = http_head.join_repeated(fields)
+        if self.load.name is None:
+            self.load.rename(headers.get(b"user-agent", b""))
         if self._certificate_auth is not None:
             headers.setdefault(b"authorization", self._certificate_auth)
         keep_alive = version == "1.1" and parser.should_keep_alive()
@@ -228,6 +233,7 @@ class HttpConnection(asyncio.Protocol):
             self.transport.write(self._shared.head(200, headers, is_last=is_last, request_id=request.id))
             async for chunk in chunks:
                 if chunk:
+                    self.load.sent_bytes += len(chunk)
                     self.transport.write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if is_chunked else chunk)
                 while self._writable is not None:
                     await self._writable
@@ -287,7 +293,7 @@ class HttpConnection(asyncio.Protocol):
         except httptools.HttpParserError as error:
             is_first = self._message_bytes == parsed_bytes
             if is_first and data.startswith(b"*") and not self._requests:
-                self._shared.counters.refused += 1
+                self._shared.counters.http.refused += 1
                 self.transport.write(_REDIS_CLIENT_ERROR)
                 self._linger()
             else:
@@ -333,10 +339,15 @@ class HttpConnection(asyncio.Protocol):
         """Dispatch a request that was found in the request cache. This is the hot path of most requests."""
         request = HttpRequest(self, cached_plan.method, b"", b"", cached_plan.headers)
         request.body, request.is_complete, request.is_dispatched, request.cached = body, True, True, (key, cached_plan)
-        answer = self._shared.handle(request)
+        shared, load = self._shared, self.load
+        if load.name is None:
+            load.rename(cached_plan.headers.get(b"user-agent", b""))
+        answer = shared.handle(request)
         if isinstance(answer, bytes):
-            self.deadline_ns = self._shared.idle_until_ns
-            self.transport.write(self._shared.preamble(200, is_last=False) + answer)
+            self.deadline_ns = shared.idle_until_ns
+            data = shared.preamble(200, is_last=False) + answer
+            load.sent_bytes += len(data)
+            self.transport.write(data)
             return
         self._requests.append(request)
         self.deadline_ns = _NEVER
@@ -387,10 +398,12 @@ class HttpConnection(asyncio.Protocol):
         is_last = self._is_last(request)
         if not self.transport.is_closing():
             if isinstance(answer, bytes):
-                self.transport.write(self._shared.preamble(200, is_last=is_last, request_id=request.id) + answer)
+                data = self._shared.preamble(200, is_last=is_last, request_id=request.id) + answer
             else:
                 head = self._shared.head(answer.status, answer.headers, is_last=is_last, request_id=request.id)
-                self.transport.write(head if request.method == "HEAD" else head + answer.body)
+                data = head if request.method == "HEAD" else head + answer.body
+            self.load.sent_bytes += len(data)
+            self.transport.write(data)
         self._finish_request(is_last=is_last)
 
     def _is_last(self, request: HttpRequest) -> bool:
@@ -419,9 +432,11 @@ class HttpConnection(asyncio.Protocol):
         """
         response, refused_id = responses.problem(error), self._partial_request_id()
         if self._drop_partial():
-            self._shared.counters.count(response.status)
+            self._shared.counters.http.count(response.status)
         else:
-            self._shared.counters.refused += 1
+            self._shared.counters.http.refused += 1
+        self.load.requests += 1
+        self.load.count_failure(response.status)
         self._is_closing = self._in_message = True
         if not self._requests:
             head = self._shared.head(response.status, response.headers, is_last=True, request_id=refused_id)

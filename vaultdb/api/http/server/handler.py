@@ -15,12 +15,15 @@ from urllib.parse import unquote_to_bytes
 from vaultdb.api.auth import admin_audit
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal
+from vaultdb.api.auth.rate_limits import limit_error
 from vaultdb.api.gateway.concurrency import ConcurrencyLimit
 from vaultdb.api.gateway.counters import ApiCounters
+from vaultdb.api.gateway.stages import API, CONSENSUS, CURRENT_TIMER, STORAGE, StageTimer
+from vaultdb.api.http.endpoints import batches
 from vaultdb.api.http.endpoints.auth import TokenPlan
 from vaultdb.api.http.endpoints.cluster import AdminPlan
 from vaultdb.api.http.endpoints.reads import HttpReadPlan
-from vaultdb.api.http.endpoints.writes import HttpWritePlan
+from vaultdb.api.http.endpoints.writes import BatchPlan, HttpWritePlan, MultiMatchPlan
 from vaultdb.api.http.protocol import checks, request_id, responses
 from vaultdb.api.http.protocol import head as http_head
 from vaultdb.api.http.protocol.checks import Headers, RequestKind
@@ -32,11 +35,12 @@ from vaultdb.api.http.routing.route import InfoPlan, Plan, RangePlan
 from vaultdb.api.http.server import request_cache, wsgi
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
 from vaultdb.api.http.server.request_cache import CachedPlan, RequestCache
-from vaultdb.api.http.server.slow_log import SlowRequestLog
+from vaultdb.api.load.slow_log import HTTP
 from vaultdb.api.model.admin import BACKUP
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import ReadValues, WriteOutcome, WriteResult
 from vaultdb.errors import VaultError
+from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.runtime.logs import logger
 
 INFO_REQUESTS_MAX = 64
@@ -46,6 +50,8 @@ processes.
 _DRAIN_TIMEOUT_S = 1.0
 _PAGES = frozenset((b"/", b"/docs", b"/openapi.json"))
 """The paths of the documentation pages, which Flask serves. They need no token."""
+_EXEMPT_PATHS = (b"/lease/", b"/session/")
+_KEY_PATH = b"/key/"
 
 
 class _PlannedRequest(NamedTuple):
@@ -67,17 +73,16 @@ class HttpHandler:
         flask_app: wsgi.WsgiApp,
         counters: ApiCounters,
         authenticator: Authenticator | None = None,
-        slow_ms: int = 0,
     ) -> None:
         """`flask_app` is the WSGI application that serves the documentation pages. With `authenticator`, requests need
-        a token. Requests that take at least `slow_ms` are logged, unless it is 0.
+        a token.
         """
         self._node = node
         self._flask_app = flask_app
-        self._counters = counters
+        self._outcomes = counters.http
         self._authenticator = authenticator
         self.request_cache = RequestCache()
-        self._slow_log = SlowRequestLog(slow_ms)
+        self._slow_log = counters.load.slow
         self._info_limits: dict[bytes, ConcurrencyLimit] = {}
         """A limit on concurrent requests for each informational path, such as /status."""
         self._tasks: set[asyncio.Task[None]] = set()
@@ -100,7 +105,7 @@ class HttpHandler:
                 answer = self._execute(request, request.planned)
         except Exception as error:  # noqa: BLE001  one request's bug must not end the node's other requests
             answer = self._error_response(request, error)
-        return None if answer is None else self._counted(answer)
+        return None if answer is None else self._counted(request, answer)
 
     def _begin(self, request: HttpRequest) -> HttpAnswer | None:
         path = unquote_to_bytes(request.path) if b"%" in request.path else request.path
@@ -124,6 +129,8 @@ class HttpHandler:
         """
         node, headers = self._node, request.headers
         if principal is not None:
+            if request.connection.load.counted_token != principal.name:
+                _log_in(request, path, principal)
             node, headers = principal.node, _scoped_headers(headers, principal)
         if request.cached is not None:
             return self._execute_cached(request, node, *request.cached)
@@ -152,6 +159,8 @@ class HttpHandler:
     def _execute(self, request: HttpRequest, planned: _PlannedRequest) -> HttpAnswer | None:
         node, plan = planned.node, planned.plan
         if not isinstance(plan, HttpReadPlan | HttpWritePlan):
+            is_batch_write = isinstance(plan, BatchPlan) and not batches.begins_with_get(request.body)
+            request.connection.load.write_requests += is_batch_write or isinstance(plan, MultiMatchPlan)
             is_backup = isinstance(plan, AdminPlan) and plan.operation == BACKUP
             cancel_on_disconnect = is_backup or isinstance(plan, RangePlan)
             self._start_task(
@@ -170,7 +179,8 @@ class HttpHandler:
         command = plan.make_command(plan.key, request.body)
         request.body = request.data = b""  # frees memory; the command now holds the value
         idempotency_keys = None if plan.idempotency_key is None else (plan.idempotency_key,)
-        self._slow_log.start(request)
+        request.connection.load.write_requests += 1
+        self._start_timer(request)
         node.propose(
             (command,),
             partial(self._on_write_done, request, partial(plan.make_response, command)),
@@ -184,7 +194,7 @@ class HttpHandler:
         values = node.read_cached((key,), level)
         if values is not None:
             return request_cache.read_response(key, cached_plan, values, with_lease=node.reveals_leases)
-        self._slow_log.start(request)
+        self._start_timer(request)
         node.submit_read((key,), level, partial(self._on_read_done, request, node, key, cached_plan))
         return None
 
@@ -218,13 +228,49 @@ class HttpHandler:
 
     def _reply(self, request: HttpRequest, answer: HttpAnswer) -> None:
         """Send the response to a request that could not be answered immediately."""
-        if request.stages is not None:
-            self._slow_log.finish(request, request.stages, 200 if isinstance(answer, bytes) else answer.status)
-        request.connection.reply(request, self._counted(answer))
+        if (stages := request.stages) is not None:
+            stages.enter(API, monotonic_ns())
+            if sum(stages.spent_ns) >= self._slow_log.threshold_ns:
+                self._log_slow(request, stages.spent_ns, 200 if isinstance(answer, bytes) else answer.status)
+        request.connection.reply(request, self._counted(request, answer))
 
-    def _counted(self, answer: HttpAnswer) -> HttpAnswer:
-        self._counters.count(200 if isinstance(answer, bytes) else answer.status)
+    def _counted(self, request: HttpRequest, answer: HttpAnswer) -> HttpAnswer:
+        load = request.connection.load
+        load.requests += 1
+        if isinstance(answer, bytes):
+            self._outcomes.done += 1
+            return answer
+        status = batches.first_status(answer) if request.path == b"/batch" else answer.status
+        self._outcomes.count(status)
+        if status >= 400:
+            load.count_failure(status)
         return answer
+
+    def _start_timer(self, request: HttpRequest) -> None:
+        """Start timing a request that has to wait. Call this in the context in which the request is executed."""
+        if self._slow_log.is_enabled and request.stages is None:
+            request.stages = StageTimer()
+            CURRENT_TIMER.set(request.stages)
+
+    def _log_slow(self, request: HttpRequest, spent_ns: list[int], status: int) -> None:
+        if request.cached is not None:
+            key, pattern = request.cached[0], routes.pattern_of(request.cached[1].path)
+        else:
+            path = unquote_to_bytes(request.path)
+            key, pattern = path[len(_KEY_PATH) :] if path.startswith(_KEY_PATH) else b"", routes.pattern_of(path)
+            key = key.removesuffix(b"/increment") if request.method == "POST" else key
+        self._slow_log.add(
+            request.connection.load,
+            HTTP,
+            f"{request.method} {pattern}",
+            key,
+            status,
+            sum(spent_ns),
+            request_id=request.id.decode() or None,
+            api_ms=spent_ns[API] // NS_PER_MS,
+            consensus_ms=spent_ns[CONSENSUS] // NS_PER_MS,
+            storage_ms=spent_ns[STORAGE] // NS_PER_MS,
+        )
 
     def _error_response(self, request: HttpRequest, error: Exception) -> HttpResponse:
         if isinstance(error, VaultError):
@@ -245,7 +291,7 @@ class HttpHandler:
         """Run a coroutine in a task, and send the response that it returns. If it returns None, the response is sent
         elsewhere.
         """
-        self._slow_log.start(request)
+        self._start_timer(request)
         task = asyncio.get_running_loop().create_task(self._reply_when_done(request, coroutine))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -287,7 +333,8 @@ class HttpHandler:
         """Send a streamed body and return None, or return a complete response unchanged."""
         if isinstance(answer, HttpResponse):
             return answer
-        self._counters.count(200)
+        self._outcomes.done += 1
+        request.connection.load.requests += 1
         try:
             await request.connection.send(request, answer.headers, answer.chunks())
         except (OSError, VaultError) as error:
@@ -295,6 +342,17 @@ class HttpHandler:
         finally:
             answer.close()
         return None
+
+
+def _log_in(request: HttpRequest, path: bytes, principal: Principal) -> None:
+    """Count the request's connection as one of this token. Beyond the token's limit, the connection is closed after
+    this request, which raises Busy unless it renews or ends a lease or session.
+    """
+    limit = principal.token.limits.connections
+    if not request.connection.load.log_in(principal.name, limit, len(request.body)):
+        request.keep_alive = False
+        if not path.startswith(_EXEMPT_PATHS):
+            raise limit_error(principal.name, "connections", limit)
 
 
 def _scoped_headers(headers: Headers, principal: Principal) -> Headers:

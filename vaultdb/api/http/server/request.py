@@ -10,6 +10,7 @@ from vaultdb.api.gateway.stages import StageTimer
 from vaultdb.api.http.protocol.checks import BodyLimit, Headers
 from vaultdb.api.http.protocol.responses import HeaderList, HttpResponse
 from vaultdb.api.http.server.request_cache import CachedPlan
+from vaultdb.api.load.clients import ConnectionLoad
 
 
 class Responder(Protocol):
@@ -17,6 +18,7 @@ class Responder(Protocol):
 
     address: str
     """The client's address."""
+    load: ConnectionLoad
 
     def receive(self, request: HttpRequest, body_limit: BodyLimit) -> None:
         """Wait for the rest of the body. The handler then gets the request again, unless the body exceeds

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from vaultdb.api.resp.command import RedisCommand
 from vaultdb.api.resp.commands import (
+    clients,
     connection,
     expiry,
     hashes,
@@ -23,7 +24,7 @@ from vaultdb.api.resp.replies import CommandError, wrong_arity
 
 _FAMILIES = (
     strings, hashes, keys, expiry, keyspace, transactions, scripting, pubsub, connection, server, sentinel,
-    reads, writes, watches,
+    clients, reads, writes, watches,
 )  # fmt: skip
 COMMANDS: dict[bytes, RedisCommand] = {
     command.name.upper().encode(): command for family in _FAMILIES for command in family.COMMANDS

@@ -9,9 +9,9 @@ from functools import partial
 from vaultdb.api.resp import login
 from vaultdb.api.resp.arguments import Arguments, parse_integer
 from vaultdb.api.resp.command import SessionCommand, Subcommands, reply_ok
+from vaultdb.api.resp.commands.clients import client_info, client_kill, client_list
 from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply, simple_string, wrong_arity
 from vaultdb.api.resp.session import REDIS_VERSION, SUPPRESS_ALL, RedisSession, parse_database
-from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 _PONG, _RESET = simple_string("PONG"), simple_string("RESET")
 _PROTOCOLS = (2, 3)
@@ -55,7 +55,8 @@ def _hello(session: RedisSession, arguments: Arguments) -> Reply:
         )
     if protocol < session.protocol:
         session.watches.end_all()
-    session.protocol, session.name = protocol, name
+    session.protocol = protocol
+    session.rename(name)
     return {
         b"server": b"redis",
         b"version": REDIS_VERSION.encode(),
@@ -94,7 +95,7 @@ def _checked_name(text: bytes) -> bytes:
 
 
 def _set_name(session: RedisSession, arguments: Arguments) -> Reply:
-    session.name = _checked_name(arguments[0])
+    session.rename(_checked_name(arguments[0]))
     return OK
 
 
@@ -106,33 +107,6 @@ def _reset(session: RedisSession, _: Arguments) -> Reply:
 def _quit(session: RedisSession, _: Arguments) -> Reply:
     session.has_quit = True
     return OK
-
-
-def _client_info(session: RedisSession) -> bytes:
-    """Return the session's line in the format of CLIENT LIST."""
-    subscriber, queue = session.subscriber, session.queue
-    fields = {
-        "id": session.client_id,
-        "addr": session.address,
-        "name": session.name.decode(),
-        "age": (monotonic_ns() - session.started_ns) // NS_PER_S,
-        "flags": "P" if subscriber.count else "N" if queue is None else "x",
-        "db": session.database,
-        "sub": len(subscriber.channels),
-        "psub": len(subscriber.patterns),
-        "multi": -1 if queue is None else len(queue),
-        "user": session.user,
-        "resp": session.protocol,
-    }
-    return " ".join(f"{name}={value}" for name, value in fields.items()).encode() + b"\n"
-
-
-def _client_list(session: RedisSession, arguments: Arguments) -> Reply:
-    """CLIENT LIST. If tokens are required, a client sees only the connections of its own token."""
-    if arguments:
-        raise CommandError("ERR CLIENT LIST has no options here: it lists all connections to this node")
-    sessions = session.server.sessions()
-    return b"".join(_client_info(one) for one in sessions if session.login is None or one.user == session.user)
 
 
 def _client_reply(session: RedisSession, arguments: Arguments) -> Reply:
@@ -150,8 +124,9 @@ _CLIENT = Subcommands(
         "GETNAME": lambda session, _: session.name or None,
         "SETNAME connection-name": _set_name,
         "SETINFO (LIB-NAME libname | LIB-VER libver)": reply_ok,
-        "INFO": lambda session, _: _client_info(session),
-        "LIST ...": _client_list,
+        "INFO": lambda session, _: client_info(session),
+        "LIST ...": client_list,
+        "KILL filter ...": client_kill,
         "REPLY (ON | OFF | SKIP)": _client_reply,
         "NO-EVICT (ON | OFF)": reply_ok,
         "NO-TOUCH (ON | OFF)": reply_ok,
@@ -169,7 +144,7 @@ COMMANDS = (
     _command("hello [protover [AUTH username password] [SETNAME clientname]]", "Choose the version of the protocol",
         _hello, runs_alone=True),
     _command("auth [username] password", "Show a token", _auth, runs_alone=True),
-    _command("client", "The name and number of a connection", _CLIENT, subcommands=_CLIENT, runs_alone=True),
+    _command("client", "Name, list or close connections", _CLIENT, subcommands=_CLIENT, runs_alone=True),
     _command("reset", "Forget all that was chosen", _reset, is_queued=False, runs_alone=True),
     _command("quit", "End the connection", _quit, arity=-1, is_queued=False),
 )  # fmt: skip

@@ -213,8 +213,6 @@ COMMANDS = (
     _command("role", "Each node serves everything", _always([b"master", 0, []])),
     _command("readonly", "Nothing: every node reads", reply_ok),
     _command("readwrite", "Nothing: every node writes", reply_ok),
-    _with_subcommands("slowlog", "Nothing: see the metrics of the node",
-        {"GET [count]": _always([]), "LEN": _always(0), "RESET": reply_ok}),
     _with_subcommands("latency", "Nothing: see the metrics of the node",
         {"LATEST": _always([]), "HISTORY event": _always([]), "RESET [event+]": _always(0)}),
     _with_subcommands("module", "There are no modules", {"LIST": _always([])}),

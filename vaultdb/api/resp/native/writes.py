@@ -114,6 +114,8 @@ async def execute_batch(
         return EncodedReply(
             b"*%d\r\n:%d\r\n%b" % (1 + len(items), revision, b"".join([b":%d\r\n" % one for one in revisions]))
         )
+    if isinstance(first := outcomes[0], VaultError):
+        session.batch_status = batches.counted_status(first.http_status)
     return [revision, *map(_item_reply, count(), items, outcomes)]
 
 

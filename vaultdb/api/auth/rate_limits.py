@@ -1,0 +1,138 @@
+"""The limits of a token, and the token buckets that enforce its rates on one node. This module does no I/O.
+
+A bucket holds one second's allowance. A request is admitted while the bucket is not empty, and is then charged in full,
+even if that leaves a debt. So a request of any size gets through eventually, and the average rate still holds.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from vaultdb.api.load.hot_keys import written_keys
+from vaultdb.errors import Busy, shown
+from vaultdb.kv import commands
+from vaultdb.kv.commands import Command
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
+
+EXEMPT_COMMANDS = frozenset((commands.LEASE_KEEP, commands.LEASE_REVOKE, commands.SESSION_KEEP, commands.SESSION_CLOSE))
+"""The commands that no limit refuses, so that a limited client can keep and release its locks and sessions."""
+_UNITS = {
+    "reads": "reads a second",
+    "writes": "writes a second",
+    "written_bytes": "written bytes a second",
+    "connections": "connections",
+}
+
+
+class Limits(NamedTuple):
+    """The limits of a token or role on each node. None stands for no limit, and 0 allows nothing."""
+
+    reads: int | None = None
+    """The keys that are read per second. A scan page, a history query and the start of a watch count as well."""
+    writes: int | None = None
+    """The keys that are written or deleted per second."""
+    written_bytes: int | None = None
+    """The bytes of the keys and values that are written per second."""
+    connections: int | None = None
+
+    def falling_back_to(self, defaults: Limits) -> Limits:
+        return Limits(*(default if own is None else own for own, default in zip(self, defaults, strict=True)))
+
+
+NO_LIMITS = Limits()
+
+
+def limit_error(token: str, name: str, limit: int | None) -> Busy:
+    """Return the error for a request beyond the limit `name`, which is a field of Limits."""
+    return Busy(f"the token {shown(token)} is limited to {limit} {_UNITS[name]} on each node").naming(limit=name)
+
+
+class _Bucket:
+    """The allowance for one rate."""
+
+    def __init__(self, token: str, name: str, rate: int) -> None:
+        self.balance = float(rate)
+        self._token = token
+        self._name = name
+        self._rate = rate
+        self._filled_ns = monotonic_ns()
+
+    def has_room(self) -> bool:
+        now_ns = monotonic_ns()
+        self.balance = min(self._rate, self.balance + (now_ns - self._filled_ns) * self._rate / NS_PER_S)
+        self._filled_ns = now_ns
+        return self.balance >= 1
+
+    def error(self) -> Busy:
+        error = limit_error(self._token, self._name, self._rate)
+        if self._rate:
+            error.retry_after_s = max(1, math.ceil(-self.balance / self._rate))
+        return error
+
+
+class RateLimiter:
+    """Admits or refuses the reads and writes of one token."""
+
+    def __init__(self, token: str, limits: Limits) -> None:
+        self._reads, self._writes, self._written_bytes = (
+            None if (rate := getattr(limits, name)) is None else _Bucket(token, name, rate)
+            for name in ("reads", "writes", "written_bytes")
+        )
+
+    def may_read(self) -> bool:
+        return self._reads is None or self._reads.has_room()
+
+    def charge_reads(self, count: int) -> None:
+        """Charge reads that have been admitted."""
+        if self._reads is not None:
+            self._reads.balance -= count
+
+    def admit_reads(self, count: int) -> None:
+        """Charge `count` reads, or raise Busy."""
+        if self._reads is not None and not self._reads.has_room():
+            raise self._reads.error()
+        self.charge_reads(count)
+
+    def admit_commands(self, proposed: Sequence[Command]) -> None:
+        """Charge all of these commands, or raise Busy and charge none. A transaction is charged for the keys that it
+        reads too.
+        """
+        reads, writes = 0, 0
+        for command in proposed:
+            written, read = len(written_keys(command)), _read_count(command)
+            reads, writes = reads + read, writes + (written or not read)
+        if not writes:
+            self.admit_reads(reads)
+            return
+        for bucket in (self._writes, self._written_bytes, self._reads if reads else None):
+            if bucket is not None and not bucket.has_room():
+                raise bucket.error()
+        self.charge_reads(reads)
+        if self._writes is not None:
+            self._writes.balance -= writes
+        if self._written_bytes is not None:
+            self._written_bytes.balance -= sum(map(_written_bytes, proposed))
+
+
+def _read_count(command: Any) -> int:
+    """Return the number of values that a command returns. Of a transaction, the branch with more reads counts."""
+    if command[commands.KIND_FIELD] != commands.TXN:
+        return 0
+    return max(sum(op[commands.KIND_FIELD] == commands.GET for op in branch) for branch in command[2:])
+
+
+def _written_bytes(command: Any) -> int:
+    """Return the size of the keys and values that a command writes. Of a transaction, the larger branch counts."""
+    kind = command[commands.KIND_FIELD]
+    if kind == commands.TXN:
+        return max(sum(map(_operation_bytes, branch)) for branch in command[2:])
+    return sum(map(len, command[1])) if kind == commands.PUT else _operation_bytes(command)
+
+
+def _operation_bytes(operation: Any) -> int:
+    kind = operation[commands.KIND_FIELD]
+    if kind in (commands.PUT, commands.APPEND):
+        return len(operation[1]) + len(operation[2])
+    return len(operation[1]) if kind == commands.INCREMENT else 0

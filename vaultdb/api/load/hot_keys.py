@@ -1,0 +1,124 @@
+"""Estimates which keys and prefixes are used most, from a random sample. This module does no I/O.
+
+A request only decrements a countdown. When that passes zero, a key is sampled. The more requests there are, the rarer
+that is, so both the time and the memory for the samples are bounded.
+"""
+
+from __future__ import annotations
+
+import random
+import re
+from collections import Counter, deque
+from collections.abc import Sequence
+from itertools import cycle
+from typing import Any, NamedTuple
+
+from vaultdb import limits
+from vaultdb.kv import commands
+from vaultdb.kv.commands import Command
+
+INTERVAL_MIN = 32
+"""At most one in this many keys is sampled, on average."""
+SAMPLES_MAX = 256
+"""The number of samples that are kept of each second."""
+SMALL_COMMAND_BYTES_MAX = 512
+"""Commands up to this size have few keys, and are sampled as a whole. Larger ones are sampled key by key."""
+_SAMPLES_MIN = 2
+"""The number of samples from which a key or a prefix is reported. Any key may be sampled once by chance."""
+_GAPS = random.Random(0).sample(range(1, 2 * INTERVAL_MIN), k=2 * INTERVAL_MIN - 1)
+"""The distances between samples. They vary, so that they do not coincide with a cycle of the requests."""
+_SEGMENTS = re.compile(rb"([/:]*[^/:]+[/:])([^/:]+[/:])?")
+
+
+class _Second(NamedTuple):
+    """The samples of one second."""
+
+    keys: Counter[bytes]
+    prefixes: Counter[bytes]
+    interval: int
+    """The number of keys that each sample stands for."""
+
+
+class KeySampler:
+    """Samples a stream of keys. The caller subtracts their number from `countdown`, and calls `sample` or
+    `sample_commands` if that makes it negative.
+    """
+
+    __slots__ = ("_gaps", "_samples", "_scale", "_seconds", "countdown")
+
+    def __init__(self) -> None:
+        self.countdown = 0
+        """The number of keys that are skipped before the next sample."""
+        self._gaps = cycle(_GAPS)
+        self._scale = 1
+        """The factor by which the current interval exceeds INTERVAL_MIN."""
+        self._samples: list[bytes] = []
+        self._seconds: deque[_Second] = deque(maxlen=limits.LOAD_WINDOW_S)
+
+    def sample(self, keys: Sequence[bytes]) -> None:
+        """Take the samples that are due from the keys that were subtracted last."""
+        while self.countdown < 0:
+            self._add((keys[self.countdown],))
+
+    def sample_commands(self, written: Sequence[Command], size_bytes: int) -> None:
+        """Take the samples that are due from the commands that were subtracted last. It must also be called if their
+        average size exceeds SMALL_COMMAND_BYTES_MAX.
+        """
+        if size_bytes <= SMALL_COMMAND_BYTES_MAX * len(written):
+            while self.countdown < 0:
+                self._add(written_keys(written[self.countdown]))
+        else:
+            keys = [key for command in written for key in written_keys(command)]
+            self.countdown += len(written) - len(keys)
+            self.sample(keys)
+
+    def end_second(self) -> None:
+        samples, self._samples = self._samples, []
+        keys = Counter(key for key in samples if len(key) <= limits.KEY_BYTES_MAX and not key.startswith(b"\x00"))
+        prefixes: Counter[bytes] = Counter()
+        for key, count in keys.items():
+            if (segments := _SEGMENTS.match(key)) is not None:
+                for prefix in {segments[1], segments[0]}:
+                    prefixes[prefix] += count
+        self._seconds.append(_Second(keys, prefixes, INTERVAL_MIN * self._scale))
+        self._scale = min(self._scale, 1 + 2 * self._scale * len(samples) // SAMPLES_MAX)
+        self.countdown = min(self.countdown, 2 * INTERVAL_MIN * self._scale)
+
+    def estimates(self, *, of_prefixes: bool) -> dict[bytes, int]:
+        """Return how often each frequent key, or each frequent prefix, was used in the kept seconds."""
+        seconds = [(second.prefixes if of_prefixes else second.keys, second.interval) for second in self._seconds]
+        samples: Counter[bytes] = Counter()
+        for counts, _ in seconds:
+            samples.update(counts)
+        return {
+            name: sum(counts[name] * interval for counts, interval in seconds)
+            for name, count in samples.most_common(2 * limits.LOAD_KEY_ROWS_MAX)
+            if count >= _SAMPLES_MIN
+        }
+
+    def _add(self, keys: Sequence[bytes]) -> None:
+        self._samples += keys
+        while len(self._samples) > SAMPLES_MAX:
+            self._samples = random.sample(self._samples, len(self._samples) // 2)
+            self._scale *= 2
+        self.countdown += next(self._gaps) * self._scale
+
+
+def written_keys(command: Any) -> Sequence[bytes]:
+    """Return the keys that a command writes. For an append, that is the tape's prefix, and for a range, its start. Of a
+    transaction, the branch with more writes counts.
+    """
+    kind = command[commands.KIND_FIELD]
+    keys: Sequence[bytes] = ()
+    if kind == commands.PUT:
+        keys = command[1][::2]
+    elif kind == commands.DELETE:
+        keys = command[1]
+    elif kind in (commands.INCREMENT, commands.APPEND, commands.DELETE_RANGE):
+        keys = command[1:2]
+    elif kind == commands.TXN:
+        keys = max(([op[1] for op in branch if op[0] not in _READ_OPS] for branch in command[2:]), key=len)
+    return keys
+
+
+_READ_OPS = frozenset((commands.GET, commands.GET_REVISION, commands.LAST))

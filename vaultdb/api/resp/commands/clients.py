@@ -1,0 +1,147 @@
+"""Commands about the other clients of this node: CLIENT LIST, CLIENT KILL and SLOWLOG.
+
+If tokens are required, a client sees and kills only the connections of its own token, unless it has a right to more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from vaultdb.api.auth.rights import ALL_RIGHTS, MEMBERS, METRICS, Rights
+from vaultdb.api.load.slow_log import SlowRequest
+from vaultdb.api.resp.arguments import Arguments, parse_integer
+from vaultdb.api.resp.command import SessionCommand, Subcommands
+from vaultdb.api.resp.replies import OK, SYNTAX, CommandError, Reply
+from vaultdb.api.resp.session import RedisSession
+from vaultdb.runtime.clock import NS_PER_S, NS_PER_US, monotonic_ns
+from vaultdb.runtime.logs import audit_logger
+
+_SLOWLOG_DEFAULT_COUNT = 10
+
+
+def _rights(session: RedisSession) -> Rights:
+    if session.login is None:
+        return ALL_RIGHTS
+    return Rights() if session.login.principal is None else session.login.principal.rights
+
+
+def _sessions(session: RedisSession, *rights: str) -> list[RedisSession]:
+    """Return all sessions if the client has one of these rights, and otherwise those of its own token."""
+    sees_all = not _rights(session).may.isdisjoint(rights)
+    return [one for one in session.server.sessions() if sees_all or one.user == session.user]
+
+
+def _age_s(session: RedisSession) -> int:
+    return (monotonic_ns() - session.started_ns) // NS_PER_S
+
+
+def client_info(session: RedisSession) -> bytes:
+    """Return the session's line in the format of CLIENT LIST."""
+    subscriber, queue = session.subscriber, session.queue
+    fields = {
+        "id": session.client_id,
+        "addr": session.address,
+        "name": session.name.decode(),
+        "age": _age_s(session),
+        "flags": "P" if subscriber.count else "N" if queue is None else "x",
+        "db": session.database,
+        "sub": len(subscriber.channels),
+        "psub": len(subscriber.patterns),
+        "multi": -1 if queue is None else len(queue),
+        "user": session.user,
+        "resp": session.protocol,
+    }
+    return " ".join(f"{name}={value}" for name, value in fields.items()).encode() + b"\n"
+
+
+def client_list(session: RedisSession, arguments: Arguments) -> Reply:
+    if arguments:
+        raise CommandError("ERR CLIENT LIST has no options here: it lists all connections to this node")
+    return b"".join(map(client_info, _sessions(session, METRICS, MEMBERS)))
+
+
+def client_kill(session: RedisSession, arguments: Arguments) -> Reply:
+    """Close the connections that match all filters, and return their number. The older form has only an address."""
+    if len(arguments) == 1:
+        if not client_kill(session, [b"ADDR", arguments[0], b"SKIPME", b"NO"]):
+            raise CommandError("ERR No such client")
+        return OK
+    if len(arguments) % 2:
+        raise CommandError(SYNTAX)
+    options = {b"SKIPME": b"YES"} | dict(zip(map(bytes.upper, arguments[::2]), arguments[1::2], strict=True))
+    filters = [_kill_filter(session, option, value) for option, value in options.items()]
+    killed = [one for one in _sessions(session, MEMBERS) if all(matches(one) for matches in filters)]
+    if killed:
+        identity = None if session.login is None else session.user
+        audit_logger().info("connections killed", connections=len(killed), identity=identity, address=session.address)
+    if any(one is session for one in killed):
+        session.has_quit = True  # it still gets this reply
+    session.server.kill({one.client_id for one in killed if one is not session})
+    return len(killed)
+
+
+def _kill_filter(session: RedisSession, option: bytes, value: bytes) -> Callable[[RedisSession], bool]:
+    text = value.decode(errors="replace")
+    match option, text.lower():
+        case b"ID", _:
+            message = "ERR client-id should be greater than 0"
+            if (client_id := parse_integer(value, message)) < 1:
+                raise CommandError(message)
+            return lambda one: one.client_id == client_id
+        case b"ADDR", _:
+            return lambda one: one.address == text
+        case b"LADDR", _:
+            return lambda one: one.local_address == text
+        case b"USER", _:
+            return lambda one: one.user == text
+        case b"MAXAGE", _:
+            age_s = parse_integer(value)
+            return lambda one: _age_s(one) >= age_s
+        case b"SKIPME", "yes" | "no" as skip:
+            return lambda one: skip == "no" or one is not session
+        case b"TYPE", "normal" | "pubsub" | "master" | "replica" | "slave" as kind:
+            return lambda one: kind == ("pubsub" if one.subscriber.count else "normal")
+        case b"TYPE", _:
+            raise CommandError(f"ERR Unknown client type '{text}'")
+    raise CommandError(SYNTAX)
+
+
+def _slow_requests(session: RedisSession) -> list[SlowRequest]:
+    sees_all = METRICS in _rights(session).may
+    return [one for one in session.server.counters.load.slow.requests if sees_all or one.token == session.user]
+
+
+def _slowlog_get(session: RedisSession, arguments: Arguments) -> Reply:
+    """SLOWLOG GET. Of a request's arguments, it has only the first key, if the client may read that."""
+    message = "ERR count should be greater than or equal to -1"
+    count = parse_integer(arguments[0], message) if arguments else _SLOWLOG_DEFAULT_COUNT
+    if count < -1:
+        raise CommandError(message)
+    may_read = _rights(session).may_read
+    return [
+        [
+            one.id,
+            one.time_ms // 1_000,
+            one.duration_ns // NS_PER_US,
+            [*one.request.encode().split(), *([one.key] if one.key and may_read(one.key) else [])],
+            one.address.encode(),
+            (one.name or one.token or "").encode(),
+        ]
+        for one in _slow_requests(session)[: None if count == -1 else count]
+    ]
+
+
+def _slowlog_reset(session: RedisSession, _: Arguments) -> Reply:
+    _rights(session).check(MEMBERS)
+    session.server.counters.load.slow.requests.clear()
+    return OK
+
+
+_SLOWLOG = Subcommands(
+    "slowlog",
+    {"GET [count]": _slowlog_get, "LEN": lambda session, _: len(_slow_requests(session)), "RESET": _slowlog_reset},
+)
+
+COMMANDS = (
+    SessionCommand("slowlog", "The latest slow requests of this node", _SLOWLOG, group="server", subcommands=_SLOWLOG),
+)
