@@ -36,6 +36,7 @@ ELSEWHERE = {
         "test_on_machines_of_their_own_nodes_wait_to_be_added",
     ),
     "vaultdb token create desk7": ("system/test_tokens.py", "test_the_commands_of_the_documentation"),
+    "vaultdb token limit desk7": ("system/test_load.py", "test_a_flood_is_found_and_limited"),
     "vaultdb role set trader": ("system/test_tokens.py", "test_the_commands_for_roles_of_the_documentation"),
     "$ vaultdb history locks/eod": ("system/test_tokens.py", "test_the_history_of_the_documentation_names_who_wrote"),
     **dict.fromkeys(

@@ -104,6 +104,10 @@ class ClusterAdmin:
     def revoke_token(self, name: str) -> Document:
         return self._request_any("DELETE", f"{_TOKENS_PATH}/{quote(name, safe='')}")
 
+    def limit_token(self, name: str, limits: Document) -> Document:
+        """Change these limits of a token, such as {"writes": 100}. None removes a limit, and the others stay."""
+        return self._request_any("POST", f"{_TOKENS_PATH}/{quote(name, safe='')}/limits", limits)
+
     def roles(self) -> Document:
         """List the cluster's roles."""
         return self._request_any("GET", _ROLES_PATH)
@@ -111,6 +115,10 @@ class ClusterAdmin:
     def set_role(self, name: str, rights: Document) -> Document:
         """Set the rights of a role. They apply to all its tokens from the revision in the answer on."""
         return self._request_any("PUT", f"{_ROLES_PATH}/{quote(name, safe='')}", rights)
+
+    def limit_role(self, name: str, limits: Document) -> Document:
+        """Like `limit_token`, for each token of a role."""
+        return self._request_any("POST", f"{_ROLES_PATH}/{quote(name, safe='')}/limits", limits)
 
     def delete_role(self, name: str) -> Document:
         return self._request_any("DELETE", f"{_ROLES_PATH}/{quote(name, safe='')}")

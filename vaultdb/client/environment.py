@@ -1,9 +1,11 @@
-"""Defaults that come from the environment: node addresses, TLS files, and the owner name for locks."""
+"""Defaults that come from the environment: node addresses, TLS files, and the names of the client and of its locks."""
 
 from __future__ import annotations
 
 import os
+import re
 import socket
+import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -22,6 +24,7 @@ CERT_VARIABLE = "VAULTDB_CERT"
 """The environment variables for a client's nodes and TLS files. The server's configuration loader (vaultdb/config)
 ignores them.
 """
+NAME_VARIABLE = "VAULTDB_CLIENT_NAME"
 
 
 def nodes_or_default(
@@ -53,6 +56,15 @@ def nodes_or_default(
 
 def nodes_of_environment() -> str:
     return os.environ.get(NODES_VARIABLE, "").strip()
+
+
+def client_name() -> str:
+    """Return the name under which nodes list this program's load. It is one word of visible ASCII characters."""
+    directory, program = os.path.split(sys.argv[0] if sys.argv else "")
+    if program == "__main__.py":
+        program = os.path.basename(directory)
+    name = os.environ.get(NAME_VARIABLE, "").strip() or ("" if program.startswith("-") else program) or "python"
+    return re.sub("[^!-~]", "_", name)[:64]
 
 
 def whoami() -> str:

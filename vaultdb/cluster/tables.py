@@ -18,6 +18,7 @@ from vaultdb.net import hosts
 
 _ROLE_STYLES = {"leader": "bold green", "follower": "green", "down": "red", "failed": "bold red"}
 _WHOLE_URL = len("http://127.0.0.1:11000")
+_LIMIT_UNITS = {"reads": "reads/s", "writes": "writes/s", "written_bytes": "written B/s", "connections": "connections"}
 _MEMBER_STYLES = {"voter": "green", "learner": "cyan"}
 
 
@@ -86,18 +87,18 @@ def members(document: dict[str, Any]) -> Table:
 def tokens(found: Sequence[dict[str, Any]], now_ms: int) -> Table:
     """Return a table for the tokens in the reply of /auth/tokens."""
     table = _rights_table("token", "role", "reads", "writes", "may", "expires")
-    for token in found:
+    for token, limit_cells in zip(found, _with_limits(table, found), strict=True):
         left_ms = token["expires_ms"] - now_ms
         expires = "never" if not token["expires_ms"] else f"in {duration(left_ms / 1000)}" if left_ms > 0 else "expired"
-        table.add_row(token["name"], token["role"] or "", *_rights(token), expires)
+        table.add_row(token["name"], token["role"] or "", *_rights(token), expires, *limit_cells)
     return table
 
 
 def roles(found: Sequence[dict[str, Any]]) -> Table:
     """Return a table for the roles in the reply of /auth/roles."""
     table = _rights_table("role", "reads", "writes", "may")
-    for role in found:
-        table.add_row(role["name"], *_rights(role))
+    for role, limit_cells in zip(found, _with_limits(table, found), strict=True):
+        table.add_row(role["name"], *_rights(role), *limit_cells)
     return table
 
 
@@ -112,6 +113,19 @@ def _rights(row: dict[str, Any]) -> list[Text]:
     prefixes = [Text(", ".join(prefix or "every key" for prefix in row[what])) for what in ("read", "write")]
     purges = [f"purge {prefix or 'every key'}" for prefix in row.get("purge", ())]
     return [*prefixes, Text(", ".join([*row["may"], *purges]))]
+
+
+def limits_text(values: dict[str, Any]) -> str:
+    """Describe the limits of a token or role, or return "" if it has none."""
+    return ", ".join(f"{values[name]:,} {unit}" for name, unit in _LIMIT_UNITS.items() if values.get(name) is not None)
+
+
+def _with_limits(table: Table, rows: Sequence[dict[str, Any]]) -> list[list[str]]:
+    """Add a column for limits if any of the tokens or roles has one, and return each one's cells for it."""
+    if not any("limits" in row for row in rows):
+        return [[] for _ in rows]
+    table.add_column("limits", overflow="fold")
+    return [[limits_text(row.get("limits", {}))] for row in rows]
 
 
 def versions(document: dict[str, Any]) -> Table:

@@ -253,6 +253,10 @@ def _tokens(ask: SchemaCheckedNode) -> None:
     made = ask("POST /auth/tokens", {"name": "one", "role": "desk", "ttl_ms": 600_000}, status=201)
     ask("PUT /key/n", b"1", tokens.headers(made["token"]), status=403)
     ask("GET /key/n", None, tokens.headers(tokens.generate()), status=401)
+    ask("POST /auth/roles/desk/limits", {"reads": 1000, "written_bytes": None})
+    ask("POST /auth/tokens/one/limits", {"writes": 0, "connections": 9})
+    ask("PUT /key/a", b"1", tokens.headers(made["token"]), status=429)
+    ask("GET /load")
     for path in ("tokens", "roles", "self"):
         ask(f"GET /auth/{path}")
     ask("DELETE /auth/tokens/one")

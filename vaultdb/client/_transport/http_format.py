@@ -77,12 +77,14 @@ class _RequestParts(NamedTuple):
 # Requests.
 
 
-def encode_request(request: Request, write_id: WriteId | None, host: str, token: str = "") -> bytes:
-    """Return the bytes of the HTTP request for `host`."""
+def encode_request(request: Request, write_id: WriteId | None, host: str, token: str = "", name: str = "") -> bytes:
+    """Return the bytes of the HTTP request for `host`. `name` is the client's name."""
     sent = _wire_form(request)
     method, target, headers, body = _ENCODERS[type(sent)](sent)
     if token:
         headers += f"Authorization: Bearer {token}\r\n"
+    if name:
+        headers += f"User-Agent: {name}\r\n"
     if write_id is not None:
         headers += f"Vaultdb-Session: {write_id.session}; seq={write_id.sequence}; lowest={write_id.lowest}\r\n"
     if method != "GET":

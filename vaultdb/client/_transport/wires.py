@@ -15,6 +15,7 @@ from vaultdb.client._core.nodes import NodePort
 from vaultdb.client._core.requests import NodeReply, RawEvent, Request, WriteId
 from vaultdb.client._transport import http_format, native_format
 from vaultdb.client._transport.native_format import INCOMPLETE, NotNative
+from vaultdb.client.environment import client_name
 from vaultdb.errors import BadRequest, Unavailable, Unknown, VaultError
 from vaultdb.net.tokens import NO_TOKEN, TokenSource
 
@@ -39,6 +40,8 @@ class HttpWire:
     def __init__(self, port: NodePort, login: TokenSource) -> None:
         self._host = port.node.name
         self._login = login
+        self._name = client_name()
+        """The client's name, until it has been sent. A node takes it from the first request of a connection."""
         self._events = http_format.SseParser()
         self.begin()
 
@@ -48,7 +51,8 @@ class HttpWire:
 
     def encoded(self, request: Request, write_id: WriteId | None) -> bytes:
         self.begin()
-        return http_format.encode_request(request, write_id, self._host, self._login.token)
+        name, self._name = self._name, ""
+        return http_format.encode_request(request, write_id, self._host, self._login.token, name)
 
     def begin(self) -> None:
         """Reset the parser for the response to a new request."""
@@ -185,7 +189,7 @@ class NativeWire:
         self._greeted = 0
         """The number of handshake commands (HELLO and VAULT.CLUSTER) that have been answered."""
         credentials = ("AUTH", "default", login.token) if login.token else ()
-        commands = (("HELLO", 3, *credentials), ("VAULT.CLUSTER",))
+        commands = (("HELLO", 3, *credentials, "SETNAME", client_name()), ("VAULT.CLUSTER",))
         self.greeting = b"".join(map(native_format.pack_command, commands))
 
     encoded = staticmethod(native_format.encode_request)

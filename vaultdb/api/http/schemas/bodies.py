@@ -81,6 +81,7 @@ _ERROR_DETAILS = {
     "key?": TEXT,
     "field?": described("The field of the body that was refused.", TEXT),
     "lease?": TEXT,
+    "limit?": described("The limit of the token that the request exceeded, such as `writes`.", TEXT),
     "value?": described("The present value, if an increment was out of bounds.", INTEGER),
     **each("by? min? max?", INTEGER),
     "oldest_revision?": described("The oldest revision that can still be read.", INTEGER),
