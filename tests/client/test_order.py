@@ -17,7 +17,7 @@ from tests.processes import PATIENCE_S, wait_until
 from vaultdb import AsyncClient, Client, limits
 from vaultdb.client import Key
 from vaultdb.client._core.nodes import NodePort
-from vaultdb.client._core.requests import Batch, KeepSession, NodeReply, Put, Request, WriteId
+from vaultdb.client._core.requests import Batch, KeepLease, KeepSession, NodeReply, Put, Request, WriteId
 from vaultdb.client._transport.async_connections import AsyncConnectionPool
 from vaultdb.client._transport.blocking_connections import BlockingConnectionPool
 from vaultdb.errors import Unavailable, Undecided, Unknown, VaultError
@@ -251,6 +251,22 @@ def test_a_burst_on_one_key_shares_requests(memory: str, joint_puts: bool) -> No
         assert len(network.sent) == 3
 
     play(memory, scenario, joint_puts=joint_puts)
+
+
+@pytest.mark.parametrize("stuck", ["put", "txn", "prefix"])
+def test_a_stuck_write_holds_up_no_lock_or_keepalive_of_other_keys(memory: str, stuck: str) -> None:
+    async def scenario(client: AsyncClient[bytes], network: Network) -> None:
+        release = network.hold_next()
+        writes = [asyncio.create_task(WRITES[name](client, KEY, b"1")) for name in (stuck, "put", "txn")]
+        await until(lambda: network.sent)
+        async with client.lock("l", ttl_s=1_000) as lock:
+            await client._run(client._calls.executor.read(KeepLease(lock.id), PATIENCE_S))
+            assert await client.txn(lock.held, then=Key("report").put(b""))
+        assert not any(write.done() for write in writes)
+        release.set()
+        await asyncio.gather(*writes)
+
+    play(memory, scenario)
 
 
 @pytest.mark.parametrize("waiting", ["put", "txn"])

@@ -120,6 +120,18 @@ def test_an_undecided_commit_has_its_effect_once(memory: MemoryNode, vault: Clie
     assert vault.get("sum") == b"2"
 
 
+def test_a_task_can_read_while_another_commits(memory: MemoryNode, vault: Client[bytes]) -> None:
+    async def main() -> None:
+        async with AsyncClient(memory.address) as client, client.consume("t/", "risk", ttl_s=LONG_S) as consumer:
+            await consumer.poll(1)
+            outcome, entries = await asyncio.gather(consumer.commit(), consumer.poll())
+            assert (bool(outcome), [entry.number for entry in entries]) == (True, [2])
+
+    fill(vault, 2)
+    asyncio.run(main())
+    assert vault.get("consumer/risk/t/") == b"1"
+
+
 def test_a_position_can_be_set_by_hand(vault: Client[bytes]) -> None:
     fill(vault, 3)
     with vault.consume("t/", "risk", ttl_s=LONG_S) as consumer:

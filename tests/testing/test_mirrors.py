@@ -70,6 +70,11 @@ def test_invalid_arguments_are_refused(client: Client[str], wrong: Any) -> None:
             mirror.wait(0, timeout_s=wrong)
 
 
+def test_the_result_of_a_delete_is_not_taken_for_a_revision(client: Client[str]) -> None:
+    with client.mirror() as mirror, pytest.raises(BadRequest, match="not a revision"):
+        mirror.wait(client.delete("a"))
+
+
 def test_advancing_the_clock_ages_a_mirror(client: Client[str], node: MemoryNode) -> None:
     def is_readable() -> bool:
         with contextlib.suppress(TooStale):

@@ -55,6 +55,8 @@ class BaseConsumer(Generic[V]):
         """The revision of the stored position, or 0 until this process is active."""
         self._is_committing = False
         """Whether a commit has begun whose outcome is not known."""
+        self._is_undecided = False
+        """Whether that commit has ended. Until then, another thread or task may continue to read."""
         self._is_polling = False
         self._is_closed = False
 
@@ -88,7 +90,7 @@ class BaseConsumer(Generic[V]):
         self._is_polling = True
         try:
             while not self._is_closed:
-                self._check()
+                self._check(is_in_doubt=self._is_undecided)
                 if (entries := self._take(limit)) or is_over:
                     return entries
                 was_live = self._reader.is_live
@@ -125,7 +127,7 @@ class BaseConsumer(Generic[V]):
         return taken
 
     def _commit(self, compare: Iterable[Comparison], then: Iterable[Operation] | Operation) -> Steps[Outcome]:
-        self._check()
+        self._check(is_in_doubt=self._is_committing)
         key = Key(self._key, codec=BYTES)
         # The program's own comparisons and operations come first, so that errors name their positions.
         compare = [*compare, self._lock.held, key.revision == self._stored_revision]
@@ -140,6 +142,9 @@ class BaseConsumer(Generic[V]):
             raise
         except Unreadable as error:
             error.result = self._on_commit(error.result)
+            raise
+        except BaseException:
+            self._is_undecided = True
             raise
         return self._on_commit(outcome)
 
@@ -156,8 +161,8 @@ class BaseConsumer(Generic[V]):
             raise Lost(f"someone else has changed the position of {self}; nothing was committed")
         return Outcome(False, [], outcome.revision)
 
-    def _check(self) -> None:
-        if self._is_committing:
+    def _check(self, *, is_in_doubt: bool) -> None:
+        if is_in_doubt:
             raise Lost(f"the outcome of the last commit of {self} is not known; consume again from the stored position")
         if not self._stored_revision or not self._lock.is_held:
             raise Lost(f"{self} is no longer active in this process")

@@ -227,6 +227,8 @@ class MirrorState(Generic[V]):
         """Call `wake` once the data has reached `revision` or the updates have ended. The `with` block waits for that
         call, for at most the seconds that it is given. Raises the errors of `Mirror.wait`.
         """
+        if isinstance(revision, bool):
+            raise BadRequest(f"{revision} is not a revision; to wait for a deletion, use `txn(…).revision`")
         revision = integer_of("revision is the number that a write has returned", revision, least=0)
         if timeout_s is None:
             timeout_s = self._calls.timeout_s
