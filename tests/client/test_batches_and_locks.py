@@ -33,6 +33,19 @@ def test_a_batch_has_an_outcome_for_each(client: Any) -> None:
     assert client.entry("b").revision == revision.value
 
 
+def test_a_deletion_that_a_read_has_seen_advances_the_session(client: Any) -> None:
+    def in_batch(keys: list[str]) -> None:
+        with client.batch() as batch:
+            batch.get(keys[0])
+
+    with beside(client) as other:
+        for read in (client.get_many, in_batch):
+            other.put("a", b"1")
+            deleted = other.txn(then=Key("a").delete()).revision
+            read(["a", "b"])
+            assert client._calls.executor.level("session").min_revision >= deleted
+
+
 def test_a_batch_is_as_large_as_you_like(client: Any) -> None:
     with client.batch() as batch:
         for number in range(2_100):

@@ -519,6 +519,7 @@ class TestBatches:
         ]
         results = post(frontend, "/batch", {"operations": operations}).json["results"]
         details = [result.pop("detail", None) for result in results]
+        assert 1 <= results[9].pop("store_revision") <= 7
 
         def at(place: int, key: str) -> dict[str, str]:
             return {"outcome": "rejected", "operation": f"operations[{place}]", "key": key}

@@ -58,8 +58,9 @@ def batch_item(operation: Op, if_revision: int | None) -> BatchItem:
 
 async def execute_batch(
     node: KeyAccess, items: list[BatchItem], idempotency_key: IdempotencyKey | None
-) -> list[BatchOutcome]:
-    """Execute a batch, and return the outcome of each item. The gets are read while the writes are in flight.
+) -> tuple[list[BatchOutcome], int]:
+    """Execute a batch. Return the outcome of each item, and the revision of the store that the gets have seen, or 0 if
+    none was read. The gets are read while the writes are in flight.
 
     Raises Busy if a limit of the client's token refuses the batch, which then has no effect. A limit never refuses only
     the gets, because clients retry such a batch, and would finally report that its writes did not happen.
@@ -67,14 +68,14 @@ async def execute_batch(
     gets = [key for _, key, _, command in items if command is None]
     reader = node.reserve_reads(len(gets)) if gets else node
     if len(gets) == len(items):
-        outcomes = await _read(reader, gets)
+        outcomes, read_revision = await _read(reader, gets)
     else:
         writes = [(position, command) for position, (_, _, _, command) in enumerate(items) if command is not None]
         idempotency_keys = (
             None if idempotency_key is None else [idempotency_key.nth(position) for position, _ in writes]
         )
         pending = write_all(node, [command for _, command in writes], idempotency_keys)
-        outcomes = await _read(reader, gets) if gets else []
+        outcomes, read_revision = await _read(reader, gets)
         written = await pending
         if isinstance(first := written[0], Busy) and "limit" in first.about:
             raise first
@@ -82,7 +83,7 @@ async def execute_batch(
             outcomes.insert(position, outcome)
     for position in [position for position, (_, _, if_revision, _) in enumerate(items) if if_revision is not None]:
         outcomes[position] = _check_revision(items[position], outcomes[position])
-    return outcomes
+    return outcomes, read_revision
 
 
 def counted_status(status: int) -> int:
@@ -92,7 +93,7 @@ def counted_status(status: int) -> int:
     return status if status >= 500 or status == Busy.http_status else 200
 
 
-async def _read(node: KeyAccess, keys: Sequence[bytes]) -> list[BatchOutcome]:
+async def _read(node: KeyAccess, keys: Sequence[bytes]) -> tuple[list[BatchOutcome], int]:
     """Read the keys until their values reach the size limit of a response. A forbidden key does not affect the others.
     If several reads are needed, the later ones are at least as fresh as the first.
     """
@@ -102,14 +103,14 @@ async def _read(node: KeyAccess, keys: Sequence[bytes]) -> list[BatchOutcome]:
     while len(found) < len(keys):
         if ms_until(deadline_ns) <= 0:
             late = Unavailable(f"the gets before this one took {GETS_TIMEOUT_MS} ms; it was not read")
-            return [*found, *[late] * (len(keys) - len(found))]
+            return [*found, *[late] * (len(keys) - len(found))], level.min_revision
         try:
             values = await read(node, keys[len(found) :], level)
         except Forbidden as refusal:
             found.append(refusal)
             continue
         except VaultError as refusal:
-            return [*found, *[refusal] * (len(keys) - len(found))]
+            return [*found, *[refusal] * (len(keys) - len(found))], level.min_revision
         level = ConsistencyLevel(min_revision=values.revision)
         sizes = [
             _RESULT_OVERHEAD_BYTES if one is None else _RESULT_OVERHEAD_BYTES + len(one[VALUE_FIELD])
@@ -119,10 +120,10 @@ async def _read(node: KeyAccess, keys: Sequence[bytes]) -> list[BatchOutcome]:
             too_large = TooLarge(f"the values are over the limit of {limits.BATCH_ANSWER_BYTES_MAX} bytes of an answer")
             fitting = sum(size <= free_bytes for size in accumulate(sizes))
             found += values.found[:fitting]
-            return [*found, *[too_large] * (len(keys) - len(found))]
+            return [*found, *[too_large] * (len(keys) - len(found))], level.min_revision
         found += values.found
         free_bytes -= sum(sizes)
-    return found
+    return found, level.min_revision
 
 
 def _check_revision(item: BatchItem, outcome: BatchOutcome) -> BatchOutcome:

@@ -248,7 +248,7 @@ def _decode_json(request: Request, response: RawResponse) -> NodeReply:
     document: Document = json.loads(response.body)
     if response.status >= 300:
         raise _node_error(response, document)
-    revisions = [one.get("revision", 0) for one in document.get("results", ())]
+    revisions = [one.get("revision") or one.get("store_revision", 0) for one in document.get("results", ())]
     return NodeReply(_result_of(request, document), document.get("revision") or max(revisions, default=0))
 
 

@@ -103,7 +103,8 @@ _FIELDS: json_body.FieldParsers = {"operations": json_body.array("operations", _
 
 async def execute_as_json(node: KeyAccess, items: list[BatchItem], idempotency_key: IdempotencyKey | None) -> list[str]:
     """Execute a batch, and return the result of each operation as JSON text."""
-    outcomes: Any = await execute_batch(node, items, idempotency_key)
+    outcomes: Any
+    outcomes, read_revision = await execute_batch(node, items, idempotency_key)
     first_kind, _, _, _ = items[0]
     if first_kind == commands.GET:
         try:  # fast path: every get found a text value
@@ -113,16 +114,17 @@ async def execute_as_json(node: KeyAccess, items: list[BatchItem], idempotency_k
     return [
         f'{{"status": 200, "revision": {outcome.revision}}}'
         if item[commands.KIND_FIELD] == commands.PUT and isinstance(outcome, WriteResult) and not outcome.replayed
-        else json.dumps(_document(position, item, outcome), ensure_ascii=False)
+        else json.dumps(_document(position, item, outcome, read_revision), ensure_ascii=False)
         for position, (item, outcome) in enumerate(zip(items, outcomes, strict=True))
     ]
 
 
-def _document(position: int, item: BatchItem, outcome: BatchOutcome) -> dict[str, Any]:
+def _document(position: int, item: BatchItem, outcome: BatchOutcome, read_revision: int) -> dict[str, Any]:
     """The result of an operation as a JSON object."""
     kind, key, *_ = item
     if outcome is None:
-        outcome = NotFound(f"there is no key {shown(key.decode())}")
+        missing = NotFound(f"there is no key {shown(key.decode())}")
+        return _document(position, item, missing, read_revision) | {"store_revision": read_revision}
     if isinstance(outcome, VaultError):
         refused = {"status": outcome.http_status, "code": outcome.code, "detail": str(outcome)}
         return refused | error_fields(outcome) | {"operation": f"operations[{position}]", "key": key.decode()}

@@ -195,6 +195,7 @@ RESPONSES: dict[str, Schema] = {
         "value?": described("Text for a get, a number for an increment.", any_of(TEXT, INTEGER)),
         "number?": described("The number of an appended entry.", COUNT),
         **each("revision? deleted?", COUNT),
+        "store_revision?": described("For a get of a missing key, a `min_revision` that includes its deletion.", COUNT),
         "replayed?": _TRUE,
         **each("code? detail?", TEXT),
         "outcome?": _OUTCOME,

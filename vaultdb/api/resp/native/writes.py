@@ -106,9 +106,9 @@ async def execute_batch(
         words.expect_end()
     if idempotency_key is not None:
         idempotency_key.nth(len(items) - 1)  # raises if the longest derived key is too long
-    outcomes = await batches.execute_batch(node, items, idempotency_key)
+    outcomes, read_revision = await batches.execute_batch(node, items, idempotency_key)
     revisions = [one.revision for one in outcomes if isinstance(one, WriteResult)]
-    revision = max(revisions, default=0)
+    revision = max([read_revision, *revisions])
     session.revision = max(session.revision, revision)
     if pairs is not None and len(revisions) == len(items):  # the usual case
         return EncodedReply(
