@@ -40,6 +40,7 @@ def test_no_command_changes_a_key_that_the_lease_accepts(command) -> None:
     assert hidden_changes(command, elapsed_ms=10) == []
 
 
+@pytest.mark.sources
 @pytest.mark.parametrize(
     ("command", "target", "name", "bug"),
     [
