@@ -3,6 +3,7 @@
     reader              chooses a search for each query, and runs it in slices; start here
     search              searches in the event history for a value, the versions of a key, or differences
     range_search        reconstructs a key range from the event history
+    read_ahead          searches the event history once for many pages of a range
     retained_search     answers the same queries from the retained changes, which `key_history` reads
     change_search       lists the changes of a key range in order, from both sources
     time_search         finds the revision at a time of day

@@ -6,7 +6,14 @@ from vaultdb import limits
 from vaultdb.kv.store import VALUE_FIELD
 from vaultdb.storage.db.iterators import DatabaseView, key_after
 from vaultdb.storage.db.layout import DATA, data_range, decode
-from vaultdb.storage.history.search import ANSWER_BYTES_MAX, DiffSearch, HistoryQuery, ReadCurrent, ReadRetained
+from vaultdb.storage.history.search import (
+    ANSWER_BYTES_MAX,
+    ChangedKeys,
+    DiffSearch,
+    HistoryQuery,
+    ReadCurrent,
+    ReadRetained,
+)
 from vaultdb.wire.history import KeyState, SearchResult
 
 _EXAMINED_MAX = 10_000
@@ -30,6 +37,8 @@ class RangeSearch:
         oldest: int,
         read_current: ReadCurrent,
         read_retained: ReadRetained | None,
+        *,
+        known: ChangedKeys | None = None,
     ) -> None:
         self.result = SearchResult()
         self._view = view
@@ -39,6 +48,7 @@ class RangeSearch:
         """The states of the keys at the requested revision, as far as they are known."""
         self._examined = self._bytes = 0
         self._until, self._oldest, self._read_current, self._read_retained = until, oldest, read_current, read_retained
+        self._known = known
         self._changes: DiffSearch | None = None
 
     def advance(self) -> bool:
@@ -54,6 +64,7 @@ class RangeSearch:
                     self._read_current,
                     self._read_retained,
                     include_later=False,
+                    known=self._known,
                 )
             return False
         if not self._changes.read_slice():

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NamedTuple
 
 from vaultdb.kv.machine import Versioned
@@ -17,6 +18,7 @@ from vaultdb.storage.db.iterators import DatabaseView
 from vaultdb.storage.history.change_search import ChangeSearch
 from vaultdb.storage.history.key_history import KeyHistory
 from vaultdb.storage.history.range_search import RangeSearch
+from vaultdb.storage.history.read_ahead import ReadAhead
 from vaultdb.storage.history.retained_search import RetainedRangeSearch, RetainedValueSearch, RetainedVersionsSearch
 from vaultdb.storage.history.search import (
     DiffSearch,
@@ -66,6 +68,7 @@ class HistoryReader:
         self._running: deque[_RunningQuery] = deque()
         self._waiting: list[HistoryQuery] = []
         """The queries that wait for a purge to finish."""
+        self._read_ahead = ReadAhead()
 
     @property
     def busy(self) -> bool:
@@ -121,9 +124,8 @@ class HistoryReader:
                 return VersionsSearch(
                     *arguments, None if retained is None or since is None else retained.state_at(query.start, since)
                 )
-            case ipc.KEYS:
-                return RangeSearch(*arguments, read_retained)
-        return DiffSearch(*arguments, read_retained)
+        page = partial(RangeSearch if query.kind == ipc.KEYS else DiffSearch, *arguments, read_retained)
+        return self._read_ahead.search(*arguments, lambda known: page(known=known))
 
     def _retained_search(
         self, retained: KeyHistory, since: int, query: HistoryQuery, until: int, view: DatabaseView
@@ -153,6 +155,7 @@ class HistoryReader:
         if self._engine.purges:
             self._postpone(now_ns)
             return
+        self._read_ahead.expire(now_ns)
         waiting, self._waiting = self._waiting, []
         for query in waiting:
             self.begin(query)
@@ -193,6 +196,7 @@ class HistoryReader:
         """Release the database snapshots of the running queries, which are never answered."""
         while self._running:
             self._running.pop().view.close()
+        self._read_ahead = ReadAhead()
 
     def _read_current(self, key: bytes) -> Versioned | None:
         return self._engine.read([key])[0]

@@ -6,6 +6,7 @@ row until it has found everything. A reply has at most about ANSWER_BYTES_MAX, o
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import islice
@@ -26,6 +27,8 @@ _SLICE_ROWS_MAX = 500
 _SLICE_BYTES = 64 * limits.KIB
 _SLICE_KEYS = 100
 _ROW_FRAMING_BYTES = 16
+_TRUNCATION_SLACK = 1.5
+"""How far a search may exceed its limits while it reads. Truncating sorts all keys, so it must be rare."""
 
 ReadCurrent = Callable[[bytes], Versioned | None]
 """A function that reads the latest value of a key, which may be newer than the query's snapshot.
@@ -66,8 +69,8 @@ class _ChangeCursor:
     def __init__(self, view: DatabaseView, query: HistoryQuery, until: int, oldest: int) -> None:
         self._view = view
         self._low = history_key(oldest)
-        self._start, self._end = query.start, query.end or limits.KEYS_END
-        self._common_prefix = common_prefix(self._start, self._end)
+        self._start, self.end = query.start, query.end or limits.KEYS_END
+        self._common_prefix = common_prefix(self._start, self.end)
         """The prefix that all keys of the range share. A stored group of events whose bytes do not contain it need not
         be unpacked.
         """
@@ -82,15 +85,15 @@ class _ChangeCursor:
         if rows:
             self._high = rows[-1][0]
             self.reached = int.from_bytes(self._high[len(HISTORY) :], "big")
-        start, end, until = self._start, self._end, self._until
+        start, end, until = self._start, self.end, self._until
         changes: list[_Change] = []
         for _, packed in rows:
             for event in reversed(unpack(packed)) if self._common_prefix in packed else ():
                 revision, clock_ms, flat, *rest = event
-                bound = bound_keys(event) if len(event) > EVENT_BOUND else ()
+                author, bound = rest[0] if rest else None, bound_keys(event) if len(event) > EVENT_BOUND else ()
                 for key, value in zip(flat[::2], flat[1::2], strict=True) if revision <= until else ():
                     if start <= key < end and not key.startswith(limits.MESSAGE_PREFIX):
-                        changes.append((revision, clock_ms, key, value, rest[0] if rest else None, key in bound))
+                        changes.append((revision, clock_ms, key, value, author, key in bound))
         return changes, ended
 
 
@@ -160,6 +163,19 @@ class _StatePair:
     """Whether the earlier value was written with a TTL or lease, or the oldest change seen so far is its expiry."""
 
 
+class ChangedKeys(NamedTuple):
+    """The states of all keys from `start` up to `next_key` that changed between a query's revision and `until`."""
+
+    start: bytes
+    next_key: bytes | None
+    """The first key that is not covered, or None if the rest of the query's range is."""
+    until: int
+    keys: list[bytes]
+    """The keys of `states`, sorted."""
+    states: dict[bytes, _StatePair]
+    erased: set[bytes]
+
+
 class DiffSearch:
     """Finds the keys of a range that changed between two revisions, with their states at both."""
 
@@ -173,16 +189,22 @@ class DiffSearch:
         read_retained: ReadRetained | None = None,
         *,
         include_later: bool = True,
+        known: ChangedKeys | None = None,
+        bytes_max: int = ANSWER_BYTES_MAX,
     ) -> None:
         """`read_retained` supplies states that are older than the history.
 
-        Without `include_later`, only the states at the earlier revision are collected.
+        Without `include_later`, only the states at the earlier revision are collected. `known` is what an earlier
+        search has found for this range, so that only later changes are left to be read.
         """
         self.result = SearchResult()
         self._read_current = read_current
         self._changes = _ChangeCursor(view, query, until, oldest)
-        self._revision = query.revision
-        self._keys_max = query.rows_max
+        self._start, self._revision, self._until = query.start, query.revision, until
+        self._keys_max, self._bytes_max = query.rows_max, bytes_max
+        self._known = known or ChangedKeys(query.start, None, query.revision, [], {}, set())
+        if self._known.next_key is not None and self._known.next_key < self._changes.end:
+            self.result.next_key = self._changes.end = self._known.next_key
         self._history_is_complete = oldest == 1
         self._read_retained = read_retained
         self._include_later = include_later
@@ -209,7 +231,8 @@ class DiffSearch:
         """Read the next part of the history, going backwards. Return True once the earlier state of every changed key
         is found, or the history is exhausted.
         """
-        changes, ended = self._changes.take()
+        changes, ended = self._changes.take() if self._needs_more else ([], True)
+        known = self._known.states
         for revision, _, key, value, author, is_bound in changes:
             states = self._states.get(key)
             state: KeyState = None if value is None else [value, revision]
@@ -229,7 +252,7 @@ class DiffSearch:
                 if value is not ERASED:
                     states.before = revision
                 continue
-            elif self.result.next_key is None or key < self.result.next_key:
+            elif key not in known:
                 self._states[key] = _StatePair(
                     before=self._current if value is ERASED else revision,
                     after=state if self._include_later else None,
@@ -242,9 +265,31 @@ class DiffSearch:
             else:
                 continue
             self._bytes += len(value or b"")
-        if len(self._states) > self._keys_max or self._bytes > ANSWER_BYTES_MAX:
+        is_done = ended or not self._needs_more
+        if (is_done and self._add_known()) or self._exceeds(1 if is_done else _TRUNCATION_SLACK):
             self._truncate()
-        return ended or not (self._unresolved or self._changes.reached > self._revision + 1)
+        return is_done
+
+    def changed_keys(self) -> ChangedKeys:
+        """Return what was found, for the searches of later pages. `read_slice` must have returned True."""
+        keys = sorted(self._states)
+        return ChangedKeys(self._start, self.result.next_key, self._until, keys, self._states, self._erased)
+
+    @property
+    def _needs_more(self) -> bool:
+        return self._unresolved > 0 or self._changes.reached > self._known.until + 1
+
+    def _exceeds(self, factor: float) -> bool:
+        return len(self._states) > factor * self._keys_max or self._bytes > factor * self._bytes_max
+
+    def _add_known(self) -> bool:
+        """Add the known keys of this page and the one after them, and return whether there were any."""
+        known = self._known
+        first = bisect_left(known.keys, self._start)
+        keys = known.keys[first : min(first + self._keys_max + 1, bisect_left(known.keys, self._changes.end))]
+        self._states.update(zip(keys, map(known.states.__getitem__, keys), strict=True))
+        self._erased |= known.erased.intersection(keys)
+        return bool(keys)
 
     def earlier_states(self) -> dict[bytes, KeyState]:
         """Return the state of each changed key at the earlier revision."""
@@ -271,8 +316,8 @@ class DiffSearch:
         for key in sorted(self._states):
             states = self._states[key]
             size_bytes = _ROW_FRAMING_BYTES + len(key) + value_bytes(states.before) + value_bytes(states.after)
-            if len(kept) == self._keys_max or (kept and self._bytes + size_bytes > ANSWER_BYTES_MAX):
-                self.result.next_key = key
+            if len(kept) == self._keys_max or (kept and self._bytes + size_bytes > self._bytes_max):
+                self.result.next_key = self._changes.end = key
                 break
             kept[key] = states
             self._bytes += size_bytes
