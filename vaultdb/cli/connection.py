@@ -137,10 +137,14 @@ def _discover(options: ClusterOptions, cacert: str | None) -> ClusterEndpoints:
 
 def client_args_for_completion(context: click.Context) -> ClientArgs:
     """Return the client arguments for a partial command line during shell completion. Raises VaultError."""
+    return _client_args(*given_connection(context))
+
+
+def given_connection(context: click.Context) -> tuple[ClusterOptions, str | None, str | None]:
+    """Return the cluster options, --nodes and --cacert of a command line."""
     given = context.params
-    overrides = tuple(given.get("overrides") or ())
-    options = ClusterOptions(given.get("config_path"), given.get("data_dir"), overrides)
-    return _client_args(options, given.get("nodes"), given.get("cacert"))
+    options = ClusterOptions(given.get("config_path"), given.get("data_dir"), tuple(given.get("overrides") or ()))
+    return options, given.get("nodes"), given.get("cacert")
 
 
 def exit_with_error(message: str, status: int) -> NoReturn:

@@ -8,9 +8,13 @@ from datetime import datetime
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypeVar
 
+from vaultdb import limits
 from vaultdb.errors import Unreadable
 
 V = TypeVar("V")
+
+_STEP_BYTES_MAX = limits.MIB
+"""The size of a step of a large revert. It fits into a request even if JSON escapes every byte."""
 
 
 class Entry(NamedTuple, Generic[V]):
@@ -133,6 +137,31 @@ class RevertPreview(Generic[V]):
     had_ttl: Sequence[str]
     """Those of the keys that had a ttl or a lease. They would be restored without it, and never expire."""
     _stored: Sequence[Difference[bytes]] = field(repr=False)
+
+    def steps(self) -> list[RevertPreview[V]]:
+        """Split the preview into parts that `revert` can make in one atomic write each, in key order. There is only one
+        part if the whole preview fits: up to 5,000 keys and 4 MiB.
+        """
+        # Each key is in a comparison and in an operation.
+        keys_max = limits.COMMAND_OPERATIONS_MAX // 2
+        sizes = [2 * len(one.key.encode()) + len((one.before and one.before.value) or b"") for one in self._stored]
+        if len(sizes) <= keys_max and sum(sizes) <= limits.COMMAND_BYTES_MAX:
+            return [self]
+        starts, step_bytes = [0], 0
+        for at, size_bytes in enumerate(sizes):
+            if at - starts[-1] == keys_max or (step_bytes and step_bytes + size_bytes > _STEP_BYTES_MAX):
+                starts.append(at)
+                step_bytes = 0
+            step_bytes += size_bytes
+        had_ttl, parts = set(self.had_ttl), map(slice, starts, [*starts[1:], None])
+        return [
+            RevertPreview(
+                self.differences[part],
+                [one.key for one in self._stored[part] if one.key in had_ttl],
+                self._stored[part],
+            )
+            for part in parts
+        ]
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,4 @@
-"""The HTTP requests of import and export: writing groups of keys, and streaming a range."""
+"""The HTTP requests of import and export: writing groups of keys, streaming a range, and checking single keys."""
 
 from __future__ import annotations
 
@@ -13,13 +13,15 @@ from urllib.parse import quote, urlencode
 
 from vaultdb import limits
 from vaultdb.client._core.retry_log import RetryLog
-from vaultdb.client.node_http import Headers, NodeHttpClient
+from vaultdb.client.node_http import Headers, NodeHttpClient, Response
 from vaultdb.errors import Rejected, Unavailable, Unknown, VaultError
 from vaultdb.files.records import ImportRecord
 from vaultdb.net.tls import Trust
 from vaultdb.runtime import clock
 
 _PAUSE_MS = 200
+_REVISION = "vaultdb-revision"
+_HISTORY_LISTS = ("purges", "changes")
 _ROW_BYTES_MAX = limits.HTTP_BODY_BYTES_MAX
 
 
@@ -80,6 +82,21 @@ class TransferStore:
         except VaultError:
             return None
 
+    def revision(self, prefix: str) -> int:
+        """Return the current revision. This needs only the right to read `prefix`."""
+        return int(self._get(f"/keys?{urlencode({'prefix': prefix})}&limit=1&keys_only=true").headers[_REVISION])
+
+    def is_bound(self, key: str) -> bool:
+        """Return whether the key exists, and has a ttl or a lease."""
+        headers = self._get(f"/key/{quote(key, safe='')}", [("Accept", "application/octet-stream")]).headers
+        return "vaultdb-expires-at" in headers or "vaultdb-lease" in headers
+
+    def last_purge(self, key: str) -> tuple[int, int]:
+        """Return the revisions of the key's last purge and of its last change, each 0 if there is none."""
+        document = self._get(f"/history?{urlencode({'key': key})}&limit=1").document() or {}
+        purged, changed = (next((one["revision"] for one in document.get(name, ())), 0) for name in _HISTORY_LISTS)
+        return purged, changed
+
     def scan(
         self, prefix: str, at: Mapping[str, str | int] = MappingProxyType({})
     ) -> tuple[int, Iterator[tuple[str, bytes]]]:
@@ -132,6 +149,20 @@ class TransferStore:
         if response.status != 200:
             raise response.error()
         return document
+
+    def _get(self, path: str, headers: Headers = ()) -> Response:
+        """Return the response of the first node that answers. Raises its error, unless that is a missing key."""
+        for untried in reversed(range(len(self._nodes))):
+            try:
+                response = self._nodes[0].request("GET", path, b"", headers)
+                if response.status == 200 or (response.status == 404 and _REVISION in response.headers):
+                    break
+                raise response.error()
+            except (Unavailable, Unknown):
+                if not untried:
+                    raise
+                self._next_node()
+        return response
 
     def _next_node(self) -> None:
         self.close()

@@ -9,16 +9,18 @@ from typing import TYPE_CHECKING
 import click
 
 from vaultdb.cli import completion, output
-from vaultdb.cli.connection import data_command
-from vaultdb.cli.console import DataCommand
+from vaultdb.cli.connection import data_command, given_connection
+from vaultdb.cli.console import DataCommand, exit_on_termination
 from vaultdb.cli.data.keys import AS_HEX, AS_JSON, PREFIX, is_interactive
 from vaultdb.cli.moments import MOMENT
+from vaultdb.cli.paths import ARCHIVE, TIMELINE
+from vaultdb.errors import PreconditionFailed
 
 if TYPE_CHECKING:
     from vaultdb.client._core.history import Moment
     from vaultdb.client.blocking import Client
     from vaultdb.client.changes import ChangeIterator
-    from vaultdb.client.values import Change, Entry, Purge, Version
+    from vaultdb.client.values import Change, Entry, Purge, RevertPreview, Version
 
 
 @click.command(cls=DataCommand)
@@ -158,16 +160,31 @@ def diff(
 @data_command
 @click.argument("prefix")
 @click.option("--to", "moment", type=MOMENT, required=True, metavar="REVISION|TIME", help="The state to return to.")
+@click.option("--archive", type=ARCHIVE, metavar="ARCHIVE", help="Read that state from an archive.")
+@TIMELINE
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-def revert(client: Client[bytes], prefix: str, moment: Moment, yes: bool) -> None:
+def revert(
+    client: Client[bytes], prefix: str, moment: Moment, archive: str | None, timeline: str | None, yes: bool
+) -> None:
     """Restore the keys that start with PREFIX to an earlier revision.
 
     The changes are shown first, as by `diff`, with a warning for each key that had a ttl or a lease. If one of the keys
     has changed since then, nothing happens, and the exit status is 3.
+
+    Up to 5,000 keys and 4 MiB are restored atomically. More are restored in steps, after a warning. A key that has
+    changed then stops the revert at its step.
     """
     if not prefix:
         raise click.UsageError("an empty prefix matches every key; name a prefix")
-    preview = client.preview_revert(prefix, to=moment)
+    if archive is not None:
+        from vaultdb.cli.transfer import archived
+
+        connection = given_connection(click.get_current_context())
+        preview = archived.preview_revert(client, *connection, archive, timeline, moment, prefix)
+    elif timeline is not None:
+        raise click.UsageError("--timeline requires --archive.")
+    else:
+        preview = client.preview_revert(prefix, to=moment)
     if not preview.differences:
         click.echo("Nothing to do: the keys are as they were then.", err=True)
         return
@@ -175,11 +192,35 @@ def revert(client: Client[bytes], prefix: str, moment: Moment, yes: bool) -> Non
         _print_difference(one.key, one.after, one.before)
     for key in preview.had_ttl:
         click.echo(f"Warning: {key!r} had a ttl or a lease. Once restored, it will never expire.", err=True)
+    if len(steps := preview.steps()) > 1:
+        click.echo(
+            f"Warning: this revert is not atomic. It takes {len(steps)} writes, and clients see the states in between.",
+            err=True,
+        )
     if not yes:
         if not is_interactive():
             raise click.UsageError("a revert requires --yes if standard input is not a terminal")
         click.confirm(f"Change {len(preview.differences)} keys?", abort=True)
-    click.echo(client.revert(preview))
+    click.echo(client.revert(preview) if len(steps) == 1 else _revert_in_steps(client, steps))
+
+
+def _revert_in_steps(client: Client[bytes], steps: list[RevertPreview[bytes]]) -> int | None:
+    """Execute the steps in order, and return the last revision. If one fails, say how many keys were restored."""
+    from vaultdb.maintenance import progress
+
+    total, done, revision = sum(len(step.differences) for step in steps), 0, None
+    try:
+        with exit_on_termination(), progress.display("revert", total, "keys") as advance:
+            for step in steps:
+                revision = client.revert(step)
+                done += len(step.differences)
+                advance(len(step.differences))
+    except PreconditionFailed as error:
+        raise PreconditionFailed("a key of the next step has changed in the meantime", 0) from error
+    finally:
+        if done < total:
+            click.echo(f"Stopped after {done} of {total} keys. Run the command again for the rest.", err=True)
+    return revision
 
 
 def _document(state: Entry[bytes] | None) -> dict[str, object] | None:

@@ -2,5 +2,6 @@
 
 files.py          import and export, implemented in file_import.py and file_export.py
 redis_import.py   import-redis, implemented in redis_copy.py
-common.py         helpers for all three
+archived.py       the keys of an archive, for export and revert
+common.py         helpers for all of them
 """

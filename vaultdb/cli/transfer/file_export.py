@@ -35,7 +35,8 @@ def target_format(file: str, requested: str | None) -> FileFormat:
 
 def run(
     options: ClusterOptions, nodes: str | None, cacert: str | None, file: str, kind: FileFormat, writer: CsvWriter,
-    *, prefix: str, strip_prefix: bool, coding: str, moment: Moment | None, force: bool, as_json: bool,
+    *, prefix: str, strip_prefix: bool, coding: str, moment: Moment | None, archive: str | None,
+    timeline: str | None, force: bool, as_json: bool,
 ) -> None:  # fmt: skip
     is_stream = file == "-" or (Path(file).exists() and not Path(file).is_file() and not Path(file).is_dir())
     if is_stream and kind == "directory":
@@ -46,15 +47,20 @@ def run(
         target = Path(file).resolve()
         if not is_stream:
             exporter.check_target(target, is_directory=kind == "directory", is_forced=force)
-        with (
-            common.open_store(options, nodes, cacert) as (store, _),
-            common.progress_bar(
-                "export", store.count(prefix) if moment is None else None, "keys", common.PROGRESS_ROWS_MIN
-            ) as advance,
-        ):
-            revision, found = store.scan(
-                prefix, {} if moment is None else moment_parameter(moment, "at_revision", "at")
-            )
+        with contextlib.ExitStack() as resources:
+            total = None
+            if archive is None:
+                store, _ = resources.enter_context(common.open_store(options, nodes, cacert))
+                total = store.count(prefix) if moment is None else None
+                at = {} if moment is None else moment_parameter(moment, "at_revision", "at")
+                revision, found = store.scan(prefix, at)
+            else:
+                from vaultdb.cli.transfer import archived  # imported late, because it loads RocksDB
+
+                revision, found = resources.enter_context(
+                    archived.exported(options, nodes, cacert, archive, timeline, moment, prefix)
+                )
+            advance = resources.enter_context(common.progress_bar("export", total, "keys", common.PROGRESS_ROWS_MIN))
             rows = exporter.without_prefix(found, prefix) if strip_prefix else found
             if kind == "directory":
                 with exporter.atomic_directory(target) as partial:

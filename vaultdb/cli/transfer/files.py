@@ -9,7 +9,7 @@ import click
 from vaultdb.cli.connection import node_options
 from vaultdb.cli.moments import MOMENT
 from vaultdb.cli.options import ClusterOptions, cluster_options
-from vaultdb.cli.paths import PATH_TEXT
+from vaultdb.cli.paths import ARCHIVE, PATH_TEXT, TIMELINE
 
 if TYPE_CHECKING:
     from vaultdb.client._core.history import Moment
@@ -132,13 +132,16 @@ def import_file(
     "--base64", "is_base64", is_flag=True, help="CSV: write all values in base64, for bytes that are not text."
 )
 @click.option("--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="Export the keys at that point.")
+@click.option("--archive", type=ARCHIVE, metavar="ARCHIVE", help="Read the keys from an archive, not the cluster.")
+@TIMELINE
 @click.option("--force", is_flag=True, help="Replace an existing FILE.")
 @click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
 def export_file(
     options: ClusterOptions, nodes: str | None, cacert: str | None,
     file: str, kind: str | None, prefix: str, strip_prefix: bool, coding: str,
     delimiter: str | None, keys: tuple[str, ...], separator: str, columns: tuple[str, ...],
-    is_one_way: bool, is_base64: bool, moment: Moment | None, force: bool, as_json: bool,
+    is_one_way: bool, is_base64: bool, moment: Moment | None, archive: str | None, timeline: str | None,
+    force: bool, as_json: bool,
 ) -> None:  # fmt: skip
     """Export keys to CSV, JSON Lines or a directory of files. FILE can be - for standard output.
 
@@ -152,6 +155,8 @@ def export_file(
         raise click.UsageError("--encoding, --delimiter, --key, --columns and --base64 are only for CSV.")
     if columns and is_base64:
         raise click.UsageError("--columns and --base64 cannot be combined.")
+    if timeline is not None and archive is None:
+        raise click.UsageError("--timeline requires --archive.")
     if is_one_way and not columns:
         raise click.UsageError("--one-way requires --columns.")
     writer = CsvWriter(
@@ -160,7 +165,8 @@ def export_file(
     )  # fmt: skip
     file_export.run(
         options, nodes, cacert, file, kind, writer,
-        prefix=prefix, strip_prefix=strip_prefix, coding=coding, moment=moment, force=force, as_json=as_json,
+        prefix=prefix, strip_prefix=strip_prefix, coding=coding, moment=moment, archive=archive, timeline=timeline,
+        force=force, as_json=as_json,
     )  # fmt: skip
 
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, TypeVar
 
-from vaultdb import limits
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.decoder import ValueDecoder
 from vaultdb.client._core.history import HistoryCalls, Moment
@@ -16,9 +16,6 @@ from vaultdb.client.values import Difference, Entry, RevertPreview
 from vaultdb.errors import BadRequest, Compacted, Conflict, PreconditionFailed, TooLarge
 
 V = TypeVar("V")
-
-_KEYS_MAX = limits.COMMAND_OPERATIONS_MAX // 2
-"""The maximum number of keys in a revert. Each needs one comparison and one operation in the transaction."""
 
 
 def preview(calls: ClientCalls[V], prefix: str, moment: Moment) -> Steps[RevertPreview[V]]:
@@ -45,6 +42,11 @@ def revert(calls: ClientCalls[Any], target: str | RevertPreview[Any], moment: Mo
         target = yield from _stored_preview(calls, target, moment)
     if not target._stored:
         return None
+    if len(target.steps()) > 1:
+        raise TooLarge(
+            f"{len(target._stored)} keys differ, which is too much for one atomic write. Choose a longer prefix, or"
+            " revert each of the preview's `steps()`"
+        )
     compare = [Key(one.key).revision == one.after.revision for one in target._stored]
     outcome = yield from _with_bytes(calls).txn(compare, map(_undo_operation, target._stored), (), once=True)
     if not outcome:
@@ -57,8 +59,11 @@ def _stored_preview(calls: ClientCalls[Any], prefix: str, moment: Moment) -> Ste
         raise BadRequest("an empty prefix matches every key; name a prefix")
     history = HistoryCalls(_with_bytes(calls))
     found = yield from history.diff(KeyRange(key_of(prefix)), moment, None)
-    if len(found) > _KEYS_MAX:
-        raise TooLarge(f"{len(found)} keys differ; one step can change {_KEYS_MAX}. Choose a longer prefix")
+    return checked_preview(found, history.bound_before)
+
+
+def checked_preview(found: Sequence[Difference[bytes]], had_ttl: Sequence[str]) -> RevertPreview[bytes]:
+    """Return the preview that undoes these differences. Raises an error with the reason if that is not possible."""
     for one in found:
         if "\ufffd" in one.key:
             raise BadRequest(f"the name of {one.key!r} may not be text; only a client for bytes can change it")
@@ -66,7 +71,7 @@ def _stored_preview(calls: ClientCalls[Any], prefix: str, moment: Moment) -> Ste
             raise Compacted(f"what {one.key!r} was then, if it existed, is no longer kept")
         if one.bound:
             raise Conflict(f"{one.key!r} has a ttl or a lease, which a revert would end. Choose a longer prefix")
-    return RevertPreview(found, history.bound_before, found)
+    return RevertPreview(found, had_ttl, found)
 
 
 def _with_bytes(calls: ClientCalls[Any]) -> ClientCalls[bytes]:

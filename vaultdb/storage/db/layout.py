@@ -82,6 +82,7 @@ COMPLETE_KEY = b"\x00complete"
 INDEXED_KEY = b"\x00indexed"
 GAPS_KEY = b"\x00gaps"
 PURGES_KEY = b"\x00purges"
+PURGE_RECORDS = b"\x00purged"
 FORMAT = struct.Struct(">I")
 POSITION = struct.Struct(">QQQ")
 HISTORY_EXTENT = struct.Struct(">QQQ")
@@ -165,7 +166,7 @@ def purge_record_key(key: bytes, revision: int) -> bytes:
 
     These records are kept after `key` has been deleted, so they contain its hash instead of its name.
     """
-    return b"\x00purged" + hashlib.sha256(key).digest() + (_COMPLEMENT - revision).to_bytes(_NUMBER_BYTES, "big")
+    return PURGE_RECORDS + hashlib.sha256(key).digest() + (_COMPLEMENT - revision).to_bytes(_NUMBER_BYTES, "big")
 
 
 def purge_record_revision(row: bytes) -> int:

@@ -1,0 +1,125 @@
+"""`export --archive`, `revert --archive`, and reverts that take several steps."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from bench.harness.ports import free_ports
+from tests.client.test_changes import node, push_out_of_history, vault
+from tests.client.test_commands import run
+from tests.launcher.archives import ArchivedCluster
+from vaultdb import Client, limits
+from vaultdb.cli.connection import EXIT_NO
+from vaultdb.errors import TooLarge
+from vaultdb.kv import commands
+from vaultdb.maintenance.archive import undo
+
+__all__ = ["node", "vault"]
+
+THEN = {"r/deleted": b"1", "r/kept": b"1", "r/overwritten": b"1", "r/secret": b"password"}
+
+
+class Desk:
+    """Makes each write in the cluster and in its archive."""
+
+    def __init__(self, client: Client[bytes], archived: ArchivedCluster, archive: Path) -> None:
+        self.client, self.archived, self.archive = client, archived, str(archive)
+
+    def put(self, values: dict[str, bytes]) -> None:
+        pairs = [(key.encode(), value) for key, value in values.items()]
+        assert self.client.put_many(values) == self.archived.write(commands.put(pairs))
+
+    def delete(self, key: str) -> None:
+        self.client.delete(key)
+        self.archived.write(commands.delete([key.encode()]))
+
+    def purge(self, key: str, *, is_archived: bool = True) -> None:
+        self.client.purge(key)
+        if is_archived:
+            self.archived.write((commands.PUT, [limits.PURGE_KEY, key.encode()]))
+
+    def export(self, *arguments: str) -> tuple[dict[str, bytes], str]:
+        done = run("export", "-", "--prefix", "r/", "--archive", self.archive, *arguments)
+        assert done.exit_code == 0, done.output
+        return {row["key"]: row["value"].encode() for row in map(json.loads, done.stdout.splitlines())}, done.stderr
+
+
+@pytest.fixture
+def desk(vault: Client[bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Desk]:
+    """Revision 1 has THEN."""
+    monkeypatch.setattr(undo, "_CATCH_UP_MS", 0)
+    with ArchivedCluster.writing(tmp_path / "archive") as archived:
+        made = Desk(vault, archived, tmp_path / "archive")
+        made.put({**THEN, "other": b"1"})
+        made.put({"r/created": b"2", "r/overwritten": b"2", "r/secret": b"2", "r/z": b"2", "other": b"2"})
+        made.delete("r/deleted")
+        yield made
+
+
+def test_an_archive_undoes_what_the_history_no_longer_has(desk: Desk) -> None:
+    push_out_of_history(desk.client)
+    assert "no longer kept" in run("revert", "r/", "--to", "1", "--yes").stderr
+    assert desk.export("--at", "1")[0] == THEN
+    assert desk.export()[0] == desk.client.snapshot("r/").values
+    assert run("revert", "r/", "--to", "1", "--archive", desk.archive, "--yes").exit_code == 0
+    assert desk.client.snapshot().values == {**THEN, "other": b""}
+
+
+@pytest.mark.parametrize("is_archived", [True, False], ids=["in the archive", "only in the cluster"])
+def test_a_purged_value_does_not_come_back(desk: Desk, is_archived: bool) -> None:
+    for key in ("r/secret", "r/kept"):
+        desk.purge(key, is_archived=is_archived)
+    desk.archived.base()
+    exported, warnings = desk.export("--at", "1")
+    assert exported == {key: value for key, value in THEN.items() if key != "r/secret"}
+    assert ("'r/secret' was purged" in warnings, "key by key" in warnings) == (True, not is_archived)
+    done = run("revert", "r/", "--to", "1", "--archive", desk.archive, "--yes")
+    assert "password" not in done.output
+    assert desk.client.snapshot("r/").values == {**THEN, "r/secret": b"2"}
+
+
+def test_an_export_needs_no_cluster_and_an_earlier_purge_hides_nothing(desk: Desk) -> None:
+    desk.purge("r/secret")
+    desk.delete("r/secret")
+    nowhere = ("--nodes", f"127.0.0.1:{free_ports(1)}")
+    assert desk.export("--at", "4", *nowhere)[0]["r/secret"] == b"2"
+    assert "r/secret" not in desk.export("--at", "1", *nowhere)[0]
+
+
+def test_a_revert_from_an_archive_ends_no_ttl_unnoticed(desk: Desk) -> None:
+    revision = desk.archived.write(commands.put([(b"r/lock", b"1")], ttl_ms=60_000))
+    arguments = ("revert", "r/", "--to", str(revision), "--archive", desk.archive, "--yes")
+    assert "'r/lock' had a ttl" in run(*arguments).stderr
+    desk.client.put("r/lock", b"2", ttl_s=600)
+    assert "'r/lock' has a ttl" in run(*arguments).stderr
+    assert desk.client.get("r/lock") == b"2"
+
+
+def test_a_large_revert_warns_and_can_be_resumed(vault: Client[bytes], monkeypatch: pytest.MonkeyPatch) -> None:
+    then = {f"r/{number}": b"1" for number in range(5)}
+    begun = vault.put_many(then)
+    vault.put_many(dict.fromkeys(then, b"2"))
+    monkeypatch.setattr(limits, "COMMAND_OPERATIONS_MAX", 4)
+    with pytest.raises(TooLarge, match="steps"):
+        vault.revert("r/", to=begun)
+    monkeypatch.setattr("vaultdb.cli.data.history.is_interactive", lambda: True)
+    monkeypatch.setattr("vaultdb.cli.data.history.click.confirm", lambda *_, **__: vault.put("r/2", b"3"))
+    done = run("revert", "r/", "--to", str(begun))
+    assert (done.exit_code, "not atomic" in done.stderr, "after 2 of 5 keys" in done.stderr) == (EXIT_NO, True, True)
+    assert list(vault.snapshot("r/").values.values()) == [b"1", b"1", b"3", b"2", b"2"]
+    assert run("revert", "r/", "--to", str(begun), "--yes").exit_code == 0
+    assert vault.snapshot("r/").values == then
+
+
+def test_large_values_are_reverted_in_steps_too(vault: Client[bytes]) -> None:
+    vault.set_retention("r/")
+    keys = [f"r/{number}" for number in range(5)]
+    for key in keys:
+        begun = vault.put(key, b"x" * limits.VALUE_BYTES_MAX)
+    vault.put_many(dict.fromkeys(keys, b""))
+    steps = vault.preview_revert("r/", to=begun).steps()
+    assert [[one.key for one in step.differences] for step in steps] == [[key] for key in keys]

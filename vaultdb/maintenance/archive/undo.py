@@ -1,0 +1,180 @@
+"""Reads the keys of a prefix at a moment in an archive, for `export` and `revert`, and finds those purged since.
+
+A purge changes nothing in an archive, but it leaves a permanent record in the state (storage/db/purge.py). The records
+are therefore taken from the archive's latest state. If that is behind the running cluster, the cluster is asked too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import datetime
+from typing import NamedTuple, Protocol
+
+from vaultdb import limits
+from vaultdb.config import StorageSettings
+from vaultdb.errors import BadRequest, CorruptData, shown
+from vaultdb.maintenance.archive import replay
+from vaultdb.maintenance.archive.reader import Timeline
+from vaultdb.maintenance.archive.store import open_store
+from vaultdb.runtime import clock
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.iterators import RawRow, key_after
+from vaultdb.storage.db.layout import (
+    DATA,
+    PURGE_RECORDS,
+    data_range,
+    decode,
+    purge_record_key,
+    purge_record_revision,
+)
+from vaultdb.storage.snapshots.replay import NO_LIMIT
+
+_CATCH_UP_MS = 5_000
+"""How long to wait for the archive to reach the cluster's revision."""
+_POLL_MS = 250
+_SLICE_ROWS = 2_000
+_REVISION_BYTES = 8
+
+
+class Cluster(Protocol):
+    """The running cluster."""
+
+    def revision(self, prefix: str) -> int:
+        """Return the current revision, with the right to read `prefix`."""
+
+    def last_purge(self, key: str) -> tuple[int, int]:
+        """Return the revisions of the key's last purge and of its last change, each 0 if there is none."""
+
+
+class ArchivedKey(NamedTuple):
+    key: str
+    value: bytes
+    revision: int
+    is_bound: bool
+    """Whether the key had a ttl or a lease."""
+
+
+class ArchivedKeys:
+    """The keys of a prefix at one revision."""
+
+    def __init__(self, engine: Engine, prefix: str, purges: _Purges) -> None:
+        self.revision = engine.position().revision
+        self._engine, self._prefix, self._purges = engine, prefix, purges
+
+    def __iter__(self) -> Iterator[ArchivedKey]:
+        """Yield the keys in order, including the purged ones. Raises BadRequest for a key that is not text."""
+        for key, value, revision, is_bound in _keys(self._engine, self._prefix):
+            try:
+                yield ArchivedKey(key.decode(), value, revision, is_bound)
+            except UnicodeDecodeError:
+                raise BadRequest(f"the name of {shown(key)} is not text; choose a longer prefix") from None
+
+    def is_purged(self, one: ArchivedKey) -> bool:
+        """Return whether a later purge may have erased this value. A value that is still current was never erased."""
+        return self._purges.may_have_erased(one, self.revision)
+
+
+@contextmanager
+def archived_keys(
+    location: str, timeline_name: str | None, moment: int | datetime | None, prefix: str, cluster: Cluster | None,
+    warn: Callable[[str], None],
+) -> Iterator[ArchivedKeys]:  # fmt: skip
+    """Yield the keys of `prefix` at `moment`. They are kept in TMPDIR meanwhile. Raises the errors of replay.py."""
+
+    def on_damaged_base(error: CorruptData) -> None:
+        warn(f"a base backup cannot be used: {error}")
+
+    store, until, purges = open_store(location), replay.until_of(moment), _Purges(prefix)
+    timeline = replay.choose_timeline(store, until, timeline_name)
+    later = _timelines_from(timeline)
+    wanted = 0 if cluster is None else cluster.revision(prefix)
+    _wait_for(later[-1], wanted)
+    with replay.replayed(timeline, until, StorageSettings(), on_damaged_base=on_damaged_base) as (state, _):
+        try:
+            for one in later:
+                if one is timeline and until == NO_LIMIT:
+                    purges.add(state.engine)
+                    continue
+                with replay.replayed(one, NO_LIMIT, StorageSettings(), on_damaged_base=on_damaged_base) as (last, _):
+                    purges.add(last.engine)
+        except CorruptData as error:
+            if cluster is None:
+                raise CorruptData(f"later purges cannot be read, and the cluster does not answer: {error}") from error
+            warn(f"the archive's latest state cannot be read: {error}")
+        if purges.revision < wanted:
+            warn("the archive is behind the cluster, so the cluster is asked about purges key by key, which is slow")
+            purges.cluster = cluster
+        yield ArchivedKeys(state.engine, prefix, purges)
+
+
+class _Purges:
+    """The purges that are known, from the latest states of timelines and from `cluster`."""
+
+    def __init__(self, prefix: str) -> None:
+        self.revision = 0
+        """The revision up to which the purges have been added."""
+        self.cluster: Cluster | None = None
+        self._prefix = prefix
+        self._last_purges: dict[bytes, int] = {}
+        """The revision of the last purge of each key, by `_record_name`."""
+        self._current: dict[bytes, int] = {}
+        """The revision of each purged key of the prefix that exists in the latest state."""
+
+    def add(self, engine: Engine) -> None:
+        """Add the records in a state that is later than those added before."""
+        for row, _ in _rows(engine, PURGE_RECORDS, PURGE_RECORDS + limits.KEYS_END):
+            name = row[:-_REVISION_BYTES]
+            self._last_purges[name] = max(self._last_purges.get(name, 0), purge_record_revision(row))
+        keys = _keys(engine, self._prefix) if self._last_purges else ()
+        self._current = {key: revision for key, _, revision, _ in keys if _record_name(key) in self._last_purges}
+        self.revision = engine.position().revision
+
+    def may_have_erased(self, one: ArchivedKey, revision: int) -> bool:
+        key = one.key.encode()
+        is_purged = bool(self._last_purges) and self._last_purges.get(_record_name(key), 0) > revision
+        if is_purged and self._current.get(key) != one.revision:
+            return True
+        purged, changed = (0, 0) if self.cluster is None else self.cluster.last_purge(one.key)
+        return purged > revision and changed != one.revision
+
+
+def _timelines_from(timeline: Timeline) -> list[Timeline]:
+    """Return `timeline` and those that end later, in the order of their ends. A cluster that was restored from it may
+    have purged keys. Of the timelines that are a single backup, only the last is needed.
+    """
+    others = [one for one in replay.restorable_timelines(timeline.store) if one.name != timeline.name]
+    ends = {one: replay.end_of(one) for one in (timeline, *others)} if others else {}
+    later = sorted((one for one in others if ends[one].time_ms > ends[timeline].time_ms), key=lambda o: ends[o].time_ms)
+    return [timeline, *(one for one in later if one is later[-1] or one.bases()[0] != ends[one])]
+
+
+def _wait_for(timeline: Timeline, revision: int) -> None:
+    deadline_ns = clock.deadline_after_ms(_CATCH_UP_MS)
+    end = replay.end_of(timeline)
+    while end.revision < revision and clock.ms_until(deadline_ns) > 0:
+        clock.sleep_ms(_POLL_MS)
+        end = replay.end_of(timeline, end)
+
+
+def _record_name(key: bytes) -> bytes:
+    """Return what the records of all purges of `key` begin with."""
+    return purge_record_key(key, 0)[:-_REVISION_BYTES]
+
+
+def _keys(engine: Engine, prefix: str) -> Iterator[tuple[bytes, bytes, int, bool]]:
+    """Yield (key, value, revision, whether it has a ttl or lease) for each key of a client that starts with
+    `prefix`.
+    """
+    for row, stored in _rows(engine, *data_range(prefix.encode(), prefix.encode() + limits.KEYS_END)):
+        if not (key := row[len(DATA) :]).startswith(limits.MESSAGE_PREFIX):
+            value, revision, *expiry = decode(stored)
+            yield key, value, revision, bool(expiry)
+
+
+def _rows(engine: Engine, low: bytes, high: bytes) -> Iterator[RawRow]:
+    is_all = False
+    while not is_all:
+        rows, is_all = engine.take(low, high, _SLICE_ROWS, limits.MIB)
+        yield from rows
+        low = key_after(rows) if rows else high
