@@ -44,6 +44,9 @@ tools: $(ENVIRONMENTS) ## install what the long tests need (root)
 	@valkey-server --version 2>/dev/null | grep -q ' v=9\.' || test -x $(VENV)/valkey/bin/valkey-server \
 	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/valkey --channel conda-forge valkey-server=9.1 \
 	  || echo "MISSING, so scripts will NOT be compared with Valkey: valkey-server 9, or micromamba to install it"
+	@command -v weed >/dev/null || test -x $(VENV)/seaweedfs/bin/weed \
+	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/seaweedfs --channel conda-forge seaweedfs=4.18 \
+	  || echo "MISSING, so archives will NOT be tested against S3: SeaweedFS, or micromamba to install it"
 
 # Further environments for long tests: libraries that use Redis, and the lowest versions that each of our packages allows.
 $(VENV)/%/stamp: requirements-%.lock $(VENV)/dev.stamp
@@ -104,7 +107,7 @@ deb: ## build a Debian package in dist/
 # Resolves the newest versions that pyproject.toml allows, and for a test the lowest. Needs uv and npm.
 COMPILE = uv pip compile --generate-hashes --universal --no-emit-index-url --no-header --no-annotate
 lock: ## update the lock files of all dependencies
-	$(COMPILE) pyproject.toml -o requirements.lock
+	$(COMPILE) pyproject.toml --extra archive -o requirements.lock
 	$(COMPILE) pyproject.toml --extra dev -c requirements.lock -o requirements-dev.lock
 	$(COMPILE) --group fuzz -o requirements-fuzz.lock
 	$(COMPILE) --group libraries -o requirements-libraries.lock

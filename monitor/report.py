@@ -22,7 +22,7 @@ from monitor.events import MonitorEvent
 from monitor.history import ChartSample, describe_availability
 from vaultdb.health.findings import Finding, Severity
 from vaultdb.health.node_status import PeerLink, ProcessInfo
-from vaultdb.health.rules import availability
+from vaultdb.health.rules import archive, availability
 from vaultdb.runtime.clock import NS_PER_MS
 
 
@@ -39,6 +39,7 @@ def report(collector: Collector, *, incarnation: str, since: int, now_ns: int, w
         "history_ms": limits.HISTORY_MS,
         "cluster": cluster_summary(collector, now_ns),
         "availability": _availability(collector, wall_ms),
+        "archive": _archive(collector),
         "findings": [_finding(finding, wall_ms) for finding in collector.tracker.current],
         "nodes": [_node(collector, node, now_ns) for node in collector.nodes],
         "samples": [_sample(sample, collector.node_ids) for sample in collector.samples_since(since)],
@@ -66,6 +67,15 @@ def _availability(collector: Collector, wall_ms: int) -> dict[str, Any]:
         "sentence": describe_availability(windows),
         "windows": [{**window._asdict(), "accepted": window.accepted} for window in windows],
     }
+
+
+def _archive(collector: Collector) -> dict[str, Any] | None:
+    """Return the state of the archive, or None if there is none. A time is None if it is unknown or has not come."""
+    if (newest := archive.newest_info(collector.cluster)) is None:
+        return None
+    info, _ = newest
+    names = ("owner", "timeline", "base_ms", "check_ms", "gap_ms")
+    return {"lag_ms": info.lag_ms, **{name: getattr(info.report, name, None) or None for name in names}}
 
 
 def cluster_summary(collector: Collector, now_ns: int) -> dict[str, Any]:

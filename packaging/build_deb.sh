@@ -57,7 +57,7 @@ for completion in bash:bash-completion/completions/vaultdb zsh:zsh/vendor-comple
 done
 (
     cd "$source/packaging"
-    install -D -m 644 -t "$root/usr/lib/systemd/system" vaultdb.service vaultdb-monitor.service
+    install -D -m 644 -t "$root/usr/lib/systemd/system" vaultdb.service vaultdb-monitor.service vaultdb-archive.service
     install -D -m 644 vaultdb.sysusers "$root/usr/lib/sysusers.d/vaultdb.conf"
     install -D -m 644 vaultdb.tmpfiles "$root/usr/lib/tmpfiles.d/vaultdb.conf"
     install -D -m 644 -t "$root/etc/vaultdb" node.env

@@ -106,6 +106,7 @@ PURE_MODULES = {
 ONLY_IN = {
     "time": {"vaultdb/runtime/clock.py"},
     "rocksdict": {"vaultdb/storage/db/engine.py", "vaultdb/storage/db/tuning.py"},
+    "obstore": {"vaultdb/maintenance/archive/object_store.py"},
     "zmq": {
         "vaultdb/wire/sockets.py",
         "vaultdb/consensus/process.py",

@@ -25,6 +25,10 @@ RETENTION_KEY = KEYS_END + b"retention"
 """The internal key that holds the retention rules (kv/retention.py)."""
 PURGE_KEY = KEYS_END + b"purge"
 """The internal key whose value names the key that was purged last. Writing it starts the purge."""
+ARCHIVER_KEY = KEYS_END + b"archiver"
+"""The internal key that names the active archiver. Its TTL is the archiver's lease."""
+TIMELINE_KEY = KEYS_END + b"timeline"
+"""The internal key that holds the cluster's id and the name of its timeline in the archive."""
 MESSAGE_PREFIX = b"\x00message\x00"
 """The prefix under which published messages are written. Only subscribers see these writes."""
 VALUE_BYTES_MAX = 1 * MIB
@@ -203,6 +207,16 @@ LOAD_KEY_ROWS_MAX = 20
 SLOW_REQUESTS_MAX = 128
 TOKEN_LABELS_MAX = 50
 """The number of tokens that have metrics of their own. Further ones share a label."""
+
+# The archiver.
+ARCHIVER_LEASE_MS = 10_000
+ARCHIVER_FAULT_CHARACTERS_MAX = 1_000
+"""The length of an error message in the archiver's report."""
+LOG_READ_BYTES_MAX = 256 * KIB
+"""The size of the entries in one response to GET /cluster/log, unless a single one is larger. Consensus does nothing
+else while it reads them.
+"""
+LOG_READ_ENTRIES_MAX = 5_000
 
 # Names.
 IPC_PATH_BYTES_MAX = 107

@@ -1,4 +1,5 @@
-# The image of a node and of the monitor. In a checkout: docker build -t vaultdb -f packaging/container/Dockerfile .
+# The image of a node, the monitor and the archiver. In a checkout:
+#   docker build -t vaultdb -f packaging/container/Dockerfile .
 # It runs without root and on a read-only root file system: only the data and /tmp are written to.
 FROM debian:bookworm-slim AS build
 RUN apt-get update && apt-get install -y --no-install-recommends git python3-venv

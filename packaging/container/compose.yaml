@@ -54,5 +54,12 @@ services:
     command: [monitor, --set, monitor.host=0.0.0.0, --config, /etc/vaultdb/production.toml]
     ports: ["127.0.0.1:11100:11100"]
     volumes: ["../../config/production.toml:/etc/vaultdb/production.toml:ro", "monitor:/var/lib/vaultdb"]
+  # Started by `--profile archive`, once the configuration has `archive` in [backup].
+  archiver:
+    <<: *container
+    profiles: [archive]
+    command: [archive, --config, /etc/vaultdb/production.toml]
+    environment: [AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT_URL]
+    volumes: ["../../config/production.toml:/etc/vaultdb/production.toml:ro", "archiver:/var/lib/vaultdb"]
 
-volumes: {node0: , node1: , node2: , node3: , node4: , monitor: }
+volumes: {node0: , node1: , node2: , node3: , node4: , monitor: , archiver: }

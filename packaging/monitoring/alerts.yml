@@ -51,6 +51,38 @@ groups:
           summary: "{{ $labels.job }} has had no verified backup for too long; later writes are lost if a majority of the disks is"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/backup.md#reporting-old-backups
 
+      - alert: VaultDBArchiveLag
+        expr: max by (job) (vaultdb_finding{code="archive_lag"})
+        for: 1m
+        labels: {severity: warning, code: archive_lag}
+        annotations:
+          summary: "The archive of {{ $labels.job }} is behind; later writes are lost if the cluster is"
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/archive.md#monitoring
+
+      - alert: VaultDBArchiveBase
+        expr: max by (job) (vaultdb_finding{code="archive_base"})
+        for: 5m
+        labels: {severity: warning, code: archive_base}
+        annotations:
+          summary: "The archive of {{ $labels.job }} has had no new base for too long; a restore takes longer"
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/archive.md#monitoring
+
+      - alert: VaultDBArchiveCheck
+        expr: max by (job) (vaultdb_finding{code="archive_check"})
+        for: 5m
+        labels: {severity: warning, code: archive_check}
+        annotations:
+          summary: "The archive of {{ $labels.job }} has not passed its restore check; it may be impossible to restore"
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/archive.md#monitoring
+
+      - alert: VaultDBArchiveGap
+        expr: max by (job) (vaultdb_finding{code="archive_gap"})
+        for: 1m
+        labels: {severity: warning, code: archive_gap}
+        annotations:
+          summary: "The archive of {{ $labels.job }} has a gap; the times in it cannot be restored"
+          runbook_url: file:///usr/share/doc/vaultdb/docs/operating/archive.md#monitoring
+
       - alert: VaultDBReleasesDiffer
         expr: count by (job) (count by (job, version) (vaultdb_node_info)) > 1
         for: 1d

@@ -51,12 +51,22 @@ class Node:
         durable_positions = SimpleNamespace(is_changed=False, record=lambda *_: None, rows=list)
         admission = SimpleNamespace(me=SimpleNamespace(log_id=1, instance_id=1))
         parts: list[Any] = [self.raft, self.log, self.storage, silent, admission, durable_positions, self.snapshots]
-        self.retention = LogRetention(SETTINGS, *cast(Any, parts))
+        self.archiver = SimpleNamespace(archived_index=None)
+        self.retention = LogRetention(SETTINGS, *cast(Any, [*parts, self.archiver]))
 
     def base(self) -> int:
         self.retention.membership_changed()
         self.retention.update(1)
         return self.log.base_index
+
+
+@pytest.mark.parametrize("role", [Role.LEADER, Role.FOLLOWER])
+@pytest.mark.parametrize(("archived", "base"), [(1_900, 1_900), (0, LAST - 256)])
+def test_log_is_kept_for_the_archiver_up_to_retain_bytes(role: Role, archived: int, base: int) -> None:
+    node = Node(role, n1=(LAST, True))
+    node.retention.on_floor(Floor(1, LAST))
+    node.archiver.archived_index = archived
+    assert node.base() == base
 
 
 def test_what_everybody_has_goes_but_nothing_that_storage_has_not_flushed() -> None:

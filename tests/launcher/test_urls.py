@@ -32,7 +32,7 @@ def test_every_parameter_that_names_a_path_refuses_urls() -> None:
 
 
 @pytest.mark.parametrize("url", ["s3://bucket/monday", "file:///monday", "me@host:/monday", "sftp://me:secret@host/a"])
-@pytest.mark.parametrize("command", ["backup", "backup verify", "import", "export", "recover --from"])
+@pytest.mark.parametrize("command", ["import", "export", "recover --from"])
 def test_a_url_is_refused_before_anything_happens(
     command: str, url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -19,7 +19,7 @@ from vaultdb.supervisor.open_files import OPEN_FILES_MAX
 PROJECT = Path(__file__).parents[2]
 PACKAGING = PROJECT / "packaging"
 USAGE = UsageError.exit_code
-UNITS = ["vaultdb.service", "vaultdb-monitor.service"]
+UNITS = ["vaultdb.service", "vaultdb-monitor.service", "vaultdb-archive.service"]
 EXPOSURE_MAX = 40
 """Tenths of what `systemd-analyze security` tells."""
 

@@ -92,6 +92,10 @@ ROUTES = {
     "GET /cluster/version": Line(ANY_TOKEN, "/cluster/version"),
     "POST /cluster/version": Line("members", "/cluster/version"),
     "POST /cluster/backup": Line("backup", "/cluster/backup"),
+    "GET /cluster/log": Line("archive", "/cluster/log"),
+    "PUT /cluster/archiver": Line("archive", "/cluster/archiver?owner=a&timeline=b"),
+    "DELETE /cluster/archiver": Line("archive", "/cluster/archiver?owner=a"),
+    "PUT /cluster/archiver/report": Line("archive", "/cluster/archiver/report", b"{}"),
     "GET /auth/tokens": Line("tokens", "/auth/tokens"),
     "POST /auth/tokens": Line("tokens", "/auth/tokens", json.dumps(_TOKEN).encode()),
     "POST /auth/tokens/<name>/limits": Line("tokens", "/auth/tokens/made/limits", b'{"writes": 100}'),
@@ -179,6 +183,8 @@ class Guarded:
         self.make("desk", read=["own/"], write=["own/"])
         self.make("other", read=["other/", "own/other"], write=["other/"], may=everything)
         self.make("reader", read=[""], may=everything)
+        self.make("archive", may=["archive"])
+        self.make("not-archive", read=[""], write=[""], may=everything)
         for right in everything:
             self.make(right, may=[right])
             self.make(f"not-{right}", read=[""], write=[""], may=[one for one in everything if one != right])
@@ -227,7 +233,7 @@ def node() -> Iterator[Guarded]:
 
 def names_of(right: str) -> tuple[str, str | None]:
     """A token that has the right and one that lacks it."""
-    if right in ("members", "backup", "tokens", "metrics"):
+    if right in ("members", "backup", "tokens", "metrics", "archive"):
         return right, f"not-{right}"
     return HAVING[right], LACKING.get(right)
 

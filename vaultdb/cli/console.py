@@ -109,6 +109,19 @@ class DescribedGroup(click.Group):
             formatter.write_dl(rows)
 
 
+class DefaultCommandGroup(DescribedGroup):
+    """A click group that runs the command `default` if the first argument names no command."""
+
+    def __init__(self, *args: Any, default: str, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self._default = default
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if args and args[0] not in self.commands and args[0] not in ctx.help_option_names:
+            args = [self._default, *args]
+        return super().parse_args(ctx, args)
+
+
 class ErrorReportingGroup(click.Group):
     """A click group that reports the errors of its commands with a message instead of a traceback."""
 

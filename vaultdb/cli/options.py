@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from vaultdb.cluster.record import RunningCluster
     from vaultdb.config import Config, NodeConfig
     from vaultdb.health.observations import Observer
+    from vaultdb.runtime.supervisor_link import SupervisorLink
 
 LOCAL_CONFIG = command_line.LOCAL_CONFIG
 """The default configuration file, relative to the working directory. If it does not exist, the packaged one is used."""
@@ -46,7 +47,13 @@ def preload_parts() -> EntryPoints:
 
     gc.collect()
     gc.freeze()
-    return EntryPoints({**ENTRY_POINTS, **REBUILD_ENTRY_POINTS}, monitor)
+    return EntryPoints({**ENTRY_POINTS, **REBUILD_ENTRY_POINTS}, monitor, _run_archiver)
+
+
+def _run_archiver(config: Config, supervision: SupervisorLink) -> int:
+    from vaultdb.maintenance.archive.archiver import run  # imported late, because most clusters have none
+
+    return run(config, supervision)
 
 
 @dataclass

@@ -98,6 +98,11 @@ class Config:
         return Path(self.monitor.history_dir or self.data_path / "monitor.history").resolve()
 
     @property
+    def scratch_path(self) -> Path:
+        """The directory for the archiver's temporary files."""
+        return Path(self.backup.scratch_dir or self.data_path / "archiver.scratch").resolve()
+
+    @property
     def exposure(self) -> str | None:
         """A warning if the nodes are reachable from other machines without authentication, or else None."""
         places = [self.listen.get(node.name, node.host) for node in self.nodes]

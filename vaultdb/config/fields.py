@@ -13,8 +13,14 @@ from vaultdb.net import hosts
 
 Port = Annotated[int, Field(ge=1, le=65535)]
 Ms = Annotated[int, Field(ge=1, le=3_600_000)]
+LongMs = Annotated[int, Field(ge=1_000, le=limits.TTL_MS_MAX)]
 Bytes = Annotated[int, Field(ge=64 * limits.KIB, le=1 << 44)]
 NAME_PATTERN = r"[a-z0-9][a-z0-9-]{0,31}"
+ARCHIVE_URL_PATTERN = r"((s3|gs|az)://[A-Za-z0-9][A-Za-z0-9._-]*|file://(?=/))(/[^?#]*)?"
+ARCHIVE_FORMS = (
+    "must be a directory, s3://BUCKET/PATH, gs://BUCKET/PATH or az://CONTAINER/PATH; credentials and endpoints go into"
+    " the environment"
+)
 MemberId = Annotated[int, Field(ge=0, le=10_000)]
 
 
@@ -56,12 +62,19 @@ def _path(text: str) -> str:
     return text
 
 
+def _archive_location(text: str) -> str:
+    if "://" not in text or re.fullmatch(ARCHIVE_URL_PATTERN, text):
+        return _path(text)
+    raise _field_error(ARCHIVE_FORMS)
+
+
 def _field_error(message: str) -> PydanticCustomError:
     """Return a validation error with exactly this message. Pydantic would add a prefix to that of a ValueError."""
     return PydanticCustomError("fault", "{sentence}", {"sentence": message})
 
 
 FileName = Annotated[str, AfterValidator(_path)]
+ArchiveLocation = Annotated[str, AfterValidator(_archive_location)]
 Name = Annotated[str, AfterValidator(_name)]
 Host = Annotated[str, AfterValidator(_host)]
 """A host name or an IP address, in the form that `hosts.canonical` returns."""

@@ -134,13 +134,14 @@ def _directory_of(path: Path) -> Path:
 
 
 def _resolve_paths(table: dict[str, Any], directory: Path, link_directory: Path) -> None:
-    """Make the `…_file` and `…_dir` settings in `table` and its nested tables absolute paths.
+    """Make the `…_file` and `…_dir` settings in `table` and its nested tables absolute paths, and `archive` too.
 
     Relative paths are resolved against `directory`. If a file exists only in `link_directory`, which holds the symbolic
     link to the configuration file, that directory is used instead.
     """
     for name, value in table.items():
-        if name.endswith(("_file", "_dir")) and isinstance(value, str) and value:
+        is_path = name.endswith(("_file", "_dir")) or (name == "archive" and "://" not in str(value))
+        if is_path and isinstance(value, str) and value:
             is_by_link = name.endswith("_file") and _exists(link_directory, value) and not _exists(directory, value)
             table[name] = str((link_directory if is_by_link else directory) / value)
         for inner in value if isinstance(value, list) else [value]:

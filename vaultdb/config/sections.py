@@ -12,11 +12,13 @@ from vaultdb import limits
 from vaultdb.config.alerts import HeartbeatSettings, MailSettings, WebhookSettings
 from vaultdb.config.fields import (
     STRICT,
+    ArchiveLocation,
     Bytes,
     Digest,
     FileName,
     Host,
     LogLevel,
+    LongMs,
     MemberId,
     Ms,
     Name,
@@ -133,8 +135,8 @@ class LogSettings:
     memory_bytes: Bytes = 16 * limits.MIB
     """Recent entries kept in memory by the consensus process."""
     retain_bytes: Bytes = 256 * limits.MIB
-    """The size of the log that is kept for lagging members, however long they are away. A member that is further behind
-    gets a snapshot.
+    """The size of the log that is kept for lagging members and the archiver, however long they are away. A member that
+    is further behind gets a snapshot.
     """
     disk_bytes_max: Bytes = 2 * limits.GIB
     """The maximum size of the log that a leader keeps for members that are catching up. It is exceeded only while
@@ -257,6 +259,22 @@ class BackupSettings:
     """
     age_max_ms: Annotated[int, Field(ge=60_000, le=366 * 86_400_000)] = 26 * 3_600_000
     """The age at which the newest verified backup is reported as too old."""
+    archive: ArchiveLocation = ""
+    """Where `vaultdb archive` keeps base backups and the log: a directory, or a URL such as `s3://bucket/path`. If it
+    is set, the launcher starts an archiver, and nodes keep the log for it.
+    """
+    base_interval_ms: LongMs = 6 * 3_600_000
+    """The interval between two base backups in the archive. A restore replays up to this much of the log."""
+    check_interval_ms: LongMs = 4 * 3_600_000
+    """The interval at which the archiver restores the latest state, and compares it with the cluster's."""
+    keep_ms: LongMs = 7 * 86_400_000
+    """How far back the archive can restore. Older bases and log segments are deleted after each successful check."""
+    lag_max_ms: LongMs = 60_000
+    """The lag at which the archive is reported as behind."""
+    scratch_dir: FileName = ""
+    """The archiver's directory for temporary files, which needs room for a copy of the database. The default is
+    `<data_dir>/archiver.scratch`.
+    """
 
 
 @dataclass(frozen=True, config=STRICT)

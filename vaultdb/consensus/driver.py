@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from vaultdb.config import NodeConfig
-from vaultdb.consensus import status
+from vaultdb.consensus import archiving, status
 from vaultdb.consensus.apply_pacer import ApplyPacer
 from vaultdb.consensus.availability import Availability
 from vaultdb.consensus.disk_space import DiskSpaceMonitor
@@ -168,8 +168,17 @@ class Driver:
             self._fitness,
             self_healing=node.config.cluster.self_healing,
         )
+        self._archiver = archiving.ArchiverState(node.config.backup)
         self._retention = LogRetention(
-            node.config.log, raft, log, storage, peers, self._admission, self._durable_positions, self._snapshots
+            node.config.log,
+            raft,
+            log,
+            storage,
+            peers,
+            self._admission,
+            self._durable_positions,
+            self._snapshots,
+            self._archiver,
         )
         self._apply_pacer = ApplyPacer(storage, interfaces.has_recent_reads)
         self._installer = SnapshotInstaller(raft, log, self._snapshot_receiver)
@@ -227,6 +236,12 @@ class Driver:
                 self._router.add(instance_id, batch, deadline_ns, queued, payload, now_ns)
             case [ipc.READ_INDEX, instance_id, batch, deadline_ns, max_staleness_ms] if ipc.is_well_formed(message):
                 self._reads.add(instance_id, batch, deadline_ns, now_ns, max_staleness_ms)
+            case [ipc.ADMIN, int(instance_id), int(batch), int(), archiving.READ_LOG, [int(after), int(last)]]:
+                entries = archiving.read_log(self._raft, self._log, after, last)
+                self._replies.send([ipc.ADMIN_DONE, instance_id, batch, {"entries": entries}])
+            case [ipc.ADMIN, int(instance_id), int(batch), int(), archiving.REPORT, dict(report)]:
+                self._archiver.on_report(report, now_ns)
+                self._replies.send([ipc.ADMIN_DONE, instance_id, batch, {}])
             case [ipc.ADMIN, int(instance_id), int(batch), int(deadline_ns), str(operation), argument]:
                 self._administration.add(instance_id, batch, deadline_ns, operation, argument, now_ns)
             case [ipc.STATUS, int(instance_id), int(batch)]:
@@ -626,6 +641,7 @@ class Driver:
         self._reachability.update(now_ns)
         self._admission.update(now_ns)
         self._data_loss.check()
+        self._archiver.update(now_ns)
         self._keys.update(now_ns)
 
     def _prune_received_snapshots(self) -> None:
@@ -676,6 +692,7 @@ class Driver:
             "transfers": [*self._snapshots.transfers(), *self._snapshot_receiver.transfers()],
             "snapshot_failure": self._snapshot_receiver.failure,
             "log_scrub": self._scrub(),
+            "archive": self._archiver.status(),
             "times": self._write_latencies.stats(),
             "counters": counters | self._snapshots.counters() | self._snapshot_receiver.counters(),
         }

@@ -2,7 +2,8 @@
 
 The log is cut up to an index that local storage has flushed, and that all members, including learners, have in their
 logs. The leader knows that index and announces it (FLOOR). Because a member may be away for long, entries older than
-the newest `log.retain_bytes` are cut anyway, and a member that lacks them gets a snapshot. A leader keeps more for
+the newest `log.retain_bytes` are cut anyway, and a member that lacks them gets a snapshot. The same goes for
+entries that the archiver has not archived yet. A leader keeps more for
 peers that are receiving a snapshot or catching up, since they would otherwise need another snapshot. It never keeps
 more than `log.disk_bytes_max`.
 
@@ -15,6 +16,7 @@ The leader also sends its table of durable positions to all members (DURABLE_POS
 from __future__ import annotations
 
 from vaultdb.config import LogSettings
+from vaultdb.consensus.archiving import ArchiverState
 from vaultdb.consensus.interfaces import Peers, SnapshotSending
 from vaultdb.consensus.log.wal import WriteAheadLog
 from vaultdb.consensus.members.admission import Admission
@@ -41,6 +43,7 @@ class LogRetention:
         admission: Admission,
         durable_positions: PositionTable,
         snapshots: SnapshotSending,
+        archiver: ArchiverState,
     ) -> None:
         self._settings = settings
         self._raft = raft
@@ -50,6 +53,7 @@ class LogRetention:
         self._admission = admission
         self._durable_positions = durable_positions
         self._snapshots = snapshots
+        self._archiver = archiver
         self._floor = 0
         self._next_ns = 0
         self._is_cutting = False
@@ -110,9 +114,11 @@ class LogRetention:
 
     @property
     def _unneeded_index(self) -> int:
-        """The index up to which the log need not be kept for any peer."""
+        """The index up to which the log need not be kept for any peer, or for the archiver."""
         log, settings = self._log, self._settings
-        unneeded = max(self._floor, log.index_below(settings.retain_bytes))
+        archived = self._archiver.archived_index
+        floor = self._floor if archived is None else min(self._floor, archived)
+        unneeded = max(floor, log.index_below(settings.retain_bytes))
         held = self._held_index
         if held is not None and held < unneeded:
             unneeded = max(held, log.index_below(settings.disk_bytes_max - settings.segment_bytes))

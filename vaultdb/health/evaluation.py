@@ -7,12 +7,13 @@ from collections.abc import Callable, Iterator
 from vaultdb.health.findings import SEVERITIES, Finding, Severity
 from vaultdb.health.node_status import NodeStatus
 from vaultdb.health.observations import ClusterObservation, NodeObservation
-from vaultdb.health.rules import availability, machines, members
+from vaultdb.health.rules import archive, availability, machines, members
 
 _CLUSTER_RULES: tuple[Callable[[ClusterObservation], Iterator[Finding]], ...] = (
     *availability.RULES,
     machines.tokens,
     machines.backups,
+    archive.archive,
 )
 _NODE_RULES: tuple[Callable[[ClusterObservation, NodeObservation], Iterator[Finding]], ...] = (
     *members.RULES,

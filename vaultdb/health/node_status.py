@@ -285,6 +285,32 @@ class BackupInfo(_Lenient):
     """The reason why the directory cannot be read, or empty."""
 
 
+class ArchiverReport(_Lenient):
+    """The last report of the active archiver. Times are by its wall clock, and 0 means never."""
+
+    owner: Text
+    timeline: Text
+    active_since_ms: Count
+    base_ms: Count
+    base_interval_ms: Count
+    check_ms: Count
+    check_interval_ms: Count
+    gap_ms: Count
+    log_fault: Text = ""
+    base_fault: Text = ""
+    check_fault: Text = ""
+
+
+class ArchiveInfo(_Lenient):
+    """The state of the archive, as a node knows it."""
+
+    lag_ms: Count
+    lag_max_ms: Count
+    silent_ms: Count = 0
+    """The age of `report`."""
+    report: ArchiverReport | None = None
+
+
 class MachineInfo(_Lenient):
     """What the node's api process has observed about its disk, write latency, certificate, tokens and backups."""
 
@@ -402,6 +428,7 @@ class NodeStatus(_Lenient):
     holds_lease: StrictBool | None = _at("consensus.read_lease.held")
     """Whether the node answers linearizable reads by itself, or None if its release does not report that."""
     lease_waits_total: Count | None = _at("consensus.counters.lease_waits_total")
+    archive: ArchiveInfo | None = _at("consensus.archive")
     consensus_times: dict[str, OnErrorOmit[_Histogram]] | None = _at("consensus.times")
 
     state_hashes: Rows[StateHash] = _at("storage.state_hashes", ())

@@ -133,7 +133,7 @@ def _publish(partial: Path, target: Path, manifest: Manifest) -> None:
         raise
 
 
-def summary(target: Path, manifest: Manifest, keys: str, begun_ns: int) -> str:
+def summary(target: str, manifest: Manifest, keys: str, begun_ns: int) -> str:
     """Return the line that reports a finished backup. `keys` is a phrase such as "12 keys"."""
     seconds = (clock.monotonic_ns() - begun_ns) / clock.NS_PER_S
     return (

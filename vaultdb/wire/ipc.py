@@ -20,6 +20,7 @@ api → consensus
     STATUS, instance_id, batch
     ADMIN, instance_id, batch, deadline_ns, operation, argument
         An admin request about the members. The operations and their arguments are in api/http/endpoints/cluster.py.
+        It also carries the archiver's report, and its reads of the log (consensus/archiving.py).
 
 consensus → api
     REJECTED, instance_id, batch, code, message, retry_after_s

@@ -28,6 +28,10 @@ tests:
       - {series: 'vaultdb_finding{job="vaultdb", instance="a", code="token_ends", severity="warning", part="desk7"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="token_ends", severity="warning", part="desk7"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="no_backup", severity="warning"}', values: "1x120"}
+      - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="archive_lag", severity="warning"}', values: "1x120"}
+      - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="archive_base", severity="warning"}', values: "1x120"}
+      - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="archive_check", severity="warning"}', values: "1x120"}
+      - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="archive_gap", severity="warning"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="not_admitted", severity="warning", member="b"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="flapping", severity="warning", member="b"}', values: "1x120"}
       - {series: 'vaultdb_finding{job="vaultdb", instance="b", code="rebuild", severity="warning", member="b"}', values: "1x120"}
@@ -47,6 +51,10 @@ tests:
           - {value: 1, labels: '{alertname="VaultDBQuorumAtRisk", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBTokenEnds", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBNoBackup", severity="warning"}'}
+          - {value: 1, labels: '{alertname="VaultDBArchiveLag", severity="warning"}'}
+          - {value: 1, labels: '{alertname="VaultDBArchiveBase", severity="warning"}'}
+          - {value: 1, labels: '{alertname="VaultDBArchiveCheck", severity="warning"}'}
+          - {value: 1, labels: '{alertname="VaultDBArchiveGap", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBNotAdmitted", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBFlapping", severity="warning"}'}
           - {value: 1, labels: '{alertname="VaultDBRebuild", severity="warning"}'}

@@ -15,11 +15,11 @@ from typing import TypeVar
 
 from vaultdb.api.auth import token_admin
 from vaultdb.api.auth.rate_limits import EXEMPT_COMMANDS, NO_LIMITS, Limits, RateLimiter
-from vaultdb.api.auth.rights import BACKUP, JOIN, MEMBERS, METRICS
+from vaultdb.api.auth.rights import ARCHIVE, BACKUP, JOIN, MEMBERS, METRICS
 from vaultdb.api.auth.token_table import AccessToken
 from vaultdb.api.gateway import retention
 from vaultdb.api.model import idempotency
-from vaultdb.api.model.admin import PURGE, AdminRequest
+from vaultdb.api.model.admin import ARCHIVER_OPERATIONS, PURGE, AdminRequest
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.chunks import OpenBackup
 from vaultdb.api.model.history import HistoryResult, HistorySpec
@@ -277,7 +277,7 @@ class AuthorizedNode(AwaitableKeys):
         return await self._node.health(token)
 
     async def digest(self) -> Digest:
-        self._rights.check(METRICS)
+        self._rights.check(METRICS, ARCHIVE)
         return await self._node.digest()
 
     async def admin(self, request: AdminRequest) -> Fields:
@@ -289,14 +289,16 @@ class AuthorizedNode(AwaitableKeys):
         if request.operation == PURGE:
             self._rights.check_purge(request.argument)
             return await retention.execute(self._node, request, by=self._principal.name)
-        if request.adds_one_member and JOIN in self._rights.may and MEMBERS not in self._rights.may:
+        if request.operation in ARCHIVER_OPERATIONS:
+            self._rights.check(ARCHIVE)
+        elif request.adds_one_member and JOIN in self._rights.may and MEMBERS not in self._rights.may:
             await token_admin.consume_join_token(self._node, self._principal.token)
         elif not request.needs_no_right:
             self._rights.check(MEMBERS)
         return await self._node.admin(request)
 
     async def backup(self, *, is_stale: bool) -> OpenBackup:
-        self._rights.check(BACKUP)
+        self._rights.check(BACKUP, ARCHIVE)
         return await self._node.backup(is_stale=is_stale)
 
     async def tokens(self, request: TokenRequest) -> Fields:

@@ -15,10 +15,12 @@ from vaultdb.kv import commands
 from vaultdb.kv.commands import Command
 
 MEMBERS, BACKUP, TOKENS, METRICS, JOIN = "members", "backup", "tokens", "metrics", "join"
-CLUSTER_RIGHTS = (MEMBERS, BACKUP, TOKENS, METRICS, JOIN)
+ARCHIVE = "archive"
+CLUSTER_RIGHTS = (MEMBERS, BACKUP, TOKENS, METRICS, JOIN, ARCHIVE)
 """The rights to cluster operations. MEMBERS allows changing the members, the leader and the format versions. BACKUP
 allows taking a backup, which contains every key. TOKENS allows creating and revoking tokens. METRICS allows seeing the
-state of the nodes. JOIN allows adding one member, once.
+state of the nodes. JOIN allows adding one member, once. ARCHIVE allows what the archiver does: taking backups,
+reading the log and state hashes, holding its lease, and reporting its state.
 """
 
 MESSAGE_PREFIX = limits.MESSAGE_PREFIX
@@ -73,9 +75,9 @@ class Rights(NamedTuple):
 
     # The following methods raise Forbidden, whether or not the keys exist.
 
-    def check(self, name: str) -> None:
-        """Check that the token has this right, which is one of CLUSTER_RIGHTS."""
-        if name not in self.may:
+    def check(self, name: str, *alternatives: str) -> None:
+        """Check that the token has this right, which is one of CLUSTER_RIGHTS, or one of the alternatives."""
+        if self.may.isdisjoint((name, *alternatives)):
             raise Forbidden(f'this token lacks the right "{name}"')
 
     def check_read(self, key: bytes) -> None:

@@ -42,7 +42,7 @@ class RoleSpec:
     read: Prefixes = ()
     write: Prefixes = ()
     purge: Prefixes = ()
-    may: tuple[Literal["members", "backup", "tokens", "metrics"], ...] = ()
+    may: tuple[Literal["members", "backup", "tokens", "metrics", "archive"], ...] = ()
 
     @property
     def rights(self) -> Rights:
@@ -59,7 +59,7 @@ class TokenSpec:
     read: Prefixes = ()
     write: Prefixes = ()
     purge: Prefixes = ()
-    may: tuple[Literal["members", "backup", "tokens", "metrics", "join"], ...] = ()
+    may: tuple[Literal["members", "backup", "tokens", "metrics", "archive", "join"], ...] = ()
     ttl_ms: Annotated[int, Field(ge=1, le=limits.TTL_MS_MAX)] | None = None
     """The token's lifetime from now on, by the wall clock. Without it the token does not expire."""
 

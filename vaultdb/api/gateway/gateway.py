@@ -16,7 +16,7 @@ from itertools import count
 from typing import Any, TypeVar
 
 from vaultdb import limits
-from vaultdb.api.gateway import backup, retention
+from vaultdb.api.gateway import archiving, backup, retention
 from vaultdb.api.gateway.concurrency import ConcurrencyLimit
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.history import HistoryClient
@@ -30,7 +30,7 @@ from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
 from vaultdb.api.gateway.watches.hub import WatchHub
 from vaultdb.api.gateway.watches.stream import WatchStream
 from vaultdb.api.gateway.writes import WriteBatcher
-from vaultdb.api.model.admin import AdminRequest
+from vaultdb.api.model.admin import ARCHIVER_OPERATIONS, AdminRequest
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.history import HistoryResult, HistorySpec
 from vaultdb.api.model.idempotency import IdempotencyKeys
@@ -43,6 +43,7 @@ from vaultdb.api.model.results import (
     OnOutcomes,
     OnValues,
     ProcessStatuses,
+    ReadValues,
     WriteOutcome,
 )
 from vaultdb.api.model.watches import ChangesReply, WatchEncoder, WatchSpec
@@ -60,11 +61,12 @@ from vaultdb.wire.lease import SharedLease
 T = TypeVar("T")
 
 STATUS_TIMEOUT_MS = 500
-DIGEST_TIMEOUT_MS = 60_000
+DIGEST_TIMEOUT_MS = 600_000
 ADMIN_REQUESTS_MAX = 4
 """The maximum number of membership requests in flight. The leader makes one change at a time, so more would only
 wait.
 """
+ARCHIVER_REQUESTS_MAX = 16
 DIGESTS_MAX = 2
 """The maximum number of hashes of the node's data that are computed at once. Computing a hash scans the whole store."""
 REVISION_KEY = b"\x00watch"
@@ -132,6 +134,7 @@ class Gateway(AwaitableKeys):
             watches_max=min(limits.WATCHES_MAX, settings.connections_max * 3 // 4),
         )
         self._admin_limit = ConcurrencyLimit(ADMIN_REQUESTS_MAX, "requests about the members are in progress")
+        self._archiver_limit = ConcurrencyLimit(ARCHIVER_REQUESTS_MAX, "requests of archivers are in progress")
         self._digest_limit = ConcurrencyLimit(DIGESTS_MAX, "state hashes are being computed")
         self.closed = False
         self._handlers: dict[int, Callable[..., None]] = {
@@ -260,19 +263,30 @@ class Gateway(AwaitableKeys):
         return made
 
     async def admin(self, request: AdminRequest) -> Fields:
-        """Execute an admin request. Retention requests are executed here, and all others by consensus.
+        """Execute an admin request. Those about retention and archiving are executed here, and others by consensus.
 
         Raises Rejected, or Unknown for a change that may have taken effect.
         """
         self._check_open()
         if request.operation in retention.OPERATIONS:
             return await retention.execute(self, request)
+        if request.operation in ARCHIVER_OPERATIONS:
+            with self._archiver_limit:
+                return await archiving.execute(self, request)
+        with self._admin_limit:
+            return await self.ask_consensus(request)
+
+    async def probe(self, key: bytes) -> ReadValues:
+        """Read a key linearizably. Unlike a client's read, this does not make the node ask for a read lease."""
+        return await self._reads.probe(monotonic_ns() + self._timeout_ns, key)
+
+    async def ask_consensus(self, request: AdminRequest) -> Fields:
         deadline_ns = monotonic_ns() + self._timeout_ns
         fields = (deadline_ns, *request)
         query = IpcQuery(deadline_ns, ipc.ADMIN, fields, Fields, partial(_admin_timed_out, request.is_mutation))
         if request.is_mutation:
             query.resend_after_ns = None
-        with self._admin_limit, in_stage(CONSENSUS):
+        with in_stage(CONSENSUS):
             self._consensus.submit(query)
             return await query.future
 

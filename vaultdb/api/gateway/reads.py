@@ -207,13 +207,13 @@ class ReadBatcher:
         )
         (self._waiting[level.max_staleness_ms] if level.needs_consensus else self._local).append(read)
 
-    def probe(self, deadline_ns: int) -> asyncio.Future[ReadValues]:
+    def probe(self, deadline_ns: int, key: bytes = READY_KEY) -> asyncio.Future[ReadValues]:
         """Start a linearizable read that bypasses the cache, to check that the node works. It is not counted as a
         client's read.
         """
         future: asyncio.Future[ReadValues] = self._loop.create_future()
         self.in_flight += 1
-        read = ClientRead((READY_KEY,), LINEARIZABLE, partial(resolve, future), Histogram(), monotonic_ns())
+        read = ClientRead((key,), LINEARIZABLE, partial(resolve, future), Histogram(), monotonic_ns())
         fetch = partial(self._fetch, deadline_ns, [read])
         self._obtain_index(NO_BOUND, deadline_ns, fetch, partial(self._fail, [read]), margin_ns=REJECTION_MARGIN_NS)
         return future

@@ -1,4 +1,4 @@
-"""Administrative requests: membership, upgrades, backups, the log level and retention."""
+"""Administrative requests: membership, upgrades, backups, the archiver, the log level and retention."""
 
 from __future__ import annotations
 
@@ -13,7 +13,19 @@ UPGRADE = "upgrade"
 BACKUP = "backup"
 LOG_LEVEL = "log_level"
 RETENTION, RETAIN, FORGET, PURGE = "retention", "retain", "forget", "purge"
+READ_LOG = "read_log"
+ARCHIVER_CLAIM, ARCHIVER_RELEASE, ARCHIVER_REPORT = "archiver_claim", "archiver_release", "archiver_report"
+ARCHIVER_OPERATIONS = (READ_LOG, ARCHIVER_CLAIM, ARCHIVER_RELEASE, ARCHIVER_REPORT)
 ANY_MEMBER = -1
+
+
+class ArchiverClaim(NamedTuple):
+    """A request for the archiver's lease."""
+
+    owner: str
+    timeline: str
+    """The name that the cluster's timeline gets if it has none yet, or if it is `abandon`."""
+    abandon: str | None
 
 
 class AdminRequest(NamedTuple):

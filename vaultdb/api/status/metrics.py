@@ -99,6 +99,12 @@ METRIC_FIELDS = (
         "Until when callers accept this node's certificate, in Unix time.", _MS),
     MetricField("vaultdb_backup_time_seconds", "api.machine.backup.created_ms",
         "When the newest verified backup was made, in Unix time; 0 if there is none.", _MS),
+    MetricField("vaultdb_archive_lag_seconds", "consensus.archive.lag_ms",
+        "The age of the last moment that the archive is known to have.", _MS),
+    MetricField("vaultdb_archive_base_time_seconds", "consensus.archive.report.base_ms",
+        "When the archive's last base was taken, in Unix time; 0 if there is none.", _MS),
+    MetricField("vaultdb_archive_check_time_seconds", "consensus.archive.report.check_ms",
+        "When the archive last passed a restore check, in Unix time; 0 if it has not.", _MS),
     # The api.
     MetricField("vaultdb_writes_total", "api.writes_total", "Writes that clients asked this node for."),
     MetricField("vaultdb_reads_total", "api.reads_total", "Reads of one key that clients asked this node for."),

@@ -5,6 +5,7 @@ status.py, doctor.py            status, health and logs; checks of a machine
 members.py, tokens.py           membership and format versions; tokens and roles
 configuration.py                configuration files, certificates and keys
 backup.py, recover.py, wal.py   backup and repair; inspection of a write-ahead log
+archive.py                      the archiver
 restore.py                      restore from a backup or an archive; the list of an archive's moments
 silences.py                     alert silences, which monitor_admin.py sends to the monitor
 """

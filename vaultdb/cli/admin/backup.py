@@ -3,46 +3,72 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from http.client import HTTPResponse
+from itertools import pairwise
 from pathlib import Path
+from typing import NamedTuple
 
 import click
 
 from vaultdb.cli.admin_client import admin_of
-from vaultdb.cli.console import DescribedGroup, exit_on_termination
+from vaultdb.cli.console import DefaultCommandGroup, exit_on_termination
 from vaultdb.cli.options import ClusterOptions, cluster_options, find_node
-from vaultdb.cli.paths import PATH
+from vaultdb.cli.paths import ARCHIVE, PATH
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.cluster import view
 from vaultdb.config import Config, NodeConfig
 from vaultdb.errors import ConfigInvalid, CorruptData
 from vaultdb.maintenance import backup, progress, rebuild, stopped_node, verify
+from vaultdb.maintenance.archive import reader, replay, verification
+from vaultdb.maintenance.archive.store import Store, is_url, open_store
+from vaultdb.maintenance.archive.writer import TimelineWriter
 from vaultdb.runtime import clock
+from vaultdb.runtime.checkpoint import Manifest
+from vaultdb.storage.snapshots.inspection import DatabaseSummary
 from vaultdb.supervisor.ownership import lock_holder
 
 _ELSEWHERE = "Later writes may exist on other nodes."
 
 
-class DirectoryGroup(DescribedGroup):
-    """A click group that runs its command `create` by default, so that `backup DIR` is short for `backup create
-    DIR`.
-    """
+class _Target(NamedTuple):
+    """Where a backup goes. If that is an object store, `directory` is temporary."""
 
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        if args and args[0] not in self.commands and args[0] not in ctx.help_option_names:
-            args = ["create", *args]
-        return super().parse_args(ctx, args)
+    directory: Path
+    store: Store | None
+
+    def finish(self, manifest: Manifest, keys: str, started_ns: int) -> None:
+        """Upload the verified backup if it is for an object store, and report it."""
+        name = str(self.directory)
+        if self.store is not None:
+            timeline = TimelineWriter.begin(self.store)
+            with progress.display("upload", manifest.total_bytes) as advance:
+                timeline.add_base(self.directory, advance)
+            name = f"{self.store.location}, timeline {timeline.name}"
+        click.echo(backup.summary(name, manifest, keys, started_ns))
 
 
-@click.group("backup", cls=DirectoryGroup)
+@contextlib.contextmanager
+def _target_at(location: str) -> Iterator[_Target]:
+    """Raises VaultError if the location cannot be used, before anything is downloaded."""
+    if not is_url(location):
+        backup.check_target(Path(location))
+        yield _Target(Path(location), None)
+        return
+    store = open_store(location)
+    reader.timelines(store)
+    with replay.temporary_directory(None) as scratch:
+        yield _Target(scratch / "backup", store)
+
+
+@click.group("backup", cls=DefaultCommandGroup, default="create")
 def backups() -> None:
     """Back up the running cluster, or check a backup. `backup DIR` is short for `backup create DIR`."""
 
 
 @backups.command("create")
 @cluster_options
-@click.argument("directory", metavar="DIR", type=PATH)
+@click.argument("directory", metavar="DIR", type=ARCHIVE)
 @click.option("--node", "name", metavar="NODE", help="Node that makes the backup; default: the first that can.")
 @click.option(
     "--local",
@@ -59,29 +85,33 @@ def backups() -> None:
 )
 @exit_on_termination()
 def create_backup(
-    options: ClusterOptions, directory: Path, name: str | None, is_local: bool, source: Path | None
+    options: ClusterOptions, directory: str, name: str | None, is_local: bool, source: Path | None
 ) -> None:
-    """Write every key and value to the new or empty directory DIR, while the cluster keeps running."""
+    """Write every key and value to the new or empty directory DIR, while the cluster keeps running.
+
+    DIR may also be a URL such as s3://bucket/path. Each backup there becomes a timeline of an archive.
+    """
     if source is not None and (name is not None or not is_local):
         raise click.UsageError("--from requires --local, and cannot be combined with --node.")
-    backup.check_target(directory)
-    if is_local:
-        _back_up_one_node(options.local_cluster().config, directory, name, source)
-        return
-    configuration, admin = options.connect()
-    if name is not None:
-        admin = _admin_of_one(configuration, find_node(configuration, name))
-    _receive(configuration, directory, admin.backup)
+    with _target_at(directory) as target:
+        if is_local:
+            _back_up_one_node(options.local_cluster().config, target, name, source)
+            return
+        configuration, admin = options.connect()
+        if name is not None:
+            admin = _admin_of_one(configuration, find_node(configuration, name))
+        _receive(configuration, target, admin.backup)
 
 
-def _back_up_one_node(configuration: Config, directory: Path, name: str | None, source: Path | None) -> None:
+def _back_up_one_node(configuration: Config, target: _Target, name: str | None, source: Path | None) -> None:
     """Back up one node without a quorum: over HTTP if it is running, and otherwise from its data directory."""
     if source is None:
         node = stopped_node.most_up_to_date(configuration) if name is None else find_node(configuration, name)
         if lock_holder(node.lock_path) is not None or not node.log_dir.is_dir():
-            _back_up_running_node(configuration, directory, node)
+            _back_up_running_node(configuration, target, node)
             return
         source = node.data_dir
+    directory = target.directory
     started_ns, existed = clock.monotonic_ns(), directory.exists()
     captured = backup.copy(source, directory, configuration.storage)
     try:
@@ -89,16 +119,16 @@ def _back_up_one_node(configuration: Config, directory: Path, name: str | None, 
     except CorruptData as error:
         backup.discard(directory, captured.manifest, keep_directory=existed)
         raise CorruptData(f"{source} is damaged, so the backup was deleted: {error}") from error
-    click.echo(backup.summary(directory, captured.manifest, keys, started_ns))
+    target.finish(captured.manifest, keys, started_ns)
     click.echo(
         f"This is everything that {source} has, up to term {captured.term}, index {captured.manifest.index}."
         f" {stopped_node.unconfirmed_text(captured.unconfirmed)} {_ELSEWHERE}"
     )
 
 
-def _back_up_running_node(configuration: Config, directory: Path, node: NodeConfig) -> None:
+def _back_up_running_node(configuration: Config, target: _Target, node: NodeConfig) -> None:
     consensus = view.fetch(node, "/status", view.PARALLEL_TIMEOUT_S).get("consensus") or {}
-    applied = _receive(configuration, directory, _admin_of_one(configuration, node).backup_here)
+    applied = _receive(configuration, target, _admin_of_one(configuration, node).backup_here)
     term, index = consensus.get("last_term", "unknown"), consensus.get("last_index", 0)
     rest = f" To get the rest, stop {node.name} and run the command again." if index > applied else ""
     click.echo(
@@ -111,8 +141,9 @@ def _admin_of_one(configuration: Config, node: NodeConfig) -> ClusterAdmin:
     return admin_of(configuration, [(node.me.host, node.me.http_port)])
 
 
-def _receive(configuration: Config, directory: Path, begin: Callable[[], HTTPResponse]) -> int:
-    """Download a backup into `directory`, verify it, and return its log index. A damaged backup is deleted."""
+def _receive(configuration: Config, target: _Target, begin: Callable[[], HTTPResponse]) -> int:
+    """Download a backup to `target`, verify it, and return its log index. A damaged backup is deleted."""
+    directory = target.directory
     started_ns, existed = clock.monotonic_ns(), directory.exists()
     with contextlib.closing(begin()) as stream:
         size_bytes = stream.length or 0
@@ -130,23 +161,40 @@ def _receive(configuration: Config, directory: Path, begin: Callable[[], HTTPRes
             f"the data on the disk of {source_name} is damaged, so the backup was deleted: {error}. Rebuild"
             f" {source_name}, and back up another node (--node)"
         ) from error
-    click.echo(backup.summary(directory, manifest, keys, started_ns))
+    target.finish(manifest, keys, started_ns)
     return manifest.index
 
 
 @backups.command("verify")
 @cluster_options
-@click.argument("directory", metavar="DIR", type=PATH)
-def verify_backup(options: ClusterOptions, directory: Path) -> None:
-    """Compare every file with its checksum and read every key. DIR is not changed."""
-    manifest = verify.load(directory)
+@click.argument("directory", metavar="DIR", type=ARCHIVE)
+@exit_on_termination()
+def verify_backup(options: ClusterOptions, directory: str) -> None:
+    """Compare every file with its checksum and read every key. DIR is not changed.
+
+    DIR may also be an archive. The latest state of each of its timelines is then restored and read.
+    """
+    if reader.is_archive(directory):
+        for timeline in replay.restorable_timelines(open_store(directory)):
+            _report_intact(f"{directory}, timeline {timeline.name},", *verification.verify_timeline(timeline))
+            for before, after in pairwise(timeline.spans()):
+                click.echo(
+                    f"Its log has a gap between the revisions {before.last.revision} and {after.first.revision}."
+                )
+        return
+    path = Path(directory)
+    manifest = verify.load(path)
     with progress.display("checksums", manifest.total_bytes) as advance:
-        verify.check_files(directory, manifest, advance)
-    found = verify.read_all(directory, manifest)
+        verify.check_files(path, manifest, advance)
+    found = verify.read_all(path, manifest)
     with contextlib.suppress(ConfigInvalid):  # verifying a backup does not require a configuration
-        verify.mark_verified(directory, manifest, options.load()[0].backup.target_dir)
+        verify.mark_verified(path, manifest, options.load()[0].backup.target_dir)
+    _report_intact(str(path), manifest, found)
+
+
+def _report_intact(name: str, manifest: Manifest, found: DatabaseSummary) -> None:
     click.echo(
-        f"{directory} is intact: {found.keys:,} keys, revision {manifest.revision}, index {manifest.index}, of"
+        f"{name} is intact: {found.keys:,} keys, revision {manifest.revision}, index {manifest.index}, of"
         f" {manifest.created}; state hash {found.digest}."
     )
 

@@ -17,7 +17,7 @@ from vaultdb.cluster import tables
 from vaultdb.net import tokens
 from vaultdb.runtime import clock
 
-_RIGHTS = ("members", "backup", "tokens", "metrics")
+_RIGHTS = ("members", "backup", "tokens", "metrics", "archive")
 _JOIN = "join"
 """The right to add a node to the cluster. It can be given to a token, but not to a role. A token with this right can be
 used only once.

@@ -1,4 +1,4 @@
-"""The children of the launcher: one supervisor per node, and the monitor."""
+"""The children of the launcher: one supervisor per node, the monitor and the archiver."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from vaultdb.supervisor.processes import Child, ExitMessage, fork, fork_child
 from vaultdb.supervisor.signals import STOP_SIGNALS
 from vaultdb.supervisor.slot import ProcessMain
 
-MonitorMain = Callable[[Config, SupervisorLink], int]
+ServiceMain = Callable[[Config, SupervisorLink], int]
 Notify = Callable[[str], None]
 KILL_GRACE_MS = 2_000
 """How long a supervisor may keep running after its stop deadline before it is killed, together with its children."""
@@ -30,10 +30,13 @@ KILL_GRACE_MS = 2_000
 
 @dataclass(frozen=True)
 class EntryPoints:
-    """The main functions of the processes that the launcher forks: a node's processes, by name, and the monitor."""
+    """The main functions of the processes that the launcher forks: a node's processes, by name, the monitor and the
+    archiver.
+    """
 
     mains: Mapping[str, ProcessMain]
-    monitor: MonitorMain
+    monitor: ServiceMain
+    archiver: ServiceMain | None = None
 
 
 class LaunchedNode:
@@ -180,17 +183,18 @@ class LaunchedNode:
         return f"{words}: {self._reason}" if self._reason else words
 
 
-class LaunchedMonitor:
-    """Runs the monitor and restarts it. If the restart policy gives up, the monitor stays down and the nodes keep
-    running.
+class LaunchedService:
+    """Runs the monitor or the archiver, and restarts it. If the restart policy gives up, it stays down and the nodes
+    keep running.
     """
 
-    def __init__(self, config: Config, main: MonitorMain, notify: Notify) -> None:
+    def __init__(self, name: str, config: Config, main: ServiceMain, notify: Notify) -> None:
+        self._name = name
         self._config = config
         self._main = main
         self._notify = notify
-        self._policy = RestartPolicy("monitor", config.supervisor)
-        self._log_path = config.data_path / "monitor.log"
+        self._policy = RestartPolicy(name, config.supervisor)
+        self._log_path = config.data_path / f"{name}.log"
         self._child: Child | None = None
         self.restart_at_ns: int | None = 0
         self._kill_at_ns = 0
@@ -200,7 +204,7 @@ class LaunchedMonitor:
         return self._child is not None
 
     def poll(self, now_ns: int, release: Callable[[], None]) -> None:
-        """Reap the monitor if it has exited, kill it if its heartbeats have stopped, and start it when a start is
+        """Reap the process if it has exited, kill it if its heartbeats have stopped, and start it when a start is
         due.
         """
         child = self._child
@@ -223,18 +227,18 @@ class LaunchedMonitor:
             self._notify(f"{decision.reason}; it stays down. See {self._log_path}")
             return
         self.restart_at_ns = now_ns + decision.delay_ms * NS_PER_MS
-        self._notify(f"monitor {describe(exit_code)}; restarting it")
+        self._notify(f"{self._name} {describe(exit_code)}; restarting it")
 
     def _start(self, now_ns: int, release: Callable[[], None]) -> None:
         try:
             logfiles.prepare(self._log_path)
             self._child = fork_child(
-                "monitor",
-                "vaultdb monitor",
+                self._name,
+                f"vaultdb {self._name}",
                 self._run,
                 release=partial(self._release, release),
                 logging=self._config.logging,
-                process="monitor",
+                process=self._name,
             )
         except (OSError, IoFailed):
             self._on_exit(ExitCode.IO_FAILED, now_ns, now_ns)
@@ -245,7 +249,7 @@ class LaunchedMonitor:
 
     def _run(self, supervision: SupervisorLink) -> int:
         logfiles.redirect_to(self._log_path)
-        logs.configure(self._config.logging, process="monitor")
+        logs.configure(self._config.logging, process=self._name)
         return self._main(self._config, supervision)
 
     def close_in_child(self) -> None:
@@ -263,7 +267,7 @@ class LaunchedMonitor:
         self._kill_at_ns = 0
 
     def poll_stopping(self, now_ns: int) -> None:
-        """Reap the monitor after `stop`, or kill it if it has missed the deadline."""
+        """Reap the process after `stop`, or kill it if it has missed the deadline."""
         if self._child is None:
             return
         if now_ns >= self._kill_at_ns:

@@ -83,6 +83,8 @@ def _cluster_wide_changes(old: Config, new: Config) -> list[str]:
 def deferred_changes(running: Config, loaded: Config) -> list[str]:
     """Return the changes that a node's restart does not apply. They take effect at the next `vaultdb start`."""
     changes = ["[monitor]"] if loaded.monitor != running.monitor else []
+    if loaded.backup != running.backup and (loaded.backup.archive or running.backup.archive):
+        changes.append("[backup] for the archiver")
     if loaded.security.token_file != running.security.token_file:
         changes.append("security.token_file for the monitor")
     return changes + [f"the new node {address.name}" for address in loaded.nodes if address not in running.nodes]

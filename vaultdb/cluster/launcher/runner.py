@@ -1,4 +1,4 @@
-"""The launcher's main loop, which runs all nodes of one machine and the monitor from a single thread.
+"""The launcher's main loop, which runs all nodes of one machine, the monitor and the archiver from a single thread.
 
 The launcher imports everything before it forks, so the twenty processes of five nodes share most of their memory.
 
@@ -16,7 +16,7 @@ import setproctitle
 
 from vaultdb.cluster import expansion, preflight, record, view
 from vaultdb.cluster.launcher import config_reload
-from vaultdb.cluster.launcher.children import EntryPoints, LaunchedMonitor, LaunchedNode, Notify
+from vaultdb.cluster.launcher.children import EntryPoints, LaunchedNode, LaunchedService, Notify
 from vaultdb.cluster.launcher.control import ControlRequest, ControlServer, socket_path
 from vaultdb.config import Config
 from vaultdb.errors import ExitCode, Unavailable, VaultError
@@ -61,7 +61,9 @@ class ClusterRunner:
         self._source = source
         self._notify = notify
         self._members = [LaunchedNode(config.node(address.id), entry_points.mains) for address in config.nodes]
-        self._monitor = LaunchedMonitor(config, entry_points.monitor, notify)
+        self._services = [LaunchedService("monitor", config, entry_points.monitor, notify)]
+        if config.backup.archive and entry_points.archiver is not None:
+            self._services.append(LaunchedService("archiver", config, entry_points.archiver, notify))
         self._expansion = expansion.ClusterExpansion([member.node for member in self._members], cluster, notify)
         self._is_settled = False
         """True once all running nodes have been seen as ready members. Starting a node resets it."""
@@ -108,7 +110,8 @@ class ClusterRunner:
     def _release_in_child(self) -> None:
         self._signals.reset_in_child()
         self._control.close()
-        self._monitor.close_in_child()
+        for service in self._services:
+            service.close_in_child()
         for member in self._members:
             if member.restart_request is not None:
                 member.restart_request.close()
@@ -129,7 +132,7 @@ class ClusterRunner:
         damaged: list[LaunchedNode] = []
         while not self._signals.stop_requests:
             now_ns = monotonic_ns()
-            self._monitor.poll(now_ns, self._release_in_child)
+            self._poll_services(now_ns)
             failed = [member for member in self._members if member.poll(now_ns)]
             damaged += [member for member in failed if member.exit_code == ExitCode.CORRUPT_DATA]
             if len(damaged) * 2 >= len(self._members) or any(member not in damaged for member in failed):
@@ -173,13 +176,17 @@ class ClusterRunner:
         return 0
 
     def _ms_to_next_poll(self) -> float:
-        due_ns = [self._monitor.restart_at_ns, *(member.restart_at_ns for member in self._members)]
+        due_ns = [*(one.restart_at_ns for one in self._services), *(one.restart_at_ns for one in self._members)]
         return max(0, min([_TICK_MS, *((at_ns - monotonic_ns()) / NS_PER_MS for at_ns in due_ns if at_ns is not None)]))
+
+    def _poll_services(self, now_ns: int) -> None:
+        for service in self._services:
+            service.poll(now_ns, self._release_in_child)
 
     def _poll_children(self, now_ns: int) -> None:
         if not self._is_settled:
             self._probe_nodes()
-        self._monitor.poll(now_ns, self._release_in_child)
+        self._poll_services(now_ns)
         for member in self._members:
             if not member.poll(now_ns):
                 if member.restart_at_ns is not None and now_ns >= member.restart_at_ns:
@@ -251,12 +258,17 @@ class ClusterRunner:
     # ------------------------------------------------------------------ stopping
 
     def _stop_all(self) -> None:
-        """Stop all nodes in parallel and wait for them. Another stop request during the wait kills them."""
+        """Stop all nodes in parallel and wait for them. Another stop request during the wait kills them.
+
+        The nodes keep running until the archiver has exited, so that it can archive the last writes.
+        """
         earlier_requests = self._signals.stop_requests
-        self._monitor.stop()
-        for member in self._members:
-            member.stop()
-        while self._monitor.running or any(member.pid is not None for member in self._members):
+        for service in self._services:
+            service.stop()
+        while any(one.running for one in self._services) or any(member.pid is not None for member in self._members):
+            if not any(archiver.running for archiver in self._services[1:]):
+                for member in self._members:
+                    member.stop()
             self._signals.wait(_START_POLL_MS)
             now_ns = monotonic_ns()
             if self._signals.stop_requests > max(earlier_requests, 1):
@@ -264,12 +276,14 @@ class ClusterRunner:
             for member in self._members:
                 if member.poll(now_ns) and member.exit_code:
                     self._notify(member.describe_exit())
-            self._monitor.poll_stopping(now_ns)
+            for service in self._services:
+                service.poll_stopping(now_ns)
 
     def _kill_all(self) -> None:
         for member in self._members:
             member.kill()
-        self._monitor.kill()
+        for service in self._services:
+            service.kill()
 
     def _clear_runtime_dir(self) -> None:
         """Delete the launcher's runtime files, and those that killed nodes left behind."""

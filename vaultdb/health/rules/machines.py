@@ -91,7 +91,7 @@ def full_disk(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
         yield Finding(
             code=DISK_FILLS,
             severity=Severity.WARNING,
-            what=f"The disk of {node.name} will be full in about {_approximate_duration(status.machine.full_in_s)}",
+            what=f"The disk of {node.name} will be full in about {approximate_duration(status.machine.full_in_s)}",
             why=left,
             effect="it will refuse writes then",
             has_duration=False,
@@ -215,7 +215,7 @@ def backups(cluster: ClusterObservation) -> Iterator[Finding]:
         return
     remedy = remedies.vaultdb_command(cluster, node, "backup", f"{info.directory}/{minute_stamp(now_ms)}")
     if created_ms:
-        what = f"The newest verified backup is {_approximate_duration((now_ms - created_ms) / 1000)} old"
+        what = f"The newest verified backup is {approximate_duration((now_ms - created_ms) / 1000)} old"
     elif info.fault:
         what = f"The directory of backups {info.directory} cannot be read"
         remedy = remedies.in_node_environment(cluster, node, shlex.join(["namei", "-l", info.directory]))
@@ -240,7 +240,7 @@ def _describe_expiry(status: NodeStatus, ends_ms: int) -> str:
     left_ms = ends_ms - (status.time_ms or 0)
     if status.time_ms is None or left_ms > DAYS_LEFT_MIN * _DAY_MS:
         return ""
-    return f"ends in {_approximate_duration(left_ms / 1000)}" if left_ms > 0 else _ENDED
+    return f"ends in {approximate_duration(left_ms / 1000)}" if left_ms > 0 else _ENDED
 
 
 def _to_observer_ms(node: NodeObservation, node_ms: int) -> int:
@@ -248,7 +248,7 @@ def _to_observer_ms(node: NodeObservation, node_ms: int) -> int:
     return node_ms - node.clock_ahead_ms
 
 
-def _approximate_duration(seconds: float) -> str:
+def approximate_duration(seconds: float) -> str:
     """Format a duration in the largest unit that fits at least twice, such as "3 days"."""
     for unit_s, unit in ((24 * 3600, "days"), (3600, "hours"), (60, "minutes")):
         if seconds >= 2 * unit_s:

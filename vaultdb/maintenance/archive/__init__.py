@@ -5,4 +5,9 @@ format                the names and contents of an archive's objects
 reader                lists and reads timelines, bases and the log
 replay                reconstructs the state of a moment
 writer                adds to a timeline, and prunes it
+verification          reads a whole timeline to find damage
+archiver              the process `vaultdb archive`: its lease, threads and reports
+source                the archiver's requests to the cluster
+shipper               copies the log to the archive
+upkeep, check         take bases, check that the archive can be restored, and prune it
 """

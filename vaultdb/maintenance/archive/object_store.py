@@ -11,9 +11,9 @@ import re
 from collections.abc import Iterator
 from datetime import timedelta
 
+from vaultdb.config.fields import ARCHIVE_FORMS, ARCHIVE_URL_PATTERN
 from vaultdb.errors import ConfigInvalid, NotFound, Unavailable
 
-_URL = re.compile(r"(s3|gs|az)://[A-Za-z0-9][A-Za-z0-9._-]*(/[^?#]*)?")
 _ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AZURE_STORAGE_ENDPOINT")
 _RETRIES = 3
 _RETRY_TIMEOUT = timedelta(seconds=10)
@@ -26,9 +26,8 @@ class ObjectStore:
 
     def __init__(self, url: str) -> None:
         """Raises ConfigInvalid if the URL or the environment is unusable, or obstore is not installed."""
-        if not _URL.fullmatch(url):  # The message omits the URL, which may contain a password.
-            forms = "s3://BUCKET/PATH, gs://BUCKET/PATH, az://CONTAINER/PATH or a directory"
-            raise ConfigInvalid("the archive", [f"must be {forms}; credentials and endpoints go into the environment"])
+        if not re.fullmatch(ARCHIVE_URL_PATTERN, url):  # The message omits the URL, which may contain a password.
+            raise ConfigInvalid("the archive", [ARCHIVE_FORMS])
         self.location = url
         try:
             from obstore import exceptions, store

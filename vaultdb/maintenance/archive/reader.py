@@ -110,7 +110,7 @@ class Timeline:
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             for file in manifest.files:
                 with open(directory / file.name, "xb", opener=disks.open_private) as output:
-                    for part in self._read_file(file):
+                    for part in self.read_file(file):
                         output.write(part)
                         on_bytes(len(part))
             checkpoint.write(directory, manifest)
@@ -123,6 +123,10 @@ class Timeline:
         payloads: list[bytes] = msgpack.unpackb(self._read_body(self.path(fmt.LOG, fmt.segment_name(segment))))
         return payloads
 
+    def read_segments(self, after_index: int = 0) -> Iterator[tuple[Segment, Future[list[bytes]]]]:
+        """Like `segments`, with the future of each segment's payloads."""
+        return _read_ahead(self.read_segment, self.segments(after_index))
+
     def entries(self, after_index: int) -> Generator[tuple[int, list[bytes]], None, None]:
         """Yield (first index, payloads) for all entries after `after_index`, without gaps or repetitions.
 
@@ -132,7 +136,7 @@ class Timeline:
         next_index = after_index + 1
         damage: CorruptData | None = None
         damaged_index = 0
-        for segment, reading in _read_ahead(self.read_segment, self.segments(after_index)):
+        for segment, reading in self.read_segments(after_index):
             if segment.first_index > next_index:
                 missing = f"the entries {next_index} to {segment.first_index - 1}"
                 raise damage or CorruptData(f"{self.path(fmt.LOG)} lacks {missing}")
@@ -150,10 +154,8 @@ class Timeline:
         if damage is not None:
             raise damage
 
-    def _positions(self, folder: str) -> list[Position]:
-        return [position for name in self.store.names(self.path(folder)) if (position := fmt.parse_position(name))]
-
-    def _read_file(self, file: ManifestFile) -> Iterator[bytes]:
+    def read_file(self, file: ManifestFile) -> Iterator[bytes]:
+        """Yield the parts of a base's file. Its checksum is compared after the last one."""
         digest = hashlib.sha256()
         for name in fmt.part_names(file):
             part = self._read(self.path(fmt.FILES, name))
@@ -162,6 +164,9 @@ class Timeline:
         if digest.hexdigest() != file.sha256:
             message = f"{self.path(fmt.FILES, file.sha256)}.* ({file.name}) is damaged: it does not match its checksum"
             raise CorruptData(message).naming(sha256=file.sha256)
+
+    def _positions(self, folder: str) -> list[Position]:
+        return [position for name in self.store.names(self.path(folder)) if (position := fmt.parse_position(name))]
 
     def _read_body(self, name: str) -> bytes:
         return fmt.decode(name, self._read(name))

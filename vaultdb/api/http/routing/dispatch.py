@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import contextlib
 
-from vaultdb.api.http.endpoints import auth, batches, cluster, history, reads, scans, watches
+from vaultdb.api.http.endpoints import archiving, auth, batches, cluster, history, reads, scans, watches
 from vaultdb.api.http.endpoints.auth import TokenPlan
 from vaultdb.api.http.endpoints.cluster import AdminPlan
 from vaultdb.api.http.endpoints.history import HistoryPlan
@@ -51,6 +51,10 @@ async def execute(node: Node, plan: Plan, body: bytes) -> HttpResponse | Respons
         case AdminPlan(operation=admin.BACKUP):
             backup = await node.backup(is_stale=plan.is_stale)
             return ResponseStream(cluster.backup_headers(backup), backup.chunks_from_thread, backup.close)
+        case AdminPlan(operation=admin.READ_LOG):
+            return archiving.log_response(await node.admin(cluster.parse_request(plan, body)))
+        case AdminPlan(operation=admin.ARCHIVER_REPORT):
+            return responses.document(await node.admin(archiving.parse_report(body)))
         case AdminPlan():
             return responses.document(await node.admin(cluster.parse_request(plan, body)))
         case InfoPlan():

@@ -9,7 +9,7 @@ from html import escape
 from typing import Any
 
 from vaultdb import __version__, limits
-from vaultdb.api.http.endpoints import history
+from vaultdb.api.http.endpoints import archiving, history
 from vaultdb.api.http.routing.route import ANY_TOKEN, JSON, KEYS, PUBLIC, RAW, WRITE, Endpoint, Route
 from vaultdb.api.http.schemas import bodies, header_schemas
 from vaultdb.api.http.schemas.json_schema import COUNT, TEXT, Schema, between, enum, ref
@@ -17,6 +17,7 @@ from vaultdb.api.model import levels
 
 _POSITIVE = COUNT | {"minimum": 1}
 _ROWS = between(1, history.ROWS_MAX)
+_NAME = TEXT | {"pattern": archiving.NAME_PATTERN}
 _PARAMETERS: dict[str, tuple[Schema, str]] = {
     "ack": (TEXT, "`queued` answers before the commit, and may lose the write"),
     "ttl_ms": (bodies.TTL_MS, "after this time the key is deleted"),
@@ -47,6 +48,10 @@ _PARAMETERS: dict[str, tuple[Schema, str]] = {
     ),
     "at_revision": (COUNT, "the state at this revision, instead of the current one"),
     "age_ms": (bodies.TTL_MS, "keep changes for this long, at least a minute"),
+    "/cluster/log?after": (between(0, archiving.NUMBER_MAX), "the last log index that the caller has"),
+    "/cluster/archiver?owner": (_NAME, "the name of the archiver"),
+    "/cluster/archiver?timeline": (_NAME, "the name for the cluster's timeline, if it has none yet"),
+    "/cluster/archiver?abandon": (_NAME, "a timeline that must be replaced by the new one"),
     "/append?prefix": (bodies.TAPE, "the tape; the key is this prefix and the next number in 20 digits"),
     "/retention?count": (_POSITIVE, "keep this many changes of each key"),
     "/history?limit": (_ROWS, "the maximum number of changes; the page of a range ends with a whole revision"),

@@ -11,8 +11,8 @@ from functools import cache
 from itertools import groupby
 
 from vaultdb import __version__
-from vaultdb.api.auth.rights import BACKUP, MEMBERS, METRICS, TOKENS
-from vaultdb.api.http.endpoints import auth, cluster, history, retention, scans, watches, writes
+from vaultdb.api.auth.rights import ARCHIVE, BACKUP, MEMBERS, METRICS, TOKENS
+from vaultdb.api.http.endpoints import archiving, auth, cluster, history, retention, scans, watches, writes
 from vaultdb.api.http.endpoints.scans import ScanPlan
 from vaultdb.api.http.endpoints.watches import WatchPlan
 from vaultdb.api.http.protocol import head as http_head
@@ -141,6 +141,18 @@ _MEMBERS = {"leader": 1, "term": 4, "members": [{"id": 1, "name": "node0", "role
 _VERSIONS = {"in_use": {"log": 2, "commands": 2}, "newest": {"log": 2, "commands": 2}, "obstacles": []}
 _RULE = {"prefix": "risk/", "age_ms": None, "count": None}
 _CHANGE = {"change": "promote", "id": 5}
+
+_ARCHIVER = {"owner": "vault0-5d1f2a9c", "timeline": "20261220T103159Z-9c3be1f0"}
+_REPORT = {
+    **_ARCHIVER,
+    "index": 5000,
+    "lag_ms": 800,
+    **dict.fromkeys(("active_since_ms", "base_ms", "check_ms"), 1_700_000_000_000),
+    "base_interval_ms": 21_600_000,
+    "check_interval_ms": 14_400_000,
+    "gap_ms": 0,
+    **dict.fromkeys(("log_fault", "base_fault", "check_fault")),
+}
 
 _HISTORY = {
     "key": "price",
@@ -289,6 +301,18 @@ _OPERATIONS = (
         "streams a backup; `consistency=stale` needs no leader",
         query=cluster.CONSISTENCY, types=("application/x-tar",), page="backup.md",
         headers=header_schemas.BACKUP),
+    Endpoint("GET", "/cluster/log", archiving.plan_log, ARCHIVE,
+        "returns committed log entries, for the archiver",
+        query=archiving.AFTER, types=(archiving.MSGPACK,), page="archive.md"),
+    Endpoint("PUT", "/cluster/archiver", archiving.plan_claim, ARCHIVE,
+        "takes or renews the archiver's lease", _ARCHIVER, query=archiving.CLAIM,
+        returns="Archiver", required=("owner", "timeline")),
+    Endpoint("DELETE", "/cluster/archiver", archiving.plan_release, ARCHIVE,
+        "releases the archiver's lease", {"released": True}, query=archiving.OWNER,
+        returns="Released", required=("owner",)),
+    Endpoint("PUT", "/cluster/archiver/report", archiving.plan_report, ARCHIVE,
+        "tells this node the state of the archive", {}, _REPORT,
+        takes="ArchiverReport", returns="NoFields", required=_BODY),
     Endpoint("GET", "/auth/tokens", auth.plan_list, TOKENS,
         "lists the tokens", {"tokens": [_TOKEN]}, page="security.md", returns="Tokens"),
     Endpoint("POST", "/auth/tokens", auth.plan_create, TOKENS,

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from vaultdb import limits
 from vaultdb.api.gateway.counters import OUTCOMES
+from vaultdb.api.http.endpoints import archiving
 from vaultdb.api.http.schemas.json_schema import (
     BOOLEAN,
     COUNT,
@@ -11,6 +13,7 @@ from vaultdb.api.http.schemas.json_schema import (
     TEXT,
     Schema,
     array,
+    between,
     described,
     each,
     enum,
@@ -25,12 +28,25 @@ _TEXT_OR_NULL, _COUNT_OR_NULL, _NUMBER_OR_NULL = nullable(TEXT), nullable(COUNT)
 _FIGURES = described("Counters and gauges by name. The names may change between releases.", mapping(NUMBER))
 _OUTCOMES = record(dict.fromkeys(OUTCOMES, COUNT))
 _UNTIL_JOINED = "The optional fields are missing until the node has founded or joined a cluster."
+_REPORTED = between(0, archiving.NUMBER_MAX)
 _TIMES = described("Latencies by stage.", mapping(ref("Histogram")))
 
 
 def _figures(contents: str) -> Schema:
     return described(f"{contents} The names may change between releases.", _FIGURES)
 
+
+ARCHIVER_REPORT: dict[str, Schema] = {
+    **each("owner timeline", TEXT | {"pattern": archiving.NAME_PATTERN}),
+    "index": described("The last log entry in the archive.", _REPORTED),
+    "active_since_ms": described("When this archiver took over.", _REPORTED),
+    "base_ms": described("When the last base was taken, or 0.", _REPORTED),
+    "check_ms": described("When a restore check last passed, or 0.", _REPORTED),
+    "gap_ms": described("When the last gap in the archive ended, or 0.", _REPORTED),
+    **each("base_interval_ms check_interval_ms", _REPORTED),
+    **each("log_fault base_fault check_fault", nullable(TEXT | {"maxLength": limits.ARCHIVER_FAULT_CHARACTERS_MAX})),
+}
+"""The fields of the archiver's report that nodes show in their status. The archiver also sends `lag_ms`."""
 
 SCHEMAS: dict[str, Schema] = {
     "Status": record({
@@ -90,6 +106,12 @@ SCHEMAS: dict[str, Schema] = {
         "transfers?": array(record({
             "role": enum("sending", "receiving"), **each("peer index bytes_done bytes_total since_ms", COUNT),
         })),
+        "archive?": described("Null if the cluster has no archive.", nullable(record({
+            "lag_ms": described("The age of the last moment that is known to be restorable.", COUNT),
+            "lag_max_ms": COUNT,
+            "silent_ms": described("The age of the report.", _COUNT_OR_NULL),
+            "report": described("Null until an archiver reports to this node.", nullable(record(ARCHIVER_REPORT))),
+        }))),
         **each("log_scrub? counters?", _FIGURES),
         "times?": _TIMES,
     })),

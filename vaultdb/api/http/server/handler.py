@@ -36,7 +36,7 @@ from vaultdb.api.http.server import request_cache, wsgi
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
 from vaultdb.api.http.server.request_cache import CachedPlan, RequestCache
 from vaultdb.api.load.slow_log import HTTP
-from vaultdb.api.model.admin import BACKUP
+from vaultdb.api.model.admin import ARCHIVER_OPERATIONS, BACKUP
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import ReadValues, WriteOutcome, WriteResult
 from vaultdb.errors import VaultError
@@ -308,7 +308,11 @@ class HttpHandler:
 
     async def _execute_audited(self, request: HttpRequest, planned: _PlannedRequest) -> HttpResponse | None:
         _, plan, path, principal = planned
-        if not isinstance(plan, AdminPlan | TokenPlan) or plan.kind is RequestKind.READ:
+        if (
+            not isinstance(plan, AdminPlan | TokenPlan)
+            or plan.kind is RequestKind.READ
+            or plan.operation in ARCHIVER_OPERATIONS  # these arrive every second
+        ):
             return await self._send_if_stream(request, await self._execute_limited(request, planned))
         name = request.id or request_id.new()
         arguments = request.body or request.query

@@ -1,0 +1,81 @@
+"""The findings about the archive."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from vaultdb.config import BackupSettings, NodeAddress
+from vaultdb.consensus.archiving import ArchiverState
+from vaultdb.health.node_status import parse_status
+from vaultdb.health.observations import ClusterObservation, NodeObservation
+from vaultdb.health.rules import archive
+from vaultdb.runtime.clock import NS_PER_S
+
+NOW_MS = 1_700_000_000_000
+HOUR_MS = 3_600_000
+REPORT = {
+    "owner": "a",
+    "timeline": "t",
+    "index": 7,
+    "lag_ms": 500,
+    "gap_ms": 0,
+    "check_fault": None,
+    **dict.fromkeys(("active_since_ms", "base_ms", "check_ms"), NOW_MS),
+    **dict.fromkeys(("base_interval_ms", "check_interval_ms"), HOUR_MS),
+}
+
+
+def state(report: dict[str, Any] | None, silent_s: int = 0, location: str = "archive") -> ArchiverState:
+    """Return the state of a node that started, and got the report, `silent_s` ago."""
+    made = ArchiverState(BackupSettings(archive=location))
+    made.update(0)
+    if report is not None:
+        made.on_report(REPORT | report, 0)
+    made.update(silent_s * NS_PER_S)
+    return made
+
+
+def codes(*states: ArchiverState) -> list[str]:
+    nodes = tuple(
+        NodeObservation(
+            address=NodeAddress(at, f"node{at}", "127.0.0.1", 1, 2, 3),
+            status=parse_status({"consensus": {"archive": one.status()}, "api": {"time_ms": NOW_MS}}),
+        )
+        for at, one in enumerate(states)
+    )
+    return [finding.code for finding in archive.archive(ClusterObservation(nodes, NOW_MS))]
+
+
+@pytest.mark.parametrize(
+    ("report", "silent_s", "expected"),
+    [
+        ({}, 1, []),
+        (None, 59, []),
+        (None, 61, ["archive_lag"]),
+        ({}, 61, ["archive_lag"]),
+        ({"lag_ms": 61_000}, 0, ["archive_lag"]),
+        ({"base_ms": NOW_MS - 3 * HOUR_MS}, 0, ["archive_base"]),
+        ({"check_ms": 0}, 0, []),
+        ({"check_ms": 0, "active_since_ms": NOW_MS - 3 * HOUR_MS}, 0, ["archive_check"]),
+        ({"check_fault": "damaged"}, 0, ["archive_check"]),
+        ({"gap_ms": NOW_MS - HOUR_MS}, 0, ["archive_gap"]),
+        ({"gap_ms": NOW_MS - 25 * HOUR_MS}, 0, []),
+    ],
+)
+def test_what_is_too_old_is_a_finding(report: dict[str, Any] | None, silent_s: int, expected: list[str]) -> None:
+    assert codes(state(report, silent_s)) == expected
+
+
+def test_the_newest_report_counts() -> None:
+    assert codes(state(None, 100), state({}, 100), state({}, 1)) == []
+
+
+def test_only_a_configured_node_keeps_the_log_without_a_report() -> None:
+    assert [state(None).archived_index, state({}, 7_200).archived_index] == [0, 7]
+    assert [state(report, silent_s, "").archived_index for report, silent_s in [(None, 0), ({}, 1), ({}, 7_200)]] == [
+        None,
+        7,
+        None,
+    ]

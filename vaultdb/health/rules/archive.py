@@ -1,0 +1,63 @@
+"""Rules about the archive: its lag, its last base, its last restore check, and gaps."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from vaultdb.health.findings import Finding, Severity
+from vaultdb.health.node_status import ArchiveInfo
+from vaultdb.health.observations import ClusterObservation, NodeObservation
+from vaultdb.health.rules.machines import approximate_duration
+
+ARCHIVE_LAG = "archive_lag"
+ARCHIVE_BASE = "archive_base"
+ARCHIVE_CHECK = "archive_check"
+ARCHIVE_GAP = "archive_gap"
+
+_SILENT_MS = 10_000
+"""The time without a report after which the archiver counts as absent."""
+_GRACE_MS = 600_000
+"""A base or check is overdue after two intervals and this time, which matters if the intervals are short."""
+_GAP_SHOWN_MS = 24 * 3_600_000
+
+
+def newest_info(cluster: ClusterObservation) -> tuple[ArchiveInfo, NodeObservation] | None:
+    """Return the archive's state from the node that has heard from the archiver last, and that node. If none has, it is
+    the node that has waited longest. Return None if the cluster has no archive.
+    """
+    found = [(info, node) for node in cluster.nodes if node.status is not None and (info := node.status.archive)]
+    return min(found, key=lambda one: (one[0].report is None, one[0].silent_ms, -one[0].lag_ms), default=None)
+
+
+def archive(cluster: ClusterObservation) -> Iterator[Finding]:
+    if (newest := newest_info(cluster)) is None:
+        return
+    info, node = newest
+    report, now_ms = info.report, (node.status and node.status.time_ms) or cluster.now_ms
+    finding = partial(Finding, severity=Severity.WARNING, has_duration=False, witnesses=(node.name,))
+    if info.lag_ms > info.lag_max_ms:
+        if report is None or info.silent_ms > _SILENT_MS:
+            why = "no archiver reports to the nodes; start `vaultdb archive`, or see its log"
+        else:
+            why = report.log_fault or report.base_fault or "the archiver is catching up, or taking a base"
+        what = f"The archive is {approximate_duration(info.lag_ms / 1000)} behind"
+        yield finding(code=ARCHIVE_LAG, what=what, why=why, effect="later writes are lost if the cluster is")
+    if report is None:
+        return
+    age_ms = now_ms - (report.base_ms or report.active_since_ms)
+    if age_ms > 2 * report.base_interval_ms + _GRACE_MS:
+        what = f"The archive has had no new base for {approximate_duration(age_ms / 1000)}"
+        yield finding(code=ARCHIVE_BASE, what=what, why=report.base_fault, effect="a restore takes longer")
+    age_ms = now_ms - (report.check_ms or report.active_since_ms)
+    effect = "it may be impossible to restore"
+    if age_ms > 2 * report.check_interval_ms + _GRACE_MS:
+        what = f"The archive has passed no restore check for {approximate_duration(age_ms / 1000)}"
+        yield finding(code=ARCHIVE_CHECK, what=what, why=report.check_fault, effect=effect)
+    elif report.check_fault:
+        what = "The archive's last restore check failed"
+        yield finding(code=ARCHIVE_CHECK, what=what, why=report.check_fault, effect=effect)
+    if report.gap_ms and now_ms - report.gap_ms < _GAP_SHOWN_MS:
+        what = f"The archive has a gap that ended {approximate_duration(max(0, now_ms - report.gap_ms) / 1000)} ago"
+        why = "the archiver was away for longer than the log was kept, or a piece of the archive is damaged"
+        yield finding(code=ARCHIVE_GAP, what=what, why=why, effect="the times in the gap cannot be restored")

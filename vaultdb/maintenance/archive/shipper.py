@@ -1,0 +1,116 @@
+"""Copies the committed log from the cluster to a timeline."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+
+from vaultdb import limits
+from vaultdb.errors import Compacted, CorruptData, Lost, Unavailable
+from vaultdb.maintenance.archive import format as fmt
+from vaultdb.maintenance.archive.format import Position, Segment
+from vaultdb.maintenance.archive.reader import latest
+from vaultdb.maintenance.archive.source import ClusterSource, LogPage
+from vaultdb.maintenance.archive.writer import TimelineWriter
+from vaultdb.runtime import clock
+from vaultdb.runtime.logs import logger
+
+SEGMENT_BYTES = 4 * limits.MIB
+"""The size at which a segment is uploaded although more entries are waiting."""
+
+
+class LogShipper:
+    """Uploads one segment at a time. Other threads may read its attributes."""
+
+    def __init__(self, source: ClusterSource, timeline: TimelineWriter, renew: Callable[[], object]) -> None:
+        """`renew` renews the archiver's lease."""
+        self._source = source
+        self._timeline = timeline
+        self._renew = renew
+        self.position: Position | None = None
+        """The end of the archived log, or None until the archive has been read."""
+        self.complete_ms: int | None = None
+        """The wall-clock time up to which the log is archived, if that is known."""
+        self.cluster_id: str | None = None
+        self.skips = 0
+        """How often `position` has skipped entries. Nothing after them can be restored without a new base."""
+
+    def ship(self) -> bool:
+        """Upload the next entries, and return whether they were the last.
+
+        Raises Lost if the cluster's log does not continue the timeline. After any other VaultError, call it again.
+        """
+        if self.position is None:
+            self._resume()
+        try:
+            return self._ship_segment()
+        except Compacted:
+            position = self.position
+            self._resume()  # another archiver may have been active meanwhile
+            if position is not None and self.position is not None and self.position.index <= position.index:
+                self._skip_to_head()
+                logger("archiver").warning("the log has a gap", after=position.index, until=self.position.index)
+            return False
+
+    def _ship_segment(self) -> bool:
+        assert self.position is not None
+        end, entries, size_bytes = self.position, [], 0
+        while True:
+            asked_ms = clock.wall_ms()
+            page = self._read(end.index)
+            entries += page.entries
+            size_bytes += sum(map(len, page.entries))
+            end = end._replace(index=end.index + len(page.entries))
+            is_last = end.index >= page.head.index
+            is_full = (
+                size_bytes >= SEGMENT_BYTES or len(entries) + limits.LOG_READ_ENTRIES_MAX > fmt.SEGMENT_ENTRIES_MAX
+            )
+            if is_last or is_full or not page.entries:
+                break
+        if is_last:
+            end = latest(end, page.head)
+        if entries:
+            self._timeline.add_segment(entries, end)
+            self.position = end
+        self.complete_ms = asked_ms if is_last else end.time_ms
+        return is_last or not entries
+
+    def _resume(self) -> None:
+        """Continue where the timeline ends."""
+        bases = self._timeline.bases()
+        last = self._last_segment(bases)
+        if last is None and not bases:
+            self._skip_to_head()
+            return
+        end = bases[0] if last is None else last.end
+        self._renew()  # After this write, a cluster that continues the timeline is beyond its end.
+        if self._read(None).head.index < end.index or (last is not None and self._differs(last)):
+            raise Lost(
+                f"the cluster's log is not that of the timeline {self._timeline.name}; its disks were rolled back"
+            )
+        self.position, self.complete_ms = end, end.time_ms
+
+    def _last_segment(self, bases: list[Position]) -> Segment | None:
+        """Return the segment that reaches furthest, while listing as little of the log as possible."""
+        for index in (*(base.index for base in reversed(bases)), 0):
+            if last := max(self._timeline.segments(index), key=lambda segment: segment.end, default=None):
+                return last
+        return None
+
+    def _differs(self, segment: Segment) -> bool:
+        """Return whether the cluster is known to have another entry at the end of the segment."""
+        with contextlib.suppress(Compacted, CorruptData):
+            entries = self._read(segment.end.index - 1).entries
+            return bool(entries) and entries[0] != self._timeline.read_segment(segment)[-1]
+        return False
+
+    def _skip_to_head(self) -> None:
+        self.position = self._read(None).head
+        self.skips += 1
+
+    def _read(self, after: int | None) -> LogPage:
+        page = self._source.read_log(after)
+        if page.timeline != self._timeline.name:
+            raise Unavailable(f"the cluster is no longer on the timeline {self._timeline.name}")
+        self.cluster_id = page.cluster_id
+        return page

@@ -1,0 +1,140 @@
+"""The archiver's connection to its cluster."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Sequence
+from http.client import HTTPResponse
+from typing import Any, NamedTuple
+from urllib.parse import urlencode
+
+import msgpack
+
+from vaultdb.client.admin import ClusterAdmin
+from vaultdb.client.node_http import NodeHttpClient, Response
+from vaultdb.config import Config
+from vaultdb.errors import Compacted, Forbidden, NotFound, Unauthorized, Unavailable, VaultError
+from vaultdb.maintenance.archive.format import Position
+from vaultdb.net import hosts, tokens
+from vaultdb.net.tls import trust_of
+
+Address = tuple[str, int]
+
+_TIMEOUTS_S = (1.0, 15.0)
+"""The timeout for each node in the first and second round. The first is short, to skip a frozen node quickly."""
+_REPORT_TIMEOUT_S = 2.0
+_DIGEST_TIMEOUT_S = 630.0
+
+
+class LogPage(NamedTuple):
+    entries: list[bytes]
+    head: Position
+    """The cluster's position, which covers every write that was acknowledged before its time."""
+    timeline: str | None
+    cluster_id: str
+
+
+class StateHash(NamedTuple):
+    index: int  # type: ignore[assignment]  # shadows the unused tuple.index
+    revision: int
+    digest: str
+    node: str
+
+
+class ClusterSource:
+    """Sends the archiver's requests to a node that answers them. Every method raises VaultError if none does.
+
+    `claim`, `release` and `read_log` share connections, and so belong to one thread. `report` belongs to another.
+    """
+
+    def __init__(self, config: Config) -> None:
+        """Raises ConfigInvalid if the token or the certificates cannot be read."""
+        self._token_file = config.security.token_file
+        self._trust = trust_of(config.security)
+        self._token = tokens.find(self._token_file)
+        self._configured = {node.id: (node.host, node.http_port) for node in config.nodes}
+        self._members = self._configured
+        self._preferred: Address | None = None
+        self._clients: dict[tuple[Address, float], NodeHttpClient] = {}
+
+    def claim(self, owner: str, new_timeline: str, abandon: str | None) -> tuple[str | None, str | None]:
+        """Take or renew the lease, and return its holder and, if that is `owner`, the cluster's timeline.
+
+        The timeline becomes `new_timeline` if the cluster has none, or has the one named `abandon`.
+        """
+        query = {"owner": owner, "timeline": new_timeline} | ({"abandon": abandon} if abandon else {})
+        found = json.loads(self._request("PUT", f"/cluster/archiver?{urlencode(query)}").body)
+        return found["owner"], found["timeline"]
+
+    def release(self, owner: str) -> None:
+        self._request("DELETE", f"/cluster/archiver?owner={owner}")
+
+    def read_log(self, after: int | None) -> LogPage:
+        """Return the first few entries after an index, or none for None. Raises Compacted if no node has them."""
+        found = msgpack.unpackb(
+            self._request("GET", "/cluster/log" + ("" if after is None else f"?after={after}")).body
+        )
+        head = Position(found["index"], found["revision"], found["time_ms"])
+        return LogPage(found["entries"], head, found["timeline"], found["cluster_id"])
+
+    def report(self, report: dict[str, Any]) -> None:
+        """Send a report to every member. Those that do not answer are skipped."""
+        for address in self._members.values():
+            with contextlib.suppress(VaultError):
+                client = self._client(address, _REPORT_TIMEOUT_S)
+                client.request("PUT", "/cluster/archiver/report", json.dumps(report).encode())
+
+    def refresh_members(self) -> None:
+        rows = self._admin(self._addresses(), _REPORT_TIMEOUT_S).members()["members"]
+        self._members = {row["id"]: (row["host"], row["http_port"]) for row in rows if row["host"]} or self._members
+
+    def backup(self, node_id: int | None) -> HTTPResponse:
+        """Start a backup, if possible on the node `node_id`. Only backups of one node have files in common."""
+        if node_id in self._members:
+            with contextlib.suppress(VaultError):
+                return self._admin([self._members[node_id]], _TIMEOUTS_S[-1]).backup()
+        return self._admin(self._addresses(), _TIMEOUTS_S[-1]).backup()
+
+    def state_hash(self) -> StateHash:
+        """Return the state hash of the node that the log is being read from."""
+        address = self._addresses()[0]
+        found = self._admin([address], _DIGEST_TIMEOUT_S).digest()
+        return StateHash(found["applied_index"], found["revision"], found["digest"], hosts.with_port(*address))
+
+    def _request(self, method: str, path: str) -> Response:
+        failures: dict[Address, VaultError] = {}
+        for timeout_s in _TIMEOUTS_S:
+            for address in self._addresses():
+                try:
+                    response = self._client(address, timeout_s).request(method, path)
+                    if response.status != 200:
+                        raise response.error()
+                except (Unauthorized, Forbidden):
+                    self._token = tokens.find(self._token_file)  # it may have been replaced
+                    raise
+                except NotFound:
+                    failures[address] = Unavailable(f"{hosts.with_port(*address)} runs a release without archiving")
+                except VaultError as error:
+                    failures[address] = error
+                else:
+                    self._preferred = address
+                    return response
+        if compacted := [error for error in failures.values() if isinstance(error, Compacted)]:
+            raise compacted[0]
+        raise Unavailable("no node answers: " + "; ".join(dict.fromkeys(map(str, failures.values()))))
+
+    def _addresses(self) -> list[Address]:
+        """Return the addresses of the members and of the configured nodes, the one that answered last first."""
+        addresses = dict.fromkeys((*self._members.values(), *self._configured.values()))
+        return sorted(addresses, key=lambda address: address != self._preferred)
+
+    def _client(self, address: Address, timeout_s: float) -> NodeHttpClient:
+        if (client := self._clients.get((address, timeout_s))) is None:
+            client = NodeHttpClient(*address, timeout_s=timeout_s, trust=self._trust)
+            self._clients[address, timeout_s] = client
+        client.token = self._token
+        return client
+
+    def _admin(self, addresses: Sequence[Address], timeout_s: float) -> ClusterAdmin:
+        return ClusterAdmin(addresses, timeout_s=timeout_s, trust=self._trust, token=self._token)

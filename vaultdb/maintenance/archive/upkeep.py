@@ -1,0 +1,195 @@
+"""The archiver's long tasks: taking bases, checking that the archive can be restored, and pruning it."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import tempfile
+import threading
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+
+from vaultdb.config import Config
+from vaultdb.errors import CorruptData, Unavailable, VaultError
+from vaultdb.maintenance import backup, restore
+from vaultdb.maintenance.archive import check
+from vaultdb.maintenance.archive.format import Position
+from vaultdb.maintenance.archive.shipper import LogShipper
+from vaultdb.maintenance.archive.source import ClusterSource
+from vaultdb.maintenance.archive.writer import TimelineWriter
+from vaultdb.runtime import clock
+from vaultdb.runtime.logs import logger
+
+_SCRATCH_PREFIX = "vaultdb-archiver-"
+_RETRY_MS_MIN, _RETRY_MS_MAX = 1_000, 900_000
+_PASSING_FAILURES_MAX = 3
+"""How often in a row a task may find the cluster or the store unavailable before that is reported."""
+_POLL_S = 0.1
+
+
+@dataclass
+class Schedule:
+    """When a task last succeeded, and when it runs next. Times are wall-clock times."""
+
+    interval_ms: int
+    done_ms: int = 0
+    fault: str | None = None
+    failures: int = 0
+    retry_ms: int = 0
+
+    def is_due(self, *, is_needed: bool = False) -> bool:
+        now_ms = clock.wall_ms()
+        return now_ms >= self.retry_ms and (is_needed or self.failures > 0 or now_ms >= self.done_ms + self.interval_ms)
+
+    def succeeded(self) -> None:
+        self.done_ms, self.fault, self.failures, self.retry_ms = clock.wall_ms(), None, 0, 0
+
+    def failed(self, error: Exception) -> None:
+        self.retry_ms = clock.wall_ms() + min(_RETRY_MS_MIN << min(self.failures, 20), _RETRY_MS_MAX)
+        self.failures += 1
+        if self.failures > _PASSING_FAILURES_MAX or not isinstance(error, Unavailable):
+            self.fault = str(error)
+
+
+class Upkeep:
+    """Runs one task at a time, beside the shipper. Other threads may read its attributes, and set `cancelled`."""
+
+    def __init__(
+        self,
+        config: Config,
+        source: ClusterSource,
+        timeline: TimelineWriter,
+        shipper: LogShipper,
+        has_lease: Callable[[], bool],
+    ) -> None:
+        self._config = config
+        self._source = source
+        self._timeline = timeline
+        self._shipper = shipper
+        self._has_lease = has_lease
+        self._log = logger("archiver")
+        self.cancelled = threading.Event()
+        self.base = Schedule(config.backup.base_interval_ms)
+        self.check = Schedule(config.backup.check_interval_ms)
+        self.gap_ms = 0
+        """When the last gap in the timeline ended, or 0."""
+        self._surveyed_skips: int | None = None
+        self._needs_base = True
+        self._restorable_ms: int | None = None
+        """The last time that can be restored while a base is needed."""
+        self._base_node: int | None = None
+
+    @property
+    def complete_ms(self) -> int | None:
+        """The last time that can be restored, or None if there is none or it is not known yet."""
+        if self._needs_base or self._surveyed_skips != self._shipper.skips:
+            return self._restorable_ms
+        return self._shipper.complete_ms
+
+    def run(self) -> None:
+        for leftover in self._config.scratch_path.glob(f"{_SCRATCH_PREFIX}*"):
+            shutil.rmtree(leftover, ignore_errors=True)
+        while not self.cancelled.wait(_POLL_S):
+            self.step()
+
+    def step(self) -> None:
+        """Run the task that is due, if any. A check precedes a scheduled base, so that it replays as much as it can."""
+        if self._shipper.position is None or not self._has_lease():
+            return
+        if self._surveyed_skips != self._shipper.skips:
+            if self.base.is_due(is_needed=True):
+                self._attempt(self._survey, self.base, "the archive cannot be listed")
+        elif not self._needs_base and self.check.is_due():
+            self._attempt(self._check, self.check, "the restore check failed")
+        elif self.base.is_due(is_needed=self._needs_base):
+            self._attempt(self._take_base, self.base, "no base was taken")
+
+    def _attempt(self, task: Callable[[], None], schedule: Schedule, failure: str) -> None:
+        try:
+            task()
+        except (VaultError, OSError) as error:
+            if not self.cancelled.is_set():
+                schedule.failed(error)
+                self._log.error(failure, why=str(error))
+
+    def _survey(self) -> None:
+        """Find out whether the log continues a base, and when the last base was taken and the last check passed."""
+        skips, position = self._shipper.skips, self._shipper.position
+        assert position is not None
+        spans, bases = self._timeline.spans(), self._timeline.bases()
+        needs_base = not spans or spans[-1].last.index < position.index
+        self._restorable_ms = spans[-1].last.time_ms if spans else None
+        if len(spans) > 1:
+            self.gap_ms = max(self.gap_ms, spans[-1].first.time_ms)
+        if bases and not self.base.done_ms:
+            with contextlib.suppress(CorruptData, ValueError):  # a new base is due then
+                manifest = self._timeline.manifest(bases[-1])
+                self._base_node = manifest.node
+                self.base.done_ms = int(datetime.fromisoformat(manifest.created).timestamp() * 1000)
+        self.check.done_ms = max([self.check.done_ms, *(one.time_ms for one in self._timeline.checks())])
+        self.base.failures, self.base.fault = 0, None
+        self._needs_base, self._surveyed_skips = needs_base, skips
+
+    def _take_base(self) -> None:
+        with self._scratch() as scratch:
+            with contextlib.closing(self._source.backup(self._base_node)) as stream:
+                size_bytes = stream.length or 0
+                restore.check_free_space([scratch], size_bytes + self._config.disk.reserve_bytes)
+                manifest = backup.receive(stream, size_bytes, scratch / "base", self._raise_if_cancelled)
+            self._wait_for_log(manifest.index)
+            if manifest.cluster_id != self._shipper.cluster_id:
+                raise Unavailable(f"the backup came from another cluster, with the id {manifest.cluster_id}")
+            self._timeline.add_base(scratch / "base", self._raise_if_cancelled)
+        self._base_node = manifest.node
+        self.base.succeeded()
+        self._log.info("base taken", index=manifest.index, revision=manifest.revision, bytes=manifest.total_bytes)
+        if self._needs_base:
+            self._surveyed_skips = None
+
+    def _check(self) -> None:
+        """Compare a restored state with the cluster's. Prune only after that, when the newest base is known to work."""
+        expected = self._source.state_hash()
+        self._wait_for_log(expected.index)
+        try:
+            with self._scratch() as scratch:
+                digest = check.restored_hash(self._config, self._timeline, expected.index, scratch, self.cancelled)
+            if digest != expected.digest:
+                hashes = f"the state hash {digest}, but {expected.node} has {expected.digest}"
+                raise CorruptData(f"at index {expected.index}, the restored data has {hashes}")
+        except CorruptData as error:
+            self._needs_base, self._restorable_ms, self.gap_ms = True, None, clock.wall_ms()
+            if "sha256" in error.about:
+                self._timeline.discard_file(error.about["sha256"])
+            else:
+                self._base_node = None  # that node's data may be at fault
+            raise
+        self._timeline.add_check(Position(expected.index, expected.revision, clock.wall_ms()), digest)
+        self.check.succeeded()
+        self._log.info("restore check passed", index=expected.index, digest=digest)
+        try:
+            if count := self._timeline.prune(clock.wall_ms() - self._config.backup.keep_ms, self._require_lease):
+                self._log.info("archive pruned", objects=count)
+        except VaultError as error:
+            self._log.warning("the archive was not pruned", why=str(error))
+
+    def _wait_for_log(self, index: int) -> None:
+        while self._shipper.position is None or self._shipper.position.index < index:
+            self.cancelled.wait(_POLL_S)
+            self._raise_if_cancelled()
+
+    def _raise_if_cancelled(self, _bytes: int = 0) -> None:
+        if self.cancelled.is_set():
+            raise Unavailable("this archiver is no longer active")
+
+    def _require_lease(self) -> None:
+        self._raise_if_cancelled()
+        if not self._has_lease():
+            raise Unavailable("this archiver's lease has expired")
+
+    @contextlib.contextmanager
+    def _scratch(self) -> Iterator[Path]:
+        self._config.scratch_path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory("", _SCRATCH_PREFIX, self._config.scratch_path, True) as name:
+            yield Path(name)
