@@ -4,6 +4,7 @@ process.py, driver.py             the event loop, and the driver that connects t
 interfaces.py, dispatcher.py      the driver's dependencies; the routing of the items that peers send
 requests/                         proposals and read indexes of the api process
 log/, retention.py                the write-ahead log, and when it is cut
+archiving.py                      the log for the archiver, and the archiver's report
 peers/, members/                  connections to the other nodes; membership and its changes
 snapshots/                        state transfer to nodes that are too far behind for the log
 storage_stream.py, apply_pacer.py committed entries on their way to the storage process

@@ -12,7 +12,7 @@ from datetime import datetime
 from pathlib import Path
 
 from vaultdb.config import Config
-from vaultdb.errors import CorruptData, Unavailable, VaultError
+from vaultdb.errors import CorruptData, IoFailed, Unavailable, VaultError
 from vaultdb.maintenance import backup, restore
 from vaultdb.maintenance.archive import check
 from vaultdb.maintenance.archive.format import Position
@@ -164,6 +164,9 @@ class Upkeep:
                 self._timeline.discard_file(error.about["sha256"])
             else:
                 self._base_node = None  # that node's data may be at fault
+            raise
+        except IoFailed:
+            self._surveyed_skips = None  # the bases may have been deleted
             raise
         self._timeline.add_check(Position(expected.index, expected.revision, clock.wall_ms()), digest)
         self.check.succeeded()
