@@ -1,4 +1,4 @@
-"""The JSON Schemas of GET /status, which status/report.py builds."""
+"""The JSON Schemas of GET /status, which status/report.py builds, and of the archiver's requests."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from vaultdb.api.http.schemas.json_schema import (
     Schema,
     array,
     between,
+    closed,
     described,
     each,
     enum,
@@ -36,7 +37,7 @@ def _figures(contents: str) -> Schema:
     return described(f"{contents} The names may change between releases.", _FIGURES)
 
 
-ARCHIVER_REPORT: dict[str, Schema] = {
+_ARCHIVER_REPORT: dict[str, Schema] = {
     **each("owner timeline", TEXT | {"pattern": archiving.NAME_PATTERN}),
     "index": described("The last log entry in the archive.", _REPORTED),
     "active_since_ms": described("When this archiver took over.", _REPORTED),
@@ -110,7 +111,7 @@ SCHEMAS: dict[str, Schema] = {
             "lag_ms": described("The age of the last moment that is known to be restorable.", COUNT),
             "lag_max_ms": COUNT,
             "silent_ms": described("The age of the report.", _COUNT_OR_NULL),
-            "report": described("Null until an archiver reports to this node.", nullable(record(ARCHIVER_REPORT))),
+            "report": described("Null until an archiver reports to this node.", nullable(record(_ARCHIVER_REPORT))),
         }))),
         **each("log_scrub? counters?", _FIGURES),
         "times?": _TIMES,
@@ -167,6 +168,12 @@ SCHEMAS: dict[str, Schema] = {
             ),
         }),
     }),
+    "ArchiverReport": closed(_ARCHIVER_REPORT | {"lag_ms": nullable(_REPORTED)}),
+    "Archiver": record({
+        "owner": described("The archiver that holds the lease.", _TEXT_OR_NULL),
+        "timeline": described("Null unless the caller holds the lease.", _TEXT_OR_NULL),
+    }),
+    "Released": record({"released": BOOLEAN}),
     "ProcessStatus": record({
         **each("name state", TEXT),
         "pid": _COUNT_OR_NULL,
