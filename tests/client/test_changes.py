@@ -128,6 +128,25 @@ def test_all_ways_export_the_same_csv(
     assert (headers["Vaultdb-Missing-Before"], body) == ("7", b"")
 
 
+def test_a_purged_value_is_listed_as_such_but_not_replayed(node: ListeningNode, vault: Client[bytes]) -> None:
+    vault.set_retention("r/")
+    with Client(token=node.token("desk7")) as desk:
+        first = desk.put("r/a", b"secret")
+    vault.put("r/a", b"1")
+    vault.purge("r/a")
+    for by in ("desk7", None):
+        found = [(one.value, one.deleted, one.purged, one.by) for one in vault.using(codec=JSON).changes("r/")]
+        assert found == [(None, False, True, by), (1, False, False, None)]
+        text = get(node, "/history?prefix=r/&format=csv")[1].decode()
+        assert f",r/a,purged,,,{by or ''}," in text
+        assert run("history", "--prefix", "r/", "--csv").stdout_bytes.decode() == text
+        assert "\tpurged" in output_of("history", "--prefix", "r/")
+        assert json.loads(output_of("history", "--prefix", "r/", "--limit", "1", "--json"))["purged"]
+        with vault.watch("r/", from_revision=first) as watch:
+            assert next(watch).changes == {"r/a": b"1"}
+        push_out_of_history(vault)
+
+
 def test_a_csv_file_is_aborted_if_changes_go_missing(
     node: ListeningNode, vault: Client[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:

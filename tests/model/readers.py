@@ -164,10 +164,14 @@ def changes(world: World) -> None:
             continue
         for key in sorted(filter(span.has, written)):
             is_required = number >= complete_from or (not is_dated and model.must_list([key], number))
-            if (key, number) not in model.erased and (is_required or (key, number) in times):
+            is_purged = (key, number) in model.erased
+            if is_purged:
+                is_required = number >= model.oldest
+            if is_required or (key, number) in times:
                 is_copied = not is_required and times[key, number] is None
                 time = None if is_copied else time_of(time_ms)
-                wanted.append(Change(key, number, written[key], written[key] is None, time, None, cause))
+                value = None if is_purged else written[key]
+                wanted.append(Change(key, number, value, written[key] is None, time, None, cause, is_purged))
     expect(found, wanted[:limit])
 
 

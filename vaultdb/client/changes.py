@@ -39,16 +39,16 @@ class _BaseChangeIterator(Generic[V]):
 
     def _decode_next(self) -> Change[V]:
         change: Any = self._changes.popleft()
-        if not change.deleted:
+        if change.value is not None:
             change = change._replace(value=self._client._calls.decode(change.key, change.value))
         return change  # type: ignore[no-any-return]
 
     def _write_buffered(self, file: TextFile) -> int:
         count = len(self._changes)
         while self._changes:
-            key, revision, value, _, time, by, cause = self._changes.popleft()
+            key, revision, value, _, time, by, cause, purged = self._changes.popleft()
             text = None if time is None else time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
-            file.write(change_csv.line(revision, text, key, value, by, cause))
+            file.write(change_csv.line(revision, text, key, False if purged else value, by, cause))
         return count
 
 

@@ -85,7 +85,7 @@ class Version(NamedTuple, Generic[V]):
 
 
 class Change(NamedTuple, Generic[V]):
-    """One change in a range of keys. The fields after `key` are those of Version."""
+    """One change in a range of keys. Most fields are those of Version."""
 
     key: str
     revision: int
@@ -94,6 +94,8 @@ class Change(NamedTuple, Generic[V]):
     time: datetime | None
     by: str | None
     cause: str | None
+    purged: bool = False
+    """Whether a purge has erased the value that was put, so that `value` is None."""
 
 
 @dataclass(frozen=True)

@@ -5,22 +5,26 @@ from __future__ import annotations
 import csv
 import io
 from base64 import b64encode
+from typing import Literal
 
 from vaultdb.files import formulas
 
 HEADER = "revision,time,key,change,value,value_base64,by,cause\r\n"
 
 
-def line(revision: int, time: str | None, key: str, value: bytes | None, by: str | None, cause: str | None) -> str:
-    """Return the line for one change. A `value` of None is a deletion, and one that is not UTF-8 is written in base64.
+def line(
+    revision: int, time: str | None, key: str, value: bytes | Literal[False] | None, by: str | None, cause: str | None
+) -> str:
+    """Return the line for one change. A `value` of None is a deletion, and False a value that was purged.
 
-    Cells that a spreadsheet would run as formulas are escaped.
+    A value that is not UTF-8 is written in base64. Cells that a spreadsheet would run as formulas are escaped.
     """
     try:
         text, binary = (value or b"").decode(), ""
     except UnicodeDecodeError:
         text, binary = "", b64encode(value or b"").decode()
-    cells = (str(revision), time, key, "deleted" if value is None else "put", text, binary, by, cause)
+    kind = "deleted" if value is None else "purged" if value is False else "put"
+    cells = (str(revision), time, key, kind, text, binary, by, cause)
     buffer = io.StringIO()
     csv.writer(buffer).writerow([formulas.escape(cell or "") for cell in cells])
     return buffer.getvalue()

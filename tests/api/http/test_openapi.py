@@ -170,7 +170,7 @@ def test_a_real_node_answers_as_described(node: SchemaCheckedNode) -> None:
         story(node)
     assert node.succeeded == {(path, method) for path, methods in DOCUMENT["paths"].items() for method in methods}
     unseen = DOCUMENT["components"]["headers"].keys() - node.headers_seen
-    assert unseen == {"Allow", "Retry-After", "Vaultdb-Missing-Before"}
+    assert unseen == {"Allow", "Vaultdb-Missing-Before"}
 
 
 def _keys(ask: SchemaCheckedNode) -> None:

@@ -150,14 +150,24 @@ def test_a_copied_value_does_not_hide_the_time_of_its_revision(node: Node) -> No
     assert row[:3] == [revision, node.clock_ms, [b"a", b"1", b"b", b"1"]]
 
 
-def test_purged_values_are_not_listed(node: Node) -> None:
+def test_purged_values_are_listed_as_such(node: Node) -> None:
     with_rules(node, PrefixRule(b"a"))
-    _, deleted = write(node, {b"a": b"secret"}, {b"a": None})
+    retained, _, deleted = write(node, {b"a": b"secret"}, {b"a": b"secret"}, {b"a": None})
     push_out_of_history(node)
-    _, current = write(node, {b"a": b"secret"}, {b"a": b"new"})
+    recent, current = write(node, {b"a": b"secret"}, {b"a": b"new"})
     node.write({limits.PURGE_KEY: b"a"})
     node.rest()
-    assert listed(node, b"a")[0] == [deleted, current]
+    assert listed(node, b"a")[0] == [(*retained[:2], False), deleted, (*recent[:2], False), current]
+
+
+def test_a_purge_is_listed_after_a_count_has_removed_older_changes(node: Node) -> None:
+    with_rules(node, PrefixRule(b"a", count=2))
+    _, purged, current = write(node, {b"a": b"old"}, {b"a": b"secret"}, {b"a": b"new"})
+    push_out_of_history(node)
+    node.rest()
+    node.write({limits.PURGE_KEY: b"a"})
+    node.rest()
+    assert listed(node, b"a") == ([(*purged[:2], False), current], purged[0])
 
 
 def test_revisions_that_a_restore_has_lost_are_a_gap(node: Node) -> None:

@@ -85,7 +85,7 @@ def _show_key_history(client: Client[bytes], key: str, limit: int | None, *, as_
 def _show_changes(changes: ChangeIterator[bytes], *, as_csv: bool, as_json: bool, as_hex: bool) -> None:
     count = changes.write_csv(_StandardOutput()) if as_csv else 0
     for change in changes:
-        _show_change(change.key, change, with_key=True, as_json=as_json, as_hex=as_hex)
+        _show_change(change.key, change, is_purged=change.purged, with_key=True, as_json=as_json, as_hex=as_hex)
         count += 1
     if not count:
         click.echo("No changes found.", err=True)
@@ -101,17 +101,24 @@ class _StandardOutput:
 
 
 def _show_change(
-    key: str, change: Version[bytes] | Change[bytes], *, with_key: bool, as_json: bool, as_hex: bool
+    key: str,
+    change: Version[bytes] | Change[bytes],
+    *,
+    is_purged: bool = False,
+    with_key: bool,
+    as_json: bool,
+    as_hex: bool,
 ) -> None:
     value, by, cause = change.value, change.by, change.cause
     if as_json:
         time = change.time and _local(change.time)
-        fields = {"time": time, "by": by, "cause": cause, "deleted": change.deleted}
+        fields = {"time": time, "by": by, "cause": cause, "deleted": change.deleted, "purged": is_purged}
         given = {name: one for name, one in fields.items() if one}
         output.print_json(output.document(key, value, revision=change.revision, **given))
         return
     origin = (f" by {by}" if by else "") + (f" ({cause.replace('_', ' ')})" if cause else "")
-    cells = [str(change.revision), _local(change.time), ("deleted" if value is None else "put") + origin]
+    kind = "deleted" if change.deleted else "purged" if is_purged else "put"
+    cells = [str(change.revision), _local(change.time), kind + origin]
     if with_key:
         cells.append(output.printable(key.encode()))
     if value is not None:

@@ -172,8 +172,9 @@ class ChangePages:
 
 def _change(row: dict[str, Any]) -> Change[bytes]:
     key, deleted = _bytes_in(row, "key").decode(errors="replace"), "deleted" in row
-    value = None if deleted else _bytes_in(row, "value")
-    return Change(key, row["revision"], value, deleted, _time_in(row), row.get("by"), row.get("cause"))
+    purged = "purged" in row
+    value = None if deleted or purged else _bytes_in(row, "value")
+    return Change(key, row["revision"], value, deleted, _time_in(row), row.get("by"), row.get("cause"), purged)
 
 
 def _range_parameters(span: KeyRange) -> dict[str, str | int]:

@@ -17,7 +17,6 @@ from vaultdb import limits
 from vaultdb.kv.store import Author
 from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns
 from vaultdb.storage.db.engine import Engine
-from vaultdb.storage.db.event_history import ERASED
 from vaultdb.storage.db.iterators import DatabaseView, key_after
 from vaultdb.storage.db.layout import HISTORY, history_key
 from vaultdb.storage.db.retention import ROW_WEIGHT
@@ -42,6 +41,7 @@ class _Examined(NamedTuple):
     weight: int
     """An estimate of the step's work, in bytes read."""
     pairs: list[tuple[bytes, bytes | None]]
+    """A value that was purged is False."""
     clock_ms: int = 0
     author: Author | None = None
 
@@ -129,7 +129,7 @@ class ChangeSearch:
                         pairs = [
                             (key, value)
                             for key, value in zip(flat[::2], flat[1::2], strict=True)
-                            if start <= key < end and value is not ERASED and not key.startswith(limits.MESSAGE_PREFIX)
+                            if start <= key < end and not key.startswith(limits.MESSAGE_PREFIX)
                         ]
                         yield _Examined(revision, ROW_WEIGHT, pairs, clock_ms, *author[:1])
             low = high if ended else key_after(rows)

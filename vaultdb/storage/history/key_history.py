@@ -13,6 +13,7 @@ from vaultdb import limits
 from vaultdb.kv import commands
 from vaultdb.kv.store import REVISION_FIELD, is_expiry
 from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.event_history import ERASED
 from vaultdb.storage.db.iterators import DatabaseView, RawRow
 from vaultdb.storage.db.layout import (
     COMPLETE_KEY,
@@ -191,6 +192,8 @@ def retained_changes(
     """Yield (revision, key, change) for the retained changes of the keys in [start, end) with revisions in (after,
     until], in that order. The index by revision must be complete.
 
+    The first of each run of purged values has the value ERASED, and no time.
+
     Changes that were examined but do not belong there are yielded as None, so that the caller can limit its work.
     """
     for revision, key in engine.retention.index.entries(start, end, after, until):
@@ -198,8 +201,8 @@ def retained_changes(
         # The changes of a removed rule, and the messages that release 0.2.0 retained, stay until they are pruned.
         if start <= key < end and key.startswith(engine.retention.prefixes):
             (packed,) = engine.rows((retained_key(key, revision),))
-            if packed is not None and packed != UNKNOWN and not key.startswith(limits.MESSAGE_PREFIX):
-                change = RetainedChange(revision, *unpack(packed))
+            if packed is not None and not key.startswith(limits.MESSAGE_PREFIX):
+                change = RetainedChange(revision, *(unpack(packed) or (0, ERASED)))
         yield revision, key, change
 
 

@@ -70,7 +70,7 @@ class PurgeJob:
             if packed == UNKNOWN or is_deletion(packed) or revision == self._purge.kept_revision:
                 continue
             erased.append((row, packed))
-            if older is None or is_deletion(older[1]):
+            if older is None or is_deletion(older[1]) or not retained_revision(older[0]):
                 new[row] = UNKNOWN
                 new |= self._engine.retention.time_sample_row(revision, unpack(packed)[RETAINED_CLOCK_MS])
         self._engine.retention.replace(erased, new)

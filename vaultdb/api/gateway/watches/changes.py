@@ -102,7 +102,9 @@ class ChangeReader:
                 return None
         if found.oldest > first:
             return ChangesReply(found.revision, found.oldest, [])
-        events = [(revision, clock_ms, flat, by) for revision, clock_ms, flat, by, _ in found.result.rows]
+        events = [
+            (revision, clock_ms, _without_purged(flat), by) for revision, clock_ms, flat, by, _ in found.result.rows
+        ]
         covered = last if found.result.next_revision is None else found.result.next_revision - 1
         return ChangesReply(found.revision, found.oldest, [(first, 0, [], None), *events, (covered, 0, [], None)])
 
@@ -132,6 +134,10 @@ class ChangeReader:
 def _changes_of(for_watches: bool, revision: int, oldest: int, events: list[Sequence[Any]]) -> ChangesReply | None:
     purges = any(limits.PURGE_KEY in event[EVENT_CHANGES] for event in events)
     return ChangesReply(revision, oldest, [_without_internal_keys(event, for_watches) for event in events], purges)
+
+
+def _without_purged(flat: list[Any]) -> list[Any]:
+    return [part for pair in zip(flat[::2], flat[1::2], strict=True) if pair[1] is not False for part in pair]
 
 
 def _without_internal_keys(event: Sequence[Any], for_watches: bool) -> ChangeEvent:

@@ -9,6 +9,7 @@ import base64
 import json
 from base64 import b64encode
 from collections.abc import Callable, Iterable
+from typing import Literal
 
 from vaultdb.api.model.history import format_time
 from vaultdb.api.model.scans import Row
@@ -36,11 +37,15 @@ def author_members(by: Author | None) -> str:
     return text if cause is None else f'{text},"cause":"{cause}"'
 
 
-def change_members(revision: int, clock_ms: int, value: bytes | None, time_ms: int, by: Author | None) -> str:
-    """Return the JSON members for a change in the history. Times of 0 are unknown, and are left out."""
+def change_members(
+    revision: int, clock_ms: int, value: bytes | Literal[False] | None, time_ms: int, by: Author | None
+) -> str:
+    """Return the JSON members for a change in the history. Times of 0 are unknown, and are left out. A `value` of
+    None is a deletion, and False a value that was purged.
+    """
     time = f',"time":"{format_time(time_ms)}"' if time_ms else ""
     time += f',"time_ms":{clock_ms}' if clock_ms else ""
-    what = '"deleted":true' if value is None else member("value", value)
+    what = '"deleted":true' if value is None else '"purged":true' if value is False else member("value", value)
     return f'"revision":{revision}{time}{author_members(by)},{what}'
 
 
