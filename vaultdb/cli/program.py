@@ -44,6 +44,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     "State of the cluster": {
         "status": ("admin.status", "Show nodes and processes."),
         "health": ("admin.status", "Check whether the nodes on this machine are healthy."),
+        "du": ("admin.space", "Show what takes up space under PREFIX, by the next segment of the keys."),
         "silence": (
             "admin.silences",
             "Silence alerts about NODE for DURATION (30m, 2h, 1d), or list the silences.",
@@ -74,6 +75,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "restore": ("admin.restore", "Create the data of a new cluster from a backup or an archive."),
         "rebuild": ("admin.backup", "Replace the data of a node whose disk is damaged."),
         "recover": ("admin.recover", "Create a new cluster after a majority is lost for good."),
+        "compact": ("admin.space", "Give back the space of deleted keys, trimmed history and purged values."),
         "log": ("admin.wal", "Inspect a write-ahead log without changing it."),
     },
     "Your shell": {

@@ -6,6 +6,7 @@
     locks.py, mirrors.py           leases, locks, and local copies of a range
     consumers.py                   the consumers of tapes
     changes.py                     the iterators over the changes of a range, and their export as CSV
+    usage.py                       what takes up space
     environment.py, times.py       default addresses, and time zones
     admin.py                       ClusterAdmin: members, tokens and backups
     node_http.py, http.py          plain HTTP requests to one node, blocking and asynchronous
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
     from vaultdb.client.expressions import Key
     from vaultdb.client.locks import Lease, Lock
     from vaultdb.client.mirrors import AsyncMirror, Mirror
+    from vaultdb.client.usage import DiskUsage, Usage, UsageEntry
     from vaultdb.client.values import (
         Change,
         ConsumerStatus,
@@ -64,6 +66,7 @@ __all__ = [
     "Consumer",
     "ConsumerStatus",
     "Difference",
+    "DiskUsage",
     "Entry",
     "Event",
     "History",
@@ -77,6 +80,8 @@ __all__ = [
     "RevertPreview",
     "Snapshot",
     "TapeEntry",
+    "Usage",
+    "UsageEntry",
     "Version",
 ]
 
@@ -89,6 +94,7 @@ _MODULES = {
     "mirrors": ("AsyncMirror", "Mirror"),
     "_core.requests": ("Bounded",),
     "locks": ("Lease", "Lock"),
+    "usage": ("DiskUsage", "Usage", "UsageEntry"),
     "values": (
         "Change",
         "ConsumerStatus",

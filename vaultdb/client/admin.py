@@ -93,6 +93,18 @@ class ClusterAdmin:
         """Return the digest of the responding node's data, with its applied index and revision."""
         return self._request_any("GET", "/digest")
 
+    def disk(self) -> Document:
+        """Return the sizes of the responding node's files, and of the parts of its database."""
+        return self._request_any("GET", "/disk")
+
+    def compact(self) -> Document:
+        """Start to compact the responding node, and return the same as `compaction`."""
+        return self._request_any("POST", "/compact")
+
+    def compaction(self) -> Document:
+        """Return the state, the progress and the error of the responding node's latest compaction."""
+        return self._request_any("GET", "/compact")
+
     def tokens(self) -> Document:
         """List the cluster's tokens, without their secrets."""
         return self._request_any("GET", _TOKENS_PATH)

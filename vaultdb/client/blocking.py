@@ -22,6 +22,7 @@ from vaultdb.client.consumers import Consumer, list_consumers
 from vaultdb.client.environment import whoami
 from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock, grant_lease
 from vaultdb.client.mirrors import Mirror, MirrorState
+from vaultdb.client.usage import DiskUsage, Usage, read_disk_usage, read_usage
 from vaultdb.client.values import (
     ConsumerStatus,
     Difference,
@@ -240,6 +241,16 @@ class Client(BaseClient[V]):
     def purge(self, key: str) -> None:
         """Erase all earlier values of a key from its history. The current value stays."""
         self._run(retention.purge(self._calls, key))
+
+    # Space.
+
+    def usage(self, prefix: str = "", *, separator: str = "/", limit: int = 100, read: Read | None = None) -> Usage:
+        """Add up the keys under `prefix` and their bytes, and list the `limit` largest next segments."""
+        return self._run(read_usage(self._calls, prefix, separator, limit, read))
+
+    def disk_usage(self) -> DiskUsage:
+        """Return what fills the disk of the node that answers. This needs the right "metrics"."""
+        return self._run(read_disk_usage(self._calls))
 
     # Writing.
 

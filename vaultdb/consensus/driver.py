@@ -230,7 +230,7 @@ class Driver:
     # Input.
 
     def on_api(self, message: Any, now_ns: int) -> None:
-        """Handle PROPOSE, READ_INDEX, ADMIN or STATUS (wire/ipc.py). Raises BadRequest for anything else."""
+        """Handle PROPOSE, READ_INDEX, ADMIN, STATUS or ROLL_LOG (wire/ipc.py). Raises BadRequest for anything else."""
         match message:
             case [ipc.PROPOSE, instance_id, batch, deadline_ns, queued, payload] if ipc.is_well_formed(message):
                 self._router.add(instance_id, batch, deadline_ns, queued, payload, now_ns)
@@ -247,8 +247,16 @@ class Driver:
             case [ipc.STATUS, int(instance_id), int(batch)]:
                 fields = self.status() | {"log_time_ms": self._log_time_ms(now_ns)}
                 self._replies.send([ipc.STATUS_REPLY, instance_id, batch, fields])
+            case [ipc.ROLL_LOG, int(instance_id), int(batch), int(index)]:
+                self._replies.send([ipc.SPACE_REPLY, instance_id, batch, self._roll_log(index)])
             case _:
                 raise BadRequest("not a message of the api that is known here")
+
+    def _roll_log(self, index: int) -> dict[str, int]:
+        """Start a new segment if that lets the log be cut up to `index`. Return how far it is and can be cut."""
+        if self._log.highest_cut_index < index <= self._raft.stable_index and not self._disk_space.is_full:
+            self._writer.submit(LogWrite(self._submitted, None, [], ends_segment=True))
+        return {"base_index": self._log.base_index, "segment_index": self._log.highest_cut_index}
 
     def on_storage(self, message: Any) -> None:
         """Handle SUBSCRIBE, APPLIED or CHECKPOINT_REPLY (wire/ipc.py) from the storage process.

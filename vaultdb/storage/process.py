@@ -43,8 +43,10 @@ from vaultdb.storage.counters import StorageCounters
 from vaultdb.storage.db.cache import ValueCache
 from vaultdb.storage.db.cached_store import CachedStore
 from vaultdb.storage.db.disk_space import DiskSpace
+from vaultdb.storage.db.disk_usage import disk_usage
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.flusher import Flusher
+from vaultdb.storage.db.full_compaction import FullCompaction
 from vaultdb.storage.history.retention_worker import RetentionWorker
 from vaultdb.storage.integrity.scrub import Scrubber
 from vaultdb.storage.integrity.state_hashes import StateHasher
@@ -169,6 +171,7 @@ class StorageProcess:
         self._checkpoints = CheckpointMaker(
             node.checkpoints_dir, node.config.cluster.name, node.id, engine, self._flusher, self._disk_space
         )
+        self._compaction = FullCompaction(engine, self._flusher, self._disk_space)
         self._scrubber = Scrubber(engine, settings.scrub_bytes_per_s, self._disk_space, monotonic_ns())
         self._state_hashes = StateHasher(engine, enabled=settings.scrub_bytes_per_s > 0)
         self._retention_worker = RetentionWorker(engine, self._disk_space.has_free_space)
@@ -240,6 +243,7 @@ class StorageProcess:
             self._serve_requests()
         self._reads.advance(now_ns)
         self._checkpoints.advance()
+        self._compaction.advance(now_ns)
         self._scrubber.advance(monotonic_ns())
         self._state_hashes.advance(monotonic_ns())
         self._retention_worker.advance(monotonic_ns())
@@ -247,7 +251,7 @@ class StorageProcess:
     def _wait(self) -> set[Socket | int]:
         """Wait until there is work, and return the sockets that have messages."""
         background_ns = min(self._scrubber.next_ns, self._state_hashes.next_ns, self._retention_worker.next_ns)
-        next_ns = min(background_ns, self._reads.next_ns or background_ns)
+        next_ns = min(background_ns, self._compaction.next_ns, self._reads.next_ns or background_ns)
         timeout_ms = min(_IDLE_MS, max(0.0, (next_ns - monotonic_ns()) / NS_PER_MS))
         if self._reads.busy or ((self._applier.has_backlog or self._deferred) and self._throttle.accepts_writes):
             timeout_ms = 0.0
@@ -264,6 +268,7 @@ class StorageProcess:
         """Close all components that use the engine. This is also safe after an error."""
         self._checkpoints.close()
         self._flusher.abandon()
+        self._compaction.close()
         self._reads.close()
         self._state_hashes.close()
         self._retention_worker.close()
@@ -374,6 +379,11 @@ class StorageProcess:
             match message:
                 case [ipc.STATUS, int(instance_id), int(batch)]:
                     self._reply(frames[0], [ipc.STATUS_REPLY, instance_id, batch, self.status()])
+                case [ipc.DISK, int(instance_id), int(batch)]:
+                    usage = disk_usage(self._node, self._engine, self._disk_space)
+                    self._reply(frames[0], [ipc.SPACE_REPLY, instance_id, batch, usage])
+                case [ipc.COMPACT, int(instance_id), int(batch), int(job), int(min_index)]:
+                    self._reply(frames[0], [ipc.SPACE_REPLY, instance_id, batch, self._compaction.poll(job, min_index)])
                 case [ipc.CHECKPOINT, int(instance_id), int(batch), str(name)]:
                     self._checkpoints.submit(
                         CheckpointRequest(instance_id, batch, name, partial(self._reply, frames[0]))

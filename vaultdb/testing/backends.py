@@ -16,7 +16,7 @@ from typing import Any
 from vaultdb import versions
 from vaultdb.api.model import admin
 from vaultdb.config import StorageSettings
-from vaultdb.errors import BrokenInvariant, ChangeRefused
+from vaultdb.errors import BrokenInvariant, ChangeRefused, NotFound
 from vaultdb.kv.machine import StateMachine
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, wall_ms
 from vaultdb.storage.apply.applier import Applier
@@ -122,6 +122,8 @@ class InMemoryStorage:
     def _on_message(self, message: Any) -> None:
         if self._reads.handle(ipc.API, message, monotonic_ns()):
             self.advance()
+        elif message[0] == ipc.DISK:
+            self.link.deliver(pack([ipc.REJECTED, *message[1:], NotFound.code, "an in-memory node has no disk", None]))
 
 
 class InMemoryConsensus:

@@ -21,6 +21,9 @@ api → consensus
     ADMIN, instance_id, batch, deadline_ns, operation, argument
         An admin request about the members. The operations and their arguments are in api/http/endpoints/cluster.py.
         It also carries the archiver's report, and its reads of the log (consensus/archiving.py).
+    ROLL_LOG, instance_id, batch, index
+        Starts a new log segment, unless the segments that hold the entries up to index can already be deleted. The
+        reply is a SPACE_REPLY with the log's base_index, and as segment_index the highest that a cut can reach.
 
 consensus → api
     REJECTED, instance_id, batch, code, message, retry_after_s
@@ -83,6 +86,12 @@ api → storage
         Makes the current state, or a slightly later one, durable in checkpoints/name, with a manifest
         (vaultdb/runtime/checkpoint.py). That takes seconds, and other requests are served meanwhile. The name must be a
         plain file name that is not in use. The sender must delete the directory.
+    USAGE, instance_id, batch, min_index, min_revision, deadline_ns, prefix, start, separator, by_name, limit
+        Asks for the keys and bytes under prefix, from start on, by their next segment. It waits as READ does.
+    DISK, instance_id, batch
+        Asks for the sizes of the node's files and of the parts of its database.
+    COMPACT, instance_id, batch, job, min_index
+        Asks for the state of a compaction. An unknown job is started, and covers the entries up to min_index.
     DIGEST, instance_id, batch
         Asks for the state hash. It is computed in slices, and may take seconds.
     STATUS, instance_id, batch
@@ -134,6 +143,8 @@ storage → api
         Reply to CHECKPOINT, also to consensus. If `made` is false, the message gives the reason, index and revision
         are 0, and no files are left. If storage stops without replying, the checkpoint is either complete or absent.
         Retry under another name.
+    SPACE_REPLY, instance_id, batch, {field: value}
+        Reply to USAGE, DISK and COMPACT. api/gateway/space.py reads the fields.
     DIGEST_REPLY, instance_id, batch, applied_index, revision, keys, hexdigest
     STATUS_REPLY, instance_id, batch, {field: value}
 
@@ -185,6 +196,11 @@ POLL_CHANGES = 24
 CHANGES = 25
 HISTORY_QUERY = 26
 HISTORY_REPLY = 27
+USAGE = 28
+DISK = 29
+COMPACT = 30
+ROLL_LOG = 31
+SPACE_REPLY = 32
 
 DONE = 0
 REFUSED = 1
@@ -205,6 +221,9 @@ KEYS = 5
 CHANGE_LIST = 6
 NOW = -1
 AMBIGUOUS_TIME = -2
+
+EXACT, ESTIMATE, AT_LEAST = "exact", "estimate", "at_least"
+"""The accuracy of the figures in a reply to USAGE or DISK."""
 
 _FIELDS: dict[int, list[type]] = {
     PROPOSE: [int, int, int, bool, bytes],

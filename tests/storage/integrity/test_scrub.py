@@ -78,7 +78,7 @@ def test_the_page_cache_is_dropped_file_by_file(
     """Each before its keys are read. Caught: damage on the disk under a cached file stayed unseen. Planted bug: all at
     the beginning, and whatever clients read comes from the disk once an hour.
     """
-    assert {path for _, path in engine.tables()} == set(sst_files(tmp_path / "db"))
+    assert {table.path for table in engine.tables()} == set(sst_files(tmp_path / "db"))
     tables = [(b"\x01key%06d" % first, tmp_path / f"{first}.sst") for first in range(0, KEYS, 1_000)]
     for _, path in tables[1:]:  # the first was merged away
         path.touch()

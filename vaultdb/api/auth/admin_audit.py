@@ -23,6 +23,7 @@ _EVENTS = {
     admin.RETAIN: "retention set",
     admin.FORGET: "retention removed",
     admin.PURGE: "past of a key purged",
+    admin.COMPACT: "compaction started",
     token_requests.CREATE: "token made",
     token_requests.REVOKE: "token revoked",
     token_requests.SET_ROLE: "role set",

@@ -19,7 +19,7 @@ from vaultdb.api.auth.rights import ARCHIVE, BACKUP, JOIN, MEMBERS, METRICS
 from vaultdb.api.auth.token_table import AccessToken
 from vaultdb.api.gateway import retention
 from vaultdb.api.model import idempotency
-from vaultdb.api.model.admin import ARCHIVER_OPERATIONS, PURGE, AdminRequest
+from vaultdb.api.model.admin import ARCHIVER_OPERATIONS, DISK, PURGE, USAGE, AdminRequest
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.chunks import OpenBackup
 from vaultdb.api.model.history import HistoryResult, HistorySpec
@@ -291,6 +291,11 @@ class AuthorizedNode(AwaitableKeys):
             return await retention.execute(self._node, request, by=self._principal.name)
         if request.operation in ARCHIVER_OPERATIONS:
             self._rights.check(ARCHIVE)
+        elif request.operation == USAGE:
+            self._rights.check_range(*Range.of_prefix(request.argument.prefix))
+            self._admit_reads()
+        elif request.operation == DISK:
+            self._rights.check(METRICS)
         elif request.adds_one_member and JOIN in self._rights.may and MEMBERS not in self._rights.may:
             await token_admin.consume_join_token(self._node, self._principal.token)
         elif not request.needs_no_right:

@@ -16,7 +16,7 @@ from itertools import count
 from typing import Any, TypeVar
 
 from vaultdb import limits
-from vaultdb.api.gateway import archiving, backup, retention
+from vaultdb.api.gateway import archiving, backup, retention, space
 from vaultdb.api.gateway.concurrency import ConcurrencyLimit
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.history import HistoryClient
@@ -30,7 +30,7 @@ from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
 from vaultdb.api.gateway.watches.hub import WatchHub
 from vaultdb.api.gateway.watches.stream import WatchStream
 from vaultdb.api.gateway.writes import WriteBatcher
-from vaultdb.api.model.admin import ARCHIVER_OPERATIONS, AdminRequest
+from vaultdb.api.model.admin import ARCHIVER_OPERATIONS, USAGE, AdminRequest
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.history import HistoryResult, HistorySpec
 from vaultdb.api.model.idempotency import IdempotencyKeys
@@ -125,6 +125,7 @@ class Gateway(AwaitableKeys):
         self.readiness = self._reads.readiness
         views = ViewRegistry(self._storage, self._reads, counters)
         self._history = HistoryClient(self._storage, self._reads, settings.request_timeout_ms)
+        self._space = space.SpaceManager(self._consensus, self._storage, self._reads, settings.request_timeout_ms)
         self.scans = Scanner(views, self._history, settings.request_timeout_ms, self._before_range_read)
         self.watches = WatchHub(
             loop,
@@ -263,13 +264,17 @@ class Gateway(AwaitableKeys):
         return made
 
     async def admin(self, request: AdminRequest) -> Fields:
-        """Execute an admin request. Those about retention and archiving are executed here, and others by consensus.
+        """Execute an admin request. Those about retention, space and archiving are executed here, others by consensus.
 
         Raises Rejected, or Unknown for a change that may have taken effect.
         """
         self._check_open()
         if request.operation in retention.OPERATIONS:
             return await retention.execute(self, request)
+        if request.operation in space.OPERATIONS:
+            if request.operation == USAGE:
+                self._before_range_read()
+            return await self._space.execute(request)
         if request.operation in ARCHIVER_OPERATIONS:
             with self._archiver_limit:
                 return await archiving.execute(self, request)
@@ -325,6 +330,7 @@ class Gateway(AwaitableKeys):
         self._flush()
         self.scans.stop()
         self.watches.close()
+        self._space.close()
         self._storage.close()  # first, because a read that fails there may turn to consensus
         self._consensus.close()
         self._reads.abandon()
@@ -436,6 +442,7 @@ _REPLY_KINDS = (
     ipc.HISTORY_REPLY,
     ipc.CHECKPOINT_REPLY,
     ipc.ADMIN_DONE,
+    ipc.SPACE_REPLY,
 )
 """The kinds of reply messages that complete a pending request. Each carries the number of the request that it
 answers.

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from vaultdb.api.model.levels import ConsistencyLevel
+
 MEMBERS = "members"
 MEMBERS_HERE = "members_here"
 CHANGE = "change"
@@ -16,7 +18,20 @@ RETENTION, RETAIN, FORGET, PURGE = "retention", "retain", "forget", "purge"
 READ_LOG = "read_log"
 ARCHIVER_CLAIM, ARCHIVER_RELEASE, ARCHIVER_REPORT = "archiver_claim", "archiver_release", "archiver_report"
 ARCHIVER_OPERATIONS = (READ_LOG, ARCHIVER_CLAIM, ARCHIVER_RELEASE, ARCHIVER_REPORT)
+USAGE, DISK, COMPACT, COMPACTION = "usage", "disk", "compact", "compaction"
 ANY_MEMBER = -1
+
+
+class UsageSpec(NamedTuple):
+    """The argument of USAGE: which keys to add up, and which of the sums to list."""
+
+    prefix: bytes
+    start: bytes
+    separator: bytes
+    by_name: bool
+    """Whether to list the first entries in key order, instead of the largest."""
+    limit: int
+    level: ConsistencyLevel
 
 
 class ArchiverClaim(NamedTuple):
@@ -36,14 +51,14 @@ class AdminRequest(NamedTuple):
 
     @property
     def is_mutation(self) -> bool:
-        return self.operation in (CHANGE, TRANSFER, UPGRADE, LOG_LEVEL, RETAIN, FORGET, PURGE)
+        return self.operation in (CHANGE, TRANSFER, UPGRADE, LOG_LEVEL, RETAIN, FORGET, PURGE, COMPACT)
 
     @property
     def needs_no_right(self) -> bool:
         """Whether any token may make this request. Listing retention rules needs a right, because they reveal key
         prefixes.
         """
-        return not self.is_mutation and self.operation != RETENTION
+        return not self.is_mutation and self.operation not in (RETENTION, COMPACTION)
 
     @property
     def adds_one_member(self) -> bool:

@@ -7,5 +7,6 @@ configuration.py                configuration files, certificates and keys
 backup.py, recover.py, wal.py   backup and repair; inspection of a write-ahead log
 archive.py                      the archiver
 restore.py                      restore from a backup or an archive; the list of an archive's moments
+space.py                        what takes up space, and compaction
 silences.py                     alert silences, which monitor_admin.py sends to the monitor
 """

@@ -168,6 +168,12 @@ class WriteAheadLog:
             index = max(self.base_index, min(index, segment.header.base_index - 1))
         return self.base_index
 
+    @property
+    def highest_cut_index(self) -> int:
+        """The highest base index that `cut` can reach with the present segments."""
+        newest = self._segments[-1]
+        return self.base_index if newest.overwrites_base else newest.header.base_index
+
     def tail(self) -> LogTail:
         """Return the LogTail with which the writer thread appends to the log. Raises IoFailed.
 

@@ -35,6 +35,8 @@ class LogWrite(NamedTuple):
     snapshot: Snapshot | None = None
     notes: bytes = b""
     """Opaque data of the driver that is stored with the hard state. Empty means unchanged."""
+    ends_segment: bool = False
+    """Whether to start a new segment, even if the current one is not full."""
 
 
 class Completion(NamedTuple):
@@ -131,20 +133,22 @@ class LogWriter:
         """Write the whole batch as one record, with one sync."""
         hard_state: HardState | None = None
         snapshot: Snapshot | None = None
-        notes = b""
+        notes, ends_segment = b"", False
         entries: list[Entry] = []
         for write in batch:
             hard_state = write.hard_state or hard_state
             notes = write.notes or notes
+            ends_segment |= write.ends_segment
             if write.snapshot is not None:
                 # The snapshot makes earlier entries obsolete, and nothing is reported before it is durable.
                 snapshot, entries = write.snapshot, []
             if write.entries:
                 entries = _overwrite(entries, write.entries)
         written, took_ns = None, 0
-        if hard_state is not None or entries or snapshot is not None or notes:
+        if hard_state is not None or entries or snapshot is not None or notes or ends_segment:
             self._busy_since_ns = began_ns = monotonic_ns()
-            written = self._tail.write(hard_state, entries, self._segment_bytes, snapshot=snapshot, notes=notes)
+            segment_bytes = 0 if ends_segment else self._segment_bytes
+            written = self._tail.write(hard_state, entries, segment_bytes, snapshot=snapshot, notes=notes)
             self._busy_since_ns = None
             took_ns = monotonic_ns() - began_ns
             self.slowest_ns = max(self.slowest_ns, took_ns)

@@ -10,5 +10,7 @@ Its modules are:
     revision_index         the index of the retained changes by revision
     cached_store, cache    the engine behind the node's cache, as the state machine's Store
     flusher, compaction    when RocksDB flushes and compacts; both check `disk_space`
-    key_count, statistics  figures for /status
+    full_compaction        rewrites the whole database on request
+    key_count, statistics  a sample of the keys, and figures for /status
+    disk_usage             the sizes of a node's files
 """

@@ -15,6 +15,7 @@ import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
+from typing import NamedTuple
 
 import rocksdict
 
@@ -62,8 +63,20 @@ _MODE_FILE = "rocksdict-config.json"
 _MODE = {"raw_mode": True, "prefix_extractors": {}}
 
 
+class TableFile(NamedTuple):
+    """One of RocksDB's table files. `first` and `last` are raw keys."""
+
+    first: bytes
+    path: Path
+    last: bytes
+    level: int
+    size_bytes: int
+    tombstone_bytes: int
+    """The share of `size_bytes` that tombstones would take if they were as large as the other records."""
+
+
 class Engine:
-    """An open database, which holds RocksDB's lock. It is for one thread, except that `flush` may run in another.
+    """An open database, which holds RocksDB's lock. It is for one thread, except for `flush` and `compact`.
 
     Opening raises WrongRelease if the data uses newer formats than this program knows. Any method may raise CorruptData
     (a wrong checksum or format, or an unreadable disk) or IoFailed (a full disk, or a failed write). A failed write
@@ -285,11 +298,42 @@ class Engine:
         low = b"" if after is None else after + b"\x00"
         return ViewCursor(self._view(_EVERYTHING_END), low, _EVERYTHING_END, kind_bytes=0)
 
-    def tables(self) -> list[tuple[bytes, Path]]:
-        """Return the first raw key and the path of each table file, sorted by key."""
+    def tables(self) -> list[TableFile]:
+        """Return the table files of the current state, sorted by their first key."""
         with self._translate_errors:
             files = self._db.live_files()
-        return sorted((file["start_key"], self._translate_errors.path / file["name"].lstrip("/")) for file in files)
+        return sorted(
+            TableFile(
+                file["start_key"],
+                self._translate_errors.path / file["name"].lstrip("/"),
+                file["end_key"],
+                file["level"],
+                file["size"],
+                file["size"] * file["num_deletions"] // max(1, file["num_entries"]),
+            )
+            for file in files
+        )
+
+    def obsolete_tables(self) -> set[Path]:
+        """Return the table files that are not part of the current state. Open views keep them, or they are still being
+        written.
+        """
+        return {*self._translate_errors.path.glob("*.sst")} - {table.path for table in self.tables()}
+
+    def compact(self, first: bytes, last: bytes) -> None:
+        """Rewrite all files that have raw keys from `first` to `last`. This blocks only the calling thread. A failure
+        shows in `has_failed_in_background`.
+        """
+        options = rocksdict.CompactOptions()
+        options.set_exclusive_manual_compaction(False)
+        options.set_bottommost_level_compaction(rocksdict.BottommostLevelCompaction.force_optimized())
+        with self._translate_errors:
+            self._db.compact_range(first or None, last, options)
+
+    def cancel_background_work(self) -> None:
+        """Make a running `compact` return soon. Only `close` may follow."""
+        with self._translate_errors:
+            self._db.cancel_all_background(False)
 
     def _view(self, high: bytes) -> DatabaseView:
         return DatabaseView(self._db, high, self._position, self._translate_errors)

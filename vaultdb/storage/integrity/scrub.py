@@ -8,6 +8,7 @@ A slice takes about a millisecond at most, and closes its iterator, so that it k
 skipped in one go, however, at 0.2 ms for a thousand, until they are compacted (db/tuning.py).
 
 The first pass also counts the keys, and so does a later pass if the count has become imprecise (db/key_count.py).
+While a client waits for that count, the pass runs at _COUNT_BYTES_PER_S, even if scrubbing is off or the disk is full.
 """
 
 from __future__ import annotations
@@ -15,17 +16,16 @@ from __future__ import annotations
 import contextlib
 import os
 from collections import deque
-from pathlib import Path
 
 from vaultdb import limits
 from vaultdb.runtime.clock import NS_PER_S, wall_ms
 from vaultdb.storage.db.disk_space import DiskSpace
-from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.engine import Engine, TableFile
 from vaultdb.storage.db.key_count import KeyCount
-from vaultdb.storage.db.layout import DATA
 
 _SLICE_BYTES = 128 * limits.KIB
 _SLICE_KEYS_MAX = 1_000
+_COUNT_BYTES_PER_S = 32 * limits.MIB
 _PASS_INTERVAL_NS = 3_600 * NS_PER_S
 """The time from the start of one pass to the start of the next, so that a small database is not read constantly."""
 _PAUSE_NS = NS_PER_S
@@ -52,7 +52,7 @@ class Scrubber:
         self._pass_interval_ns = pass_interval_ns
         self._after: bytes | None = None
         """The last key that was read in this pass."""
-        self._tables: deque[tuple[bytes, Path]] = deque()
+        self._tables: deque[TableFile] = deque()
         """The files that this pass has not reached yet."""
         self._dropped_to = b""
         """The smallest key in the table file that was most recently dropped from the kernel's page cache."""
@@ -67,7 +67,10 @@ class Scrubber:
         """Read the next few records, if the rate limit allows it. Raises CorruptData or IoFailed."""
         if now_ns < self.next_ns:
             return
-        if not self._bytes_per_s or not self._disk_space.has_free_space():
+        bytes_per_s = self._bytes_per_s if self._disk_space.has_free_space() else 0
+        if now_ns < self._engine.key_count.wanted_until_ns and not self._engine.key_count.is_complete:
+            bytes_per_s = max(bytes_per_s, _COUNT_BYTES_PER_S)
+        if not bytes_per_s:
             self.next_ns = now_ns + _PAUSE_NS
             return
         if self._after is None:
@@ -87,18 +90,18 @@ class Scrubber:
             self.next_ns = max(now_ns, self._pass_started_ns + self._pass_interval_ns)
             return
         if not self._engine.key_count.is_complete:
-            self._engine.key_count.record_existing(key[len(DATA) :] for key, _ in slice_ if key.startswith(DATA))
+            self._engine.key_count.record_existing(slice_)
         self._after = slice_[-1][0]
         slice_bytes = sum(len(key) + len(stored) for key, stored in slice_)
         self._total_bytes += slice_bytes
-        self.next_ns = now_ns + slice_bytes * NS_PER_S // self._bytes_per_s
+        self.next_ns = now_ns + slice_bytes * NS_PER_S // bytes_per_s
 
     def _drop_cached(self, position: bytes) -> None:
         """Drop from the kernel's page cache the table files that start at or before the key `position`, and the first
         file that starts after it.
         """
         while self._tables and self._dropped_to <= position:
-            self._dropped_to, path = self._tables.popleft()
+            self._dropped_to, path, *_ = self._tables.popleft()
             with contextlib.suppress(FileNotFoundError), path.open("rb") as file:  # a compaction may have deleted it
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 

@@ -5,5 +5,6 @@ Its modules are:
     dispatcher    decodes each request, and answers reads of keys; start here
     wait_queue    holds requests until their index is applied
     scans         pages and counts of key ranges
+    usage         keys and bytes by path segment
     polls         long polls for changes, which feed watches
 """

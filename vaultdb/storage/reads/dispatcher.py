@@ -1,4 +1,4 @@
-"""Dispatches the api's requests: reads, scans, polls for changes, history queries and state hashes."""
+"""Dispatches the api's requests: reads, scans, polls for changes, history and usage queries, and state hashes."""
 
 from __future__ import annotations
 
@@ -15,11 +15,13 @@ from vaultdb.storage.history.search import HistoryQuery
 from vaultdb.storage.integrity.digest import DigestQueue, DigestRequest
 from vaultdb.storage.reads.polls import HistoryPoll, HistoryPolls
 from vaultdb.storage.reads.scans import ScanRequest, ScanScheduler, parse_scan
+from vaultdb.storage.reads.usage import UsageQuery, UsageReader, parse_usage
 from vaultdb.storage.reads.wait_queue import ReadRequest, ReadWaitQueue
 from vaultdb.wire import ipc
 
 _VALUES_BYTES_MAX = limits.MESSAGE_BYTES_MAX - limits.MIB
 
+_Request = ReadRequest | ScanRequest | HistoryQuery | UsageQuery
 SendReply = Callable[[bytes, list[Any]], None]
 """A function that sends a message to the ZeroMQ peer with the given routing id. A disconnected peer is not an error."""
 
@@ -49,16 +51,17 @@ class ReadDispatcher:
         self._history = engine.history
         self._counters = counters
         self._reply = reply
-        self._waiting: ReadWaitQueue[ReadRequest | ScanRequest | HistoryQuery] = ReadWaitQueue()
+        self._waiting: ReadWaitQueue[_Request] = ReadWaitQueue()
         self._digests = DigestQueue(engine)
         self._scans = ScanScheduler(engine, counters, reply, first_view, pinned_bytes_max, has_free_space)
         self._history_reader = HistoryReader(engine, reply)
+        self._usage = UsageReader(engine, reply)
         self._polls = HistoryPolls(engine, machine, reply)
 
     @property
     def busy(self) -> bool:
         """Whether there is work that can be done right away."""
-        return self._digests.busy or self._scans.busy or self._history_reader.busy
+        return self._digests.busy or self._scans.busy or self._history_reader.busy or self._usage.busy
 
     @property
     def next_ns(self) -> int | None:
@@ -89,6 +92,8 @@ class ReadDispatcher:
                     self._begin_or_wait(scan, now_ns)
             case [ipc.HISTORY_QUERY, *_] if (query := parse_query(sender, message)) is not None:
                 self._begin_or_wait(query, now_ns)
+            case [ipc.USAGE, *_] if (usage := parse_usage(sender, message)) is not None:
+                self._begin_or_wait(usage, now_ns)
             case [ipc.RELEASE, int(_), int(view)]:
                 self._scans.release(view)
             case [ipc.POLL_CHANGES, int(instance_id), int(batch), int(from_revision), int(bytes_max), int(deadline_ns)]:
@@ -109,13 +114,14 @@ class ReadDispatcher:
         self._polls.advance(now_ns)
 
     def advance(self, now_ns: int) -> None:
-        """Drop expired reads, and do a limited amount of work on one scan, one history query and the state hash. Call
-        this once in each iteration of the main loop.
+        """Drop expired reads, and do a limited amount of work on one request of each kind that takes long. Call this
+        once in each iteration of the main loop.
         """
         self._waiting.sweep(now_ns)
         self._polls.advance(now_ns)
         self._scans.advance(now_ns)
         self._history_reader.advance(now_ns)
+        self._usage.advance(now_ns)
         finished = self._digests.advance()
         if finished is None:
             return
@@ -129,11 +135,12 @@ class ReadDispatcher:
         self._digests.close()
         self._scans.close()
         self._history_reader.close()
+        self._usage.close()
 
     def statistics(self) -> dict[str, dict[str, int]]:
         return {"scans": self._scans.statistics(), "history": self._history.statistics() | self._polls.statistics()}
 
-    def _begin_or_wait(self, request: ReadRequest | ScanRequest | HistoryQuery, now_ns: int) -> None:
+    def _begin_or_wait(self, request: _Request, now_ns: int) -> None:
         machine = self._machine
         if request.deadline_ns <= now_ns:
             self._counters.reads_expired_total += 1
@@ -142,11 +149,13 @@ class ReadDispatcher:
         elif not self._waiting.add(request):
             self._counters.reads_dropped_total += 1
 
-    def _begin(self, request: ReadRequest | ScanRequest | HistoryQuery, now_ns: int) -> None:
+    def _begin(self, request: _Request, now_ns: int) -> None:
         if isinstance(request, ScanRequest):
             self._scans.begin(request, now_ns)
         elif isinstance(request, HistoryQuery):
             self._history_reader.begin(request)
+        elif isinstance(request, UsageQuery):
+            self._usage.begin(request)
         else:
             self._answer(request)
 

@@ -12,7 +12,7 @@ from itertools import groupby
 
 from vaultdb import __version__
 from vaultdb.api.auth.rights import ARCHIVE, BACKUP, MEMBERS, METRICS, TOKENS
-from vaultdb.api.http.endpoints import archiving, auth, cluster, history, retention, scans, watches, writes
+from vaultdb.api.http.endpoints import archiving, auth, cluster, history, retention, scans, space, watches, writes
 from vaultdb.api.http.endpoints.scans import ScanPlan
 from vaultdb.api.http.endpoints.watches import WatchPlan
 from vaultdb.api.http.protocol import head as http_head
@@ -140,6 +140,17 @@ _LOAD = {"node": "node0", "window_s": 5.0, "keys": [{"key": "price", "reads_per_
 _MEMBERS = {"leader": 1, "term": 4, "members": [{"id": 1, "name": "node0", "role": "voter"}]}
 _VERSIONS = {"in_use": {"log": 2, "commands": 2}, "newest": {"log": 2, "commands": 2}, "obstacles": []}
 _RULE = {"prefix": "risk/", "age_ms": None, "count": None}
+_USAGE = {
+    "prefix": "",
+    "revision": 4711,
+    "keys": 3,
+    "bytes": 60,
+    "accuracy": "exact",
+    "entries": [{"name": "prices/", "folder": True, "keys": 3, "bytes": 60, "accuracy": "exact"}],
+    "other": {"keys": 0, "bytes": 0},
+    "next": None,
+}
+_COMPACTION = {"state": "running", "progress": 0.0, "error": None}
 _CHANGE = {"change": "promote", "id": 5}
 
 _ARCHIVER = {"owner": "vault0-5d1f2a9c", "timeline": "20261220T103159Z-9c3be1f0"}
@@ -238,6 +249,9 @@ _OPERATIONS = (
         "removes a rule and the history that only it kept",
         {"prefix": "risk/", "revision": 4711}, query=retention.PREFIX,
         returns="RuleRemoved", required=("prefix",)),
+    Endpoint("GET", "/usage", space.plan_usage, KEYS,
+        "adds up keys and bytes by path segment",
+        _USAGE, query=space.USAGE_PARAMETERS, page="disks.md", returns="Usage"),
     Endpoint("POST", "/txn", writes.plan_transaction, KEYS,
         "executes a transaction",
         {"revision": 4711, "succeeded": True, "results": []},
@@ -274,6 +288,12 @@ _OPERATIONS = (
         "sets this node's log level until it restarts",
         {"level": "debug", "configured": "info"}, {"level": "debug"}, page="failures.md",
         takes="NewLogLevel", returns="LogLevel", required=_BODY),
+    Endpoint("GET", "/disk", space.plan_disk, METRICS,
+        "shows what fills this node's disk", {"node": "node0", "log_bytes": 4096}, page="disks.md", returns="Disk"),
+    Endpoint("POST", "/compact", space.plan_compact, MEMBERS,
+        "starts to compact this node", _COMPACTION, page="disks.md", returns="Compaction"),
+    Endpoint("GET", "/compact", space.plan_compaction, MEMBERS,
+        "reports this node's latest compaction", _COMPACTION, returns="Compaction"),
     Endpoint("GET", "/digest", _info(_digest), METRICS,
         "returns a hash of this node's data", {"applied_index": 5000, "revision": 4711, "keys": 3, "digest": "5d1f2a"},
         returns="Digest"),

@@ -9,7 +9,7 @@ from typing import get_args
 
 from vaultdb import limits
 from vaultdb.api.auth import rights
-from vaultdb.api.http.schemas import load_schema, status_schema
+from vaultdb.api.http.schemas import load_schema, space_schema, status_schema
 from vaultdb.api.http.schemas.json_schema import (
     BASE64,
     BOOLEAN,
@@ -268,6 +268,7 @@ RESPONSES: dict[str, Schema] = {
 
     # Nodes and the cluster.
     **status_schema.SCHEMAS,
+    **space_schema.SCHEMAS,
     **load_schema.SCHEMAS,
     "LogLevel": record(each("level configured", _LOG_LEVEL)),
     "Digest": record({**each("applied_index revision keys", COUNT), "digest": TEXT}),

@@ -1,0 +1,78 @@
+"""What takes up space: the results of `usage` and `disk_usage`, and the steps of those calls, which do no I/O."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from dataclasses import dataclass, fields
+from typing import Any, Literal
+
+from vaultdb.client._core.calls import ClientCalls
+from vaultdb.client._core.requests import HistoryRequest, Read, integer_of, read_of
+from vaultdb.client._core.steps import Steps
+from vaultdb.errors import BadRequest
+
+Accuracy = Literal["exact", "estimate", "at_least"]
+"""With "at_least", the figures are lower bounds, because the node is still sampling its keys."""
+
+
+@dataclass(frozen=True, slots=True)
+class UsageEntry:
+    """A folder, or a key that is in no further folder. `name` is the whole prefix or key."""
+
+    name: str
+    folder: bool
+    keys: int
+    bytes: int
+    accuracy: Accuracy
+
+
+@dataclass(frozen=True, slots=True)
+class Usage:
+    """The keys under a prefix, and the length of their names and values. `entries` are its largest parts."""
+
+    prefix: str
+    revision: int
+    keys: int
+    bytes: int
+    accuracy: Accuracy
+    entries: list[UsageEntry]
+
+
+@dataclass(frozen=True, slots=True)
+class DiskUsage:
+    """The space that one node takes. Data, history and retained changes are the uncompressed parts of the database, and
+    the other sizes are those of files.
+    """
+
+    node: str
+    data_bytes: int
+    data_accuracy: Accuracy
+    history_bytes: int
+    retained_bytes: int
+    database_bytes: int
+    log_bytes: int
+    snapshot_bytes: int
+    free_bytes: int
+    reserve_bytes: int
+
+
+def read_usage(calls: ClientCalls[Any], prefix: str, separator: str, limit: int, read: Read | None) -> Steps[Usage]:
+    if not (isinstance(prefix, str) and isinstance(separator, str)):
+        raise BadRequest("the prefix and the separator must be str")
+    limit = integer_of("limit is a number of entries above 0", limit, least=1)
+    query: dict[str, str | int] = {"prefix": prefix, "separator": separator, "limit": limit}
+    level = calls.executor.level(calls.read_level if read is None else read_of(read))
+    found: Any = (yield from calls.read(HistoryRequest("/usage", query, level))).result
+    entries = [
+        UsageEntry(_name_of(row), row["folder"], row["keys"], row["bytes"], row["accuracy"]) for row in found["entries"]
+    ]
+    return Usage(found["prefix"], found["revision"], found["keys"], found["bytes"], found["accuracy"], entries)
+
+
+def read_disk_usage(calls: ClientCalls[Any]) -> Steps[DiskUsage]:
+    found: Any = (yield from calls.read(HistoryRequest("/disk", {}))).result
+    return DiskUsage(*(found[field.name] for field in fields(DiskUsage)))
+
+
+def _name_of(row: dict[str, Any]) -> str:
+    return str(row["name"]) if "name" in row else b64decode(row["name_base64"]).decode(errors="backslashreplace")

@@ -1,0 +1,216 @@
+"""Serves USAGE: it adds up the keys under a prefix, and their bytes, by their next path segment.
+
+The work of a query is bounded, however many keys there are. It first counts every key, which is all that a small range
+needs. After _EXACT_WORK, it counts only the first keys of each folder and skips the others, and after _WORK_MAX it
+skips the rest of the range. What was skipped is estimated from the sample of keys (db/key_count.py).
+
+Queries take turns with all other requests, and each turn lasts a few milliseconds.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import Counter, deque
+from collections.abc import Callable, Generator
+from typing import Any, NamedTuple
+
+from vaultdb import limits
+from vaultdb.kv.commands import end_of_prefix
+from vaultdb.kv.store import VALUE_FIELD
+from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.db.key_count import NAME_BYTES_MAX
+from vaultdb.storage.db.layout import DATA, HEADER_BYTES, decode
+from vaultdb.wire import ipc
+
+_BYTES_PER_WORK = 1 * limits.KIB
+"""Work is counted in keys. Reading this many bytes costs as much as reading one more key."""
+_EXACT_WORK = 20_000
+_WORK_MAX = 50_000
+_TURN_WORK = 500
+_FOLDER_KEYS = 100
+"""After _EXACT_WORK, keys are read in groups of this size. A folder that fills a whole group is not read further."""
+_SAMPLES_MIN = 4
+"""A folder that is known only from the sample is listed if the sample has this many of its keys."""
+_TURN_SAMPLES = 2_000
+_WANTED_NS = 60 * NS_PER_S
+"""How long an incomplete sample is completed at a higher rate after a query has needed it."""
+
+
+class UsageQuery(NamedTuple):
+    """A USAGE message. `instance_id` and `batch` are echoed in the reply."""
+
+    sender: bytes
+    instance_id: int
+    batch: int
+    min_index: int
+    min_revision: int
+    deadline_ns: int
+    prefix: bytes
+    start: bytes
+    separator: bytes
+    by_name: bool
+    limit: int
+
+
+def parse_usage(sender: bytes, message: Any) -> UsageQuery | None:
+    """Return the query in a decoded USAGE message, or None if it is malformed."""
+    match message:
+        case [ipc.USAGE, int(), int(), int(), int(), int(), bytes(), bytes(), bytes(), bool(), int()]:
+            return UsageQuery(sender, *message[1:])
+    return None
+
+
+class _Tally:
+    """The progress of one query. A *name* is a folder's prefix, or a key that is directly under the query's prefix."""
+
+    def __init__(self, engine: Engine, query: UsageQuery) -> None:
+        self.query = query
+        self.view = engine.view()
+        self._key_count = engine.key_count
+        self._is_sampled, self._weight = self._key_count.is_complete, self._key_count.weight
+        self._samples = self._key_count.samples()
+        self._next = max(query.prefix, query.start)
+        """The first key that has been neither counted nor skipped."""
+        self._end = end_of_prefix(query.prefix) or limits.KEYS_END
+        self._keys: dict[bytes, int] = {}
+        self._bytes: dict[bytes, int] = {}
+        self._skipped_from: dict[bytes, bytes] = {}
+        """For each folder that was not read to its end, the first key that was skipped."""
+        self._estimated: Counter[bytes] = Counter()
+        """For each name, the number of sampled keys that were added to it."""
+        self._accuracy = ipc.EXACT
+        self.turns = self._run()
+        """Yields after each turn, and returns the fields of the reply."""
+
+    def _run(self) -> Generator[None, None, dict[str, Any]]:
+        work = turn_end = 0
+        while self._next < self._end and work < _WORK_MAX:
+            work += self._count(may_skip=work >= _EXACT_WORK)
+            if work >= turn_end:
+                turn_end = work + _TURN_WORK
+                yield
+        self.view.close()
+        counted = [*self._keys]
+        if self._next < self._end or self._skipped_from:
+            self._key_count.wanted_until_ns = self.query.deadline_ns + _WANTED_NS
+            is_known = self._is_sampled and len(self.query.prefix) < NAME_BYTES_MAX
+            self._accuracy = ipc.AT_LEAST if not is_known else ipc.EXACT if self._weight == 1 else ipc.ESTIMATE
+            for first in range(0, len(self._samples), _TURN_SAMPLES):
+                self._estimate(self._samples[first : first + _TURN_SAMPLES])
+                yield
+        return self._result(counted)
+
+    def _name_of(self, key: bytes) -> bytes:
+        at = key.find(self.query.separator, len(self.query.prefix))
+        return key if at < 0 else key[: at + len(self.query.separator)]
+
+    def _is_folder(self, name: bytes) -> bool:
+        return name.endswith(self.query.separator, len(self.query.prefix))
+
+    def _add(self, name: bytes, keys: int, size_bytes: int) -> None:
+        self._keys[name] = self._keys.get(name, 0) + keys
+        self._bytes[name] = self._bytes.get(name, 0) + size_bytes
+
+    def _count(self, *, may_skip: bool) -> int:
+        """Count the next keys, and return the work that it took."""
+        keys_max = _FOLDER_KEYS if may_skip else _TURN_WORK
+        rows, ended = self.view.take(DATA + self._next, DATA + self._end, keys_max, _TURN_WORK * _BYTES_PER_WORK)
+        key, name, read_bytes = b"", b"", 0
+        for row, stored in rows:
+            key = row[len(DATA) :]
+            size_bytes = len(key) + (len(decode(stored)[VALUE_FIELD]) if stored[0] else len(stored) - HEADER_BYTES)
+            name = self._name_of(key)
+            self._add(name, 1, size_bytes)
+            read_bytes += size_bytes
+        self._next = self._end if ended else key + b"\x00"
+        if may_skip and not ended and self._is_folder(name) and rows[0][0].startswith(DATA + name):
+            self._skipped_from[name], self._next = self._next, end_of_prefix(name)
+        return len(rows) + read_bytes // _BYTES_PER_WORK
+
+    def _estimate(self, samples: list[tuple[bytes, int]]) -> None:
+        """Add those of the sampled keys that stand for keys that were skipped."""
+        prefix = self.query.prefix
+        for key, size_bytes in samples:
+            if key.startswith(prefix):
+                name = self._name_of(key)
+                if len(key) == NAME_BYTES_MAX and self._accuracy == ipc.EXACT:  # the key may have been truncated
+                    self._accuracy = ipc.ESTIMATE
+                if key >= self._skipped_from.get(name, self._next):
+                    self._add(name, self._weight, self._weight * size_bytes)
+                    self._estimated[name] += 1
+
+    def _result(self, counted: list[bytes]) -> dict[str, Any]:
+        """Return the fields of the reply. `counted` are the names that were found in the database, in key order."""
+        query, next_start = self.query, None
+        unfinished = {*self._skipped_from}
+        if self._next < self._end and counted and self._is_folder(counted[-1]) and self._next.startswith(counted[-1]):
+            unfinished.add(counted[-1])
+        if query.by_name:
+            # A second name is found long before _WORK_MAX, so each page makes progress.
+            count = min(query.limit, len(counted) - (self._next < self._end))
+            listed = counted[:count]
+            next_start = counted[count] if count < len(counted) else None
+        else:
+            samples_min = 1 if self._accuracy == ipc.EXACT else _SAMPLES_MIN
+            found = {name for name, samples in self._estimated.items() if samples >= samples_min} - unfinished
+            unfinished |= found
+            listed = heapq.nlargest(query.limit, [*counted, *sorted(found)], key=self._bytes.__getitem__)
+        return {
+            "applied_index": self.view.position.applied_index,
+            "revision": self.view.position.revision,
+            "keys": sum(self._keys.values()),
+            "bytes": sum(self._bytes.values()),
+            "accuracy": self._accuracy,
+            "entries": [
+                (
+                    name,
+                    self._is_folder(name),
+                    self._keys[name],
+                    self._bytes[name],
+                    self._accuracy if name in unfinished else ipc.EXACT,
+                )
+                for name in listed
+            ],
+            "next": next_start,
+        }
+
+
+class UsageReader:
+    """Runs USAGE queries. It reads from RocksDB, so call it only when all applied entries have been written there."""
+
+    def __init__(self, engine: Engine, reply: Callable[[bytes, list[Any]], None]) -> None:
+        self._engine = engine
+        self._reply = reply
+        self._running: deque[_Tally] = deque()
+        """The api limits how many queries it sends at once."""
+
+    @property
+    def busy(self) -> bool:
+        """Whether there is work that can be done right away."""
+        return bool(self._running)
+
+    def begin(self, query: UsageQuery) -> None:
+        """Start a query whose `min_index` and `min_revision` have been applied."""
+        self._running.append(_Tally(self._engine, query))
+
+    def advance(self, now_ns: int) -> None:
+        """Give the next query a turn. A query whose deadline has passed is dropped."""
+        if not self._running:
+            return
+        tally = self._running.popleft()
+        query = tally.query
+        if query.deadline_ns <= now_ns:
+            tally.view.close()
+            return
+        try:
+            next(tally.turns)
+        except StopIteration as end:
+            self._reply(query.sender, [ipc.SPACE_REPLY, query.instance_id, query.batch, end.value])
+        else:
+            self._running.append(tally)
+
+    def close(self) -> None:
+        """Release the database snapshots of the running queries, which are never answered."""
+        while self._running:
+            self._running.pop().view.close()
