@@ -45,13 +45,16 @@ def test_the_image_has_the_places_and_ports_of_the_configuration() -> None:
 def test_the_services_are_the_nodes_of_the_configuration() -> None:
     document = yaml.safe_load((CONTAINER / "compose.yaml").read_text(encoding="utf-8"))
     services: dict[str, Any] = document["services"]
-    assert services.keys() == {"monitor", *(node.name for node in PRODUCTION.nodes)}
+    assert services.keys() == {"monitor", "archiver", *(node.name for node in PRODUCTION.nodes)}
     for name, service in services.items():
         cli(service["command"], standalone_mode=False, obj=Setting())
         assert service["read_only"]
         assert int(service["stop_grace_period"].rstrip("s")) * 1000 > PRODUCTION.supervisor.stop_deadline_ms
         mounted = dict(volume.split(":")[1::-1] for volume in service["volumes"])
         assert (CONTAINER / mounted[PLACE]).resolve() == defaults.PRODUCTION
+        if name == "archiver":
+            assert mounted[PRODUCTION.data_dir] in document["volumes"]
+            continue
         if name == "monitor":
             assert service["ports"] == [f"127.0.0.1:{PRODUCTION.monitor.port}:{PRODUCTION.monitor.port}"]
             continue

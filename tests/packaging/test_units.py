@@ -143,6 +143,10 @@ def page(name: str) -> str:
 
 
 def test_the_documentation_names_files_that_are_there() -> None:
-    named = set(re.findall(r"\(\.\./\.\./(packaging/[^)#]+)\)", page("operations.md") + page("monitor.md")))
+    named = set(
+        re.findall(
+            r"\(\.\./\.\./(packaging/[^)#]+)\)", "".join(map(page, ("operations.md", "monitor.md", "archive.md")))
+        )
+    )
     assert {f"packaging/{unit}" for unit in UNITS} <= named
     assert [path for path in sorted(named) if not (PROJECT / path).exists()] == []

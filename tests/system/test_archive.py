@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import random
 import shutil
 import subprocess
@@ -55,6 +56,33 @@ def test_the_launcher_keeps_an_archive_and_a_restore_begins_a_timeline(tmp_path:
         cluster.request(0, "DELETE", f"/cluster/archiver?owner={before['owner']}")  # the lease was restored too
         wait_for_report(cluster, "active_since_ms")
         assert report_of(cluster)["timeline"] != before["timeline"]
+
+
+@pytest.mark.long
+def test_one_right_suffices_and_a_long_absence_leaves_a_gap(tmp_path: Path) -> None:
+    sizes = {"log.segment_bytes": "65536", "log.retain_bytes": "262144", "storage.flush_interval_ms": "100"}
+    with LocalCluster(1, settings=sizes, is_secure=True) as cluster:
+        made = cluster.request(0, "POST", "/auth/tokens", b'{"name": "archiver", "may": ["archive"]}').json
+        command = cluster.command("archive", "--set", f"backup.archive={tmp_path}")
+
+        def archive_until(field: str) -> None:
+            with subprocess.Popen(command, env=os.environ | {"VAULTDB_TOKEN": made["token"]}) as archiver:
+                try:
+                    wait_for_report(cluster, field)
+                finally:
+                    archiver.terminate()
+            assert archiver.returncode == 0
+
+        def is_cut() -> bool:
+            cluster.put(0, "large", "x" * 50_000)
+            return cluster.request(0, "GET", f"/cluster/log?after={archived}").status == 410
+
+        archive_until("check_ms")
+        archived = cluster.full_status(0)["commit_index"]
+        wait_until(is_cut, "the log is cut", PATIENCE_MS, 100)
+        archive_until("gap_ms")
+        assert b'code="archive_gap"' in cluster.request(0, "GET", "/metrics").body
+        assert "has a gap" in cluster.launch("backup", "verify", str(tmp_path)).stdout
 
 
 class Write(NamedTuple):

@@ -11,7 +11,7 @@ from vaultdb.runtime import checkpoint, verified_backups
 from vaultdb.runtime.checkpoint import Manifest
 from vaultdb.runtime.logs import logger
 from vaultdb.storage.snapshots import inspection
-from vaultdb.storage.snapshots.inspection import DatabaseSummary
+from vaultdb.storage.snapshots.inspection import DatabaseSummary as DatabaseSummary
 
 
 def load(directory: Path) -> Manifest:

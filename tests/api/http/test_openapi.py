@@ -268,6 +268,14 @@ def _cluster(ask: SchemaCheckedNode) -> None:
     ask("POST /cluster/leader", {"id": 0})
     ask("POST /cluster/version", {})
     ask("POST /cluster/backup")
+    assert ask("PUT /cluster/archiver?owner=a&timeline=t") == {"owner": "a", "timeline": "t"}
+    assert ask("PUT /cluster/archiver?owner=a&timeline=u") == {"owner": "a", "timeline": "t"}
+    assert ask("PUT /cluster/archiver?owner=b&timeline=u&abandon=t") == {"owner": "a", "timeline": None}
+    assert ask("PUT /cluster/archiver?owner=a&timeline=u&abandon=t") == {"owner": "a", "timeline": "u"}
+    assert [ask(f"DELETE /cluster/archiver?owner={owner}")["released"] for owner in "ba"] == [False, True]
+    ask("GET /cluster/log?after=0")
+    (report,) = (route for route in ROUTES if route.path == "/cluster/archiver/report")
+    ask("PUT /cluster/archiver/report", report.operations["PUT"].example_body)
     ports = {f"{kind}_port": port for kind, port in ask.cluster.ports(1).items()}
     ask("POST /cluster/members", {"change": "add", "name": "node1", "host": "127.0.0.1", "id": 1, **ports})
     wait_until(lambda: ask("GET /cluster/health")["findings"], "the new member is found to be down")

@@ -102,6 +102,9 @@ def test_a_node_that_knows_nothing_yet_still_answers() -> None:
 
 
 RARE = {
+    "vaultdb_archive_base_time_seconds",
+    "vaultdb_archive_check_time_seconds",
+    "vaultdb_archive_lag_seconds",
     "vaultdb_backup_time_seconds",
     "vaultdb_certificate_end_seconds",
     "vaultdb_finding",

@@ -3,7 +3,7 @@
 gateway.py                              the entry point: admission control, and the routing of replies
 writes.py, reads.py                     batch the writes and reads of keys
 scans/, watches/, history.py            ranges of keys, their changes, and earlier revisions
-backup.py, retention.py                 administrative requests
+backup.py, retention.py, archiving.py   administrative requests
 space.py                                what takes up space, and compaction
 readiness.py                            probes whether the node can serve
 ipc/                                    messages to the other processes

@@ -25,7 +25,6 @@ from vaultdb.maintenance.archive.store import Store, is_url, open_store
 from vaultdb.maintenance.archive.writer import TimelineWriter
 from vaultdb.runtime import clock
 from vaultdb.runtime.checkpoint import Manifest
-from vaultdb.storage.snapshots.inspection import DatabaseSummary
 from vaultdb.supervisor.ownership import lock_holder
 
 _ELSEWHERE = "Later writes may exist on other nodes."
@@ -192,7 +191,7 @@ def verify_backup(options: ClusterOptions, directory: str) -> None:
     _report_intact(str(path), manifest, found)
 
 
-def _report_intact(name: str, manifest: Manifest, found: DatabaseSummary) -> None:
+def _report_intact(name: str, manifest: Manifest, found: verify.DatabaseSummary) -> None:
     click.echo(
         f"{name} is intact: {found.keys:,} keys, revision {manifest.revision}, index {manifest.index}, of"
         f" {manifest.created}; state hash {found.digest}."
