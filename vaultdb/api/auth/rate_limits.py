@@ -68,7 +68,7 @@ class _Bucket:
     def error(self) -> Busy:
         error = limit_error(self._token, self._name, self._rate)
         if self._rate:
-            error.retry_after_s = max(1, math.ceil(-self.balance / self._rate))
+            error.retry_after_s = max(1, math.ceil((1 - self.balance) / self._rate))
         return error
 
 

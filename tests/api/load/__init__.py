@@ -1,0 +1,1 @@
+"""Tests of authentication, rights and the audit log."""

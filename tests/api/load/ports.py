@@ -1,0 +1,91 @@
+"""Both client ports of one node, over the real state machine and without sockets."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable
+from typing import Any, cast
+
+from tests.api.auth.test_access import ROOT, AuthNode
+from tests.api.conversation import MemoryConnection
+from tests.resp.node import IDENTITY, FakeNode
+from tests.resp.test_dispatcher import Client, turns
+from vaultdb.api.gateway.counters import ApiCounters
+from vaultdb.api.http.server.connections import HttpConnections
+from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.load.node_load import NodeLoad
+from vaultdb.api.model import token_requests
+from vaultdb.api.model.awaitable_keys import AwaitableKeys
+from vaultdb.api.model.node import Node
+from vaultdb.api.resp.connection import RedisConnections
+from vaultdb.api.resp.pubsub.broker import PubSubBroker
+from vaultdb.config import ApiSettings
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
+
+SLOW_MS = 3_600_000
+
+
+class HttpClient(MemoryConnection):
+    headers = ""
+
+    async def ask(self, method: str, target: str, body: object = "") -> tuple[int, Any]:
+        """Return the status and the JSON of the response, or (0, None) if there is none yet."""
+        text = body if isinstance(body, str) else json.dumps(body)
+        self.client.got = b""
+        head = f"{method} {target} HTTP/1.1\r\nHost: x\r\n{self.headers}Content-Length: {len(text)}\r\n\r\n"
+        self.say((head + text).encode())
+        await turns()
+        got = self.client.got
+        return (self.client.statuses[0], json.loads(got.partition(b"\r\n\r\n")[2])) if got else (0, None)
+
+
+class Ports(AuthNode, FakeNode, AwaitableKeys):
+    def __init__(self, *, has_tokens: bool) -> None:
+        super().__init__()
+        self.counters = ApiCounters(NodeLoad(SLOW_MS))
+        self.counters.load.token_limits = self.door.token_limits
+        self.secrets = {"root": ROOT}
+        self._now_ns = monotonic_ns()
+        node, authenticator = cast(Node, self), self.door if has_tokens else None
+        handler = HttpHandler(node, lambda *_: [], self.counters, authenticator)
+        self._http = HttpConnections(handler.handle, ApiSettings(), self.counters, authenticator, handler.request_cache)
+        broker = PubSubBroker(cast(Any, None), cast(Any, None))
+        self._redis = RedisConnections(node, broker, IDENTITY, 100, 1_000, authenticator, self.counters)
+
+    async def load(self, may_read: Callable[[bytes], bool] = lambda _: True) -> dict[str, Any]:
+        return self.counters.load.report(may_read)
+
+    async def create(self, name: str, **fields: object) -> None:
+        fields = fields or {"read": [""], "write": [""]}
+        made = await self.order(token_requests.CREATE, body=json.dumps({"name": name, **fields}).encode())
+        self.secrets[name] = made["token"]
+
+    async def limit(self, name: str, operation: str = token_requests.LIMIT_TOKEN, **limits: object) -> dict[str, Any]:
+        return dict((await self.order(operation, name, json.dumps(limits).encode()))["limits"])
+
+    def http(self, token: str = "", user_agent: str = "") -> HttpClient:
+        client = HttpClient(self._http.handle, connections=self._http)
+        client.headers = f"Authorization: Bearer {self.secrets[token]}\r\n" if token else ""
+        client.headers += f"User-Agent: {user_agent}\r\n" if user_agent else ""
+        return client
+
+    async def redis(self, token: str = "") -> Client:
+        client = Client(self, self._redis)
+        if token:
+            assert await client.ask(("AUTH", self.secrets[token])) == [b"OK"]
+        return client
+
+    def last_second(self) -> dict[str | None, dict[str, Any]]:
+        """End a second, and return the counts of the kept seconds by token or name."""
+        self._now_ns += NS_PER_S
+        self.counters.load.sweep(self._now_ns)
+        rows = self.counters.load.clients.busiest(1)
+        return {row["token"] or row["name"]: {name.removesuffix("_per_s"): row[name] for name in row} for row in rows}
+
+
+def with_ports(story: Callable[[Ports], Awaitable[None]], *, has_tokens: bool = True) -> None:
+    async def run() -> None:
+        await story(Ports(has_tokens=has_tokens))
+
+    asyncio.run(run())
