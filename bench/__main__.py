@@ -49,6 +49,7 @@ GROUPS = {
         "tape": Benchmark("perf.tape", "appends and consumers through kills, and appends against puts", _COMPILER),
         "watchers": Benchmark("perf.watchers", "the cost of thousands of watches for writers"),
         "mirrors": Benchmark("perf.mirrors", "the age of mirrors under a feed of quotes"),
+        "flood": Benchmark("perf.flood", "the latency of other clients while a limit refuses a flood of writes"),
         "encryption": Benchmark("perf.encryption", "the cost of TLS and CURVE"),
         "request-cost": Benchmark("perf.request_cost", "context switches and CPU time per request, by process"),
         "api-cpu": Benchmark("perf.api_cpu", "CPU time of the api process per request", _COMPILER),

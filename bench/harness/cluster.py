@@ -238,6 +238,14 @@ class LocalCluster(Cluster):
         self.token = (keys / "token").read_text(encoding="ascii").strip()
         self.trust = tls.Trust(self.cacert)
 
+    def use_root_token(self, token: str) -> None:
+        """Require tokens, without encryption, and send this root token with all requests. Call it before `start`."""
+        self.token, file = token, self.directory / "root.token"
+        with tokens.new_file(file) as kept:
+            kept.write(token)
+        settings = {"tokens": "true", "root_token_sha256": tokens.digest_of(token), "token_file": file}
+        self._settings += [part for name, value in settings.items() for part in ("--set", f"security.{name}={value}")]
+
     # Starting and stopping.
 
     def start(self) -> None:

@@ -159,7 +159,7 @@ groups:
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/failures.md#exit-codes
 
       - alert: VaultDBInternalError
-        expr: increase(vaultdb_http_requests_total{outcome="failed"}[10m]) > 0
+        expr: increase(vaultdb_requests_total{outcome="failed"}[10m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "Requests to {{ $labels.instance }} failed with an internal error; its log has the traceback"

@@ -43,6 +43,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     },
     "State of the cluster": {
         "status": ("admin.status", "Show nodes and processes."),
+        "top": ("admin.top", "Show the busiest clients, keys and prefixes, and slow requests."),
         "health": ("admin.status", "Check whether the nodes on this machine are healthy."),
         "du": ("admin.space", "Show what takes up space under PREFIX, by the next segment of the keys."),
         "silence": (
@@ -58,8 +59,8 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "config": ("admin.configuration", "Create configuration files, certificates and keys."),
         "node": ("admin.node", "Run one node in the foreground, for production."),
         "monitor": ("admin.node", "Run the monitor in the foreground, for production."),
-        "token": ("admin.tokens", "Create, list and revoke access tokens."),
-        "role": ("admin.tokens", "Set, list and delete roles."),
+        "token": ("admin.tokens", "Create, list, limit and revoke access tokens."),
+        "role": ("admin.tokens", "Set, list, limit and delete roles."),
     },
     "Members": {
         "members": ("admin.members", "List the members of the cluster."),

@@ -25,7 +25,14 @@ _KUBERNETES_VARIABLE = re.compile(
     r"VAULTDB_(\w*[A-Z0-9]_)?(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT_\d+_[A-Z]+(_PROTO|_PORT|_ADDR)?=|PORT=\w+://)"
 )
 """Matches the variables that Kubernetes sets in every container for a Service called vaultdb or vaultdb-…."""
-_CLIENT_VARIABLES = ("VAULTDB_NODES", "VAULTDB_CACERT", "VAULTDB_CERT", "VAULTDB_TOKEN", "VAULTDB_TOKEN_FILE")
+_CLIENT_VARIABLES = (
+    "VAULTDB_NODES",
+    "VAULTDB_CACERT",
+    "VAULTDB_CERT",
+    "VAULTDB_TOKEN",
+    "VAULTDB_TOKEN_FILE",
+    "VAULTDB_CLIENT_NAME",
+)
 """The variables of the client (client/environment.py). They may be set machine-wide, and are not settings of a node."""
 
 _CONFIG: TypeAdapter[Config] = TypeAdapter(Config)

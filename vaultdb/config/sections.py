@@ -215,7 +215,7 @@ class ApiSettings:
     their cgroup's limit, up to 512 MiB each. A configuration that sets only `cache_bytes` gets exactly that size.
     """
     slow_request_ms: Annotated[int, Field(ge=0, le=3_600_000)] = 1_000
-    """HTTP requests that take at least this long are logged, with the time of each stage; 0 turns this off."""
+    """Requests that take at least this long are logged, and listed by `vaultdb top` and `SLOWLOG`; 0 turns this off."""
     idle_timeout_ms: Ms = 400_000
     """An HTTP connection without a request is closed after this time. Load balancers keep theirs for up to 350 s by
     default, and lose a request that they send just as a node closes the connection.

@@ -18,6 +18,8 @@ from vaultdb.api.load.node_load import NodeLoad
 from vaultdb.api.model import token_requests
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.node import Node
+from vaultdb.api.model.ranges import Range
+from vaultdb.api.model.scans import ScanSpec
 from vaultdb.api.resp.connection import RedisConnections
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.config import ApiSettings
@@ -52,6 +54,9 @@ class Ports(AuthNode, FakeNode, AwaitableKeys):
         self._http = HttpConnections(handler.handle, ApiSettings(), self.counters, authenticator, handler.request_cache)
         broker = PubSubBroker(cast(Any, None), cast(Any, None))
         self._redis = RedisConnections(node, broker, IDENTITY, 100, 1_000, authenticator, self.counters)
+
+    def range_of(self, spec: ScanSpec) -> Range:
+        return spec.range
 
     async def load(self, may_read: Callable[[bytes], bool] = lambda _: True) -> dict[str, Any]:
         return self.counters.load.report(may_read)

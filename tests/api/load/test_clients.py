@@ -125,6 +125,7 @@ def test_slow_requests_name_keys_only_to_those_who_may_read_them(monkeypatch: py
         await ports.create("watcher", read=["open/"], may=["metrics"])
         http, redis, reader = ports.http("desk"), await ports.redis("desk"), await ports.redis("desk")
         await redis.ask(("SET", "quick", 1))
+        await redis.ask(("PING",))  # The fake node has the tokens read again after every write.
         ports.is_slow = True
         with capture_logs() as lines:
             await http.ask("PUT", "/key/open/%C3%A4", "secret")

@@ -191,6 +191,25 @@ def test_a_batch_is_sent_again_while_something_in_it_may_end_otherwise() -> None
     assert names(cluster) == [WriteId("s1", 1, 1), WriteId("s1", 1, 1), WriteId("s1", 3, 3)]
 
 
+@pytest.mark.parametrize(
+    ("first", "raised"),
+    [
+        (Unknown("lost"), Undecided),
+        (NodeReply([1, Unavailable("later")], 1), Undecided),
+        (NodeReply([Unavailable("later"), Unknown("lost")], 1), Undecided),
+        (NodeReply([Unavailable("later"), Unavailable("later")], 1), Busy),
+    ],
+)
+def test_refused_retries_do_not_hide_what_the_first_attempt_may_have_done(
+    first: NodeReply | VaultError, raised: type[VaultError]
+) -> None:
+    limited = Busy("the token is limited")
+    limited.is_answer = True
+    cluster = Cluster(answering(first, limited), nodes=1)
+    with pytest.raises(raised, match="the token is limited"):
+        cluster.run(cluster.executor.write(Batch([WRITE, WRITE]), 30))
+
+
 def test_an_interrupted_write_gives_its_name_back() -> None:
     def script(
         cluster: Cluster, _node: NodeEndpoint, _request: Request, _name: WriteId | None

@@ -107,8 +107,8 @@ tests:
       - {series: 'vaultdb_member_lag_entries{job="vaultdb", instance="a", member="c"}', values: "9000x120"}
       - {series: 'vaultdb_member_connected{job="vaultdb", instance="a", member="c"}', values: "1x120"}
       - {series: 'vaultdb_process_restarts_total{job="vaultdb", instance="a", process="api"}', values: "0x60 1x60"}
-      - {series: 'vaultdb_http_requests_total{job="vaultdb", instance="a", outcome="failed"}', values: "0x60 1x60"}
-      - {series: 'vaultdb_http_requests_total{job="vaultdb", instance="c", outcome="done"}', values: "0+9x120"}
+      - {series: 'vaultdb_requests_total{job="vaultdb", instance="a", outcome="failed"}', values: "0x60 1x60"}
+      - {series: 'vaultdb_requests_total{job="vaultdb", instance="c", outcome="done"}', values: "0+9x120"}
       - {series: 'vaultdb_leader_changes_total{job="vaultdb", instance="a"}', values: "0x60 9x60"}
     promql_expr_test:
       - expr: count by (alertname, instance, job, member) (ALERTS{alertstate="firing"})

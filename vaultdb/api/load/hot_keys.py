@@ -10,7 +10,6 @@ import random
 import re
 from collections import Counter, deque
 from collections.abc import Sequence
-from itertools import cycle
 from typing import Any, NamedTuple
 
 from vaultdb import limits
@@ -25,8 +24,7 @@ SMALL_COMMAND_BYTES_MAX = 512
 """Commands up to this size have few keys, and are sampled as a whole. Larger ones are sampled key by key."""
 _SAMPLES_MIN = 2
 """The number of samples from which a key or a prefix is reported. Any key may be sampled once by chance."""
-_GAPS = random.Random(0).sample(range(1, 2 * INTERVAL_MIN), k=2 * INTERVAL_MIN - 1)
-"""The distances between samples. They vary, so that they do not coincide with a cycle of the requests."""
+_READ_OPS = frozenset((commands.GET, commands.GET_REVISION, commands.LAST))
 _SEGMENTS = re.compile(rb"([/:]*[^/:]+[/:])([^/:]+[/:])?")
 
 
@@ -44,12 +42,12 @@ class KeySampler:
     `sample_commands` if that makes it negative.
     """
 
-    __slots__ = ("_gaps", "_samples", "_scale", "_seconds", "countdown")
+    __slots__ = ("_random", "_samples", "_scale", "_seconds", "countdown")
 
     def __init__(self) -> None:
         self.countdown = 0
         """The number of keys that are skipped before the next sample."""
-        self._gaps = cycle(_GAPS)
+        self._random = random.Random(0)
         self._scale = 1
         """The factor by which the current interval exceeds INTERVAL_MIN."""
         self._samples: list[bytes] = []
@@ -99,9 +97,10 @@ class KeySampler:
     def _add(self, keys: Sequence[bytes]) -> None:
         self._samples += keys
         while len(self._samples) > SAMPLES_MAX:
-            self._samples = random.sample(self._samples, len(self._samples) // 2)
+            self._samples = self._random.sample(self._samples, len(self._samples) // 2)
             self._scale *= 2
-        self.countdown += next(self._gaps) * self._scale
+        # The distance between samples is random, so that it cannot coincide with a cycle of the requests.
+        self.countdown += 1 + int(self._random.random() * (2 * INTERVAL_MIN * self._scale - 1))
 
 
 def written_keys(command: Any) -> Sequence[bytes]:
@@ -119,6 +118,3 @@ def written_keys(command: Any) -> Sequence[bytes]:
     elif kind == commands.TXN:
         keys = max(([op[1] for op in branch if op[0] not in _READ_OPS] for branch in command[2:]), key=len)
     return keys
-
-
-_READ_OPS = frozenset((commands.GET, commands.GET_REVISION, commands.LAST))

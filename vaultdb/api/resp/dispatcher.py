@@ -22,7 +22,7 @@ import contextlib
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from itertools import islice
+from itertools import islice, repeat
 
 from vaultdb import limits
 from vaultdb.api.load.slow_log import REDIS
@@ -51,6 +51,7 @@ from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.attempt import TxnResult
 from vaultdb.errors import Forbidden, Rejected, Unavailable
 from vaultdb.kv import commands
+from vaultdb.kv.store import VALUE_FIELD
 from vaultdb.runtime.clock import monotonic_ns
 
 _WHILE_SUBSCRIBED = frozenset(
@@ -275,14 +276,15 @@ class CommandDispatcher:
     def _send_replies(self, replies: list[Reply], status: int = 200) -> None:
         session, protocol = self.session, self.session.protocol
         sent = session.unsuppressed(replies) if session.replies_to_suppress else replies
+        count = len(sent)
         try:
-            data = b"".join([encode(reply, protocol) for reply in sent])
+            data = encode(sent[0], protocol) if count == 1 else b"".join(map(encode, sent, repeat(protocol)))
         except Exception as error:  # noqa: BLE001  one request's bug must not end the others
             replies = [failure_reply(None, error)] * len(replies)
-            data = encode(replies[0], protocol) * len(sent)
-        if status == 200 and sent is replies and data[:1] != b"-" and (len(sent) == 1 or b"\n-" not in data):
-            self._outcomes.done += len(replies)
-            self._load.requests += len(replies)
+            data = encode(replies[0], protocol) * count
+        if status == 200 and sent is replies and data[:1] != b"-" and (count == 1 or b"\n-" not in data):
+            self._outcomes.done += count
+            self._load.requests += count
         else:
             for reply in replies:
                 self._count(max(status, status_of(reply)), 1)
@@ -327,6 +329,7 @@ class CommandDispatcher:
             self._refresh_error = ""
         elif not self._has_refreshed_tokens:
             self.is_in_flight = True
+            self._first_request, self._started_ns = self.waiting[0], monotonic_ns()
             self._task = asyncio.ensure_future(self._refresh_tokens(login))
             return False
         self._has_refreshed_tokens = False
@@ -339,6 +342,8 @@ class CommandDispatcher:
             await login.authenticator.refresh()
         except Rejected as error:
             self._refresh_error = str(error)
+        if monotonic_ns() - self._started_ns >= self._slow_log.threshold_ns:
+            self._log_slow(Unavailable.http_status if self._refresh_error else 200)
         self._has_refreshed_tokens = True
         self._resume()
 
@@ -374,7 +379,11 @@ class CommandDispatcher:
         else:
             self._outcomes.done += 1
             self._load.requests += 1
-            self._send(bulk_strings(values.found, null_reply(self.session.protocol)))
+            (found,) = values.found
+            if found is None:
+                self._send(null_reply(self.session.protocol))
+            else:
+                self._send(b"$%d\r\n%b\r\n" % (len(found[VALUE_FIELD]), found[VALUE_FIELD]))
         return True
 
     def _try_gets(self, node: Node) -> bool:

@@ -2,6 +2,7 @@
 
 local_cluster.py, node.py       run a cluster on this machine, or one node or the monitor in the foreground
 status.py, doctor.py            status, health and logs; checks of a machine
+top.py                          the load by client and key
 members.py, tokens.py           membership and format versions; tokens and roles
 configuration.py                configuration files, certificates and keys
 backup.py, recover.py, wal.py   backup and repair; inspection of a write-ahead log

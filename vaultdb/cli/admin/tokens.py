@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import click
 from rich.console import Console
 
+from vaultdb import limits
 from vaultdb.cli.console import DescribedGroup
 from vaultdb.cli.durations import Duration
 from vaultdb.cli.options import ClusterOptions, cluster_options
@@ -22,6 +24,13 @@ _JOIN = "join"
 """The right to add a node to the cluster. It can be given to a token, but not to a role. A token with this right can be
 used only once.
 """
+_LIMITS = {
+    "--reads": "Keys read per second",
+    "--writes": "Keys written per second",
+    "--written-bytes": "Bytes written per second",
+    "--connections": "Open connections",
+}
+_NO_LIMIT = "none"
 
 _read = click.option(
     "--read",
@@ -40,9 +49,41 @@ _purge = click.option(
 )
 
 
+class _Limit(click.ParamType[int | str]):
+    """A whole number, or the word none."""
+
+    name = "limit"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int | str:
+        if value == _NO_LIMIT:
+            return _NO_LIMIT
+        if not (value.isascii() and value.isdigit() and len(value) < 20 and int(value) <= limits.TOKEN_LIMIT_MAX):
+            self.fail(f"{value!r} is neither {_NO_LIMIT} nor a whole number up to {limits.TOKEN_LIMIT_MAX}", param, ctx)
+        return int(value)
+
+
+def _limit_options(command: Callable[..., None]) -> Callable[..., None]:
+    for name, meaning in reversed(_LIMITS.items()):
+        command = click.option(name, type=_Limit(), metavar="N", help=f"{meaning} on each node, or none.")(command)
+    return command
+
+
+def _limit_changes(given: dict[str, int | str | None]) -> dict[str, int | str | None]:
+    """Return the body of the request for the options of `_limit_options`. Raises UsageError if none is given."""
+    changes = {name: None if value == _NO_LIMIT else value for name, value in given.items() if value is not None}
+    if not changes:
+        raise click.UsageError(f"Name at least one of {', '.join(_LIMITS)}.")
+    return changes
+
+
+def _report_limits(subject: str, result: dict[str, Any]) -> None:
+    text = tables.limits_text(result["limits"])
+    click.echo(f"{subject} is limited to {text} on each node." if text else f"{subject} has no limits.")
+
+
 @click.group("token", cls=DescribedGroup)
 def token() -> None:
-    """Create, list and revoke access tokens."""
+    """Create, list, limit and revoke access tokens."""
 
 
 @token.command("create")
@@ -93,6 +134,17 @@ def list_tokens(options: ClusterOptions, as_json: bool) -> None:
         Console().print(tables.tokens(found, clock.wall_ms()))
 
 
+@token.command("limit")
+@cluster_options
+@click.argument("name", metavar="NAME")
+@_limit_options
+def limit_token(options: ClusterOptions, name: str, **given: int | str | None) -> None:
+    """Limit the rates or connections of a token. The limits that you do not name stay as they are."""
+    changes = _limit_changes(given)
+    _, admin = options.connect()
+    _report_limits(f"The token {name}", admin.limit_token(name, changes))
+
+
 @token.command("revoke")
 @cluster_options
 @click.argument("name", metavar="NAME")
@@ -105,7 +157,7 @@ def revoke(options: ClusterOptions, name: str) -> None:
 
 @click.group("role", cls=DescribedGroup)
 def role() -> None:
-    """Set, list and delete roles. A role is a set of rights that several tokens share."""
+    """Set, list, limit and delete roles. A role is a set of rights that several tokens share."""
 
 
 @role.command("set")
@@ -136,6 +188,17 @@ def list_roles(options: ClusterOptions, as_json: bool) -> None:
         click.echo(json.dumps(found, indent=2))
     else:
         Console().print(tables.roles(found))
+
+
+@role.command("limit")
+@cluster_options
+@click.argument("name", metavar="NAME")
+@_limit_options
+def limit_role(options: ClusterOptions, name: str, **given: int | str | None) -> None:
+    """Limit each token of a role, except where it has a limit of its own."""
+    changes = _limit_changes(given)
+    _, admin = options.connect()
+    _report_limits(f"Each token of the role {name}", admin.limit_role(name, changes))
 
 
 @role.command("delete")

@@ -314,14 +314,17 @@ def _has_written(request: WriteRequest, answer: NodeReply) -> bool:
 
 def _raise_if_retryable(answer: NodeReply) -> None:
     """Raise the first retryable error among the results of a batch, so that the batch is resent. The node does not
-    repeat the operations that succeeded.
+    repeat the operations that succeeded. If any write has happened or may have, the error is Unknown, so that the
+    refusal of a retry cannot make the batch look as if it had no effect.
 
     SessionNotFound is raised too: the session exists either for the whole batch or for none of it.
     """
     results: Any = answer.result
     for one in results:
         if isinstance(one, VaultError) and (one.retry_after_s is not None or isinstance(one, SessionNotFound)):
-            raise one
+            if isinstance(one, SessionNotFound | Unknown) or not any(isinstance(it, int | Unknown) for it in results):
+                raise one
+            raise Unknown(f"a part of the batch was refused: {one}")
 
 
 def _undecided_message(message: str, unknown: Unknown, node_error: VaultError | None) -> str:
