@@ -34,10 +34,15 @@ pytestmark = pytest.mark.sources
 
 SEEDS = range(1, 41)
 FIRST_SEEDS = {
-    "a rule keeps one change too few": 4,
+    "a rule keeps one change too few": 3,
+    "a purge leaves the values in the history": 4,
     "a resumed watch gets purged values": 17,
+    "a list omits purged values": 3,
     "messages appear as keys": 4,
-    "two unknown states count as equal": 2,
+    "messages block an export": 2,
+    "two unknown states count as equal": 3,
+    "a diff forgets ttls and leases": 2,
+    "numbers are compared as text": 2,
 }
 """Seeds that are known to find a rare bug, and are tried first to save time."""
 
@@ -70,6 +75,9 @@ BUGS = {
     ),
     "a resumed watch gets purged values": Bug("Watch", PurgeRequest.affects, "return ", "return False and "),
     "a list hides the gap that a count has left": Bug("changes", ChangeSearch._search, "since, removed,", "since,"),
+    "a list omits purged values": Bug(
+        "changes", ChangeSearch._in_history, "if start <= key", "if value is not False and start <= key"
+    ),
     "a purge leaves no trace": Bug("history", _versions_response, "in found.purges", "in ()"),
     "messages appear as keys": Bug("diff", _ChangeCursor.take, " and not key.startswith(limits.MESSAGE_PREFIX)", ""),
     "messages block an export": Bug("export", _ChangeCursor.take, " and not key.startswith(limits.MESSAGE_PREFIX)", ""),

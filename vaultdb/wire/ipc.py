@@ -129,6 +129,7 @@ storage → api
           CHANGE_LIST: [revision, clock_ms, [key, value | nil, ...], author | nil, time_ms] for each revision, oldest
             first, with the keys in order. The page ends with the revision that reaches rows_max changes, or earlier,
             and may be empty. There are rows below `oldest` too, but other changes may be missing between them.
+            A value that was purged is false.
           REVISION_AT_TIME: one row [revision, last, now_ms]. The requested time belongs to a revision from `revision`
             to `last`, and the range is the same at all of them. now_ms is the recorded time of the current state.
             Without a row, next is [revision, time_ms] of the first revision whose time is known, or

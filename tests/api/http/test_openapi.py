@@ -243,6 +243,7 @@ def _ranges_and_history(ask: SchemaCheckedNode) -> None:
     ask("GET /retention")
     ask("DELETE /history?key=n")
     assert ask("GET /history?key=n")["purges"]
+    assert any("purged" in change for change in ask("GET /history?prefix=n")["changes"])
     ask("GET /diff?from_revision=2")
     ask("DELETE /retention?prefix=a")
     ask("DELETE /keys?prefix=t")

@@ -245,7 +245,7 @@ RESPONSES: dict[str, Schema] = {
         "next_revision": described("Send it as `revision` for the next page.", nullable(COUNT)),
     }),
     "RangeHistory": record({
-        "changes": array(record({**_KEY_OR_BASE64, **_CHANGE})),
+        "changes": array(record({**_KEY_OR_BASE64, **_CHANGE, "purged?": described("The value was erased.", _TRUE)})),
         **each("from_revision to_revision", COUNT),
         "missing_before": described("Changes before this revision may be missing. Null if none are.", nullable(COUNT)),
         "more": BOOLEAN,
