@@ -4,6 +4,7 @@ store, object_store   where an archive is kept: a directory, or S3, GCS or Azure
 format                the names and contents of an archive's objects
 reader                lists and reads timelines, bases and the log
 replay                reconstructs the state of a moment
+undo                  the keys of a moment for export and revert, without those purged since
 writer                adds to a timeline, and prunes it
 verification          reads a whole timeline to find damage
 archiver              the process `vaultdb archive`: its lease, threads and reports

@@ -32,6 +32,8 @@ from vaultdb.storage.db.retention import UNKNOWN
 from vaultdb.wire.codec import pack, unpack
 from vaultdb.wire.history import KeyState
 
+_TWO_ROWS_BYTES_MAX = 16 * limits.KIB
+
 
 class RetainedChange(NamedTuple):
     revision: int
@@ -135,9 +137,10 @@ class KeyHistory:
         """
         found: list[tuple[bytes, KeyState]] = []
         low, high = retained_range(start, end)
-        following = start
+        following, since = start, self.complete_since(start, end)
         for _ in range(keys_max):
-            rows, _ = self._view.take(low, high, 1, limits.MIB)
+            # The state is usually in one of the key's two newest rows, which saves a second seek.
+            rows, _ = self._view.take(low, high, 2, _TWO_ROWS_BYTES_MAX)
             if not rows:
                 return found, None
             key, _ = parse_retained_key(rows[0][0])
@@ -145,7 +148,13 @@ class KeyHistory:
                 following = commands.end_of_prefix(limits.MESSAGE_PREFIX)
             else:
                 following = key + b"\x00"
-                if (state := self.state_at(key, revision)) is not None:
+                newest, oldest = retained_key(key, revision), retained_key(key, 0)
+                row = next((row for row in rows if newest <= row[0] <= oldest), None)
+                if row is None or row[1] == UNKNOWN or since is None or revision < since:
+                    state = self.state_at(key, revision)
+                else:
+                    state = _state_in(*row)
+                if state is not None:
                     found.append((key, state))
             low = retained_start(following)
         return found, following
@@ -177,8 +186,7 @@ class KeyHistory:
             return None
         row, packed = rows[0]
         if packed != UNKNOWN:
-            value = unpack(packed)[RETAINED_VALUE]
-            return None if value is None else [value, retained_revision(row)]
+            return _state_in(row, packed)
         while (later := self._view.last(retained_start(key), row)) is not None:
             row, packed = later
             if packed != UNKNOWN:
@@ -212,6 +220,11 @@ def with_gap(engine: Engine, gap: RestoreGap) -> dict[bytes, bytes]:
     """
     (stored,) = engine.rows((GAPS_KEY,))
     return {GAPS_KEY: pack([*([] if stored is None else unpack(stored)), gap])}
+
+
+def _state_in(row: bytes, packed: bytes) -> KeyState:
+    value = unpack(packed)[RETAINED_VALUE]
+    return None if value is None else [value, retained_revision(row)]
 
 
 def _change_in(row: RawRow | None) -> RetainedChange:

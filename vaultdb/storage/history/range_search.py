@@ -49,6 +49,8 @@ class RangeSearch:
         self._examined = self._bytes = 0
         self._until, self._oldest, self._read_current, self._read_retained = until, oldest, read_current, read_retained
         self._known = known
+        if known is not None and known.all_changed[0] <= self._low < known.all_changed[1]:
+            self._low = known.all_changed[1]
         self._changes: DiffSearch | None = None
 
     def advance(self) -> bool:
@@ -77,6 +79,8 @@ class RangeSearch:
         whether enough have been read for one page.
         """
         rows, ended = self._view.take(self._low, self._high, _SLICE_KEYS, _SLICE_BYTES)
+        if self._known is not None and not self._examined and self._low > self._known.all_changed[1]:
+            self._known.all_changed = self._low, rows[0][0] if rows else self._high
         self._examined += len(rows)
         for row, stored in rows:
             value, revision, *_ = decode(stored)

@@ -163,7 +163,8 @@ class _StatePair:
     """Whether the earlier value was written with a TTL or lease, or the oldest change seen so far is its expiry."""
 
 
-class ChangedKeys(NamedTuple):
+@dataclass(slots=True)
+class ChangedKeys:
     """The states of all keys from `start` up to `next_key` that changed between a query's revision and `until`."""
 
     start: bytes
@@ -174,6 +175,10 @@ class ChangedKeys(NamedTuple):
     """The keys of `states`, sorted."""
     states: dict[bytes, _StatePair]
     erased: set[bytes]
+    all_changed: tuple[bytes, bytes] = (b"", b"")
+    """A range of RocksDB keys in which a RangeSearch found no current key. Later pages skip it, because it may have
+    very many tombstones, and any key that appears in it has changed.
+    """
 
 
 class DiffSearch:
