@@ -35,6 +35,8 @@ ELSEWHERE = {
         "system/test_founding.py",
         "test_on_machines_of_their_own_nodes_wait_to_be_added",
     ),
+    "vaultdb export friday.csv ": ("client/test_undo.py", "test_an_archive_undoes_what_the_history_no_longer_has"),
+    "$ vaultdb archive list s3:": ("launcher/test_restore_archive.py", "test_a_moment_is_restored_like_a_backup"),
     "vaultdb token create desk7": ("system/test_tokens.py", "test_the_commands_of_the_documentation"),
     "vaultdb token limit desk7": ("system/test_load.py", "test_a_flood_is_found_and_limited"),
     "vaultdb role set trader": ("system/test_tokens.py", "test_the_commands_for_roles_of_the_documentation"),
