@@ -1,11 +1,15 @@
 """Measures how fast a real storage process streams a range, and whether its memory stays flat meanwhile.
 
-    python -m bench scan [--keys 1000000] [--value-bytes 100] [--dir DIRECTORY] [--no-writes]
+    python -m bench scan [--keys 1000000] [--value-bytes 100] [--dir DIRECTORY] [--no-writes] [--du]
 
 Keys are applied as committed entries. Then the whole range is read as the api would read it: in pages from one view,
 with the next page requested before the last one is used. In the last pass, keys are overwritten meanwhile, in
 entries of 100. Each line of output is one pass: keys per second by the clock, processor time of the storage process per
 key, and the resident memory of the process before and after, with its maximum.
+
+With --du, it measures `vaultdb du` and `vaultdb compact` instead. A client reads a key every millisecond, first alone,
+then while usage queries follow each other without a pause, and then during a compaction. Each line has the latency of
+the reads, and the duration and the result of the other work.
 """
 
 from __future__ import annotations
@@ -15,9 +19,10 @@ import multiprocessing
 import os
 import random
 import shutil
+import statistics
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -37,6 +42,8 @@ from vaultdb.wire.sockets import bind_router, connect_dealer
 KEYS_PER_ENTRY = 100
 PAGE_KEYS = 10_000
 TIMEOUT_MS = 60_000
+_READ_PAUSE_MS = 1
+_PASS_S = 3
 _CONFIG = """
 data_dir = "{data_dir}"
 [[node]]
@@ -57,12 +64,16 @@ def main() -> None:
     parser.add_argument("--value-bytes", type=int, default=100)
     parser.add_argument("--dir", type=Path, default=None)
     parser.add_argument("--writes", action=argparse.BooleanOptionalAction, default=True)
+    parser.add_argument("--du", action="store_true")
     arguments = parser.parse_args()
     directory = Path(tempfile.mkdtemp(prefix="vdb", dir=arguments.dir))
     storage = StorageUnderTest(directory)
     try:
         storage.load(arguments.keys, arguments.value_bytes)
         print(f"{arguments.keys:,} keys, values of {arguments.value_bytes} bytes")
+        if arguments.du:
+            measure_space(storage)
+            return
         for title, flags in (
             ("forwards", 0), ("forwards", 0), ("backwards", ipc.REVERSE), ("keys only", ipc.KEYS_ONLY),
             ("count", ipc.COUNT_ONLY),
@@ -73,6 +84,36 @@ def main() -> None:
     finally:
         storage.close()
         shutil.rmtree(directory)
+
+
+def measure_space(storage: StorageUnderTest) -> None:
+    """Print the latency of reads alone, beside usage queries, and beside a compaction."""
+
+    def show(title: str, reads_ms: list[float], other: str = "") -> None:
+        p50, p99 = (statistics.quantiles(reads_ms, n=100, method="inclusive")[at] for at in (49, 98))
+        print(f"{title:24}reads: p50 {p50:5.2f}, p99 {p99:5.2f}, max {max(reads_ms):6.2f} ms. {other}", flush=True)
+
+    reads_ms: list[float] = []
+    end = time.perf_counter() + _PASS_S
+    storage.read_while(lambda: time.perf_counter() < end, reads_ms)
+    show("alone", reads_ms)
+    for title, prefix in (
+        ("du, one folder", b""),
+        ("du, no folders", b"key/"),
+        ("du, 10,000 keys", b"key/" + b"0" * 12),
+    ):
+        reads_ms, times_ms = [], list[float]()
+        while sum(times_ms) < 1_000 * _PASS_S:
+            started = time.perf_counter()
+            deadline_ns = time.monotonic_ns() + TIMEOUT_MS * 1_000_000
+            found = storage.ask(ipc.USAGE, [0, 0, deadline_ns, prefix, b"", b"/", False, 100], reads_ms)
+            times_ms.append(1_000 * (time.perf_counter() - started))
+        took = f"du: p50 {statistics.median(times_ms):.0f}, max {max(times_ms):.0f} ms"
+        show(title, reads_ms, f"{took}; {found['keys']:,} keys ({found['accuracy']})")
+    reads_ms, started = [], time.perf_counter()
+    while (state := storage.ask(ipc.COMPACT, [1, 0], reads_ms))["running"]:
+        pass
+    show("compact", reads_ms, f"{time.perf_counter() - started:.1f} s; {state['error'] or 'done'}")
 
 
 class ScanPass(NamedTuple):
@@ -113,6 +154,7 @@ class StorageUnderTest:
         self._api = connect_dealer(self._context, self._node.storage_endpoint, ipc.API)
         self._subscriber = self._applied = self._streamed = 0
         self._batch = 0
+        self._answer: dict[str, Any] | None = None
         self._keys_count = 0
         while not self._subscriber:
             self._receive_report(TIMEOUT_MS)
@@ -169,6 +211,29 @@ class StorageUnderTest:
             yield count
             if not more:
                 return
+
+    def ask(self, kind: int, fields: list[Any], reads_ms: list[float]) -> dict[str, Any]:
+        """Send a query about space, and read keys until it is answered. Return the answer."""
+        self._answer = None
+        self._api.send(pack([kind, 1, 0, *fields]))
+        self.read_while(lambda: self._answer is None, reads_ms)
+        assert self._answer is not None
+        return self._answer
+
+    def read_while(self, goes_on: Callable[[], bool], reads_ms: list[float]) -> None:
+        """Read random keys one at a time, and append the latency of each read to `reads_ms`."""
+        while goes_on():
+            time.sleep(_READ_PAUSE_MS / 1_000)
+            key = b"key/%016d" % random.randrange(self._keys_count)
+            started_ns = time.monotonic_ns()
+            self._api.send(pack([ipc.READ, 1, 0, 0, 0, started_ns + TIMEOUT_MS * 1_000_000, [key]]))
+            while True:
+                assert self._api.poll(TIMEOUT_MS), "no reply came"
+                kind, *_, last = unpack(self._api.recv())
+                if kind == ipc.VALUES:
+                    break
+                self._answer = last
+            reads_ms.append((time.monotonic_ns() - started_ns) / 1e6)
 
     def close(self) -> None:
         self._context.destroy(linger=0)
