@@ -4,12 +4,12 @@ The work of a query is bounded, however many keys there are. It first counts eve
 needs. After _EXACT_WORK, it counts only the first keys of each folder and skips the others, and after _WORK_MAX it
 skips the rest of the range. What was skipped is estimated from the sample of keys (db/key_count.py).
 
-Queries take turns with all other requests, and each turn lasts a few milliseconds.
+Queries take turns with all other requests. A turn is one slice of a fraction of a millisecond, or several slices if the
+other requests take long, so that a query also ends soon on a busy node.
 """
 
 from __future__ import annotations
 
-import heapq
 from collections import Counter, deque
 from collections.abc import Callable, Generator
 from typing import Any, NamedTuple
@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from vaultdb import limits
 from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.store import VALUE_FIELD
-from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.key_count import NAME_BYTES_MAX
 from vaultdb.storage.db.layout import DATA, HEADER_BYTES, decode
@@ -25,14 +25,18 @@ from vaultdb.wire import ipc
 
 _BYTES_PER_WORK = 1 * limits.KIB
 """Work is counted in keys. Reading this many bytes costs as much as reading one more key."""
-_EXACT_WORK = 20_000
-_WORK_MAX = 50_000
-_TURN_WORK = 500
-_FOLDER_KEYS = 100
-"""After _EXACT_WORK, keys are read in groups of this size. A folder that fills a whole group is not read further."""
+_EXACT_WORK = 15_000
+_WORK_MAX = 30_000
+_SLICE_KEYS = 100
+"""Keys are read in slices of this size. After _EXACT_WORK, a folder that fills a whole slice is not read further."""
+_SLICE_BYTES = _SLICE_KEYS * _BYTES_PER_WORK
 _SAMPLES_MIN = 4
 """A folder that is known only from the sample is listed if the sample has this many of its keys."""
-_TURN_SAMPLES = 2_000
+_SLICE_NAMES = 500
+"""The number of sampled keys, or of candidates for the list of the largest, that are examined in one slice."""
+_OTHER_WORK_FACTOR = 4
+"""A turn continues until it has lasted 1 / _OTHER_WORK_FACTOR of the time since the previous turn."""
+_TURN_NS_MAX = 5 * NS_PER_MS
 _WANTED_NS = 60 * NS_PER_S
 """How long an incomplete sample is completed at a higher rate after a query has needed it."""
 
@@ -80,26 +84,24 @@ class _Tally:
         self._estimated: Counter[bytes] = Counter()
         """For each name, the number of sampled keys that were added to it."""
         self._accuracy = ipc.EXACT
-        self.turns = self._run()
-        """Yields after each turn, and returns the fields of the reply."""
+        self.slices = self._run()
+        """Yields after each slice of the work, and returns the fields of the reply."""
 
     def _run(self) -> Generator[None, None, dict[str, Any]]:
-        work = turn_end = 0
+        work = 0
         while self._next < self._end and work < _WORK_MAX:
             work += self._count(may_skip=work >= _EXACT_WORK)
-            if work >= turn_end:
-                turn_end = work + _TURN_WORK
-                yield
+            yield
         self.view.close()
         counted = [*self._keys]
         if self._next < self._end or self._skipped_from:
             self._key_count.wanted_until_ns = self.query.deadline_ns + _WANTED_NS
             is_known = self._is_sampled and len(self.query.prefix) < NAME_BYTES_MAX
             self._accuracy = ipc.AT_LEAST if not is_known else ipc.EXACT if self._weight == 1 else ipc.ESTIMATE
-            for first in range(0, len(self._samples), _TURN_SAMPLES):
-                self._estimate(self._samples[first : first + _TURN_SAMPLES])
+            for first in range(0, len(self._samples), _SLICE_NAMES):
+                self._estimate(self._samples[first : first + _SLICE_NAMES])
                 yield
-        return self._result(counted)
+        return (yield from self._result(counted))
 
     def _name_of(self, key: bytes) -> bytes:
         at = key.find(self.query.separator, len(self.query.prefix))
@@ -114,8 +116,7 @@ class _Tally:
 
     def _count(self, *, may_skip: bool) -> int:
         """Count the next keys, and return the work that it took."""
-        keys_max = _FOLDER_KEYS if may_skip else _TURN_WORK
-        rows, ended = self.view.take(DATA + self._next, DATA + self._end, keys_max, _TURN_WORK * _BYTES_PER_WORK)
+        rows, ended = self.view.take(DATA + self._next, DATA + self._end, _SLICE_KEYS, _SLICE_BYTES)
         key, name, read_bytes = b"", b"", 0
         for row, stored in rows:
             key = row[len(DATA) :]
@@ -140,7 +141,7 @@ class _Tally:
                     self._add(name, self._weight, self._weight * size_bytes)
                     self._estimated[name] += 1
 
-    def _result(self, counted: list[bytes]) -> dict[str, Any]:
+    def _result(self, counted: list[bytes]) -> Generator[None, None, dict[str, Any]]:
         """Return the fields of the reply. `counted` are the names that were found in the database, in key order."""
         query, next_start = self.query, None
         unfinished = {*self._skipped_from}
@@ -155,7 +156,11 @@ class _Tally:
             samples_min = 1 if self._accuracy == ipc.EXACT else _SAMPLES_MIN
             found = {name for name, samples in self._estimated.items() if samples >= samples_min} - unfinished
             unfinished |= found
-            listed = heapq.nlargest(query.limit, [*counted, *sorted(found)], key=self._bytes.__getitem__)
+            listed, candidates = [], [*counted, *sorted(found)]
+            for first in range(0, len(candidates), _SLICE_NAMES):
+                listed += candidates[first : first + _SLICE_NAMES]
+                listed = sorted(listed, key=self._bytes.__getitem__, reverse=True)[: query.limit]
+                yield
         return {
             "applied_index": self.view.position.applied_index,
             "revision": self.view.position.revision,
@@ -184,6 +189,7 @@ class UsageReader:
         self._reply = reply
         self._running: deque[_Tally] = deque()
         """The api limits how many queries it sends at once."""
+        self._turn_ended_ns = 0
 
     @property
     def busy(self) -> bool:
@@ -192,6 +198,8 @@ class UsageReader:
 
     def begin(self, query: UsageQuery) -> None:
         """Start a query whose `min_index` and `min_revision` have been applied."""
+        if not self._running:
+            self._turn_ended_ns = monotonic_ns()
         self._running.append(_Tally(self._engine, query))
 
     def advance(self, now_ns: int) -> None:
@@ -203,12 +211,17 @@ class UsageReader:
         if query.deadline_ns <= now_ns:
             tally.view.close()
             return
+        began_ns = monotonic_ns()
+        end_ns = began_ns + min(_TURN_NS_MAX, (began_ns - self._turn_ended_ns) // _OTHER_WORK_FACTOR)
         try:
-            next(tally.turns)
+            next(tally.slices)
+            while monotonic_ns() < end_ns:
+                next(tally.slices)
         except StopIteration as end:
             self._reply(query.sender, [ipc.SPACE_REPLY, query.instance_id, query.batch, end.value])
         else:
             self._running.append(tally)
+        self._turn_ended_ns = monotonic_ns()
 
     def close(self) -> None:
         """Release the database snapshots of the running queries, which are never answered."""
