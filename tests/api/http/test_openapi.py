@@ -246,6 +246,10 @@ def _ranges_and_history(ask: SchemaCheckedNode) -> None:
     assert any("purged" in change for change in ask("GET /history?prefix=n")["changes"])
     ask("GET /diff?from_revision=2")
     ask("DELETE /retention?prefix=a")
+    assert ask("GET /usage?order=name&limit=1")["next"]
+    ask("GET /disk")
+    ask("POST /compact")
+    wait_until(lambda: ask("GET /compact")["state"] == "done", "the node is compacted")
     ask("DELETE /keys?prefix=t")
 
 

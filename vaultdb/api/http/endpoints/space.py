@@ -24,7 +24,7 @@ USAGE_PARAMETERS: Parameters = {
     "limit": None,
     **params.LEVEL_PARAMETERS,
 }
-_ENTRIES_DEFAULT, _ENTRIES_MAX = 100, 1_000
+_ENTRIES_DEFAULT, ENTRIES_MAX = 100, 1_000
 
 
 def plan_usage(_: bytes, query: bytes, _headers: Headers) -> AdminPlan:
@@ -36,7 +36,7 @@ def plan_usage(_: bytes, query: bytes, _headers: Headers) -> AdminPlan:
         raise BadRequest("separator= is empty; it must be what separates the segments of keys, such as / or :")
     if start and not start.startswith(prefix):
         raise BadRequest("start= must begin with the prefix")
-    limit = params.optional_number(given, "limit", 1, _ENTRIES_MAX, default=_ENTRIES_DEFAULT)
+    limit = params.optional_number(given, "limit", 1, ENTRIES_MAX, default=_ENTRIES_DEFAULT)
     spec = UsageSpec(prefix, start, separator, given.get("order") == "name", limit, params.parse_level(given))
     return AdminPlan(RequestKind.READ, USAGE, argument=spec)
 

@@ -9,7 +9,7 @@ from html import escape
 from typing import Any
 
 from vaultdb import __version__, limits
-from vaultdb.api.http.endpoints import archiving, history
+from vaultdb.api.http.endpoints import archiving, history, space
 from vaultdb.api.http.routing.route import ANY_TOKEN, JSON, KEYS, PUBLIC, RAW, WRITE, Endpoint, Route
 from vaultdb.api.http.schemas import bodies, header_schemas
 from vaultdb.api.http.schemas.json_schema import COUNT, TEXT, Schema, between, enum, ref
@@ -57,6 +57,9 @@ _PARAMETERS: dict[str, tuple[Schema, str]] = {
     "/history?limit": (_ROWS, "the maximum number of changes; the page of a range ends with a whole revision"),
     "/history?from_revision": (COUNT, "for a range: the first revision to list, instead of the oldest that is kept"),
     "/history?format": (TEXT, "for a range: `csv` returns all changes as one file, instead of pages"),
+    "/usage?separator": (bodies.KEY, "what separates the segments of keys, `/` by default"),
+    "/usage?order": (TEXT, "`size` lists the largest entries, and `name` all entries in pages"),
+    "/usage?limit": (between(1, space.ENTRIES_MAX), "the maximum number of entries, 100 by default"),
     "/diff?limit": (_ROWS, "the maximum number of keys"),
     "/watch?from_revision": (_POSITIVE, "the revision to begin with"),
 }

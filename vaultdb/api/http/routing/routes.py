@@ -150,6 +150,18 @@ _USAGE = {
     "other": {"keys": 0, "bytes": 0},
     "next": None,
 }
+_DISK = {
+    "node": "node0",
+    "data_bytes": 60,
+    "data_accuracy": "exact",
+    "history_bytes": 200,
+    "retained_bytes": 0,
+    "database_bytes": 90_000,
+    "log_bytes": 4_096,
+    "snapshot_bytes": 0,
+    "free_bytes": 10_000_000_000,
+    "reserve_bytes": 67_108_864,
+}
 _COMPACTION = {"state": "running", "progress": 0.0, "error": None}
 _CHANGE = {"change": "promote", "id": 5}
 
@@ -289,7 +301,7 @@ _OPERATIONS = (
         {"level": "debug", "configured": "info"}, {"level": "debug"}, page="failures.md",
         takes="NewLogLevel", returns="LogLevel", required=_BODY),
     Endpoint("GET", "/disk", space.plan_disk, METRICS,
-        "shows what fills this node's disk", {"node": "node0", "log_bytes": 4096}, page="disks.md", returns="Disk"),
+        "shows what fills this node's disk", _DISK, page="disks.md", returns="Disk"),
     Endpoint("POST", "/compact", space.plan_compact, MEMBERS,
         "starts to compact this node", _COMPACTION, page="disks.md", returns="Compaction"),
     Endpoint("GET", "/compact", space.plan_compaction, MEMBERS,
