@@ -47,6 +47,7 @@ class Line(NamedTuple):
 
 
 _TXN = {"compare": [{"key": "own/a", "exists": True}], "then": [{"get": "own/a"}], "else": [{"delete": "own/a"}]}
+(_REPORT,) = (one.operations["PUT"].example_body for one in routes.ROUTES if one.path == "/cluster/archiver/report")
 _BATCH = {"operations": [{"put": "own/a", "value": "1"}]}
 _TOKEN = {"name": "made", "may": ["tokens"]}
 ROUTES = {
@@ -99,7 +100,7 @@ ROUTES = {
     "GET /cluster/log": Line("archive", "/cluster/log"),
     "PUT /cluster/archiver": Line("archive", "/cluster/archiver?owner=a&timeline=b"),
     "DELETE /cluster/archiver": Line("archive", "/cluster/archiver?owner=a"),
-    "PUT /cluster/archiver/report": Line("archive", "/cluster/archiver/report", b"{}"),
+    "PUT /cluster/archiver/report": Line("archive", "/cluster/archiver/report", json.dumps(_REPORT).encode()),
     "GET /auth/tokens": Line("tokens", "/auth/tokens"),
     "POST /auth/tokens": Line("tokens", "/auth/tokens", json.dumps(_TOKEN).encode()),
     "POST /auth/tokens/<name>/limits": Line("tokens", "/auth/tokens/made/limits", b'{"writes": 100}'),
