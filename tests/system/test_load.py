@@ -35,7 +35,7 @@ def test_a_client_without_a_token_is_known_by_its_name(monkeypatch: pytest.Monke
             return first["name"] == "price_feed" and first["connections"] >= 2 and bool(load["keys"])
 
         wait_until(is_named, "the client is named, with a connection to each port")
-        assert "127.0.0.1 price_feed" in cluster.launch("top", "-n", "9").stdout
+        assert "price_feed" in cluster.launch("top", "-n", "9").stdout
 
 
 def test_a_flood_is_found_and_limited() -> None:

@@ -29,12 +29,12 @@ _REFRESH_S = 1.0
 _TIMEOUT_MS = 2_000
 _CLIENT_COLUMNS = {
     "conns": "connections",
-    "req/s": "requests_per_s",
-    "writes/s": "write_requests_per_s",
-    "in B/s": "received_bytes_per_s",
-    "out B/s": "sent_bytes_per_s",
-    "errors/s": "errors_per_s",
-    "refused/s": "refused_per_s",
+    "requests": "requests_per_s",
+    "writes": "write_requests_per_s",
+    "B in": "received_bytes_per_s",
+    "B out": "sent_bytes_per_s",
+    "errors": "errors_per_s",
+    "refused": "refused_per_s",
 }
 
 _Document = dict[str, Any]
@@ -107,7 +107,7 @@ def render(document: _Document, rows: int) -> Group:
 
 def _parts(document: _Document, rows: int) -> Iterator[RenderableType]:
     answered, total = len(document["nodes"]), len(document["nodes"]) + len(document["missing"])
-    yield _text(f"Load of {answered} of {total} nodes in the last {document['window_s']:.0f} s")
+    yield _text(f"Load of {answered} of {total} nodes, per second, averaged over {document['window_s']:.0f} s")
     for line in _missing(document):
         yield _text(f"Not included: {line}")
     clients = document["clients"][:rows]
@@ -118,7 +118,7 @@ def _parts(document: _Document, rows: int) -> Iterator[RenderableType]:
             yield _text(f"{row['label']} is limited to {limits_text(row['limits'])} on each node.")
     for field, name in (("keys", "key"), ("prefixes", "prefix")):
         cells = [[row[name], row["reads_per_s"], row["writes_per_s"]] for row in document[field][:rows]]
-        yield from _table([f"{name} (sampled)", "reads/s", "writes/s"], cells)
+        yield from _table([f"{name} (sampled)", "reads", "writes"], cells)
     if document["hidden_keys"]:
         yield _text("Some busy keys are not shown, because your token may not read them.")
     yield from _table(["slow request", "client", "node", "time", "status", "ms"], map(_slow, document["slow"][:rows]))
