@@ -8,7 +8,8 @@ history         a week of chart data and availability
 report          the JSON that the page receives
 app             the ASGI application; page/ has its HTML, JavaScript and CSS
 logins          browser sessions, if the cluster requires tokens
-key_proxy       forwards the key browser's requests to a node
+key_proxy       forwards the page's requests for keys and load to the nodes
+same_site       refuses requests from pages of other sites
 silences        maintenance windows without alerts; silence_api is their HTTP API
 alerts/         webhooks, mail and the heartbeat
 persistence     saves and restores the monitor's state; store is its SQLite file

@@ -8,7 +8,7 @@
     POST /api/login            takes {"token": text} and sets the cookie that /api/ needs if tokens are required
     POST /api/logout           ends the session
     /api/silences              see monitor.silence_api
-    /api/key, /api/keys, …     see monitor.key_proxy
+    /api/keys, /api/load, …    see monitor.key_proxy
 
 A position P that does not come from this run of the monitor is answered with the full report.
 """

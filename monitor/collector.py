@@ -17,7 +17,7 @@ from enum import StrEnum
 
 from monitor import limits
 from monitor.events import FIRST_VERSION, EventDetails, EventKind, EventLevel, EventLog, changes_between
-from monitor.history import ChartHistory, ChartSample
+from monitor.history import ChartHistory, ChartSample, NodeFigures
 from monitor.load import LoadMeter
 from vaultdb.config import Config, NodeAddress
 from vaultdb.health.evaluation import evaluate
@@ -254,8 +254,17 @@ class Collector:
             reads = tuple(node.reads_per_s for node in self.nodes)
             lags = tuple(self.lag(node) for node in self.nodes)
             load = self._meter.load(now_ns)
-            self._samples.append(ChartSample(self.version, wall_ms, self.node_ids, writes, reads, lags, load))
+            figures = tuple(self._figures(node) for node in self.nodes)
+            self._samples.append(ChartSample(self.version, wall_ms, self.node_ids, writes, reads, lags, load, figures))
             self.history.add_sample(self._samples[-1])
+
+    def _figures(self, node: TrackedNode) -> NodeFigures:
+        if node.contact is not Contact.UP or node.status is None:
+            return NodeFigures()
+        cpu_percent = total([process.cpu_percent for process in node.status.processes])
+        memory_bytes = total([process.memory_bytes for process in node.status.processes])
+        latencies = self._meter.latencies(node.address.id)
+        return NodeFigures(*latencies, cpu_percent and round(cpu_percent, 1), memory_bytes, node.status.data_bytes)
 
     def lag(self, node: TrackedNode) -> int | None:
         """Return the number of entries that the leader has committed and this node has not applied, or None if that is

@@ -19,6 +19,16 @@ HOUR_MS = 3_600_000
 DAY_MS = 24 * HOUR_MS
 
 
+class NodeFigures(NamedTuple):
+    """The values for the charts of one node, apart from its rates and its lag. None means unknown."""
+
+    write_p99_ms: float | None = None
+    read_p99_ms: float | None = None
+    cpu_percent: float | None = None
+    memory_bytes: float | None = None
+    data_bytes: float | None = None
+
+
 @dataclass(frozen=True, slots=True)
 class ChartSample:
     """The chart values at one moment. Each per-node tuple is in the order of `node_ids`, with None for unknown
@@ -32,6 +42,8 @@ class ChartSample:
     reads_per_s: tuple[float | None, ...]
     lag: tuple[float | None, ...]
     load: ClusterLoad = NO_LOAD
+    figures: tuple[NodeFigures, ...] = ()
+    """Empty in samples that an earlier release has saved."""
 
 
 class Mean(NamedTuple):
@@ -78,7 +90,8 @@ class HistoryBucket:
 
         load = ClusterLoad(*(row(name, range(len(values))) for name, values in NO_LOAD._asdict().items()))
         writes, reads, lag = (row(name, node_ids) for name in _PER_NODE_SERIES)
-        return ChartSample(0, self.at_ms, node_ids, writes, reads, lag, load)
+        figures = tuple(map(NodeFigures, *(row(name, node_ids) for name in NodeFigures._fields)))
+        return ChartSample(0, self.at_ms, node_ids, writes, reads, lag, load, figures)
 
 
 _PER_NODE_SERIES = ("writes_per_s", "reads_per_s", "lag")
@@ -89,6 +102,8 @@ def _values(sample: ChartSample) -> Iterator[tuple[str, float | None]]:
         yield from (
             (f"{name} {node_id}", value) for node_id, value in zip(sample.node_ids, getattr(sample, name), strict=True)
         )
+    for node_id, figures in zip(sample.node_ids, sample.figures, strict=False):
+        yield from ((f"{name} {node_id}", value) for name, value in figures._asdict().items())
     for name, values in sample.load._asdict().items():
         yield from ((f"{name} {place}", value) for place, value in enumerate(values))
 

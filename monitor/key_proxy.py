@@ -1,27 +1,32 @@
-"""Forwards the requests of the page's key browser to a node.
+"""Forwards the requests of the page that involve keys to the nodes.
 
     GET /api/keys                  like GET /keys of a node
     GET /api/key/history           like GET /history
+    GET /api/key/usage             like GET /usage
+    GET /api/key/tapes?prefix=P…   the last number of each of these tapes, as the results of a transaction
     GET /api/key/token             like GET /auth/self
     GET /api/key?key=K             the bytes of a value, with the key's remaining TTL in Vaultdb-Ttl-Ms
     PUT, DELETE /api/key?key=K     requires If-Match, and the setting `monitor.writes`
+    GET /api/load                  the load of all nodes (vaultdb.health.load), and in `missing` why some gave none
 
-Each request carries the token of the logged-in user. The monitor's own token is never used here.
+Each request carries the token of the logged-in user. The monitor's own token is never used here. The header
+Vaultdb-Node names the node that answered.
 """
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 from collections.abc import Awaitable, Callable, Mapping
-from ipaddress import ip_address
-from urllib.parse import parse_qsl, quote, urlencode, urlsplit
+from urllib.parse import parse_qsl, quote, urlencode
 
-from monitor import limits
-from monitor.collector import Collector
+from monitor import limits, same_site
+from monitor.collector import Collector, TrackedNode
 from monitor.logins import LoginSessions
 from vaultdb.client.node_http import Response
-from vaultdb.errors import BadRequest, Busy, Forbidden, Unavailable, Unknown, shown
+from vaultdb.errors import BadRequest, Busy, Forbidden, Unavailable, Unknown
+from vaultdb.health import load
 from vaultdb.health.no_answer import NoAnswer
 from vaultdb.health.status_client import StatusClient
 from vaultdb.net import hosts
@@ -31,20 +36,31 @@ PageResponse = tuple[int, list[tuple[bytes, bytes]], bytes]
 """The status, headers and body of a response to the browser."""
 
 VALUE = "/api/key"
-_ROUTES = {"/api/keys": "/keys", "/api/key/history": "/history", "/api/key/token": "/auth/self"}
-PATHS = frozenset((VALUE, *_ROUTES))
+_TAPES = "/api/key/tapes"
+_LOAD = "/api/load"
+_ROUTES = {
+    "/api/keys": "/keys",
+    "/api/key/history": "/history",
+    "/api/key/usage": "/usage",
+    "/api/key/token": "/auth/self",
+}
+PATHS = frozenset((VALUE, _TAPES, _LOAD, *_ROUTES))
 
 _NO_TOKEN = "none"
 """A placeholder token that is sent to clusters that require no tokens. Without it, a forwarded request could get the
 rights of the monitor's own client certificate.
 """
-_FORWARDED_HEADERS = ("content-type", "etag", "retry-after", "vaultdb-revision", "vaultdb-lease")
+_FORWARDED_HEADERS = (
+    "content-type",
+    "etag",
+    "retry-after",
+    "vaultdb-revision",
+    "vaultdb-lease",
+    "vaultdb-consistency",
+    "vaultdb-node",
+)
 _PROXY_HEADERS = (b"forwarded", b"x-forwarded-for", b"x-real-ip", b"via")
 """Headers which show that a request came through a proxy, so that the client may not be local."""
-_SAME_SITE_VALUES = (b"same-origin", b"none")
-"""The values of the header Sec-Fetch-Site which mean that a request comes from the monitor's own page, or from no web
-page at all.
-"""
 
 
 class KeyProxy:
@@ -71,8 +87,10 @@ class KeyProxy:
         """Forward one request, and return the node's response. `method` must be one of `methods(path)`. Raises Rejected
         or Unknown.
         """
-        self._check_site(headers)
-        if self._logins is None and not (hosts.is_loopback(client_host) and headers.keys().isdisjoint(_PROXY_HEADERS)):
+        same_site.check(self._collector.config, headers)
+        is_local = hosts.is_loopback(client_host) and headers.keys().isdisjoint(_PROXY_HEADERS)
+        shows_keys = self._logins is not None or is_local
+        if not shows_keys and path != _LOAD:
             raise Forbidden(
                 "without tokens, the keys are shown only to browsers on the monitor's own machine;"
                 " `vaultdb config init --secure` sets up a cluster with tokens"
@@ -82,6 +100,10 @@ class KeyProxy:
             raise Busy(f"{limits.KEY_REQUESTS_MAX} other requests for keys are in progress")
         self._in_flight += 1
         try:
+            if path == _LOAD:
+                return await self._load(token, shows_keys=shows_keys)
+            if path == _TAPES:
+                return _response(await self._forward(token, "POST", "/txn", body=_last_numbers_request(query)))
             if path != VALUE:
                 return _response(await self._forward(token, "GET", f"{_ROUTES[path]}?{query.decode('latin-1')}"))
             target = _target_of(query)
@@ -97,37 +119,38 @@ class KeyProxy:
         finally:
             self._in_flight -= 1
 
-    def _check_site(self, headers: Mapping[bytes, bytes]) -> None:
-        """Raise Forbidden for requests from pages of other sites.
+    async def _load(self, token: str, *, shows_keys: bool) -> PageResponse:
+        """Return the merged load of the nodes. Raises Unavailable if none reports it."""
+        reports: list[load.LoadReport] = []
+        missing: dict[str, str] = {}
 
-        A site can also point its own name at this machine (DNS rebinding). That gains nothing if logins are required,
-        because the browser sends the cookie only to the name that set it. Without logins, the Host header must be a
-        trusted name.
-        """
-        host, origin = headers.get(b"host", b""), headers.get(b"origin")
-        is_foreign = origin is not None and not hosts.is_origin_of(origin, host)
-        if is_foreign or headers.get(b"sec-fetch-site", b"none") not in _SAME_SITE_VALUES:
-            raise Forbidden("a web page of another site may not use the keys")
-        if self._logins is None and not self._is_trusted_host(host.decode("latin-1")):
-            raise Forbidden(
-                f"the keys are not shown at the address {shown(host.decode('latin-1'))}, which could be that of another"
-                " site; use an IP address, localhost or a host name of the configuration"
-            )
+        async def fetch(node: TrackedNode) -> None:
+            client = self._client(node, token, limits.LOAD_TIMEOUT_MS)
+            try:
+                reports.append(await load.fetch(client))
+            except NoAnswer as error:
+                missing[node.address.name] = str(error)
+            finally:
+                client.close()
 
-    def _is_trusted_host(self, authority: str) -> bool:
-        config = self._collector.config
-        try:
-            name = urlsplit(f"//{authority}").hostname or ""
-            trusted = {"localhost", config.monitor.host.lower(), *(node.host.lower() for node in config.nodes)}
-            return name in trusted or bool(ip_address(name))
-        except ValueError:
-            return False
+        await asyncio.gather(*map(fetch, self._collector.nodes))
+        missing = dict(sorted(missing.items()))
+        if not reports:
+            raise Unavailable("no node reports its load; {}: {}".format(*next(iter(missing.items()))))
+        merged = load.merge(reports) | {"missing": missing}
+        if not shows_keys:
+            slow = [row | {"key": None} for row in merged["slow"]]
+            merged |= {"hidden_keys": len(merged["keys"]), "keys": [], "prefixes": [], "slow": slow}
+        return _response(Response(200, {"content-type": "application/json"}, json.dumps(merged).encode()))
 
     async def _value(self, token: str, target: str) -> PageResponse:
         answer = await self._forward(token, "GET", target, [("Accept", "application/octet-stream")])
         status, headers, body = _response(answer)
         headers.append((b"allow", ", ".join(self.methods(VALUE)).encode()))
-        if deadline_ms := answer.headers.get("vaultdb-expires-at"):
+        is_stale = (
+            answer.headers.get("vaultdb-consistency") == "stale"
+        )  # the log time does not advance without a leader
+        if (deadline_ms := answer.headers.get("vaultdb-expires-at")) and not is_stale:
             now_ms = _log_time_ms(await self._forward(token, "GET", "/status"))
             headers.append((b"vaultdb-ttl-ms", b"%d" % max(0, int(deadline_ms) - now_ms)))
         return status, headers, body
@@ -140,15 +163,19 @@ class KeyProxy:
         Ready nodes are tried first, in a fixed order, so that a scan cursor usually returns to its node. A write is
         never retried on another node.
         """
-        trust = trust_of(self._collector.config.security)
         last_error = ""
-        for node in sorted(self._collector.nodes, key=lambda node: not node.is_up):
-            client = StatusClient(node.address, limits.KEY_TIMEOUT_MS, trust, token=token)
+        for node in sorted(self._collector.nodes, key=lambda node: (not node.is_up, not node.reachable)):
+            client = self._client(node, token, limits.KEY_TIMEOUT_MS)
             try:
-                return await client.request(method, target, body, headers or [], bytes_max=limits.KEY_ANSWER_BYTES_MAX)
+                answer = await client.request(
+                    method, target, body, headers or [], bytes_max=limits.KEY_ANSWER_BYTES_MAX
+                )
+                return Response(
+                    answer.status, {**answer.headers, "vaultdb-node": quote(node.address.name)}, answer.body
+                )
             except NoAnswer as error:
                 last_error = f"{node.address.name}: {error}"
-                if method != "GET":
+                if method in ("PUT", "DELETE"):
                     raise Unknown(
                         f"the key may have changed or not, because no answer came from {last_error}"
                     ) from error
@@ -156,13 +183,28 @@ class KeyProxy:
                 client.close()
         raise Unavailable(f"no node answers; {last_error}")
 
+    def _client(self, node: TrackedNode, token: str, timeout_ms: int) -> StatusClient:
+        return StatusClient(node.address, timeout_ms, trust_of(self._collector.config.security), token=token)
+
+
+def _parameters(query: bytes, count_max: int) -> list[tuple[str, str]]:
+    try:
+        return parse_qsl(query.decode("latin-1"), keep_blank_values=True, max_num_fields=count_max, errors="strict")
+    except ValueError as error:
+        raise BadRequest(f"the parameters must be UTF-8, and at most {count_max}") from error
+
+
+def _last_numbers_request(query: bytes) -> bytes:
+    """Convert the query `prefix=P&...` into a transaction that only reads the tapes' counters. Raises BadRequest."""
+    pairs = _parameters(query, limits.TAPES_MAX)
+    if {name for name, _ in pairs} != {"prefix"}:
+        raise BadRequest("the parameter prefix is needed, and no other")
+    return json.dumps({"then": [{"last": prefix} for _, prefix in pairs]}).encode()
+
 
 def _target_of(query: bytes) -> str:
     """Convert the query `key=K&...` into the node's URL `/key/K?...`. Raises BadRequest."""
-    try:
-        pairs = parse_qsl(query.decode("latin-1"), keep_blank_values=True, max_num_fields=8, errors="strict")
-    except ValueError as error:
-        raise BadRequest("the parameters must be UTF-8, and at most 8") from error
+    pairs = _parameters(query, 8)
     keys = [value for name, value in pairs if name == "key"]
     if len(keys) != 1 or not keys[0]:
         raise BadRequest("the parameter key is needed, once")

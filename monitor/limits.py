@@ -30,7 +30,7 @@ WATCHED_ENOUGH = 0.99
 shows the observed time next to the availability.
 """
 STORE_BYTES_MAX = 64 * 1024 * 1024
-"""The maximum size of the monitor's SQLite file. Five nodes need about 3 MB."""
+"""The maximum size of the monitor's SQLite file. Five nodes need about 6 MB."""
 STORE_WAIT_MS = 2_000
 """How long to wait for the file's lock, which a monitor that is shutting down may still hold."""
 SAVE_MS = 10_000
@@ -41,13 +41,17 @@ LOGINS_MAX = 1_000
 LOGIN_BYTES_MAX = 4 * 1024
 LOGIN_TRUSTED_MS = 10_000
 """How long a session is trusted before its token is checked with the nodes again."""
-KEY_REQUESTS_MAX = 16
+KEY_REQUESTS_MAX = 32
 KEY_TIMEOUT_MS = 10_000
 KEY_ANSWER_BYTES_MAX = 8 * 1024 * 1024
 """The largest response that the key proxy accepts. A node sends about 1 MiB of keys and values, and JSON escapes can
 make that six times larger.
 """
 KEY_VALUE_BYTES_MAX = 1024 * 1024
+TAPES_MAX = 50
+"""The most tapes whose last numbers the page may request at once."""
+LOAD_TIMEOUT_MS = 2_000
+"""How long the page of the load waits for a node, before it shows the load of the others."""
 SEND_TIMEOUT_MS = 10_000
 """How long a send on the event stream may block before the client is disconnected."""
 TIMEOUTS_UNTIL_DOWN = 2

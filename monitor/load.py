@@ -28,7 +28,7 @@ class ClusterLoad(NamedTuple):
     read_ms: tuple[float | None, ...] = (None, None)
     """The median read latency and its 99th percentile."""
     failures_per_s: tuple[float | None, ...] = (None, None)
-    """The rate of HTTP requests that failed, and of those that were refused because the node could not serve."""
+    """The rate of requests that failed, and of those that were refused because the node could not serve."""
 
 
 NO_LOAD = ClusterLoad()
@@ -69,6 +69,12 @@ class LoadMeter:
             (quantile_ms(reads, 0.5), quantile_ms(reads, 0.99)),
             (_rate(spans, lambda status: status.errors_total), _rate(spans, lambda status: status.refusals_total)),
         )
+
+    def latencies(self, node_id: int) -> tuple[float | None, float | None]:
+        """Return the 99th percentiles of one node's write and read latency. Call it after `load`."""
+        statuses = self._statuses.get(node_id)
+        times = _histogram_deltas([(statuses[0], statuses[-1])] if statuses else [])
+        return quantile_ms(times.get(_WRITE, ()), 0.99), quantile_ms(times.get(_READ, ()), 0.99)
 
 
 def quantile_ms(counts: Sequence[int], share: float) -> float | None:

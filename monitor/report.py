@@ -1,15 +1,17 @@
 """Builds the JSON that /api/state, /api/stream and /api/history return. A report has these fields:
 
     {incarnation, version, full, at_ms, poll_ms, history_ms, cluster, availability, findings, nodes, samples, events,
-    has_login, exposure, silences}
+    backup, has_login, exposure, silences}
 
 `incarnation` identifies one run of the monitor; versions of different runs are unrelated. If `full` is true, the client
 replaces its state, and otherwise it appends `samples` and `events`. A report is also full if nodes have joined or been
 removed since the client's version.
 
-A sample is [at_ms, writes/s, reads/s, lag, write_ms, read_ms, failures/s]: three lists in the order of `nodes`, and the
-three of `ClusterLoad`. Ages (`age_ms`, `contact_ms`, `leaderless_ms`) are relative to the time of the report, so the
-client's clock does not matter.
+A sample is [at_ms, writes/s, reads/s, lag, write_ms, read_ms, failures/s, ...]: three lists in the order of `nodes`,
+the three of `ClusterLoad`, and a list in the order of `nodes` for each field of `NodeFigures`.
+
+Ages (`age_ms`, `contact_ms`, `leaderless_ms`) are relative to the time of the report, so the client's clock does not
+matter.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from typing import Any
 from monitor import limits
 from monitor.collector import Collector, Contact, TrackedNode, total
 from monitor.events import MonitorEvent
-from monitor.history import ChartSample, describe_availability
+from monitor.history import ChartSample, NodeFigures, describe_availability
 from vaultdb.health.findings import Finding, Severity
 from vaultdb.health.node_status import PeerLink, ProcessInfo
 from vaultdb.health.rules import archive, availability
@@ -42,6 +44,7 @@ def report(collector: Collector, *, incarnation: str, since: int, now_ns: int, w
         "archive": _archive(collector),
         "findings": [_finding(finding, wall_ms) for finding in collector.tracker.current],
         "nodes": [_node(collector, node, now_ns) for node in collector.nodes],
+        "backup": _backup(collector),
         "samples": [_sample(sample, collector.node_ids) for sample in collector.samples_since(since)],
         "events": [_event(event) for event in collector.events.since(since)],
     }
@@ -76,6 +79,13 @@ def _archive(collector: Collector) -> dict[str, Any] | None:
     info, _ = newest
     names = ("owner", "timeline", "base_ms", "check_ms", "gap_ms")
     return {"lag_ms": info.lag_ms, **{name: getattr(info.report, name, None) or None for name in names}}
+
+
+def _backup(collector: Collector) -> dict[str, Any] | None:
+    """Return the newest verified backup that any node reports, or None if none has a directory for backups."""
+    reported = [info for status in collector.cluster.statuses.values() if (info := status.machine.backups) is not None]
+    newest = max(reported, key=lambda info: (info.created_ms, info.fault), default=None)
+    return None if newest is None else newest.model_dump(include={"directory", "created_ms", "fault"})
 
 
 def cluster_summary(collector: Collector, now_ns: int) -> dict[str, Any]:
@@ -145,6 +155,7 @@ def _node(collector: Collector, node: TrackedNode, now_ns: int) -> dict[str, Any
         "http_address": address.http_address,
         "docs_url": f"{collector.config.url_of(address)}/docs",
         "status_url": f"{collector.config.url_of(address)}/status",
+        "member_role": node.member_role,
         "contact": node.contact,
         "contact_ms": _age_ms(node.contact_since_ns or None, now_ns),
         "reason": node.reason,
@@ -172,6 +183,8 @@ def _node(collector: Collector, node: TrackedNode, now_ns: int) -> dict[str, Any
             "flushed_index": status.flushed_index,
             "keys_estimate": status.keys_estimate,
             "keys_exact": status.keys_exact,
+            "data_bytes": status.data_bytes,
+            "log_bytes": status.log_bytes,
             "cache_hits": status.cache_hits,
             "cache_misses": status.cache_misses,
             "holds_lease": status.holds_lease,
@@ -234,10 +247,11 @@ def _process(process: ProcessInfo) -> dict[str, Any]:
 
 def _sample(sample: ChartSample, node_ids: tuple[int, ...]) -> list[Any]:
     columns: list[list[Any]] = [_short(sample.writes_per_s), _short(sample.reads_per_s), list(sample.lag)]
+    columns += map(list, zip(*(sample.figures or [NodeFigures()] * len(sample.node_ids)), strict=True))
     if sample.node_ids != node_ids:
         place = {node_id: index for index, node_id in enumerate(sample.node_ids)}
         columns = [[column[place[i]] if i in place else None for i in node_ids] for column in columns]
-    return [sample.at_ms, *columns, *sample.load]
+    return [sample.at_ms, *columns[:3], *sample.load, *columns[3:]]
 
 
 def _short(rates: tuple[float | None, ...]) -> list[float | None]:

@@ -117,7 +117,7 @@ async def _serve(config: Config, supervision: SupervisorLink, listeners: list[so
     )
     store = MonitorStore(config.history_path, persistence.KEPT_MS)
     silences = Silences(store)
-    app = MonitorApp(collector, load_page(PAGE_DIRECTORY), logins, SilenceApi(silences, collector, store))
+    app = MonitorApp(collector, load_page(PAGE_DIRECTORY), logins, SilenceApi(silences, collector, store, logins))
     persister = StatePersister(store, collector, wall_ms())
     components = _Components(collector, persister, app, AlertManager(config, store, collector.tracker), silences)
     polling = asyncio.create_task(_poll_forever(components))

@@ -1,11 +1,12 @@
-"""The monitor's /api/silences endpoint, which `vaultdb silence` uses:
+"""The monitor's /api/silences endpoint, which `vaultdb silence` and the page use:
 
     GET                                         lists the silences
     POST {"node", "duration_ms", "reason"}      starts one; `node` is null to silence all alerts
     DELETE {"node"}                             ends one
 
 All three return {cluster, silences, unsaved}. `unsaved` is the reason why silences would not survive a restart of the
-monitor, or null. If the cluster requires tokens, changes need the right "members", and GET needs "metrics".
+monitor, or null. If the cluster requires tokens, changes need the right "members", and GET needs "metrics". The
+page uses the token of its login.
 """
 
 from __future__ import annotations
@@ -15,8 +16,9 @@ import json
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-from monitor import limits
+from monitor import limits, same_site
 from monitor.collector import Collector
+from monitor.logins import LoginSessions
 from monitor.silences import Silence, Silences
 from monitor.store import MonitorStore
 from vaultdb.errors import BadRequest, Forbidden, NotFound, Unauthorized, Unavailable
@@ -30,7 +32,10 @@ METHODS = ("GET", "POST", "DELETE")
 
 
 class SilenceApi:
-    def __init__(self, silences: Silences, collector: Collector, store: MonitorStore) -> None:
+    def __init__(
+        self, silences: Silences, collector: Collector, store: MonitorStore, logins: LoginSessions | None = None
+    ) -> None:
+        self._logins = logins
         self._silences = silences
         self._collector = collector
         self._store = store
@@ -43,7 +48,7 @@ class SilenceApi:
         token_name = await self._authenticate(headers, "members" if is_change else "metrics")
         if is_change:
             if b"origin" in headers or b"sec-fetch-site" in headers:
-                raise Forbidden("web pages may not change silences; use `vaultdb silence`")
+                same_site.check(self._collector.config, headers)
             if headers.get(b"content-type") != b"application/json":
                 raise BadRequest("send application/json, which pages of other sites cannot do")
             self._change(method, _object(await body()), token_name)
@@ -98,7 +103,9 @@ class SilenceApi:
         if not security.tokens:
             return ""
         kind, _, token = headers.get(b"authorization", b"").decode("latin-1").partition(" ")
-        if kind.lower() != "bearer" or not token.isascii() or not token.isprintable():
+        if not kind and b"cookie" in headers and self._logins is not None:
+            token = await self._logins.check(headers[b"cookie"])
+        elif kind.lower() != "bearer" or not token.isascii() or not token.isprintable():
             raise Unauthorized("show a token")
         if tokens.digest_of(token) == security.root_token_sha256:
             return "root"

@@ -1,36 +1,44 @@
-// The page's entry point. It keeps the monitor's reports, and shows the cluster, one node (at #/node/NAME), or
-// the keys (at #/keys).
+// The page's entry point. It keeps the monitor's reports, and shows the overview, the keys (at #/keys), the load
+// (#/load), all nodes (#/nodes) or one node (#/node/NAME).
 // All data is inserted as text (see dom.js), never as markup.
 
-import { Charts, sum } from "./charts.js";
+import { Charts, CLUSTER_CHARTS, sum } from "./charts.js";
 import { byId, message, set, text } from "./dom.js";
 import { EventList, EVENTS_MAX } from "./events.js";
 import { FindingList } from "./findings.js";
 import { clockTime, duration, integer, keys, milliseconds, perSecond, utc } from "./format.js";
 import { startKeyboard } from "./keyboard.js";
+import { reads } from "./key_requests.js";
 import { KeysPage } from "./keys_page.js";
 import { MonitorLink } from "./link.js";
+import { LoadPage } from "./load_page.js";
 import { showLogin, startLogin } from "./login.js";
+import { MembersPage } from "./members_page.js";
 import { NodePage } from "./node_page.js";
 import { NodeTable } from "./nodes.js";
 import { Past } from "./past.js";
 import { Picture } from "./picture.js";
 import { remembered } from "./remembered.js";
+import { startSilences } from "./silence.js";
 
 const CONDITION_SIGNS = { serving: "✓", impaired: "▲", no_leader: "✕", no_quorum: "✕", split: "✕", starting: "…", unknown: "…" };
 
 const store = { report: null, incarnation: "", samples: [], events: [] };
 const windowMinutes = remembered("vaultdb-window", ["5", "15", "60", "1440", "10080"]);
+const windowChoice = byId("window"); // it moves to the charts that are shown
+let view = "cluster";
 
 const link = new MonitorLink(receive, showLogin);
 const findings = new FindingList(byId("findings"), byId("finding-list"));
 const events = new EventList(byId("events"), byId("events-empty"), byId("events-count"));
 const picture = new Picture(byId("picture"));
-const charts = new Charts();
+const charts = new Charts(byId("charts"), CLUSTER_CHARTS);
 const past = new Past(showCharts);
 const table = new NodeTable(byId("nodes"));
 const nodePage = new NodePage(byId("node-view"));
 const keysPage = new KeysPage(byId("keys-view"));
+const loadPage = new LoadPage(byId("load-view"));
+const membersPage = new MembersPage(byId("nodes-view"));
 
 function receive(report) {
   const fresh = report.full || report.incarnation !== store.incarnation;
@@ -43,6 +51,8 @@ function receive(report) {
   text(byId("silences"), report.silences.map((silence) => silence.sentence).join(". "));
   byId("silences").hidden = !report.silences.length;
   text(byId("availability"), report.availability.sentence);
+  showArchive(report);
+  reads.hasLeader = !["no_leader", "no_quorum"].includes(report.cluster.condition);
   store.samples = (fresh ? report.samples : store.samples.concat(report.samples)).filter((sample) => sample[0] >= oldest);
   store.events = (fresh ? report.events : store.events.concat(report.events)).slice(-EVENTS_MAX);
   events.update(report.events, fresh);
@@ -52,6 +62,12 @@ function receive(report) {
   showTiles(report.cluster);
   showCharts();
   showAges();
+}
+
+function showArchive({ archive, at_ms: nowMs }) {
+  const age = (ms) => (ms ? `${duration(nowMs - ms)} ago` : "none yet");
+  byId("archive").hidden = !archive;
+  if (archive) text(byId("archive"), `Archive lag: ${duration(archive.lag_ms)} · last base: ${age(archive.base_ms)} · last check: ${age(archive.check_ms)}`);
 }
 
 function showTiles(cluster) {
@@ -73,7 +89,9 @@ function showCharts() {
   const recent = { samples: store.samples, step_ms: report.poll_ms };
   const { samples, step_ms: pollMs } = windowMs > report.history_ms ? past.last(windowMinutes.value, names) : recent;
   const marks = store.events.filter((event) => event.kind === "leader").map((event) => event.at_ms);
-  charts.update({ samples, names, windowMs, marks, nowMs: report.at_ms, pollMs });
+  const data = { samples, names, windowMs, marks, nowMs: report.at_ms, pollMs };
+  if (view === "cluster") charts.update(data);
+  if (view === "node") nodePage.showCharts(data);
 }
 
 /** Update what changes with time between two reports: ages, durations, the clock and the connection state. */
@@ -88,7 +106,8 @@ function showAges() {
   showHeadline(report.cluster, sinceMs);
   findings.update(report.findings, report.at_ms + sinceMs);
   table.update(report.nodes, sinceMs, report.poll_ms);
-  if (shownNode() !== null) nodePage.update(shownNode(), report, store.events, sinceMs);
+  if (view === "nodes") membersPage.update(report, sinceMs);
+  if (view === "node") nodePage.update(report, store.events, sinceMs);
   text(byId("foot"), `Updated every ${milliseconds(report.poll_ms)} · last report ${clockTime(report.at_ms)}`);
   set(byId("foot"), { title: utc(report.at_ms) });
 }
@@ -97,8 +116,9 @@ function showLink() {
   const state = link.state;
   const age = duration(link.silentMs);
   const words = { connecting: "connecting", live: "live", polling: "live, by polling", lost: `lost, ${age} old` };
-  set(byId("link"), { "data-state": state });
-  text(byId("link-text"), words[state]);
+  const notLive = state === "lost" ? null : { keys: keysPage, load: loadPage }[view]?.notLive;
+  set(byId("link"), { "data-state": notLive ? "paused" : state });
+  text(byId("link-text"), notLive ?? words[state]);
   set(document.body, { "data-link": state });
   const lost = byId("lost");
   if (state === "lost") {
@@ -134,17 +154,21 @@ function shownNode() {
 }
 
 function turnPage() {
-  const isNode = shownNode() !== null;
-  const isKeys = keysPage.turn(location.hash);
-  byId("cluster-view").hidden = isNode || isKeys;
-  byId("node-view").hidden = !isNode;
-  byId("keys-view").hidden = !isKeys;
+  const node = shownNode();
+  if (node !== null) view = "node";
+  else if (keysPage.turn(location.hash)) view = "keys";
+  else view = { "#/load": "load", "#/nodes": "nodes" }[location.hash] ?? "cluster";
+  for (const one of document.querySelectorAll(".view")) one.hidden = one.id !== `${view}-view`;
+  for (const tab of document.querySelectorAll("[data-views]")) set(tab, { "aria-current": tab.dataset.views.split(" ").includes(view) && "page" });
+  (node === null ? byId("charts").firstElementChild : nodePage.turn(node)).append(windowChoice);
+  if (view === "load") loadPage.load();
+  showCharts();
   showAges();
 }
 
 function chooseWindow(minutes) {
   windowMinutes.value = minutes;
-  for (const input of document.querySelectorAll("input[name=window]")) input.checked = input.value === windowMinutes.value;
+  for (const input of windowChoice.elements) input.checked = input.value === windowMinutes.value;
   showCharts();
 }
 
@@ -156,16 +180,17 @@ const onCluster = (action) => () => {
 };
 
 addEventListener("hashchange", () => {
+  const before = document.activeElement;
   turnPage();
-  scrollTo(0, 0);
   const focused = document.activeElement;
+  if (focused === before || !byId("main").contains(focused)) scrollTo(0, 0); // a page that moves the focus also scrolls to it
   if (!byId("main").contains(focused) || !focused.checkVisibility()) byId("main").focus({ preventScroll: true });
 });
 byId("skip").addEventListener("click", (event) => {
   event.preventDefault(); // keep the URL's fragment, which selects the page
   byId("main").focus();
 });
-byId("window").addEventListener("change", (event) => chooseWindow(event.target.value));
+windowChoice.addEventListener("change", (event) => chooseWindow(event.target.value));
 startKeyboard({
   w: () => chooseWindow(windowMinutes.next()),
   c: onCluster(() => charts.focus()),
@@ -175,10 +200,14 @@ startKeyboard({
   k: () => {
     location.hash = "#/keys";
   },
+  l: () => {
+    location.hash = "#/load";
+  },
 });
 chooseWindow(windowMinutes.value);
 setInterval(showAges, 500);
 turnPage();
+startSilences();
 startLogin(() => {
   link.reopen();
   keysPage.reload();

@@ -4,7 +4,7 @@ import { h, s, set, text } from "./dom.js";
 import { clockTime, day, minuteTime, utc } from "./format.js";
 
 const HEIGHT = 176;
-const LEFT = 46;
+const LEFT = 58;
 const RIGHT = 10;
 const TOP = 10;
 const BOTTOM = 22;

@@ -1,8 +1,18 @@
 // Sends requests for keys. The monitor forwards them to a node with the user's token.
 
+import { h } from "./dom.js";
+import { plain } from "./plain_text.js";
+
+/**
+ * The consistency of reads. The page sets `hasLeader`. `staleNode` is the node whose own copy answered the latest read,
+ * or null if that read was linearizable, and `onChange` is called after it has been set.
+ */
+export const reads = { hasLeader: true, staleNode: null, onChange: () => {} };
+
 export class Refusal extends Error {
-  constructor(status, message) {
+  constructor(status, message, node = null) {
     super(message);
+    this.node = node;
     this.status = status;
   }
 }
@@ -17,10 +27,54 @@ export async function ask(path, parameters, options = {}) {
   }
   if (answer.ok) return answer;
   const problem = await answer.json().catch(() => null);
-  throw new Refusal(answer.status, problem?.detail ?? `The answer has the HTTP status ${answer.status}.`);
+  throw new Refusal(answer.status, problem?.detail ?? `The answer has the HTTP status ${answer.status}.`, answer.headers.get("vaultdb-node"));
 }
 
 export const askJson = async (path, parameters) => (await ask(path, parameters)).json();
+
+/** Read like `ask`, but from a node's own copy if the cluster cannot serve a linearizable read. */
+export async function read(path, parameters) {
+  if ("cursor" in parameters) return ask(path, parameters); // the cursor has the consistency of its first page
+  if (reads.hasLeader) {
+    try {
+      return await readAt("linearizable", path, parameters);
+    } catch (refusal) {
+      if (refusal.status !== 503) throw refusal;
+    }
+  }
+  return readAt("stale", path, parameters);
+}
+
+async function readAt(consistency, path, parameters) {
+  const note = (node) => {
+    reads.staleNode = consistency === "stale" ? node : null;
+    reads.onChange();
+  };
+  try {
+    const answer = await ask(path, { ...parameters, consistency });
+    note(answer.headers.get("vaultdb-node"));
+    return answer;
+  } catch (refusal) {
+    if (refusal.status === 404) note(refusal.node);
+    throw refusal;
+  }
+}
+
+export const readJson = async (path, parameters) => (await read(path, parameters)).json();
+
+/** Return the paragraph that shows a Refusal. Its message may contain a key. */
+export const fault = (refusal) => h("p", { "data-fault": true }, plain(refusal.message));
+
+export const isRevision = (at) => /^\d+$/.test(at);
+
+/** Return the parameters that select the state `at`, which is a revision, a time, or empty for the current state. */
+export const momentOf = (at, revisionName = "revision") => (at ? { [isRevision(at) ? revisionName : "at"]: at } : {});
+
+/** Return the URL of a state of the key browser. */
+export function addressOf(place) {
+  const named = Object.entries(place).filter(([, value]) => value);
+  return named.length ? `#/keys?${new URLSearchParams(named)}` : "#/keys";
+}
 
 /** Return the scan parameters for the keys with `prefix`, starting at `start` or ending before `end`. */
 export function rangeOf(prefix, { start = "", end = "" } = {}) {

@@ -9,7 +9,7 @@ const shortcuts = remembered("vaultdb-shortcuts", ["on", "off"]);
 export function startKeyboard(actions) {
   const all = { ...actions, t: nextTheme, "?": showHelp };
   document.addEventListener("keydown", (event) => {
-    if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]") || event.target.matches("input:not([type=radio]), textarea")) return;
+    if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]") || event.target.matches("input:not([type=radio]), textarea, select")) return;
     if (shortcuts.value === "off" && event.key !== "?") return;
     const action = all[event.key];
     if (!action) return;

@@ -1,24 +1,69 @@
-// The key browser: a prefix search, one page of keys at a time, and the selected key. Its whole state is in the URL:
-// #/keys?prefix=P&from=FIRST&key=K. A key that is not UTF-8 cannot be put there as text, so `bytes` identifies it.
+// The key browser: the folders, tapes and keys under a prefix, and the selected key. Its whole state is in the URL:
+// #/keys?prefix=P&from=FIRST&key=K&at=T. A key that is not UTF-8 cannot be put there as text, so `bytes` identifies it.
+// `at` is a revision or a time. Without it, the page follows the store.
 
 import { h, set, text } from "./dom.js";
-import { integer } from "./format.js";
+import { Folders } from "./folders.js";
+import { integer, utc } from "./format.js";
 import { KeyPanel } from "./key_panel.js";
-import { askJson, rangeOf } from "./key_requests.js";
-import { bytesOf, plain, preview } from "./plain_text.js";
+import { addressOf, askJson, isRevision, momentOf, rangeOf, readJson, reads } from "./key_requests.js";
+import { nameOf, plain, preview } from "./plain_text.js";
+import { repeat } from "./repeat.js";
+import { panel, show, Table } from "./table.js";
+import { Tapes } from "./tapes.js";
 
 const ROWS = 50;
+const NO_KEYS = { keys: [], more: false, cursor: null };
+const [VALUES_MS, TAPES_MS, FOLDERS_MS] = [1000, 5000, 15000]; // how often each is read again
 
 export class KeysPage {
-  #root;
-  #parts = null;
-  #panel = null;
-  #place = null; // the parsed URL: {prefix, from, key, bytes}
-  #page = { keys: [], more: false, cursor: null };
+  #place = null; // the parsed URL: {prefix, from, key, bytes, at}
+  #page = NO_KEYS;
+  #isPaused = false; // true if the list cannot be read again, because only a cursor leads to it or the token may not
+  #done = ""; // a message that confirms the user's last action
   #asked = 0;
+  #panel = null;
+  #folders = new Folders();
+  #tapes = new Tapes();
+  #prefix = h("input", { type: "search", id: "keys-prefix", autocomplete: "off", spellcheck: "false", autocapitalize: "none" });
+  #time = h("input", { type: "datetime-local", id: "keys-time", step: "1" });
+  #path = h("nav", { class: "keys-path", "aria-label": "Path" });
+  #past = h("p", { class: "keys-notice", id: "keys-past", hidden: true });
+  #stale = h("p", { class: "keys-notice", id: "keys-stale", role: "status", hidden: true });
+  #state = h("p", { class: "keys-state", role: "status" });
+  #revision = h("span", { class: "note" });
+  #rights = h("ul", { class: "keys-rights" });
+  #back = h("button", { type: "button", class: "tool" });
+  #on = h("button", { type: "button", class: "tool" }, "Next →");
+  #chosen = h("section", { class: "panel keys-chosen", "aria-label": "Selected key", hidden: true });
+  #table = new Table("Keys", [["Key", (row) => this.#link(row)], ["Value", preview], ["Revision", (row) => integer(row.revision), "number"]], "keys-table");
 
   constructor(root) {
-    this.#root = root;
+    const search = h("form", { class: "keys-search", role: "search" },
+      h("label", { for: "keys-prefix" }, "Prefix", this.#prefix), h("label", { for: "keys-time" }, "As of (UTC)", this.#time), h("button", { type: "submit", class: "tool" }, "Search"));
+    const head = h("section", { class: "panel", "aria-label": "Search" }, h("div", { class: "page-head" }, h("h1", {}, "Keys"), this.#path), search, this.#past, this.#stale);
+    const list = panel("Keys and values", "keys-list", this.#state, this.#rights, this.#table.root, h("div", { class: "keys-turner" }, this.#back, this.#on));
+    list.firstChild.append(this.#revision);
+    root.replaceChildren(head, h("div", { class: "keys-column" }, this.#folders.root, this.#tapes.root, list), this.#chosen);
+    search.addEventListener("submit", (event) => {
+      event.preventDefault();
+      this.#search();
+    });
+    this.#back.addEventListener("click", () => this.#try(() => this.#goBack()));
+    this.#on.addEventListener("click", () => this.#try(() => this.#goOn()));
+    reads.onChange = () => this.#showStale();
+    const whileLive = (action) => async () => this.#place.at || this.#isPaused || action();
+    repeat(root, VALUES_MS, whileLive(() => this.#try(() => this.#refresh())));
+    repeat(root, VALUES_MS, async () => this.#panel?.refresh());
+    repeat(root, TAPES_MS, whileLive(() => this.#tapes.load(this.#place.prefix, this.#page.keys)));
+    repeat(root, FOLDERS_MS, whileLive(() => this.#folders.load(this.#place.prefix)));
+  }
+
+  /** Why the page does not show the current state of the store, or null if it does. */
+  get notLive() {
+    if (this.#place.at) return "past state";
+    if (reads.staleNode) return "stale";
+    return this.#isPaused ? "paused" : null;
   }
 
   /** Show the state in the URL fragment `hash`. Return false if it belongs to another page. */
@@ -26,12 +71,11 @@ export class KeysPage {
     const [, query = ""] = hash.match(/^#\/keys(?:\?(.*))?$/) ?? [null, null];
     if (query === null) return false;
     const named = new URLSearchParams(query);
-    const [prefix, from, key, bytes] = ["prefix", "from", "key", "bytes"].map((name) => named.get(name) ?? "");
     const before = this.#place;
-    this.#place = { prefix, from, key, bytes };
-    if (!this.#parts) this.#make();
-    if (before?.prefix !== prefix || before.from !== from) this.#load();
-    else if (before.key !== key || before.bytes !== bytes) this.#showKey(true);
+    this.#place = Object.fromEntries(["prefix", "from", "key", "bytes", "at"].map((name) => [name, named.get(name) ?? ""]));
+    const differs = (...names) => names.some((name) => before?.[name] !== this.#place[name]);
+    if (differs("prefix", "from", "at")) this.#load();
+    else if (differs("key", "bytes")) this.#showKey(true);
     return true;
   }
 
@@ -40,124 +84,148 @@ export class KeysPage {
     if (this.#place) this.#load();
   }
 
-  #make() {
-    const field = h("input", { type: "search", id: "keys-prefix", autocomplete: "off", spellcheck: "false", autocapitalize: "none" });
-    const search = h("form", { class: "keys-search", role: "search" }, h("label", { for: "keys-prefix" }, "Keys that begin with"), field, h("button", { type: "submit", class: "tool" }, "Search"));
-    const state = h("p", { class: "keys-state", role: "status" });
-    const rights = h("ul", { class: "keys-rights" });
-    const body = h("tbody");
-    const heads = ["Key", "Value", "Revision"].map((name) => h("th", { scope: "col" }, name));
-    const table = h("table", { class: "plain-table keys-table", "aria-label": "Keys" }, h("thead", {}, h("tr", {}, ...heads)), body);
-    const [back, on] = ["← Previous", "Next →"].map((name) => h("button", { type: "button", class: "tool" }, name));
-    const turner = h("div", { class: "keys-turner" }, back, on);
-    const list = h("section", { class: "panel keys-list", "aria-label": "Search" }, h("h1", {}, "Keys"), search, state, rights, table, turner);
-    const chosen = h("section", { class: "panel keys-chosen", "aria-label": "Chosen key", hidden: true });
-    this.#panel = new KeyPanel(chosen, (isDeleted) => this.#changed(isDeleted));
-    this.#parts = { field, state, rights, table, body, back, on };
-    this.#root.replaceChildren(list, chosen);
-    search.addEventListener("submit", (event) => {
-      event.preventDefault();
-      const now = this.#place;
-      if (field.value === now.prefix && !now.from) this.#load();
-      else location.hash = addressOf({ prefix: field.value });
-    });
-    back.addEventListener("click", () => this.#try(() => this.#goBack()));
-    on.addEventListener("click", () => this.#try(() => this.#goOn()));
+  #search() {
+    const now = this.#place;
+    const prefix = this.#prefix.value;
+    const at = this.#time.value ? new Date(`${this.#time.value}Z`).toISOString() : (isRevision(now.at) ? now.at : "");
+    if (prefix === now.prefix && at === now.at && !now.from) this.#load();
+    else location.hash = addressOf({ prefix, key: prefix === now.prefix && now.key, at });
   }
 
   #changed(isDeleted) {
     if (isDeleted) {
       this.#place.key = "";
       history.replaceState(null, "", addressOf(this.#place));
-      this.#root.querySelector("input").focus();
+      this.#prefix.focus();
     }
     this.#load(isDeleted ? "The key was deleted. " : "The key was changed. ");
   }
 
-  /** Load the list of keys. `done` is a message that confirms the user's last action. */
-  #load(done = "") {
+  async #load(done = "") {
+    const place = this.#place;
+    const { prefix, from, at } = place;
+    this.#done = done;
+    this.#isPaused = false;
+    this.#showPlace();
+    this.#tapes.clear();
+    this.#folders.clear();
+    if (!at) this.#folders.load(prefix);
+    if (!place.bytes) this.#showKey(done !== "");
+    this.#fill(NO_KEYS);
+    text(this.#state, "Searching …");
+    await this.#try(() => this.#fetch({ ...rangeOf(prefix, { start: from }), ...momentOf(at, "at_revision"), limit: ROWS }));
+    if (place !== this.#place) return;
+    if (place.bytes) this.#showKey(false);
+    if (!at) this.#tapes.load(prefix, this.#page.keys);
+  }
+
+  /** Read the listed keys again. A page that ends early makes the node keep a cursor, so the range ends where the list does. */
+  async #refresh() {
     const { prefix, from } = this.#place;
-    this.#parts.field.value = prefix;
-    this.#try(async () => {
-      await this.#fetch({ ...rangeOf(prefix, { start: from }), limit: ROWS }, done);
-      this.#showKey(done !== "");
-    });
+    const { more, keys } = this.#page;
+    const last = more && keys.at(-1)?.key;
+    if (last) await this.#fetch({ ...rangeOf(prefix, { start: from, end: `${last}\0` }), limit: 2 * ROWS }, true);
+    else await this.#fetch({ ...rangeOf(prefix, { start: from }), limit: ROWS });
   }
 
   /** Run `action`, and show the error if it fails. */
   async #try(action) {
-    const { state, rights } = this.#parts;
-    rights.replaceChildren();
-    set(state, { "data-fault": null });
+    const place = this.#place;
     try {
       await action();
     } catch (refusal) {
       if (refusal.status === undefined) throw refusal;
-      set(state, { "data-fault": true });
-      state.replaceChildren(plain(refusal.message));
-      this.#fill({ keys: [], more: false, cursor: null });
+      if (place !== this.#place) return;
+      set(this.#state, { "data-fault": true });
+      show(this.#state, plain(refusal.message));
+      this.#fill(NO_KEYS);
+      this.#isPaused = refusal.status === 401 || refusal.status === 403; // asking again would fill the audit log
       if (refusal.status === 403) await this.#showRights();
     }
   }
 
-  async #fetch(parameters, done = "") {
+  /** Read and show a page. `hasMore` says that there are keys after the requested range. */
+  async #fetch(parameters, hasMore = false) {
     const asked = (this.#asked += 1);
-    text(this.#parts.state, "Searching …");
-    const page = await askJson("/api/keys", parameters);
+    const page = await readJson("/api/keys", parameters);
     if (asked !== this.#asked) return; // a newer search has started
     // The next page starts after a key, which must be UTF-8. Keys after the last UTF-8 key are left to that page.
     const last = page.keys.findLastIndex((row) => row.key !== undefined);
     if (page.more && last >= 0) page.keys.length = last + 1;
+    this.#isPaused = "cursor" in parameters || (page.more && last < 0);
+    page.more ||= hasMore && last >= 0;
     this.#fill(page);
     const count = page.keys.length;
-    const found = count ? `${integer(count)} ${count === 1 ? "key" : "keys"} at revision ${integer(page.revision)}` : "There is no such key.";
-    text(this.#parts.state, page.more && !count ? "Nothing was found yet; search on with Next." : done + found);
+    const none = page.more ? "Nothing was found yet; search on with Next." : "There is no such key.";
+    set(this.#state, { "data-fault": null });
+    this.#rights.replaceChildren();
+    text(this.#state, this.#done + (count ? "" : none));
   }
 
   #fill(page) {
+    const { from, at } = this.#place;
     this.#page = page;
-    const { body, table, back, on } = this.#parts;
-    table.hidden = !page.keys.length;
-    back.disabled = !this.#place.from;
-    on.disabled = !page.more;
-    body.replaceChildren(...page.keys.map((row) => {
-      const name = row.key === undefined ? { bytes: row.key_base64 } : { key: row.key };
-      const link = h("a", { href: addressOf({ ...this.#place, key: "", bytes: "", ...name }) }, nameOf(name));
-      return h("tr", {}, h("th", { scope: "row" }, link), h("td", {}, preview(row)), h("td", { class: "number" }, integer(row.revision)));
-    }));
+    this.#table.update(page.keys);
+    const count = page.keys.length;
+    text(this.#revision, count ? `${integer(count)} ${count === 1 ? "key" : "keys"}${page.more || from ? " on this page" : ""}, at revision ${integer(page.revision)}` : "");
+    text(this.#back, at ? "← First" : "← Previous"); // an earlier state cannot be scanned backwards
+    this.#back.disabled = !from;
+    this.#on.disabled = !page.more;
+  }
+
+  #link(row) {
+    const name = { key: row.key ?? "", bytes: row.key_base64 ?? "" };
+    const isCurrent = name.key === this.#place.key && name.bytes === this.#place.bytes;
+    return h("a", { href: addressOf({ ...this.#place, ...name }), "aria-current": isCurrent && "true" }, nameOf(name));
   }
 
   async #goOn() {
+    const { prefix, at } = this.#place;
     const last = this.#page.keys.at(-1);
-    if (last?.key !== undefined) location.hash = addressOf({ prefix: this.#place.prefix, from: `${last.key}\0` });
+    if (last?.key !== undefined) location.hash = addressOf({ prefix, from: `${last.key}\0`, at });
     else await this.#fetch({ cursor: this.#page.cursor, limit: ROWS });
   }
 
   async #goBack() {
-    const { prefix, from } = this.#place;
-    const before = await askJson("/api/keys", { ...rangeOf(prefix, { end: from }), reverse: true, keys_only: true, limit: ROWS });
+    const { prefix, from, at } = this.#place;
+    const before = at ? NO_KEYS : await readJson("/api/keys", { ...rangeOf(prefix, { end: from }), reverse: true, keys_only: true, limit: ROWS });
     const first = before.keys.findLast((row) => row.key !== undefined);
-    location.hash = addressOf({ prefix, from: before.more && first ? first.key : "" });
+    location.hash = addressOf({ prefix, from: before.more && first ? first.key : "", at });
+  }
+
+  #showPlace() {
+    const { prefix, at } = this.#place;
+    const timeMs = isRevision(at) ? NaN : Date.parse(at);
+    this.#prefix.value = prefix;
+    this.#time.value = Number.isNaN(timeMs) ? "" : new Date(timeMs).toISOString().slice(0, 19);
+    const segments = prefix.match(/[^/]*\/|[^/]+/g) ?? [];
+    const links = segments.map((segment, index) => h("a", { href: addressOf({ prefix: segments.slice(0, index + 1).join(""), at }) }, plain(segment)));
+    this.#path.replaceChildren(...(prefix ? [h("a", { href: addressOf({ at }) }, "All"), ...links] : []));
+    this.#path.hidden = !prefix;
+    this.#past.hidden = !at;
+    this.#past.replaceChildren("This is the store as it was at ", Number.isNaN(timeMs) ? plain(`revision ${at}`) : utc(timeMs), ". ", h("a", { href: addressOf({ ...this.#place, at: "" }) }, "Back to now"));
+  }
+
+  #showStale() {
+    const node = reads.staleNode;
+    this.#stale.hidden = !node;
+    text(this.#stale, node ? `Stale reads: the cluster cannot confirm the latest state. This is the copy on ${node}, which may lack recent writes.` : "");
   }
 
   /** List the prefixes that the user's token may read, unless it may read all keys. */
   async #showRights() {
     const { read = [] } = await askJson("/api/key/token", {}).catch(() => ({}));
-    const links = read.map((prefix) => h("li", {}, h("a", { href: addressOf({ prefix }) }, plain(prefix))));
-    this.#parts.rights.replaceChildren(...(links.length ? [h("li", {}, "Your token may read:"), ...links] : []));
+    const links = read.map((prefix) => h("li", {}, h("a", { href: addressOf({ prefix, at: this.#place.at }) }, plain(prefix))));
+    this.#rights.replaceChildren(...(links.length ? [h("li", {}, "Your token may read:"), ...links] : []));
   }
 
   #showKey(isChosen) {
-    const { key, bytes } = this.#place;
-    for (const link of this.#parts.body.querySelectorAll("a")) set(link, { "aria-current": link.hash === location.hash && "true" });
-    const row = bytes ? this.#page.keys.find((one) => one.key_base64 === bytes) : null;
-    this.#panel.show({ key, row, title: key || row ? nameOf({ key, bytes }) : null, isChosen });
+    const place = this.#place;
+    const row = place.bytes ? this.#page.keys.find((one) => one.key_base64 === place.bytes) : null;
+    this.#table.update(this.#page.keys);
+    this.#panel = place.key || row ? new KeyPanel({ place, row, title: nameOf(place), onChange: (isDeleted) => this.#changed(isDeleted) }) : null;
+    this.#chosen.hidden = !this.#panel;
+    this.#chosen.replaceChildren(this.#panel?.root ?? "");
+    if (isChosen) this.#panel?.focus();
   }
-}
-
-const nameOf = ({ key, bytes }) => (bytes ? h("bdi", { class: "escape" }, Array.from(bytesOf(bytes), (byte) => byte.toString(16).padStart(2, "0")).join(" ")) : plain(key));
-
-function addressOf(place) {
-  const named = Object.entries(place).filter(([, value]) => value);
-  return named.length ? `#/keys?${new URLSearchParams(named)}` : "#/keys";
 }

@@ -1,10 +1,13 @@
-// The page of one node: its findings, its machine, its links, its processes and its events.
+// The page of one node: its findings, its charts, its machine, its links, its processes and its events.
 
+import { Charts, nodeCharts } from "./charts.js";
 import { h, message, set, text } from "./dom.js";
 import { EventList } from "./events.js";
 import { FindingList } from "./findings.js";
 import { bytes, dayAndTime, decimal, duration, integer, keys, milliseconds, NONE, percent } from "./format.js";
+import { silenceButton } from "./silence.js";
 import { badgeOf, conditionOf } from "./state.js";
+import { panel, show, Table } from "./table.js";
 
 const DAY_MS = 86400000;
 
@@ -20,6 +23,8 @@ const FACTS = {
   ],
   Data: [
     ["Keys", keys],
+    ["Data size", (status) => bytes(status.data_bytes)],
+    ["Log size", (status) => bytes(status.log_bytes)],
     ["Revision", (status) => integer(status.revision)],
     ["Term", (status) => integer(status.term)],
     ["Commit index", (status) => integer(status.commit_index)],
@@ -54,20 +59,31 @@ export class NodePage {
   #name = null;
   #parts = null;
   #eventsShown = -1;
+  #column = -1; // the node's position in the samples
 
   constructor(root) {
     this.#root = root;
   }
 
-  /** Show the node `name` from the latest `report`, which arrived `sinceMs` ago. `events` are all known events. */
-  update(name, report, events, sinceMs) {
+  /** Make this the page of the node `name`, and return the heading of its charts. */
+  turn(name) {
     if (name !== this.#name) {
       this.#name = name;
-      this.#parts = makePage(name);
+      this.#parts = makePage(name, () => this.#column);
       this.#eventsShown = -1;
       this.#root.replaceChildren(...this.#parts.sections);
     }
-    const parts = this.#parts;
+    return this.#parts.chartPanels.firstChild;
+  }
+
+  showCharts(data) {
+    this.#column = data.names.indexOf(this.#name);
+    this.#parts.charts.update(data);
+  }
+
+  /** Show the latest `report`, which arrived `sinceMs` ago. `events` are all known events. */
+  update(report, events, sinceMs) {
+    const [name, parts] = [this.#name, this.#parts];
     const node = report.nodes.find((one) => one.name === name);
     const nowMs = report.at_ms + sinceMs;
     const mine = events.filter((event) => event.node === name);
@@ -75,7 +91,7 @@ export class NodePage {
     if (newest !== this.#eventsShown) parts.events.update(mine, true);
     this.#eventsShown = newest;
     parts.findings.update(report.findings.filter((finding) => finding.node === name), nowMs);
-    parts.facts.hidden = !node;
+    parts.facts.hidden = parts.chartPanels.hidden = !node;
     message(parts.condition, node ? conditionOf(node, sinceMs, report.poll_ms) : "The cluster has no node of this name.");
     if (!node) return;
     const [badge, kind] = badgeOf(node);
@@ -84,22 +100,23 @@ export class NodePage {
     set(parts.link, { href: node.status_url });
     text(parts.link, `Full status of ${node.name} as JSON`);
     text(parts.address, node.http_address);
+    show(parts.action, silenceButton(name, report.silences));
     set(parts.facts, { "data-contact": node.contact });
     for (const [value, read, isNotable] of parts.values) {
       message(value, node.status ? read(node.status, report.cluster, nowMs) : NONE);
       set(value, { "data-notable": Boolean(node.status && isNotable?.(node.status)) });
     }
-    const silence = node.contact === "down" ? `Unknown: ${node.reason}.` : "The node has not reported any.";
-    parts.links(node.contact === "down" ? [] : (node.status?.links ?? []), silence);
-    parts.processes(node.status?.processes ?? [], silence);
+    const unknown = node.contact === "down" ? `Unknown: ${node.reason}.` : "The node has not reported any.";
+    parts.links.update(node.contact === "down" ? [] : (node.status?.links ?? []), unknown);
+    parts.processes.update(node.status?.processes ?? [], unknown);
   }
 }
 
-function makePage(name) {
-  const [badge, condition, address] = ["badge", "condition", "note"].map((kind) => h("span", { class: kind }));
+function makePage(name, column) {
+  const [badge, condition, address, action] = ["badge", "condition", "note", "action"].map((kind) => h("span", { class: kind }));
   const link = h("a");
   const head = h("section", { class: "panel node-head", "aria-label": name },
-    h("p", {}, h("a", { href: "#/" }, "← Cluster")), h("h1", { tabindex: "-1" }, name), badge, condition, address);
+    h("p", {}, h("a", { href: "#/nodes" }, "← Nodes")), h("h1", { tabindex: "-1" }, name), badge, condition, address, action);
   const found = panel("Findings", "findings", h("ul", { class: "finding-list" }));
   const values = [];
   const lists = Object.entries(FACTS).map(([title, facts]) => panel(title, "fact-panel", h("dl", { class: "facts" }, ...facts.map(([term, read, isNotable]) => {
@@ -107,40 +124,18 @@ function makePage(name) {
     values.push([value, read, isNotable]);
     return h("div", {}, h("dt", {}, term), value);
   }))));
-  const [links, fillLinks] = makeTable("Links", LINKS);
-  const [processes, fillProcesses] = makeTable("Processes", PROCESSES);
+  const [links, processes] = [new Table("Links", LINKS), new Table("Processes", PROCESSES)];
+  const chartPanels = h("div", { class: "charts" }, h("div", { class: "panel-head" }, h("h2", {}, "Charts")));
   const list = h("ol", { class: "event-list", tabindex: "0", "aria-label": `Events of ${name}` });
   const none = h("p", { class: "empty" }, "Nothing has happened to this node in the last week.");
-  const facts = h("div", { class: "node-facts" }, ...lists, links, processes, h("p", {}, link));
+  const facts = h("div", { class: "node-facts" }, ...lists, panel("Links", "table-panel", links.root), panel("Processes", "table-panel", processes.root), h("p", {}, link));
   return {
-    sections: [head, found, facts, panel("Events", "events", list, none)],
-    badge, condition, address, link, facts, values,
+    sections: [head, found, chartPanels, facts, panel("Events", "events", list, none)],
+    badge, condition, address, action, link, facts, values, links, processes, chartPanels,
+    charts: new Charts(chartPanels, nodeCharts(column)),
     findings: new FindingList(found, found.querySelector("ul")),
     events: new EventList(list, none),
-    links: fillLinks,
-    processes: fillProcesses,
   };
-}
-
-function panel(title, kind, ...content) {
-  return h("section", { class: `panel ${kind}`, "aria-label": title }, h("div", { class: "panel-head" }, h("h2", {}, title)), ...content);
-}
-
-/** Create a panel with a table, and return it with the function that fills it. */
-function makeTable(title, columns) {
-  const body = h("tbody");
-  const table = h("table", { class: "plain-table", "aria-label": title }, h("thead", {}, h("tr", {}, ...columns.map(([name]) => h("th", { scope: "col" }, name)))), body);
-  const none = h("p", { class: "empty" });
-  const frame = h("div", { class: "table-frame", tabindex: "0", role: "group", "aria-label": title }, table);
-  const fill = (rows, silence) => {
-    message(none, silence);
-    none.hidden = rows.length > 0;
-    frame.hidden = !rows.length;
-    while (body.rows.length > rows.length) body.lastElementChild.remove();
-    while (body.rows.length < rows.length) body.append(h("tr", {}, ...columns.map(() => h("td"))));
-    rows.forEach((row, index) => columns.forEach(([, read], column) => text(body.rows[index].cells[column], read(row))));
-  };
-  return [panel(title, "table-panel", frame, none), fill];
 }
 
 function clock(aheadMs) {

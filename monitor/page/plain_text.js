@@ -8,7 +8,10 @@ const HEX_BYTES_MAX = SHOWN_MAX / 4;
 const INVISIBLE = /[\p{Cc}\p{Cf}\p{Cs}\p{Z}]/u;
 const strict = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
-export const bytesOf = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+const bytesOf = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
+
+/** Return the bytes of the value in a row of a scan or a history. */
+export const valueOf = (row) => (row.value === undefined ? bytesOf(row.value_base64) : new TextEncoder().encode(row.value));
 
 /** Decode `bytes` as UTF-8, or return null if they are invalid. */
 export function textOf(bytes) {
@@ -29,6 +32,9 @@ export function plain(text, kept = " ") {
   }
   return h("bdi", {}, ...parts.map((part, index) => (index % 2 ? h("span", { class: "escape" }, part) : part)));
 }
+
+/** Return an element with a key, which is either the text `key` or the base64 `bytes`. */
+export const nameOf = ({ key, bytes }) => (bytes ? h("bdi", { class: "escape" }, hexDigits(bytesOf(bytes))) : plain(key));
 
 /** Return a one-line preview of a value for the key list. */
 export function preview({ value, value_base64: base64 }) {

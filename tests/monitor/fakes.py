@@ -76,6 +76,7 @@ def status(node_id: int, *, leader_id: int | None = 0, term: int = 3, nodes: int
             "flushed_index": 1100,
             "revision": 1100,
             "keys_estimate": 40,
+            "rocksdb": {"sst_bytes": 7_000_000, "memtable_bytes": 500_000},
             "cache": {"bytes": 5000, "capacity": 64_000_000, "entries": 40, "hits": 975, "misses": 25},
             "times": times(write_applied=[]),
         },

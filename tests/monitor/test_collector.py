@@ -10,7 +10,7 @@ import pytest
 from monitor import limits
 from monitor.collector import Collector, Contact
 from monitor.report import cluster_summary, report
-from tests.monitor.fakes import configuration, member, process, status, with_members
+from tests.monitor.fakes import configuration, member, process, status, times, with_members
 from vaultdb.config import NodeAddress
 from vaultdb.health.node_status import parse_status
 from vaultdb.health.observations import NodeObservation
@@ -322,6 +322,19 @@ def test_counter_reset_makes_a_gap_and_no_spike(script: ScriptedCluster) -> None
     node2 = [sample[1][2] for sample in script.report()["samples"]]
     assert node1 == [None, 0.0, None, 0.0, 50.0]
     assert node2 == [None, 0.0, 0.0, None, 0.0]
+
+
+def test_each_node_has_its_own_chart_values_and_the_newest_backup_is_reported(script: ScriptedCluster) -> None:
+    script.poll()
+    for node_id, created_ms in ((1, 900), (2, 700)):
+        script.api(node_id, machine={"backup": {"dir": "/backups", "created_ms": created_ms, "age_max_ms": 10**9}})
+    script.api(1, times=times(write_answered=[12.0] * 100))
+    script.answers[4] = "refused"
+    script.poll()
+    write_p99, _, cpu, memory, data = script.report()["samples"][-1][7:]
+    assert [ms is not None for ms in write_p99] == [False, True, False, False, False]
+    assert (cpu[0], memory[0], data) == (1.6, 24_800_000, [7_500_000] * 4 + [None])
+    assert script.report()["backup"] == {"directory": "/backups", "created_ms": 900, "fault": ""}
 
 
 def test_lag_is_counted_from_the_leader(script: ScriptedCluster) -> None:

@@ -67,7 +67,9 @@ class KeyBrowser:
         return sent[0]["status"], told, sent[1]["body"]
 
 
-@pytest.mark.parametrize("path", ["/api/keys?prefix=", "/api/key?key=a", "/api/key/history?key=a", "/api/key/token"])
+@pytest.mark.parametrize(
+    "path", ["/api/keys?prefix=", "/api/key?key=a", "/api/key/history?key=a", "/api/key/usage", "/api/key/token"]
+)
 def test_a_node_gets_the_token_of_the_visitor_and_no_other(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
@@ -140,6 +142,28 @@ def test_an_open_cluster_is_shown_on_the_machine_of_the_monitor_only(node: FakeN
 def test_an_open_cluster_is_shown_at_known_names_only(node: FakeNode, host: str, expected: int) -> None:
     """Promise: a site whose name leads to this machine (DNS rebinding) reads no key where nobody has to log in."""
     assert KeyBrowser(node.port, has_login=False).ask("GET", "/api/keys?prefix=", host=host)[0] == expected
+
+
+def test_the_load_names_keys_only_to_those_who_may_see_them(node: FakeNode, silent_port: int) -> None:
+    client = {"token": None, "address": "10.0.0.7", "name": "feed"}
+    slow = {"id": 1, "time_ms": 1, "duration_ms": 900, "protocol": "redis", "request": "SET", "status": 200, **client}
+    rates = {"reads_per_s": 0, "writes_per_s": 80}
+    keys = {"keys": [{"key": "secret/a", **rates}], "prefixes": [{"prefix": "secret/", **rates}], "hidden_keys": 0}
+    node.status = {"node": "node0", "window_s": 5, "clients": [], "limits": [], **keys}
+    node.update(slow=[{**slow, "key": "secret/a"}])
+    code, _, body = KeyBrowser(node.port, silent_port, has_login=False, address="10.0.0.9").ask("GET", "/api/load")
+    assert (code, json.loads(body)["missing"]) == (200, {"node1": "connection refused"})
+    assert b"feed" in body
+    assert b"secret" not in body
+    node.token = VISITOR
+    assert KeyBrowser(node.port).ask("GET", "/api/load")[2].count(b"secret") == 3
+    node.token = OWN
+    assert KeyBrowser(node.port).ask("GET", "/api/load")[0] == 503
+
+
+@pytest.mark.parametrize("query", ["", "put=a", "prefix=a&value=b", "&".join(["prefix=a"] * 51)])
+def test_a_request_for_tapes_names_only_prefixes(node: FakeNode, query: str) -> None:
+    assert KeyBrowser(node.port).ask("GET", f"/api/key/tapes?{query}")[0] == 400
 
 
 def test_changes_need_the_setting_a_login_and_a_revision(node: FakeNode) -> None:

@@ -95,10 +95,11 @@ def test_keys_are_listed_in_pages(desk: Desk, watched_page: WatchedPage) -> None
     assert page.get_by_role("button", name="Next").is_disabled()
     turn("Previous", "pages/0")
     while page.get_by_role("button", name="Previous").is_enabled():
-        before = page.url
+        before = rows.first.inner_text()
         page.get_by_role("button", name="Previous").click()
-        page.wait_for_function("before => location.href !== before", arg=before)
-        page.wait_for_function("() => !document.querySelector('.keys-state').innerText.includes('Searching')")
+        page.wait_for_function(
+            "first => (document.querySelector('.keys-list tbody th')?.innerText ?? first) !== first", arg=before
+        )
     assert rows.all_inner_texts() == first
 
 
@@ -126,7 +127,7 @@ def test_each_value_is_shown_as_it_is(desk: Desk, watched_page: WatchedPage, tmp
     page.locator(".keys-chosen label", has_text="Text").click()
     assert watched_page.text(".key-value") == '{"id":12345678901234567890,"legs":[1.0,{}]}'
     choose(watched_page, "odd/passing")
-    watched_page.wait_for_text("[data-fact=Ends]", "in 59 min")
+    watched_page.wait_for_text("[data-fact=Expires]", "in 59 min")
 
     choose(watched_page, "odd/large")
     assert len(watched_page.text(".key-value")) == 65_536
@@ -139,7 +140,6 @@ def test_each_value_is_shown_as_it_is(desk: Desk, watched_page: WatchedPage, tmp
 
     desk.client.put("odd/document", b"2")
     desk.client.delete("odd/document")
-    page.get_by_role("button", name="Search").click()
     page.goto(f"{desk.url}/#/keys?prefix=odd/&key=odd/document")
     watched_page.wait_for_text(".key-note", 'there is no key "odd/document"')
     page.get_by_role("button", name="History").click()
@@ -160,6 +160,7 @@ def test_the_history_shows_when_and_by_whom_a_key_was_purged(desk: Desk, watched
     choose(watched_page, "odd/password")
     watched_page.page.get_by_role("button", name="History").click()
     watched_page.wait_for_text(".key-history", "changed")
+    watched_page.wait_for_text(".key-history td:nth-child(3)", "root")
     shown = watched_page.text(".keys-chosen")
     assert re.search(rf"Earlier values were purged at {purge.time:%Y-%m-%d %H:%M:%S}.* by root\.", shown), shown
     assert "leaked" not in shown
@@ -173,7 +174,7 @@ def test_changes_are_made_to_what_was_shown(desk: Desk, watched_page: WatchedPag
     desk.open(watched_page, "?prefix=orders/")
     choose(watched_page, "orders/1")
 
-    page.get_by_role("button", name="Change").click()
+    page.get_by_role("button", name="Edit").click()
     page.keyboard.type("t")  # no shortcut here
     page.fill("#key-value", "mine")
     client.put("orders/1", b"theirs", ttl_s=3600)
@@ -186,7 +187,7 @@ def test_changes_are_made_to_what_was_shown(desk: Desk, watched_page: WatchedPag
     page.get_by_role("button", name="Save").click()
     watched_page.wait_for_text(".keys-state", "The key was changed.")
     assert client.get("orders/1") == b"mine"
-    watched_page.wait_for_text("[data-fact=Ends]", "in 59 min")
+    watched_page.wait_for_text("[data-fact=Expires]", "in 59 min")
 
     page.get_by_role("button", name="Delete").click()
     page.keyboard.press("Enter")  # the focus is on Cancel
@@ -197,7 +198,7 @@ def test_changes_are_made_to_what_was_shown(desk: Desk, watched_page: WatchedPag
     page.locator("dialog[open]").get_by_role("button", name="Delete").click()
     watched_page.wait_for_text(".key-note", "Nothing was done, because the key has changed")
     assert client.get("orders/1") == b"newer"
-    page.wait_for_selector(".keys-chosen h3 >> text=Now")
+    page.wait_for_selector(".keys-chosen dialog", state="detached")
     page.get_by_role("button", name="Delete").click()
     page.locator("dialog[open]").get_by_role("button", name="Delete").click()
     watched_page.wait_for_text(".keys-state", "The key was deleted. There is no such key.")
@@ -229,7 +230,7 @@ def test_the_page_of_keys_is_for_everybody(desk: Desk, watched_page: WatchedPage
     page.wait_for_selector(".key-value")
     assert page.evaluate("() => document.activeElement.innerText") == "orders/2"
     page.get_by_role("button", name="History").click()
-    page.get_by_role("button", name="Change").click()
+    page.get_by_role("button", name="Edit").click()
     page.wait_for_selector(".key-history")
     for scheme, width in (("light", 1440), ("dark", 360)):
         page.emulate_media(color_scheme=scheme)  # type: ignore[arg-type]
@@ -252,5 +253,5 @@ def test_an_open_cluster_needs_no_token(free_port: int, watched_page: WatchedPag
             watched_page.wait_for_text(".keys-list tbody", "100.5")
             choose(watched_page, "price")
             watched_page.page.wait_for_selector("text=History")
-            assert watched_page.page.get_by_role("button", name="Change").count() == 0
+            assert watched_page.page.get_by_role("button", name="Edit").count() == 0
             assert watched_page.errors == []

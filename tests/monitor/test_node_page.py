@@ -39,6 +39,7 @@ def test_the_page_of_a_node(cluster: FakeCluster, free_port: int, watched_page: 
         watched_page.wait_for_text(
             'section[aria-label="Processes"]', "consensus\trunning\t4031\t1 min 1 s\t0.4 %\t6.2 MB"
         )
+        watched_page.wait_for_text("#node-chart-data .legend", "7.5 MB")
         page.locator("#node-view .findings button").first.click()
         watched_page.wait_for_text("#node-view .findings button", "Copied")
         page.context.grant_permissions(["clipboard-read"])
@@ -78,7 +79,7 @@ def test_every_page_is_accessible(cluster: FakeCluster, free_port: int, watched_
         for scheme, width in (("light", 1440), ("dark", 390)):
             page.emulate_media(color_scheme=scheme)  # type: ignore[arg-type]
             page.set_viewport_size({"width": width, "height": 800})
-            for place in ("#/", "#/node/node0", "#/node/node4", "help"):
+            for place in ("#/", "#/nodes", "#/node/node0", "#/node/node4", "help"):
                 if place == "help":
                     page.keyboard.press("?")
                 else:

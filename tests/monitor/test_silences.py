@@ -14,6 +14,7 @@ import pytest
 from monitor import limits
 from monitor.app import MonitorApp, load_page
 from monitor.collector import Collector
+from monitor.logins import LoginSessions
 from monitor.persistence import KEPT_MS
 from monitor.server import PAGE_DIRECTORY
 from monitor.silence_api import SilenceApi
@@ -85,7 +86,8 @@ class SilenceApiClient:
             config = replace(config, security=security)
         collector = Collector(config)
         self.silences = Silences(store)
-        requests = SilenceApi(self.silences, collector, store)
+        self.logins = LoginSessions(lambda _token: asyncio.sleep(0, True), has_tls=False)
+        requests = SilenceApi(self.silences, collector, store, self.logins)
         self._app = MonitorApp(collector, load_page(PAGE_DIRECTORY), None, requests)
 
     def ask(self, method: str, body: object = None, **headers: str) -> tuple[int, Any]:
@@ -159,6 +161,19 @@ def test_a_page_of_another_site_cannot_silence_anything(store: MonitorStore, nod
     for sign in ({"origin": "http://evil.example"}, {"sec_fetch_site": "same-origin"}):  # its name may lead here
         headers = JSON | sign | {"host": "evil.example"}
         assert SilenceApiClient(store, node).ask("POST", {"node": None, "duration_ms": HOUR_MS}, **headers)[0] == 403
+
+
+def test_the_page_silences_with_the_rights_of_its_login(store: MonitorStore, node: FakeNode) -> None:
+    client, order = SilenceApiClient(store, node, root="vault_root"), {"node": "node0", "duration_ms": HOUR_MS}
+    node.token = "vault_some"
+    cookie = asyncio.run(client.logins.log_in(node.token)).decode().partition(";")[0]
+    page = JSON | {"host": "watch:11100", "origin": "http://watch:11100", "cookie": cookie}
+    node.raw = (200, b'{"name": "scraper", "may": ["metrics"]}')
+    assert client.ask("POST", order, **page)[0] == 403
+    node.raw = (200, b'{"name": "ann", "may": ["members"]}')
+    assert client.ask("POST", order, **page | {"origin": "http://watch:3000"})[0] == 403
+    assert client.ask("POST", order, **page | {"cookie": "vaultdb-monitor=ended"})[0] == 401
+    assert client.ask("POST", order, **page)[1]["silences"][0]["by"] == "ann"
 
 
 def test_only_a_token_for_members_may_silence(store: MonitorStore, node: FakeNode) -> None:

@@ -1,0 +1,69 @@
+// The folders under the key browser's prefix, the largest first, with the number and the size of their keys.
+
+import { h, text } from "./dom.js";
+import { bytes, integer } from "./format.js";
+import { addressOf, readJson } from "./key_requests.js";
+import { plain } from "./plain_text.js";
+import { bar, panel, Table } from "./table.js";
+
+const [FEW, ENTRIES_MAX] = [8, 500];
+const QUALIFIERS = { exact: "", estimate: "about\u00a0", at_least: "at least\u00a0" };
+
+const keysOf = (usage) => QUALIFIERS[usage.accuracy] + integer(usage.keys);
+const sizeOf = (usage) => QUALIFIERS[usage.accuracy] + bytes(usage.bytes);
+
+export class Folders {
+  #usage = null;
+  #showsAll = false;
+  #asked = 0;
+  #total = h("span", { class: "note" });
+  #all = h("button", { type: "button", class: "as-link" });
+  #table = new Table("Folders", [
+    ["Folder", ({ name }) => h("a", { href: addressOf({ prefix: name }) }, plain(name)), "name"],
+    ["Share", (entry) => bar(entry.bytes, this.#usage.bytes), "share"],
+    ["Keys", keysOf, "number"],
+    ["Size", sizeOf, "number"],
+  ]);
+  root = panel("Folders", "folders", this.#table.root, this.#all);
+
+  constructor() {
+    this.root.firstChild.append(this.#total);
+    this.#all.addEventListener("click", () => {
+      this.#showsAll = !this.#showsAll;
+      this.#show();
+    });
+  }
+
+  clear() {
+    this.#asked += 1;
+    this.#showsAll = false;
+    this.root.hidden = true;
+  }
+
+  /** Show the folders under `prefix`. They end with a slash or, if there are no such folders, with a colon. */
+  async load(prefix) {
+    const asked = (this.#asked += 1);
+    const measure = (separator) => readJson("/api/key/usage", { prefix, separator, limit: ENTRIES_MAX });
+    let usage = null;
+    try {
+      usage = await measure("/");
+      const { entries } = usage;
+      if (!entries.some((entry) => entry.folder) && entries.some((entry) => entry.name?.includes(":", prefix.length))) usage = await measure(":");
+    } catch (refusal) {
+      if (refusal.status === undefined) throw refusal; // the list of keys shows why reads fail; earlier releases have no folders
+    }
+    if (asked !== this.#asked) return;
+    this.#usage = usage;
+    this.root.hidden = !usage?.keys;
+    if (usage) this.#show();
+  }
+
+  #show() {
+    const usage = this.#usage;
+    const folders = usage.entries.filter((entry) => entry.folder && entry.name !== undefined);
+    this.#table.update(this.#showsAll ? folders : folders.slice(0, FEW));
+    text(this.#total, `${folders.length ? "" : "none; "}${keysOf(usage)} ${usage.keys === 1 ? "key" : "keys"} and ${sizeOf(usage)} in all`);
+    text(this.#all, this.#showsAll ? "Show fewer" : `Show ${usage.other.keys ? "the largest" : "all"} ${folders.length}`);
+    this.#all.hidden = folders.length <= FEW;
+  }
+}
