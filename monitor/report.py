@@ -1,7 +1,7 @@
 """Builds the JSON that /api/state, /api/stream and /api/history return. A report has these fields:
 
     {incarnation, version, full, at_ms, poll_ms, history_ms, cluster, availability, findings, nodes, samples, events,
-    backup, has_login, exposure, silences}
+    archive, backup, has_login, exposure, silences}
 
 `incarnation` identifies one run of the monitor; versions of different runs are unrelated. If `full` is true, the client
 replaces its state, and otherwise it appends `samples` and `events`. A report is also full if nodes have joined or been
