@@ -166,6 +166,8 @@ class FakeSiblings:
         elif kind == ipc.STATUS:
             fields = {"applied_index": store.applied, "flushed_index": 0, "revision": store.revision}
             self._to_api(self.storage, ipc.STATUS_REPLY, instance_id, batch, fields)
+        elif kind in (ipc.USAGE, ipc.DISK):
+            self._to_api(self.storage, ipc.REJECTED, instance_id, batch, "unavailable", "there is no disk here", None)
         elif kind == ipc.DIGEST:
             self._to_api(self.storage, ipc.DIGEST_REPLY, instance_id, batch, *store.digest())
         elif kind == ipc.CHECKPOINT and store.checkpoint_fault:

@@ -248,8 +248,6 @@ def _ranges_and_history(ask: SchemaCheckedNode) -> None:
     ask("DELETE /retention?prefix=a")
     assert ask("GET /usage?order=name&limit=1")["next"]
     ask("GET /disk")
-    ask("POST /compact")
-    wait_until(lambda: ask("GET /compact")["state"] == "done", "the node is compacted")
     ask("DELETE /keys?prefix=t")
 
 
@@ -279,6 +277,8 @@ def _cluster(ask: SchemaCheckedNode) -> None:
     assert ask("PUT /cluster/archiver?owner=a&timeline=u&abandon=t") == {"owner": "a", "timeline": "u"}
     assert [ask(f"DELETE /cluster/archiver?owner={owner}")["released"] for owner in "ba"] == [False, True]
     ask("GET /cluster/log?after=0")
+    ask("POST /compact")
+    wait_until(lambda: ask("GET /compact")["state"] == "done", "the node is compacted")
     (report,) = (route for route in ROUTES if route.path == "/cluster/archiver/report")
     ask("PUT /cluster/archiver/report", report.operations["PUT"].example_body)
     ports = {f"{kind}_port": port for kind, port in ask.cluster.ports(1).items()}
