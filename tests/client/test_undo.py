@@ -11,7 +11,7 @@ import pytest
 from bench.harness.ports import free_ports
 from tests.client.test_changes import node, push_out_of_history, vault
 from tests.client.test_commands import run
-from tests.launcher.archives import ArchivedCluster
+from tests.launcher.archives import START_MS, ArchivedCluster
 from vaultdb import Client, limits
 from vaultdb.cli.connection import EXIT_NO
 from vaultdb.errors import TooLarge
@@ -88,6 +88,13 @@ def test_an_export_needs_no_cluster_and_an_earlier_purge_hides_nothing(desk: Des
     nowhere = ("--nodes", f"127.0.0.1:{free_ports(1)}")
     assert desk.export("--at", "4", *nowhere)[0]["r/secret"] == b"2"
     assert "r/secret" not in desk.export("--at", "1", *nowhere)[0]
+
+
+def test_a_trial_restore_does_not_hide_a_purge(desk: Desk) -> None:
+    desk.purge("r/secret")
+    with ArchivedCluster.writing(Path(desk.archive), START_MS + 60_000) as trial:
+        trial.write(commands.put([(b"r/secret", b"password")]))
+    assert "r/secret" not in desk.export("--at", "1", "--timeline", desk.archived.timeline.name)[0]
 
 
 def test_a_revert_from_an_archive_ends_no_ttl_unnoticed(desk: Desk) -> None:

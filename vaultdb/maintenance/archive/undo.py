@@ -58,9 +58,10 @@ class ArchivedKey(NamedTuple):
 class ArchivedKeys:
     """The keys of a prefix at one revision."""
 
-    def __init__(self, engine: Engine, prefix: str, purges: _Purges) -> None:
+    def __init__(self, engine: Engine, prefix: str, purges: list[_Purges], cluster: Cluster | None) -> None:
+        """`cluster` is asked about each key if `purges` may be incomplete, and is None otherwise."""
         self.revision = engine.position().revision
-        self._engine, self._prefix, self._purges = engine, prefix, purges
+        self._engine, self._prefix, self._purges, self._cluster = engine, prefix, purges, cluster
 
     def __iter__(self) -> Iterator[ArchivedKey]:
         """Yield the keys in order, including the purged ones. Raises BadRequest for a key that is not text."""
@@ -72,7 +73,8 @@ class ArchivedKeys:
 
     def is_purged(self, one: ArchivedKey) -> bool:
         """Return whether a later purge may have erased this value. A value that is still current was never erased."""
-        return self._purges.may_have_erased(one, self.revision)
+        answers = (source.last_purge(one.key) for source in (*self._purges, self._cluster) if source is not None)
+        return any(purged > self.revision and changed != one.revision for purged, changed in answers)
 
 
 @contextmanager
@@ -85,58 +87,48 @@ def archived_keys(
     def on_damaged_base(error: CorruptData) -> None:
         warn(f"a base backup cannot be used: {error}")
 
-    store, until, purges = open_store(location), replay.until_of(moment), _Purges(prefix)
+    store, until = open_store(location), replay.until_of(moment)
     timeline = replay.choose_timeline(store, until, timeline_name)
     later = _timelines_from(timeline)
     wanted = 0 if cluster is None else cluster.revision(prefix)
     _wait_for(later[-1], wanted)
+    purges: list[_Purges] = []
+    is_complete = False
     with replay.replayed(timeline, until, StorageSettings(), on_damaged_base=on_damaged_base) as (state, _):
-        try:
-            for one in later:
+        for one in later:
+            try:
                 if one is timeline and until == NO_LIMIT:
-                    purges.add(state.engine)
-                    continue
-                with replay.replayed(one, NO_LIMIT, StorageSettings(), on_damaged_base=on_damaged_base) as (last, _):
-                    purges.add(last.engine)
-        except CorruptData as error:
-            if cluster is None:
-                raise CorruptData(f"later purges cannot be read, and the cluster does not answer: {error}") from error
-            warn(f"the archive's latest state cannot be read: {error}")
-        if purges.revision < wanted:
+                    purges.append(_Purges(state.engine, prefix))
+                else:
+                    with replay.replayed(one, NO_LIMIT, StorageSettings(), on_damaged_base=on_damaged_base) as latest:
+                        purges.append(_Purges(latest[0].engine, prefix))
+                is_complete |= one.bases()[0].revision <= wanted <= purges[-1].revision
+            except CorruptData as error:
+                if cluster is None:
+                    raise CorruptData(f"later purges are unknown while the cluster is down: {error}") from error
+                warn(f"the archive's latest state cannot be read: {error}")
+        if cluster is not None and not is_complete:
             warn("the archive is behind the cluster, so the cluster is asked about purges key by key, which is slow")
-            purges.cluster = cluster
-        yield ArchivedKeys(state.engine, prefix, purges)
+        yield ArchivedKeys(state.engine, prefix, purges, None if is_complete else cluster)
 
 
 class _Purges:
-    """The purges that are known, from the latest states of timelines and from `cluster`."""
+    """The purges that are recorded in the latest state of a timeline."""
 
-    def __init__(self, prefix: str) -> None:
-        self.revision = 0
-        """The revision up to which the purges have been added."""
-        self.cluster: Cluster | None = None
-        self._prefix = prefix
-        self._last_purges: dict[bytes, int] = {}
-        """The revision of the last purge of each key, by `_record_name`."""
-        self._current: dict[bytes, int] = {}
-        """The revision of each purged key of the prefix that exists in the latest state."""
-
-    def add(self, engine: Engine) -> None:
-        """Add the records in a state that is later than those added before."""
-        for row, _ in _rows(engine, PURGE_RECORDS, PURGE_RECORDS + limits.KEYS_END):
-            name = row[:-_REVISION_BYTES]
-            self._last_purges[name] = max(self._last_purges.get(name, 0), purge_record_revision(row))
-        keys = _keys(engine, self._prefix) if self._last_purges else ()
-        self._current = {key: revision for key, _, revision, _ in keys if _record_name(key) in self._last_purges}
+    def __init__(self, engine: Engine, prefix: str) -> None:
         self.revision = engine.position().revision
+        self._purged: dict[bytes, int] = {}
+        """The revision of the last purge of each key, by `_record_name`."""
+        for row, _ in _rows(engine, PURGE_RECORDS, PURGE_RECORDS + limits.KEYS_END):  # each key's newest comes first
+            self._purged.setdefault(row[:-_REVISION_BYTES], purge_record_revision(row))
+        keys = _keys(engine, prefix) if self._purged else ()
+        self._current = {key: revision for key, _, revision, _ in keys if _record_name(key) in self._purged}
 
-    def may_have_erased(self, one: ArchivedKey, revision: int) -> bool:
-        key = one.key.encode()
-        is_purged = bool(self._last_purges) and self._last_purges.get(_record_name(key), 0) > revision
-        if is_purged and self._current.get(key) != one.revision:
-            return True
-        purged, changed = (0, 0) if self.cluster is None else self.cluster.last_purge(one.key)
-        return purged > revision and changed != one.revision
+    def last_purge(self, key: str) -> tuple[int, int]:
+        """Return the revisions of the key's last purge and of its current value, or (0, 0) if it was never purged."""
+        if not self._purged:
+            return 0, 0
+        return self._purged.get(_record_name(key.encode()), 0), self._current.get(key.encode(), 0)
 
 
 def _timelines_from(timeline: Timeline) -> list[Timeline]:
