@@ -10,6 +10,7 @@ directory, unless --archive names an object store, from which nothing is deleted
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import random
 import secrets
@@ -93,9 +94,14 @@ def measure_cost(tape: RequestTape, location: str, seconds: float, turns: int, m
 def measure_loss(tape: RequestTape, location: str, seconds: float) -> float:
     """Return the seconds from the first acknowledged write that the archive lacks until the loss of the cluster."""
     acknowledged: list[tuple[int, int]] = []
+
+    def load(ports: list[int]) -> None:
+        with contextlib.suppress(OSError):  # the nodes die
+            tape.play(ports, seconds + 5)
+
     with LocalCluster(NODES) as cluster, ThreadPoolExecutor(1) as pool, archiving(cluster, location) as archiver:
         pids = [cluster.pids(node) for node in range(NODES)]
-        pool.submit(tape.play, ports_of(cluster), seconds + 5)  # it fails when the nodes die
+        pool.submit(load, ports_of(cluster))
         deadline_ns = deadline_after_ms(seconds * 1000)
         while ms_until(deadline_ns) > 0:
             if (reply := cluster.put(0, "probe", "1")).status == 200:
@@ -113,6 +119,15 @@ def measure_loss(tape: RequestTape, location: str, seconds: float) -> float:
     return (lost_ns - next((at_ns for one, at_ns in acknowledged if one > revision), lost_ns)) / NS_PER_S
 
 
+def measure(options: argparse.Namespace, directory: Path) -> dict[str, float]:
+    chance, root = random.Random(options.seed), f"{options.archive or directory}/{secrets.token_hex(4)}"
+    requests = [TapeRequest(0, HttpDialect().write([key_of(record)])) for record in range(100_000)]
+    tape = RequestTape(compile_player(directory), "http", requests, connections=CONNECTIONS)
+    figures = measure_cost(tape, f"{root}/cost", options.seconds, options.turns, options.memory_seconds)
+    losses = [measure_loss(tape, f"{root}/{at}", options.seconds + chance.random()) for at in range(options.losses)]
+    return figures | {"lost_s_max": max(losses, default=0.0)}
+
+
 def main() -> int:
     parser = results.parser(__doc__)
     parser.add_argument(
@@ -123,14 +138,8 @@ def main() -> int:
     parser.add_argument("--losses", type=int, default=3)
     parser.add_argument("--archive", metavar="URL")
     options = results.parse(parser)
-    chance = random.Random(options.seed)
     with tempfile.TemporaryDirectory(prefix="vdb") as directory:
-        root = f"{options.archive or directory}/{secrets.token_hex(4)}"
-        requests = [TapeRequest(0, HttpDialect().write([key_of(record)])) for record in range(100_000)]
-        tape = RequestTape(compile_player(Path(directory)), "http", requests, connections=CONNECTIONS)
-        figures = measure_cost(tape, f"{root}/cost", options.seconds, options.turns, options.memory_seconds)
-        losses = [measure_loss(tape, f"{root}/{at}", options.seconds + chance.random()) for at in range(options.losses)]
-    figures["lost_s_max"] = max(losses, default=0.0)
+        figures = measure(options, Path(directory))
     bounds = {"slowdown_percent": SLOWDOWN_PERCENT_MAX, "archiver_growth_mib": GROWTH_MIB_MAX, "lost_s_max": LOST_S_MAX}
     faults = [f"{name} is above {bound}" for name, bound in bounds.items() if figures[name] > bound]
     return results.report(results.CampaignResult(figures, faults, options.seed), options.json)
