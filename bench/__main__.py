@@ -56,7 +56,10 @@ GROUPS = {
         "api-cpu": Benchmark("perf.api_cpu", "CPU time of the api process per request", _COMPILER),
         "idle": Benchmark("perf.idle", "CPU time and memory of an idle cluster"),
         "scaling": Benchmark("perf.scaling", "checks that ten times the work costs at most ten times as much"),
-        "restart": Benchmark("perf.restart", "the time that a node with many keys takes to start"),
+        "large-data": Benchmark(
+            "perf.large_data", "memory, reads, restart, backup, rebuild and restore with much data"
+        ),
+        "undo": Benchmark("perf.undo", "exporting and reverting many deleted keys"),
         "snapshot-transfer": Benchmark("perf.snapshot_transfer", "write latency while a follower gets a snapshot"),
     },
     "Performance of one component": {

@@ -30,7 +30,7 @@ from bench.harness.cluster import LocalCluster
 from bench.load import paced
 from bench.load.paced import DONE, PacedClients
 from bench.load.sse import SseWatch
-from bench.perf import restart
+from bench.perf import large_data
 from vaultdb import config
 
 SCALE = 10
@@ -122,7 +122,7 @@ def _peak_mb(pid: int) -> float:
 
 
 def load(node: MeasuredNode, size: int) -> int:
-    restart.load(node.cluster, size)
+    large_data.load(node.cluster, size)
     node.keys = size
     return size
 
@@ -150,7 +150,7 @@ def backup(node: MeasuredNode, _: int) -> int:
 def start(node: MeasuredNode, _: int) -> int:
     """Restart the node after kill -9, and wait until it answers."""
     node.cluster.kill(0)
-    restart.start_ms(node.cluster, node.configuration, node=0)
+    large_data.start_ms(node.cluster, node.configuration, node=0)
     return node.keys
 
 

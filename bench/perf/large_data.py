@@ -1,0 +1,178 @@
+"""Measures a cluster of three nodes with much data: memory, random reads, restart, backup, rebuild and restore.
+
+    python -m bench large-data [--gigabytes 0.5 5] [--value-bytes 1000] [--rounds 5] [--only-restart]
+
+The nodes have the default settings. They are loaded through consensus, in random order and with values that RocksDB
+cannot compress much. There is a column for each size, in GB of keys and values. A restart lasts until the node's first
+linearizable read, for which it must have caught up. The other steps are timed as commands, and each is followed by
+random reads that check the values. TMPDIR needs room for about five times the largest size, plus 4 GB.
+"""
+
+from __future__ import annotations
+
+import argparse
+import base64
+import json
+import os
+import random
+import shutil
+import signal
+import statistics
+import subprocess
+from collections.abc import Iterator
+
+import psutil
+
+from bench.harness import tables
+from bench.harness.cluster import LocalCluster, wait_until
+from vaultdb import Client, config, limits
+from vaultdb.cluster.launcher import control
+from vaultdb.config import Config
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
+
+RESTART_COLUMNS = ("start after", "median, ms", "worst, ms")
+"""The headings of the table of `--only-restart`."""
+_NODE = 2
+_WRITE_KEYS_MAX = 5_000
+_WRITE_BYTES_MAX = 2 * limits.MIB
+_READS = 2_000
+_KEYS_PER_READ = 100
+_POLL_MS = 2
+_STOPS_WITHIN_S = 60.0
+_WAIT_MS = 300_000
+_NOISE = base64.b64encode(random.Random(1).randbytes(6 * limits.MIB)).decode()
+
+
+def key_of(number: int) -> str:
+    return f"key-{number:09d}"
+
+
+def value_of(number: int, size_bytes: int) -> str:
+    at = number * 1_000_003 % (len(_NOISE) - size_bytes)
+    return _NOISE[at : at + size_bytes]
+
+
+def load(cluster: LocalCluster, keys: int, value_bytes: int = 100) -> None:
+    """Write the keys, and wait until every node has applied them."""
+    numbers = list(range(keys))
+    random.Random(1).shuffle(numbers)
+    count = min(_WRITE_KEYS_MAX, _WRITE_BYTES_MAX // value_bytes)
+    for at in range(0, keys, count):
+        body = json.dumps({key_of(number): value_of(number, value_bytes) for number in numbers[at : at + count]})
+        _write(cluster, body.encode())
+    for node in range(cluster.nodes):
+        _wait_for_key(cluster, node, numbers[-1])
+
+
+def _write(cluster: LocalCluster, body: bytes) -> None:
+    """Write keys, and try again while the cluster is overloaded."""
+    wait_until(lambda: cluster.request(0, "POST", "/key", body, timeout_s=60.0).status == 200, "a write", _WAIT_MS)
+
+
+def _wait_for_key(cluster: LocalCluster, node: int, number: int = 0) -> None:
+    wait_until(lambda: cluster.get(node, key_of(number)), f"node{node} has {key_of(number)}", _WAIT_MS, _POLL_MS)
+
+
+def stop_cleanly(cluster: LocalCluster) -> None:
+    pids = cluster.pids(_NODE)
+    running = [psutil.Process(pid) for pid in pids.values()]
+    os.kill(pids["supervisor"], signal.SIGTERM)
+    _, left = psutil.wait_procs(running, timeout=_STOPS_WITHIN_S)
+    assert not left, f"{left} did not stop"
+
+
+def start_ms(cluster: LocalCluster, configuration: Config, node: int = _NODE) -> float:
+    """Start the node, and return the time until its first linearizable read."""
+    begun_ns = monotonic_ns()
+    control.send_command(configuration, "restart", node=f"node{node}", timeout_ms=_WAIT_MS)
+    _wait_for_key(cluster, node)
+    return (monotonic_ns() - begun_ns) / NS_PER_MS
+
+
+def restarts(cluster: LocalCluster, configuration: Config, rounds: int) -> Iterator[tuple[str, str, str]]:
+    """Yield a row of RESTART_COLUMNS for each way to stop a node."""
+    for way, stop in (("a clean stop", lambda: stop_cleanly(cluster)), ("kill -9", lambda: cluster.kill(_NODE))):
+        times = []
+        for _ in range(rounds):
+            stop()
+            times.append(start_ms(cluster, configuration))
+        yield way, f"{statistics.median(times):,.0f}", f"{max(times):,.0f}"
+
+
+def random_reads(cluster: LocalCluster, keys: int, value_bytes: int) -> tuple[list[float], float]:
+    """Read random keys from one node with one client, and check them. Return the sorted latencies of single reads in
+    ms, and the keys per second of reads of many.
+    """
+    source, latencies = random.Random(), []
+    with Client(f"{cluster.host}:{cluster.ports(_NODE)['http']}") as client:
+        for number in source.choices(range(keys), k=_READS):
+            begun_ns = monotonic_ns()
+            assert client.get(key_of(number)) == value_of(number, value_bytes).encode(), f"{key_of(number)} is wrong"
+            latencies.append((monotonic_ns() - begun_ns) / NS_PER_MS)
+        begun_ns, count = monotonic_ns(), 0
+        for _ in range(10 * _READS // _KEYS_PER_READ):
+            count += len(client.get_many(map(key_of, source.choices(range(keys), k=_KEYS_PER_READ))))
+    return sorted(latencies), count * NS_PER_S / (monotonic_ns() - begun_ns)
+
+
+def seconds_of(cluster: LocalCluster, *arguments: str) -> float:
+    """Run a command without a time limit, and return how long it took. Its standard output is discarded."""
+    begun_ns = monotonic_ns()
+    environment = {**os.environ, "XDG_CACHE_HOME": str(cluster.directory / "cache")}
+    subprocess.run(cluster.command(*arguments), stdout=subprocess.DEVNULL, env=environment, check=True)
+    return (monotonic_ns() - begun_ns) / NS_PER_S
+
+
+def measure(cluster: LocalCluster, keys: int, value_bytes: int, rounds: int) -> Iterator[tuple[str, str]]:
+    """Yield the name and the figure of each row of the table."""
+    configuration, backup = config.load(cluster.config_path, environment={}), cluster.directory / "backup"
+    begun_ns = monotonic_ns()
+    load(cluster, keys, value_bytes)
+    yield "loading, s", f"{(monotonic_ns() - begun_ns) / NS_PER_S:,.1f}"
+    latencies, keys_per_s = random_reads(cluster, keys, value_bytes)
+    memory = [
+        sum(psutil.Process(pid).memory_full_info().pss for pid in cluster.pids(node).values()) for node in range(3)
+    ]
+    yield "memory of a node, MB", f"{max(memory) / 1e6:,.0f}"
+    yield "random read, median / 99 %, ms", f"{latencies[_READS // 2]:.2f} / {latencies[_READS * 99 // 100]:.2f}"
+    yield f"random reads of {_KEYS_PER_READ} keys, keys/s", f"{keys_per_s:,.0f}"
+    for way, median, worst in restarts(cluster, configuration, rounds):
+        yield f"restart after {way}, median / worst, ms", f"{median} / {worst}"
+    yield "backup, s", f"{seconds_of(cluster, 'backup', str(backup)):,.1f}"
+    yield "size of the backup, MB", f"{sum(path.stat().st_size for path in backup.iterdir()) / 1e6:,.0f}"
+    yield "rebuilding a node, s", f"{seconds_of(cluster, 'rebuild', f'node{_NODE}', '--force', '--discard'):,.1f}"
+    random_reads(cluster, keys, value_bytes)
+    cluster.stop()
+    for node in range(cluster.nodes):
+        shutil.rmtree(configuration.node(node).data_dir)
+    seconds = seconds_of(cluster, "restore", str(backup)) + seconds_of(cluster, "start", "--detach")
+    yield "restoring and starting three nodes, s", f"{seconds:,.1f}"
+    random_reads(cluster, keys, value_bytes)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--gigabytes", type=float, nargs="+", default=[0.5], metavar="N")
+    parser.add_argument("--value-bytes", type=int, default=1_000)
+    parser.add_argument("--rounds", type=int, default=5, help="the number of restarts of each kind")
+    parser.add_argument("--only-restart", action="store_true", help="measure only restarts, with a table for each size")
+    arguments = parser.parse_args()
+    if not 0 < arguments.value_bytes <= limits.VALUE_BYTES_MAX or min(*arguments.gigabytes, arguments.rounds) <= 0:
+        parser.error("sizes and rounds must be positive, and a value has at most 1 MiB")
+    rows: dict[str, list[str]] = {}
+    for gigabytes in arguments.gigabytes:
+        keys = max(1, round(gigabytes * 1e9 / (len(key_of(0)) + arguments.value_bytes)))
+        print(f"{gigabytes:g} GB: {keys:,} keys, values of {arguments.value_bytes} bytes", flush=True)
+        with LocalCluster(3) as cluster:
+            if arguments.only_restart:
+                load(cluster, keys, arguments.value_bytes)
+                configuration = config.load(cluster.config_path, environment={})
+                print(tables.table(RESTART_COLUMNS, restarts(cluster, configuration, arguments.rounds)))
+                continue
+            for name, figure in measure(cluster, keys, arguments.value_bytes, arguments.rounds):
+                print(f"  {name}: {figure}", flush=True)
+                rows.setdefault(name, []).append(figure)
+    if rows:
+        columns = ("three nodes", *(f"{gigabytes:g} GB" for gigabytes in arguments.gigabytes))
+        print(tables.table(columns, ((name, *figures) for name, figures in rows.items())))
+    return 0
