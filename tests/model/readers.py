@@ -43,6 +43,20 @@ def scan(world: World) -> None:
 
 
 @reader
+def usage(world: World) -> None:
+    model = world.model
+    prefix = PREFIXES[model.revision % len(PREFIXES)]
+    world.note("usage", prefix)
+    wanted: dict[str, tuple[int, int]] = {}
+    for key, item in model.keys.items():
+        if key.startswith(prefix):
+            name = prefix + "".join(key.removeprefix(prefix).partition("/")[:2])
+            keys, size_bytes = wanted.get(name, (0, 0))
+            wanted[name] = keys + 1, size_bytes + len(key.encode()) + len(item.value)
+    expect({one.name: (one.keys, one.bytes) for one in world.client.usage(prefix).entries}, wanted)
+
+
+@reader
 def redis_keys(world: World) -> None:
     model = world.model
     deadlines = {key: item.deadline_ms - model.now_ms if item.deadline_ms else -1 for key, item in model.keys.items()}

@@ -283,6 +283,19 @@ def test_other_release(cluster: OperatedCluster) -> None:
     wait_until(lambda: version() not in ("", "0.1.0"), "this version serves", PATIENCE_S)
 
 
+def test_compaction(cluster: OperatedCluster) -> None:
+    def is_compacted() -> bool:
+        with contextlib.suppress(Unavailable, Unknown):
+            state = cluster.request(1, "GET", "/compact").json["state"]
+            if state in ("idle", "failed"):
+                with hit(cluster, "compaction", 1):
+                    pass
+            return bool(state == "done")
+        return False
+
+    wait_until(is_compacted, "the node is compacted", PATIENCE_S)
+
+
 def test_changed_retention(cluster: OperatedCluster) -> None:
     """A cluster that can go back to the released version has no rules, and a new one does. With this seed the
     fault sets one.

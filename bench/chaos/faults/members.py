@@ -1,5 +1,5 @@
 """Faults that come from operating a cluster: membership changes, leadership transfers, downgrades, long outages of a
-member, and changes of retention rules.
+member, changes of retention rules, and compactions.
 """
 
 from __future__ import annotations
@@ -90,6 +90,13 @@ def changed_retention(scope: FaultScope) -> Iterator[str]:
     cluster.retention_changes += 1
     reply = cluster.request(scope.rng.choice(scope.nodes), method, target + limits, timeout_s=_REQUEST_TIMEOUT_S)
     yield f"{method} {target}{limits} is answered with {reply.status}"
+
+
+@fault(LEADER, FOLLOWER, lasts_s=(0.0, 0.0), disables_nodes=False)
+def compaction(scope: FaultScope) -> Iterator[str]:
+    """Starts to compact a member, which rewrites its database and cuts its log while the next faults occur."""
+    reply = scope.vaultdb.request(scope.nodes[0], "POST", "/compact", timeout_s=_REQUEST_TIMEOUT_S)
+    yield f"POST /compact is answered with {reply.status}"
 
 
 def _restart_with(scope: FaultScope, node: int, program: Path) -> None:

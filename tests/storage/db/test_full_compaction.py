@@ -118,3 +118,14 @@ def test_old_files_that_a_scan_keeps_are_reported(database: Database) -> None:
     view.close()
     assert database.compact() is None
     assert database.size_bytes < 10 * limits.KIB
+
+
+def test_closing_during_a_step_loses_nothing(database: Database) -> None:
+    database.flusher.close()
+    database.compaction.poll(1, 0)
+    database.compaction.advance(0)
+    assert database.compaction._is_rewriting
+    database.compaction.close()
+    database.engine.close()
+    database.engine = Engine(database.path, StorageSettings())
+    assert len(database.engine.existing(KEYS)) == len(KEYS)

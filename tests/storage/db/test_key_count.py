@@ -52,6 +52,19 @@ def test_what_was_there_before_is_counted_while_it_changes(tmp_path: Path) -> No
     engine.close()
 
 
+def test_a_query_has_the_keys_sampled_although_scrubbing_is_off(tmp_path: Path) -> None:
+    engine = Engine(tmp_path / "db", SMALL)
+    engine.write(written(*range(10)), AppliedPosition(1, 1, 0))
+    engine.key_count = count = KeyCount(is_complete=False)
+    scrubber = Scrubber(engine, 0, DiskSpace(tmp_path, 0), 0)
+    for until_ns, size_bytes in ((0, 0), (1 << 60, 60)):
+        count.wanted_until_ns = until_ns
+        for _ in range(3):
+            scrubber.advance(scrubber.next_ns)
+        assert (count.is_complete, count.size_bytes) == (size_bytes > 0, size_bytes)
+    engine.close()
+
+
 def test_only_keys_of_clients_count(tmp_path: Path) -> None:
     """Planted: a rule of retention that is counted as a key, by a write or by the pass."""
     engine = Engine(tmp_path / "db", SMALL)

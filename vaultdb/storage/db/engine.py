@@ -59,6 +59,8 @@ _EVERYTHING_END = b"\xff"
 _NO_LIMIT = 1 << 62
 _UNREADABLE = re.compile(r"While (pread|reading).*: Input/output error", re.DOTALL)
 """Matches RocksDB's error message for an unreadable disk sector."""
+_CANCELLED = "Shutdown in progress"
+"""The error of closing after `cancel_background_work`, which has already flushed. The database is closed anyway."""
 _MODE_FILE = "rocksdict-config.json"
 _MODE = {"raw_mode": True, "prefix_extractors": {}}
 
@@ -437,8 +439,12 @@ class Engine:
 
         RocksDB may flush while closing, but does not report a failure. Call `flush` first to be sure.
         """
-        with self._translate_errors:
-            self._db.close()
+        try:
+            with self._translate_errors:
+                self._db.close()
+        except BrokenInvariant as error:
+            if _CANCELLED not in str(error):
+                raise
 
     def _revision_of(self, key: bytes) -> int:
         """Return the revision of the key's stored value, or 0 if it does not exist."""
