@@ -3,7 +3,7 @@
     python -m bench large-data [--gigabytes 0.5 5] [--value-bytes 1000] [--rounds 5] [--only-restart]
 
 The nodes have the default settings. They are loaded through consensus, in random order and with values that RocksDB
-cannot compress much. There is a column for each size, in GB of keys and values. A restart lasts until the node's first
+cannot compress much. There is a row for each size, in GB of keys and values. A restart lasts until the node's first
 linearizable read, for which it must have caught up. The other steps are timed as commands, and each is followed by
 random reads that check the values. TMPDIR needs room for about five times the largest size, plus 4 GB.
 """
@@ -30,6 +30,10 @@ from vaultdb.cluster.launcher import control
 from vaultdb.config import Config
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
+COLUMNS = (
+    "data, GB", "loading, s", "memory of a node, MB", "random read, median / 99 %, ms", "batched reads, keys/s",
+    "restart, ms", "after kill -9, ms", "backup, s", "its size, MB", "rebuild, s", "restore and start, s",
+)  # fmt: skip
 RESTART_COLUMNS = ("start after", "median, ms", "worst, ms")
 """The headings of the table of `--only-restart`."""
 _NODE = 2
@@ -91,10 +95,13 @@ def start_ms(cluster: LocalCluster, configuration: Config, node: int = _NODE) ->
 
 def restarts(cluster: LocalCluster, configuration: Config, rounds: int) -> Iterator[tuple[str, str, str]]:
     """Yield a row of RESTART_COLUMNS for each way to stop a node."""
-    for way, stop in (("a clean stop", lambda: stop_cleanly(cluster)), ("kill -9", lambda: cluster.kill(_NODE))):
+    for way in ("a clean stop", "kill -9"):
         times = []
         for _ in range(rounds):
-            stop()
+            if way == "kill -9":
+                cluster.kill(_NODE)
+            else:
+                stop_cleanly(cluster)
             times.append(start_ms(cluster, configuration))
         yield way, f"{statistics.median(times):,.0f}", f"{max(times):,.0f}"
 
@@ -123,30 +130,29 @@ def seconds_of(cluster: LocalCluster, *arguments: str) -> float:
     return (monotonic_ns() - begun_ns) / NS_PER_S
 
 
-def measure(cluster: LocalCluster, keys: int, value_bytes: int, rounds: int) -> Iterator[tuple[str, str]]:
-    """Yield the name and the figure of each row of the table."""
+def measure(cluster: LocalCluster, keys: int, value_bytes: int, rounds: int) -> Iterator[str]:
+    """Yield the figure for each of COLUMNS after the first."""
     configuration, backup = config.load(cluster.config_path, environment={}), cluster.directory / "backup"
     begun_ns = monotonic_ns()
     load(cluster, keys, value_bytes)
-    yield "loading, s", f"{(monotonic_ns() - begun_ns) / NS_PER_S:,.1f}"
+    yield f"{(monotonic_ns() - begun_ns) / NS_PER_S:,.1f}"
     latencies, keys_per_s = random_reads(cluster, keys, value_bytes)
     memory = [
         sum(psutil.Process(pid).memory_full_info().pss for pid in cluster.pids(node).values()) for node in range(3)
     ]
-    yield "memory of a node, MB", f"{max(memory) / 1e6:,.0f}"
-    yield "random read, median / 99 %, ms", f"{latencies[_READS // 2]:.2f} / {latencies[_READS * 99 // 100]:.2f}"
-    yield f"random reads of {_KEYS_PER_READ} keys, keys/s", f"{keys_per_s:,.0f}"
-    for way, median, worst in restarts(cluster, configuration, rounds):
-        yield f"restart after {way}, median / worst, ms", f"{median} / {worst}"
-    yield "backup, s", f"{seconds_of(cluster, 'backup', str(backup)):,.1f}"
-    yield "size of the backup, MB", f"{sum(path.stat().st_size for path in backup.iterdir()) / 1e6:,.0f}"
-    yield "rebuilding a node, s", f"{seconds_of(cluster, 'rebuild', f'node{_NODE}', '--force', '--discard'):,.1f}"
+    yield f"{max(memory) / 1e6:,.0f}"
+    yield f"{latencies[_READS // 2]:.2f} / {latencies[_READS * 99 // 100]:.2f}"
+    yield f"{keys_per_s:,.0f}"
+    yield from (median for _, median, _ in restarts(cluster, configuration, rounds))
+    yield f"{seconds_of(cluster, 'backup', str(backup)):,.1f}"
+    yield f"{sum(path.stat().st_size for path in backup.iterdir()) / 1e6:,.0f}"
+    yield f"{seconds_of(cluster, 'rebuild', f'node{_NODE}', '--force', '--discard'):,.1f}"
     random_reads(cluster, keys, value_bytes)
     cluster.stop()
     for node in range(cluster.nodes):
         shutil.rmtree(configuration.node(node).data_dir)
     seconds = seconds_of(cluster, "restore", str(backup)) + seconds_of(cluster, "start", "--detach")
-    yield "restoring and starting three nodes, s", f"{seconds:,.1f}"
+    yield f"{seconds:,.1f}"
     random_reads(cluster, keys, value_bytes)
 
 
@@ -159,7 +165,7 @@ def main() -> int:
     arguments = parser.parse_args()
     if not 0 < arguments.value_bytes <= limits.VALUE_BYTES_MAX or min(*arguments.gigabytes, arguments.rounds) <= 0:
         parser.error("sizes and rounds must be positive, and a value has at most 1 MiB")
-    rows: dict[str, list[str]] = {}
+    rows: list[list[str]] = []
     for gigabytes in arguments.gigabytes:
         keys = max(1, round(gigabytes * 1e9 / (len(key_of(0)) + arguments.value_bytes)))
         print(f"{gigabytes:g} GB: {keys:,} keys, values of {arguments.value_bytes} bytes", flush=True)
@@ -169,10 +175,11 @@ def main() -> int:
                 configuration = config.load(cluster.config_path, environment={})
                 print(tables.table(RESTART_COLUMNS, restarts(cluster, configuration, arguments.rounds)))
                 continue
-            for name, figure in measure(cluster, keys, arguments.value_bytes, arguments.rounds):
+            rows.append([f"{gigabytes:g}"])
+            figures = measure(cluster, keys, arguments.value_bytes, arguments.rounds)
+            for name, figure in zip(COLUMNS[1:], figures, strict=True):
                 print(f"  {name}: {figure}", flush=True)
-                rows.setdefault(name, []).append(figure)
+                rows[-1].append(figure)
     if rows:
-        columns = ("three nodes", *(f"{gigabytes:g} GB" for gigabytes in arguments.gigabytes))
-        print(tables.table(columns, ((name, *figures) for name, figures in rows.items())))
+        print(tables.table(COLUMNS, rows))
     return 0

@@ -129,7 +129,7 @@ def headers_of(name: str, *options: str) -> set[str]:
         both = (report.columns(["VaultDB", peer]) for peer in ("etcd", "Redis"))
         return set(map(tables.row, (report.LOAD_COLUMNS, report.FIXED_RATE_COLUMNS, *both)))
     module = scorecard if name == "scorecard" else importlib.import_module(f"bench.{BENCHMARKS[name].module}")
-    return {tables.row(module.COLUMNS)}
+    return {tables.row(module.RESTART_COLUMNS if "--only-restart" in options else module.COLUMNS)}
 
 
 @pytest.mark.parametrize("name", publish.PAGES)
