@@ -72,6 +72,7 @@ class FullCompaction:
     def close(self) -> None:
         """Abandon the job. RocksDB does no background work after this if it was compacting for the job."""
         if self._is_rewriting:
+            self._is_rewriting = False
             self._engine.cancel_background_work()
         self._pool.shutdown(wait=True)
 
