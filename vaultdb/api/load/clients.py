@@ -44,6 +44,13 @@ class ConnectionLoad:
 
     __slots__ = (*COUNTERS, "_table", "address", "counted_token", "is_closed", "name", "token")
 
+    requests: int
+    write_requests: int
+    received_bytes: int
+    sent_bytes: int
+    errors: int
+    refused: int
+
     def __init__(self, table: ClientTable, address: str) -> None:
         self._table = table
         self.address = address

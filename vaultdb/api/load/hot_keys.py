@@ -97,7 +97,7 @@ class KeySampler:
     def _add(self, keys: Sequence[bytes]) -> None:
         self._samples += keys
         while len(self._samples) > SAMPLES_MAX:
-            self._samples = self._random.sample(self._samples, len(self._samples) // 2)
+            self._samples = [key for key in self._samples if self._random.getrandbits(1)]
             self._scale *= 2
         # The distance between samples is random, so that it cannot coincide with a cycle of the requests.
         self.countdown += 1 + int(self._random.random() * (2 * INTERVAL_MIN * self._scale - 1))

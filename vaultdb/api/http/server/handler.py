@@ -105,6 +105,10 @@ class HttpHandler:
                 answer = self._execute(request, request.planned)
         except Exception as error:  # noqa: BLE001  one request's bug must not end the node's other requests
             answer = self._error_response(request, error)
+        if type(answer) is bytes:  # a cached read, for which the call below would be a noticeable cost
+            self._outcomes.done += 1
+            request.connection.load.requests += 1
+            return answer
         return None if answer is None else self._counted(request, answer)
 
     def _begin(self, request: HttpRequest) -> HttpAnswer | None:
