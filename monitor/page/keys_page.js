@@ -22,6 +22,7 @@ export class KeysPage {
   #isPaused = false; // true if the list cannot be read again, because only a cursor leads to it or the token may not
   #done = ""; // a message that confirms the user's last action
   #asked = 0;
+  #inFlight = 0; // a refresh does not start meanwhile, because it would supersede the user's request
   #panel = null;
   #folders = new Folders();
   #tapes = new Tapes();
@@ -53,7 +54,7 @@ export class KeysPage {
     this.#on.addEventListener("click", () => this.#try(() => this.#goOn()));
     reads.onChange = () => this.#showStale();
     const whileLive = (action) => async () => this.#place.at || this.#isPaused || action();
-    repeat(root, VALUES_MS, whileLive(() => this.#try(() => this.#refresh())));
+    repeat(root, VALUES_MS, whileLive(() => this.#inFlight || this.#try(() => this.#refresh())));
     repeat(root, VALUES_MS, async () => this.#panel?.refresh());
     repeat(root, TAPES_MS, whileLive(() => this.#tapes.load(this.#place.prefix, this.#page.keys)));
     repeat(root, FOLDERS_MS, whileLive(() => this.#folders.load(this.#place.prefix)));
@@ -131,6 +132,7 @@ export class KeysPage {
   /** Run `action`, and show the error if it fails. */
   async #try(action) {
     const place = this.#place;
+    this.#inFlight += 1;
     try {
       await action();
     } catch (refusal) {
@@ -141,6 +143,8 @@ export class KeysPage {
       this.#fill(NO_KEYS);
       this.#isPaused = refusal.status === 401 || refusal.status === 403; // asking again would fill the audit log
       if (refusal.status === 403) await this.#showRights();
+    } finally {
+      this.#inFlight -= 1;
     }
   }
 

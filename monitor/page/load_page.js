@@ -14,15 +14,15 @@ const NOTHING = { clients: [], keys: [], prefixes: [], slow: [], limits: [] };
 const rate = (name, field) => [name, (row) => decimal(row[field]), "number"];
 const failures = (name, field) => [name, (row) => h("span", { "data-notable": row[field] > 0 }, decimal(row[field])), "number"];
 const traffic = (name, field) => [name, (row) => `${bytes(Math.round(row[field]))}/s`, "number"];
-const limit = (name, field, format = integer) => [name, (row) => format(row[field]), "number"];
+const count = (name, field, format = integer) => [name, (row) => format(row[field]), "number"];
 const share = ["Share", (row) => bar(row.weight, row.total), "share"];
 const uses = [share, rate("Reads/s", "reads_per_s"), rate("Writes/s", "writes_per_s")];
 const keyLink = (key) => h("a", { href: addressOf({ prefix: key.slice(0, key.lastIndexOf("/") + 1), key }) }, plain(key));
 
-/** Return the first `count` rows, each with its `weight` and the `total` weight of all. */
-function top(rows, count, weigh = (row) => row.reads_per_s + row.writes_per_s) {
+/** Return the first rows, at `most` that many, each with its `weight` and the `total` weight of all. */
+function top(rows, most, weigh = (row) => row.reads_per_s + row.writes_per_s) {
   const total = rows.reduce((sum, row) => sum + weigh(row), 0);
-  return rows.slice(0, count).map((row) => ({ ...row, weight: weigh(row), total }));
+  return rows.slice(0, most).map((row) => ({ ...row, weight: weigh(row), total }));
 }
 
 export class LoadPage {
@@ -39,7 +39,7 @@ export class LoadPage {
     traffic("Sent", "sent_bytes_per_s"),
     failures("Errors/s", "errors_per_s"),
     failures("Refused/s", "refused_per_s"),
-    rate("Connections", "connections"),
+    count("Connections", "connections"),
   ]);
   #keys = new Table("Hot keys", [["Key", (row) => keyLink(row.key), "name"], ...uses]);
   #prefixes = new Table("Hot prefixes", [["Prefix", ({ prefix }) => h("a", { href: addressOf({ prefix }) }, plain(prefix)), "name"], ...uses]);
@@ -54,10 +54,10 @@ export class LoadPage {
   ]);
   #limits = new Table("Limits per node", [
     ["Token", (row) => plain(row.token), "name"],
-    limit("Reads/s", "reads"),
-    limit("Writes/s", "writes"),
-    limit("Written bytes/s", "written_bytes", bytes),
-    limit("Connections", "connections"),
+    count("Reads/s", "reads"),
+    count("Writes/s", "writes"),
+    count("Written bytes/s", "written_bytes", bytes),
+    count("Connections", "connections"),
   ]);
 
   constructor(root) {
@@ -79,7 +79,7 @@ export class LoadPage {
     let load = NOTHING;
     try {
       load = await askJson("/api/load", {});
-      text(this.#state, `Averages of the last ${decimal(load.window_s)} s on ${load.nodes.length} ${load.nodes.length === 1 ? "node" : "nodes"}. The rates of keys are sampled.`);
+      text(this.#state, `Averages of the last ${integer(load.window_s)} s on ${load.nodes.length} ${load.nodes.length === 1 ? "node" : "nodes"}. The rates of keys are sampled.`);
       message(this.#fault, Object.entries(load.missing).map(([node, reason]) => `Without ${node}: ${reason}.`).join(" "));
     } catch (refusal) {
       if (refusal.status === undefined) throw refusal;

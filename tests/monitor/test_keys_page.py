@@ -221,6 +221,7 @@ def test_the_page_of_keys_is_for_everybody(desk: Desk, watched_page: WatchedPage
     page.press("#login-token", "Enter")
     watched_page.wait_for_text("#headline-text", "Serving")
     page.keyboard.press("k")
+    page.wait_for_selector("#keys-prefix")
     page.locator("#keys-prefix").focus()
     page.keyboard.type("orders/")
     page.keyboard.press("Enter")
