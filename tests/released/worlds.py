@@ -22,7 +22,9 @@ RESERVE_BYTES = 1 << 44
 
 @contextmanager
 def one_node() -> Iterator[StandaloneCluster]:
-    with StandaloneCluster(1, settings={"storage.history_revisions": HISTORY_REVISIONS}) as cluster:
+    # On a busy machine, SLOWLOG would otherwise have entries.
+    settings = {"storage.history_revisions": HISTORY_REVISIONS, "api.slow_request_ms": "3600000"}
+    with StandaloneCluster(1, settings=settings) as cluster:
         yield cluster
 
 
