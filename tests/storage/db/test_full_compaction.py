@@ -95,6 +95,14 @@ def test_no_deleted_or_overwritten_value_is_left_in_any_file(database: Database)
     ]
 
 
+def test_the_steps_cover_all_keys_of_all_levels(database: Database) -> None:
+    """The new values first go to a level above the bottom, so each step reaches only some of the old ones."""
+    database.engine._db.set_options({"max_bytes_for_level_base": str(limits.MIB)})
+    database.write({key: value[::-1] for key, value in database.values.items()})
+    assert database.compact() is None
+    assert database.dead_records == 0
+
+
 def test_nothing_is_rewritten_without_room_for_it(database: Database) -> None:
     before = sst_files(database.path)
     database.disk.free = RESERVE + limits.MIB
