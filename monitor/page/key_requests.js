@@ -62,8 +62,13 @@ async function readAt(consistency, path, parameters) {
 
 export const readJson = async (path, parameters) => (await read(path, parameters)).json();
 
-/** Return the paragraph that shows a Refusal. Its message may contain a key. */
-export const fault = (refusal) => h("p", { "data-fault": true }, plain(refusal.message));
+/** Return an element with the message of a Refusal, which may contain a key. Backticks enclose code, except in a missing key. */
+export function explain({ status, message }) {
+  const parts = status === 404 ? [message] : message.split(/`([^`]+)`/);
+  return h("span", {}, ...parts.map((part, index) => (index % 2 ? h("code", {}, plain(part)) : plain(part))));
+}
+
+export const fault = (refusal) => h("p", { "data-fault": true }, explain(refusal));
 
 export const isRevision = (at) => /^\d+$/.test(at);
 

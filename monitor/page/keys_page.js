@@ -6,7 +6,7 @@ import { h, set, text } from "./dom.js";
 import { Folders } from "./folders.js";
 import { integer, utc } from "./format.js";
 import { KeyPanel } from "./key_panel.js";
-import { addressOf, askJson, isRevision, momentOf, rangeOf, readJson, reads } from "./key_requests.js";
+import { addressOf, askJson, explain, isRevision, momentOf, rangeOf, readJson, reads } from "./key_requests.js";
 import { nameOf, plain, preview } from "./plain_text.js";
 import { repeat } from "./repeat.js";
 import { panel, show, Table } from "./table.js";
@@ -139,7 +139,7 @@ export class KeysPage {
       if (refusal.status === undefined) throw refusal;
       if (place !== this.#place) return;
       set(this.#state, { "data-fault": true });
-      show(this.#state, plain(refusal.message));
+      show(this.#state, explain(refusal));
       this.#fill(NO_KEYS);
       this.#isPaused = refusal.status === 401 || refusal.status === 403; // asking again would fill the audit log
       if (refusal.status === 403) await this.#showRights();
