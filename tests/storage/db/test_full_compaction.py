@@ -98,6 +98,8 @@ def test_no_deleted_or_overwritten_value_is_left_in_any_file(database: Database)
 def test_the_steps_cover_all_keys_of_all_levels(database: Database) -> None:
     """The new values first go to a level above the bottom, so each step reaches only some of the old ones."""
     database.engine._db.set_options({"max_bytes_for_level_base": str(limits.MIB)})
+    database.write({KEYS[0]: b""})
+    database.engine.flush()  # RocksDB would move a single file down without splitting it
     database.write({key: value[::-1] for key, value in database.values.items()})
     assert database.compact() is None
     assert database.dead_records == 0

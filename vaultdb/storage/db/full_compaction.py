@@ -21,6 +21,7 @@ from vaultdb.storage.db.disk_space import DiskSpace
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.flusher import Flusher
 from vaultdb.storage.db.layout import KEYSPACE_END
+from vaultdb.storage.db.tuning import MANUAL_MERGE_BYTES
 
 _POLL_NS = 20 * NS_PER_MS
 _SLICE_PAUSE_NS = 2 * NS_PER_MS
@@ -124,8 +125,9 @@ class FullCompaction:
         """
         self._check_disk()
         files = self._engine.tables()
+        merge_bytes = min(sum(one.size_bytes for one in files), MANUAL_MERGE_BYTES)
         # A step flushes the memtable first.
-        needed_bytes = self._engine.compaction_bytes + self._engine.memtable_bytes
+        needed_bytes = max(self._engine.compaction_bytes, merge_bytes) + self._engine.memtable_bytes
         if needed_bytes <= self._room_bytes():
             bottom = max((one.level for one in files), default=0)
             ends = sorted(one.last for one in files if bottom and one.level == bottom and one.last >= low)

@@ -40,6 +40,10 @@ LEVEL0_FILES_STOP = 40
 _TABLE_BYTES = 64 * limits.MIB
 MERGE_BYTES = 11 * _TABLE_BYTES
 """The size of a compaction below the first two levels: one table, and about ten that it overlaps in the next level."""
+MANUAL_MERGE_BYTES = 2 * 25 * _TABLE_BYTES
+"""The size of a requested compaction below the first two levels, which is larger if the upper level is sparse. RocksDB
+adds input files until they total 25 tables, and lets one file overlap as many again in the next level.
+"""
 _DELETIONS_MAX = 24_576
 _DELETIONS_WINDOW = 32_768
 """A file is compacted at once if _DELETIONS_MAX of this many consecutive entries are tombstones.
