@@ -5,8 +5,10 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import io
+import threading
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any, cast
 
@@ -218,6 +220,31 @@ def test_pruning_keeps_what_the_oldest_kept_time_needs(cluster: Cluster) -> None
     assert verification.verify_timeline(timeline)[1].digest == cluster.state_hash().digest
 
 
+def test_pruning_does_not_take_log_time_for_the_age_of_a_base(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A cluster that has not been upgraded records no times, and its log time may be far behind."""
+    monkeypatch.setattr("vaultdb.storage.snapshots.inspection.recorded_ms", lambda _: 1)
+    archiver = SteppedArchiver(cluster)
+    for _ in range(3):
+        cluster.now_ms += 7 * HOUR_MS
+        cluster.write()
+        archiver.work()
+    assert [base.index for base in cluster.timeline.bases()] == [3, 4, 5]
+
+
+def test_a_full_store_is_pruned_up_to_the_last_checked_base(cluster: Cluster) -> None:
+    archiver = SteppedArchiver(cluster)
+    for _ in range(3):
+        cluster.now_ms += 7 * HOUR_MS
+        cluster.write()
+        archiver.work()
+    cluster.now_ms += 30 * 24 * HOUR_MS
+    cluster.store.refused, cluster.holder = "timelines", None
+    SteppedArchiver(cluster).work()
+    assert [base.index for base in cluster.timeline.bases()] == [4, 5]
+
+
 @pytest.mark.parametrize("damaged", ["files", "log", "entry"])
 def test_the_check_finds_damage_and_a_new_base_mends_it(cluster: Cluster, damaged: str) -> None:
     archiver = SteppedArchiver(cluster)
@@ -248,6 +275,42 @@ def test_a_cluster_whose_disks_were_rolled_back_gets_a_new_timeline(cluster: Clu
     before = archiver.work()["timeline"]
     cluster.log[-1], cluster.holder = b"", None
     assert SteppedArchiver(cluster).work()["timeline"] != before
+
+
+def test_a_rollback_is_also_found_by_an_archiver_that_kept_running(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> None:
+        raise Unavailable("no node answers")
+
+    archiver = SteppedArchiver(cluster)
+    archiver.work()
+    cluster.write()
+    before = archiver.work()["timeline"]
+    with monkeypatch.context() as outage:
+        outage.setattr(cluster, "claim", refuse)
+        archiver.step()
+    cluster.log[-1] = b""
+    assert archiver.work()["timeline"] != before
+
+
+def test_a_refusal_by_s3_is_shown_without_the_session_token(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Refusing(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response(400)
+            self.end_headers()
+            self.wfile.write(
+                b"<Error><Code>ExpiredToken</Code><Message>Old.</Message><Token-0>secret</Token-0></Error>"
+            )
+
+    with HTTPServer(("127.0.0.1", 0), Refusing) as server:
+        for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"):
+            monkeypatch.setenv(name, "secret")
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.server_port}")
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        with pytest.raises(Unavailable, match="ExpiredToken") as refused:
+            open_store("s3://bucket/path").read("a")
+    assert "secret" not in str(refused.value)
 
 
 def test_overlapping_segments_are_read_once(tmp_path: Path) -> None:

@@ -12,8 +12,8 @@ from click.testing import CliRunner
 
 from tests.launcher.archives import START_MS, ArchivedCluster
 from tests.launcher.test_backup import command, config  # noqa: F401
-from tests.storage.databases import SMALL, flip_byte
-from vaultdb import limits
+from tests.storage.databases import SMALL, entry, flip_byte
+from vaultdb import limits, versions
 from vaultdb.cli import Setting
 from vaultdb.cli.admin.restore import list_archive
 from vaultdb.config import Config
@@ -21,9 +21,13 @@ from vaultdb.errors import BadRequest, CorruptData, NotFound
 from vaultdb.kv import commands
 from vaultdb.maintenance import restore
 from vaultdb.maintenance.archive import reader, replay
+from vaultdb.maintenance.archive.format import Position
 from vaultdb.maintenance.archive.store import open_store
+from vaultdb.maintenance.archive.writer import TimelineWriter
+from vaultdb.runtime.checkpoint import Manifest, seal
 from vaultdb.storage.snapshots.inspection import open_read_only
-from vaultdb.storage.snapshots.replay import Until
+from vaultdb.storage.snapshots.replay import Replay, Until
+from vaultdb.wire.codec import pack
 
 
 @pytest.fixture(scope="module")
@@ -88,6 +92,22 @@ def test_no_revision_of_the_archive_is_used_again(original: Path, config: Config
 def test_a_moment_outside_the_archive_is_refused(original: Path, until: Until, phrase: str) -> None:
     with pytest.raises(NotFound, match=phrase):
         value_at(original, until)
+
+
+def test_a_time_before_an_upgrade_is_refused(tmp_path: Path) -> None:
+    """Planted bug: the replay stops at the first entry that has a time, and so restores the moment of the upgrade."""
+    timeline = TimelineWriter.begin(open_store(str(tmp_path / "archive")))
+    with contextlib.closing(Replay(tmp_path / "db", SMALL)) as state:
+        state.run([(1, entry(commands.put([(b"k", b"1")]), stamp_ms=1_000))])
+        state.checkpoint(tmp_path / "base")
+    seal(tmp_path / "base", Manifest(cluster="local", node=1, index=1, revision=1, clock_ms=1_000))
+    timeline.add_base(tmp_path / "base")
+    write = entry(commands.put([(b"k", b"2")]), stamp_ms=3_000)
+    log = [write, pack([versions.NEWEST._asdict()]), pack([4_000, [], START_MS])]
+    timeline.add_segment(log, Position(4, 2, START_MS + 4_000))
+    with pytest.raises(NotFound, match="no times before"):
+        value_at(tmp_path / "archive", Until(time_ms=START_MS + 2_000))
+    assert value_at(tmp_path / "archive", Until(time_ms=START_MS + 4_000)) == 2
 
 
 def test_a_damaged_segment_is_named_with_the_last_moment_before_it(archive: Path) -> None:

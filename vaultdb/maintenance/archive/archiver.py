@@ -35,6 +35,8 @@ _INTERVAL_MS = 1_000
 """The interval between two segments, and between two reports."""
 _RENEW_MS = limits.ARCHIVER_LEASE_MS // 4
 _MEMBERS_EVERY_REPORTS = 10
+_LOG_FAULT_MS = 60_000
+"""The interval at which a lasting failure is logged. Its message may differ with each attempt."""
 _POLL_S = 0.2
 _STOP_S = 3.0
 """How long a stopping archiver may take to ship the last entries and release its lease."""
@@ -76,6 +78,7 @@ class Archiver:
         self._abandon: str | None = None
         """A timeline that the cluster's log does not continue."""
         self._fault: str | None = None
+        self._log_fault_ns = 0
 
     def run(self, keeps_running: Callable[[], bool]) -> None:
         """Work until `keeps_running`, which is called several times a second, returns False. Failures of the cluster
@@ -103,9 +106,12 @@ class Archiver:
                 self._follow_lease()
             is_done = self.activity is None or self.activity.shipper.ship()
         except VaultError as error:
-            if str(error) != self._fault:
+            if self._fault is None or isinstance(error, Lost) or clock.monotonic_ns() >= self._log_fault_ns:
                 self._log.error("the log is not being archived", why=str(error))
+                self._log_fault_ns = clock.deadline_after_ms(_LOG_FAULT_MS)
             self._fault = str(error)
+            if self.activity is not None:
+                self.activity.shipper.is_interrupted = True
             if isinstance(error, Lost) and self.activity is not None:
                 self._abandon = self.activity.timeline
                 self._deactivate()

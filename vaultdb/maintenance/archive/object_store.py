@@ -84,5 +84,9 @@ class ObjectStore:
 
 
 def _summary(error: Exception) -> str:
-    """Return obstore's message on one line, without the dump of Rust structures that follows it."""
-    return " ".join(str(error).partition("Debug source:")[0].split())[:_MESSAGE_CHARACTERS_MAX]
+    """Return obstore's message on one line, without the dump of Rust structures that follows it.
+
+    The server's response is cut after its own message, because S3 repeats the session token there.
+    """
+    message = re.split("Debug source:|(?<=</Message>)", str(error), maxsplit=1)[0]
+    return " ".join(message.split())[:_MESSAGE_CHARACTERS_MAX]

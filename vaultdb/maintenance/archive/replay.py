@@ -185,12 +185,13 @@ def _bases_to_try(timeline: Timeline, until: Until) -> list[Position]:
 def _apply_log(timeline: Timeline, base: Position, until: Until, replay: Replay, display: Display) -> None:
     end = end_of(timeline, base, until)
     with closing(timeline.entries(base.index)) as batches, display("log", end.index - base.index, "entries") as advance:
-        if replay.run((entry for first, payloads in batches for entry in enumerate(payloads, first)), advance):
-            return
-    index, revision, _ = replay.position
-    reached = reader.latest(end, Position(index, revision, replay.time_ms))
+        is_done = replay.run((entry for first, payloads in batches for entry in enumerate(payloads, first)), advance)
     if until.time_ms is not None and not replay.time_ms:
         raise NotFound("the cluster recorded no times before `vaultdb cluster upgrade`; give a revision")
+    if is_done:
+        return
+    index, revision, _ = replay.position
+    reached = reader.latest(end, Position(index, revision, replay.time_ms))
     if until != NO_LIMIT and _is_at_or_after(reached, until):
         return
     if (known := max(timeline.bases()[-1:] + timeline.checks()[-1:])).index > index:

@@ -34,6 +34,9 @@ class LogShipper:
         self.cluster_id: str | None = None
         self.skips = 0
         """How often `position` has skipped entries. Nothing after them can be restored without a new base."""
+        self.is_interrupted = False
+        """Set this after a failure. The cluster may have been down, and have come back with older disks."""
+        self._last: Segment | None = None
 
     def ship(self) -> bool:
         """Upload the next entries, and return whether they were the last.
@@ -42,6 +45,9 @@ class LogShipper:
         """
         if self.position is None:
             self._resume()
+        elif self.is_interrupted:
+            self._require_same_log(self.position.index)
+        self.is_interrupted = False
         try:
             return self._ship_segment()
         except Compacted:
@@ -71,24 +77,28 @@ class LogShipper:
             end = latest(end, page.head)
         if entries:
             self._timeline.add_segment(entries, end)
-            self.position = end
+            self.position, self._last = end, Segment(end.index - len(entries) + 1, end)
         self.complete_ms = asked_ms if is_last else end.time_ms
         return is_last or not entries
 
     def _resume(self) -> None:
         """Continue where the timeline ends."""
         bases = self._timeline.bases()
-        last = self._last_segment(bases)
+        last = self._last = self._last_segment(bases)
         if last is None and not bases:
             self._skip_to_head()
             return
         end = bases[0] if last is None else last.end
+        self._require_same_log(end.index)
+        self.position, self.complete_ms = end, end.time_ms
+
+    def _require_same_log(self, end_index: int) -> None:
+        """Raise Lost unless the cluster's log continues the timeline, which ends at `end_index`."""
         self._renew()  # After this write, a cluster that continues the timeline is beyond its end.
-        if self._read(None).head.index < end.index or (last is not None and self._differs(last)):
+        if self._read(None).head.index < end_index or (self._last is not None and self._differs(self._last)):
             raise Lost(
                 f"the cluster's log is not that of the timeline {self._timeline.name}; its disks were rolled back"
             )
-        self.position, self.complete_ms = end, end.time_ms
 
     def _last_segment(self, bases: list[Position]) -> Segment | None:
         """Return the segment that reaches furthest, while listing as little of the log as possible."""

@@ -8,7 +8,6 @@ import tempfile
 import threading
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from datetime import datetime
 from pathlib import Path
 
 from vaultdb.config import Config
@@ -123,14 +122,12 @@ class Upkeep:
         self._restorable_ms = spans[-1].last.time_ms if spans else None
         if len(spans) > 1:
             self.gap_ms = max(self.gap_ms, spans[-1].first.time_ms)
-        if bases and not self.base.done_ms:
-            with contextlib.suppress(CorruptData, ValueError):  # a new base is due then
-                manifest = self._timeline.manifest(bases[-1])
-                self._base_node = manifest.node
-                self.base.done_ms = int(datetime.fromisoformat(manifest.created).timestamp() * 1000)
+        if bases and not self.base.done_ms and (taken_ms := self._timeline.taken_ms(bases[-1])):
+            self.base.done_ms, self._base_node = taken_ms, self._timeline.manifest(bases[-1]).node
         self.check.done_ms = max([self.check.done_ms, *(one.time_ms for one in self._timeline.checks())])
         self.base.failures, self.base.fault = 0, None
         self._needs_base, self._surveyed_skips = needs_base, skips
+        self._prune()  # No check can pass while the store is full.
 
     def _take_base(self) -> None:
         with self._scratch() as scratch:
@@ -141,7 +138,8 @@ class Upkeep:
             self._wait_for_log(manifest.index)
             if manifest.cluster_id != self._shipper.cluster_id:
                 raise Unavailable(f"the backup came from another cluster, with the id {manifest.cluster_id}")
-            self._timeline.add_base(scratch / "base", self._raise_if_cancelled)
+            # Without the lease, the upload pauses, because a successor may prune the files that it has sent.
+            self._timeline.add_base(scratch / "base", lambda _: self._wait_until(self._has_lease))
         self._base_node = manifest.node
         self.base.succeeded()
         self._log.info("base taken", index=manifest.index, revision=manifest.revision, bytes=manifest.total_bytes)
@@ -149,7 +147,7 @@ class Upkeep:
             self._surveyed_skips = None
 
     def _check(self) -> None:
-        """Compare a restored state with the cluster's. Prune only after that, when the newest base is known to work."""
+        """Compare a restored state with the cluster's, and prune if they are equal."""
         expected = self._source.state_hash()
         self._wait_for_log(expected.index)
         try:
@@ -171,6 +169,9 @@ class Upkeep:
         self._timeline.add_check(Position(expected.index, expected.revision, clock.wall_ms()), digest)
         self.check.succeeded()
         self._log.info("restore check passed", index=expected.index, digest=digest)
+        self._prune()
+
+    def _prune(self) -> None:
         try:
             if count := self._timeline.prune(clock.wall_ms() - self._config.backup.keep_ms, self._require_lease):
                 self._log.info("archive pruned", objects=count)
@@ -178,7 +179,11 @@ class Upkeep:
             self._log.warning("the archive was not pruned", why=str(error))
 
     def _wait_for_log(self, index: int) -> None:
-        while self._shipper.position is None or self._shipper.position.index < index:
+        self._wait_until(lambda: self._shipper.position is not None and self._shipper.position.index >= index)
+
+    def _wait_until(self, condition: Callable[[], bool]) -> None:
+        self._raise_if_cancelled()
+        while not condition():
             self.cancelled.wait(_POLL_S)
             self._raise_if_cancelled()
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 from collections.abc import Callable, Iterator, Sequence
+from datetime import datetime
 from itertools import takewhile
 from pathlib import Path
 
 import msgpack
 
-from vaultdb.errors import IoFailed
+from vaultdb.errors import CorruptData, IoFailed
 from vaultdb.maintenance.archive import format as fmt
 from vaultdb.maintenance.archive.format import Position, Segment
 from vaultdb.maintenance.archive.reader import Timeline
@@ -66,8 +68,8 @@ class TimelineWriter(Timeline):
     def prune(self, oldest_ms: int, before_delete: Callable[[], None] = lambda: None) -> int:
         """Delete what is not needed to restore `oldest_ms` or any later time, and return the number of objects.
 
-        The newest base is always kept. No base may be uploaded meanwhile, because its files would look unused.
-        `before_delete` can stop the pruning by raising an error.
+        The base that passed the last check is always kept, and so is everything after it. No base may be uploaded
+        meanwhile, because its files would look unused. `before_delete` can stop the pruning by raising an error.
         """
         count = 0
         for name in self._unneeded(oldest_ms):
@@ -76,12 +78,22 @@ class TimelineWriter(Timeline):
             count += 1
         return count
 
+    def taken_ms(self, base: Position) -> int | None:
+        """Return the wall-clock time at which a base was taken, or None if its manifest is damaged.
+
+        In a cluster that has not been upgraded, `base.time_ms` is log time, which may be far behind.
+        """
+        with contextlib.suppress(CorruptData, ValueError):
+            return max(base.time_ms, int(datetime.fromisoformat(self.manifest(base).created).timestamp() * 1000))
+        return None
+
     def _unneeded(self, oldest_ms: int) -> Iterator[str]:
         """Yield the manifests first, so that no base is listed without its files and its log."""
-        bases = self.bases()
-        if not bases:
+        bases, checks = self.bases(), self.checks()
+        if not bases or not checks:
             return
-        first = max((at for at, base in enumerate(bases) if base.time_ms <= oldest_ms), default=0)
+        times = [self.taken_ms(base) for base in bases if base.index < checks[-1].index]
+        first = max((at for at, time_ms in enumerate(times) if time_ms is not None and time_ms <= oldest_ms), default=0)
         files = {file for base in bases[first:] for file in self.manifest(base).files}
         needed = {self.path(fmt.FILES, part) for file in files for part in fmt.part_names(file)}
         yield from (self.path(fmt.BASES, fmt.position_name(base)) for base in bases[:first])
@@ -89,7 +101,7 @@ class TimelineWriter(Timeline):
         for segment in takewhile(lambda segment: segment.first_index <= bases[first].index, self.segments()):
             if segment.end.index <= bases[first].index:
                 yield self.path(fmt.LOG, fmt.segment_name(segment))
-        yield from (self.path(fmt.CHECKS, fmt.position_name(check)) for check in self.checks()[:-1])
+        yield from (self.path(fmt.CHECKS, fmt.position_name(check)) for check in checks[:-1])
 
     def _create(self, folder: str, name: str, body: bytes) -> None:
         path = self.path(folder, name)
