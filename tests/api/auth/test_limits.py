@@ -76,6 +76,16 @@ def test_cached_reads_and_the_rows_of_scans_are_limited(now_s: list[float]) -> N
     with_ports(story)
 
 
+def test_the_last_number_of_a_tape_is_a_read() -> None:
+    async def story(ports: Ports) -> None:
+        await ports.create("desk")
+        await ports.limit("desk", reads=1, writes=0)
+        redis, last = await ports.redis("desk"), ("VAULT.TXN", "THEN", "LAST", "trades/")
+        assert [refused(await redis.ask(last)) for _ in range(2)] == [[False], [True]]
+
+    with_ports(story)
+
+
 def test_a_request_is_refused_as_a_whole_or_not_at_all(now_s: list[float]) -> None:
     """Promise: clients, released ones too, resend a batch of which one operation is refused, and report at last that
     it did not happen. Planted bugs: the gets are refused after the put; the second part of a large read is refused.

@@ -311,6 +311,17 @@ def test_a_snapshot_ends_if_each_page_goes_to_another_node() -> None:
         cluster.run(read_range(cluster.executor, KeyRange(""), 30))
 
 
+def test_a_scan_waits_while_its_token_is_limited() -> None:
+    """Planted bug: the refusal counts as a lost cursor, so a limited token never gets past the first page."""
+    cluster = Cluster(answering(page("a", cursor="c"), *[Busy("limited")] * 10, page("b")))
+    _, rows = cluster.run(read_range(cluster.executor, KeyRange(""), 30))
+    assert [row[0] for row in rows] == ["a", "b"]
+    cluster = Cluster(answering(page("a", cursor="c"), Busy("limited")))
+    with pytest.raises(Busy, match="limited"):
+        cluster.run(read_range(cluster.executor, KeyRange(""), 30))
+    assert cluster.now_ns <= 30_000 * NS_PER_MS
+
+
 def change(revision: int, previous: int) -> RawEvent:
     return RawEvent(revision, previous, [("k", b"%d" % revision)])
 

@@ -120,7 +120,7 @@ def _read_count(command: Any) -> int:
     """Return the number of values that a command returns. Of a transaction, the branch with more reads counts."""
     if command[commands.KIND_FIELD] != commands.TXN:
         return 0
-    return max(len([op for op in branch if op[commands.KIND_FIELD] == commands.GET]) for branch in command[2:])
+    return max(sum(op[commands.KIND_FIELD] in (commands.GET, commands.LAST) for op in branch) for branch in command[2:])
 
 
 def _written_bytes(command: Any) -> int:

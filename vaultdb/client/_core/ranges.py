@@ -74,13 +74,18 @@ class Paginator:
         return None if self._remaining is None else min(self._remaining, _PAGE_KEYS_MAX)
 
     def _continue_on(self, node: NodeEndpoint) -> Steps[NodeReply]:
-        for _ in range(_PAGE_ATTEMPTS):
+        budget, failures = RetryBudget(self._executor, self._timeout_s), 0
+        while failures < _PAGE_ATTEMPTS:
             try:
                 answer = yield from self._executor.ports.send(node, self._page, None, _PAGE_TIMEOUT_S)
+            except Busy:  # The cursor is still valid. The previous page may have used up the token's limit.
+                if (pause_s := budget.backoff_s()) is None:
+                    raise
+                yield SleepStep(pause_s)
             except VaultError as error:
                 if error.retry_after_s is None:
                     raise
-                last = error
+                last, failures = error, failures + 1
                 yield SleepStep(BACKOFF_S_MIN)
             else:
                 return answer
