@@ -36,6 +36,7 @@ def test_keys_are_those_of_http(own: ApiServer) -> None:
     own.request("PUT", "/key/price?ttl_ms=60000", body=b"101")
     assert wire.ask_all([("GET", "price"), ("TTL", "price")]) == [b"101", 60]
     figures = own.request("GET", "/status").json["api"]["redis"]
+    assert figures.pop("requests_total") == {"done": 3, "rejected": 0, "unknown": 0, "failed": 0, "refused": 0}
     assert figures == {"port": own.native_port, "fault": None, "connections": 1, "commands_total": 3}
     wire.close()
 
