@@ -99,6 +99,11 @@ class TrackedNode:
         return self.contact is Contact.UP and not self.is_up
 
     @property
+    def refuses(self) -> bool:
+        """Whether the node answered the latest poll with an error."""
+        return self.latest is not None and self.latest.refuses_status
+
+    @property
     def reason(self) -> str | None:
         """The reason why the latest poll failed, or None."""
         return None if self.latest is None else self.latest.error or None

@@ -93,7 +93,8 @@ def cluster_summary(collector: Collector, now_ns: int) -> dict[str, Any]:
 
     Its `condition` is one of: starting, serving, impaired (serving, but something needs attention), no_leader,
     no_quorum, split (several clusters have this name) and unknown (the nodes reject the monitor's token).
-    `nodes_running` counts the nodes that answer, and `nodes_up` those of them that are ready.
+    `nodes_running` counts the nodes that answer, and `nodes_up` those of them that are ready. A refusal is an answer
+    too: a node that has long been without a leader cannot check the monitor's token.
     """
     condition, headline = _condition(collector)
     leader = collector.leader
@@ -111,7 +112,7 @@ def cluster_summary(collector: Collector, now_ns: int) -> dict[str, Any]:
         "term": max((status.term for status in up if status.term is not None), default=None),
         "leaderless_ms": _age_ms(collector.leaderless_since_ns, now_ns),
         "nodes_total": len(collector.nodes),
-        "nodes_running": len(up),
+        "nodes_running": len(up) + sum(node.refuses for node in collector.nodes),
         "nodes_up": sum(node.is_up for node in collector.nodes),
         "quorum": collector.cluster.quorum,
         "commit_index": max((status.commit_index for status in up if status.commit_index is not None), default=None),
@@ -159,7 +160,7 @@ def _node(collector: Collector, node: TrackedNode, now_ns: int) -> dict[str, Any
         "contact": node.contact,
         "contact_ms": _age_ms(node.contact_since_ns or None, now_ns),
         "reason": node.reason,
-        "refuses": node.latest is not None and node.latest.refuses_status,
+        "refuses": node.refuses,
         "up": node.is_up,
         "not_ready_reason": status.not_ready_reason if status is not None and node.is_unready else None,
         "not_ready_ms": status.not_ready_ms if status is not None and node.is_unready else None,

@@ -103,10 +103,11 @@ class SilenceApi:
         if not security.tokens:
             return ""
         kind, _, token = headers.get(b"authorization", b"").decode("latin-1").partition(" ")
-        if not kind and b"cookie" in headers and self._logins is not None:
+        is_bearer = kind.lower() == "bearer"  # behind an authenticating proxy, browsers send another scheme
+        if not is_bearer and b"cookie" in headers and self._logins is not None:
             token = await self._logins.check(headers[b"cookie"])
-        elif kind.lower() != "bearer" or not token.isascii() or not token.isprintable():
-            raise Unauthorized("show a token")
+        elif not (is_bearer and token.strip() and token.isascii() and token.isprintable()):
+            raise Unauthorized("show a token")  # without one, the nodes would go by the monitor's client certificate
         if tokens.digest_of(token) == security.root_token_sha256:
             return "root"
         for view in self._collector.nodes:

@@ -65,7 +65,8 @@ function receive(report) {
 }
 
 function showArchive({ archive, at_ms: nowMs }) {
-  const age = (ms) => (ms ? `${duration(nowMs - ms)} ago` : "none yet");
+  const never = archive?.owner ? "none yet" : "unknown"; // only the archiver's report has these times
+  const age = (ms) => (ms ? `${duration(nowMs - ms)} ago` : never);
   byId("archive").hidden = !archive;
   if (archive) text(byId("archive"), `Archive lag: ${duration(archive.lag_ms)} · last base: ${age(archive.base_ms)} · last check: ${age(archive.check_ms)}`);
 }
@@ -134,7 +135,8 @@ function showHeadline(cluster, sinceMs) {
   else if (cluster.leaderless_ms !== null) parts.push(`no leader for ${duration(cluster.leaderless_ms + sinceMs)}`);
   if (cluster.term !== null) parts.push(`term ${integer(cluster.term)}`);
   const { nodes_up: up, nodes_running: running, nodes_total: total } = cluster;
-  parts.push(up === running ? `${up} of ${total} nodes up` : `${running} of ${total} nodes running, ${up} serving`, `quorum ${cluster.quorum}`);
+  const serving = cluster.condition === "unknown" ? "" : `, ${up} serving`; // without a valid token, the monitor cannot tell
+  parts.push(up === running ? `${up} of ${total} nodes up` : `${running} of ${total} nodes running${serving}`, `quorum ${cluster.quorum}`);
   const lost = link.state === "lost";
   set(byId("headline"), { "data-condition": lost ? "unknown" : cluster.condition });
   message(byId("headline-text"), lost ? `Last known: ${cluster.headline}` : cluster.headline);

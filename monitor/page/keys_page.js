@@ -64,7 +64,8 @@ export class KeysPage {
   get notLive() {
     if (this.#place.at) return "past state";
     if (reads.staleNode) return "stale";
-    return this.#isPaused ? "paused" : null;
+    if (this.#isPaused) return "paused";
+    return this.#state.hasAttribute("data-fault") ? "no data" : null;
   }
 
   /** Show the state in the URL fragment `hash`. Return false if it belongs to another page. */

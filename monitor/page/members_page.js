@@ -44,11 +44,12 @@ export class MembersPage {
 /** Return the rows about backups and the archive, as [what, when, details]. */
 function backupRows({ backup, archive }, nowMs) {
   const ago = (ms) => (ms ? h("time", { title: utc(ms) }, `${duration(nowMs - ms)} ago`) : "none yet");
+  const reported = (ms) => (archive.owner ? ago(ms) : "unknown"); // only the archiver's report has these times
   return [
     backup && ["Newest verified backup", ago(backup.created_ms), [`in ${backup.directory}`, backup.fault].filter(Boolean).join(": ")],
     archive && ["Archive lag", duration(archive.lag_ms), archive.owner ? `archived by ${archive.owner}` : "no archiver has reported"],
-    archive && ["Last base of the archive", ago(archive.base_ms), archive.timeline && `timeline ${archive.timeline}`],
-    archive && ["Last check of the archive", ago(archive.check_ms)],
+    archive && ["Last base of the archive", reported(archive.base_ms), archive.timeline && `timeline ${archive.timeline}`],
+    archive && ["Last check of the archive", reported(archive.check_ms)],
     archive?.gap_ms && ["Last gap in the archive", ago(archive.gap_ms)],
   ].filter(Boolean);
 }

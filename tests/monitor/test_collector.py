@@ -261,6 +261,16 @@ def test_whole_node_started_anew_is_one_event(script: ScriptedCluster) -> None:
     assert script.poll() == ["node1 was restarted, with all its processes"]
 
 
+def test_nodes_that_cannot_check_tokens_without_a_quorum_are_running(script: ScriptedCluster) -> None:
+    script.poll()
+    script.answers = dict.fromkeys(range(3), "refused")
+    for node in script.collector.nodes[3:]:
+        refusal = NodeObservation(address=node.address, error="it cannot check tokens", refuses_status=True)
+        script.collector.record_poll(refusal, script.now_ms * NS_PER_MS)
+    script.poll()
+    assert (script.summary()["nodes_running"], script.summary()["nodes_up"]) == (2, 0)
+
+
 def test_a_node_that_answers_and_does_not_serve_is_not_up(script: ScriptedCluster) -> None:
     """Guards: "5 of 5 nodes up" while one answers every read with 503. Why and since when is told, and its return."""
     script.poll()

@@ -174,6 +174,14 @@ def test_the_page_silences_with_the_rights_of_its_login(store: MonitorStore, nod
     assert client.ask("POST", order, **page | {"origin": "http://watch:3000"})[0] == 403
     assert client.ask("POST", order, **page | {"cookie": "vaultdb-monitor=ended"})[0] == 401
     assert client.ask("POST", order, **page)[1]["silences"][0]["by"] == "ann"
+    assert client.ask("DELETE", order, **page, authorization="Basic YW5uOnByb3h5")[1]["silences"] == []
+
+
+def test_an_empty_token_does_not_get_the_rights_of_the_monitor(store: MonitorStore, node: FakeNode) -> None:
+    """The node accepts requests without a token, as it does if the monitor's client certificate names one."""
+    node.raw = (200, b'{"name": "caller", "may": ["metrics", "members"]}')
+    client, order = SilenceApiClient(store, node, root="vault_root"), {"node": None, "duration_ms": HOUR_MS}
+    assert client.ask("POST", order, authorization="Bearer", **JSON)[0] == 401
 
 
 def test_only_a_token_for_members_may_silence(store: MonitorStore, node: FakeNode) -> None:

@@ -456,7 +456,7 @@ class NodeStatus(_Lenient):
     failed_total: Count | None = _at("api.requests_total.failed")
     unknown_total: Count | None = _at("api.requests_total.unknown")
     refusals_total: Count | None = _at("api.unserved_total")
-    """The number of valid HTTP requests that the node had to refuse."""
+    """The number of valid requests that the node had to refuse."""
     api_times: dict[str, OnErrorOmit[_Histogram]] | None = _at("api.times")
 
     @property
@@ -514,7 +514,7 @@ class NodeStatus(_Lenient):
 
     @property
     def errors_total(self) -> int | None:
-        """The number of HTTP requests that failed, or whose outcome is unknown."""
+        """The number of requests that failed, or whose outcome is unknown."""
         counts = [count for count in (self.failed_total, self.unknown_total) if count is not None]
         return sum(counts) if counts else None
 
