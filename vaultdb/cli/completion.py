@@ -21,7 +21,7 @@ _TIMEOUT_S = 1.0
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 @click.pass_context
 def completion(context: click.Context, shell: str) -> None:
-    """Print a script for completion in SHELL. It completes commands, options and keys.
+    """Print a shell completion script. It completes commands, options and keys.
 
     \b
     bash, in ~/.bashrc, and zsh, in ~/.zshrc after compinit:

@@ -24,7 +24,7 @@ def archive(context: click.Context) -> None:
 @archive.command("run")
 @cluster_options
 def run_archiver(options: ClusterOptions) -> None:
-    """Keep base backups and the log in the archive that `backup.archive` names.
+    """Continuously save base backups and the log to the archive set in `backup.archive`.
 
     It runs in the foreground, logs to standard error, and stops on SIGTERM or Ctrl-C. If several archivers run, one of
     them is active.

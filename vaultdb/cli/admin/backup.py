@@ -86,7 +86,7 @@ def backups() -> None:
 def create_backup(
     options: ClusterOptions, directory: str, name: str | None, is_local: bool, source: Path | None
 ) -> None:
-    """Write every key and value to the new or empty directory DIR, while the cluster keeps running.
+    """Back up the running cluster to DIR, which must be new or empty.
 
     DIR may also be a URL such as s3://bucket/path. Each backup there becomes a timeline of an archive.
     """
@@ -169,7 +169,7 @@ def _receive(configuration: Config, target: _Target, begin: Callable[[], HTTPRes
 @click.argument("directory", metavar="DIR", type=ARCHIVE)
 @exit_on_termination()
 def verify_backup(options: ClusterOptions, directory: str) -> None:
-    """Compare every file with its checksum and read every key. DIR is not changed.
+    """Verify the checksum of every file, and read every key. DIR is not changed.
 
     DIR may also be an archive. The latest state of each of its timelines is then restored and read.
     """

@@ -37,7 +37,7 @@ def configurations() -> None:
 @click.option("--force", is_flag=True, help="Overwrite an existing FILE.")
 @click.pass_obj
 def write_config(setting: Setting, path: Path | None, hosts: str | None, secure: bool, force: bool) -> None:
-    """Write a commented configuration to FILE (default: config/local.toml; with --hosts: config/production.toml)."""
+    """Write a commented configuration file (default: config/local.toml, or config/production.toml with --hosts)."""
     if hosts is None:
         path = path or LOCAL_CONFIG
         data_dir = defaults.load().data_path
@@ -83,7 +83,7 @@ def _write(path: Path, text: str, *, secure: bool, force: bool) -> None:
 @click.option("--host", metavar="HOST", help="Host of a new NODE that is not in the configuration.")
 @click.option("--new-authority", is_flag=True, help="Only create a new authority; the old ones remain trusted.")
 def make_keys(options: ClusterOptions, names: tuple[str, ...], host: str | None, new_authority: bool) -> None:
-    """Create new certificates and keys for each NODE, or for all, at the paths in the [security] section.
+    """Create new certificates and keys for the given nodes (default: all) at the paths set in [security].
 
     NODE can also be `monitor` or `client`. docs/operating/security.md says how to switch to them while the cluster
     runs.

@@ -19,7 +19,7 @@ from vaultdb.errors import ConfigInvalid
 @click.argument("name", metavar="[NODE]", required=False)
 @click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
 def examine(options: ClusterOptions, name: str | None, as_json: bool) -> None:
-    """Check whether this machine has what its nodes need.
+    """Check that this machine meets the requirements for its nodes.
 
     Without NODE, this concerns all nodes that have their data or their address here. They may be running. If there is
     an error, the exit status is 1; warnings do not change it.

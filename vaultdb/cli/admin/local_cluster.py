@@ -213,7 +213,7 @@ def kill(options: ClusterOptions, name: str, process: str | None) -> None:
 @cluster_options
 @click.argument("name", metavar="NODE")
 def restart(options: ClusterOptions, name: str) -> None:
-    """Start a killed node again. If the node is running, it is stopped cleanly first.
+    """Restart a node that was killed. If the node is running, it is stopped cleanly first.
 
     The node reads the configuration again.
     """
@@ -240,7 +240,7 @@ def restart(options: ClusterOptions, name: str) -> None:
 @click.option("--days", type=click.IntRange(100), metavar="N", help="Load only the first N trading days.")
 @click.pass_obj
 def run_demo(setting: Setting, options: ClusterOptions, days: int | None) -> None:
-    """Load real prices while the leader is killed.
+    """Replay real prices, and kill the leader along the way.
 
     The demo feeds 33 years of prices to a strategy that reads a mirror and appends its trades to a tape, which a
     consumer books. It verifies the positions, and every price on every node. It uses the running cluster. If there is

@@ -61,7 +61,7 @@ def add(options: ClusterOptions, name: str) -> None:
 @cluster_options
 @click.argument("name", metavar="NODE")
 def promote(options: ClusterOptions, name: str) -> None:
-    """Turn a learner that has caught up into a voter."""
+    """Promote a caught-up learner to a voter."""
     _, admin = options.connect()
     member = find_member(admin.members(), name)
     admin.change({"change": "promote", "id": member["id"]})
@@ -99,7 +99,7 @@ def cluster_tools() -> None:
 @cluster_options
 @click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
 def show_version(options: ClusterOptions, as_json: bool) -> None:
-    """Show the format versions in use, those that each member supports, and what prevents a switch to newer ones."""
+    """Show the format versions in use, the versions each member supports, and anything blocking an upgrade."""
     document = options.connect()[1].version()
     if as_json:
         click.echo(json.dumps(document, indent=2))

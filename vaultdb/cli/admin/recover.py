@@ -49,7 +49,7 @@ CONFIRMATION = "the others are lost"
 def recover_cluster(
     options: ClusterOptions, source: Path, others: tuple[Path, ...], name: str | None, bump: int, yes: bool
 ) -> None:
-    """Create a new cluster after a majority is lost for good.
+    """Create a new cluster after permanently losing a majority of nodes.
 
     The new cluster has one node, with the data in DIR. Everything in DIR is kept, but writes that only the lost nodes
     had are gone. No node can be running on the data. Old data in the same place is moved aside. If the command is

@@ -46,7 +46,7 @@ def restore_backup(
     options: ClusterOptions, source: str, moment: int | datetime | None, timeline: str | None, bump: int,
     names: tuple[str, ...],
 ) -> None:  # fmt: skip
-    """Create the data of a new cluster from a backup or an archive.
+    """Initialise a new cluster from a backup or an archive.
 
     The cluster must not be running; start it afterwards. An archive is a directory or a URL such as s3://bucket/path,
     and `vaultdb archive list` shows which moments it has.

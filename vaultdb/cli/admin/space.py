@@ -41,7 +41,7 @@ _POLL_MS = 200
 @click.option("--stale", is_flag=True, help="Show what one node has, even without a leader.")
 @click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
 def du(client: Client[bytes], prefix: str, separator: str, limit: int, stale: bool, as_json: bool) -> None:
-    """Show what takes up space under PREFIX, by the next segment of the keys.
+    """Show space usage under PREFIX, grouped by the next key segment.
 
     Without PREFIX, also show what fills the disk of a node, if the token has the right "metrics".
     """
@@ -93,7 +93,7 @@ def _print_disk(disk: DiskUsage) -> None:
 @cluster_options
 @click.argument("names", metavar="[NODE]...", nargs=-1)
 def compact(options: ClusterOptions, names: Sequence[str]) -> None:
-    """Give back the space of deleted keys, trimmed history and purged values.
+    """Reclaim the space used by deleted keys, trimmed history and purged values.
 
     The nodes are compacted one at a time, the leader last, and keep serving. Without NODE, all members are compacted.
     """

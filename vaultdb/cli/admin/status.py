@@ -113,7 +113,7 @@ def show_logs(
     follow: bool,
     lines: int,
 ) -> None:
-    """Show the last log lines of one node or of all."""
+    """Show recent log lines from one node or all nodes."""
     configuration = options.local_cluster().config
     log_paths = logfiles.paths(configuration)
     if name is not None:
@@ -145,7 +145,7 @@ def show_logs(
 @click.argument("level", type=click.Choice(get_args(LogLevel)))
 @click.argument("name", metavar="[NODE]", required=False)
 def set_log_level(options: ClusterOptions, level: str, name: str | None) -> None:
-    """Change what running nodes log, until they are restarted.
+    """Change the log level of running nodes until they restart.
 
     Without NODE, this concerns all members. A restarted node logs at the configured level.
     """

@@ -139,7 +139,7 @@ def list_tokens(options: ClusterOptions, as_json: bool) -> None:
 @click.argument("name", metavar="NAME")
 @_limit_options
 def limit_token(options: ClusterOptions, name: str, **given: int | str | None) -> None:
-    """Limit the rates or connections of a token. The limits that you do not name stay as they are."""
+    """Set a token's rate and connection limits. The limits that you do not name stay as they are."""
     changes = _limit_changes(given)
     _, admin = options.connect()
     _report_limits(f"The token {name}", admin.limit_token(name, changes))
@@ -149,7 +149,7 @@ def limit_token(options: ClusterOptions, name: str, **given: int | str | None) -
 @cluster_options
 @click.argument("name", metavar="NAME")
 def revoke(options: ClusterOptions, name: str) -> None:
-    """Revoke a token, on every node at once."""
+    """Revoke a token on all nodes at once."""
     _, admin = options.connect()
     admin.revoke_token(name)
     click.echo(f"Revoked the token {name}.")
@@ -171,7 +171,7 @@ def set_role(
     options: ClusterOptions, name: str, read: tuple[str, ...], write: tuple[str, ...], may: tuple[str, ...],
     purge: tuple[str, ...],
 ) -> None:  # fmt: skip
-    """Set the rights of a role and of all tokens that have it, on every node at once."""
+    """Set the rights of a role and its tokens on all nodes at once."""
     _, admin = options.connect()
     admin.set_role(name, {"read": read, "write": write, "may": may} | ({"purge": purge} if purge else {}))
     click.echo(f"Set the role {name}.")
@@ -195,7 +195,7 @@ def list_roles(options: ClusterOptions, as_json: bool) -> None:
 @click.argument("name", metavar="NAME")
 @_limit_options
 def limit_role(options: ClusterOptions, name: str, **given: int | str | None) -> None:
-    """Limit each token of a role, except where it has a limit of its own."""
+    """Set default limits for each token that has this role."""
     changes = _limit_changes(given)
     _, admin = options.connect()
     _report_limits(f"Each token of the role {name}", admin.limit_role(name, changes))

@@ -35,7 +35,7 @@ def log_tools() -> None:
 @LOG_DIRECTORY
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
 def dump_log(directory: Path, as_json: bool) -> None:
-    """Show every segment and record of the log in DIR: a data directory, a log directory or one segment file."""
+    """Show all log segments and records in DIR, which can be a data directory, log directory or segment file."""
     with not_found_is_usage():
         for line in loginspect.dump(directory, as_json=as_json):
             click.echo(line)

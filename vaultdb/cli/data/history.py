@@ -42,7 +42,7 @@ def history(
     client: Client[bytes], words: tuple[str, ...], prefix: str | None, first: Moment | None, last: Moment | None,
     limit: int | None, as_csv: bool, as_json: bool, as_hex: bool,
 ) -> None:  # fmt: skip
-    """Show the retained changes of KEY, newest first, or those under a prefix, oldest first.
+    """Show the history of KEY (newest first) or of a prefix (oldest first).
 
     With purge, erase all earlier values of KEY instead, such as a secret that was written by mistake. The current value
     stays.

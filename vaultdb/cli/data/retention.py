@@ -30,7 +30,7 @@ def retention() -> None:
 @click.option("--age", metavar="DURATION", help="Keep the changes of this time (30m, 2h, 1d).")
 @click.option("--count", type=click.IntRange(1), metavar="N", help="Keep the last N changes of each key.")
 def set_rule(client: Client[bytes], prefix: str, everything: bool, age: str | None, count: int | None) -> None:
-    """Keep the changes of all keys that start with PREFIX ('' for every key), from now on.
+    """Retain future changes to keys that start with PREFIX ('' for all keys).
 
     With --age and --count, those are kept that are within both limits. The rule with the longest prefix applies.
     """
@@ -45,7 +45,7 @@ def set_rule(client: Client[bytes], prefix: str, everything: bool, age: str | No
 @data_command
 @AS_JSON
 def list_rules(client: Client[bytes], as_json: bool) -> None:
-    """Show all rules: the prefix and what is kept, separated by a tab."""
+    """List each rule's prefix and limits, separated by a tab."""
     rules = client.retention()
     for rule in rules:
         click.echo(

@@ -44,7 +44,7 @@ def append(
 @PREFIX
 @AS_JSON
 def consumers(client: Client[bytes], prefix: str | None, as_json: bool) -> None:
-    """Show the position and the lag of each consumer.
+    """Show the position and lag of each consumer.
 
     PREFIX selects one tape; the default is all tapes. The lag is the number of entries after the position, and the
     owner is the process that is active, if there is one.

@@ -82,7 +82,7 @@ def import_file(
     sheet: str | None, skip: int,
     last_wins: bool, skip_bad: bool, only_check: bool, resume: bool, restart: bool, as_json: bool,
 ) -> None:  # fmt: skip
-    """Import CSV, an Excel sheet, JSON or a directory of files. FILE can be - for standard input.
+    """Import keys from CSV, Excel, JSON or a directory of files. FILE can be - for standard input.
 
     The whole file is checked before anything is written.
     """
