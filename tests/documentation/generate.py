@@ -149,8 +149,8 @@ def settings() -> str:
         "",
         GENERATED,
         "",
-        "[Configuration](configuration.md) explains how to set these. Write durations in ms and sizes in bytes.",
-        "`data_dir`, at the top of the file, is the directory in which each node has a subdirectory.",
+        "[Configuration](configuration.md) explains how to change settings. Give durations in ms and sizes in bytes.",
+        "`data_dir`, at the top of the file, names the directory that holds each node's data directory.",
         *_setting_tables("[[node]]", NodeAddress),
     ]
     for name, section in get_type_hints(Config).items():

@@ -21,7 +21,7 @@ class WebhookSettings:
     url: Url | None = None
     """The URL to call."""
     url_file: FileName = ""
-    """A file that contains the URL, for URLs that are secret."""
+    """A file that contains the URL. Use this if the URL is secret."""
     key_file: FileName = ""
     """A file that contains the PagerDuty routing key."""
     severity: AlertSeverity = "warning"
@@ -46,15 +46,15 @@ class MailSettings:
     to: tuple[MailAddress, ...] = ()
     """The recipients. If there are none, no mail is sent."""
     sender: MailAddress | None = None
-    """The address that the mail comes from."""
+    """The sender's email address."""
     host: Host = "127.0.0.1"
     """The SMTP server."""
     port: Port = 587
     """The port of the SMTP server."""
     encryption: Literal["starttls", "tls", "none"] = "starttls"
-    """The encryption of the connection: starttls, tls or none."""
+    """How the connection is encrypted: starttls, tls or none."""
     user: str = ""
-    """The user name for SMTP authentication, or an empty string to send without it."""
+    """The user name for SMTP authentication. Leave it empty to skip authentication."""
     password_file: FileName = ""
     """A file that contains the password."""
     severity: AlertSeverity = "warning"
@@ -79,7 +79,7 @@ class HeartbeatSettings:
     url: Url | None = None
     """The URL to call."""
     url_file: FileName = ""
-    """A file that contains the URL, for URLs that are secret."""
+    """A file that contains the URL. Use this if the URL is secret."""
     interval_ms: Ms = 60_000
     """The interval between calls."""
 

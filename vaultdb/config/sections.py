@@ -35,15 +35,17 @@ class NodeAddress:
     id: MemberId
     """The node's Raft id. Never reuse it for another machine."""
     name: Name
-    """The node's name, in lower-case letters, digits and hyphens."""
+    """The node's name, which may contain lower-case letters, digits and hyphens."""
     host: Host
-    """The name or IP address at which clients and other nodes reach it. To listen on another address, add `listen`."""
+    """The name or IP address that clients and other nodes use to reach the node. To listen on a different address, set
+    `listen`.
+    """
     http_port: Port
-    """The port of the HTTP API."""
+    """The port for the HTTP API."""
     peer_port: Port
-    """The port for other nodes."""
+    """The port for connections from other nodes."""
     native_port: Port
-    """The port of the Redis protocol."""
+    """The port for the Redis protocol."""
 
     @property
     def http_url(self) -> str:
@@ -62,18 +64,18 @@ class NodeAddress:
 @dataclass(frozen=True, config=STRICT)
 class ClusterSettings:
     name: Name = "local"
-    """The cluster's name. Nodes with different names never talk to each other, and never open each other's data."""
+    """The cluster's name. Nodes with different cluster names never communicate or open each other's data."""
     founding_timeout_ms: Ms = 10_000
-    """How long nodes without data wait for all others before they bootstrap a cluster. After that, a majority
-    suffices.
+    """How long nodes without data wait for all the others before bootstrapping a cluster. After that, a majority is
+    enough.
     """
     self_healing: bool = True
-    """Whether a leader hands over to a healthier node when its disk is slow, its links lose packets or it keeps
-    restarting. It also makes the launcher restart nodes that were killed.
+    """Whether a leader that has a slow disk, loses packets or keeps restarting transfers leadership to a healthier
+    node. If enabled, the launcher also restarts nodes that were killed.
     """
     auto_rebuild: bool = False
-    """Whether a node whose data is damaged or lost is rebuilt from the others without an operator. This happens at most
-    once a day, and only while all other members are healthy (maintenance/auto_rebuild.py).
+    """Whether a node whose data is damaged or lost is automatically rebuilt from the others. This happens at most once
+    a day, and only while all other members are healthy (maintenance/auto_rebuild.py).
     """
 
 
@@ -86,23 +88,22 @@ class RaftSettings:
     election_timeout_min_ms: Ms = 300
     """The minimum time without a leader before a follower starts an election."""
     election_timeout_max_ms: Ms = 600
-    """The longest time without a leader before a follower starts an election."""
+    """The maximum time without a leader before a follower starts an election."""
     unreachable_delay_max_ms: Ms = 80
-    """The longest delay before a follower starts a pre-vote after its connection to the leader has broken."""
+    """The maximum time that a follower waits to start a pre-vote after losing its connection to the leader."""
     pre_vote: bool = True
     """Whether candidates hold a pre-vote, so that a node returning from a partition does not depose the leader. Turn it
     off only to measure its effect.
     """
     leases: bool = True
-    """Whether nodes obtain leases, with which they serve linearizable reads by themselves. This assumes a bound on
-    clock drift (CLOCK_DRIFT_PERCENT in raft/state.py).
+    """Whether nodes use leases to serve linearizable reads locally. Leases assume that clock drift is bounded
+    (CLOCK_DRIFT_PERCENT in raft/state.py).
     """
     lease_promise_ms: Ms = 90
-    """How long followers promise to vote for no other leader while reads are arriving. It can delay the replacement of
-    a dead leader by this much, and heartbeats are then sent three times in each such period.
-
-    To lower `election_timeout_min_ms` below this value, first restart all nodes with a shorter promise: after a
-    restart, a node withholds its vote only for `election_timeout_min_ms`.
+    """How long followers promise not to vote for another node while reads are being served. The leader then sends three
+    heartbeats in each such period, and failover can be delayed by this much. To lower `election_timeout_min_ms` below
+    this value, first restart all nodes with a shorter promise: after a restart, a node withholds its vote only for
+    `election_timeout_min_ms`.
     """
 
     @model_validator(mode="after")
@@ -131,21 +132,21 @@ class RaftSettings:
 @dataclass(frozen=True, config=STRICT)
 class LogSettings:
     segment_bytes: Annotated[int, Field(ge=64 * limits.KIB, le=limits.GIB)] = 64 * limits.MIB
-    """The size of one log file. Recovery reads one whole file at a time into memory."""
+    """The size of each log file. Recovery reads one whole file at a time into memory."""
     memory_bytes: Bytes = 16 * limits.MIB
-    """Recent entries kept in memory by the consensus process."""
+    """The amount of memory that the consensus process uses for recent entries."""
     retain_bytes: Bytes = 256 * limits.MIB
-    """The size of the log that is kept for lagging members and the archiver, however long they are away. A member that
-    is further behind gets a snapshot.
+    """The amount of log data kept for lagging members and the archiver, no matter how long they are offline. A member
+    that falls further behind receives a snapshot.
     """
     disk_bytes_max: Bytes = 2 * limits.GIB
-    """The maximum size of the log that a leader keeps for members that are catching up. It is exceeded only while
-    RocksDB cannot be flushed.
+    """The maximum amount of log data that a leader keeps for members that are catching up. This limit is exceeded only
+    while RocksDB cannot be flushed.
     """
     stall_timeout_ms: Ms = 5_000
-    """The consensus process exits if one write to its disk takes longer than this, so that another node can lead."""
+    """The consensus process exits if a disk write takes longer than this, so that another node can take over."""
     scrub_bytes_per_s: Annotated[int, Field(ge=0, le=1 << 40)] = 4 * limits.MIB
-    """The rate at which older log files are read again, once an hour, to find damage early; 0 turns this off."""
+    """The read rate for the hourly check of older log files, which detects corruption early; 0 turns this off."""
 
     @model_validator(mode="after")
     def _sizes_fit(self) -> Self:
@@ -161,64 +162,64 @@ class LogSettings:
 @dataclass(frozen=True, config=STRICT)
 class SnapshotSettings:
     bytes_per_s: Bytes = 64 * limits.MIB
-    """How fast a node sends snapshots, to all receivers together."""
+    """The total rate at which a node sends snapshots to other nodes."""
 
 
 @dataclass(frozen=True, config=STRICT)
 class DiskSettings:
     reserve_bytes: Bytes = 64 * limits.MIB
-    """Writes are refused while the data's disk has less free space than this, and only the log is still written. The
-    database is compacted only if this much stays free in addition to the compaction's output.
+    """When free space on the data disk falls below this, the node refuses client writes and writes only to its log.
+    Compaction runs only if its output would leave this much space free.
     """
 
 
 @dataclass(frozen=True, config=STRICT)
 class StorageSettings:
     cache_bytes: Bytes = 64 * limits.MIB
-    """A node has one cache of recently written and read values. Its size is this plus `api.cache_bytes`."""
+    """This is added to `api.cache_bytes` to give the size of the node's cache of recently used values."""
     block_cache_bytes: Bytes = 32 * limits.MIB
     """The size of RocksDB's block cache."""
     memtable_bytes: Bytes = 32 * limits.MIB
     """The size of a RocksDB memtable."""
     flush_interval_ms: Ms = 10_000
-    """RocksDB is flushed at least this often while it is written to, which bounds the replay after a crash. While the
-    disk has no room for compaction, only full memtables are flushed.
+    """RocksDB is flushed at least this often while it receives writes, which limits how much must be replayed after a
+    crash. While the disk has no room for compaction, only full memtables are flushed.
     """
     bloom_bits_per_key: Annotated[int, Field(ge=1, le=64)] = 10
     """The size of RocksDB's Bloom filters."""
     scrub_bytes_per_s: Annotated[int, Field(ge=0, le=1 << 40)] = 4 * limits.MIB
-    """The rate at which all keys and values are read again to find damage early; 0 turns this off. Cached blocks are
+    """The rate at which all keys and values are reread to detect corruption early; 0 turns this off. Cached blocks are
     not read from disk.
     """
     history_revisions: Annotated[int, Field(ge=1, le=1 << 32)] = 100_000
-    """The number of revisions whose changes are kept, so that interrupted watches can resume."""
+    """The number of recent revisions to keep, so that interrupted watches can resume."""
     history_bytes: Bytes = 64 * limits.MIB
-    """The maximum size on disk, before compaction, of the changes that are kept for watches to resume."""
+    """The maximum disk space, before compaction, used by the changes that are kept so that watches can resume."""
 
 
 @dataclass(frozen=True, config=STRICT)
 class ApiSettings:
     request_timeout_ms: Ms = 5_000
-    """Every request gets a response within this time: done, rejected or unknown."""
+    """Every request receives a response within this time, even if its outcome is still unknown."""
     leader_wait_ms: Ms = 1_500
     """A request waits this long for a leader before it is refused with 503."""
     body_timeout_ms: Ms = 10_000
-    """The time allowed for receiving a request's headers, and again for its body."""
+    """The time allowed for receiving a request's headers. The same limit applies separately to the body."""
     connections_max: Annotated[int, Field(ge=1, le=65_536)] = limits.HTTP_CONNECTIONS_MAX
     """The maximum number of client connections."""
     cache_bytes: Annotated[int, Field(ge=0, le=1 << 40)] = 64 * limits.MIB
-    """This is added to `storage.cache_bytes` to give the size of the node's cache. If you do not set it,
-    `cache_percent` determines it, and the default is the minimum.
+    """This is added to `storage.cache_bytes` to give the size of the node's cache. If unset, it is derived from
+    `cache_percent`, but is never less than the default.
     """
     cache_percent: Annotated[int, Field(ge=0, le=100)] = 2
-    """Raises `cache_bytes` so that the nodes that are started together share this much of the machine's memory, or of
-    their cgroup's limit, up to 512 MiB each. A configuration that sets only `cache_bytes` gets exactly that size.
+    """The percentage of the machine's memory (or cgroup limit) to divide among nodes that are started together. Each
+    node's `cache_bytes` is raised to its share, up to 512 MiB. If you set only `cache_bytes`, that exact size is used.
     """
     slow_request_ms: Annotated[int, Field(ge=0, le=3_600_000)] = 1_000
     """Requests that take at least this long are logged, and listed by `vaultdb top` and `SLOWLOG`; 0 turns this off."""
     idle_timeout_ms: Ms = 400_000
-    """An HTTP connection without a request is closed after this time. Load balancers keep theirs for up to 350 s by
-    default, and lose a request that they send just as a node closes the connection.
+    """Idle HTTP connections are closed after this time. By default, load balancers keep idle connections for up to
+    350 s. If the node closes a connection first, a request can be lost.
     """
 
 
@@ -227,19 +228,20 @@ class SupervisorSettings:
     silence_timeout_ms: Ms = 5_000
     """A process that sends no heartbeat for this long is killed and restarted."""
     backoff_min_ms: Ms = 20
-    """The first delay before a process that keeps failing is restarted. It doubles each time."""
+    """The initial delay before a failing process is restarted. The delay doubles after each failure."""
     backoff_max_ms: Ms = 5_000
-    """The longest delay before a failing process is restarted. A process that has run for this long counts as healthy
-    again.
+    """The maximum delay before a failing process is restarted. A process that has run for this long is considered
+    healthy again.
     """
     crash_loop_restarts: Annotated[int, Field(ge=1, le=1000)] = 10
-    """If one process is restarted more often than this within `crash_loop_window_ms`, the node exits with an error."""
+    """If a process is restarted more than this many times within `crash_loop_window_ms`, the node exits with an error.
+    """
     crash_loop_window_ms: Ms = 30_000
     """The period in which restarts are counted."""
     stop_deadline_ms: Ms = 5_000
-    """The time allowed for a clean stop of the node. A process that exceeds its share of it is killed."""
+    """The time allowed for the node to shut down cleanly. A process that exceeds its share of this time is killed."""
     caches_percent: Annotated[int, Field(ge=0, le=100)] = 50
-    """The maximum share of the machine's memory, or of the cgroup's limit, that the caches may take. Larger caches are
+    """The maximum share of the machine's memory, or of the cgroup's limit, that the caches may use. Larger caches are
     scaled down when the node starts; 0 turns this off.
     """
 
@@ -254,8 +256,8 @@ class SupervisorSettings:
 @dataclass(frozen=True, config=STRICT)
 class BackupSettings:
     target_dir: FileName = ""
-    """The directory that holds the backups, one subdirectory each. Nodes whose machine has it report when the newest
-    verified backup is too old.
+    """The directory that holds the backups, each in its own subdirectory. If it exists on a node's machine, that node
+    warns when the newest verified backup is too old.
     """
     age_max_ms: Annotated[int, Field(ge=60_000, le=366 * 86_400_000)] = 26 * 3_600_000
     """The age at which the newest verified backup is reported as too old."""
@@ -264,15 +266,17 @@ class BackupSettings:
     is set, the launcher starts an archiver, and nodes keep the log for it.
     """
     base_interval_ms: LongMs = 6 * 3_600_000
-    """The interval between two base backups in the archive. A restore replays up to this much of the log."""
+    """The interval between base backups in the archive. A restore replays up to this much of the log."""
     check_interval_ms: LongMs = 4 * 3_600_000
-    """The interval at which the archiver restores the latest state, and compares it with the cluster's."""
+    """The interval at which the archiver restores the latest state and compares it with the cluster's data."""
     keep_ms: LongMs = 7 * 86_400_000
-    """How far back the archive can restore. Older bases and log segments are deleted after each successful check."""
+    """How far back in time you can restore from the archive. Older base backups and log segments are deleted after each
+    successful check.
+    """
     lag_max_ms: LongMs = 60_000
-    """The lag at which the archive is reported as behind."""
+    """How far the archive may fall behind before a warning is raised."""
     scratch_dir: FileName = ""
-    """The archiver's directory for temporary files, which needs room for a copy of the database. The default is
+    """The directory for the archiver's temporary files. It needs room for a copy of the database. The default is
     `<data_dir>/archiver.scratch`.
     """
 
@@ -280,15 +284,15 @@ class BackupSettings:
 @dataclass(frozen=True, config=STRICT)
 class MonitorSettings:
     host: Host = "127.0.0.1"
-    """The address of the monitor's page."""
+    """The address on which the monitor listens."""
     port: Port = 11100
-    """The port of the monitor's page."""
+    """The port on which the monitor listens."""
     poll_ms: Ms = 1_000
     """The interval at which the monitor polls each node."""
     history_dir: FileName = ""
-    """The directory of the monitor's history. The default is `<data_dir>/monitor.history`."""
+    """The directory where the monitor stores its history. The default is `<data_dir>/monitor.history`."""
     writes: bool = False
-    """Whether users may change and delete keys on the monitor's page, as far as their tokens allow."""
+    """Whether users may change and delete keys in the monitor, subject to their tokens' rights."""
     webhook: tuple[WebhookSettings, ...] = ()
     mail: MailSettings = field(default_factory=MailSettings)
     heartbeat: HeartbeatSettings = field(default_factory=HeartbeatSettings)
@@ -311,33 +315,33 @@ class SecuritySettings:
     """
 
     cert_file: FileName = ""
-    """The certificate and its chain, in PEM. If it is set, HTTP, the Redis protocol and the monitor use TLS."""
+    """The certificate and its chain, in PEM format. If it is set, HTTP, the Redis protocol and the monitor use TLS."""
     key_file: FileName = ""
-    """The certificate's private key, in PEM."""
+    """The certificate's private key, in PEM format."""
     ca_file: FileName = ""
-    """The CA bundle with which clients verify the nodes. If it is empty, they use the system's CAs."""
+    """The CA bundle that clients use to verify the nodes. If it is empty, they use the system's CAs."""
     client_certs: Literal["none", "optional", "required"] = "none"
-    """Whether clients must present a certificate that is signed by `ca_file`."""
+    """Whether clients must present a certificate signed by a CA in `ca_file`."""
     peer_key_file: FileName = ""
     """The node's secret CURVE key. If it is set, traffic between nodes is encrypted."""
     peers_file: FileName = ""
-    """The file with the founding members' public keys, one name and key on each line. Once the cluster exists, the keys
-    are stored in its member list.
+    """A file that lists the founding members' public keys, with one name and key per line. Once the cluster exists, the
+    keys are stored in its member list.
     """
     tokens: bool = False
-    """Whether every request needs a token, which determines its rights (docs/operating/security.md)."""
+    """Whether every request needs an access token (docs/operating/security.md)."""
     root_token_sha256: Digest = ""
-    """The SHA-256 of the root token, which has all rights regardless of the stored tokens, or empty if there is none.
-    `config init --secure` creates one.
+    """The SHA-256 hash of the root token, if there is one. This token is created by `config init --secure`, and has all
+    rights regardless of the stored tokens.
     """
     token_file: FileName = ""
-    """Where the commands and the monitor of this machine find their token, unless VAULTDB_TOKEN is set."""
+    """The file from which commands and the monitor on this machine read their token, unless VAULTDB_TOKEN is set."""
     cut_off_ms: Annotated[int, Field(ge=30_000, le=86_400_000)] = 60_000
-    """How long a node without contact to a leader still accepts tokens. It cannot know which ones were revoked
-    meanwhile.
+    """How long a node keeps accepting tokens after losing contact with the leader. During this time, it cannot learn of
+    revocations.
     """
     audit_writes: tuple[str, ...] = ()
-    """The prefixes of the keys whose writes are recorded in the audit log. An empty prefix matches every key."""
+    """Writes to keys with these prefixes are recorded in the audit log. An empty prefix matches every key."""
 
     @property
     def has_tls(self) -> bool:
