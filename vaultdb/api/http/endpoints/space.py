@@ -2,7 +2,7 @@
 
     GET  /usage     usage        keys and bytes by path segment; argument: a UsageSpec
     GET  /disk      disk         the sizes of this node's files
-    POST /compact   compact      starts to compact this node
+    POST /compact   compact      starts a compaction on this node
     GET  /compact   compaction   the state of the latest compaction
 
 gateway/space.py executes them.
