@@ -34,8 +34,8 @@ class CsvWriter:
         self._header_names = dialect.column_names(self._names)
         self._is_one_way = is_one_way
         self.has_escaped = False
-        """Whether any cell has been escaped so far. If so, the header is marked, so read `header` only after all lines
-        have been produced.
+        """Whether any cell has been escaped so far. `header` records this so that an import can undo the escaping, so
+        read it only after all lines have been produced.
         """
         self._is_base64, self._fields = is_base64, columns
         self.missing = set(columns)

@@ -13,7 +13,7 @@ from vaultdb.wire import ipc
 
 StoredValue = list[Any]
 """A key's [value, revision]. If this is the current value and it expires, its deadline and lease id follow. In the
-earlier state of a difference, True follows if the value had a deadline or lease.
+"before" state of a DIFFERENCES row, a third element True means that the old value had a deadline or lease.
 """
 KeyState = StoredValue | int | None
 """The state of a key at some revision.

@@ -17,7 +17,7 @@ HEADING, COMPARISON_HEADING = "YCSB", "Compared with the previous release"
 """The sections of the page that hold the comparison with other stores, and with another version."""
 CHART = "benchmarks-ycsb.svg"
 """The file name of the chart, which is stored beside the page."""
-LOAD_COLUMNS = ("system", "keys loaded/s, 100 per request")
+LOAD_COLUMNS = ("system", "keys loaded per second, in requests of 100")
 FIXED_RATE_COLUMNS = ("requests", "system", "per second", "p50, ms", "p99, ms", "p99.9, ms")
 _PEERS = {"http": "etcd", "redis": "Redis"}
 """The system that VaultDB is compared with, by protocol."""

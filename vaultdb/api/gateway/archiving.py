@@ -93,7 +93,7 @@ async def _read_log(node: ArchiveSource, after: int | None) -> Fields:
 
 
 async def _if_true(node: KeyAccess, condition: Compare, *operations: Op) -> WriteResult:
-    """Execute `operations` if the condition holds, and otherwise read the lease."""
+    """Execute `operations` if the condition holds, and otherwise read the key that names the active archiver."""
     return await write(node, commands.unchecked_txn([condition], [*operations], [(commands.GET, limits.ARCHIVER_KEY)]))
 
 

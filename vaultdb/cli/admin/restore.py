@@ -20,7 +20,7 @@ from vaultdb.errors import BadRequest, CorruptData
 from vaultdb.maintenance import progress, restore, verify
 from vaultdb.maintenance.archive import reader, replay
 from vaultdb.maintenance.archive.format import Position
-from vaultdb.maintenance.archive.store import open_store
+from vaultdb.maintenance.archive.store import local_path, open_store
 from vaultdb.supervisor.ownership import nearest_existing
 
 
@@ -54,16 +54,14 @@ def restore_backup(
     configuration, _ = options.load()
     chosen = {node.id: node for node in (find_node(configuration, name) for name in names)}
     nodes = list(chosen.values()) or [configuration.node(address.id) for address in configuration.nodes]
-    is_archive = reader.is_archive(source)
-    if not is_archive:
-        verify.load(Path(source.removeprefix("file://")))
+    backup = None if reader.is_archive(source) else local_path(source)
+    if backup is not None:
+        verify.load(backup)
         if moment is not None or timeline is not None:
             raise click.UsageError(f"--at and --timeline require an archive, but {source} is a single backup.")
     restore.check_targets(configuration, nodes)
     with (
-        _backup_from_archive(configuration, source, moment, timeline, bump)
-        if is_archive
-        else nullcontext(Path(source.removeprefix("file://")))
+        _backup_from_archive(configuration, source, moment, timeline, bump) if backup is None else nullcontext(backup)
     ) as directory:
         manifest = verify.load(directory)
         verify.read_all(directory, manifest)

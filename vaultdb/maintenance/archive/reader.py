@@ -21,7 +21,7 @@ import msgpack
 from vaultdb.errors import CorruptData, IoFailed, NotFound
 from vaultdb.maintenance.archive import format as fmt
 from vaultdb.maintenance.archive.format import Position, Segment
-from vaultdb.maintenance.archive.store import Store, is_url
+from vaultdb.maintenance.archive.store import Store, local_path
 from vaultdb.runtime import checkpoint, disks
 from vaultdb.runtime.checkpoint import Manifest, ManifestFile
 
@@ -41,9 +41,8 @@ class Span(NamedTuple):
 
 def is_archive(location: str) -> bool:
     """Return whether `location` names an archive, and not the directory of a single backup."""
-    if is_url(location) and not location.startswith("file://"):
-        return True
-    return os.path.isdir(os.path.join(location.removeprefix("file://"), fmt.TIMELINES))
+    path = local_path(location)
+    return path is None or os.path.isdir(path / fmt.TIMELINES)
 
 
 def timelines(store: Store) -> list[Timeline]:

@@ -47,15 +47,20 @@ def is_url(location: str) -> bool:
     return re.match(r"[A-Za-z][A-Za-z0-9+]*://", location) is not None
 
 
+def local_path(location: str) -> Path | None:
+    """Return the directory that a path or a file URL names, or None for any other URL. Raises ConfigInvalid."""
+    if not location.startswith("file://"):
+        return None if is_url(location) else Path(location)
+    parts = urlsplit(location)
+    if parts.netloc or not parts.path:
+        raise ConfigInvalid(location, ["a file URL needs an absolute path, as in file:///srv/archive"])
+    return Path(unquote(parts.path))
+
+
 def open_store(location: str) -> Store:
     """Return the store for a directory or URL, without accessing it. Raises ConfigInvalid."""
-    if not is_url(location):
-        return DirectoryStore(Path(location))
-    if location.startswith("file://"):
-        parts = urlsplit(location)
-        if parts.netloc or not parts.path:
-            raise ConfigInvalid(location, ["a file URL needs an absolute path, as in file:///srv/archive"])
-        return DirectoryStore(Path(unquote(parts.path)))
+    if (path := local_path(location)) is not None:
+        return DirectoryStore(path)
     from vaultdb.maintenance.archive.object_store import ObjectStore  # imported late, because few commands need it
 
     return ObjectStore(location)
