@@ -75,7 +75,8 @@ def test_an_installed_package_does_the_main_job(
     """
     for name in ("vaultdb", "monitor"):
         for path in (PROJECT / name).rglob("*"):
-            assert "__pycache__" in path.parts or (installed.packages / path.relative_to(PROJECT)).exists(), path.name
+            if path.is_file() and "__pycache__" not in path.parts:
+                assert (installed.packages / path.relative_to(PROJECT)).exists(), path.name
     assert re.search(r" \([0-9a-f]{7,}\)$", vaultdb("--version")), "the version does not name its commit"
     *http, monitor = with_free_ports(installed.packages)
     data = tmp_path / ".local" / "share" / "vaultdb"

@@ -67,7 +67,7 @@ def test_the_monitors_page_links_to_the_nodes(cluster: LocalCluster, watched_pag
     assert watched_page.errors == []
     watched_page.page.locator('[data-node="node2"] a').first.click()
     with watched_page.page.expect_response(f"http://[::1]:{cluster.base_port + 2}/status") as answer:
-        watched_page.page.get_by_text("All that node2 says, as JSON").click()
+        watched_page.page.get_by_text("Full status of node2 as JSON").click()
     assert answer.value.json()["node"] == "node2"
 
 

@@ -18,6 +18,8 @@ from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.flusher import Flusher
 from vaultdb.storage.db.full_compaction import FullCompaction
 
+pytestmark = pytest.mark.sources
+
 KEYS = [b"k%04d" % number for number in range(2_000)]
 RESERVE = limits.MIB
 

@@ -28,6 +28,7 @@ def pages(desk: HistoryHarness, kind: int, revision: int, rows_max: int, between
     return found
 
 
+@pytest.mark.sources
 @pytest.mark.parametrize("kind", [ipc.KEYS, ipc.DIFFERENCES])
 def test_the_history_is_read_once_for_all_pages(
     desk: HistoryHarness, monkeypatch: pytest.MonkeyPatch, kind: int

@@ -40,8 +40,8 @@ class _Examined(NamedTuple):
     revision: int
     weight: int
     """An estimate of the step's work, in bytes read."""
-    pairs: list[tuple[bytes, bytes | None]]
-    """A value that was purged is False."""
+    pairs: list[tuple[bytes, Any]]
+    """The keys and their new values, which are bytes, None for a deletion, or False if they were purged."""
     clock_ms: int = 0
     author: Author | None = None
 

@@ -39,8 +39,8 @@ class RetainedChange(NamedTuple):
     revision: int
     clock_ms: int
     """The time of the change on the replicated clock, or 0 if it is unknown."""
-    value: bytes | None
-    """The new value, or None if the key was deleted."""
+    value: Any
+    """The new value, which is bytes, None if the key was deleted, or ERASED if it was purged."""
     author: Any = None
     is_bound: bool = False
     """Whether the value was written with a TTL or lease."""
