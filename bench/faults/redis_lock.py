@@ -4,7 +4,8 @@
 
 The lock has no timeout: it must hold until its owner releases it. Each process asks the nodes in turn, takes the lock,
 reads the counter, and writes it back with one more, by plain GET and SET. The leader is killed (-9) and started again
-all the while. The exit status is 0 only if the counter equals the number of changes.
+all the while. The run lasts until the time is up, two leaders have been killed, and every process has made a change.
+The exit status is 0 only if the counter equals the number of changes.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import multiprocessing
 import random
 import uuid
 from collections.abc import Callable, Sequence
+from multiprocessing.synchronize import Event
 from typing import Any
 
 import redis
@@ -28,6 +30,7 @@ from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, sleep_ms
 
 LOCK, COUNTER = "lock", "counter"
 _PAUSE_MS = 10
+_KILLS_MIN = 2
 
 
 class LockWorker:
@@ -80,10 +83,10 @@ class LockWorker:
             sleep_ms(_PAUSE_MS)
 
 
-def work(ports: Sequence[int], number: int, until_ns: int, done: multiprocessing.Queue[tuple[int, int]]) -> None:
+def work(ports: Sequence[int], number: int, stop: Event, done: multiprocessing.Queue[tuple[int, int]]) -> None:
     worker = LockWorker(ports, number)
     changes = 0
-    while monotonic_ns() < until_ns:
+    while not (changes and stop.is_set()):
         worker.increment()
         changes += 1
     done.put((changes, worker.errors))
@@ -95,26 +98,26 @@ def campaign(seconds: float, kills_every: float, processes: int, nodes: int, see
     with LocalCluster(nodes, settings=QUICK_RESTARTS) as cluster:
         ports = [cluster.ports(node)["native"] for node in range(nodes)]
         until_ns = monotonic_ns() + int(seconds * NS_PER_S)
-        done = context.Queue()
-        workers = [context.Process(target=work, args=(ports, number, until_ns, done)) for number in range(processes)]
+        stop, done = context.Event(), context.Queue()
+        workers = [context.Process(target=work, args=(ports, number, stop, done)) for number in range(processes)]
         for worker in workers:
             worker.start()
         kills = 0
-        while monotonic_ns() + kills_every * NS_PER_S < until_ns:
+        while kills < _KILLS_MIN or monotonic_ns() + kills_every * NS_PER_S < until_ns:
             sleep_ms(1_000 * kills_every * generator.uniform(0.8, 1.2))
             leader = cluster.leader()
             cluster.kill(leader)
             cluster.restart(leader)
             kills += 1
+        stop.set()
         found = [done.get() for _ in workers]
         for worker in workers:
             worker.join()
         counter = int(cluster.get(0, COUNTER) or 0)
     changes, errors = (sum(column) for column in zip(*found, strict=True))
     violations = [] if counter == changes else [f"the counter is {counter} after {changes} changes"]
-    idle = [f"a process has changed nothing in {seconds:.0f} s"] if any(not one for one, _ in found) else []
     figures = {"changes": changes, "counter": counter, "leaders_killed": kills, "commands_without_answer": errors}
-    return CampaignResult(figures, [*violations, *idle], seed)
+    return CampaignResult(figures, violations, seed)
 
 
 def main() -> int:

@@ -31,7 +31,7 @@ export async function main(baseUrl: string): Promise<void> {
   if (typeof scan === "object" && "keys" in scan) console.log(scan.keys.map((row) => row.value).join());
 
   const history = succeeded(await vault.GET("/history", { params: { query: { key: "cash/a" } } }));
-  console.log(history.changes.map((change) => change.value).join());
+  if (typeof history === "object" && "key" in history) console.log(history.changes.map((change) => change.value).join());
 
   const { members } = succeeded(await vault.GET("/cluster/members"));
   console.log(members[0].host, members[0].http_port);
