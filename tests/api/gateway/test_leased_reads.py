@@ -250,3 +250,15 @@ def test_a_caller_that_asks_for_more_while_the_node_stops_is_refused(at_leader: 
         assert [type(end) for end in ends] == [Unavailable, Unavailable]
 
     at_leader(test)
+
+
+def test_a_gateway_that_was_closed_before_it_served_sends_nothing(at_leader: Any) -> None:
+    """An api process that was stopped during its start must not crash on the closed socket."""
+
+    async def scenario(leader: Leader) -> None:
+        leader.gateway.close()
+        waiting = asyncio.ensure_future(leader.gateway.wait_until_serving(1_000))
+        await turn()
+        assert (waiting.done(), leader.consensus.sent) == (True, [])
+
+    at_leader(scenario)

@@ -207,6 +207,7 @@ class Gateway(AwaitableKeys):
     async def wait_until_serving(self, timeout_ms: int) -> None:
         """Wait until a linearizable read has succeeded or failed, for at most `timeout_ms`."""
         with contextlib.suppress(Rejected):
+            self._check_open()  # The process may have been stopped before it began to serve.
             await self._reads.probe(deadline_after_ms(timeout_ms))
 
     async def ready(self) -> None:
