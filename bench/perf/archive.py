@@ -24,7 +24,7 @@ from pathlib import Path
 
 import psutil
 
-from bench.harness import results
+from bench.harness import results, tables
 from bench.harness.cluster import LocalCluster, kill_now, wait_until
 from bench.load.dialects import HttpDialect, key_of
 from bench.load.player import RequestTape, TapeRequest, compile_player
@@ -40,6 +40,11 @@ CONNECTIONS = 64
 SLOWDOWN_PERCENT_MAX = 10
 GROWTH_MIB_MAX = 10
 LOST_S_MAX = 3
+COLUMNS = (
+    "writes/s without", "with the archiver", "slowdown, %", "archiver's CPU, % of a core", "its memory, MiB",
+    "growth, MiB", "writes lost, s",
+)  # fmt: skip
+"""The headings of the figures, in the order in which `measure` returns them."""
 
 
 @contextlib.contextmanager
@@ -142,4 +147,6 @@ def main() -> int:
         figures = measure(options, Path(directory))
     bounds = {"slowdown_percent": SLOWDOWN_PERCENT_MAX, "archiver_growth_mib": GROWTH_MIB_MAX, "lost_s_max": LOST_S_MAX}
     faults = [f"{name} is above {bound}" for name, bound in bounds.items() if figures[name] > bound]
+    cells = [f"{value:,.0f}" if name.startswith("writes") else f"{value:.1f}" for name, value in figures.items()]
+    print(tables.table(COLUMNS, [cells]))
     return results.report(results.CampaignResult(figures, faults, options.seed), options.json)

@@ -17,7 +17,7 @@ from bench.harness.cluster import LocalCluster
 from bench.perf.large_data import load, seconds_of
 from vaultdb import Client
 
-COLUMNS = ("deleted keys", "export before, s", "export --at, s", "revert, s")
+COLUMNS = ("deleted keys", "kept by", "export before, s", "export --at, s", "revert, s")
 RATIO_MAX = 3.0
 _PREFIX = "key-"
 
@@ -40,6 +40,8 @@ def main() -> int:
         revert_s = seconds_of(cluster, "revert", _PREFIX, "--to", revision, "--yes")
         assert filecmp.cmp(before, after, shallow=False), "the exports differ"
         assert sum(1 for _ in client.scan(_PREFIX, keys_only=True)) == arguments.keys, "keys are missing"
-    print(tables.table(COLUMNS, [(f"{arguments.keys:,}", f"{present_s:.1f}", f"{past_s:.1f}", f"{revert_s:.1f}")]))
+    kept_by = "a retention rule" if arguments.retained else "the shared history"
+    seconds = (f"{one:.1f}" for one in (present_s, past_s, revert_s))
+    print(tables.table(COLUMNS, [(f"{arguments.keys:,}", kept_by, *seconds)]))
     print(f"The export of the past takes {past_s / present_s:.1f} times as long.")
     return 0 if past_s <= RATIO_MAX * present_s else 1
