@@ -149,6 +149,10 @@ class ReadBatcher:
         in flight. The reads that were held back share the next query, so batches grow with the load.
         """
         self._retry_is_scheduled = False
+        self._stalled_commit = -1
+        """The commit index at which a read last gave up waiting for an uncommitted entry. Until it rises, later reads
+        do not wait for such an entry, because the disks of a majority may be full.
+        """
         self.in_flight = 0
         self.failed = 0
         self.cached = 0
@@ -286,7 +290,8 @@ class ReadBatcher:
         """Return the read index from the node's lease, or None if consensus must be asked."""
         if self._lease is None or (index := self._lease.index(boot_ns() // NS_PER_US)) is None:
             return None
-        return ReadIndex(index, 0, index <= self._lease.committed)
+        committed = self._lease.committed
+        return None if index > committed == self._stalled_commit else ReadIndex(index, 0, index <= committed)
 
     def _request_index(self, staleness_ms: int, reads: list[ClientRead], deadline_ns: int) -> None:
         def callback(index: ReadIndex) -> None:
@@ -396,9 +401,10 @@ class ReadBatcher:
 
     def _query_storage(self, deadline_ns: int, reads: list[ClientRead], index: ReadIndex, min_revision: int) -> None:
         def on_rejected(error: _ErrorFactory) -> None:
-            if index.is_committed:
+            if index.is_committed or self._lease is None:
                 self._fail(reads, error)
             else:
+                self._stalled_commit = self._lease.committed
                 self._request_index(NO_BOUND, reads, deadline_ns)
 
         keys = [key for read in reads for key in read.keys]

@@ -244,10 +244,15 @@ async def read_parts(
     node = node.reserve_reads(len(keys))
     if len(keys) > PART_KEYS_MAX:
         level = level._replace(covers_all_keys=True)
+    next_level = level
     while count < len(keys) and size_bytes <= bytes_max:
-        values = await read(node, keys[count : count + PART_KEYS_MAX], level)
+        part = keys[count : count + PART_KEYS_MAX]
+        values = await read(node, part, next_level)
+        if parts and level.needs_consensus and values.applied_index < parts[0].applied_index:
+            # Storage has restarted. Despite its revision, it may lack a change of a TTL, which creates no revision.
+            values = await read(node, part, level._replace(min_revision=values.revision))
         if level.name != "stale":
-            level = ConsistencyLevel("session", min_revision=values.revision)
+            next_level = ConsistencyLevel("session", min_revision=values.revision)
         parts.append(values)
         count += len(values.found)
         size_bytes += sum([len(found[VALUE_FIELD]) for found in values.found if found is not None])
