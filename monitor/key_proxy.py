@@ -139,7 +139,7 @@ class KeyProxy:
             raise Unavailable("no node reports its load; {}: {}".format(*next(iter(missing.items()))))
         merged = load.merge(reports) | {"missing": missing}
         if not shows_keys:
-            slow = [row | {"key": None} for row in merged["slow"]]
+            slow = [row | {"key": None, "key_base64": None} for row in merged["slow"]]
             merged |= {"hidden_keys": len(merged["keys"]), "keys": [], "prefixes": [], "slow": slow}
         return _response(Response(200, {"content-type": "application/json"}, json.dumps(merged).encode()))
 

@@ -63,10 +63,14 @@ export class KeyPanel {
       event.preventDefault();
       this.#change("PUT", this.#field.value);
     });
-    if (row) {
-      this.#readFault.append(h("p", {}, "This key is not UTF-8, so only clients of the Redis protocol can address it."));
-      this.#show({ bytes: valueOf(row), revision: row.revision });
-    } else this.#fetch();
+    if (row) this.showRow(row);
+    else this.#fetch();
+  }
+
+  /** Show a key that is not UTF-8 from its `row` in the list, which is undefined if the key is no longer listed. */
+  showRow(row) {
+    show(this.#readFault, h("p", {}, row ? "This key is not UTF-8, so only clients of the Redis protocol can address it." : "This key is no longer listed."));
+    this.#show(row && { bytes: valueOf(row), revision: row.revision });
   }
 
   focus() {

@@ -5,7 +5,7 @@ import { plain } from "./plain_text.js";
 
 /**
  * The consistency of reads. The page sets `hasLeader`. `staleNode` is the node whose own copy answered the latest read,
- * or null if that read was linearizable, and `onChange` is called after it has been set.
+ * or null if that read was linearizable or no node could serve it, and `onChange` is called after it has been set.
  */
 export const reads = { hasLeader: true, staleNode: null, onChange: () => {} };
 
@@ -14,6 +14,11 @@ export class Refusal extends Error {
     super(message);
     this.node = node;
     this.status = status;
+  }
+
+  /** Whether nothing can be read now, as opposed to a problem with this one request. */
+  get isOutage() {
+    return this.status === 0 || this.status === 503;
   }
 }
 
@@ -56,6 +61,7 @@ async function readAt(consistency, path, parameters) {
     return answer;
   } catch (refusal) {
     if (refusal.status === 404) note(refusal.node);
+    else if (refusal.isOutage && consistency === "stale") note(null);
     throw refusal;
   }
 }

@@ -126,8 +126,10 @@ export class KeysPage {
     const { prefix, from } = this.#place;
     const { more, keys } = this.#page;
     const last = more && keys.at(-1)?.key;
+    const hadFailed = this.#state.hasAttribute("data-fault");
     if (last) await this.#fetch({ ...rangeOf(prefix, { start: from, end: `${last}\0` }), limit: 2 * ROWS }, true);
     else await this.#fetch({ ...rangeOf(prefix, { start: from }), limit: ROWS });
+    if (hadFailed && prefix === this.#place.prefix && !this.#place.at) this.#folders.load(prefix);
   }
 
   /** Run `action`, and show the error if it fails. */
@@ -142,6 +144,7 @@ export class KeysPage {
       set(this.#state, { "data-fault": true });
       show(this.#state, explain(refusal));
       this.#fill(NO_KEYS);
+      if (refusal.isOutage) for (const part of [this.#folders, this.#tapes]) part.clear();
       this.#isPaused = refusal.status === 401 || refusal.status === 403; // asking again would fill the audit log
       if (refusal.status === 403) await this.#showRights();
     } finally {
@@ -160,6 +163,7 @@ export class KeysPage {
     this.#isPaused = "cursor" in parameters || (page.more && last < 0);
     page.more ||= hasMore && last >= 0;
     this.#fill(page);
+    if (this.#place.bytes) this.#panel?.showRow(this.#binaryRow);
     const count = page.keys.length;
     const none = page.more ? "Nothing was found yet; search on with Next." : "There is no such key.";
     set(this.#state, { "data-fault": null });
@@ -224,9 +228,14 @@ export class KeysPage {
     this.#rights.replaceChildren(...(links.length ? [h("li", {}, "Your token may read:"), ...links] : []));
   }
 
+  /** The row of the selected key, if that is not UTF-8 and is listed. */
+  get #binaryRow() {
+    return this.#page.keys.find((one) => one.key_base64 === this.#place.bytes);
+  }
+
   #showKey(isChosen) {
     const place = this.#place;
-    const row = place.bytes ? this.#page.keys.find((one) => one.key_base64 === place.bytes) : null;
+    const row = this.#binaryRow;
     this.#table.update(this.#page.keys);
     this.#panel = place.key || row ? new KeyPanel({ place, row, title: nameOf(place), onChange: (isDeleted) => this.#changed(isDeleted) }) : null;
     this.#chosen.hidden = !this.#panel;

@@ -17,7 +17,15 @@ const traffic = (name, field) => [name, (row) => `${bytes(Math.round(row[field])
 const count = (name, field, format = integer) => [name, (row) => format(row[field]), "number"];
 const share = ["Share", (row) => bar(row.weight, row.total), "share"];
 const uses = [share, rate("Reads/s", "reads_per_s"), rate("Writes/s", "writes_per_s")];
-const keyLink = (key) => h("a", { href: addressOf({ prefix: key.slice(0, key.lastIndexOf("/") + 1), key }) }, plain(key));
+const notUtf8 = (escaped) => h("span", { class: "escape", title: "This name is not UTF-8, so the key browser cannot search for it." }, plain(escaped));
+const prefixLink = ({ prefix, prefix_base64: base64 }) => (base64 ? notUtf8(prefix) : h("a", { href: addressOf({ prefix }) }, plain(prefix)));
+
+/** Return a link to the key of a row. An append counts for its tape, so a name that ends with a slash opens as a folder. */
+function keyLink({ key, key_base64: base64 }) {
+  if (base64) return notUtf8(key);
+  const prefix = key.slice(0, key.lastIndexOf("/") + 1);
+  return h("a", { href: addressOf({ prefix, key: key !== prefix && key }) }, plain(key));
+}
 
 /** Return the first rows, at `most` that many, each with its `weight` and the `total` weight of all. */
 function top(rows, most, weigh = (row) => row.reads_per_s + row.writes_per_s) {
@@ -41,13 +49,13 @@ export class LoadPage {
     failures("Refused/s", "refused_per_s"),
     count("Connections", "connections"),
   ]);
-  #keys = new Table("Hot keys", [["Key", (row) => keyLink(row.key), "name"], ...uses]);
-  #prefixes = new Table("Hot prefixes", [["Prefix", ({ prefix }) => h("a", { href: addressOf({ prefix }) }, plain(prefix)), "name"], ...uses]);
+  #keys = new Table("Hot keys", [["Key", keyLink, "name"], ...uses]);
+  #prefixes = new Table("Hot prefixes", [["Prefix", prefixLink, "name"], ...uses]);
   #slow = new Table("Slow requests", [
     ["Time", (row) => h("time", { title: utc(row.time_ms) }, eventTime(row.time_ms, Date.now()))],
     ["Duration", (row) => milliseconds(row.duration_ms), "number"],
     ["Request", (row) => plain(row.request)],
-    ["Key", (row) => (row.key === null ? NONE : keyLink(row.key)), "name"],
+    ["Key", (row) => (row.key === null ? NONE : keyLink(row)), "name"],
     ["Client", (row) => plain(row.token ?? ([row.address, row.name].filter(Boolean).join(" ") || NONE)), "name"],
     ["Status", (row) => String(row.status), "number"],
     ["Node", (row) => row.node],

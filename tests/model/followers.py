@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from urllib.parse import quote
 
-from tests.model.model import Span
+from tests.model.model import KEYS, Span
 from tests.model.world import Mismatch, World, expect
 from vaultdb.errors import Compacted, TooStale
 
@@ -118,4 +119,41 @@ class Keyspace:
             self._next += 1
 
 
-FOLLOWERS: list[Callable[[World], Callable[[], None]]] = [Watch, Mirror, Subscriber, Keyspace]
+class LimitedClient:
+    """A client that may read and write twice a second, and tries both after each step. It is refused exactly when its
+    allowance is used up, and a refused write has no effect. It makes no random choices.
+    """
+
+    _RATE = 2
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._headers = {"Authorization": f"Bearer {world.node.token('limited')}", "Accept": "application/octet-stream"}
+        world.node.limit("limited", reads=self._RATE, writes=self._RATE)
+        self._thousandths = 1_000 * self._RATE
+        """The allowance of reads, and equally of writes."""
+        self._filled_ms = world.model.now_ms
+
+    def __call__(self) -> None:
+        model = self._world.model
+        self._thousandths = min(1_000 * self._RATE, self._thousandths + self._RATE * (model.now_ms - self._filled_ms))
+        self._filled_ms = model.now_ms
+        key = KEYS[model.revision % len(KEYS)]
+        self._world.note("with an allowance of", self._thousandths / 1_000, "GET and PUT", key)
+        if self._thousandths < 1_000:
+            expect([self._send(method, key)[0] for method in ("GET", "PUT")], [429, 429])
+        else:
+            self._thousandths -= 1_000
+            status, value = self._send("GET", key)
+            expect(None if status == 404 else value, model.entry(key, model.revision).value)
+            expect(self._send("PUT", key, {"If-Match": f'"{model.revision + 1}"'})[0], 412)
+        expect(self._world.client.entry(key), model.entry(key, model.revision))
+
+    def _send(self, method: str, key: str, condition: dict[str, str] | None = None) -> tuple[int, bytes]:
+        body = b"limited" if method == "PUT" else None
+        self._world.http.request(method, f"/key/{quote(key)}", body, self._headers | (condition or {}))
+        response = self._world.http.getresponse()
+        return response.status, response.read()
+
+
+FOLLOWERS: list[Callable[[World], Callable[[], None]]] = [Watch, Mirror, Subscriber, Keyspace, LimitedClient]

@@ -15,6 +15,8 @@ from tests.model.run import Failure, run
 from tests.model.world import Mismatch
 from tests.model.writes import WRITES
 from vaultdb import Client
+from vaultdb.api.auth.authorized_node import AuthorizedNode
+from vaultdb.api.auth.rate_limits import _Bucket
 from vaultdb.api.gateway import history
 from vaultdb.api.http.endpoints.history import _versions_response
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
@@ -93,6 +95,10 @@ BUGS = {
     ),
     "a revoked lease counts as expired": Bug(
         "Keyspace", PubSubBroker._deliver, "by in (TTL_EXPIRED, LEASE_ENDED)", "bool(by)"
+    ),
+    "an idle token saves up its allowance": Bug("LimitedClient", _Bucket.has_room, "min(self._capacity,", "min(9e99,"),
+    "a refused write takes effect": Bug(
+        "LimitedClient", AuthorizedNode.propose, "refusals |= ", "self._node.propose(commands, len); refusals |= "
     ),
     "a mirror keeps deleted keys": Bug("Mirror", MirrorState._apply, "self.values.pop(key, None)", "pass"),
     "an increment drops the ttl": Bug("redis_keys", PendingTransaction.increment, "len(versioned) == 4", "False"),

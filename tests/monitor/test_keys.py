@@ -150,11 +150,12 @@ def test_the_load_names_keys_only_to_those_who_may_see_them(node: FakeNode, sile
     rates = {"reads_per_s": 0, "writes_per_s": 80}
     keys = {"keys": [{"key": "secret/a", **rates}], "prefixes": [{"prefix": "secret/", **rates}], "hidden_keys": 0}
     node.status = {"node": "node0", "window_s": 5, "clients": [], "limits": [], **keys}
-    node.update(slow=[{**slow, "key": "secret/a"}])
+    node.update(slow=[{**slow, "key": "secret/\\xff", "key_base64": "c2VjcmV0L/8="}])
     code, _, body = KeyBrowser(node.port, silent_port, has_login=False, address="10.0.0.9").ask("GET", "/api/load")
     assert (code, json.loads(body)["missing"]) == (200, {"node1": "connection refused"})
     assert b"feed" in body
     assert b"secret" not in body
+    assert b"c2VjcmV0" not in body
     node.token = VISITOR
     assert KeyBrowser(node.port).ask("GET", "/api/load")[2].count(b"secret") == 3
     node.token = OWN

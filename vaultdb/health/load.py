@@ -37,12 +37,14 @@ class ClientLoad(_Client):
 
 class KeyLoad(BaseModel):
     key: str
+    key_base64: str | None = None
     reads_per_s: FiniteFloat
     writes_per_s: FiniteFloat
 
 
 class PrefixLoad(BaseModel):
     prefix: str
+    prefix_base64: str | None = None
     reads_per_s: FiniteFloat
     writes_per_s: FiniteFloat
 
@@ -54,6 +56,7 @@ class SlowRequest(_Client):
     protocol: str
     request: str
     key: str | None
+    key_base64: str | None = None
     status: int
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import secrets
 import socket
@@ -17,9 +16,6 @@ from typing import Any, NoReturn, Self, TypeVar
 import uvloop
 from werkzeug.exceptions import NotFound as NoPage
 
-from vaultdb.api.auth import token_table
-from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
-from vaultdb.api.auth.rights import ALL_RIGHTS
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import Gateway
 from vaultdb.api.http.protocol import responses
@@ -35,8 +31,8 @@ from vaultdb.config import ApiSettings, StorageSettings
 from vaultdb.errors import NotFound, Unavailable, Undecided
 from vaultdb.kv import commands
 from vaultdb.kv.commands import KIND_FIELD, Command
-from vaultdb.net import tokens
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.testing.authenticator import InMemoryAuthenticator
 from vaultdb.testing.backends import InMemoryConsensus, InMemoryStorage
 from vaultdb.versions import NEWEST
 
@@ -73,8 +69,9 @@ class MemoryNode:
         settings = ApiSettings()
         self._api = _FaultInjectingGateway(loop, self._consensus.link, self._storage.link, settings)
         self._handler = HttpHandler(self._api, NoPage(), ApiCounters())
-        self._author_handlers: dict[bytes, HttpHandler] = {}
-        """The handlers for requests with a token from `token`, by their `authorization` header."""
+        self._tokens = InMemoryAuthenticator(self._api, lambda: self._consensus.clock_ms * NS_PER_MS)
+        self._token_handler = HttpHandler(self._api, NoPage(), ApiCounters(), self._tokens)
+        """The handler for requests with a token from `token`."""
         self._connections = HttpConnections(
             self._handle, settings, ApiCounters(), request_cache=self._handler.request_cache
         )
@@ -125,12 +122,16 @@ class MemoryNode:
 
         Pass it as `Client(node.address, token=…)`. Raises BadRequest if a cluster would refuse the name.
         """
-        token_table.parse_token_request(json.dumps({"name": name, "read": [""]}, default=repr).encode())
-        token = tokens.generate()
-        principal = Principal(token_table.AccessToken(name, tokens.digest_of(token), ALL_RIGHTS, 0, 0))
-        node = AuthorizedNode(self._api, principal, _is_valid)
-        self._author_handlers[f"Bearer {token}".encode()] = HttpHandler(node, NoPage(), ApiCounters())
-        return token
+        return self._call_in_loop(lambda: self._tokens.token(name))
+
+    def limit(self, name: str, **limits: int | None) -> None:
+        """Limit the `reads`, `writes` or `written_bytes` per second, or the `connections`, of the token `name`.
+
+        As with `vaultdb token limit`, None removes a limit, and those that are left out stay as they are. The token
+        starts with one second's allowance, which only `advance` refills. Raises NotFound unless `token` has created
+        the token, and BadRequest for an invalid limit.
+        """
+        self._call_in_loop(lambda: self._tokens.limit(name, limits))
 
     def lose_next_write(self, *, done: bool) -> None:
         """Make the next write of keys raise Undecided. `done` says whether the write takes effect nevertheless.
@@ -155,7 +156,8 @@ class MemoryNode:
     def _handle(self, request: HttpRequest) -> HttpAnswer | None:
         if self._connections.is_stopping:
             return responses.problem(Unavailable(_REFUSAL))
-        return self._author_handlers.get(request.headers.get(b"authorization", b""), self._handler).handle(request)
+        has_token = request.headers.get(b"authorization") in self._tokens.headers
+        return (self._token_handler if has_token else self._handler).handle(request)
 
     def _connect(self) -> socket.socket:
         if os.getpid() != self._pid:  # the node's thread does not exist in a forked process
@@ -202,7 +204,7 @@ class MemoryNode:
         self._connections.begin_shutdown()
         self._connections.abort_all()
         await self._connections.wait_closed()
-        for handler in (self._handler, *self._author_handlers.values()):
+        for handler in (self._handler, self._token_handler):
             await handler.drain()
         self._storage.close()
 
@@ -258,11 +260,6 @@ class _FaultInjectingGateway(Gateway):
 
     async def backup(self, *, is_stale: bool) -> NoReturn:  # noqa: ARG002
         await self.status()
-
-
-async def _is_valid(_principal: Principal) -> bool:
-    """The tokens of an in-memory node are never revoked."""
-    return True
 
 
 def _undecided() -> Undecided:

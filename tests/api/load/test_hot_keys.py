@@ -92,6 +92,7 @@ def test_the_reports_of_nodes_are_added_up_and_shown_as_text() -> None:
         ("desk", 40, 2),
     ]
     assert merged["keys"][0]["reads_per_s"] == 2 * reports[0].keys[0].reads_per_s
+    assert merged["keys"][0]["key_base64"] == "G1sySv8="
     screen = io.StringIO()
     Console(file=screen, width=100).print(top.render(merged | {"missing": {"node2": "connection refused"}}, 5))
     for text in ("2 of 3 nodes", "node2: connection refused", "[red]feed", r"\x1b[2J\xff", "to 100 writes/s"):

@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import hmac
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
 from vaultdb import limits
@@ -72,11 +72,18 @@ class Authenticator:
     """Authenticates requests. Use it from the event loop only."""
 
     def __init__(
-        self, node: Node, contact: LeaderContact, settings: SecuritySettings, applied: AppliedTable | None
+        self,
+        node: Node,
+        contact: LeaderContact,
+        settings: SecuritySettings,
+        applied: AppliedTable | None,
+        limits_clock_ns: Callable[[], int] | None = None,
     ) -> None:
         """`node` is the node without any restriction of rights. `applied` is the table in shared memory that shows
-        whether the stored tokens have changed; without it, they are read again for every request.
+        whether the stored tokens have changed; without it, they are read again for every request. `limits_clock_ns`
+        replaces the monotonic clock for rate limits.
         """
+        self._limits_clock_ns = limits_clock_ns
         self._node = node
         self._contact = contact
         self._cut_off_ns = settings.cut_off_ms * NS_PER_MS
@@ -270,14 +277,14 @@ class Authenticator:
                 principal = self._make_principal(token)
             elif principal.token.limits != token.limits:
                 principal.token = token
-                principal.node.set_limits(token.limits)
+                principal.node.set_limits(token.limits, self._limits_clock_ns)
             self._principals[token.sha256] = principal
         self._principals[self._root.sha256] = self._root_principal
 
     def _make_principal(self, token: AccessToken) -> Principal:
         principal = Principal(token)
         principal.node = AuthorizedNode(self._node, principal, self.revalidate)
-        principal.node.set_limits(token.limits)
+        principal.node.set_limits(token.limits, self._limits_clock_ns)
         return principal
 
     def _login_error(self, reason: str, address: str, name: str | None = None) -> Rejected:

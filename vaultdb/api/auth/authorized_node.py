@@ -81,10 +81,10 @@ class AuthorizedNode(AwaitableKeys):
         self._revalidate = revalidate
         self._limiter: RateLimiter | None = None
 
-    def set_limits(self, limits: Limits) -> None:
+    def set_limits(self, limits: Limits, clock_ns: Callable[[], int] | None = None) -> None:
         """Enforce these rates from now on, starting with a full allowance."""
         has_rates = limits._replace(connections=None) != NO_LIMITS
-        self._limiter = RateLimiter(self._principal.name, limits) if has_rates else None
+        self._limiter = RateLimiter(self._principal.name, limits, clock_ns) if has_rates else None
 
     def _admit_reads(self, count: int = 1) -> None:
         """Charge reads to the token's limit. Raises Busy."""

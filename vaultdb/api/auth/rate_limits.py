@@ -7,7 +7,7 @@ even if that leaves a debt. So a request of any size gets through eventually, an
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from vaultdb.api.load.hot_keys import written_keys
@@ -52,32 +52,38 @@ def limit_error(token: str, name: str, limit: int | None) -> Busy:
 class _Bucket:
     """The allowance for one rate."""
 
-    def __init__(self, token: str, name: str, rate: int) -> None:
-        self.balance = float(rate)
+    def __init__(self, token: str, name: str, rate: int, clock_ns: Callable[[], int]) -> None:
+        self._balance = self._capacity = rate * NS_PER_S
+        """These count billionths, so that refilling in many small steps causes no rounding errors."""
         self._token = token
         self._name = name
         self._rate = rate
-        self._filled_ns = monotonic_ns()
+        self._clock_ns = clock_ns
+        self._filled_ns = clock_ns()
 
     def has_room(self) -> bool:
-        now_ns = monotonic_ns()
-        self.balance = min(self._rate, self.balance + (now_ns - self._filled_ns) * self._rate / NS_PER_S)
+        now_ns = self._clock_ns()
+        self._balance = min(self._capacity, self._balance + (now_ns - self._filled_ns) * self._rate)
         self._filled_ns = now_ns
-        return self.balance >= 1
+        return self._balance >= NS_PER_S
+
+    def charge(self, count: int) -> None:
+        self._balance -= count * NS_PER_S
 
     def error(self) -> Busy:
         error = limit_error(self._token, self._name, self._rate)
         if self._rate:
-            error.retry_after_s = max(1, math.ceil((1 - self.balance) / self._rate))
+            error.retry_after_s = max(1, math.ceil((NS_PER_S - self._balance) / self._capacity))
         return error
 
 
 class RateLimiter:
     """Admits or refuses the reads and writes of one token."""
 
-    def __init__(self, token: str, limits: Limits) -> None:
+    def __init__(self, token: str, limits: Limits, clock_ns: Callable[[], int] | None = None) -> None:
+        """`clock_ns` replaces the monotonic clock, by which the allowances are refilled."""
         self._reads, self._writes, self._written_bytes = (
-            None if (rate := getattr(limits, name)) is None else _Bucket(token, name, rate)
+            None if (rate := getattr(limits, name)) is None else _Bucket(token, name, rate, clock_ns or monotonic_ns)
             for name in ("reads", "writes", "written_bytes")
         )
 
@@ -87,7 +93,7 @@ class RateLimiter:
     def charge_reads(self, count: int) -> None:
         """Charge reads that have been admitted."""
         if self._reads is not None:
-            self._reads.balance -= count
+            self._reads.charge(count)
 
     def admit_reads(self, count: int) -> None:
         """Charge `count` reads, or raise Busy."""
@@ -111,9 +117,9 @@ class RateLimiter:
                 raise bucket.error()
         self.charge_reads(reads)
         if self._writes is not None:
-            self._writes.balance -= writes
+            self._writes.charge(writes)
         if self._written_bytes is not None:
-            self._written_bytes.balance -= sum(map(_written_bytes, proposed))
+            self._written_bytes.charge(sum(map(_written_bytes, proposed)))
 
 
 def _read_count(command: Any) -> int:

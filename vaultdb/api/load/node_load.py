@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections import deque
 from collections.abc import Callable
 from typing import Any
@@ -44,7 +45,7 @@ class NodeLoad:
         def rows(field: str, counts: dict[bytes, tuple[int, int]]) -> list[_Row]:
             return [
                 {
-                    field: _text(name),
+                    **_name_fields(field, name),
                     "reads_per_s": round(reads / window_s, 1),
                     "writes_per_s": round(writes / window_s, 1),
                 }
@@ -82,9 +83,10 @@ def _without_parents(prefixes: dict[bytes, tuple[int, int]]) -> dict[bytes, tupl
 def _slow_row(request: SlowRequest, may_read: Callable[[bytes], bool]) -> _Row:
     row = request._asdict()
     row["duration_ms"] = round(row.pop("duration_ns") / NS_PER_MS, 1)
-    row["key"] = _text(request.key) if request.key and may_read(request.key) else None
-    return row
+    return row | (_name_fields("key", request.key) if request.key and may_read(request.key) else {"key": None})
 
 
-def _text(key: bytes) -> str:
-    return key.decode(errors="backslashreplace")
+def _name_fields(field: str, name: bytes) -> _Row:
+    """Return a key or prefix as text. If it is not UTF-8, the text has escapes, and a second field has its bytes."""
+    text = name.decode(errors="backslashreplace")
+    return {field: text} if text.encode() == name else {field: text, f"{field}_base64": b64encode(name).decode()}

@@ -20,7 +20,9 @@ def _subclasses(tree: type[VaultError]) -> Iterator[type[VaultError]]:
 
 _BY_CODE = {kind.code: kind for kind in _subclasses(Rejected) if "code" in vars(kind)}
 _RETRYABLE_STATUSES = (408, 429, 503, 507)
-_DETAIL_FIELDS = ("operation", "key", "field", "lease", "value", "by", "min", "max", "oldest_revision", "oldest_time")
+_DETAIL_FIELDS = (
+    "operation", "key", "field", "lease", "value", "by", "min", "max", "oldest_revision", "oldest_time", "limit",
+)  # fmt: skip
 
 
 def decode_error(message: str, document: Mapping[str, Any], retry_after_s: int | None) -> VaultError:

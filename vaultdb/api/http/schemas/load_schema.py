@@ -5,6 +5,7 @@ from __future__ import annotations
 from vaultdb import limits
 from vaultdb.api.auth.rate_limits import Limits
 from vaultdb.api.http.schemas.json_schema import (
+    BASE64,
     COUNT,
     NUMBER,
     TEXT,
@@ -25,6 +26,7 @@ from vaultdb.api.load.slow_log import HTTP, REDIS
 _LIMITS = dict.fromkeys(Limits._fields, nullable(COUNT))
 _CLIENT = each("token address name", nullable(TEXT))
 _USES = each("reads_per_s writes_per_s", NUMBER)
+_BYTES = described("The exact name, if that is not UTF-8. The text then has escapes such as `\\xff`.", BASE64)
 
 NEW_LIMITS = described(
     "The limits to change. Null removes a limit, and those that are left out stay as they are.",
@@ -41,8 +43,10 @@ SCHEMAS: dict[str, Schema] = {
             "Tokens, or addresses with names, busiest first. A row with none of these stands for all others.",
             array(record({**_CLIENT, "connections": COUNT, **{f"{name}_per_s": NUMBER for name in COUNTERS}})),
         ),
-        "keys": described("Estimated from a sample, busiest first.", array(record({"key": TEXT, **_USES}))),
-        "prefixes": array(record({"prefix": TEXT, **_USES})),
+        "keys": described(
+            "Estimated from a sample, busiest first.", array(record({"key": TEXT, "key_base64?": _BYTES, **_USES}))
+        ),
+        "prefixes": array(record({"prefix": TEXT, "prefix_base64?": _BYTES, **_USES})),
         "hidden_keys": described("The number of busy keys that the caller may not read.", COUNT),
         "slow": described("The latest slow requests, newest first.", array(record({
             **each("id time_ms", COUNT),
@@ -50,6 +54,7 @@ SCHEMAS: dict[str, Schema] = {
             "protocol": enum(HTTP, REDIS),
             "request": described("The method and route, or the command.", TEXT),
             "key": described("Null if there is none, or if the caller may not read it.", nullable(TEXT)),
+            "key_base64?": _BYTES,
             "status": described("The HTTP status, or its equivalent for a Redis reply.", COUNT),
             **_CLIENT,
         }))),

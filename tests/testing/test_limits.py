@@ -1,0 +1,70 @@
+"""A test can limit the tokens of an in-memory node. tests/api/auth/test_limits.py covers what each limit counts."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+
+import pytest
+
+from tests.processes import PATIENCE_S
+from vaultdb import AsyncClient, Client
+from vaultdb.client._core.executor import RetryBudget
+from vaultdb.errors import BadRequest, Busy, NotFound
+from vaultdb.testing import MemoryNode
+
+
+@pytest.fixture
+def desk(node: MemoryNode, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client[bytes]]:
+    """A client with the token `desk`. All clients give up after one attempt, instead of at their timeout."""
+    monkeypatch.setattr(RetryBudget, "backoff_s", lambda _: None)
+    with Client(node.address, token=node.token("desk"), timeout_s=PATIENCE_S) as made:
+        yield made
+
+
+def test_an_allowance_is_refilled_only_by_advance(node: MemoryNode, desk: Client[bytes], client: Client[str]) -> None:
+    node.limit("desk", writes=100_000)  # In real time, this allowance would be refilled between two requests.
+    node.limit("desk", written_bytes=100_000)
+    assert desk.put("a", b"x" * 99_999) == 1, "tokens and limits use no revisions"
+    with pytest.raises(Busy, match="100000 written bytes a second") as refusal:
+        desk.put("a", b"refused")
+    assert (refusal.value.about, refusal.value.retry_after_s) == ({"limit": "written_bytes"}, 1)
+    assert client.put("b", "others have no limit") == 2
+    node.advance(0.001)
+    assert desk.put("a", b"x" * 1_000) == 3
+    node.limit("desk", written_bytes=None)
+    assert desk.put("a", b"x") == 4
+
+
+def test_a_limited_client_keeps_its_watch_and_releases_its_lock(
+    node: MemoryNode, desk: Client[bytes], client: Client[str]
+) -> None:
+    with desk.watch("a") as events:
+        with desk.lock("job", ttl_s=3_600):
+            node.limit("desk", reads=0, writes=0)
+            with pytest.raises(Busy):
+                desk.get("a")
+        assert list(client.scan()) == []
+        client.put("a", "1")
+        assert next(events).changes == {"a": b"1"}
+
+
+def test_connections_are_limited(node: MemoryNode, desk: Client[bytes]) -> None:
+    async def read() -> None:
+        async with AsyncClient(node.address, token=node.token("desk"), timeout_s=PATIENCE_S) as second:
+            await second.get("a")
+
+    desk.put("a", b"1")
+    node.limit("desk", connections=1)
+    with pytest.raises(Busy, match="1 connections"):
+        asyncio.run(read())
+    assert desk.get("a") == b"1"
+
+
+def test_wrong_limits_are_refused(node: MemoryNode) -> None:
+    with pytest.raises(NotFound, match="desk"):
+        node.limit("desk", writes=1)
+    node.token("desk")
+    for wrong in ({"writes": -1}, {"write": 1}):
+        with pytest.raises(BadRequest, match="write"):
+            node.limit("desk", **wrong)

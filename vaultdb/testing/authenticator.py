@@ -1,0 +1,47 @@
+"""The tokens of an in-memory node, and their limits."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+
+from vaultdb.api.auth import token_table
+from vaultdb.api.auth.authenticator import Authenticator
+from vaultdb.api.auth.rights import ALL_RIGHTS
+from vaultdb.api.gateway.gateway import Gateway
+from vaultdb.config import SecuritySettings
+from vaultdb.net import tokens
+
+
+class InMemoryAuthenticator(Authenticator):
+    """An authenticator that keeps its tokens outside the store, so that changing them uses no revisions."""
+
+    def __init__(self, gateway: Gateway, limits_clock_ns: Callable[[], int]) -> None:
+        super().__init__(gateway, gateway.readiness, SecuritySettings(), None, limits_clock_ns)
+        self._table = token_table.TokenTable()
+        self._secrets: dict[str, str] = {}
+        self.headers: set[bytes] = set()
+        """The `authorization` headers that hold one of these tokens."""
+
+    @property
+    def is_fresh(self) -> bool:
+        return True
+
+    def token(self, name: str) -> str:
+        """Return the token with this name, which is created with all rights on first use. Raises BadRequest."""
+        token_table.parse_token_request(json.dumps({"name": name, "read": [""]}, default=repr).encode())
+        if name not in self._secrets:
+            self._secrets[name] = secret = tokens.generate()
+            self.headers.add(f"Bearer {secret}".encode())
+            new = token_table.AccessToken(name, tokens.digest_of(secret), ALL_RIGHTS, 0, 0)
+            self._update(token_table.TokenTable([*self._table.tokens, new]))
+        return self._secrets[name]
+
+    def limit(self, name: str, limits: Mapping[str, int | None]) -> None:
+        """Change these limits of the named token. Raises BadRequest or NotFound."""
+        changes = token_table.parse_limits_request(json.dumps(limits, default=repr).encode())
+        self._update(token_table.with_token_limits(self._table, name, changes))
+
+    def _update(self, table: token_table.TokenTable) -> None:
+        self._table = table
+        self._replace_tokens(table.tokens)
