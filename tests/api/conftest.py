@@ -37,8 +37,8 @@ def _no_url_builders(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(scope="session")
 def server() -> Iterator[ApiServer]:
-    """One real api process for all tests that do not stop it; body_timeout_ms is short, for slow senders."""
-    server = ApiServer("body_timeout_ms = 4000", "connections_max = 200")
+    """One real api process for all tests that neither stop it nor wait for a timeout."""
+    server = ApiServer(connections_max=200)
     try:
         yield server.wait_until_up()
     finally:
@@ -49,7 +49,7 @@ def server() -> Iterator[ApiServer]:
 def tls_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
     """The same, speaking TLS."""
     files = made_certificates(tmp_path_factory.mktemp("keys"))
-    server = ApiServer("body_timeout_ms = 4000", "connections_max = 200", security=files)
+    server = ApiServer(connections_max=200, security=files)
     try:
         yield server.wait_until_up()
     finally:

@@ -239,6 +239,14 @@ class FakeRangeNode:
         self.gateway.sweep(monotonic_ns() + ms * 1_000_000)
 
 
+async def settle() -> None:
+    """Let the event loop run what is ready, and its short timers. One sleep would not do: if the process stalls, that
+    ends after two iterations.
+    """
+    for _ in range(20):
+        await asyncio.sleep(0.001)
+
+
 def in_world(
     test: Callable[[FakeRangeNode], Coroutine[Any, Any, None]],
 ) -> Callable[[], None]:

@@ -21,29 +21,39 @@ from tests.api.siblings import SiblingsThread
 from tests.processes import PATIENCE_S
 from vaultdb import config
 from vaultdb.api import process
+from vaultdb.api.gateway import reads
 from vaultdb.api.gateway.readiness import Readiness
+from vaultdb.api.http.server import connection as http_connection
 from vaultdb.config import NodeConfig
 from vaultdb.errors import ConfigInvalid, ExitCode, Fatal
+from vaultdb.net import tls_listener
 from vaultdb.net.tls import connection, trust_of
 from vaultdb.runtime import logs
 from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 from vaultdb.runtime.supervisor_link import SupervisorLink
 
 START_TIMEOUT_MS = 60_000
+LONG_MS = 600_000
+"""A time that no test reaches."""
+_TIMEOUTS = dict.fromkeys(("request_timeout_ms", "leader_wait_ms", "body_timeout_ms"), LONG_MS)
 
 
 class ApiServer:
-    """The api process of a one-node cluster, with stand-ins for its siblings. `settings` are lines of [api]."""
+    """The api process of a one-node cluster, with stand-ins for its siblings.
+
+    No request times out unless the test sets a timeout, because either process may stall on a busy machine.
+    """
 
     def __init__(
         self,
-        *settings: str,
+        *,
         siblings: bool = True,
         port: int | None = None,
         native_port: int | None = None,
         security: Mapping[str, str] | None = None,
+        **settings: int,
     ) -> None:
-        """`security` has the settings for the [security] section."""
+        """`security` has the settings for the [security] section, and `settings` those for [api]."""
         self.directory = Path(tempfile.mkdtemp(prefix="vdb", dir="/tmp"))
         self.port = free_ports(1) if port is None else port
         self.native_port = free_ports(1) if native_port is None else native_port
@@ -51,7 +61,7 @@ class ApiServer:
         lines = [
             f'data_dir = "{self.directory / "data"}"',
             "[api]",
-            *settings,
+            *(f"{name} = {value}" for name, value in (_TIMEOUTS | settings).items()),
             "[security]",
             *(f'{name} = "{value}"' for name, value in (security or {}).items()),
             "[[node]]",
@@ -129,6 +139,9 @@ def main(path: str) -> int:
     supervision = SupervisorLink(heartbeat, os.getppid())
     supervision.install_signal_handlers()
     Readiness.sweep = lambda _self, _now_ns: None  # type: ignore[method-assign, assignment]  # tests count reads
+    reads.READY_TIMEOUT_MS = loaded.api.request_timeout_ms
+    http_connection.LINGER_MS = LONG_MS
+    tls_listener._LINGER_S = tls_listener._HANDSHAKE_TIMEOUT_S = LONG_MS // 1_000
     try:
         return process.run(loaded.node(0), supervision)
     except Fatal as error:

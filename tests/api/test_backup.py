@@ -255,7 +255,7 @@ def names_in(directory: Path) -> list[str]:
 
 
 def wait_until_only(directory: Path, *names: str) -> None:
-    wait_until(lambda: names_in(directory) == sorted(names), f"{directory} holds {names} only", 10)
+    wait_until(lambda: names_in(directory) == sorted(names), f"{directory} holds {names} only")
 
 
 def test_the_manifest_says_where_it_comes_from(source: Source) -> None:
@@ -338,13 +338,14 @@ def test_what_is_finished_when_nobody_waits_for_it_is_deleted_soon(source: Sourc
     """
 
     async def test() -> None:
+        began_ns, interval_ns = monotonic_ns(), backups.SWEEP_INTERVAL_S * NS_PER_S
         owner = BackupManager(source, source.directory, 0)
+        owner._sweeping.result()
         made = await owner.begin()
         source.store.make_checkpoint(source.directory / "backup-late-9")
-        soon_ns = monotonic_ns() + backups.SWEEP_INTERVAL_S * NS_PER_S
-        owner.sweep(soon_ns - NS_PER_S)
+        owner.sweep(began_ns + interval_ns - NS_PER_S)
         assert len(names_in(source.directory)) == 2
-        owner.sweep(soon_ns)
+        owner.sweep(monotonic_ns() + interval_ns)
         wait_until(lambda: len(names_in(source.directory)) == 1, "it is deleted")
         assert "backup-late-9" not in names_in(source.directory)
         made.close()
@@ -524,8 +525,9 @@ def test_nothing_is_read_for_a_client_that_is_gone() -> None:
 @pytest.mark.system
 class TestRealServer:
     @pytest.fixture
-    def own(self) -> Iterator[ApiServer]:
-        server = ApiServer("request_timeout_ms = 1000", "body_timeout_ms = 3000")
+    def own(self, request: pytest.FixtureRequest) -> Iterator[ApiServer]:
+        """A test may pass settings as the fixture's parameter."""
+        server = ApiServer(**getattr(request, "param", {}))
         assert server.siblings is not None
         server.siblings.store.files = {"000001.sst": bytes(32 * limits.MIB)}  # more than any socket buffers
         try:
@@ -545,14 +547,20 @@ class TestRealServer:
         self.begin(own).close()
         wait_until_only(own.node.checkpoints_dir)
 
-    def test_a_client_that_does_not_read_is_cut_off_and_delays_nobody(self, own: ApiServer) -> None:
+    def test_a_client_that_does_not_read_delays_nobody(self, own: ApiServer) -> None:
         """Promise: memory is bounded by what a connection may buffer, and the loop goes on."""
         with self.begin(own), self.begin(own):
             refused = own.request("POST", "/cluster/backup")
             assert (refused.status, refused.json["code"]) == (429, "busy")
             assert own.request("GET", "/health/live").status == 200
             assert own.request("GET", "/key/k").status == 404
+
+    @pytest.mark.parametrize("own", [{"body_timeout_ms": 3_000}], indirect=True, ids=["3 s"])
+    def test_a_client_that_does_not_read_is_cut_off(self, own: ApiServer) -> None:
+        assert own.siblings is not None
+        with self.begin(own), self.begin(own):
             wait_until_only(own.node.checkpoints_dir)
+        own.siblings.store.reset()  # The next backup is small, so that its client is not cut off too.
         wait_until(lambda: own.request("POST", "/cluster/backup").status == 200, "the places are free again")
 
     def test_a_stop_ends_it_and_the_next_process_clears_away(self, own: ApiServer) -> None:

@@ -6,9 +6,10 @@ from __future__ import annotations
 
 import signal
 import socket
-import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from typing import Any
 
 import pytest
 
@@ -16,24 +17,20 @@ from bench.harness.ports import free_ports
 from tests.api.raw_http import rest_of, statuses
 from tests.api.server import ApiServer
 from tests.api.siblings import SiblingsThread
-from tests.processes import PATIENCE_S
+from tests.processes import PATIENCE_S, wait_until
 from vaultdb.api import process
 from vaultdb.config import ApiSettings, SupervisorSettings
 from vaultdb.errors import ExitCode, Unknown
-from vaultdb.runtime.clock import deadline_after_ms, ms_until
+from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 from vaultdb.supervisor.supervisor import STOP_ORDER
 
 pytestmark = pytest.mark.system
 
 
-LONG_MS = 600_000
-"""No test waits for this: what ends in a test ends by something else."""
-
-
 @pytest.fixture
 def own() -> Iterator[ApiServer]:
     """A process that the test may stop."""
-    server = ApiServer(f"request_timeout_ms = {LONG_MS}", f"body_timeout_ms = {LONG_MS}")
+    server = ApiServer()
     try:
         yield server.wait_until_up()
     finally:
@@ -60,7 +57,7 @@ def test_a_connection_without_a_request_ends_after_the_time_that_is_set() -> Non
     send just as the server ends the connection is lost.
     """
     assert ApiSettings().idle_timeout_ms > 350_000
-    server = ApiServer("idle_timeout_ms = 100")
+    server = ApiServer(idle_timeout_ms=100)
     try:
         with closing(server.wait_until_up().connect()) as client:
             client.sendall(b"GET /health/live HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -71,8 +68,11 @@ def test_a_connection_without_a_request_ends_after_the_time_that_is_set() -> Non
         server.close()
 
 
-def test_requests_under_way_get_an_answer_when_it_stops(own: ApiServer) -> None:
-    """Promise: a stop tells the waiting writer the truth: unknown, for its proposal was sent."""
+@pytest.mark.parametrize("is_stalled", [False, True])
+def test_requests_under_way_get_an_answer_when_it_stops(own: ApiServer, is_stalled: bool) -> None:
+    """Promise: a stop tells the waiting writer the truth: unknown, for its proposal was sent. That also holds if the
+    process does not run again until its time for stopping is over.
+    """
     assert own.siblings is not None
     own.siblings.store.failure = Unknown("silence")
     with closing(own.connect()) as writer, closing(own.connect()) as slow:
@@ -80,9 +80,14 @@ def test_requests_under_way_get_an_answer_when_it_stops(own: ApiServer) -> None:
         slow.sendall(b"PUT /key/k HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nv")
         while own.request("GET", "/status").json["api"]["operations"] < 1:
             pass
-        assert own.stop() == ExitCode.CLEAN
-        assert writer.recv(65536).startswith(b"HTTP/1.1 504 ")
+        own.child.send_signal(signal.SIGTERM)
         assert slow.recv(65536).startswith(b"HTTP/1.1 503 ")
+        if is_stalled:
+            own.child.send_signal(signal.SIGSTOP)
+            sleep_ms(process.STOP_GRACE_MS + process.STOP_LAST_MS)
+            own.child.send_signal(signal.SIGCONT)
+        assert own.child.wait(PATIENCE_S) == ExitCode.CLEAN
+        assert writer.recv(65536).startswith(b"HTTP/1.1 504 ")
 
 
 def test_clients_that_do_not_read_do_not_hold_up_the_end(own: ApiServer) -> None:
@@ -141,7 +146,7 @@ def test_ctrl_c_is_left_to_the_launcher(own: ApiServer) -> None:
 
 def test_without_siblings_it_is_alive_not_ready_and_tells_status() -> None:
     """Promise: graceful degradation: status with nulls and who is missing; reads and writes get 503."""
-    server = ApiServer("request_timeout_ms = 700", siblings=False, port=free_ports(1))
+    server = ApiServer(request_timeout_ms=700, siblings=False, port=free_ports(1))
     try:
         server.wait_until_up("/health/live")
         status = server.request("GET", "/status")
@@ -167,7 +172,14 @@ def test_without_siblings_it_is_alive_not_ready_and_tells_status() -> None:
 def test_status_names_everything(own: ApiServer) -> None:
     own.node.supervisor_status_path.write_text('{"processes": [{"name": "api", "pid": 1}]}')
     own.request("PUT", "/key/k", body=b"v")
-    fields = own.request("GET", "/status").json
+    fields: dict[str, Any] = {}
+
+    def is_complete() -> bool:
+        """The page leaves out a sibling that is slow to reply, and the node then needs another readiness check."""
+        fields.update(own.wait_until_up().request("GET", "/status").json)
+        return not fields["degraded"]
+
+    wait_until(is_complete, "a complete status")
     me = {"id": "node0", "address": own.node.me.peer_address, "http": own.node.http_url}
     assert fields["me"] == fields["leader"] == me
     assert fields["followers"] == []
@@ -184,22 +196,24 @@ def test_status_names_everything(own: ApiServer) -> None:
 
 
 def test_requests_wait_for_siblings_that_restart(own: ApiServer) -> None:
-    """Promise: while consensus and storage restart, requests wait within their deadline, and then succeed."""
+    """Promise: while consensus and storage restart, requests wait within their deadline, and then succeed.
+
+    A write that is sent before the api has noticed the disconnection has an unknown outcome. So a read goes first. It
+    is queued as soon as the connection to consensus is known to be down.
+    """
     assert own.siblings is not None
-    own.request("PUT", "/key/k", body=b"v")
+    assert own.request("PUT", "/key/k", body=b"v").status == 200
     own.siblings.close()
-    replies: list[int] = []
-    targets = [("PUT", "/key/new"), ("GET", "/key/k"), ("GET", "/key/k?consistency=stale")]
-    threads = [
-        threading.Thread(target=lambda m=method, t=target: replies.append(own.request(m, t).status))
-        for method, target in targets
-    ]
-    for thread in threads:
-        thread.start()
-    while own.request("GET", "/status").json["api"]["operations"] < len(targets):
-        assert not replies, "a request did not wait"
-    store = own.siblings.store
-    own.siblings = SiblingsThread(own.node.consensus_endpoint, own.node.storage_endpoint, store=store)
-    for thread in threads:
-        thread.join(PATIENCE_S)
-    assert replies == [200] * 3
+
+    def are_queued(count: int) -> bool:
+        assert not any(reply.done() for reply in replies), "a request did not wait"
+        return bool(own.request("GET", "/status").json["api"]["outbox_messages"] >= count)
+
+    with ThreadPoolExecutor(3) as threads:
+        replies = [threads.submit(own.request, "GET", "/key/k")]
+        wait_until(lambda: are_queued(1), "the read is queued")
+        replies.append(threads.submit(own.request, "PUT", "/key/new"))
+        replies.append(threads.submit(own.request, "GET", "/key/k?consistency=stale"))
+        wait_until(lambda: are_queued(3), "all requests are queued")
+        own.siblings = SiblingsThread(own.node.consensus_endpoint, own.node.storage_endpoint, store=own.siblings.store)
+        assert [reply.result().status for reply in replies] == [200] * 3

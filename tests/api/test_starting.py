@@ -23,6 +23,7 @@ LONG_MS = 600_000
 def test_a_node_refuses_connections_until_it_can_serve(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its clients have others to ask. Planted bug: listening at once, and letting them wait."""
     monkeypatch.setattr(process, "READY_WAIT_MS", LONG_MS)
+    monkeypatch.setattr("vaultdb.api.gateway.reads.READY_TIMEOUT_MS", LONG_MS)
     port = free_ports(1)
     file = tmp_path / "c.toml"
     file.write_text(

@@ -27,6 +27,12 @@ GET = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 LONG_MS = 600_000
 
 
+@pytest.fixture(autouse=True)
+def _long_grace_periods(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tls_listener, "_SHUTDOWN_GRACE_S", PATIENCE_S)
+    monkeypatch.setattr("vaultdb.api.http.server.state.SHUTDOWN_GRACE_MS", 1_000 * PATIENCE_S)
+
+
 def connected(port: int) -> socket.socket:
     return socket.create_connection(("127.0.0.1", port), timeout=PATIENCE_S)
 
@@ -93,14 +99,10 @@ def test_a_request_that_meets_the_stop_on_an_idle_connection_is_answered() -> No
     assert answer.count(b"connection: close") == 1
 
 
-def test_a_client_that_meets_the_stop_in_its_handshake_is_answered(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_client_that_meets_the_stop_in_its_handshake_is_answered(tmp_path: Path) -> None:
     """Planted bug: a stop that waits for open connections only. With TLS 1.3, the client has sent its request before it
     could learn that nobody takes it.
     """
-    monkeypatch.setattr(tls_listener, "_SHUTDOWN_GRACE_S", PATIENCE_S)
-    monkeypatch.setattr("vaultdb.api.http.server.state.SHUTDOWN_GRACE_MS", 1_000 * PATIENCE_S)
     files: dict[str, Any] = {**made_certificates(tmp_path)}
     security = SecuritySettings(**files)
 

@@ -22,7 +22,7 @@ pytestmark = pytest.mark.system
 @pytest.fixture
 def own() -> Iterator[ApiServer]:
     """An api process for one test, which may stop it."""
-    server = ApiServer("request_timeout_ms = 600000")
+    server = ApiServer()
     try:
         yield server.wait_until_up()
     finally:

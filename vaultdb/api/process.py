@@ -189,7 +189,8 @@ class ApiProcess:
                 if not self._is_serving:
                     self._end_requests()
         elif now_ns >= self._stop_deadline_ns:
-            is_last = now_ns >= self._stop_deadline_ns + STOP_LAST_MS * NS_PER_MS
+            # A late tick must not abort connections before the requests in flight have been given their errors.
+            is_last = self._gateway.closed and now_ns >= self._stop_deadline_ns + STOP_LAST_MS * NS_PER_MS
             self._http.abort_all(stalled_only=not is_last)
             if is_last:
                 self._redis_connections.abort_all()

@@ -145,9 +145,11 @@ async def test_writes_that_no_message_has_room_for_are_cut_apart(node: ScriptedN
 
 @scripted
 async def test_the_log_time_is_asked_for(node: ScriptedNode) -> None:
+    """Promise: a command that needs it waits as long as any other request."""
     asked = asyncio.ensure_future(node.gateway.log_time_ms())
     await turn()
     [number] = node.consensus.take(ipc.STATUS)
+    node.earlier(4_900)
     node.consensus.say(ipc.STATUS_REPLY, number, {"log_time_ms": 7})
     assert await asked == 7
 

@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 
 from tests.api.links import read_one
-from tests.api.ranges import FakeRangeNode, in_world
+from tests.api.ranges import FakeRangeNode, in_world, settle
 from vaultdb.api.gateway.scans import scanner, views
 from vaultdb.api.gateway.scans.cursors import CursorCodec, ScanCursor
 from vaultdb.api.http.endpoints import scans
@@ -90,7 +90,7 @@ async def test_a_page_outlives_a_restart_of_storage(world: FakeRangeNode) -> Non
     fill(world, 50)
     world.storage.held = True
     asked = asyncio.ensure_future(page(world, ScanSpec(limit=10, level=STALE)))
-    await asyncio.sleep(0.01)
+    await settle()
     world.storage.held = False
     world.storage.restart()
     assert len((await asked)["keys"]) == 10
@@ -102,12 +102,12 @@ async def test_a_view_that_comes_for_nobody_is_given_back(world: FakeRangeNode) 
     fill(world, 50)
     world.storage.held = True
     asked = asyncio.ensure_future(page(world, ScanSpec(limit=10, level=STALE)))
-    await asyncio.sleep(0.01)
+    await settle()
     asked.cancel()
     await asyncio.sleep(0)
     number = world.storage.sent[-1][2]
     world.storage.say(ipc.PAGE, number, *world.memory.scan(0, b"", b"", 10, ipc.KEEP, 0))
-    await asyncio.sleep(0.01)
+    await settle()
     assert not world.memory.views
 
 
@@ -116,7 +116,7 @@ async def test_the_rest_is_never_read_from_another_state(world: FakeRangeNode) -
     """Planted bug: a page with more and without a view; the next one takes a new view, and shows another state."""
     world.storage.held = True
     asked = asyncio.ensure_future(page(world, ScanSpec(limit=10, level=STALE)))
-    await asyncio.sleep(0.01)
+    await settle()
     world.storage.say(ipc.PAGE, world.storage.sent[-1][2], 1, 1, 0, [[b"a", b"v", 1]], True, 1, b"a\0")
     with pytest.raises(CursorExpired):
         await asked
@@ -134,7 +134,7 @@ async def test_streams_and_counts_are_bounded(world: FakeRangeNode) -> None:
         assert not isinstance(stream, HttpResponse)
         stream.close()
         stream.close()
-    await asyncio.sleep(0.01)
+    await settle()
     assert (await page(world, ScanPlan(ScanSpec(), counted=True)))["count"] == 5_000
     assert len(world.memory.views) == 1  # the cursor's
 
@@ -147,17 +147,17 @@ async def test_a_count_that_nobody_waits_for_holds_its_slot(world: FakeRangeNode
     world.storage.held = True
     plan = ScanPlan(ScanSpec(level=STALE), counted=True)
     asked = [asyncio.ensure_future(page(world, plan)) for _ in range(scanner.STREAMS_MAX)]
-    await asyncio.sleep(0.01)
+    await settle()
     for one in asked:
         one.cancel()
     await asyncio.gather(*asked, return_exceptions=True)
     with pytest.raises(Busy):
         await page(world, plan)
     world.storage.say(ipc.PAGE, world.storage.sent[-1][2], 1, 1, 0, [], False, 7, b"")
-    await asyncio.sleep(0.01)
+    await settle()
     assert world.gateway.scans.streams == scanner.STREAMS_MAX - 1
     world.later(scanner.COUNT_TIMEOUT_MS + 1)
-    await asyncio.sleep(0.01)
+    await settle()
     assert world.gateway.scans.streams == 0
 
 
@@ -195,7 +195,7 @@ def test_rare_rows_come_in_pages_that_may_be_empty(monkeypatch: pytest.MonkeyPat
 async def test_a_page_that_waits_for_a_revision_says_so(world: FakeRangeNode) -> None:
     world.storage.held = True
     asked = asyncio.ensure_future(page(world, ScanSpec(level=ConsistencyLevel("session", min_revision=9))))
-    await asyncio.sleep(0.01)
+    await settle()
     world.later(6_000)
     with pytest.raises(Unavailable, match="did not reach revision 9"):
         await asked
@@ -206,7 +206,7 @@ async def test_pages_under_way_are_bounded(world: FakeRangeNode) -> None:
     fill(world, 50)
     world.storage.held = True
     asked = [asyncio.ensure_future(page(world, ScanSpec(limit=10, level=STALE))) for _ in range(scanner.PAGES_MAX)]
-    await asyncio.sleep(0.01)
+    await settle()
     with pytest.raises(Busy):
         await page(world, ScanSpec(limit=10))
     world.storage.held = False
@@ -224,7 +224,7 @@ async def test_a_slow_client_has_one_page_read_ahead_and_no_more(world: FakeRang
     chunks = stream.chunks()
     for _ in range(2):
         await anext(chunks)
-    await asyncio.sleep(0.05)
+    await settle()
     assert len(world.storage.sent) == 2
     stream.close()
 
@@ -264,7 +264,7 @@ async def test_reads_of_one_turn_wait_for_no_more_than_their_own_level(world: Fa
     others = [
         read_one(world.gateway, b"k00000", level) for level in (LINEARIZABLE, STALE, ConsistencyLevel("bounded", 50))
     ]
-    results = [await asyncio.wait_for(other, 1) for other in others]
+    results = [await other for other in others]
     assert [result.staleness_ms for result in results] == [0, None, 0]
     assert not far.done()
     world.later(6_000)

@@ -11,7 +11,7 @@ from typing import Any, cast
 
 import pytest
 
-from tests.api.ranges import FakeRangeNode, Watcher, events_of, in_world
+from tests.api.ranges import FakeRangeNode, Watcher, events_of, in_world, settle
 from vaultdb import limits
 from vaultdb.api.gateway.watches import changes as watch_history
 from vaultdb.api.gateway.watches import hub as watches
@@ -39,11 +39,7 @@ def has(watcher: Watcher, changes: int) -> Callable[[], bool]:
 
 
 def reached(watcher: Watcher, revision: int) -> Callable[[], bool]:
-    return lambda: watcher.revisions[-1:] == [revision]
-
-
-def ended(watcher: Watcher) -> Callable[[], bool]:
-    return lambda: watcher.ended
+    return lambda: next((event.id for event in reversed(watcher.events) if event.kind == "change"), None) == revision
 
 
 def check_chain(watcher: Watcher, position: int) -> None:
@@ -109,12 +105,12 @@ async def test_one_question_and_one_serialisation_serve_all(world: FakeRangeNode
     made and not kept.
     """
     watchers = [await watch(world, WatchSpec(ALL)) for _ in range(50)]
-    await asyncio.sleep(0.01)
+    await settle()
     world.storage.sent.clear()
     world.write((b"k", b"v"))
     for watcher in watchers:
         await watcher.until(has(watcher, 1))
-    await asyncio.sleep(0.01)
+    await settle()
     assert len(world.storage.sent) == 1  # for what comes next
     (channel,) = world.gateway.watches._channels
     (frame,) = channel.since(channel.first)
@@ -134,7 +130,7 @@ async def test_progress_is_told_when_nothing_matches_and_is_true(world: FakeRang
     await watcher.until(lambda: watcher.events)
     for _ in range(20):
         world.write((b"x", b"v"))
-    await asyncio.sleep(0.05)
+    await watcher.until(lambda: world.gateway.watches.ring.position == 20)
     watcher.stream.sent_ns = 0
     world.later(0)
     await watcher.until(lambda: watcher.events[-1].id == 20, "mark of progress")
@@ -216,7 +212,7 @@ async def test_storage_restarts(world: FakeRangeNode) -> None:
     memory = world.memory
     memory.revision, later = 3, {revision: memory.events.pop(revision) for revision in (4, 5)}
     world.storage.restart()
-    await asyncio.sleep(0.02)
+    await settle()
     for revision, event in later.items():
         memory.revision, memory.events[revision] = revision, event
         world.storage.tell()
@@ -236,7 +232,7 @@ async def test_what_was_told_before_is_not_told_again(world: FakeRangeNode) -> N
     world.storage.overlap = 1
     for _ in range(3):
         world.write((b"k", b"v"))
-        await asyncio.sleep(0.01)
+        await settle()
     await watcher.until(has(watcher, 4))
     check_chain(watcher, 0)
     assert world.gateway.watches.ring.first == 1
@@ -312,7 +308,8 @@ def test_conflation_gives_a_slow_reader_the_latest_of_each_key(monkeypatch: pyte
             world.write((b"k%d" % (number % 3), b"%d" % number))
         world.write((b"k1", None))
         last = world.write((b"k2", b"end"))
-        await asyncio.sleep(0.05)
+        while world.gateway.watches.ring.position < last:
+            await asyncio.sleep(0)
         seen: dict[str, str | None] = {}
         while events[-1].id != last:
             before = events[-1]
@@ -698,8 +695,9 @@ async def test_a_stop_ends_every_watch_at_once(world: FakeRangeNode) -> None:
     behind = await watch_at(world, 0)
     await behind.until(lambda: behind.events)
     world.gateway.stop_streams()
+    await settle()
     for watcher in (live, behind):
-        await asyncio.wait_for(watcher.until(ended(watcher)), 1)
+        assert watcher.ended
         assert watcher.events[-1].kind == "dropped"
         assert "stopping" in watcher.events[-1].data["reason"]
         await watcher.close()
@@ -771,16 +769,16 @@ async def test_frequent_progress_reports_new_revisions_with_one_timer(world: Fak
     only repeated as a heartbeat.
     """
     hub = world.gateway.watches
-    watchers = [await watch(world, WatchSpec(Range(b"a", b"b"), progress_ms=5)) for _ in range(3)]
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(limits, "WATCH_HEARTBEAT_MS", 3_600_000)
+        watchers = [await watch(world, WatchSpec(Range(b"a", b"b"), progress_ms=5)) for _ in range(3)]
     assert len(hub._timers._timers) == 1
-    for watcher in watchers:
-        assert watcher.stream.idle_ns == limits.WATCH_HEARTBEAT_MS * NS_PER_S // 1000
-        watcher.stream.idle_ns = 3_600 * NS_PER_S
+    assert [watcher.stream.idle_ns for watcher in watchers] == [3_600 * NS_PER_S] * 3
     first = watchers[0]
     for revision in (1, 2):
         world.write((b"x", b"v"))
         await first.until(lambda revision=revision: first.events and first.events[-1].id == revision)
-        await asyncio.sleep(0.02)
+        await settle()
     assert [event.id for event in first.events] == [0, 1, 2]
     first.stream.sent_ns -= first.stream.idle_ns
     world.later(0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -205,16 +206,15 @@ def test_refusals_come_through(frontend: Frontend, failure: VaultError, status: 
 
 
 @pytest.mark.system
-def test_past_the_deadline_a_change_is_unknown_and_a_question_is_not(server: ApiServer) -> None:
+def test_past_the_deadline_a_change_is_unknown_and_a_question_is_not() -> None:
     """Promise: without an answer in time a change is 504 (it may have happened), a question 503."""
-    assert server.siblings is not None
-    server.siblings.store.reset()
-    server.siblings.store.failure = Unknown("silence")
-    try:
+    with closing(ApiServer(request_timeout_ms=500)) as server:
+        server.wait_until_up()
+        assert server.siblings is not None
+        server.siblings.store.failure = Unknown("silence")
+        problem(server.request("PUT", "/key/k", body=b"v"), 504, "unknown_outcome", "unknown")
         problem(server.request("DELETE", "/cluster/members/1"), 504, "unknown_outcome", "unknown")
         problem(server.request("GET", "/cluster/members"), 503, "unavailable")
-    finally:
-        server.siblings.store.reset()
 
 
 @pytest.mark.system

@@ -480,10 +480,12 @@ class TestOutcomes:
             expected = None if failure.retry_after_s is None else str(failure.retry_after_s)
             assert reply.headers.get("retry-after") == expected
 
-    def test_unknown_is_told_apart(self, frontend: Frontend) -> None:
-        """Promise: a write that may have happened is 504 with outcome unknown, never an error that looks like a no."""
-        frontend.store.failure = Unknown("no answer")
-        problem(frontend.request("PUT", "/key/k", body=b"v"), 504, "unknown_outcome", "unknown")
+    def test_unknown_is_told_apart(self, fake_frontend: Frontend) -> None:
+        """Promise: a write that may have happened is 504 with outcome unknown, never an error that looks like a no.
+        test_cluster_contract.py checks that with a real process and its deadline.
+        """
+        fake_frontend.store.failure = Unknown("no answer")
+        problem(fake_frontend.request("PUT", "/key/k", body=b"v"), 504, "unknown_outcome", "unknown")
 
     def test_a_bug_is_500_without_a_traceback(self, fake_frontend: Frontend) -> None:
         """Promise: an unexpected exception leaks nothing, and leaves the outcome open."""

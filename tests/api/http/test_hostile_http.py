@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import random
+from collections.abc import Iterator
 from contextlib import ExitStack, closing
 
 import pytest
@@ -14,10 +15,11 @@ from tests.api.frontends import FlaskFrontend, HttpFrontend
 from tests.api.raw_http import exchange, put, rest_of, statuses
 from tests.api.server import ApiServer
 from tests.api.siblings import MachineStore
+from tests.processes import PATIENCE_S, wait_until
 from vaultdb import limits
 from vaultdb.api.http.server.handler import HttpHandler
 from vaultdb.errors import Unavailable
-from vaultdb.runtime.clock import monotonic_ns
+from vaultdb.runtime.clock import deadline_after_ms, ms_until
 
 pytestmark = [pytest.mark.system, pytest.mark.usefixtures("store")]
 
@@ -196,47 +198,59 @@ def test_headers_over_the_limit_are_431(server: ApiServer, in_one_piece: bool) -
     assert statuses(received) == [200]
 
 
-def test_slow_senders_get_408_and_block_nobody(server: ApiServer, store: MachineStore) -> None:
+@pytest.fixture(scope="module")
+def impatient() -> Iterator[ApiServer]:
+    """A process that slow clients time out on."""
+    with closing(ApiServer(body_timeout_ms=4_000)) as server:
+        yield server.wait_until_up()
+
+
+def stored_keys(server: ApiServer) -> set[bytes]:
+    assert server.siblings is not None
+    return set(server.siblings.store.data)
+
+
+def test_slow_senders_get_408_and_block_nobody(impatient: ApiServer) -> None:
     """Promise: however many clients dawdle over headers or body, others are served, and the dawdlers end with 408."""
     slow = []
     for i in range(60):
-        client = server.connect()
+        client = impatient.connect()
         client.sendall(b"PUT /key/k HTTP/1.1\r\nHost" if i % 2 else put("k", "Content-Length: 9\r\n", b"h"))
         slow.append(client)
     try:
         for i in range(20):
-            assert server.request("PUT", f"/key/fast{i}", body=b"v").status == 200
-            assert server.request("GET", "/status").status == 200
+            assert impatient.request("PUT", f"/key/fast{i}", body=b"v").status == 200
+            assert impatient.request("GET", "/status").status == 200
         for client in slow:
             received = rest_of(client)
             assert statuses(received) == [408], received
     finally:
         for client in slow:
             client.close()
-    assert b"k" not in store.data
+    assert b"k" not in stored_keys(impatient)
 
 
-def test_a_trickle_does_not_extend_the_deadline(server: ApiServer, store: MachineStore) -> None:
+def test_a_trickle_does_not_extend_the_deadline(impatient: ApiServer) -> None:
     """Promise: the deadline is for the part, not for the next byte. Catches: a deadline renewed by every byte."""
-    with closing(server.connect()) as client:
+    with closing(impatient.connect()) as client:
         client.sendall(put("k", "Content-Length: 100000\r\n", b""))
         client.settimeout(0.02)
-        began_ns, received = monotonic_ns(), b""
-        while not received and monotonic_ns() - began_ns < 10_000_000_000:
+        deadline_ns, received = deadline_after_ms(1_000 * PATIENCE_S), b""
+        while not received and ms_until(deadline_ns) > 0:
             client.sendall(b"x")
             try:
                 received = client.recv(65536)
             except TimeoutError:
                 continue
         assert statuses(received) == [408]
-    assert store.data == {}
+    assert b"k" not in stored_keys(impatient)
 
 
-def test_a_silent_connection_is_closed(server: ApiServer, store: MachineStore) -> None:
+def test_a_silent_connection_is_closed(impatient: ApiServer) -> None:
     """Promise: a connection that never asks anything does not stay."""
-    with closing(server.connect()) as client:
+    with closing(impatient.connect()) as client:
         assert rest_of(client) == b""
-    assert store.data == {}
+    assert b"k" not in stored_keys(impatient)
 
 
 def test_connections_over_the_maximum_are_told_and_room_comes_back(server: ApiServer, store: MachineStore) -> None:
@@ -254,11 +268,7 @@ def test_connections_over_the_maximum_are_told_and_room_comes_back(server: ApiSe
         for client in clients:
             client.close()
     assert store.data == {}
-    deadline_ns = monotonic_ns() + 10_000_000_000
-    while monotonic_ns() < deadline_ns:
-        if server.request("GET", "/health/live").status == 200:
-            return
-    pytest.fail("no room came back")
+    wait_until(lambda: server.request("GET", "/health/live").status == 200, "room comes back")
 
 
 @pytest.mark.parametrize("seed", range(4))

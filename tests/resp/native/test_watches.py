@@ -8,7 +8,7 @@ from typing import Any, cast
 import hiredis
 
 from tests.api.conversation import MemoryTransport
-from tests.api.ranges import FakeRangeNode, in_world
+from tests.api.ranges import FakeRangeNode, in_world, settle
 from tests.resp.node import IDENTITY
 from tests.resp.wire import encoded, shown
 from vaultdb.api.gateway.watches.stream import CHUNK_BYTES
@@ -87,7 +87,7 @@ async def until(condition: Any) -> None:
 
 async def end(client: Reader) -> None:
     client.protocol.connection_lost(None)
-    await asyncio.sleep(0.01)
+    await settle()
 
 
 @in_world
@@ -180,7 +180,7 @@ async def test_nothing_comes_between_the_pieces_of_a_large_change(world: FakeRan
     client.send("PING")
     client.send("VAULT.UNWATCH", "w")
     client.send("VAULT.UNWATCH", "other")
-    await asyncio.sleep(0.01)
+    await settle()
     assert client.answers[-1] != b"PONG"
     client.protocol.resume_writing()
     await until(lambda: client.answers[-3:] == [b"PONG", 1, 1])
@@ -199,7 +199,7 @@ async def test_a_client_that_does_not_read_is_cut_off(world: FakeRangeNode) -> N
     count = len(client.pushes)
     for _ in range(100):
         world.write((b"k", b"v"))
-    await asyncio.sleep(0.05)
+    await settle()
     assert len(client.pushes) == count
     client.protocol.resume_writing()
     await until(lambda: len(client.changes()) == 100)
@@ -228,7 +228,7 @@ async def test_a_slow_reader_may_have_the_latest_only(world: FakeRangeNode) -> N
     client.protocol.pause_writing()
     for number in range(500):
         world.write((b"k%d" % (number % 2), b"%d" % number))
-    await asyncio.sleep(0.05)
+    await settle()
     client.protocol.resume_writing()
     await until(lambda: client.changes()[-1:] and client.changes()[-1][0] == 500)
     assert len(client.changes()) < 100

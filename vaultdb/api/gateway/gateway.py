@@ -231,10 +231,8 @@ class Gateway(AwaitableKeys):
         """Return the log time (the replicated clock by which keys expire), or a slightly earlier time. Raises
         Unavailable.
         """
-        time_ms = (await self._query_process(self._consensus, ipc.STATUS, STATUS_TIMEOUT_MS, Fields) or {}).get(
-            "log_time_ms"
-        )
-        if time_ms is None:
+        status = await self._query_process(self._consensus, ipc.STATUS, self._timeout_ns // NS_PER_MS, Fields)
+        if (time_ms := (status or {}).get("log_time_ms")) is None:
             raise Unavailable("the consensus process of this node did not tell the log time")
         return int(time_ms)
 
