@@ -7,6 +7,7 @@ Ports and places of the pages lead to the cluster of the test.
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 import shutil
@@ -50,6 +51,8 @@ _BRIEFLY = "--seconds 0.5"
 """For each workload of `vaultdb bench`, which keeps both processors busy."""
 _A_LEASE = "5d0c…"
 _TYPED = "the others are lost"
+_PATIENT = "[api]\nleader_wait_ms = 15_000\nrequest_timeout_ms = 30_000\n"
+"""curl and redis-cli do not retry, so the nodes wait for the end of an election instead of refusing a request."""
 
 
 class Workplace:
@@ -57,6 +60,8 @@ class Workplace:
 
     def __init__(self) -> None:
         self.cluster = LocalCluster(NODES)
+        with self.cluster.config_path.open("a", encoding="utf-8") as configuration:
+            configuration.write(_PATIENT)
         self.directory = self.cluster.directory / "checkout"
         self._second: LocalCluster | None = None
         self._runs = False
@@ -190,7 +195,13 @@ class Workplace:
         if line.endswith("launcher.py status") and self._runs:
             wait_until(lambda: not self.cluster.launch("status", is_checked=False).returncode, "an election is over")
         if "promote" in line:
-            wait_until(lambda: "caught up" in self.cluster.launch("members").stdout, "the learner has caught up")
+            wait_until(self._have_learners_caught_up, "the learner has caught up")
+
+    def _have_learners_caught_up(self) -> bool:
+        shown = self.cluster.launch("members", "--json", is_checked=False)
+        if shown.returncode:
+            return False
+        return all(row["caught_up"] for row in json.loads(shown.stdout)["members"] if row["role"] == "learner")
 
     def _stop(self) -> None:
         """As it was started: by Ctrl-C, or with a command."""

@@ -13,8 +13,11 @@ import sys
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
+from tests.processes import PATIENCE_S
 from tests.supervisor.processes_under_test import BEHAVIOURS, note, work
 from vaultdb.cli import Setting, cli
+from vaultdb.cluster import view
+from vaultdb.cluster.launcher import control, node_control, runner
 from vaultdb.cluster.launcher.children import EntryPoints
 from vaultdb.config import Config, NodeConfig
 from vaultdb.errors import AddressTaken, ExitCode
@@ -53,9 +56,9 @@ def serve_status(node: NodeConfig, supervision: SupervisorLink, healthy: bool) -
 def parts(directory: Path) -> EntryPoints:
     def main_of(name: str) -> ProcessMain:
         def main(node: NodeConfig, supervision: SupervisorLink) -> int:
-            note(directory, node.name, name, "started", os.getpid(), os.getppid())
             path = directory / "behaviours.json"
             behaviours = json.loads(path.read_text()) if path.exists() else {}
+            note(directory, node.name, name, "started", os.getpid(), os.getppid())  # from now on, the file may change
             behaviour = behaviours.get(f"{node.name} {name}")
             if behaviour is not None:
                 return BEHAVIOURS[behaviour](directory, name, node, supervision)
@@ -76,5 +79,9 @@ def parts(directory: Path) -> EntryPoints:
 
 
 if __name__ == "__main__":
+    # No test waits for these timeouts, but a busy machine may exceed their real values.
+    view.PARALLEL_TIMEOUT_S = control._CLIENT_TIMEOUT_S = PATIENCE_S
+    runner.START_DEADLINE_MS = node_control.START_DEADLINE_MS = int(PATIENCE_S * 1000)  # type: ignore[attr-defined]
+    node_control.KILL_DEADLINE_MS = node_control.CONTROL_TIMEOUT_MS = int(PATIENCE_S * 1000)
     here = Path(sys.argv[1])
     cli(sys.argv[2:], obj=Setting(here / "config.toml", lambda: parts(here)), prog_name="launcher.py")

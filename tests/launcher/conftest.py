@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,8 @@ import pytest
 
 from bench.harness import ports
 from tests.processes import PATIENCE_S, kill_all, wait_until
+from tests.supervisor.conftest import PATIENT
+from vaultdb.supervisor.supervisor import START_ORDER
 
 PROJECT = Path(__file__).parents[2]
 NODE = """
@@ -39,11 +42,12 @@ def free_ports(count: int) -> list[int]:
 class LaunchedCluster:
     """Runs commands of the launcher over substitute processes. `close` kills whatever they started."""
 
-    def __init__(self, nodes: int, settings: str) -> None:
+    def __init__(self, nodes: int, supervisor: dict[str, int]) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="vdb"))
         self.ports = free_ports(3 * nodes + 1)
         self.data = self.directory / "data"
-        text = f'data_dir = "data"\n{settings}\n[monitor]\nport = {self.ports[-1]}\n'
+        settings = "".join(f"{name} = {value}\n" for name, value in (PATIENT | supervisor).items())
+        text = f'data_dir = "data"\n[supervisor]\n{settings}[monitor]\nport = {self.ports[-1]}\n'
         text += "".join(NODE.format(id=i, ports=self.ports[3 * i : 3 * i + 3]) for i in range(nodes))
         (self.directory / "config.toml").write_text(text)
         self._foreground: list[subprocess.Popen[str]] = []
@@ -78,15 +82,37 @@ class LaunchedCluster:
         return subprocess.CompletedProcess(arguments, process.returncode, output, errors)
 
     def start(self, *arguments: str) -> subprocess.Popen[str]:
-        """Start in the foreground and wait until the launcher has announced the cluster."""
+        """Start in the foreground, and wait until the launcher has announced the cluster and all of it runs."""
         return self.announced(self.launch("start", *arguments))
 
     def announced(self, launcher: subprocess.Popen[str]) -> subprocess.Popen[str]:
         assert launcher.stdout is not None
         for line in launcher.stdout:
             if "Ctrl-C stops" in line:
+                self.wait_until_started()
                 return launcher
         pytest.fail(f"the launcher ended: {launcher.communicate()[1]}")
+
+    def wait_until_started(self) -> None:
+        """Wait until the monitor and all processes of the running nodes have noted their start, and the supervisors
+        have written their status. `start` and `restart` only wait for the substitute api, which needs none of that.
+        """
+
+        def is_started() -> bool:
+            alive = {str(process.pid) for process in self.living()}
+            running = Counter(event[0] for event in self.events if event[2:3] == ["started"] and event[3] in alive)
+            has_monitor = running.pop("monitor", 0) == 1
+            written = {path.parent.name for path in self.directory.rglob("supervisor.json")}
+            return has_monitor and set(running.values()) == {len(START_ORDER)} and running.keys() <= written
+
+        wait_until(is_started, "all processes have started")
+
+    def restart(self, node: str, *options: str) -> subprocess.CompletedProcess[str]:
+        """Run `restart`, which must succeed, and wait until all of the node runs."""
+        restarted = self.command("restart", node, *options)
+        assert restarted.returncode == 0, restarted.stderr
+        self.wait_until_started()
+        return restarted
 
     def finish(self, launcher: subprocess.Popen[str], *numbers: signal.Signals) -> tuple[int, str]:
         """Send signals to a launcher in the foreground; its exit status, and what it still said."""
@@ -145,11 +171,11 @@ ClusterFactory = Callable[..., LaunchedCluster]
 
 @pytest.fixture
 def make_cluster() -> Iterator[ClusterFactory]:
-    """`make_cluster(nodes=3, settings="[supervisor]\\n...")`; nothing is started yet."""
+    """`make_cluster(nodes=3, stop_deadline_ms=500)`, with settings of the supervisor; nothing is started yet."""
     clusters: list[LaunchedCluster] = []
 
-    def make(nodes: int = 3, settings: str = "") -> LaunchedCluster:
-        clusters.append(LaunchedCluster(nodes, settings))
+    def make(nodes: int = 3, **supervisor: int) -> LaunchedCluster:
+        clusters.append(LaunchedCluster(nodes, supervisor))
         return clusters[-1]
 
     yield make

@@ -18,6 +18,9 @@ from tests.processes import PATIENCE_S
 
 pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.timeout(600)]
 
+PATIENT = {"VAULTDB_API__LEADER_WAIT_MS": "15000", "VAULTDB_API__REQUEST_TIMEOUT_MS": "30000"}
+"""urllib does not retry, so the nodes wait for the end of an election instead of refusing a request."""
+
 
 def with_free_ports(packages: Path) -> list[int]:
     """Let the installed configuration have other ports than a cluster that runs on this machine. Returns those for
@@ -52,7 +55,7 @@ def vaultdb(installed: Environment, tmp_path: Path) -> Iterator[Callable[..., st
     (tmp_path / "empty").mkdir()
 
     def call(*arguments: str) -> str:
-        return run(installed.programs / "vaultdb", *arguments, cwd=tmp_path / "empty", HOME=str(tmp_path))
+        return run(installed.programs / "vaultdb", *arguments, cwd=tmp_path / "empty", HOME=str(tmp_path), **PATIENT)
 
     yield call
     call("stop")
@@ -88,7 +91,7 @@ def test_an_installed_package_does_the_main_job(
     nodes = ",".join(f"127.0.0.1:{port}" for port in http)
     assert installed.run("python", "-c", program.text, VAULTDB_NODES=nodes).splitlines() == printed(program)
     assert "<title>VaultDB monitor</title>" in get(f"http://127.0.0.1:{monitor}/")
-    assert "and a quorum serve" in vaultdb("status")
+    assert "and a quorum serve" in vaultdb("status", "--wait")
     assert vaultdb("stop") == "The cluster is stopped.\n"
     assert sorted(path.name for path in data.glob("node?")) == [f"node{i}" for i in range(5)]
     assert not list((tmp_path / "empty").iterdir())

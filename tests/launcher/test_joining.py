@@ -269,7 +269,7 @@ def test_a_joined_node_runs_in_the_foreground_and_starts_again(make_cluster: obj
     """Promise: one command, first to join and then to start: the processes run, SIGTERM ends them with 0."""
     launched = make_cluster()  # type: ignore[operator]
     assert isinstance(launched, LaunchedCluster)
-    members = FakeMembers(*(row(i, f"node{i}", port) for i, port in enumerate((20_001, 20_011, 20_021))))
+    members = FakeMembers(*(row(i, f"node{i}", port) for i, port in enumerate(free_ports(9)[::3])))
     api = FakeApi(members)
     flags = [f"--{port.replace('_', '-')}={number}" for port, number in wanted_ports().items()]
     try:

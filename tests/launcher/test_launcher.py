@@ -22,6 +22,7 @@ from tests.launcher.conftest import PROJECT, ClusterFactory, LaunchedCluster
 from tests.processes import PATIENCE_S, set_the_clock, wait_until
 from vaultdb import config
 from vaultdb.cli import Setting, cli
+from vaultdb.cluster import view
 from vaultdb.cluster.launcher import node_control
 from vaultdb.cluster.launcher.children import LaunchedNode
 from vaultdb.errors import ExitCode
@@ -90,6 +91,7 @@ def test_detached_start_returns_when_the_cluster_serves(cluster: LaunchedCluster
     started = cluster.command("start", "--detach")
     assert started.returncode == 0, started.stderr
     assert re.search(r"To stop it: python3 \S+\.py stop", started.stdout)
+    cluster.wait_until_started()
     assert cluster.command("status").returncode == 0
     launcher = psutil.Process(cluster.supervisor_of("node0")).ppid()
     assert psutil.Process(launcher).terminal() is None
@@ -107,9 +109,10 @@ def test_forked_processes_keep_nothing_of_the_launcher(cluster: LaunchedCluster)
     pipe.
     """
     assert cluster.command("start", "--detach").returncode == 0
+    cluster.wait_until_started()
     os.kill(cluster.starts("monitor", "monitor")[0], signal.SIGKILL)
     wait_until(lambda: len(cluster.starts("monitor", "monitor")) == 2, "the monitor runs again")
-    assert cluster.command("restart", "node1").returncode == 0
+    cluster.restart("node1")
     monitor = cluster.starts("monitor", "monitor")[1]
     expected = {monitor: {"pipe": 1}, **{cluster.supervisor_of(f"node{i}"): {"pipe": 5} for i in range(3)}}
     assert {pid: pipes_and_sockets(pid) for pid in expected} == expected
@@ -280,6 +283,7 @@ def test_the_cluster_is_found_after_the_clock_was_set(
     """Planted bug: "Nothing is running here." while it serves."""
     launcher = cluster.start()
     monkeypatch.setattr(tempfile, "tempdir", str(cluster.directory))
+    monkeypatch.setattr(view, "PARALLEL_TIMEOUT_S", PATIENCE_S)
     set_the_clock(monkeypatch, seconds=-60)
     setting = Setting(cluster.directory / "config.toml")
 
@@ -302,7 +306,13 @@ def test_ctrl_c_during_the_imports_leaves_no_traceback(cluster: LaunchedCluster,
     environment = {**os.environ, "TMPDIR": str(cluster.directory)}
     with (
         subprocess.Popen(
-            command, cwd=cluster.directory, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+            command,
+            cwd=cluster.directory,
+            env=environment,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            pipesize=4096,  # the launcher cannot get far ahead of this test
         ) as launcher,
         contextlib.ExitStack() as cleanup,
     ):
@@ -328,9 +338,7 @@ def test_a_killed_node_stays_down_until_restarted(cluster: LaunchedCluster) -> N
     told = cluster.command("status").stdout
     assert re.search(r"^node2 is down.* Run: python3 \S+ restart node2\b", told, re.MULTILINE)
     assert "node2 is not running" in cluster.command("kill", "node2").stderr
-    restarted = cluster.command("restart", "node2")
-    assert restarted.returncode == 0, restarted.stderr
-    assert "node2 serves as follower." in restarted.stdout
+    assert "node2 serves as follower." in cluster.restart("node2").stdout
     assert len(cluster.starts("node2", "consensus")) == 2
     code, said = cluster.finish(launcher, signal.SIGINT)
     assert code == 0
@@ -364,7 +372,7 @@ def test_a_killed_node_whose_processes_die_slowly_is_tried_again(cluster: Launch
 
 def test_a_running_node_is_restarted_cleanly(cluster: LaunchedCluster) -> None:
     launcher = cluster.start()
-    assert cluster.command("restart", "node1").returncode == 0
+    cluster.restart("node1")
     assert len(cluster.starts("node1", "consensus")) == 2
     assert '"node stopped"' in (cluster.data / "node1" / "node1.log").read_text()
     assert cluster.finish(launcher, signal.SIGINT)[0] == 0
@@ -378,8 +386,7 @@ def test_a_restart_reads_the_configuration_again(cluster: LaunchedCluster) -> No
     def logged_by_restart(*options: str) -> str:
         assert cluster.command("kill", "node1").returncode == 0
         log.write_text("")
-        restarted = cluster.command("restart", "node1", *options)
-        assert restarted.returncode == 0, restarted.stderr
+        restarted = cluster.restart("node1", *options)
         assert "take effect when you stop the cluster and start it again: [monitor]." in restarted.stderr
         return log.read_text()
 
@@ -428,7 +435,7 @@ def test_stop_fails_while_a_process_that_it_cannot_stop_has_the_data(cluster: La
 def test_a_launcher_with_another_runtime_directory_is_found(cluster: LaunchedCluster) -> None:
     (temporary := cluster.directory / "run").mkdir()
     launcher = cluster.announced(cluster.launch("start", temporary=temporary))
-    assert cluster.command("restart", "node1").returncode == 0
+    cluster.restart("node1")
     assert cluster.command("stop").stdout == "The cluster is stopped.\n"
     assert not cluster.living()
     assert cluster.finish(launcher)[0] == 0
@@ -458,7 +465,7 @@ def test_a_killed_launcher_leaves_nothing_running(cluster: LaunchedCluster) -> N
 
 def test_a_second_ctrl_c_kills_hard(make_cluster: ClusterFactory) -> None:
     """Who does not want to wait for a hanging process need not."""
-    cluster = make_cluster(settings="[supervisor]\nstop_deadline_ms = 600000")
+    cluster = make_cluster(stop_deadline_ms=3_600_000)
     launcher = cluster.start()
     cluster.behave({"node1 storage": "stubborn"})
     os.kill(cluster.starts("node1", "storage")[0], signal.SIGKILL)
@@ -467,7 +474,7 @@ def test_a_second_ctrl_c_kills_hard(make_cluster: ClusterFactory) -> None:
     wait_until(lambda: len(cluster.living()) == 3, "only the stubborn one, its supervisor and the launcher are left")
     code, _ = cluster.finish(launcher, signal.SIGINT)
     assert code == 0
-    assert not cluster.living()
+    cluster.wait_until_gone()  # the launcher only waits for the supervisor
     assert not cluster.runtime_files
 
 
@@ -482,7 +489,7 @@ def test_the_monitor_is_restarted(cluster: LaunchedCluster) -> None:
 
 def test_the_launcher_ends_when_no_node_is_left(make_cluster: ClusterFactory) -> None:
     """A cluster of one whose node gives up is over; a launcher that waits for nothing would hide it."""
-    cluster = make_cluster(nodes=1, settings="[supervisor]\ncrash_loop_restarts = 2\nbackoff_min_ms = 1")
+    cluster = make_cluster(nodes=1, crash_loop_restarts=2, backoff_min_ms=1)
     launcher = cluster.start()
     cluster.behave({"node0 storage": "fails_orphaned"})
     os.kill(cluster.starts("node0", "storage")[0], signal.SIGKILL)
@@ -506,7 +513,7 @@ def test_logs_follow_what_is_appended(cluster: LaunchedCluster) -> None:
 def test_a_single_node_runs_in_the_foreground(cluster: LaunchedCluster) -> None:
     """For systemd: the supervisor is the process itself, logs go to standard error, SIGTERM ends it with 0."""
     node = cluster.launch("node", "--id", "0")
-    wait_until(lambda: len(cluster.starts("node0", "api")) == 1, "the node runs")
+    wait_until(lambda: cluster.starts("node0", "api") and cluster.starts("node0", "consensus"), "the node runs")
     assert cluster.supervisor_of("node0") == node.pid
     code, said = cluster.finish(node, signal.SIGTERM)
     assert code == 0

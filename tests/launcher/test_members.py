@@ -12,6 +12,7 @@ from click.testing import CliRunner, Result
 from tests.launcher.cli_under_test import parts
 from tests.launcher.conftest import LaunchedCluster, free_ports
 from tests.launcher.fake_cluster import FakeApi, FakeMembers, row
+from tests.processes import PATIENCE_S
 from vaultdb.cli import Setting, cli
 from vaultdb.client.admin import ClusterAdmin, address_of
 from vaultdb.errors import ChangeRefused, ConfigInvalid, NotFound, NotLeader, Unavailable, Unknown, VaultError
@@ -154,7 +155,7 @@ class TestAsking:
     def pair(self) -> Iterator[tuple[ClusterAdmin, FakeMembers, FakeMembers]]:
         first, second = FakeMembers(row(0, "node0", 1)), FakeMembers(row(1, "node1", 1))
         apis = [FakeApi(first), FakeApi(second)]
-        yield ClusterAdmin([("127.0.0.1", api.port) for api in apis], timeout_s=5), first, second
+        yield ClusterAdmin([("127.0.0.1", api.port) for api in apis], timeout_s=PATIENCE_S), first, second
         for api in apis:
             api.close()
 
@@ -182,7 +183,7 @@ class TestAsking:
         """Promise: "no leader" of a node says more than that another one cannot be reached."""
         admin, first, second = pair
         (port,) = free_ports(1)
-        alone = ClusterAdmin([*admin._addresses[:1], ("127.0.0.1", port)], timeout_s=5)
+        alone = ClusterAdmin([*admin._addresses[:1], ("127.0.0.1", port)], timeout_s=PATIENCE_S)
         first.failure = Unavailable("there is no leader")
         with pytest.raises(Unavailable, match="there is no leader"):
             alone.members()

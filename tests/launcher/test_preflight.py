@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import socket
 from pathlib import Path
@@ -19,10 +20,20 @@ from vaultdb.errors import AddressTaken, WrongIdentity
 from vaultdb.raft.membership import NOBODY_YET, Membership
 
 
+def unused_port() -> int:
+    """Return a free port that no connection of an earlier test still has in TIME-WAIT."""
+    for _ in range(1_000):
+        port = free_ports(1)
+        with contextlib.suppress(OSError), socket.socket() as probe:
+            probe.bind(("127.0.0.1", port))
+            return port
+    pytest.fail("all ports are in use")
+
+
 @pytest.fixture
 def config(tmp_path: Path) -> Config:
     """One node on free ports."""
-    http, peer, native, monitor = (free_ports(1) for _ in range(4))
+    http, peer, native, monitor = (unused_port() for _ in range(4))
     me = NodeAddress(id=0, name="node0", host="127.0.0.1", http_port=http, peer_port=peer, native_port=native)
     return Config(nodes=(me,), data_dir=str(tmp_path), monitor=MonitorSettings(port=monitor))
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.launcher.conftest import LaunchedCluster
-from tests.processes import wait_until
+from tests.processes import PATIENCE_S, wait_until
 from vaultdb.runtime.service import SystemdUnit, unit_of
 
 
@@ -45,7 +45,7 @@ def test_stop_names_what_it_stopped(cluster: LaunchedCluster, service: subproces
     """Promise: on one of several machines nobody reads that the cluster is stopped."""
     stopped = cluster.command("stop")
     assert (stopped.returncode, stopped.stdout) == (0, "Stopped on this machine: node1.\n")
-    assert service.wait(timeout=10) == 0
+    assert service.wait(PATIENCE_S) == 0
     assert cluster.command("stop").stdout == "Nothing is running here.\n"
 
 
@@ -76,7 +76,7 @@ def test_health_and_wait_follow_a_node(cluster: LaunchedCluster) -> None:
     assert waiting.stderr is not None
     assert "node2 is down" in waiting.stderr.readline()
     assert cluster.command("restart", "node2").returncode == 0
-    waiting.communicate(timeout=30)
+    waiting.communicate(timeout=PATIENCE_S)
     assert waiting.returncode == 0
     assert cluster.finish(launcher, signal.SIGTERM)[0] == 0
 
@@ -88,7 +88,7 @@ def test_the_monitor_runs_in_the_foreground(cluster: LaunchedCluster) -> None:
     monitor = cluster.launch("monitor")
 
     def state() -> object:
-        connection = HTTPConnection("127.0.0.1", cluster.ports[-1], timeout=5)
+        connection = HTTPConnection("127.0.0.1", cluster.ports[-1], timeout=PATIENCE_S)
         try:
             connection.request("GET", "/api/state")
             return json.loads(connection.getresponse().read())
@@ -97,7 +97,7 @@ def test_the_monitor_runs_in_the_foreground(cluster: LaunchedCluster) -> None:
         finally:
             connection.close()
 
-    wait_until(state, "the monitor serves", 30)
+    wait_until(state, "the monitor serves")
     second = cluster.command("monitor")
     assert second.returncode == 71
     assert "the monitor cannot listen on" in second.stderr

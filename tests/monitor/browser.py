@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, TimeoutError, sync_playwright
 
+from tests.monitor.waiting import eventually
 from tests.processes import PATIENCE_S
 
 NAMES = ("chromium", "chromium-browser", "google-chrome")
@@ -46,6 +47,16 @@ class WatchedPage:
             self.page.wait_for_function(script, arg=[selector, part], timeout=PATIENCE_S * 1000, polling=50)
         except TimeoutError as error:
             raise AssertionError(f"{selector} does not say {part!r} but {self.text(selector)!r}") from error
+
+    def copy(self, selector: str) -> None:
+        """Press the first button at `selector` until it is seen to say "Copied", which it only does for two seconds."""
+        button = self.page.locator(selector).first
+
+        def is_copied() -> bool:
+            button.click()
+            return "Copied" in button.inner_text()
+
+        eventually(f"{selector} says that it has copied", is_copied)
 
 
 @pytest.fixture

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
+from bench.harness.ports import free_ports
 from vaultdb.config import Config, MonitorSettings, NodeAddress
 from vaultdb.runtime.histograms import Histogram
 
@@ -143,7 +144,7 @@ class FakeNode:
         self._answering = threading.Event()
         self._answering.set()
         self._server: ThreadingHTTPServer | None = None
-        self.port = 0
+        self.port = free_ports(1)  # the system might give an ephemeral port to another test while the node is stopped
         self.start()
 
     @property
@@ -181,6 +182,9 @@ class FakeNode:
                 super().finish()
 
             def do_GET(self) -> None:
+                if not node.is_running:  # `stop` has missed a connection that was just being accepted
+                    self.close_connection = True
+                    return
                 node.requests += 1
                 node._answering.wait(30)
                 code, body = node.raw or (200, json.dumps(node._status).encode())
@@ -199,7 +203,6 @@ class FakeNode:
         self._server = ThreadingHTTPServer(("127.0.0.1", self.port), Handler)
         self._server.daemon_threads = True
         self._server.handle_error = lambda *_: None  # type: ignore[method-assign]
-        self.port = self._server.server_address[1]
         threading.Thread(target=self._server.serve_forever, kwargs={"poll_interval": 0.02}, daemon=True).start()
 
     def stop(self) -> None:
@@ -249,7 +252,10 @@ class FakeCluster:
             node.status = now
 
     def serve(self, *, writes: int, reads: int) -> None:
-        """Let every node count this many more writes, of 12 ms each, and reads."""
+        """Let every node count this many more writes, of 12 ms each, and reads.
+
+        The log indexes stay the same, because a poll between the updates of two nodes would see a lag.
+        """
         grown = times(write_answered=[12.0] * writes)["write_answered"]["counts"]
         for node in self.nodes:
             now = node.status
@@ -257,8 +263,6 @@ class FakeCluster:
             now["api"]["reads_total"] += reads
             histogram = now["api"]["times"]["write_answered"]
             histogram["counts"] = [before + more for before, more in zip(histogram["counts"], grown, strict=True)]
-            for index in ("commit_index", "applied_index", "revision"):
-                now[index] += writes
             node.status = now
 
     def stop(self) -> None:

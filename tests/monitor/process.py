@@ -15,6 +15,7 @@ from typing import Any
 
 from monitor.server import run
 from tests.monitor.fakes import configuration
+from tests.monitor.patient_cli import wait_for_slow_nodes
 from tests.monitor.waiting import eventually
 from tests.processes import PATIENCE_S
 from vaultdb.errors import Fatal
@@ -28,9 +29,15 @@ class MonitorProcess:
     """Started on entry and answering; stopped on exit."""
 
     def __init__(
-        self, http_ports: list[int], port: int, *, poll_ms: int = 1000, history_dir: Path | None = None
+        self,
+        http_ports: list[int],
+        port: int,
+        *,
+        poll_ms: int = 1000,
+        history_dir: Path | None = None,
+        polls_time_out: bool = False,
     ) -> None:
-        """`history_dir`: by default one that no other monitor uses."""
+        """`history_dir`: by default one that no other monitor uses. `polls_time_out` is for nodes that hang."""
         self._own_dir = tempfile.TemporaryDirectory()
         self.port = port
         self.url = f"http://127.0.0.1:{port}"
@@ -38,7 +45,7 @@ class MonitorProcess:
         os.set_blocking(beats_of_child, False)
         os.set_blocking(self._beats, False)
         directory = str(history_dir or self._own_dir.name)
-        arguments = [directory, str(beats_of_child), str(port), str(poll_ms), *map(str, http_ports)]
+        arguments = [directory, *map(str, (int(polls_time_out), beats_of_child, port, poll_ms, *http_ports))]
         self.process = subprocess.Popen(
             [sys.executable, "-m", "tests.monitor.process", *arguments],
             cwd=ROOT,
@@ -95,7 +102,9 @@ class MonitorProcess:
 
 
 def main() -> int:
-    beats, port, poll_ms, *http_ports = map(int, sys.argv[2:])
+    polls_time_out, beats, port, poll_ms, *http_ports = map(int, sys.argv[2:])
+    if not polls_time_out:
+        wait_for_slow_nodes()
     config = configuration(http_ports, monitor_port=port, poll_ms=poll_ms, history_dir=sys.argv[1])
     supervision = SupervisorLink(beats, os.getppid())
     supervision.install_signal_handlers()

@@ -13,6 +13,7 @@ from axe_playwright_python.sync_playwright import Axe
 from bench.harness.cluster import LocalCluster
 from tests.monitor.browser import WatchedPage
 from tests.monitor.process import MonitorProcess
+from tests.monitor.waiting import eventually
 from vaultdb import Client
 from vaultdb.files.redis_client import RedisAddress, RedisClient
 from vaultdb.net import tokens
@@ -40,8 +41,18 @@ class Desk:
 
     def open(self, watched: WatchedPage, place: str = "", token: str = "") -> None:
         watched.page.goto(f"{self.url}/#/keys{place}")
-        watched.page.fill("#login-token", token or self.token)
-        watched.page.press("#login-token", "Enter")
+        self.log_in(watched, token)
+
+    def log_in(self, watched: WatchedPage, token: str = "") -> None:
+        """Enter the token until it has been checked. The monitor answers 503 if the node needs a second for that."""
+
+        def is_checked() -> bool:
+            watched.page.fill("#login-token", token or self.token)
+            with watched.page.expect_response("**/api/login") as login:
+                watched.page.press("#login-token", "Enter")
+            return login.value.status != 503
+
+        eventually("the token is checked", is_checked)
 
 
 @pytest.fixture(scope="module")
@@ -93,7 +104,6 @@ def test_keys_are_listed_in_pages(desk: Desk, watched_page: WatchedPage) -> None
         found += turn("Next", f"pages/{len(found) - 55:03}")
     assert found == [*names[:40], *((b"pages/039\xff%02d" % i).hex(" ") for i in range(55)), *names[40:]]
     assert page.get_by_role("button", name="Next").is_disabled()
-    turn("Previous", "pages/0")
     while page.get_by_role("button", name="Previous").is_enabled():
         before = rows.first.inner_text()
         page.get_by_role("button", name="Previous").click()
@@ -217,8 +227,7 @@ def test_the_page_of_keys_is_for_everybody(desk: Desk, watched_page: WatchedPage
     desk.client.put("orders/2", b'{"a": 1}')
     desk.client.put("orders/" + "long" * 1000, b"v" * 1000)
     page.goto(desk.url)
-    page.fill("#login-token", desk.token)
-    page.press("#login-token", "Enter")
+    desk.log_in(watched_page)
     watched_page.wait_for_text("#headline-text", "Serving")
     page.keyboard.press("k")
     page.wait_for_selector("#keys-prefix")

@@ -9,6 +9,7 @@ import pytest
 from tests.monitor.browser import WatchedPage
 from tests.monitor.fakes import FakeCluster, FakeNode, member, status, with_members
 from tests.monitor.process import MonitorProcess
+from tests.monitor.waiting import eventually
 
 DARK = "() => getComputedStyle(document.body).backgroundColor"
 
@@ -22,6 +23,7 @@ def test_page_tells_leader_changes_and_lost_nodes(
     with MonitorProcess(cluster.http_ports, free_port) as monitor:
         page.goto(monitor.url)
         watched_page.wait_for_text("#headline-text", "Serving")
+        watched_page.wait_for_text("#headline-detail", "5 of 5 nodes up")
         assert watched_page.text("#headline-detail") == "Leader node0 · term 3 · 5 of 5 nodes up · quorum 3"
         assert "leader" in watched_page.text('[data-node="node0"] .badge')
         assert page.locator('[data-member="node0"] .member-state').text_content() == "★ leader"
@@ -49,15 +51,17 @@ def test_page_tells_leader_changes_and_lost_nodes(
         assert re.search(r"for \d+ s, since \d\d:\d\d:\d\d", watched_page.text("#finding-list .finding-since"))
         assert "Effect: its clients have to use another node." in watched_page.text("#finding-list")
         page.context.grant_permissions(["clipboard-read", "clipboard-write"])
-        page.locator("#finding-list button").click()
-        watched_page.wait_for_text("#finding-list button", "Copied")
+        watched_page.copy("#finding-list button")
         command = watched_page.text("#finding-list code")
         assert " restart node0" in command
         assert page.evaluate("() => navigator.clipboard.readText()") == command
 
-        cluster.serve(writes=700, reads=1400)
-        page.wait_for_function("() => /[1-9]/.test(document.querySelector('#tile-writes').innerText)")
-        watched_page.wait_for_text("#tile-write-latency", "25 ms")  # the end of its bucket
+        def writes_show() -> bool:
+            cluster.serve(writes=700, reads=1400)  # again and again, because a rate is only shown until the next poll
+            has_rate = re.search("[1-9]", watched_page.text("#tile-writes")) is not None
+            return has_rate and "25 ms" in watched_page.text("#tile-write-latency")  # the end of its bucket
+
+        eventually("the writes and their latency show", writes_show)
 
         cluster.lose(1, 3)
         cluster.elect(None, 4)
@@ -129,6 +133,7 @@ def test_page_says_that_it_lost_the_monitor_and_finds_it_again(
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250) as monitor:
         watched_page.page.goto(monitor.url)
         watched_page.wait_for_text("#link-text", "live")
+        watched_page.wait_for_text("#headline-text", "Serving")
     watched_page.wait_for_text("#lost", "The connection to the monitor is lost; this data is")
     assert watched_page.text("#headline-text") == "Last known: Serving"
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250):

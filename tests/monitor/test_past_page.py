@@ -22,8 +22,9 @@ def test_charts_events_and_silences_are_there_after_sigkill(
     page = watched_page.page
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250, history_dir=tmp_path) as monitor:
         eventually("it has samples", lambda: len(monitor.state()["samples"]) > 5)
-        cluster.elect(2, 9)
+        cluster.nodes[2].update(role="leader", leader_id=2, term=9)  # first, so that no poll finds no leader
         eventually("it sees the leader", lambda: monitor.state()["cluster"]["leader"] == "node2")
+        cluster.elect(2, 9)
         order = json.dumps({"node": "node3", "duration_ms": 3_600_000, "reason": "<i>disk</i>"})
         connection = http.client.HTTPConnection("127.0.0.1", free_port)
         connection.request("POST", "/api/silences", order, {"Content-Type": "application/json"})

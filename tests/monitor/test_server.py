@@ -31,21 +31,33 @@ def test_taken_port_is_one_clear_sentence(free_port: int) -> None:
 def test_monitor_follows_the_nodes(cluster: FakeCluster, free_port: int) -> None:
     """Guards the whole way from /status to /api/state: leader change, lost nodes, return, rates."""
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250) as monitor:
-        eventually("all five answer", lambda: monitor.state()["cluster"]["condition"] == "serving")
-        cluster.elect(3, 4)
+
+        def writes_show() -> bool:
+            cluster.serve(writes=500, reads=900)  # again and again, because not every poll adds a sample
+            return any(sample[1][0] for sample in monitor.state()["samples"])
+
+        eventually("all five answer", lambda: monitor.state()["cluster"]["nodes_up"] == 5)
+        eventually("it serves", lambda: monitor.state()["cluster"]["condition"] == "serving")
+        cluster.nodes[3].update(role="leader", leader_id=3, term=4)  # first, so that no poll finds no leader
         eventually("node3 leads", lambda: monitor.state()["cluster"]["leader"] == "node3")
-        cluster.serve(writes=500, reads=900)
-        eventually("writes show", lambda: max(s[1][0] or 0 for s in monitor.state()["samples"]) > 0)
+        cluster.elect(3, 4)
+        eventually("writes show", writes_show)
         cluster.lose(1)
         eventually("node1 is down", lambda: monitor.state()["nodes"][1]["contact"] == "down")
         eventually("it says so", lambda: monitor.state()["cluster"]["headline"] == "Serving – node1 is down")
         cluster.regain(1)
         eventually("node1 is back", lambda: monitor.state()["nodes"][1]["contact"] == "up")
-        cluster.nodes[2].hang(True)
-        eventually("node2 is down", lambda: monitor.state()["nodes"][2]["contact"] == "down")
         texts = [event["text"] for event in monitor.state()["events"]]
         assert "node0 → node3 is the new leader, term 3 → 4" in texts
         assert any(text.startswith("node1 is down (for ") for text in texts)
+
+
+@pytest.mark.system
+def test_a_node_that_hangs_is_down(cluster: FakeCluster, free_port: int) -> None:
+    with MonitorProcess(cluster.http_ports, free_port, poll_ms=250, polls_time_out=True) as monitor:
+        eventually("node2 answers", lambda: monitor.state()["nodes"][2]["contact"] == "up")
+        cluster.nodes[2].hang(True)
+        eventually("node2 is down", lambda: monitor.state()["nodes"][2]["contact"] == "down")
 
 
 @pytest.mark.system

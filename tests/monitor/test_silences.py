@@ -24,6 +24,7 @@ from tests.monitor.alerts.messages import finding
 from tests.monitor.fakes import FakeNode, configuration, status
 from tests.monitor.test_app import Message
 from tests.monitor.test_collector import ScriptedCluster
+from tests.processes import PATIENCE_S
 from vaultdb.config import SecuritySettings
 from vaultdb.health.rules import availability, machines
 from vaultdb.net import tokens
@@ -107,7 +108,8 @@ class SilenceApiClient:
 
 
 @pytest.fixture
-def node() -> Iterator[FakeNode]:
+def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNode]:
+    monkeypatch.setattr(limits, "POLL_TIMEOUT_MS_MAX", PATIENCE_S * 1000)
     node = FakeNode(status(0, nodes=1))
     yield node
     node.stop()

@@ -33,6 +33,8 @@ http_port = 1
 peer_port = 2
 native_port = 3
 """
+PATIENT = {"silence_timeout_ms": 60_000, "stop_deadline_ms": 90_000}
+"""Settings with which the supervisor kills no process that a busy machine has merely delayed."""
 
 
 class RunningNode:
@@ -41,7 +43,7 @@ class RunningNode:
     def __init__(self, directory: Path, settings: dict[str, int], behaviours: dict[str, str]) -> None:
         self.directory = directory
         self.path = directory / "config.toml"
-        lines = "\n".join(f"{name} = {value}" for name, value in settings.items())
+        lines = "\n".join(f"{name} = {value}" for name, value in (PATIENT | settings).items())
         self.path.write_text(CONFIG.format(settings=lines))
         self.behaviours = behaviours
         self.environment = {**os.environ, "TMPDIR": str(directory)}

@@ -16,7 +16,9 @@ def test_the_death_of_a_child_ends_the_wait() -> None:
     try:
         child = subprocess.Popen([sys.executable, "-c", ""])
         inbox.wait(NEVER_MS)
-        assert child.poll() == 0
+        while child.poll() is None:  # a child of an earlier test has ended
+            inbox.wait(NEVER_MS)
+        assert child.returncode == 0
         assert inbox.stop_requests == 0
     finally:
         inbox.close()

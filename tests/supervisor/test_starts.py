@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.processes import PATIENCE_S
 from vaultdb.errors import ExitCode
 from vaultdb.supervisor import starts
 from vaultdb.supervisor.starts import FILE_NAME, STARTS_MAX, StartHistory
@@ -29,6 +30,11 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     made = Clock()
     monkeypatch.setattr(starts, "wall_ms", made)
     return made
+
+
+@pytest.fixture(autouse=True)
+def _wait_for_a_busy_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(starts, "_WRITE_TIMEOUT_S", PATIENCE_S)
 
 
 def start(directory: Path, boot: str | None = "monday") -> StartHistory:

@@ -19,6 +19,7 @@ from tests.supervisor.conftest import NodeFactory, RunningNode
 from vaultdb.errors import ExitCode
 from vaultdb.runtime.clock import sleep_ms
 from vaultdb.supervisor.open_files import OPEN_FILES_MAX
+from vaultdb.supervisor.starts import FILE_NAME
 from vaultdb.supervisor.supervisor import STOP_ORDER
 
 pytestmark = pytest.mark.system
@@ -47,7 +48,7 @@ def test_processes_have_names_and_start_in_order(start_node: NodeFactory) -> Non
     titles = [" ".join(psutil.Process(entry["pid"]).cmdline()).strip() for entry in node.status["processes"]]
     assert titles == [f"vaultdb node0 {name}" for name in ("supervisor", *names)]
     pids = [node.starts(name)[0][0] for name in names]
-    assert pids == sorted(pids)
+    assert pids == sorted(pids, key=lambda pid: (pid - node.supervisor.pid) % 2**32)  # pids wrap around
 
 
 @pytest.mark.parametrize("name", STOP_ORDER)
@@ -128,6 +129,7 @@ def test_a_full_or_failing_disk_does_not_end_the_node(start_node: NodeFactory, b
     node = start_node({"storage": behaviour}, crash_loop_restarts=2, backoff_min_ms=1, backoff_max_ms=20)
     wait_until(lambda: len(node.starts("storage")) > 10, f"storage is tried again and again; log:\n{node.log}")
     wait_until(lambda: reason in str(node.process("storage").get("last_words")), "the status has the reason")
+    wait_until(lambda: node.starts("consensus") and node.starts("api"), "the others have begun")
     assert len(node.starts("consensus")) == len(node.starts("api")) == 1
     assert stop(node) == 0
 
@@ -254,7 +256,7 @@ def test_a_stop_while_starting_works(start_node: NodeFactory) -> None:
 
 def test_a_late_process_is_killed(start_node: NodeFactory) -> None:
     """A process that ignores SIGTERM cannot hold up the stop, and the others still stop in order."""
-    node = start_node({"api": "stubborn"}, stop_deadline_ms=600)
+    node = start_node({"api": "stubborn"}, stop_deadline_ms=len(STOP_ORDER) * SILENCE_MS)
     wait_until(lambda: len(node.starts("storage")) == 1 and ["api", "stubborn"] in node.events, "all run")
     assert stop(node) == 0
     assert "api did not stop in time" in node.log
@@ -281,6 +283,7 @@ def test_status_file_is_private_and_whole(start_node: NodeFactory) -> None:
     assert stat.S_IMODE(node.node.supervisor_status_path.stat().st_mode) == 0o600
 
 
+@pytest.mark.usefixtures("cold_start")  # a fork would inherit the limit of the fork server
 def test_every_process_may_open_what_the_system_allows(start_node: NodeFactory) -> None:
     """A login's soft limit, often 1,024, would be the database's and the log's."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -317,8 +320,10 @@ def test_the_status_tells_how_often_a_killed_node_was_started(start_node: NodeFa
     """Planted bug: counting in memory, where the count of a node that is killed stays 0."""
     node = start_node()
     node.wait_until_running()
+    wait_until((node.node.data_dir / FILE_NAME).exists, "the start is recorded")
     node.supervisor.kill()
     node.wait_for_exit()
+    wait_until(lambda: not node.living(), "the children are gone")
     node.start()
     node.wait_until_running()
     wait_until(lambda: node.status.get("starts") == {"last_hour": 2, "last_end": "SIGKILL"}, f"{node.status}")

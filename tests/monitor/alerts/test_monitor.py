@@ -25,7 +25,7 @@ def command(tmp_path: Path, text: str, *arguments: str, nodes: Sequence[int] = (
     )
     file = tmp_path / "test.toml"
     file.write_text(f"[monitor]\nport = {port}\npoll_ms = 250\n{text}\n{tables}")
-    return [sys.executable, "-m", "vaultdb.cli", "monitor", "--config", str(file), *arguments]
+    return [sys.executable, "-m", "tests.monitor.patient_cli", "monitor", "--config", str(file), *arguments]
 
 
 @pytest.mark.system
@@ -37,16 +37,17 @@ def test_a_receiver_is_told_once_that_a_node_is_down_and_once_that_it_is_back(
     pulse = WebReceiver()
     text = f'[[monitor.webhook]]\nurl = "{receiver.url}/hook"\n[monitor.heartbeat]\nurl = "{pulse.url}/ping"\n'
     line = command(tmp_path, text + "interval_ms = 250", nodes=cluster.http_ports, port=free_port)
-    with subprocess.Popen(line, stderr=subprocess.PIPE, text=True) as monitor:
+    log = tmp_path / "log"
+    with log.open("w") as errors, subprocess.Popen(line, stderr=errors) as monitor:
         try:
             eventually("it beats", lambda: len(pulse.requests) >= 2)
             cluster.lose(1)
             eventually("it tells again of the beginning", lambda: len(receiver.requests) >= 2)
             cluster.regain(1)
-            eventually("it tells of the end", lambda: len(receiver.requests) >= 3)
+            eventually("it has told of the end", lambda: log.read_text().count('"alert sent"') >= 2)
         finally:
             monitor.terminate()
-            _, log = monitor.communicate(timeout=PATIENCE_S)
+            monitor.wait(PATIENCE_S)
             pulse.stop()
     refused, begun, ended = receiver.bodies
     assert refused == begun
@@ -54,7 +55,7 @@ def test_a_receiver_is_told_once_that_a_node_is_down_and_once_that_it_is_back(
     assert [finding["code"] for finding in begun["findings"]] == ["node_down"]
     assert [finding["code"] for finding in ended["findings"]] == ["node_down"]
     assert pulse.requests[0] == ("GET", "/ping", None)
-    lines = [json.loads(line) for line in log.splitlines() if '"alerts"' in line]
+    lines = [json.loads(line) for line in log.read_text().splitlines() if '"alerts"' in line]
     assert [line["event"] for line in lines][-2:] == ["alert sent", "alert sent"]
     assert {line.get("process") for line in lines} == {"monitor"}
 

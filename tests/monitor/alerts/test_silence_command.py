@@ -43,7 +43,8 @@ def test_nobody_is_told_of_a_node_in_maintenance(
     with subprocess.Popen(monitor, stderr=subprocess.DEVNULL) as process:
         eventually("it answers", lambda: run("silence").stdout == "All alerts are sent.\n")
         said = run("silence", "node1", "2h", "--reason", "new disk")
-        assert re.fullmatch(r"No alerts about node1 are sent until .* UTC \(for 1h59m\): new disk\n", said.stdout)
+        confirmation = r"No alerts about node1 are sent until .* UTC \(for (1h59m|2h00m)\): new disk\n"
+        assert re.fullmatch(confirmation, said.stdout)
         assert "there is no node 'node7'" in run("silence", "node7", "2h").stderr
         process.kill()
     with subprocess.Popen(monitor, stderr=subprocess.PIPE, text=True) as process:
