@@ -369,18 +369,20 @@ def test_a_snapshot_that_was_about_to_be_installed_counts(config: Config) -> Non
     assert values_in(source / "db").keys() == {b"%d" % index for index in range(1, 51)}
 
 
-def test_a_node_that_joined_is_recovered_as_one(config: Config) -> None:
+@pytest.mark.parametrize("is_listed", [False, True])
+def test_a_node_that_joined_is_recovered_as_one(config: Config, is_listed: bool) -> None:
     """Promise: it is started by the command that joined it, so it needs to know who it is; in the new cluster."""
-    joined = NodeAddress(7, "node7", "127.0.0.1", *free_ports(3))
-    grown = configuration.with_nodes(config, (*config.nodes, joined), "test")
-    source = leave(grown, 7, LOG, applied=40)
-    JoinedIdentity(config.cluster.name, CLUSTER_ID, joined, grown.nodes).write(source / "identity.json")
+    joined = config.nodes[4] if is_listed else NodeAddress(7, "node7", "127.0.0.1", *free_ports(3))
+    grown = config if is_listed else configuration.with_nodes(config, (*config.nodes, joined), "test")
+    source = leave(grown, joined.id, LOG, applied=40)
+    JoinedIdentity(config.cluster.name, CLUSTER_ID, joined, grown.nodes, "127.0.0.2").write(source / "identity.json")
     done = recover(config, source)
     assert done.exit_code == 0, done.output
     identity = JoinedIdentity.read(source / "identity.json")
     assert identity is not None
-    assert (identity.me, identity.members) == (joined, (joined,))
+    assert (identity.me, identity.members, identity.listen) == (joined, (joined,), "127.0.0.2")
     assert identity.cluster_id not in ("", CLUSTER_ID)
+    assert joined in discovery.with_joined(config).nodes, "its old data, which was moved aside, hides it from commands"
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=NAMES)

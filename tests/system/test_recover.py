@@ -1,4 +1,4 @@
-"""Three of five nodes are lost for good under writes, and the best of the other two becomes a new cluster."""
+"""Most or all voters are lost for good, and the best survivor becomes a new cluster."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from bench.harness.cluster import ROOT, HttpReply, LocalCluster, kill_now
+from bench.harness.nodes import StandaloneCluster
 from bench.load.steady import Writer, lost_writes, running
 from tests.launcher.survivors import values_in
 from tests.system.test_five_nodes import wait_until
@@ -96,3 +97,26 @@ def test_a_cluster_that_lost_its_majority_goes_on_from_the_best_survivor(cluster
     assert len(writer.acknowledged) > 100, "hardly anything survived: the test is void"
     assert lost_writes(cluster, writer) == []
     cluster.digests()
+
+
+@pytest.mark.long
+def test_a_learner_at_another_site_becomes_the_cluster() -> None:
+    """The steps of docs/operating/disasters.md. The learner has joined, so the configuration lists only lost nodes."""
+    voter, learner, new = range(3)
+    with StandaloneCluster(3, founders=1) as cluster:
+        cluster.join(learner, via=voter)
+        wait_until(lambda: write_once(cluster, voter).status == 200, "a write")
+        wait_until(lambda: cluster.get(learner, "position", "stale") == "5", "the learner has the write")
+        cluster.kill(voter)
+        shutil.rmtree(cluster.data_of(voter))
+
+        cluster.terminate(learner)
+        cluster.launch("recover", "--yes", "--from", str(cluster.data_of(learner)))
+        cluster.join(learner, via=voter)  # its usual command, although that node is gone
+        wait_until(lambda: cluster.put(learner, "after", "1").status == 200, "the learner leads")
+        assert cluster.get(learner, "position") == "5"
+
+        cluster.join(new, via=learner)
+        wait_until(lambda: cluster.get(new, "after") == "1", "the new node has the data")
+        wait_until(lambda: bool(cluster.launch("promote", f"node{new}")), "a promotion")
+        assert cluster.digests(among=[learner, new])["revision"] > BUMP

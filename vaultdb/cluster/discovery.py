@@ -45,15 +45,21 @@ def with_joined(config: Config) -> Config:
     """Return `config` with the nodes added that joined the cluster later (`node --join`) and have their `identity.json`
     in the data directory.
     """
-    joined = []
+    found: list[tuple[bool, JoinedIdentity]] = []
     with contextlib.suppress(OSError):
         for path in sorted(config.data_path.glob("*/identity.json")):
             with contextlib.suppress(IoFailed, WrongIdentity):  # unreadable or damaged; `vaultdb node` reports that
                 identity = JoinedIdentity.read(path)
                 if identity is not None and identity.cluster == config.cluster.name:
-                    joined.append(identity.me)
-                    if identity.listen is not None:
-                        config = replace(config, listen={**config.listen, identity.me.name: identity.listen})
+                    found.append((path.parent.name != identity.me.name, identity))
+    joined: list[NodeAddress] = []
+    # Data that was moved aside, as by `recover`, counts only if it conflicts with no other node that has joined.
+    for is_aside, identity in sorted(found, key=lambda one: one[0]):
+        if is_aside and any(_unique_values(identity.me) & _unique_values(other) for other in joined):
+            continue
+        joined.append(identity.me)
+        if identity.listen is not None:
+            config = replace(config, listen={**config.listen, identity.me.name: identity.listen})
     return with_nodes(config, joined)
 
 

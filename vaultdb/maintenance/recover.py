@@ -231,9 +231,11 @@ def _build_data_dir(
     alone = configuration.with_nodes(config, (node.me,), _SOURCE)
     with progress.display("recover", manifest.total_bytes) as advance:
         cluster_id = restore.make_nodes(alone, [work / node.name], [node], state, manifest, revisions_bump, advance)
-    if not is_listed:
-        identity = JoinedIdentity(config.cluster.name, cluster_id, node.me, (node.me,))
-        identity.write(work / node.name / node.identity_path.name)
+    old_identity, identity = (directory / node.identity_path.name for directory in (source, work / node.name))
+    if has_joined := manifest.node == node.id and old_identity.exists():
+        shutil.copyfile(old_identity, identity)  # the new identity keeps its listen address
+    if has_joined or not is_listed:  # without this file, `node --join` would try to join the lost cluster again
+        JoinedIdentity(config.cluster.name, cluster_id, node.me, (node.me,)).write(identity)
     shutil.rmtree(state)
     others, _ = stopped_node.find_local(config)
     return RecoveryResult(
