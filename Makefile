@@ -111,7 +111,7 @@ lock: ## update the lock files of all dependencies
 	$(COMPILE) pyproject.toml --extra dev -c requirements.lock -o requirements-dev.lock
 	$(COMPILE) --group fuzz -o requirements-fuzz.lock
 	$(COMPILE) --group libraries -o requirements-libraries.lock
-	$(COMPILE) pyproject.toml --extra xlsx --resolution lowest-direct --upgrade -o requirements-lowest.lock
+	$(COMPILE) pyproject.toml --extra archive --extra xlsx --resolution lowest-direct --upgrade -o requirements-lowest.lock
 	$(COMPILE) packaging/client/pyproject.toml --extra msgpack --resolution lowest-direct --upgrade -o requirements-lowest-client.lock
 	npm install --prefix tests/clients/typescript --package-lock-only --omit-lockfile-registry-resolved --ignore-scripts --no-audit
 

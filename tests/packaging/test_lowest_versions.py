@@ -27,18 +27,21 @@ installed = pytest.mark.skipif(
 
 
 @pytest.mark.parametrize(
-    ("project", "extra", "lock"),
+    ("project", "extras", "lock"),
     [
-        ("pyproject.toml", "xlsx", "requirements-lowest.lock"),
-        ("packaging/client/pyproject.toml", "msgpack", "requirements-lowest-client.lock"),
+        ("pyproject.toml", ["archive", "xlsx"], "requirements-lowest.lock"),
+        ("packaging/client/pyproject.toml", ["msgpack"], "requirements-lowest-client.lock"),
     ],
 )
-def test_the_locked_versions_are_the_lower_bounds(project: str, extra: str, lock: str) -> None:
+def test_the_locked_versions_are_the_lower_bounds(project: str, extras: list[str], lock: str) -> None:
     def versions(pattern: str, text: str) -> dict[str, str]:
         return {name: re.sub(r"(\.0)+$", "", version) for name, version in re.findall(pattern, text, re.MULTILINE)}
 
     declared = tomllib.loads((PROJECT / project).read_text(encoding="utf-8"))["project"]
-    requirements = [*declared["dependencies"], *declared["optional-dependencies"][extra]]
+    requirements = [
+        *declared["dependencies"],
+        *(one for name in extras for one in declared["optional-dependencies"][name]),
+    ]
     bounds = versions(r"^([\w-]+)>=([\d.]+)", "\n".join(requirements))
     locked = versions(r"^([\w-]+)==([\d.]+)", (PROJECT / lock).read_text(encoding="utf-8"))
     assert len(bounds) == len(requirements), "every requirement needs a lower bound"
