@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import io
+import json
 import threading
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -311,6 +312,37 @@ def test_a_refusal_by_s3_is_shown_without_the_session_token(monkeypatch: pytest.
         with pytest.raises(Unavailable, match="ExpiredToken") as refused:
             open_store("s3://bucket/path").read("a")
     assert "secret" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("scheme", "header", "value"), [("gs", "x-goog-if-generation-match", "0"), ("az", "If-None-Match", "*")]
+)
+def test_an_upload_to_gcs_or_azure_is_conditional(
+    monkeypatch: pytest.MonkeyPatch, scheme: str, header: str, value: str
+) -> None:
+    requests = []
+
+    class Accepting(BaseHTTPRequestHandler):
+        def do_PUT(self) -> None:
+            requests.append((self.path, self.headers[header], self.rfile.read(int(self.headers["Content-Length"]))))
+            self.send_response(200)
+            self.send_header("ETag", '"1"')
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Accepting) as server:
+        endpoint = f"http://127.0.0.1:{server.server_port}"
+        account = {"private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": True}
+        google = {"GOOGLE_BASE_URL": endpoint, "GOOGLE_SERVICE_ACCOUNT_KEY": json.dumps(account)}
+        azure = {
+            "AZURE_STORAGE_ENDPOINT": endpoint,
+            "AZURE_STORAGE_ACCOUNT_NAME": "test",
+            "AZURE_STORAGE_ACCOUNT_KEY": "dGVzdA==",
+        }
+        for name, setting in (google if scheme == "gs" else azure).items():
+            monkeypatch.setenv(name, setting)
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        assert open_store(f"{scheme}://bucket").create("a", b"1")
+    assert requests == [("/bucket/a", value, b"1")]
 
 
 def test_overlapping_segments_are_read_once(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""`restore` of a moment in an archive, and `archive list`."""
+"""`restore` of a moment in an archive, `archive list` and `archive delete`."""
 
 from __future__ import annotations
 
@@ -8,22 +8,23 @@ import shutil
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
+from click.testing import CliRunner, Result
 
 from tests.launcher.archives import START_MS, ArchivedCluster
 from tests.launcher.test_backup import command, config  # noqa: F401
 from tests.storage.databases import SMALL, entry, flip_byte
 from vaultdb import limits, versions
 from vaultdb.cli import Setting
-from vaultdb.cli.admin.restore import list_archive
+from vaultdb.cli.admin.archive import delete_timeline, list_archive
 from vaultdb.config import Config
-from vaultdb.errors import BadRequest, CorruptData, NotFound
+from vaultdb.errors import BadRequest, CorruptData, NotFound, Unavailable
 from vaultdb.kv import commands
 from vaultdb.maintenance import restore
 from vaultdb.maintenance.archive import reader, replay
 from vaultdb.maintenance.archive.format import Position
-from vaultdb.maintenance.archive.store import open_store
+from vaultdb.maintenance.archive.store import DirectoryStore, open_store
 from vaultdb.maintenance.archive.writer import TimelineWriter
+from vaultdb.runtime import clock
 from vaultdb.runtime.checkpoint import Manifest, seal
 from vaultdb.storage.snapshots.inspection import open_read_only
 from vaultdb.storage.snapshots.replay import Replay, Until
@@ -148,3 +149,42 @@ def test_timelines_that_overlap_must_be_chosen_by_name(archive: Path, start_s: i
     with pytest.raises(BadRequest, match="--timeline"):
         value_at(archive, Until(revision=1))
     assert replay.choose_timeline(open_store(str(archive)), Until(), second.timeline.name).name == second.timeline.name
+
+
+def delete(archive: Path, name: str, *options: str, typed: str = "") -> Result:
+    return CliRunner().invoke(delete_timeline, [str(archive), "--timeline", name, *options], typed, obj=Setting())
+
+
+def test_only_an_abandoned_timeline_is_deleted(archive: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (old,) = reader.timelines(open_store(str(archive)))
+    with ArchivedCluster.writing(archive, START_MS + 60_000) as new:
+        new.write(commands.put([(b"k", b"100")]))
+    before = sorted(archive.rglob("*"))
+    with monkeypatch.context() as earlier:
+        earlier.setattr(clock, "wall_ms", lambda: START_MS + 302_000)  # its last segment is of the fourth second
+        assert "may be in use" in str(delete(archive, old.name, "--yes").exception)
+    assert "latest state" in str(delete(archive, new.timeline.name, "--yes").exception)
+    assert "has no timeline" in str(delete(archive, "..", "--yes").exception)
+    assert "to revision 8" in delete(archive, old.name, typed="n\n").output
+    assert sorted(archive.rglob("*")) == before
+    assert delete(archive, old.name, typed="y\n").exit_code == 0
+    assert sorted(archive.rglob("*")) == [path for path in before if old.name not in path.parts]
+
+
+def test_an_interrupted_deletion_lists_no_base_and_can_be_repeated(
+    archive: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail_at_the_log(store: DirectoryStore, name: str) -> None:
+        if "/log/" in name:
+            raise Unavailable("the store is down")
+        really_delete(store, name)
+
+    (old,) = reader.timelines(open_store(str(archive)))
+    ArchivedCluster(archive, START_MS + 60_000).close()
+    really_delete = DirectoryStore.delete
+    with monkeypatch.context() as outage:
+        outage.setattr(DirectoryStore, "delete", fail_at_the_log)
+        assert isinstance(delete(archive, old.name, "--yes").exception, Unavailable)
+    assert f"{old.name}: no base backup" in CliRunner().invoke(list_archive, [str(archive)], obj=Setting()).output
+    assert delete(archive, old.name, "--yes").exit_code == 0
+    assert not (archive / old.path()).exists()

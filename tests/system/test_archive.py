@@ -19,7 +19,7 @@ import pytest
 from bench.harness.cluster import LocalCluster, kill_now, wait_until
 from tests.system.s3_server import S3Server, find_weed
 from vaultdb.config import StorageSettings
-from vaultdb.maintenance.archive import reader, replay
+from vaultdb.maintenance.archive import deletion, reader, replay
 from vaultdb.maintenance.archive.store import open_store
 from vaultdb.storage.snapshots.replay import Until
 
@@ -190,3 +190,5 @@ def test_every_revision_survives_kills_of_the_archiver_the_leader_and_s3(s3: S3S
                 if stored is not None
             }
         assert found == expected, f"at revision {revision}"
+    deletion.delete_timeline(timeline, lambda _: None)
+    assert reader.timelines(store) == []

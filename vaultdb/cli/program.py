@@ -69,7 +69,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     },
     "Backup and repair": {
         "backup": ("admin.backup", "Back up the running cluster, or check a backup."),
-        "archive": ("admin.archive", "Keep continuous backups, or list what they can restore."),
+        "archive": ("admin.archive", "Keep, list or delete continuous backups."),
         "restore": ("admin.restore", "Initialise a new cluster from a backup or an archive."),
         "rebuild": ("admin.backup", "Replace the data of a node whose disk is damaged."),
         "recover": ("admin.recover", "Create a new cluster after permanently losing a majority of nodes."),

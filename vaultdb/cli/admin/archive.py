@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+import json
+from typing import Any
+
 import click
 
-from vaultdb.cli.admin.restore import list_archive
 from vaultdb.cli.console import DefaultCommandGroup
 from vaultdb.cli.options import ClusterOptions, cluster_options
+from vaultdb.cli.paths import ARCHIVE
 from vaultdb.cluster import foreground
-from vaultdb.errors import ConfigInvalid
-from vaultdb.maintenance.archive import archiver
+from vaultdb.errors import ConfigInvalid, NotFound
+from vaultdb.maintenance import progress
+from vaultdb.maintenance.archive import archiver, deletion, reader, replay
+from vaultdb.maintenance.archive.format import Position
+from vaultdb.maintenance.archive.reader import Timeline
+from vaultdb.maintenance.archive.store import Store, open_store
 from vaultdb.runtime import logs
 
 
 @click.group("archive", cls=DefaultCommandGroup, default="run", invoke_without_command=True)
 @click.pass_context
 def archive(context: click.Context) -> None:
-    """Keep continuous backups, or list what they can restore. `archive` alone is short for `archive run`."""
+    """Keep, list or delete continuous backups. `archive` alone is short for `archive run`."""
     if context.invoked_subcommand is None:
         context.invoke(run_archiver)
 
@@ -29,13 +36,82 @@ def run_archiver(options: ClusterOptions) -> None:
     It runs in the foreground, logs to standard error, and stops on SIGTERM or Ctrl-C. If several archivers run, one of
     them is active.
     """
-    configuration = options.cluster().config
+    configuration = options.local_cluster().config
     if not configuration.backup.archive:
         raise ConfigInvalid("backup.archive", ["is not set; it names a directory, or a URL such as s3://bucket/path"])
     logs.configure(configuration.logging, process="archiver")
     archiver.run(configuration, foreground.ForegroundSupervision())
 
 
-archive.add_command(list_archive)
+@archive.command("list")
+@cluster_options
+@click.argument("location", metavar="[ARCHIVE]", type=ARCHIVE, required=False)
+@click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
+def list_archive(options: ClusterOptions, location: str | None, as_json: bool) -> None:
+    """Show which times and revisions can be restored. The default is the configured archive.
+
+    This reads only the names of the objects, so it shows a gap in the log, but not a damaged object.
+    """
+    store = _open(options, location)
+    if not (timelines := reader.timelines(store)):
+        raise NotFound(f"there is no archive in {store.location}")
+    if as_json:
+        click.echo(json.dumps([*map(_timeline_document, timelines)], indent=2))
+        return
+    for timeline in timelines:
+        click.echo(_timeline_text(timeline))
+
+
+@archive.command("delete")
+@cluster_options
+@click.argument("location", metavar="[ARCHIVE]", type=ARCHIVE, required=False)
+@click.option("--timeline", "name", metavar="NAME", required=True, help="The timeline to delete.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+def delete_timeline(options: ClusterOptions, location: str | None, name: str, yes: bool) -> None:
+    """Delete a timeline that is no longer needed. The default is the configured archive.
+
+    A timeline is refused if it has the archive's latest state, or was written within the last five minutes. If the
+    command is interrupted, run it again.
+    """
+    store = _open(options, location)
+    timeline = deletion.deletable_timeline(store, name)
+    click.echo(_timeline_text(timeline))
+    if not yes:
+        click.confirm("Delete this timeline permanently?", abort=True)
+        deletion.deletable_timeline(store, name)  # its archiver may have resumed meanwhile
+    with progress.display("delete", None, "objects") as advance:
+        deletion.delete_timeline(timeline, advance)
+    click.echo(f"Deleted the timeline {name} from {store.location}.")
+
+
+def _open(options: ClusterOptions, location: str | None) -> Store:
+    if not (location := location or options.load()[0].backup.archive):
+        raise click.UsageError("Name an ARCHIVE, or set backup.archive in the configuration.")
+    return open_store(location)
+
+
+def _timeline_text(timeline: Timeline) -> str:
+    bases, checks = timeline.bases(), timeline.checks()
+    if not bases:
+        return f"Timeline {timeline.name}: no base backup, so nothing can be restored"
+    checked = f"last checked {replay.time_text(checks[-1].time_ms)}" if checks else "never checked"
+    heading = f"Timeline {timeline.name}: {len(bases)} base backup{'s' * (len(bases) > 1)}, {checked}"
+    ranges = [" to ".join(replay.moment_text(end.revision, end.time_ms) for end in span) for span in timeline.spans()]
+    return f"{heading}\n  " + "\n  a gap in the log, which cannot be restored\n  ".join(ranges)
+
+
+def _timeline_document(timeline: Timeline) -> dict[str, Any]:
+    checks = timeline.checks()
+    return {
+        "timeline": timeline.name,
+        "ranges": [{"from": _document(span.first), "to": _document(span.last)} for span in timeline.spans()],
+        "bases": [*map(_document, timeline.bases())],
+        "last_check": _document(checks[-1]) if checks else None,
+    }
+
+
+def _document(position: Position) -> dict[str, Any]:
+    return {"revision": position.revision, "time": replay.time_text(position.time_ms) if position.time_ms else None}
+
 
 COMMANDS = (archive,)

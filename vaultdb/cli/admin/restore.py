@@ -1,13 +1,11 @@
-"""The commands `restore` and `archive list`."""
+"""The command `restore`."""
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from datetime import datetime
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -19,7 +17,6 @@ from vaultdb.config import Config
 from vaultdb.errors import BadRequest, CorruptData
 from vaultdb.maintenance import progress, restore, verify
 from vaultdb.maintenance.archive import reader, replay
-from vaultdb.maintenance.archive.format import Position
 from vaultdb.maintenance.archive.store import local_path, open_store
 from vaultdb.supervisor.ownership import nearest_existing
 
@@ -92,41 +89,6 @@ def _backup_from_archive(
 
 def _warn(error: CorruptData) -> None:
     click.echo(f"Warning: a base backup cannot be used: {error}", err=True)
-
-
-@click.command("list")
-@cluster_options
-@click.argument("location", metavar="[ARCHIVE]", type=ARCHIVE, required=False)
-@click.option("--json", "as_json", is_flag=True, help="Machine-readable.")
-def list_archive(options: ClusterOptions, location: str | None, as_json: bool) -> None:
-    """Show which times and revisions can be restored. The default is the configured archive.
-
-    This reads only the names of the objects, so it shows a gap in the log, but not a damaged object.
-    """
-    if not (location := location or options.load()[0].backup.archive):
-        raise click.UsageError("Name an ARCHIVE, or set backup.archive in the configuration.")
-    documents = []
-    for timeline in replay.restorable_timelines(open_store(location)):
-        spans, bases, checks = timeline.spans(), timeline.bases(), timeline.checks()
-        documents.append(
-            {
-                "timeline": timeline.name,
-                "ranges": [{"from": _document(span.first), "to": _document(span.last)} for span in spans],
-                "bases": [*map(_document, bases)],
-                "last_check": _document(checks[-1]) if checks else None,
-            }
-        )
-        if not as_json:
-            checked = f"last checked {replay.time_text(checks[-1].time_ms)}" if checks else "never checked"
-            click.echo(f"Timeline {timeline.name}: {len(bases)} base backup{'s' * (len(bases) > 1)}, {checked}")
-            ranges = [" to ".join(replay.moment_text(end.revision, end.time_ms) for end in span) for span in spans]
-            click.echo("  " + "\n  a gap in the log, which cannot be restored\n  ".join(ranges))
-    if as_json:
-        click.echo(json.dumps(documents, indent=2))
-
-
-def _document(position: Position) -> dict[str, Any]:
-    return {"revision": position.revision, "time": replay.time_text(position.time_ms) if position.time_ms else None}
 
 
 COMMANDS = (restore_backup,)

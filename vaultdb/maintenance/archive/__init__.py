@@ -6,6 +6,7 @@ reader                lists and reads timelines, bases and the log
 replay                reconstructs the state of a moment
 undo                  the keys of a moment for export and revert, without those purged since
 writer                adds to a timeline, and prunes it
+deletion              deletes a timeline that is no longer needed
 verification          reads a whole timeline to find damage
 archiver              the process `vaultdb archive`: its lease, threads and reports
 source                the archiver's requests to the cluster

@@ -69,6 +69,10 @@ def new_timeline_name(now_ms: int) -> str:
     return f"{datetime.fromtimestamp(now_ms // 1000, UTC):%Y%m%dT%H%M%SZ}-{secrets.token_hex(4)}"
 
 
+def timeline_start_ms(name: str) -> int:
+    return int(datetime.fromisoformat(name.partition("-")[0]).timestamp()) * 1000
+
+
 def is_timeline_name(name: str) -> bool:
     return _TIMELINE.fullmatch(name) is not None
 

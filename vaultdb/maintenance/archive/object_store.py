@@ -14,7 +14,9 @@ from datetime import timedelta
 from vaultdb.config.fields import ARCHIVE_FORMS, ARCHIVE_URL_PATTERN
 from vaultdb.errors import ConfigInvalid, NotFound, Unavailable
 
-_ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AZURE_STORAGE_ENDPOINT")
+_ENDPOINT_VARIABLES = (
+    "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT", "GOOGLE_BASE_URL", "AZURE_STORAGE_ENDPOINT",
+)  # fmt: skip
 _RETRIES = 3
 _RETRY_TIMEOUT = timedelta(seconds=10)
 _REQUEST_TIMEOUT = timedelta(seconds=60)

@@ -28,8 +28,8 @@ from vaultdb.runtime.checkpoint import Manifest, ManifestFile
 T = TypeVar("T")
 R = TypeVar("R")
 
-_READS_AHEAD = 8
-"""The number of objects that are read at once, to hide the latency of an object store."""
+_REQUESTS_AHEAD = 8
+"""The number of requests that are sent at once, to hide the latency of an object store."""
 
 
 class Span(NamedTuple):
@@ -47,7 +47,8 @@ def is_archive(location: str) -> bool:
 
 def timelines(store: Store) -> list[Timeline]:
     """Return the archive's timelines in the order in which they began. One that has just begun may have no base."""
-    return [Timeline(store, name) for name in store.folders(fmt.TIMELINES) if fmt.is_timeline_name(name)]
+    found = [Timeline(store, name) for name in store.folders(fmt.TIMELINES) if fmt.is_timeline_name(name)]
+    return [timeline for timeline in found if any(store.names(timeline.path()))]  # a store may keep empty folders
 
 
 class Timeline:
@@ -124,7 +125,7 @@ class Timeline:
 
     def read_segments(self, after_index: int = 0) -> Iterator[tuple[Segment, Future[list[bytes]]]]:
         """Like `segments`, with the future of each segment's payloads."""
-        return _read_ahead(self.read_segment, self.segments(after_index))
+        return run_ahead(self.read_segment, self.segments(after_index))
 
     def entries(self, after_index: int) -> Generator[tuple[int, list[bytes]], None, None]:
         """Yield (first index, payloads) for all entries after `after_index`, without gaps or repetitions.
@@ -182,11 +183,11 @@ def latest(*positions: Position) -> Position:
     return Position(*map(max, zip(*positions, strict=True)))
 
 
-def _read_ahead(read: Callable[[T], R], items: Iterable[T]) -> Iterator[tuple[T, Future[R]]]:
-    """Yield each item with the future of `read(item)`, while the next few are being read."""
-    with ThreadPoolExecutor(_READS_AHEAD, "archive-read") as pool:
-        started = ((item, pool.submit(read, item)) for item in items)
-        pending = deque(islice(started, _READS_AHEAD))
+def run_ahead(request: Callable[[T], R], items: Iterable[T]) -> Iterator[tuple[T, Future[R]]]:
+    """Yield each item with the future of `request(item)`, while the requests for the next few are running."""
+    with ThreadPoolExecutor(_REQUESTS_AHEAD, "archive-request") as pool:
+        started = ((item, pool.submit(request, item)) for item in items)
+        pending = deque(islice(started, _REQUESTS_AHEAD))
         while pending:
             yield pending.popleft()
             pending.extend(islice(started, 1))

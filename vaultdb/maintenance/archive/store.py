@@ -116,7 +116,8 @@ class DirectoryStore:
         with self._translating_errors():
             path.unlink(missing_ok=True)
         with contextlib.suppress(OSError):  # the folder has other files
-            path.parent.rmdir()
+            for folder in Path(name).parents[:-1]:
+                (self._root / folder).rmdir()
 
     def _children(self, folder: str) -> list[str]:
         """Return the sorted names in `folder`. Those of directories end with a slash."""
