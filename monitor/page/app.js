@@ -74,6 +74,8 @@ function showArchive({ archive, at_ms: nowMs }) {
 function showTiles(cluster) {
   const [, , , , writeMs, readMs, failures] = store.samples.at(-1) ?? [0, [], [], [], [], [], []];
   text(byId("cluster-name"), cluster.name);
+  text(byId("tile-writes").previousSibling, reads.hasLeader ? "Writes" : "Write attempts"); // the rates include refused requests
+  text(byId("tile-reads").previousSibling, reads.hasLeader ? "Reads" : "Read attempts");
   text(byId("tile-writes"), perSecond(cluster.writes_per_s));
   text(byId("tile-write-latency"), milliseconds(writeMs[1]));
   text(byId("tile-reads"), perSecond(cluster.reads_per_s));

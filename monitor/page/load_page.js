@@ -14,7 +14,7 @@ const NOTHING = { clients: [], keys: [], prefixes: [], slow: [], limits: [] };
 const rate = (name, field) => [name, (row) => decimal(row[field]), "number"];
 const failures = (name, field) => [name, (row) => h("span", { "data-notable": row[field] > 0 }, decimal(row[field])), "number"];
 const traffic = (name, field) => [name, (row) => `${bytes(Math.round(row[field]))}/s`, "number"];
-const count = (name, field, format = integer) => [name, (row) => format(row[field]), "number"];
+const limit = (name, field, format = integer) => [name, (row) => (row[field] === null ? h("span", { class: "note" }, "no limit") : format(row[field])), "number"];
 const share = ["Share", (row) => bar(row.weight, row.total), "share"];
 const uses = [share, rate("Reads/s", "reads_per_s"), rate("Writes/s", "writes_per_s")];
 const notUtf8 = (escaped) => h("span", { class: "escape", title: "This name is not UTF-8, so the key browser cannot search for it." }, plain(escaped));
@@ -47,7 +47,7 @@ export class LoadPage {
     traffic("Sent", "sent_bytes_per_s"),
     failures("Errors/s", "errors_per_s"),
     failures("Refused/s", "refused_per_s"),
-    count("Connections", "connections"),
+    ["Connections", (row) => integer(row.connections), "number"],
   ]);
   #keys = new Table("Hot keys", [["Key", keyLink, "name"], ...uses]);
   #prefixes = new Table("Hot prefixes", [["Prefix", prefixLink, "name"], ...uses]);
@@ -62,10 +62,10 @@ export class LoadPage {
   ]);
   #limits = new Table("Limits per node", [
     ["Token", (row) => plain(row.token), "name"],
-    count("Reads/s", "reads"),
-    count("Writes/s", "writes"),
-    count("Written bytes/s", "written_bytes", bytes),
-    count("Connections", "connections"),
+    limit("Reads/s", "reads"),
+    limit("Writes/s", "writes"),
+    limit("Written bytes/s", "written_bytes", bytes),
+    limit("Connections", "connections"),
   ]);
 
   constructor(root) {
@@ -73,8 +73,8 @@ export class LoadPage {
       h("section", { class: "panel", "aria-label": "Load" }, h("div", { class: "page-head" }, h("h1", {}, "Load"), this.#state), this.#fault),
       panel("Top clients", "", this.#clients.root),
       h("div", { class: "halves" }, panel("Hot keys", "", this.#keys.root, this.#hidden), panel("Hot prefixes", "", this.#prefixes.root)),
-      panel("Slow requests", "", this.#slow.root),
       panel("Limits per node", "", this.#limits.root),
+      panel("Slow requests", "", this.#slow.root),
     );
     repeat(root, EVERY_MS, () => this.load());
   }
@@ -88,7 +88,9 @@ export class LoadPage {
     try {
       load = await askJson("/api/load", {});
       text(this.#state, `Averages of the last ${integer(load.window_s)} s on ${load.nodes.length} ${load.nodes.length === 1 ? "node" : "nodes"}. The rates of keys are sampled.`);
-      message(this.#fault, Object.entries(load.missing).map(([node, reason]) => `Without ${node}: ${reason}.`).join(" "));
+      const missing = Object.keys(load.missing);
+      const reasons = [...new Set(Object.values(load.missing))];
+      message(this.#fault, reasons.map((reason) => `Not included: ${missing.filter((node) => load.missing[node] === reason).join(", ")} (${reason}).`).join(" "));
     } catch (refusal) {
       if (refusal.status === undefined) throw refusal;
       text(this.#state, "");

@@ -9,7 +9,7 @@ const FIGURES = [
   ["Writes/s", (node) => decimal(node.writes_per_s), "Writes requested by the clients of this node"],
   ["Reads/s", (node) => decimal(node.reads_per_s), "Reads requested by the clients of this node"],
   ["Keys", (node) => keys(node.status ?? {}), "Exact up to 16,384"],
-  ["Data size", (node) => bytes(node.status?.data_bytes), "The database, with its history: its files, and what has not been flushed to them yet"],
+  ["Data size", (node) => bytes(node.status?.data_bytes), "The files of the database, which include the history"],
   ["Disk sync", (node) => milliseconds(node.status?.disk.sync_ms), "How long the disk of the log usually takes for a sync", (node) => node.status?.disk.is_slow],
   ["Disk free", (node) => bytes(node.status?.disk.free_bytes), "On the disk of the data directory", (node) => node.status?.disk.is_full],
   ["CPU", (node) => percent(node.status?.cpu_percent), "All processes of the node, as a share of one core"],

@@ -16,7 +16,7 @@ groups:
         for: 15s
         labels: {severity: critical, code: no_leader}
         annotations:
-          summary: "{{ $labels.job }} has no leader; writes and linearizable reads are refused, stale reads continue"
+          summary: "{{ $labels.job }} has no leader; writes and linearizable reads are refused"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/health.md#findings
 
       # Only the leader knows: a follower may have lost its own connections to the others.
@@ -48,7 +48,7 @@ groups:
         for: 5m
         labels: {severity: warning, code: no_backup}
         annotations:
-          summary: "{{ $labels.job }} has had no verified backup for too long; later writes are lost if a majority of the disks is"
+          summary: "{{ $labels.job }} has had no verified backup for too long; if a majority of the disks fails, all writes since the last backup are lost"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/backup.md#reporting-old-backups
 
       - alert: VaultDBArchiveLag
@@ -56,7 +56,7 @@ groups:
         for: 1m
         labels: {severity: warning, code: archive_lag}
         annotations:
-          summary: "The archive of {{ $labels.job }} is behind; later writes are lost if the cluster is"
+          summary: "The archive of {{ $labels.job }} is behind; if the cluster is lost, so are the newest writes"
           runbook_url: file:///usr/share/doc/vaultdb/docs/operating/archive.md#monitoring
 
       - alert: VaultDBArchiveBase

@@ -343,7 +343,7 @@ def test_each_node_has_its_own_chart_values_and_the_newest_backup_is_reported(sc
     script.poll()
     write_p99, _, cpu, memory, data = script.report()["samples"][-1][7:]
     assert [ms is not None for ms in write_p99] == [False, True, False, False, False]
-    assert (cpu[0], memory[0], data) == (1.6, 24_800_000, [7_500_000] * 4 + [None])
+    assert (cpu[0], memory[0], data) == (1.6, 24_800_000, [7_000_000] * 4 + [None])
     assert script.report()["backup"] == {"directory": "/backups", "created_ms": 900, "fault": ""}
 
 

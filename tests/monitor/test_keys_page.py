@@ -253,6 +253,30 @@ def test_the_page_of_keys_is_for_everybody(desk: Desk, watched_page: WatchedPage
     assert found.violations_count == 0, found.generate_report()
 
 
+def test_stale_reads_are_announced_only_while_they_work(desk: Desk, watched_page: WatchedPage) -> None:
+    page = watched_page.page
+    desk.client.put("orders/3", b"1")
+    page.route(re.compile("consistency=linearizable"), lambda route: route.fulfill(status=503))
+    desk.open(watched_page, "?prefix=orders/3")
+    watched_page.wait_for_text("#link-text", "stale")
+    page.wait_for_selector(".folders")
+    page.route(re.compile("consistency=stale"), lambda route: route.fulfill(status=503, json={"detail": "cut off"}))
+    watched_page.wait_for_text(".keys-state", "cut off")
+    page.wait_for_selector("#keys-stale", state="hidden")
+    page.wait_for_selector(".folders", state="hidden")
+
+
+def test_a_hot_key_that_is_not_utf8_has_no_link(desk: Desk, watched_page: WatchedPage) -> None:
+    page, rates = watched_page.page, {"reads_per_s": 80, "writes_per_s": 0}
+    keys = [{"key": "a\\xff", "key_base64": "Yf8=", **rates}, {"key": "b\\xff", "key_base64": None, **rates}]
+    empty: dict[str, list[object]] = {name: [] for name in ("nodes", "clients", "prefixes", "slow", "limits")}
+    page.route(re.compile("/api/load"), lambda route: route.fulfill(json={**empty, "keys": keys, "missing": {}}))
+    desk.open(watched_page)
+    page.get_by_role("link", name="Load").click()
+    watched_page.wait_for_text('table[aria-label="Hot keys"]', "a\\xff")
+    assert page.locator('table[aria-label="Hot keys"] a').all_inner_texts() == ["b\\xff"]
+
+
 def test_an_open_cluster_needs_no_token(free_port: int, watched_page: WatchedPage) -> None:
     """Promise: where none are required, keys are shown without a login, and cannot be changed."""
     with RealNode() as node, Client(node.address) as client:

@@ -39,7 +39,7 @@ def test_the_page_of_a_node(cluster: FakeCluster, free_port: int, watched_page: 
         watched_page.wait_for_text(
             'section[aria-label="Processes"]', "consensus\trunning\t4031\t1 min 1 s\t0.4 %\t6.2 MB"
         )
-        watched_page.wait_for_text("#node-chart-data .legend", "7.5 MB")
+        watched_page.wait_for_text("#node-chart-data .legend", "7.0 MB")
         watched_page.copy("#node-view .findings button")
         page.context.grant_permissions(["clipboard-read"])
         with_clipboard = page.context.new_page()

@@ -437,8 +437,8 @@ class NodeStatus(_Lenient):
     keys_estimate: Count | None = _at("storage.keys_estimate")
     keys_exact: StrictBool = _at("storage.keys_exact", False)
     """True if `keys_estimate` is an exact count."""
-    sst_bytes: Count | None = _at("storage.rocksdb.sst_bytes")
-    memtable_bytes: Count = _at("storage.rocksdb.memtable_bytes", 0)
+    data_bytes: Count | None = _at("storage.rocksdb.sst_bytes")
+    """The size of the database's files. Memtables are left out, because their size drops with every flush."""
     storage_cache_hits: Count | None = _at("storage.cache.hits")
     cache_misses: Count | None = _at("storage.cache.misses")
     storage_times: dict[str, OnErrorOmit[_Histogram]] | None = _at("storage.times")
@@ -495,11 +495,6 @@ class NodeStatus(_Lenient):
         """How much of an incoming snapshot has arrived, or None if the node is not receiving one."""
         incoming = next((transfer for transfer in self.transfers if transfer.role == "receiving"), None)
         return None if incoming is None else 100 * incoming.bytes_done // max(1, incoming.bytes_total)
-
-    @property
-    def data_bytes(self) -> int | None:
-        """The size of the database: its files, and the writes that have not been flushed to them yet."""
-        return None if self.sst_bytes is None else self.sst_bytes + self.memtable_bytes
 
     @property
     def cache_hits(self) -> int | None:

@@ -265,7 +265,7 @@ def test_a_node_that_is_cut_off_takes_no_token_after_a_while() -> None:
         assert await stage.enter(ROOT) == "root"
         stage.confirmed_ns -= 2_000 * 1_000_000
         assert not stage.door.is_fresh
-        with pytest.raises(Unavailable, match="takes 1200 ms a sync, so this node cannot know"):
+        with pytest.raises(Unavailable, match="takes 1200 ms a sync; without a leader, this node cannot know"):
             await stage.enter(ROOT)
 
     staged(story)

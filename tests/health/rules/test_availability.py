@@ -35,8 +35,7 @@ def test_no_leader_is_one_finding_and_not_one_for_each_node() -> None:
     assert [*findings] == ["no_leader"]
     assert findings["no_leader"].severity is Severity.CRITICAL
     assert findings["no_leader"].text(NOW_MS) == (
-        "There is no leader (for 12s); writes and linearizable reads are refused, stale reads continue."
-        " Run: vaultdb logs node0"
+        "There is no leader (for 12s); writes and linearizable reads are refused. Run: vaultdb logs node0"
     )
 
 
@@ -61,7 +60,7 @@ def test_no_quorum_names_how_many_are_up_and_what_to_start() -> None:
     finding = findings["no_quorum"]
     assert finding.message(NOW_MS) == (
         "There is no quorum (for 12s): only 2 of 5 voters are up, and 3 are needed; writes and linearizable reads are"
-        " refused, stale reads continue"
+        " refused"
     )
     assert finding.advice == "On vault2, run: sudo systemctl restart vaultdb"
 

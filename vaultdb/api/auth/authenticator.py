@@ -254,7 +254,7 @@ class Authenticator:
             if monotonic_ns() - self._contact.confirmed_ns >= self._cut_off_ns:
                 not_ready = self._contact.not_ready()
                 reason = "this node hears of no leader" if not_ready is None else not_ready.reason
-                refusal = Unavailable(f"{reason}, so this node cannot know which tokens are valid; ask another")
+                refusal = Unavailable(f"{reason}; without a leader, this node cannot know which tokens are valid")
                 lost = None if not_ready is None else not_ready.rebuild
                 raise refusal if lost is None else refusal.naming(rebuild=lost)
         level = ConsistencyLevel("session", min_revision=self._revision)

@@ -42,7 +42,7 @@ _SENDERS_MAX = 256
 _FORGET_AFTER_NS = 10 * NS_PER_S
 """A node that is ignored, or belongs to another cluster, is forgotten after this long without a message from it."""
 RECOVERY_HINT = (
-    "`vaultdb recover` goes on with what one node still has, `vaultdb restore` with a backup (docs/operating/backup.md)"
+    "`vaultdb recover` continues from the data of one node, `vaultdb restore` from a backup (docs/operating/backup.md)"
 )
 """The advice for a cluster that has permanently lost a majority, and so can neither remove nor add members."""
 

@@ -37,12 +37,14 @@ def archive(cluster: ClusterObservation) -> Iterator[Finding]:
     report, now_ms = info.report, (node.status and node.status.time_ms) or cluster.now_ms
     finding = partial(Finding, severity=Severity.WARNING, has_duration=False, witnesses=(node.name,))
     if info.lag_ms > info.lag_max_ms:
-        if report is None or info.silent_ms > _SILENT_MS:
+        if report is not None and cluster.leader is None:
+            why = "the archiver cannot work while the cluster has no leader"
+        elif report is None or info.silent_ms > _SILENT_MS:
             why = "no archiver reports to the nodes; start `vaultdb archive`, or see its log"
         else:
             why = report.log_fault or report.base_fault or "the archiver is catching up, or taking a base"
         what = f"The archive is {approximate_duration(info.lag_ms / 1000)} behind"
-        yield finding(code=ARCHIVE_LAG, what=what, why=why, effect="later writes are lost if the cluster is")
+        yield finding(code=ARCHIVE_LAG, what=what, why=why, effect="if the cluster is lost, so are the newest writes")
     if report is None:
         return
     age_ms = now_ms - (report.base_ms or report.active_since_ms)

@@ -17,7 +17,7 @@ NO_LEADER = "no_leader"
 QUORUM_AT_RISK = "quorum_at_risk"
 RELEASES_DIFFER = "releases_differ"
 
-_NO_SERVICE = "writes and linearizable reads are refused, stale reads continue"
+_NO_SERVICE = "writes and linearizable reads are refused"
 RELEASES_DIFFER_S = 24 * 3600
 """How long nodes must have run different releases before that is reported. A rolling upgrade takes less time."""
 

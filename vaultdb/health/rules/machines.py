@@ -226,7 +226,7 @@ def backups(cluster: ClusterObservation) -> Iterator[Finding]:
         severity=Severity.WARNING,
         what=what,
         why=info.fault,
-        effect="later writes are lost if a majority of the disks is",
+        effect="if a majority of the disks fails, all writes since the last backup are lost",
         has_duration=False,
         remedy=remedy,
         witnesses=(node.name,),
