@@ -17,6 +17,8 @@ export class KeyHistory {
   #changes = [];
   #next = null; // the revision at which older changes begin
   #isLive = false; // true until the user selects a change or loads older ones, so that nothing moves under the pointer
+  #requested = 0; // the number of loads that have begun
+  #shown = 0; // the number of the latest load that was displayed
   #table;
   #notes = h("div");
   #detail = h("div", { class: "key-detail" });
@@ -64,6 +66,7 @@ export class KeyHistory {
   /** Load the newest changes, or append those up to `revision`. */
   async #load(revision = null) {
     const { key, at } = this.#place;
+    const number = ++this.#requested;
     let history;
     try {
       history = await readJson("/api/key/history", { key, limit: ROWS, ...(revision === null ? momentOf(at) : { revision }) });
@@ -72,6 +75,8 @@ export class KeyHistory {
       return;
     }
     if (revision !== null && revision !== this.#next) return; // a second click has fetched the same page
+    if (number < this.#shown) return; // a later load has overtaken this one
+    this.#shown = number;
     this.#changes = revision === null ? history.changes : [...this.#changes, ...history.changes];
     this.#next = history.next_revision;
     this.#table.update(this.#changes, "No change of this key is kept.");

@@ -13,7 +13,10 @@ import pytest
 from bench.harness.cluster import LocalCluster
 from tests.client.sync_adapter import SyncAdapter
 from tests.client.transports import AsyncNativeOnlyPool, NativeOnlyPool, know_no_ports, know_ports, use_transport
+from tests.patient import PatientCluster
+from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client
+from vaultdb.client._core import executor
 from vaultdb.testing import MemoryNode
 
 HISTORY_REVISIONS = 10
@@ -23,7 +26,7 @@ TICK_S = 0.05
 @pytest.fixture(scope="package")
 def node() -> Iterator[LocalCluster]:
     """A real node that keeps few revisions, so that tests soon reach compacted ones."""
-    with LocalCluster(1, settings={"storage.history_revisions": str(HISTORY_REVISIONS)}) as running:
+    with PatientCluster(1, settings={"storage.history_revisions": str(HISTORY_REVISIONS)}) as running:
         yield running
 
 
@@ -56,10 +59,13 @@ def in_memory_address() -> Iterator[str]:
 @pytest.fixture(
     params=[f"{kind}-{way}" for kind in ("blocking", "asynchronous") for way in ("http", "native", "memory")]
 )
-def client(request: pytest.FixtureRequest) -> Iterator[Any]:
+def client(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     """A Client, or an AsyncClient that is called as one. Each is used with a real node, over HTTP alone or all but the
     members natively, and with one in memory, which has to behave alike.
     """
+    # On a busy machine, a short attempt would time out, and the client would then turn to the other port.
+    monkeypatch.setattr(executor, "ATTEMPT_TIMEOUT_S_MIN", PATIENCE_S)
+    monkeypatch.setattr(executor, "ATTEMPT_TIMEOUT_S_MAX", PATIENCE_S)
     kind, way = request.param.split("-")
     address = request.getfixturevalue("in_memory_address" if way == "memory" else "address")
     know = know_ports if way == "native" else know_no_ports
@@ -81,16 +87,21 @@ def client(request: pytest.FixtureRequest) -> Iterator[Any]:
     loop.close()
 
 
-@pytest.fixture(params=["blocking", "asynchronous"])
-def any_client(request: pytest.FixtureRequest) -> Iterator[Any]:
-    """A Client, or an AsyncClient that is called like one, with a node in memory."""
+@pytest.fixture
+def memory_node() -> Iterator[MemoryNode]:
     with MemoryNode() as node:
-        if request.param == "blocking":
-            with Client(node.address) as client:
-                yield client
-        else:
-            with (
-                contextlib.closing(asyncio.new_event_loop()) as loop,
-                SyncAdapter(AsyncClient(node.address), loop) as driven,
-            ):
-                yield driven
+        yield node
+
+
+@pytest.fixture(params=["blocking", "asynchronous"])
+def any_client(request: pytest.FixtureRequest, memory_node: MemoryNode) -> Iterator[Any]:
+    """A Client, or an AsyncClient that is called like one, for `memory_node`."""
+    if request.param == "blocking":
+        with Client(memory_node.address) as client:
+            yield client
+    else:
+        with (
+            contextlib.closing(asyncio.new_event_loop()) as loop,
+            SyncAdapter(AsyncClient(memory_node.address), loop) as driven,
+        ):
+            yield driven

@@ -13,12 +13,14 @@ from tests.processes import PATIENCE_S, wait_until
 from vaultdb import Client, errors
 from vaultdb.client import JSON, Key
 from vaultdb.client._core.requests import RevokeLease
-from vaultdb.runtime import clock
+from vaultdb.client._core.steps import SleepStep
+from vaultdb.runtime.clock import NS_PER_S
+from vaultdb.testing import MemoryNode
 
 pytestmark = pytest.mark.system
 
-TTL_S = 4
-"""A lease is renewed after a third of this, so a busy machine may stall for the rest."""
+TTL_S = 3_600
+"""No test reaches this, unless it advances the clock."""
 
 
 def test_a_batch_has_an_outcome_for_each(client: Any) -> None:
@@ -112,19 +114,42 @@ def test_a_batch_takes_nothing_that_it_would_not_send(client: Any) -> None:
         batch.put("d", b"")
 
 
-def long_enough(client: Any) -> None:
-    """Let pass what ends a lease that is not kept, with the event loop running."""
-    deadline_ns = clock.deadline_after_ms(1_300 * TTL_S)
-    while clock.ms_until(deadline_ns) > 0:
-        client.get("none")
-        clock.sleep_ms(5)
+@pytest.fixture
+def renewal_pauses(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    """Shorten the pauses between the renewals of leases. The list has the seconds that each would have taken."""
+    pauses: list[float] = []
+
+    def shortened(seconds: float) -> SleepStep:
+        pauses.append(seconds)
+        return SleepStep(0.01)
+
+    monkeypatch.setattr("vaultdb.client.locks.SleepStep", shortened)
+    return pauses
 
 
+def wait_for_renewal(client: Any, lease: Any) -> None:
+    """Wait for a renewal that began after this call. The reads keep the event loop running."""
+    expires_ns = client._calls.executor.now_ns() + TTL_S * NS_PER_S
+    wait_until(lambda: client.get("none") or lease._expires_ns > expires_ns, "the lease is renewed")
+
+
+def test_a_lease_outlives_its_ttl(any_client: Any, memory_node: MemoryNode, renewal_pauses: list[float]) -> None:
+    """Planted: no keeper, and one that renews too seldom."""
+    with any_client.lease(TTL_S) as lease:
+        any_client.put("workers/7", b"alive", lease=lease)
+        for _ in range(3):
+            wait_for_renewal(any_client, lease)
+            memory_node.advance(TTL_S / 2)
+        assert any_client.get("workers/7") == b"alive"
+    assert max(renewal_pauses) < TTL_S / 2
+
+
+@pytest.mark.usefixtures("renewal_pauses")
 def test_a_lease_is_kept_until_the_end(client: Any) -> None:
-    """Planted: no keeper. Then the key is gone before the end."""
     with client.lease(TTL_S) as lease:
         client.put("workers/7", b"alive", lease=lease)
-        long_enough(client)
+        for _ in range(2):
+            wait_for_renewal(client, lease)
         assert client.get("workers/7") == b"alive"
         lease.check()
     assert client.get("workers/7") is None
@@ -158,6 +183,7 @@ def test_who_waits_gets_the_lock_when_it_is_free(address: str) -> None:
         assert tokens > [first.token]
 
 
+@pytest.mark.usefixtures("renewal_pauses")
 def test_a_lock_tells_its_loss(client: Any) -> None:
     told: list[bool] = []
     with client.lock("nightly", ttl_s=TTL_S, on_lost=lambda: told.append(True)) as lock:

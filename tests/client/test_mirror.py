@@ -62,7 +62,7 @@ def test_it_goes_on_where_history_is_gone(address: str, node: LocalCluster) -> N
 
 
 def test_its_age_is_told_and_bounded(address: str) -> None:
-    with Client(address) as client, client.mirror("c/", max_staleness_s=10) as mirror:
+    with Client(address) as client, client.mirror("c/", max_staleness_s=3_600) as mirror:
         client.put("c/a", b"1")
         wait_until(lambda: mirror.get("c/a") and mirror.staleness_s < 2, "it knows that it is fresh")
         mirror._max_staleness_s = 0

@@ -8,6 +8,7 @@ import pytest
 
 from bench.harness.cluster import LocalCluster
 from tests.monitor.browser import browser, watched_page
+from tests.patient import PatientCluster
 
 __all__ = ["browser", "node", "watched_page"]
 
@@ -17,5 +18,5 @@ HISTORY_REVISIONS = 10
 @pytest.fixture(scope="package")
 def node() -> Iterator[LocalCluster]:
     """It keeps few revisions, so that a watch soon asks for what is gone."""
-    with LocalCluster(1, settings={"storage.history_revisions": str(HISTORY_REVISIONS)}) as running:
+    with PatientCluster(1, settings={"storage.history_revisions": str(HISTORY_REVISIONS)}) as running:
         yield running

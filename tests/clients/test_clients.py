@@ -15,6 +15,7 @@ from urllib.parse import quote
 import pytest
 
 from bench.harness.cluster import LocalCluster
+from tests.processes import PATIENCE_S
 
 pytestmark = pytest.mark.system
 
@@ -65,7 +66,7 @@ def test_a_client_puts_gets_compares_scans_deletes_and_watches(node: LocalCluste
         cwd=HERE,
         env={**os.environ, "PATH": PATH, "LC_ALL": "C.UTF-8"},
         capture_output=True,
-        timeout=100,
+        timeout=4 * PATIENCE_S,  # Go may have to compile its standard library first
     )
     assert done.returncode == 0, (done.stdout, done.stderr)
     put, got, refused, changed, *scanned, deleted, begin, first, second, last = done.stdout.decode().splitlines()

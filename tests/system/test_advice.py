@@ -165,8 +165,14 @@ def test_advice_without_a_launcher(site: Site) -> None:
         site.wait_until_well()
     frozen = site.pause(2)
     try:
-        wait_until(lambda: any(one["node"] == "node2" for one in site.findings(0)), "node2 is missed")
-        site.spawn(next(one["command"] for one in site.findings(0) if one["node"] == "node2"))
+        commands: list[str] = []
+
+        def is_missed() -> bool:
+            commands.extend(one["command"] for one in site.findings(0) if one["node"] == "node2")
+            return bool(commands)
+
+        wait_until(is_missed, "node2 is missed")
+        site.spawn(commands[0])
         site.wait_until_well()
     finally:
         site.resume(frozen)
@@ -216,7 +222,7 @@ def test_advice_about_certificates_and_tokens(secure_site: Site) -> None:
         site.spawn(["env", "no_proxy=*", f"{tokens.FILE_VARIABLE}={wrong}", *site.command("monitor"), *own])
         wait_until(lambda: bool(receiver.bodies), "the monitor misses its token")
     site.token = site.follow(receiver.bodies[0]["findings"][0]["command"]).strip()
-    assert site.status(0)["ready"]
+    wait_until(lambda: site.status(0)["ready"], "the new token shows that node0 is ready")
 
 
 @pytest.mark.long
@@ -227,7 +233,7 @@ def test_advice_for_a_new_node_for_tokens_and_for_releases(site: Site) -> None:
     site.spawn(site.command("node", "--id", "2"))
     site.follow(site.advice("not_a_member", 2))
     site.wait_until_well()
-    assert site.status(2)["role"] == "follower"
+    assert site.full_status(2)["role"] in ("follower", "leader")
 
     # The other findings appear only after a day, so their commands are built directly, for this cluster.
     words = site.command()

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from bench.harness.cluster import LocalCluster, kill_now, wait_until
+from tests.patient import PatientCluster
 from tests.system.s3_server import S3Server, find_weed
 from vaultdb.config import StorageSettings
 from vaultdb.maintenance.archive import deletion, reader, replay
@@ -31,19 +32,24 @@ KEYS = [f"k{number}" for number in range(20)]
 
 
 def report_of(cluster: LocalCluster, node: int = 0) -> dict[str, Any]:
-    return ((cluster.status(node)["consensus"] or {}).get("archive") or {}).get("report") or {}
+    return (cluster.full_status(node)["consensus"].get("archive") or {}).get("report") or {}
 
 
 def wait_for_report(cluster: LocalCluster, field: str, at_least: int = 1) -> None:
     wait_until(lambda: report_of(cluster).get(field, 0) >= at_least, f"{field} is {at_least}", PATIENCE_MS, 200)
 
 
+def wait_for_metric(cluster: LocalCluster, text: bytes) -> None:
+    """A node omits the metrics of a process that is slow to answer."""
+    wait_until(lambda: text in cluster.request(0, "GET", "/metrics").body, f"the metrics contain {text!r}", poll_ms=200)
+
+
 def test_the_launcher_keeps_an_archive_and_a_restore_begins_a_timeline(tmp_path: Path) -> None:
     archive = tmp_path / "archive"
-    with LocalCluster(1, settings={"backup.archive": str(archive)}) as cluster:
+    with PatientCluster(1, settings={"backup.archive": str(archive)}) as cluster:
         assert cluster.put(0, "price", "100").status == 200
         wait_for_report(cluster, "check_ms")
-        assert b"vaultdb_archive_check_time_seconds 1." in cluster.request(0, "GET", "/metrics").body
+        wait_for_metric(cluster, b"vaultdb_archive_check_time_seconds 1.")
         assert cluster.put(0, "price", "101").status == 200
         wait_for_report(cluster, "index", cluster.full_status(0)["commit_index"])
         before = report_of(cluster)
@@ -61,7 +67,7 @@ def test_the_launcher_keeps_an_archive_and_a_restore_begins_a_timeline(tmp_path:
 @pytest.mark.long
 def test_one_right_suffices_and_a_long_absence_leaves_a_gap(tmp_path: Path) -> None:
     sizes = {"log.segment_bytes": "65536", "log.retain_bytes": "262144", "storage.flush_interval_ms": "100"}
-    with LocalCluster(1, settings=sizes, is_secure=True) as cluster:
+    with PatientCluster(1, settings=sizes, is_secure=True) as cluster:
         made = cluster.request(0, "POST", "/auth/tokens", b'{"name": "archiver", "may": ["archive"]}').json
         command = cluster.command("archive", "--set", f"backup.archive={tmp_path}")
 
@@ -81,7 +87,7 @@ def test_one_right_suffices_and_a_long_absence_leaves_a_gap(tmp_path: Path) -> N
         archived = cluster.full_status(0)["commit_index"]
         wait_until(is_cut, "the log is cut", PATIENCE_MS, 100)
         archive_until("gap_ms")
-        assert b'code="archive_gap"' in cluster.request(0, "GET", "/metrics").body
+        wait_for_metric(cluster, b'code="archive_gap"')
         assert "has a gap" in cluster.launch("backup", "verify", str(tmp_path)).stdout
 
 

@@ -101,12 +101,15 @@ def test_none_is_rebuilt_while_another_is_down(is_secure: bool) -> None:
         damage(cluster, victim, "log")
         cluster.launch("restart", f"node{victim}", is_checked=False)
 
-        def refusals() -> list[dict[str, Any]]:
-            found = findings_of(cluster, victim, seen_by=third)
-            return [one for one in found if "is not rebuilt by itself" in one["sentence"]]
+        refusals: list[dict[str, Any]] = []
 
-        wait_until(refusals, "the refusal is told")
-        [told] = refusals()
+        def is_refused() -> bool:
+            found = findings_of(cluster, victim, seen_by=third)
+            refusals.extend(one for one in found if "is not rebuilt by itself" in one["sentence"])
+            return bool(refusals)
+
+        wait_until(is_refused, "the refusal is told")
+        [told] = refusals
         assert told["code"] == "rebuild"
         assert f"node{other} must be up and caught up first" in told["sentence"]
         assert f"rebuild node{victim}" in told["command"]

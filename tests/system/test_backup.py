@@ -72,7 +72,7 @@ def test_a_restored_cluster_is_a_new_one_with_every_write_and_higher_revisions(
     directory = tmp_path / "backup"
     writer = Writer(cluster, RATE)
     before = backed_up_under_load(cluster, writer, directory)
-    old_revisions = [cluster.status(node)["revision"] for node in range(NODES)]
+    old_revisions = [cluster.full_status(node)["revision"] for node in range(NODES)]
     old_id = cluster_id_of(cluster)
     checkpoints = [cluster.directory / f"node{node}" / "checkpoints" for node in range(NODES)]
     wait_until(lambda: not any(any(path.iterdir()) for path in checkpoints if path.exists()), "a tidy disk")
@@ -149,7 +149,7 @@ def test_a_node_of_the_old_cluster_is_not_listened_to(cluster: LocalCluster, tmp
     cluster.leader(among=[0, 1])
     revision = int(cluster.put(0, "k", "v").headers["etag"].strip('"'))
     assert revision > REVISIONS_BUMP
-    assert cluster.status(2)["revision"] < REVISIONS_BUMP
+    assert cluster.full_status(2)["revision"] < REVISIONS_BUMP
     cluster.launch("rebuild", "node2")
     assert cluster.digests()["revision"] == revision
 
@@ -166,7 +166,7 @@ def test_an_old_cluster_that_still_runs_does_not_take_a_restored_node(
     restored_in_part(cluster, tmp_path, forgotten=[1, 2])
     cluster.leader(among=[1, 2])
     assert int(cluster.put(1, "k", "v").headers["etag"].strip('"')) < REVISIONS_BUMP
-    status = cluster.status(0)
+    status = cluster.full_status(0)
     assert (status["leader_id"], status["revision"] > REVISIONS_BUMP) == (None, True), status
     assert cluster.request(0, "GET", "/key/k?consistency=stale").status == (503 if is_secure else 404)
 

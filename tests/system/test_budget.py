@@ -10,6 +10,7 @@ import pytest
 
 from bench.harness.cluster import LocalCluster
 from bench.perf.request_cost import RequestCostMeter
+from tests.patient import PatientCluster
 from tests.processes import wait_until
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.wire.applied_table import is_supported
@@ -20,7 +21,7 @@ pytestmark = pytest.mark.system
 @pytest.mark.skipif(not is_supported(), reason="this machine shares no memory in order")
 def test_a_read_of_a_value_that_was_read_before_wakes_the_api_alone() -> None:
     """Planted bug: a cache that is always a miss."""
-    with LocalCluster(3) as cluster:
+    with PatientCluster(3) as cluster:
         works = RequestCostMeter(cluster).measure("get stale", 300)
     assert works["asked: storage"].switches < 0.5
     assert works["asked: consensus"].switches < 0.5
@@ -52,7 +53,7 @@ def test_a_put_wakes_no_api_but_that_of_the_node_that_was_asked() -> None:
 
     Planted bug: storage tells the api of every step.
     """
-    with LocalCluster(3) as cluster:
+    with PatientCluster(3) as cluster:
         works = RequestCostMeter(cluster).measure("put", 300)
     assert works["leader: api"].switches < 0.5
     assert works["others: api"].switches < 0.5
@@ -61,7 +62,7 @@ def test_a_put_wakes_no_api_but_that_of_the_node_that_was_asked() -> None:
 @pytest.mark.parametrize("operation", ["GET, pipelined", "SET, pipelined"])
 def test_requests_that_come_together_share_their_wake_ups(operation: str) -> None:
     """Planted bug: each of them is a message of its own to the node's other processes."""
-    with LocalCluster(3) as cluster:
+    with PatientCluster(3) as cluster:
         works = RequestCostMeter(cluster).measure(operation, 480)
     assert works["asked: api"].switches < 1
     assert works["asked: storage"].switches < 1

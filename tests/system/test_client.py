@@ -12,7 +12,8 @@ import pytest
 
 from bench.harness.cluster import LocalCluster
 from bench.harness.lossy_proxy import LossyProxy, served
-from tests.processes import wait_until
+from tests.client.transports import know_ports
+from tests.processes import PATIENCE_S, wait_until
 from tests.system.test_examples import VOID, addresses, cluster, leader_killed, lossy, until
 from vaultdb import AsyncClient, Client
 
@@ -47,8 +48,10 @@ def test_increments_are_exact_without_a_line_of_retry_code(cluster: LocalCluster
         losing(cluster, way, 0.3) as (nodes, droppers),
         leader_killed(cluster) as over,
         ThreadPoolExecutor(THREADS) as pool,
-        Client(nodes) as client,
+        Client(nodes, timeout_s=PATIENCE_S) as client,
     ):
+        if way == "native":
+            know_ports(client)  # if its own attempt timed out, the client would use only HTTP for the whole test
 
         def count() -> int:
             return sum(1 for _ in until(over, 50) if client.increment(f"visits/{way}"))
@@ -65,8 +68,10 @@ def test_twenty_thousand_increments_while_leaders_die_one_after_the_other(cluste
     with (
         losing(cluster, way, 0.05) as (nodes, droppers),
         ThreadPoolExecutor(THREADS) as pool,
-        Client(nodes) as client,
+        Client(nodes, timeout_s=PATIENCE_S) as client,
     ):
+        if way == "native":
+            know_ports(client)  # if its own attempt timed out, the client would use only HTTP for the whole test
 
         def count() -> None:
             for _ in range(20_000 // THREADS):
@@ -86,7 +91,7 @@ def test_twenty_thousand_increments_while_leaders_die_one_after_the_other(cluste
 
 def test_tasks_count_exactly_too(cluster: LocalCluster) -> None:
     async def count() -> None:
-        async with AsyncClient(addresses(cluster)) as client:
+        async with AsyncClient(addresses(cluster), timeout_s=PATIENCE_S) as client:
             sums = await asyncio.gather(*(client.increment("tasks") for _ in range(1_500)))
             assert sorted(sums) == list(range(1, 1_501))
 
@@ -95,7 +100,7 @@ def test_tasks_count_exactly_too(cluster: LocalCluster) -> None:
 
 
 def test_a_watch_misses_nothing_while_the_leader_is_killed(cluster: LocalCluster) -> None:
-    client = Client(addresses(cluster))
+    client = Client(addresses(cluster), timeout_s=PATIENCE_S)
     with client.watch("ticks/") as changes, client.mirror("ticks/") as mirror, leader_killed(cluster) as over:
         written = [client.put(f"ticks/{number % 7}", b"%d" % number) for number in until(over, 50)]
         assert [next(changes).revision for _ in written] == written

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.harness.cluster import LocalCluster
+from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S
 from vaultdb import Client
 
@@ -38,7 +38,7 @@ def places_of(secret: bytes, directory: Path) -> set[str]:
 
 def test_a_purged_value_is_in_no_file_afterwards() -> None:
     overwritten, deleted, kept = (os.urandom(16 * _PIECE_BYTES) for _ in range(3))
-    with LocalCluster(NODES, settings={"api.request_timeout_ms": "600000"}) as cluster:
+    with PatientCluster(NODES) as cluster:
         nodes = [f"127.0.0.1:{cluster.ports(node)['http']}" for node in range(NODES)]
         with Client(nodes, timeout_s=PATIENCE_S) as client:
             client.set_retention("config/")

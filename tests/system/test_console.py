@@ -105,7 +105,7 @@ def follow_a_key(client: Client[bytes], watched: WatchedPage) -> None:
     go(watched, "#/keys?prefix=config/&key=config/risk")
     watched.wait_for_text(".key-value", '"limit": 500')
     page.get_by_role("button", name="History").click()
-    page.wait_for_selector(".key-history")
+    page.get_by_role("button", name=f"Show revision {first}").wait_for()
     client.put("config/risk", json.dumps(limits | {"limit": 900}).encode())
     client.put("config/later", b"1")
     watched.wait_for_text(".key-value", '"limit": 900')

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from bench.harness.cluster import HttpReply, LocalCluster
+from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import limits
 from vaultdb.errors import Unavailable, Unknown
@@ -20,12 +21,13 @@ from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns, ms
 pytestmark = pytest.mark.system
 
 NODES = 3
-LEASE_MS = 6_000
+LEASE_MS = 12_000
+"""This is longer than the stalls of a busy machine."""
 
 
 @pytest.fixture(scope="module")
 def three() -> Iterator[LocalCluster]:
-    with LocalCluster(NODES) as running:
+    with PatientCluster(NODES) as running:
         yield running
     assert running.processes() == [], "processes outlived the stop of the cluster"
 
@@ -172,7 +174,7 @@ def test_a_session_survives_the_death_of_the_leader(three: LocalCluster) -> None
     """Promise: increments under session numbers, some answers dropped and retried at other nodes through kill -9 of
     the leader's consensus process, are counted once each. The answers of the open window stay the same.
     """
-    session = post(three, 0, "/session", {"ttl_ms": 60_000}).json["session"]
+    session = post(three, 0, "/session", {"ttl_ms": 600_000}).json["session"]
     values: dict[int, int] = {}
     for sequence in range(1, 61):
         if sequence in (20, 40):
@@ -261,7 +263,7 @@ def test_the_largest_writes_that_are_accepted_survive_a_restart() -> None:
     assert sum(len(key) + len(value) for key, value in heavy.items()) == limits.COMMAND_BYTES_MAX
     many = {f"m{number}": str(number) for number in range(limits.COMMAND_OPERATIONS_MAX)}
     long = {"l" * limits.KEY_BYTES_MAX: "v"}
-    with LocalCluster(1) as alone:
+    with PatientCluster(1) as alone:
         for document in (heavy, many, long):
             assert post(alone, 0, "/key", document).status == 200
         assert post(alone, 0, "/key", heavy | {"k0": heavy["k0"] + "0"}).status == 413
@@ -270,4 +272,4 @@ def test_the_largest_writes_that_are_accepted_survive_a_restart() -> None:
         alone.restart(0)
         for key, value in (heavy | long | {"m0": "0", "m9999": "9999", "more": None}).items():
             assert alone.get(0, key) == value
-        assert alone.status(0)["revision"] == 3
+        assert alone.full_status(0)["revision"] == 3

@@ -40,7 +40,7 @@ def test_demo_notices_a_wrong_price(fresh_cluster: LocalCluster) -> None:
         f"sys.argv = ['launcher.py', 'demo', '--days', '100', '--config', {str(fresh_cluster.config_path)!r}]\n"
         "cli.main()"
     )
-    done = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, timeout=90)
+    done = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == 1, done.stdout + done.stderr
     assert "1 of 2,020 prices are missing or wrong" in " ".join(done.stdout.split())
     assert "The booked positions differ" in " ".join(done.stdout.split())

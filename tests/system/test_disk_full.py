@@ -27,7 +27,7 @@ BALLAST_BYTES = 48 * limits.MIB
 RESERVE_BYTES = 16 * limits.MIB
 VALUE_BYTES = 64 * limits.KIB
 WRITES_MAX = 3 * DISK_BYTES // VALUE_BYTES
-WITHIN_MS = 20_000
+WITHIN_MS = 1_000 * PATIENCE_S
 SETTINGS = {
     "disk.reserve_bytes": str(RESERVE_BYTES),
     "storage.flush_interval_ms": "300",
@@ -138,7 +138,7 @@ def test_a_full_disk_is_survived(disk: SmallDisk) -> None:
                 assert cluster.get(node, key, "stale") == value_of(number)
                 assert cluster.get(node, key) == value_of(number)
             sleep_ms(50)
-        assert "The disk of node0 is full" in cluster.launch("status", is_checked=False).stdout
+        wait_until(lambda: "The disk of node0 is full" in cluster.launch("status", is_checked=False).stdout, "a report")
         assert all_pids(cluster) == before
         disk.make_room()
         wait_until(lambda: all(cluster.put(node, "after", "2").status == 200 for node in range(3)), "all", WITHIN_MS)

@@ -25,7 +25,7 @@ from examples.positions import OverLimit, Positions
 from examples.strategy_config import Config, Strategy
 from examples.vault import Compacted, Refused, SessionVault, Undecided, Vault
 from examples.vault_locks import Election, FencedResource, Lock, Lost
-from tests.processes import wait_until
+from tests.processes import PATIENCE_S, wait_until
 from vaultdb import Client
 from vaultdb.client import TEXT
 from vaultdb.runtime.clock import deadline_after_ms, ms_until
@@ -35,7 +35,8 @@ pytestmark = pytest.mark.system
 NODES = 3
 TTL_MS = 5_000
 """For leases that should expire, but not just because a busy machine stalls."""
-WAIT_S = 30.0
+IDLE_S = 30.0
+"""`leader_killed` waits this long for writes, since they may all have ended already."""
 HISTORY_REVISIONS = 20_000
 UNDER_WAY_REVISIONS = 60
 VOID = "too few replies were lost: the run is void"
@@ -53,7 +54,7 @@ def addresses(cluster: LocalCluster, first: int = 0) -> list[str]:
 
 
 def client(nodes: list[str]) -> Client[str]:
-    return Client(nodes, codec=TEXT)
+    return Client(nodes, codec=TEXT, timeout_s=PATIENCE_S)
 
 
 @contextlib.contextmanager
@@ -69,7 +70,7 @@ def leader_killed(cluster: LocalCluster) -> Iterator[threading.Event]:
         return int(cluster.request(leader, "GET", "/key/none?consistency=stale").headers["vaultdb-revision"])
 
     def kill() -> None:
-        begin, deadline_ns = revision(), deadline_after_ms(1_000 * WAIT_S)
+        begin, deadline_ns = revision(), deadline_after_ms(1_000 * IDLE_S)
         while revision() < begin + UNDER_WAY_REVISIONS and ms_until(deadline_ns) > 0:
             over.wait(0.01)
         kill_now(pids)
@@ -130,9 +131,9 @@ class Program:
         seen: list[str] = []
         while True:
             try:
-                seen.append(self._lines.get(timeout=WAIT_S))
+                seen.append(self._lines.get(timeout=PATIENCE_S))
             except queue.Empty:
-                raise AssertionError(f"no line with {word!r} within {WAIT_S} s: {seen}") from None
+                raise AssertionError(f"no line with {word!r} within {PATIENCE_S} s: {seen}") from None
             if word in seen[-1]:
                 return seen[-1]
 
@@ -187,7 +188,7 @@ def test_a_resource_outside_refuses_an_older_token(cluster: LocalCluster) -> Non
     resource.write(ann.acquire(), "ann 1")
     assert ann.is_sure
     assert not bob.try_acquire()
-    assert bob.acquire(within_s=WAIT_S) > ann.token
+    assert bob.acquire(within_s=PATIENCE_S) > ann.token
     assert not ann.is_sure, "bob got the lock while ann could be sure of it: its lease ended early"
     resource.write(bob.token, "bob 1")
     with pytest.raises(Lost):
@@ -214,13 +215,13 @@ def test_a_lock_is_held_by_one_at_a_time_while_the_leader_is_killed(cluster: Loc
             vault = Vault(addresses(cluster, number))
             lock = Lock(vault, "counter", f"owner{number}", ttl_ms=10_000)
             for _ in until(over, 3):
-                tokens.append(lock.acquire(within_s=WAIT_S))
+                tokens.append(lock.acquire(within_s=PATIENCE_S))
                 value = vault.get("counted")
                 lock.put("counted", str(int(value.text) + 1 if value else 1))
                 lock.release()
 
         for one in [pool.submit(owner, number) for number in range(6)]:
-            one.result(timeout=90)
+            one.result(timeout=3 * PATIENCE_S)
     counted = Vault(addresses(cluster)).get("counted")
     assert counted is not None
     assert int(counted.text) == len(tokens) >= 18
@@ -234,7 +235,7 @@ def test_an_election_is_watched_by_everybody(cluster: LocalCluster) -> None:
     assert next(seen)[0] is None
     first = ann.lock.acquire()
     assert next(seen) == ("ann", first)
-    second = bob.lock.acquire(within_s=WAIT_S)  # ann says nothing more
+    second = bob.lock.acquire(within_s=PATIENCE_S)  # ann says nothing more
     assert next(seen)[0] is None
     assert next(seen) == ("bob", second)
     leader = ann.leader()
@@ -269,7 +270,7 @@ def test_no_order_is_executed_twice_though_replies_are_lost(cluster: LocalCluste
             return sent
 
         workers = [pool.submit(worker, number) for number in range(NODES)]
-        sent = sum(worker.result(timeout=120) for worker in workers)
+        sent = sum(worker.result(timeout=3 * PATIENCE_S) for worker in workers)
         assert sum(dropper.dropped for dropper in droppers) > 20, VOID
     assert sorted(exchange.received) == sorted(placed), "an order was executed twice, or never"
     assert sent == len(placed) >= 20
@@ -380,7 +381,7 @@ def test_every_reader_sees_whole_changes_only_and_all_of_them(cluster: LocalClus
     def reader(number: int) -> None:
         for config in Strategy(client(addresses(cluster, number)), "whole").follow():
             if not seen[number]:
-                started.wait(WAIT_S)
+                started.wait(PATIENCE_S)
             seen[number].append(config)
             if "end" in config.values:
                 return
@@ -396,14 +397,14 @@ def test_every_reader_sees_whole_changes_only_and_all_of_them(cluster: LocalClus
                 strategy.change(base, values | dict.fromkeys(names, mark))
 
         reading = [readers.submit(reader, number) for number in seen]
-        started.wait(WAIT_S)
+        started.wait(PATIENCE_S)
         for one in [writers.submit(writer, number) for number in range(2)]:
-            one.result(timeout=90)
+            one.result(timeout=3 * PATIENCE_S)
         strategy = Strategy(client(addresses(cluster)), "whole")
         last = strategy.load()
         assert strategy.change(last, {"end": "now"})
         for one in reading:
-            one.result(timeout=90)
+            one.result(timeout=3 * PATIENCE_S)
     assert last.version > 20
     for configs in seen.values():
         assert [config.version for config in configs] == list(range(last.version + 2))
@@ -530,7 +531,7 @@ def test_every_increment_counts_once_though_replies_are_lost(cluster: LocalClust
             return values
 
         counters = [pool.submit(count, number) for number in range(NODES)]
-        told = [value for counter in counters for value in counter.result(timeout=120)]
+        told = [value for counter in counters for value in counter.result(timeout=3 * PATIENCE_S)]
         assert sum(dropper.dropped for dropper in droppers) > 50, VOID
     assert sorted(told) == list(range(1, len(told) + 1))
 

@@ -79,7 +79,7 @@ def test_quick_start_of_the_readme(cluster: LocalCluster) -> None:
     """The three curl commands, answer for answer."""
     assert cluster.request(0, "POST", "/key", b'{"price": "100.50"}').status == 200
     assert cluster.request(1, "GET", "/key/price").body == b'{"price": "100.50"}'
-    status = cluster.status(2)
+    status = cluster.full_status(2)
     assert {"role", "term", "commit_index", "applied_index", "me", "leader", "followers"} <= status.keys()
     assert status["me"]["id"] == "node2"
     assert len(status["followers"]) == 4
@@ -199,6 +199,9 @@ def test_two_dead_all_works_three_dead_only_stale_reads(cluster: LocalCluster) -
 
     third, *left = alive
     cluster.kill(third)
+    wait_until(  # A leader that has not noticed the loss yet would accept the write.
+        lambda: all(cluster.full_status(node)["role"] != "leader" for node in left), "the leader steps down"
+    )
     for node in left:
         for method, path, body in (("PUT", "/key/k", b"never"), ("GET", "/key/k", None), ("DELETE", "/key/k", None)):
             reply = cluster.request(node, method, path, body, timeout_s=PATIENCE_S)

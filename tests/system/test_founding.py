@@ -47,7 +47,7 @@ def test_started_with_more_nodes_each_time_it_stays_one_cluster(five: LocalClust
         assert five.put(nodes - 1, f"written/{nodes}", "here").status == 200
         written = [f"written/{count}" for count in (1, 3, 5) if count <= nodes]
         assert {five.get(node, key) for node in range(nodes) for key in written} == {"here"}
-        assert five.launch("status").returncode == 0
+        wait_until(lambda: five.launch("status", is_checked=False).returncode == 0, "status finds a quorum")
         five.stop()
 
     assert "only 2 of 5 voters are up, and 3 are needed" in start(five, 2, exit_code=1)
@@ -117,8 +117,8 @@ def test_on_machines_of_their_own_nodes_wait_to_be_added(is_secure: bool) -> Non
             lambda: "`vaultdb add node2` makes it one" in cluster.request(2, "GET", "/key/k").json.get("detail", ""),
             "the node says what to do",
         )
-        told = cluster.request(2, "GET", "/status").json
-        assert (told["role"], told["ready"]) == ("waiting", False)
+        wait_until(lambda: cluster.status(2)["role"] == "waiting", "the node reports that it is waiting")
+        assert cluster.status(2)["ready"] is False
         for path in ("/key/k", "/keys?prefix=k"):
             stale = cluster.request(2, "GET", f"{path}{'&' if '?' in path else '?'}consistency=stale")
             assert stale.status == 503, "it says that there is no such key"

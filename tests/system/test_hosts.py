@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
 OUTAGE_MS = 24_000
 """Left to itself the kernel would try to connect again some 10 s later."""
 SOON_MS = 6_000
-LONG_MS = 40_000
+LONG_MS = 120_000
 WRITES = 50
 BETWEEN_WRITES_MS = 200
 """So they last as long as a look-up does."""

@@ -11,6 +11,7 @@ import pytest
 from bench.harness.cluster import LocalCluster
 from tests.ipv6 import needs_ipv6
 from tests.monitor.browser import WatchedPage
+from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S, wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.long, needs_ipv6]
@@ -18,7 +19,7 @@ pytestmark = [pytest.mark.system, pytest.mark.long, needs_ipv6]
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(3, host="::1") as running:
+    with PatientCluster(3, host="::1") as running:
         yield running
     assert running.processes() == [], "processes outlived the stop of the cluster"
 
@@ -49,8 +50,9 @@ def test_addresses_are_told_as_urls_need_them(cluster: LocalCluster) -> None:
     url = f"http://[::1]:{cluster.base_port + 1}"
     status = cluster.status(1)
     assert status["me"] == {"id": "node1", "address": f"[::1]:{cluster.ports(1)['peer']}", "http": url}
-    assert url in {member["http"] for member in cluster.status(0)["followers"] + [cluster.status(0)["leader"]]}
-    assert url in cluster.launch("status").stdout
+    other = cluster.full_status(0)
+    assert url in {member["http"] for member in (*other["followers"], other["leader"]) if member}
+    assert url in cluster.launch("status", "--wait", str(int(PATIENCE_S))).stdout
     assert url.removeprefix("http://") in cluster.launch("members").stdout
     assert b"<title>" in monitor(cluster, "/")
 

@@ -61,7 +61,12 @@ def test_a_node_that_was_away_lets_in_a_leader_that_joined_meanwhile(cluster: Se
     assert cluster.put(0, "meanwhile", "written").status == 200
     cluster.restart(2)
     wait_until(partial(_is_ready, cluster, 2), "node2 has caught up")
-    assert cluster.request(2, "GET", "/cluster/members").json["leader"] == NEW
+
+    def follows_the_new_node() -> bool:
+        cluster.request(0, "POST", "/cluster/leader", json.dumps({"id": NEW}).encode())  # in case of an election
+        return cluster.request(2, "GET", "/cluster/members").json.get("leader") == NEW
+
+    wait_until(follows_the_new_node, "node2 follows node3")
 
 
 def _join(cluster: SecureHostCluster) -> str:

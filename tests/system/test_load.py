@@ -10,6 +10,7 @@ import pytest
 
 from bench.harness.cluster import LocalCluster
 from tests.documentation.pages import blocks
+from tests.patient import PatientCluster
 from tests.processes import wait_until
 from vaultdb import Client
 from vaultdb.errors import Busy, VaultError
@@ -25,7 +26,7 @@ def load_of(cluster: LocalCluster) -> dict[str, Any]:
 def test_a_client_without_a_token_is_known_by_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: its requests over HTTP and over the Redis protocol are those of one client."""
     monkeypatch.setenv("VAULTDB_CLIENT_NAME", "price feed")
-    with LocalCluster(1) as cluster, Client(f"127.0.0.1:{cluster.ports(0)['http']}") as client:
+    with PatientCluster(1) as cluster, Client(f"127.0.0.1:{cluster.ports(0)['http']}") as client:
 
         def is_named() -> bool:
             for _ in range(100):
@@ -39,7 +40,7 @@ def test_a_client_without_a_token_is_known_by_its_name(monkeypatch: pytest.Monke
 
 
 def test_a_flood_is_found_and_limited() -> None:
-    cluster = LocalCluster(1)
+    cluster = PatientCluster(1)
     cluster.use_root_token(tokens.generate())
     with cluster:
         cluster.launch("role", "set", "trader", "--read", "", "--write", "")

@@ -21,7 +21,7 @@ from tests.processes import wait_until
 from vaultdb.errors import ExitCode, Unavailable, Unknown
 from vaultdb.runtime.clock import wall_ms
 
-pytestmark = [pytest.mark.system, pytest.mark.long]
+pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.timeout(1_500)]
 
 SEED = 1
 PATIENCE_S = 120.0
@@ -64,7 +64,7 @@ def roles(cluster: OperatedCluster) -> dict[int, str]:
     """As the leader knows them."""
     leader = cluster.leader_now()
     seen = None if leader is None else cluster.probe(leader)
-    membership = (seen or {}).get("consensus", {}).get("membership", {"members": []})
+    membership = ((seen or {}).get("consensus") or {}).get("membership", {"members": []})
     return {row["id"]: row["role"] for row in membership["members"]}
 
 
@@ -78,8 +78,7 @@ def states(cluster: OperatedCluster, node: int) -> set[str]:
 
 def connected(cluster: OperatedCluster, node: int) -> set[int]:
     """The peers that the node hears."""
-    seen = cluster.probe(node)
-    return {peer["id"] for peer in seen["consensus"]["peers"] if peer["connected"]} if seen else set()
+    return {peer["id"] for peer in consensus_of(cluster, node)["peers"] if peer["connected"]}
 
 
 def test_every_fault_has_a_test() -> None:
@@ -162,9 +161,12 @@ def test_one_way(cluster: OperatedCluster) -> None:
 
 def test_bridge(cluster: OperatedCluster) -> None:
     with hit(cluster, "bridge", 1, 2):
-        wait_until(lambda: len(connected(cluster, 1) - {2}) == 1, "node1 hears one of the other half", PATIENCE_S)
-        [middle] = connected(cluster, 1) - {2}
-        wait_until(lambda: len(connected(cluster, middle)) == MEMBERS - 1, "the bridge hears all", PATIENCE_S)
+
+        def is_bridged() -> bool:
+            others = connected(cluster, 1) - {2}
+            return len(others) == 1 and len(connected(cluster, *others)) == MEMBERS - 1
+
+        wait_until(is_bridged, "node1 hears one of the other half, which hears all", PATIENCE_S)
 
 
 def test_lost_packets(cluster: OperatedCluster) -> None:
@@ -188,7 +190,7 @@ def test_slow_disk(cluster: OperatedCluster) -> None:
 
     with hit(cluster, "slow-disk", 1):
         assert [is_held_up(process) for process in ("consensus", "storage", "api")] == [True, True, False]
-        assert cluster.put(1, "slow", "1").status == 200
+        wait_until(lambda: cluster.put(1, "slow", "1").status == 200, "the node takes writes", PATIENCE_S)
     assert not any(map(is_held_up, ("consensus", "storage")))
 
 
@@ -258,7 +260,7 @@ def test_rebuilt_member(cluster: OperatedCluster) -> None:
     with hit(cluster, "rebuilt-member", 1):
         tended(cluster, lambda: not cluster.changing, "the node is rebuilt")
         assert incarnation() not in ("", before)
-        assert roles(cluster)[1] == "voter"
+        wait_until(lambda: roles(cluster).get(1) == "voter", "the node is a voter", PATIENCE_S)
 
 
 def test_grown_cluster(cluster: OperatedCluster) -> None:
@@ -267,7 +269,7 @@ def test_grown_cluster(cluster: OperatedCluster) -> None:
         assert MEMBERS in cluster.addresses()
     assert MEMBERS not in cluster.addresses()
     tended(cluster, lambda: not cluster.changing, "the node has left")
-    assert [*roles(cluster)] == [*range(MEMBERS)]
+    wait_until(lambda: [*roles(cluster)] == [*range(MEMBERS)], "the leader lists the old members", PATIENCE_S)
 
 
 # Releases, and nodes that were away.

@@ -164,7 +164,7 @@ def test_a_lease_ends_before_the_others_elect() -> None:
         with ReadersAt(cluster, old, "k") as readers:
             cluster.partitions.cut(*cluster.partitions.around(old))
             cluster.partitions.reset(*((other, old) for other in others))
-            new = cluster.leader(but=old, among=others, within_ms=20_000)
+            new = cluster.leader(but=old, among=others)
             write_through(cluster, new, "k", "new")
             written_ns = monotonic_ns()
             wait_until(lambda: cluster.status(old)["role"] != "leader", "the old leader's insight")

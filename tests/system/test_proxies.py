@@ -16,6 +16,7 @@ import pytest
 from bench.harness.cluster import LocalCluster
 from bench.harness.ports import free_ports
 from tests.certificates import made_certificates
+from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb.net.tls import Trust
 
@@ -54,7 +55,7 @@ KEYS = {"h//a": "h//a", "/config/a": "%2Fconfig/a", "a/../b": "a/../b", "a b+c%"
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(3) as cluster:
+    with PatientCluster(3) as cluster:
         yield cluster
 
 

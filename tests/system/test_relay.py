@@ -9,6 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from bench.harness.partition import Partitions
+from tests.processes import PATIENCE_S
 from vaultdb.limits import MIB
 
 pytestmark = pytest.mark.system
@@ -23,7 +24,7 @@ def listeners() -> Iterator[dict[int, socket.socket]]:
     """What nodes 0 and 1 would listen on."""
     found = {node: socket.create_server(("127.0.0.1", 0)) for node in (0, 1)}
     for one in found.values():
-        one.settimeout(5)
+        one.settimeout(PATIENCE_S)
     yield found
     for one in found.values():
         one.close()
@@ -36,7 +37,7 @@ def partitions(listeners: dict[int, socket.socket]) -> Iterator[Partitions]:
 
 
 def connect(partitions: Partitions, src: int, dst: int) -> socket.socket:
-    return socket.create_connection(("127.0.0.1", partitions.ports[src, dst]), 5)
+    return socket.create_connection(("127.0.0.1", partitions.ports[src, dst]), PATIENCE_S)
 
 
 def read(end: socket.socket, count: int) -> bytes:
@@ -55,7 +56,7 @@ def is_silent(end: socket.socket) -> bool:
     except TimeoutError:
         return True
     finally:
-        end.settimeout(5)
+        end.settimeout(PATIENCE_S)
     raise AssertionError(f"heard {found!r} through a cut link")
 
 
@@ -104,7 +105,7 @@ def test_a_connection_made_through_a_cut_link_goes_on_when_it_is_healed(
         listeners[1].settimeout(SILENCE_S)
         with pytest.raises(TimeoutError):
             listeners[1].accept()
-        listeners[1].settimeout(5)
+        listeners[1].settimeout(PATIENCE_S)
         partitions.heal()
         server, _ = listeners[1].accept()
         with server:
@@ -154,4 +155,4 @@ def test_the_relay_ends_with_its_owner(partitions: Partitions) -> None:
     port = partitions.ports[0, 1]
     partitions.close()
     with pytest.raises(ConnectionRefusedError):
-        socket.create_connection(("127.0.0.1", port), 5)
+        socket.create_connection(("127.0.0.1", port), PATIENCE_S)

@@ -16,6 +16,7 @@ import pytest
 from bench.harness.cluster import LocalCluster
 from bench.load.sse import SseEvent, SseWatch
 from examples.snapshot_and_tail import Mirror
+from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.limits import BATCH_OPERATIONS_MAX
@@ -37,7 +38,7 @@ def three() -> Iterator[LocalCluster]:
         "api.body_timeout_ms": "4000",
         "supervisor.stop_deadline_ms": "60000",
     }
-    with LocalCluster(3, settings=settings) as running:
+    with PatientCluster(3, settings=settings) as running:
         yield running
 
 

@@ -24,8 +24,9 @@ def cluster() -> Iterator[EncryptedCluster]:
 
 
 def test_commands_find_the_cluster_by_its_configuration(cluster: EncryptedCluster, tmp_path: Path) -> None:
-    assert "A leader" in cluster.launch("status").stdout
-    assert f"https://127.0.0.1:{cluster.base_port}" in cluster.launch("status").stdout
+    status = cluster.launch("status", "--wait", str(int(PATIENCE_S))).stdout
+    assert "A leader" in status
+    assert f"https://127.0.0.1:{cluster.base_port}" in status
     cluster.launch("put", "prices/AAPL", "187.44")
     assert cluster.launch("get", "prices/AAPL").stdout == "187.44\n"
     cluster.launch("export", str(tmp_path / "prices.csv"), "--prefix", "prices/")

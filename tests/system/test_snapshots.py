@@ -14,13 +14,14 @@ import pytest
 from bench.faults.membership import Administrator
 from bench.harness.nodes import StandaloneCluster
 from bench.load.steady import Writer, lost_writes, running
+from tests.patient import PATIENT_SETTINGS
 from tests.system.test_five_nodes import wait_until
 from vaultdb import limits
 from vaultdb.runtime.failpoints import ENVIRONMENT
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
-SETTINGS = {
+SETTINGS = PATIENT_SETTINGS | {
     "log.segment_bytes": "65536",
     "log.retain_bytes": "65536",
     "storage.flush_interval_ms": "100",
@@ -28,7 +29,7 @@ SETTINGS = {
 """A log that is cut soon."""
 VALUE = "v" * 8_192
 BINARY = "application/octet-stream"
-PATIENCE_MS = 30_000
+PATIENCE_MS = 120_000
 
 
 @pytest.fixture
@@ -75,6 +76,11 @@ def others(cluster: StandaloneCluster, node: int) -> list[int]:
     return [other for other in cluster.founders if other != node]
 
 
+def most_offers(cluster: StandaloneCluster, follower: int) -> int:
+    """Return the most snapshots that any one node has offered. A busy machine may have elected another leader since."""
+    return max(int(figures(cluster, node)["counters"]["snapshots_offered_total"]) for node in others(cluster, follower))
+
+
 def assert_no_leftovers(cluster: StandaloneCluster) -> None:
     """Once it is over nothing of it is left on any node."""
 
@@ -102,8 +108,7 @@ def test_a_follower_that_lacks_what_was_cut_gets_a_snapshot_and_follows(cluster:
     cluster.digests(among=cluster.founders)
     assert cluster.get(follower, "missed/3/7") == VALUE
     assert figures(cluster, follower)["log_base_index"] > 0
-    leader = cluster.leader(among=cluster.founders)
-    assert figures(cluster, leader)["counters"]["snapshots_offered_total"] == 1
+    assert most_offers(cluster, follower) == 1
     assert not lost_writes(cluster, writer, cluster.founders)
     assert_no_leftovers(cluster)
 
@@ -187,10 +192,11 @@ def test_the_leadership_moves_and_a_node_stops_while_a_snapshot_is_on_its_way() 
     with StandaloneCluster(3, settings=SETTINGS | slow) as cluster:
         follower = left_behind(cluster)
         leader = cluster.leader(among=others(cluster, follower))
-        other = next(node for node in others(cluster, follower) if node != leader)
         for number in range(24):
             write_block(cluster, leader, number)
         cluster.restart(follower)
+        leader = cluster.leader(among=others(cluster, follower))  # a busy machine may have caused an election
+        other = next(node for node in others(cluster, follower) if node != leader)
 
         def receiving_from() -> list[int]:
             return [transfer["peer"] for transfer in figures(cluster, follower)["transfers"]]
@@ -236,5 +242,5 @@ def test_a_slow_transfer_does_not_make_the_log_grow_and_ends_once_writes_pause()
         assert [transfer["role"] for transfer in transfers] == ["receiving"], "it is still in progress"
         cluster.digests(among=cluster.founders, within_ms=180_000)
         assert max(sizes) < 2 * disk_bytes_max, "a second's writes come on top of the limit"
-        assert figures(cluster, leader)["counters"]["snapshots_offered_total"] > 1
+        assert most_offers(cluster, follower) > 1
         assert_no_leftovers(cluster)

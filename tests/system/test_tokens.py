@@ -5,6 +5,7 @@ A route or command that is new needs a line in ROUTES or COMMANDS here, or the f
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import http.client
 import json
@@ -21,6 +22,7 @@ from bench.harness.cluster import HttpReply, LocalCluster
 from tests.documentation.answers import is_shown
 from tests.documentation.pages import blocks, commands
 from tests.monitor.browser import WatchedPage
+from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import Client
 from vaultdb.api.http.routing import routes
@@ -227,7 +229,7 @@ class Guarded:
 @pytest.fixture(scope="module")
 def node() -> Iterator[Guarded]:
     settings = {"security.root_token_sha256": tokens.digest_of(ROOT_TOKEN), "security.tokens": "true"}
-    cluster = LocalCluster(1, settings=settings)
+    cluster = PatientCluster(1, settings=settings)
     file = cluster.directory / "root.token"
     with tokens.new_file(file) as kept:
         kept.write(ROOT_TOKEN)
@@ -400,7 +402,10 @@ def test_the_name_of_a_lease_is_for_those_who_may_write_everything(node: Guarded
 def test_no_token_is_told_by_logs_status_or_processes(node: Guarded) -> None:
     """Promise: secrets appear nowhere but where they were asked for."""
     files = [path for path in node.cluster.directory.rglob("*") if path.is_file() and path.name != "root.token"]
-    told = [path.read_bytes() for path in files] + [node.ask("root", "GET", "/status").body]
+    told = [node.ask("root", "GET", "/status").body]
+    for path in files:
+        with contextlib.suppress(FileNotFoundError):  # the node may delete a file at any time
+            told.append(path.read_bytes())
     told += [" ".join(process.cmdline()).encode() for process in node.cluster.processes()]
     for name, token in node.tokens.items():
         assert not any(token.encode() in one for one in told), name

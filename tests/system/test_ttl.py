@@ -28,10 +28,10 @@ def put_with_ttl(cluster: LocalCluster, ttl_ms: int) -> tuple[int, int]:
 
 def lived_ms(cluster: LocalCluster, sent_ns: int, acknowledged_ns: int) -> tuple[float, float]:
     """How long it was there, counted from either: at most, and at least."""
-    seen_ns = acknowledged_ns
+    seen_ns, asked_ns = acknowledged_ns, monotonic_ns()
     while cluster.get(0, "mortal", "stale") is not None:
-        seen_ns = monotonic_ns()
         sleep_ms(_POLL_MS)
+        seen_ns, asked_ns = asked_ns, monotonic_ns()
     return (monotonic_ns() - sent_ns) / NS_PER_MS, (seen_ns - acknowledged_ns) / NS_PER_MS
 
 
@@ -46,11 +46,12 @@ def test_three_killed_leaders_neither_reset_nor_shorten_a_ttl() -> None:
                 leader = cluster.leader()
                 term = cluster.full_status(leader)["term"]
                 kill_now(cluster.pids(leader), "consensus")
+                killed_ms = (monotonic_ns() - acknowledged_ns) / NS_PER_MS
                 # It is soon back, and may be elected again.
                 wait_until(partial(_leads_in_another_term, cluster, term), "a leader of another term")
             longest_ms, shortest_ms = lived_ms(cluster, sent_ns, acknowledged_ns)
         assert longest_ms >= TTL_MS
-        assert shortest_ms < TTL_MS * 3 / 4 + TTL_MS, "the last leader began to count anew"
+        assert shortest_ms < killed_ms + TTL_MS, "the last leader began to count anew"
         cluster.digests()
 
 

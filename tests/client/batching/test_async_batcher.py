@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.client.transports import know_no_ports, use_transport
+from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client, errors
 from vaultdb.client._batching.batch_queue import QUEUES_MAX
 from vaultdb.client._core.nodes import NodeEndpoint, NodePort
@@ -60,7 +61,7 @@ def gathered(address: str, calls: Callable[[AsyncClient[bytes]], list[Awaitable[
 
 def test_each_call_has_its_own_outcome(address: str) -> None:
     with Client(address) as client:
-        client.put_many({f"k{number}": b"%d" % number for number in range(100)} | {"text": b"no number"})
+        client.put_many({f"k{number}": b"%d" % number for number in range(100)} | {"text": b"no number", "old": b""})
 
     def calls(client: AsyncClient[bytes]) -> list[Awaitable[Any]]:
         return [
@@ -70,7 +71,7 @@ def test_each_call_has_its_own_outcome(address: str) -> None:
             client.increment("text"),
             client.increment("bound", 2, max=1),
             *(client.put(f"p{number}", b"x") for number in range(100)),
-            client.delete("k0"),
+            client.delete("old"),
             client.delete("none"),
             client.put("k1", b"", if_revision=0),
             client.put("large", b"x" * 500_000),
@@ -117,13 +118,13 @@ def test_a_write_has_the_same_name_in_a_batch_and_alone(address: str) -> None:
             Increment("n", 5, max=9),
             Delete("gone"),
         ]
-        batch = await transport.send(http, Batch(writes), WriteId(session.id, 100, 100), 5)
+        batch = await transport.send(http, Batch(writes), WriteId(session.id, 100, 100), PATIENCE_S)
         told: Any = batch.result
         assert told[2:] == [6, True]
         for place, write in enumerate(writes):
-            again = await transport.send(http, write, WriteId(session.id, 100 + place, 100), 5)
+            again = await transport.send(http, write, WriteId(session.id, 100 + place, 100), PATIENCE_S)
             assert again.result == told[place]
-        assert (await transport.send(http, Get("n"), None, 5)).result == (b"6", batch.revision - 1)
+        assert (await transport.send(http, Get("n"), None, PATIENCE_S)).result == (b"6", batch.revision - 1)
         await transport.close()
 
     asyncio.run(main())

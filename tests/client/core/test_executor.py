@@ -29,6 +29,7 @@ from vaultdb.client._core.requests import (
     WatchRequest,
     WriteId,
 )
+from vaultdb.config import ApiSettings
 from vaultdb.errors import (
     Busy,
     Compacted,
@@ -156,6 +157,17 @@ def test_without_a_name_it_is_not_sent_again_where_it_may_have_happened() -> Non
     with pytest.raises(Undecided):
         cluster.run(cluster.executor.write(WRITE, 30, once=False))
     assert [name for _, _, name in cluster.asked] == [None, None]
+
+
+def test_a_write_that_cannot_be_retried_waits_for_the_timeout_of_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    def answer_late(_port: NodePort, _request: Request, _write_id: WriteId | None, timeout_s: float) -> NodeReply:
+        if 1000 * timeout_s <= ApiSettings.request_timeout_ms:
+            raise Unknown("the node does not answer")
+        return NodeReply(1, 1)
+
+    cluster = Cluster()
+    monkeypatch.setattr(cluster, "send", answer_late)
+    assert cluster.run(cluster.executor.write(WRITE, 30, once=False)).result == 1
 
 
 def test_a_session_that_has_ended_is_replaced() -> None:

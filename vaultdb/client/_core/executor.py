@@ -148,6 +148,7 @@ class RequestExecutor:
         if not once:
             while fence := sessions.needed_fence(request, None):
                 yield from self._fence(sessions, *fence, budget)
+            budget.use_longest_attempts()  # an attempt that times out ends the call
             return (yield from self._send_with_retries(request, None, budget, is_final=True))
         count = _sequence_count(request)
         while True:
@@ -353,6 +354,10 @@ class RetryBudget:
         left_s = (self.deadline_ns - now_ns) / clock.NS_PER_S
         timeout_s, self._attempt_s = self._attempt_s, min(2 * self._attempt_s, ATTEMPT_TIMEOUT_S_MAX)
         return max(min(timeout_s, left_s), _TIMEOUT_S_MIN)
+
+    def use_longest_attempts(self) -> None:
+        """Give each further attempt enough time for the node's own timeout to expire."""
+        self._attempt_s = ATTEMPT_TIMEOUT_S_MAX
 
     def backoff_s(self) -> float | None:
         """Return the delay before the next attempt, or None if no time is left. It has jitter, so that clients that
