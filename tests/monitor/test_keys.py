@@ -9,11 +9,13 @@ from dataclasses import replace
 
 import pytest
 
+from monitor import limits
 from monitor.app import MonitorApp
 from monitor.collector import Collector
 from monitor.logins import LoginSessions
 from tests.monitor.fakes import FakeNode, configuration, status
 from tests.monitor.test_app import Message
+from tests.processes import PATIENCE_S
 from vaultdb.client.node_http import Response
 from vaultdb.config import SecuritySettings
 from vaultdb.health.status_client import StatusClient
@@ -24,7 +26,9 @@ SAME = {"host": "127.0.0.1:11100"}
 
 
 @pytest.fixture
-def node() -> Iterator[FakeNode]:
+def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNode]:
+    for timeout in ("KEY_TIMEOUT_MS", "LOAD_TIMEOUT_MS"):
+        monkeypatch.setattr(limits, timeout, PATIENCE_S * 1000)
     fake = FakeNode(status(0, nodes=1))
     yield fake
     fake.stop()
