@@ -7,12 +7,13 @@ from collections.abc import Iterator
 import pytest
 
 from bench.harness.cluster import LocalCluster
+from tests.patient import PatientCluster
 from tests.resp.redis_server import find_valkey, redis_server
 
 
 @pytest.fixture(scope="package")
 def node() -> Iterator[LocalCluster]:
-    with LocalCluster(1) as running:
+    with PatientCluster(1) as running:
         yield running
 
 

@@ -14,19 +14,14 @@ from pathlib import Path
 import pytest
 
 from bench.harness.cluster import LocalCluster
+from tests.patient import PatientCluster
 from tests.resp.redis_server import PROGRAM, redis_server
+from tests.resp.test_redis_py import RARE_ELECTIONS
 
 PYTHON = Path(sys.prefix) / "libraries" / "bin" / "python"
 PROGRAMS = sorted((Path(__file__).parent / "libraries").glob("*.py"))
 RUNNER = Path(__file__).with_name("without_timeouts.py")
 PATIENCE_S = 300
-SETTINGS = {
-    "api.request_timeout_ms": str(PATIENCE_S * 1000),
-    "api.leader_wait_ms": "60000",
-    "raft.election_timeout_min_ms": "3000",
-    "raft.election_timeout_max_ms": "6000",
-}
-"""The libraries do not retry, so the cluster waits for a slow node instead of failing a command."""
 
 pytestmark = [
     pytest.mark.system,
@@ -44,7 +39,7 @@ def redis_port() -> Iterator[int]:
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(3, settings=SETTINGS) as running:
+    with PatientCluster(3, settings=RARE_ELECTIONS) as running:
         yield running
 
 

@@ -13,9 +13,22 @@ import redis.asyncio
 
 from bench.harness.cluster import LocalCluster
 from tests.documentation.pages import blocks
+from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S
+from tests.resp.without_timeouts import remove_timeouts
 
 pytestmark = pytest.mark.system
+RARE_ELECTIONS = {"raft.election_timeout_min_ms": "3000", "raft.election_timeout_max_ms": "6000"}
+"""Settings for clients that do not retry a write whose outcome an election has left unknown."""
+
+
+@pytest.fixture(autouse=True)
+def _no_socket_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a timeout, redis-py would send an increment or a message again."""
+    for module in (redis.connection, redis.asyncio.connection):
+        connection_class = module.AbstractConnection
+        monkeypatch.setattr(connection_class, "__init__", connection_class.__init__)  # restores it after the test
+        remove_timeouts(connection_class)
 
 
 @pytest.fixture(params=[2, 3])
@@ -28,8 +41,8 @@ def client(node: LocalCluster, request: pytest.FixtureRequest) -> redis.Redis:
 def test_ordinary_use(client: redis.Redis) -> None:
     assert client.set("a", "1", nx=True) is True
     assert client.set("a", "2", nx=True) is None
-    assert client.set("a", "2", ex=100, get=True) == "1"
-    assert 90 <= client.ttl("a") <= 100
+    assert client.set("a", "2", ex=1_000, get=True) == "1"
+    assert 900 <= client.ttl("a") <= 1_000
     assert client.incrbyfloat("a", 0.5) == 2.5
     assert client.mset({"b": "x", "c": "y"}) is True
     assert client.mget("a", "b", "none") == ["2.5", "x", None]
@@ -89,7 +102,7 @@ def test_increments_within_transactions_of_many(client: redis.Redis) -> None:
 
 def test_messages_cross_the_cluster() -> None:
     """All messages published at one node reach the subscribers of another, in order."""
-    with LocalCluster(2) as cluster:
+    with PatientCluster(2, settings=RARE_ELECTIONS) as cluster:
         publisher, listener = (redis.Redis(port=cluster.ports(node)["native"]) for node in range(2))
         with listener.pubsub(ignore_subscribe_messages=True) as subscription:
             subscription.subscribe("prices")

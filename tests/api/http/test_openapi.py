@@ -21,11 +21,11 @@ from schemathesis.specs.openapi.checks import (
     status_code_conformance,
 )
 
-from bench.harness.cluster import LocalCluster
 from tests.api.described import DOCUMENT, SchemaCheckedNode, check, resolved
 from tests.api.frontends import FlaskFrontend
 from tests.api.server import ApiServer
-from tests.processes import wait_until
+from tests.patient import PatientCluster
+from tests.processes import PATIENCE_S, wait_until
 from vaultdb import limits
 from vaultdb.api.auth.token_table import RoleSpec, TokenSpec
 from vaultdb.api.http.endpoints import batches, transactions
@@ -62,6 +62,7 @@ def test_every_route_is_described() -> None:
 
 
 @pytest.mark.system
+@pytest.mark.usefixtures("store")
 @pytest.mark.parametrize(("path", "method"), OPERATIONS)
 @pytest.mark.parametrize("examples", [3, pytest.param(25, marks=pytest.mark.long)])
 def test_the_server_is_as_described(server: ApiServer, path: str, method: str, examples: int) -> None:
@@ -73,7 +74,7 @@ def test_the_server_is_as_described(server: ApiServer, path: str, method: str, e
     @given(data=st.data())
     def explore(data: Any) -> None:
         case = data.draw(operation.as_strategy())
-        response = case.call(base_url=f"http://127.0.0.1:{server.port}", timeout=30)
+        response = case.call(base_url=f"http://127.0.0.1:{server.port}", timeout=PATIENCE_S)
         assert response.status_code != 500, response.text
         case.validate_response(response, checks=CHECKS[:2] if path.startswith(INVENTED) else CHECKS)
 
@@ -159,7 +160,7 @@ def node(tmp_path: Path) -> Iterator[SchemaCheckedNode]:
         "security.token_file": str(tmp_path / "root.token"),
         "backup.target_dir": str(tmp_path),
     }
-    with LocalCluster(1, settings=settings) as cluster:
+    with PatientCluster(1, settings=settings) as cluster:
         yield SchemaCheckedNode(cluster, root)
 
 

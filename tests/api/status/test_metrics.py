@@ -11,6 +11,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from bench.harness.cluster import LocalCluster
 from tests.health.builders import NOW_MS, answer
+from tests.patient import PatientCluster
+from tests.processes import wait_until
 from vaultdb.api.status.metrics import HISTOGRAMS, METRIC_FIELDS, exposition
 
 PAGE = Path(__file__).parents[3] / "docs/operating/metrics.md"
@@ -115,14 +117,23 @@ RARE = {
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[LocalCluster]:
-    with LocalCluster(1) as running:
+    with PatientCluster(1) as running:
         yield running
 
 
 def scrape(node: LocalCluster) -> Samples:
-    reply = node.request(0, "GET", "/metrics")
-    assert (reply.status, reply.headers["content-type"]) == (200, "text/plain; version=0.0.4; charset=utf-8")
-    return samples(reply.body)
+    """Return the figures of all processes. The page leaves out those of a process that is slow to reply."""
+    read: Samples = {}
+
+    def is_complete() -> bool:
+        reply = node.request(0, "GET", "/metrics")
+        assert (reply.status, reply.headers["content-type"]) == (200, "text/plain; version=0.0.4; charset=utf-8")
+        read.clear()
+        read.update(samples(reply.body))
+        return all(value(read, "vaultdb_process_answers", process=name) for name in ("consensus", "storage"))
+
+    wait_until(is_complete, "all processes report their figures")
+    return read
 
 
 @pytest.mark.system

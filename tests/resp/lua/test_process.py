@@ -54,3 +54,10 @@ def test_a_script_that_ends_its_process_is_not_tried_again() -> None:
         scripts.close()
 
     asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
+
+
+def test_a_reply_that_is_too_large_is_refused() -> None:
+    """This runs without the limit on processor time, which a slow machine would reach first."""
+    script = b"redis.call('set', 'a', 1) local s, t = string.rep('x', 1e6), {} for i = 1, 40 do t[i] = s end return t"
+    outcome = JobExecutor().execute(JOB._replace(requests=[[SCRIPT, script, b"0"]]))
+    assert outcome == JobRefused(f"ERR the answer would have over {limits.REDIS_ANSWER_BYTES_MAX} bytes")

@@ -11,6 +11,7 @@ import psutil
 import pytest
 
 from bench.harness.cluster import LocalCluster
+from tests.processes import kill_all
 from tests.resp.wire import Wire
 
 pytestmark = pytest.mark.system
@@ -166,7 +167,6 @@ HARMFUL = {
     "return string.find(string.rep('a', 100000), string.rep('.-', 50) .. 'b')": "processor time",
     "local t = {} for i = 1, 1e9 do t[i] = i end": "memory",
     "return string.rep(string.rep('x', 1e6), 1e3)": "memory",
-    "local s, t = string.rep('x', 1e6), {} for i = 1, 40 do t[i] = s end return t": "answer",
     "local s, t = string.rep('x', 1e6), {} for i = 1, 1e4 do t[i] = s end return t": "the script was stopped",
     "local function f() return f() + 1 end f()": "stack overflow",
     "local t = {} t[1] = t return t": "stack",
@@ -305,8 +305,7 @@ def test_scripts_go_on_when_their_process_was_killed(node: LocalCluster) -> None
     assert wire.ask("EVAL", "return 'fine'", 0) == b"fine"
     processes = _script_processes(node)
     assert len(processes) >= 2
-    for process in processes:
-        process.kill()
+    kill_all(processes)
     assert wire.ask("EVAL", "return 'again'", 0) == b"again"
     wire.close()
 
