@@ -6,9 +6,9 @@ import json
 from collections.abc import Callable, Mapping
 
 from vaultdb.api.auth import token_table
-from vaultdb.api.auth.authenticator import Authenticator
+from vaultdb.api.auth.authenticator import Authenticator, LeaderContact
 from vaultdb.api.auth.rights import ALL_RIGHTS
-from vaultdb.api.gateway.gateway import Gateway
+from vaultdb.api.model.node import Node
 from vaultdb.config import SecuritySettings
 from vaultdb.net import tokens
 
@@ -16,8 +16,8 @@ from vaultdb.net import tokens
 class InMemoryAuthenticator(Authenticator):
     """An authenticator that keeps its tokens outside the store, so that changing them uses no revisions."""
 
-    def __init__(self, gateway: Gateway, limits_clock_ns: Callable[[], int]) -> None:
-        super().__init__(gateway, gateway.readiness, SecuritySettings(), None, limits_clock_ns)
+    def __init__(self, node: Node, contact: LeaderContact, limits_clock_ns: Callable[[], int]) -> None:
+        super().__init__(node, contact, SecuritySettings(), None, limits_clock_ns)
         self._table = token_table.TokenTable()
         self._secrets: dict[str, str] = {}
         self.headers: set[bytes] = set()

@@ -69,7 +69,9 @@ class MemoryNode:
         settings = ApiSettings()
         self._api = _FaultInjectingGateway(loop, self._consensus.link, self._storage.link, settings)
         self._handler = HttpHandler(self._api, NoPage(), ApiCounters())
-        self._tokens = InMemoryAuthenticator(self._api, lambda: self._consensus.clock_ms * NS_PER_MS)
+        self._tokens = InMemoryAuthenticator(
+            self._api, self._api.readiness, lambda: self._consensus.clock_ms * NS_PER_MS
+        )
         self._token_handler = HttpHandler(self._api, NoPage(), ApiCounters(), self._tokens)
         """The handler for requests with a token from `token`."""
         self._connections = HttpConnections(
