@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from tests.consensus.cluster import Cluster, Member
-from tests.consensus.programs import SameNode
 from tests.consensus.test_membership import formed
 from vaultdb import versions
 from vaultdb.consensus.members.administration import TRANSFER
@@ -101,16 +100,3 @@ def test_a_transfer_succeeds_although_reads_keep_arriving(cluster: Cluster) -> N
     leader.administer(1, TRANSFER, NOBODY)
     cluster.until(lambda: read(holder) or cluster.leader() not in (None, leader))
     cluster.until(lambda: read(holder) or holder.shown_index() is not None)
-
-
-def test_no_lease_is_requested_before_the_cluster_is_upgraded(tmp_path: Path) -> None:
-    """Released nodes would drop a whole frame with such a message."""
-    cluster = Cluster(3, tmp_path, member=SameNode)
-    formed(cluster)
-    leader, follower = cluster.elect(), cluster.follower()
-    for _ in range(30):
-        read(follower)
-        cluster.step()
-        assert (follower.shown_index(), leader.raft.lease_holders) == (None, [])
-    assert leader.shown_index() is not None
-    cluster.close()

@@ -8,10 +8,8 @@ from hypothesis import given, settings
 from tests.kv.node import Node, as_decoded
 from tests.kv.test_model import COMMANDS, MALFORMED
 from vaultdb.kv import commands as c
-from vaultdb.kv import write_set as write_sets
 from vaultdb.kv.write_set import write_set
 from vaultdb.versions import NEWEST
-from vaultdb.wire import lease as leases
 from vaultdb.wire.lease import SharedLease
 
 FALSE = [b"a", c.EXISTS, c.EQUAL, False]
@@ -38,29 +36,6 @@ def hidden_changes(command, elapsed_ms=0):
 @given(COMMANDS | MALFORMED)
 def test_no_command_changes_a_key_that_the_lease_accepts(command) -> None:
     assert hidden_changes(command, elapsed_ms=10) == []
-
-
-@pytest.mark.sources
-@pytest.mark.parametrize(
-    ("command", "target", "name", "bug"),
-    [
-        ([c.DELETE_RANGE, b"a", b"z", 9], write_sets, "_NO_KEYS", {c.DELETE_RANGE}),
-        ([c.TXN, [], [[c.EXPIRE, b"a", 5]], []], write_sets, "_add_keys", lambda _command, _keys: True),
-        ([c.TXN, [FALSE], [], [[c.DELETE, b"a"]]], write_sets, "_add_keys", lambda _command, _keys: True),
-        ([c.LEASE_REVOKE, 1], leases, "_PLAIN_VALUE_FIELDS", 4),
-    ],
-)
-def test_a_planted_bug_hides_a_change(monkeypatch: pytest.MonkeyPatch, command, target, name, bug) -> None:
-    assert hidden_changes(command) == []
-    monkeypatch.setattr(target, name, bug)
-    assert hidden_changes(command) != []
-
-
-def test_a_missing_key_is_never_accepted() -> None:
-    """Mirrors prove their freshness by the revision of a read of a missing key."""
-    lease = SharedLease(bytearray(4096))
-    assert not lease.are_current([b"k"], [None], 1)
-    assert not lease.are_current([b"vaultdb:none"], [(b"created by a user", 1)], 1)
 
 
 def test_reads_leases_and_sessions_mark_no_keys() -> None:

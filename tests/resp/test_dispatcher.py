@@ -159,6 +159,18 @@ def test_a_read_waits_for_an_earlier_write_of_another_key() -> None:
     scenario(run)
 
 
+def test_a_ttl_is_read_linearizably_even_after_writes_in_its_pipeline() -> None:
+    """EXPIRE creates no revision, so the revision of a write does not prove that a state has the newest TTL."""
+
+    async def run() -> None:
+        client = Client()
+        replies = await client.ask(("SET", "a", 1), ("EXPIRE", "a", 50), ("SET", "b", 1), ("TTL", "a"))
+        assert replies == [b"OK", 1, b"OK", 50]
+        assert client.node.levels[-1] == LINEARIZABLE
+
+    scenario(run)
+
+
 def test_a_write_makes_the_state_fresh_enough_for_the_reads_sent_with_it() -> None:
     """Promise: they need no read index. Planted bugs: the same for a read that arrives while the write is in flight,
     which must also see writes that were acknowledged meanwhile; and after a replayed or failed write.

@@ -2,6 +2,7 @@
 
     python -m tests.simulation --seeds 1000                   many seeds, on all cores
     python -m tests.simulation --first 1000000                the same with read leases
+    python -m tests.simulation --first 2000000                the same with the real gateway, state machine and cache
     python -m tests.simulation --minutes 10                   as many as fit
     python -m tests.simulation --first 42 --seeds 1 --trace   one seed, and all that happens in it
     python -m tests.simulation --bugs [PATTERN]               the planted bugs, each until it is found
@@ -17,10 +18,11 @@
     changes             changes of members and leaders
     observed, checkers  the promises of Raft, checked at every step
     leases              the promises of read leases; read_leases.pml is a model of them for Spin
+    read_path           all kinds of commands and reads at a lease holder, with the real code in place of the twins
     liveness            what the healed cluster must do
     cluster, runner     one seed; many
     elections           how long writes wait when a leader dies
-    bugs                what must be found
+    bugs                what must be found; bugs/lease_rules.py lists the bugs for each rule of local reads
 
 First everything is hostile; then all faults end, and the cluster must converge within bounded time.
 """

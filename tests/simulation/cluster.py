@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import traceback
 from collections import Counter
 from dataclasses import replace
 from functools import lru_cache
@@ -11,7 +10,6 @@ from functools import lru_cache
 from bench.checkers.linearizability import Verdict, partition, search
 from bench.checkers.shrink import counterexample
 from bench.checkers.timeline import render
-from tests.simulation import rendering
 from tests.simulation.changes import Administrator
 from tests.simulation.checkers import (
     Checks,
@@ -34,7 +32,7 @@ from tests.simulation.network import Network
 from tests.simulation.node import Member
 from tests.simulation.plan import Plan
 from tests.simulation.snapshots import Transfers
-from tests.simulation.world import TRACE_LINES, World
+from tests.simulation.world import World
 from vaultdb.config import ApiSettings, Config, NodeAddress, NodeConfig, RaftSettings
 from vaultdb.raft.messages import NodeId
 from vaultdb.raft.state import RaftConfig, lease_us_max
@@ -254,25 +252,3 @@ class Cluster:
             + Counter({f"fault_{name}": count for name, count in self.nemesis.counts.items()})
             + Counter(self.administrator.counts)
         )
-
-
-class SimulationFailed(AssertionError):
-    """Says what broke, how to replay it, and what came before."""
-
-    def __init__(self, cluster: Cluster, cause: Exception) -> None:
-        trace = "\n".join(rendering.lines(cluster.world.trace)[-TRACE_LINES:])
-        where = "" if isinstance(cause, Violation) else "".join(traceback.format_exception(cause))
-        super().__init__(
-            f"seed {cluster.seed}: {cause}\n{where}"
-            f"replay: python -m tests.simulation --first {cluster.seed} --seeds 1 --trace\n{trace}"
-        )
-
-
-def run_seed(seed: int, *, ttl_ms: int = 0, is_read: bool = True) -> Cluster:
-    """Raises SimulationFailed."""
-    cluster = Cluster(seed, ttl_ms=ttl_ms, is_read=is_read)
-    try:
-        cluster.run()
-    except Exception as error:  # whatever a bug in the product raises must name its seed
-        raise SimulationFailed(cluster, error) from error
-    return cluster

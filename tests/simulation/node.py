@@ -61,6 +61,7 @@ class Member:
     sender: Sender
     wanted: set[NodeId]
     """Whom the driver wants to be connected to."""
+    write_set = staticmethod(write_set)
 
     def __init__(self, node: NodeConfig, cluster: Cluster) -> None:
         self.id = node.id
@@ -133,10 +134,7 @@ class Member:
         self.log = SimulatedLog(self.disk)
         self.writer = SimulatedWriter(self.world, self.clock, self.disk, self.pace.sync_ns, self._wake_soon)
         lease = SharedLease(self._shared)
-        shown = self.shown if self.plan.shares_leases else None
-        self.api = SimulatedApi(
-            self.id, self.world, self.clock, self.cluster.checks, self, shown, wants_lease=self.plan.read_leases
-        )
+        self.api = self._start_api()
         self.snapshots = Snapshots(self.cluster.transfers, self)
         config = self.cluster.limited(raft_config(node))
         self.raft = ObservedRaft(config, self.log.restored, self.log, random.Random(rng.getrandbits(64)))
@@ -155,13 +153,19 @@ class Member:
                 RoomyDisk(),
                 has_recent_reads=lambda: self.cluster.is_read,
                 lease=lease,
-                write_set=write_set,
+                write_set=self.write_set,
             ),
             RandomIds(
                 instance_id=rng.getrandbits(62),
                 first_number=rng.getrandbits(62),
                 new_cluster_id=f"{rng.getrandbits(128):032x}",
             ),
+        )
+
+    def _start_api(self) -> SimulatedApi:
+        shown = self.shown if self.plan.shares_leases else None
+        return SimulatedApi(
+            self.id, self.world, self.clock, self.cluster.checks, self, shown, wants_lease=self.plan.read_leases
         )
 
     def crash(self) -> None:

@@ -5,8 +5,12 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, replace
 
+from vaultdb import limits
+
 READ_LEASE_SEEDS = 1_000_000
 """From this seed on, followers and learners ask for read leases."""
+READ_PATH_SEEDS = 2_000_000
+"""From this seed on, the nodes run the real gateway, state machine and cache (read_path)."""
 
 
 @dataclass(frozen=True)
@@ -147,3 +151,45 @@ class Plan:
 
 
 LATE_MS_MAX = 1_500
+
+
+def undisturbed(round_trip_ms: float) -> Plan:
+    """Everything is in order, but the nodes are so far apart."""
+    delay_ms = (0.475 * round_trip_ms, 0.525 * round_trip_ms)
+    return Plan(
+        nodes=5,
+        spares=0,
+        pre_vote=True,
+        leases=True,
+        safety_ms=0,
+        is_fifo=True,
+        delay_ms=delay_ms,
+        loss=0.0,
+        duplication=0.0,
+        lateness=0.0,
+        full_queue=0.0,
+        reconnect_ms=(5.0, 60.0),
+        is_told=1.0,
+        reset_ms=delay_ms,
+        sync_ms=(0.2, 2.0),
+        turn_ms=(0.1, 0.5),
+        stall=0.0,
+        apply_ms=(0.1, 2.0),
+        flush_ms=400.0,
+        cut_ms=4_000.0,
+        clients=0,
+        keys=1,
+        think_ms=1.0,
+        reads=0.0,
+        queued=0.0,
+        fault_ms=1.0,
+        partition_ms=1.0,
+        change_ms=1.0,
+        loses_disks=False,
+        append_bytes=limits.APPEND_BYTES_MAX,
+        inflight_bytes=limits.INFLIGHT_BYTES_MAX,
+        inflight_appends=limits.INFLIGHT_APPENDS_MAX,
+        uncommitted_bytes=limits.UNCOMMITTED_BYTES_MAX,
+        memory_bytes=limits.MIB,
+        promotion_lag=64,
+    )

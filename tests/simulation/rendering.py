@@ -26,10 +26,12 @@ def _readable(entries: Iterable[Entry]) -> list[Entry]:
 
 
 def _commands(payload: bytes) -> str:
-    return " ".join(
-        "n{}:{} session {}.{} k{}={}".format(origin, batch, *unpack(command))
-        for origin, _, batch, command in unpack(payload)[1]
-    )
+    return " ".join(f"n{origin}:{batch} {_command(unpack(packed))}" for origin, _, batch, packed in unpack(payload)[1])
+
+
+def _command(command: list[Any]) -> str:
+    """The seeds of the read path have real proposals in place of swaps."""
+    return "session {}.{} k{}={}".format(*command) if type(command[0]) is int else str(command)
 
 
 def lines(trace: Iterable[tuple[int, Any]]) -> list[str]:
@@ -45,6 +47,6 @@ def _lines(what: Any) -> list[str]:
         case (str(verb), (src, dst), item):
             if isinstance(item, Append):
                 item = item._replace(entries=_readable(item.entries))
-            text = message_text(item) if type(item) in _RAFT else f"n{src} → n{dst}  {str(item)[:_WIDTH]}"
+            text = (type(item) in _RAFT and message_text(item)) or f"n{src} → n{dst}  {str(item)[:_WIDTH]}"
             return [f"{verb}  {text}"]
     raise AssertionError(what)

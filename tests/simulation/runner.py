@@ -5,17 +5,22 @@ from __future__ import annotations
 import logging
 import multiprocessing
 import os
+import traceback
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 from itertools import count, islice
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import structlog
 
 from bench.harness.results import CampaignResult
 from tests.simulation import rendering
-from tests.simulation.cluster import Cluster, SimulationFailed, run_seed
+from tests.simulation.checkers import Violation
+from tests.simulation.cluster import Cluster
+from tests.simulation.plan import READ_PATH_SEEDS
+from tests.simulation.read_path.cluster import ReadPathCluster
+from tests.simulation.world import TRACE_LINES
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 _PROGRESS_NS = 10 * NS_PER_S
@@ -37,6 +42,32 @@ def quiet() -> None:
     structlog.configure(
         wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL), cache_logger_on_first_use=True
     )
+
+
+class SimulationFailed(AssertionError):
+    """Says what broke, how to replay it, and what came before."""
+
+    def __init__(self, cluster: Cluster, cause: Exception) -> None:
+        trace = "\n".join(rendering.lines(cluster.world.trace)[-TRACE_LINES:])
+        where = "" if isinstance(cause, Violation) else "".join(traceback.format_exception(cause))
+        super().__init__(
+            f"seed {cluster.seed}: {cause}\n{where}"
+            f"replay: python -m tests.simulation --first {cluster.seed} --seeds 1 --trace\n{trace}"
+        )
+
+
+def run_seed(seed: int, **options: Any) -> Cluster:
+    """Raises SimulationFailed. `options` are those of Cluster."""
+    cluster = _cluster_of(seed, **options)
+    try:
+        cluster.run()
+    except Exception as error:  # whatever a bug in the product raises must name its seed
+        raise SimulationFailed(cluster, error) from error
+    return cluster
+
+
+def _cluster_of(seed: int, **options: Any) -> Cluster:
+    return (ReadPathCluster if seed >= READ_PATH_SEEDS else Cluster)(seed, **options)
 
 
 def outcome_of(seed: int) -> Outcome:
@@ -108,7 +139,7 @@ def _summary(done: int, failed: int, figures: Counter[str], elapsed_ns: int) -> 
 def trace(seed: int) -> int:
     """Run one seed and print everything that happened."""
     quiet()
-    cluster = Cluster(seed, keep_all=True)
+    cluster = _cluster_of(seed, keep_all=True)
     try:
         cluster.run()
         end, status = "all promises kept", 0

@@ -12,11 +12,11 @@ import structlog
 
 from tests.simulation import rendering, runner
 from tests.simulation.checkers import Violation
-from tests.simulation.cluster import Cluster, SimulationFailed, run_seed
+from tests.simulation.cluster import Cluster
 from tests.simulation.elections import gaps_ms
 from tests.simulation.liveness import Liveness
-from tests.simulation.plan import READ_LEASE_SEEDS
-from tests.simulation.runner import Outcome, outcomes, quiet
+from tests.simulation.plan import READ_LEASE_SEEDS, READ_PATH_SEEDS
+from tests.simulation.runner import Outcome, SimulationFailed, outcomes, quiet, run_seed
 from vaultdb.consensus.requests import group_commit
 from vaultdb.consensus.requests.group_commit import GroupCommit
 
@@ -60,6 +60,16 @@ def test_reads_by_read_leases_are_linearizable_under_faults(first: int, seeds: i
         figures.update(run_seed(READ_LEASE_SEEDS + seed).figures())
     assert figures["reads_by_marks"] >= seeds // 2
     assert figures["undecided_keys"] == 0
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize(("first", "seeds"), [(1, 2), pytest.param(3, 6, marks=pytest.mark.long)])
+def test_the_real_read_path_is_linearizable_and_prompt(first: int, seeds: int) -> None:
+    figures = Counter[str]()
+    for seed in range(first, first + seeds):
+        figures.update(run_seed(READ_PATH_SEEDS + seed).figures())
+    assert figures["reads_answered"] > 500 * seeds > 5 * figures["reads_rejected"]
+    assert min(figures[name] for name in ("reads_by_marks", "reads_during_writes", "reads_paused")) > 0
 
 
 @pytest.mark.long

@@ -50,7 +50,7 @@ class World:
             action(*arguments)
             if done is not None and done():
                 return True
-        self.now_ns = end_ns
+        self.now_ns = max(self.now_ns, end_ns)  # an event may itself have let time pass
         return False
 
     def note(self, what: Any) -> None:

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import inspect
 import mmap
-import sys
 from collections.abc import Callable
 from functools import partial
 from random import Random
-from types import FrameType, ModuleType
+from types import ModuleType
 from typing import Any
 
 import pytest
 
+from tests.interruption import interrupted
 from vaultdb.kv.store import AppliedPosition, Changes
 from vaultdb.storage.db import cache as writing
 from vaultdb.wire import cache as reading
@@ -32,26 +32,6 @@ TOO_LARGE = bytes(100)
 
 class KilledError(Exception):
     """Ends a storage process."""
-
-
-def interrupted(action: Callable[[], Any], module: ModuleType, between: Callable[[], None]) -> Any:
-    """Run `action`, and call `between` before each instruction that it executes in `module`."""
-
-    def trace(frame: FrameType, event: str, _: object) -> Any:
-        if frame.f_globals is not vars(module):
-            return None
-        frame.f_trace_opcodes = True
-        if event == "opcode":
-            between()
-        return trace
-
-    before = sys.gettrace()
-    sys._getframe().f_trace_opcodes = True  # Python 3.12 needs this before the trace function is set
-    sys.settrace(trace)
-    try:
-        return action()
-    finally:
-        sys.settrace(before)
 
 
 class Node:

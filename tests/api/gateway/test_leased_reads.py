@@ -12,14 +12,12 @@ from tests.api.links import ME, SETTINGS, ScriptedLink, read_one, turn
 from vaultdb.api.gateway import reads
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import Gateway
-from vaultdb.api.gateway.reads import UNCOMMITTED_WAIT_NS
 from vaultdb.api.model.levels import LATEST, LINEARIZABLE, STALE, ConsistencyLevel
-from vaultdb.api.model.node import PART_KEYS_MAX, read_parts
 from vaultdb.api.model.results import ReadResult, ReadValues
 from vaultdb.errors import Unavailable
 from vaultdb.kv import commands
 from vaultdb.kv.store import AppliedPosition
-from vaultdb.runtime.clock import NS_PER_US, monotonic_ns
+from vaultdb.runtime.clock import NS_PER_US
 from vaultdb.runtime.supervisor_link import LEASE_BYTES
 from vaultdb.storage.db.cache import ValueCache
 from vaultdb.wire import ipc
@@ -164,34 +162,6 @@ def test_a_pending_write_delays_only_reads_of_its_keys_and_reads_of_the_revision
         assert gateway.read_cached([KEY], ConsistencyLevel("bounded", 10)) is None
         leader.publish(LONG_US, 7, keys=[KEY])
         assert gateway.read_cached([KEY], LINEARIZABLE) is None
-
-    at_leader(scenario)
-
-
-def test_the_first_part_of_a_long_read_covers_the_writes_of_the_later_parts(at_leader: Any) -> None:
-    async def scenario(leader: Leader) -> None:
-        leader.publish(LONG_US, 6, keys=[b"other"])
-        parts = asyncio.ensure_future(read_parts(leader.gateway, [KEY] * PART_KEYS_MAX + [b"other"], LINEARIZABLE, 0))
-        await turn()
-        await turn()
-        number, index, *_ = leader.storage.take(ipc.READ)
-        assert index == 6
-        leader.storage.say(ipc.VALUES, number, 6, 6, [[b"v", 3]] * PART_KEYS_MAX)
-        assert (await parts)[0].revision == 6
-
-    at_leader(scenario)
-
-
-def test_a_read_asks_the_leader_if_the_entry_that_it_waits_for_is_never_committed(at_leader: Any) -> None:
-    async def scenario(leader: Leader) -> None:
-        leader.publish(LONG_US, 6, committed=5)
-        asked = read_one(leader.gateway, KEY)
-        await turn()
-        _, index, *_ = leader.storage.take(ipc.READ)
-        assert (index, leader.consensus.sent) == (6, [])
-        leader.gateway.sweep(monotonic_ns() + UNCOMMITTED_WAIT_NS)
-        leader.confirm(5)
-        assert (await asked).value == b"v"
 
     at_leader(scenario)
 

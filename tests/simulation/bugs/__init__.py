@@ -5,6 +5,6 @@ failures, in how many seeds it must be found, and what the failure must say. Tes
 them.
 """
 
-from tests.simulation.bugs import log, log_time, members, proposals, read_leases, reads
+from tests.simulation.bugs import lease_rules, log, log_time, members, proposals, read_leases, read_path, reads
 
-__all__ = ["log", "log_time", "members", "proposals", "read_leases", "reads"]
+__all__ = ["lease_rules", "log", "log_time", "members", "proposals", "read_leases", "read_path", "reads"]

@@ -10,9 +10,8 @@ from random import Random
 
 from bench.harness.results import CampaignResult
 from tests.simulation.bugs.planting import BUGS, planted
-from tests.simulation.cluster import SimulationFailed, run_seed
 from tests.simulation.plan import Plan
-from tests.simulation.runner import quiet
+from tests.simulation.runner import SimulationFailed, quiet, run_seed
 
 
 def find(number: int, first: int, seeds: int) -> tuple[int, str]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import inspect
+import textwrap
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
@@ -31,6 +33,15 @@ class Patches:
         before = target.__dict__[name]
         self._undo.append(lambda: setattr(target, name, before))
         setattr(target, name, value)
+
+    def edit(self, target: Any, name: str, old: str, new: str) -> None:
+        """Replace the only occurrence of `old` in the source code of a function or method."""
+        function = target.__dict__[name]
+        source = textwrap.dedent(inspect.getsource(function))
+        assert source.count(old) == 1, f"{name} does not contain {old!r} exactly once"
+        defined: dict[str, Any] = {}
+        exec(source.replace(old, new), function.__globals__, defined)
+        self.setattr(target, name, defined[name])
 
     def setitem(self, target: dict[Any, Any], key: Any, value: Any) -> None:
         before = target[key]
