@@ -42,10 +42,10 @@ _HOT_KEY_IDS = 80
 """The ids of a process's clients of hot keys begin this far above its first id."""
 _FEED_CLIENT = 70
 """The id of the client that publishes quotes, counted from the first id of its process."""
-_CATCH_UP_S = 60.0
+_CATCH_UP_S = 120.0
 """How long watchers may take to catch up once the cluster is healed."""
-_FINISH_S = 30.0
-"""How long requests in flight may take to finish."""
+_FINISH_S = 120.0
+"""How long requests in flight may take to finish. After a short run, the process may not even have started yet."""
 
 
 class ClientProcessSpec(NamedTuple):

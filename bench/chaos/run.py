@@ -22,7 +22,7 @@ from bench.chaos.workload.reads import ReadOp
 from bench.chaos.workload.writes import PutOp
 from bench.checkers.history import RecordedOp
 from bench.checkers.watches import WatchTrace
-from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
+from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_until
 
 T = TypeVar("T")
 _RATE = 300.0
@@ -33,6 +33,8 @@ _PROBE_CLIENT, _NEMESIS_CLIENT = 900, 901
 """The client ids in the recorded history for the final check of the healed cluster, and for the writes that the fault
 injector (nemesis) makes itself.
 """
+_PROBE_TIMEOUT_MS = 60_000
+_PROBE_PAUSE_S = 0.2
 _FILLER_PREFIX = "nemesis/"
 """The prefix of the keys that the fault injector (nemesis) writes to fill the nodes' logs."""
 
@@ -190,12 +192,20 @@ def _for_each_process(
 
 
 async def _probe(transports: Sequence[str], addresses: Sequence[MachineAddress]) -> ClientRecord:
-    """Writes and reads once through each member, over each transport."""
+    """Writes and reads through each member, over each transport. An election may still occur, so a member is tried
+    again until the time is up. The record has examples of only those errors that remained.
+    """
     record, rng = ClientRecord("probe"), random.Random(0)
+    deadline_ns = deadline_after_ms(_PROBE_TIMEOUT_MS)
     workload = WorkloadState(_PROBE_CLIENT, rng)
     for name, address in itertools.product(transports, addresses):
         transport = TRANSPORTS[name]([address], rng)
-        await record.invoke(transport, PutOp(workload.register_key(), workload.value()), workload)
-        await record.invoke(transport, ReadOp(workload.register_key()), workload)
+        while True:
+            await record.invoke(transport, PutOp(workload.register_key(), workload.value()), workload)
+            await record.invoke(transport, ReadOp(workload.register_key()), workload)
+            if not record.examples or ms_until(deadline_ns) <= 0:
+                break
+            record.examples.clear()
+            await asyncio.sleep(_PROBE_PAUSE_S)
         await transport.close()
     return record

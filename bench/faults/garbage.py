@@ -220,7 +220,7 @@ class ClusterFingerprint:
 def attack(name: str, cases: int, size_bytes: int, connections: int, seed: int) -> tuple[Counter[str], CampaignResult]:
     """Send garbage to a new cluster of the kind `name`. Return the number of cases of each kind, and the result."""
     with EncryptedCluster(NODES, CLUSTERS[name], SETTINGS) as cluster:
-        cluster.leader()
+        cluster.leader_of_all()
         load = Writer(cluster, WRITES_PER_S)
         garbage, before = GarbageSender(cluster, size_bytes), ClusterFingerprint(cluster)
         memory = [before.memory_mb()]

@@ -32,13 +32,14 @@ async def _play(client: Any, calls: list[Any], concurrency: int, seconds: float,
     times_ms: dict[int, list[float]] = {}
     wrong: list[str] = []
     answers = 0
-    begun = time.perf_counter() + WARM_UP_SHARE * seconds
+    started = time.perf_counter()
+    begun = started + WARM_UP_SHARE * seconds
     end = begun + (1 - WARM_UP_SHARE) * seconds
 
     async def caller(share: list[Any]) -> None:
         nonlocal answers
         at = int(begin * len(share))
-        sent = time.perf_counter()
+        sent = started  # so every caller makes a call, however late it begins
         while sent < end:
             number, kind, key, value, limit = share[at]
             if not await _call(client, kind, key, value, limit):

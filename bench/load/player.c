@@ -36,7 +36,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { KINDS = 8, STEPS = 64 * 64, ANSWER_MAX = 1 << 20, SILENCE_MS = 10000, SAMPLED = 251, CONNECTIONS_MAX = 1000 };
+enum { KINDS = 8, STEPS = 64 * 64, ANSWER_MAX = 1 << 20, SILENCE_MS = 120000, SAMPLED = 251, CONNECTIONS_MAX = 1000 };
 // HTTP/2: the size of a frame's header, the types of frames, and a flag.
 enum { FRAME_HEAD = 9, DATA = 0, HEADERS = 1, RST_STREAM = 3, GOAWAY = 7, END_STREAM = 1 };
 static const uint32_t RESULT = 0xffffffff;
@@ -280,7 +280,7 @@ int main(int argc, char **argv) {
     struct epoll_event event = {.events = EPOLLIN, .data.ptr = client};
     epoll_ctl(poll, EPOLL_CTL_ADD, client->socket, &event);
   }
-  uint64_t start_ns = now_ns(), begun_ns = start_ns + seconds * 2e8, interval_ns = rate ? 1e9 / rate : 0;
+  uint64_t start_ns = now_ns(), begun_ns = start_ns + (uint64_t)(seconds * 2e8), interval_ns = rate ? 1e9 / rate : 0;
   end_ns = seconds ? begun_ns + (uint64_t)(seconds * 8e8) : UINT64_MAX;
   period_ns = interval_ns * connections;
   busy = connections;

@@ -176,7 +176,7 @@ def write_together(harness: Harness, monkeypatch: pytest.MonkeyPatch, *writes: L
 
 def wait_for(writer: LogWriter, log: WriteAheadLog | None = None) -> list[int]:
     """Block until the writer has completions; their numbers."""
-    assert select.select([writer.fd], [], [], 10)[0], "the log writer reported nothing for 10 s"
+    assert select.select([writer.fd], [], [], PATIENCE_S)[0], "the log writer reported nothing"
     numbers = []
     for number, written, _ in writer.completions():
         numbers.append(number)

@@ -44,7 +44,7 @@ class WriterHarness:
         self.writer.submit(LogWrite(self._number, None, [entry(self._number)]))
         done = self.writer.write_pending()
         while not done:
-            assert select.select([self.thread.fd], [], [], 10)[0], "the thread reported nothing"
+            assert select.select([self.thread.fd], [], [], PATIENCE_S)[0], "the thread reported nothing"
             done = self.thread.completions()
         assert done[-1].number == self._number
         return self.synced_by[-1]
@@ -99,7 +99,7 @@ def reported_up_to(harness: WriterHarness, number: int) -> None:
     """Wait until the thread says so."""
     numbers = [0]
     while numbers[-1] != number:
-        assert select.select([harness.thread.fd], [], [], 10)[0], "the thread reported nothing"
+        assert select.select([harness.thread.fd], [], [], PATIENCE_S)[0], "the thread reported nothing"
         numbers += [completion.number for completion in harness.thread.completions()]
 
 

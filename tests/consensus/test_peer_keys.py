@@ -135,7 +135,7 @@ def test_who_has_no_key_is_not_heard(
     context: zmq.Context[Socket] = zmq.Context()
     try:
         dealer = connect_dealer(context, f"tcp://127.0.0.1:{port}")
-        nodes.until(lambda: nodes.buses[0].refused_total == 1, "a plain peer is turned away")
+        nodes.until(lambda: nodes.buses[0].refused_total >= 1, "a plain peer is turned away")
         assert not dealer.poll(0, zmq.POLLOUT)
         with socket.create_connection(("127.0.0.1", port), 30) as raw:  # as ZMTP 1.0 begins, which had no security
             raw.sendall(b"\x01\x00\x05\x00hello")

@@ -46,6 +46,8 @@ mknod -m 666 dev/tty c 5 0
 printf '127.0.0.1 localhost\n127.0.1.1 %s\n' "$name" >etc/hosts
 echo "$name" >etc/hostname
 : >etc/fstab
+# Otherwise dpkg syncs each of the package's thousands of files, which stalls the nodes of other tests.
+echo force-unsafe-io >etc/dpkg/dpkg.cfg.d/unsafe-io
 rm -r etc/systemd/system
 mkdir etc/systemd/system
 for unit in systemd-sysctl.service systemd-modules-load.service systemd-remount-fs.service systemd-udevd.service \

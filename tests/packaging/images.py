@@ -90,6 +90,7 @@ class Image:
             _call(
                 *NAMESPACES, "debootstrap", "--variant=minbase", found[1], str(release), "http://deb.debian.org/debian"
             )
+            (release / "etc/dpkg/dpkg.cfg.d/unsafe-io").write_text("force-unsafe-io\n")  # as in Debian's own images
         self.root = self._directory / (name or "image")
         self._stages[name] = self.root
         self.variables = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}

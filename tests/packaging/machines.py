@@ -27,7 +27,7 @@ _SYSTEMD = Path("/lib/systemd/systemd")
 _IN_ITS_CGROUP = 'echo $$ >"$0/cgroup.procs" && exec "$@"'
 _NAMESPACES = ("--mount", "--pid", "--cgroup", "--uts", "--ipc", "--fork", "--kill-child")
 BOOT_S = 120.0
-COMMAND_S = 300.0
+COMMAND_S = 600.0
 
 
 def why_not() -> str | None:

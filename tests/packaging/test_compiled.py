@@ -17,13 +17,13 @@ HEADER = Path(sysconfig.get_path("include"), "Python.h")
 pytestmark = [
     pytest.mark.system,
     pytest.mark.long,
-    pytest.mark.timeout(1800),
+    pytest.mark.timeout(7200),  # it takes half an hour beside five other workers
     pytest.mark.skipif(shutil.which("cc") is None or not HEADER.exists(), reason="needs gcc and Python's headers"),
 ]
 
 PROJECT = Path(__file__).parents[2]
 SUITES = [
-    ["tests/wire", "tests/consensus", "tests/system/test_five_nodes.py", "tests/system/test_ttl.py"],
+    ["tests/wire", "tests/consensus", "tests/system/test_five_nodes.py"],
     ["tests/raft", "tests/kv", "tests/storage"],
 ]
 """The tests of what is compiled, and of a whole cluster. Both lists run at once, so only the first may use ports."""

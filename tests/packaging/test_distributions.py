@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 import vaultdb
-from bench.harness.cluster import LocalCluster
 from tests.documentation.pages import PROJECT, printed, programs
 from tests.packaging.environments import BUILD, PIP, Environment, copy_of_source, repository_of, run
+from tests.patient import PatientCluster
 
-pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.system, pytest.mark.timeout(1800)]
 
 _TOLD = tomllib.loads((PROJECT / "packaging" / "client" / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 CLIENT_NEEDS = [name.partition(">=")[0] for name in _TOLD["dependencies"]]
@@ -42,6 +42,22 @@ def wheels(source: Path) -> dict[str, Path]:
     return found
 
 
+@pytest.fixture(scope="module")
+def installed(wheels: dict[str, Path], tmp_path_factory: pytest.TempPathFactory) -> Environment:
+    """An environment with `vaultdb`, which tests leave as it is."""
+    environment = Environment(tmp_path_factory.mktemp("installed"))
+    environment.install(wheels["vaultdb"])
+    return environment
+
+
+@pytest.fixture(scope="module")
+def light(wheels: dict[str, Path], tmp_path_factory: pytest.TempPathFactory) -> Environment:
+    """The same with only `vaultdb-client` and the packages that it names."""
+    environment = Environment(tmp_path_factory.mktemp("light"), others=CLIENT_NEEDS)
+    environment.install(wheels["vaultdb-client"])
+    return environment
+
+
 def version_of(program: Path) -> str:
     """As a checkout or an unpacked archive says it."""
     return run(sys.executable, "-m", "vaultdb.cli", "--version", cwd=program)
@@ -49,7 +65,7 @@ def version_of(program: Path) -> str:
 
 @pytest.mark.long
 def test_the_version_has_the_commit_however_the_program_came(
-    source: Path, wheels: dict[str, Path], tmp_path: Path
+    source: Path, installed: Environment, tmp_path: Path
 ) -> None:
     commit = run("git", "rev-parse", "--short=7", "HEAD", cwd=source).strip()
     expected = f"VaultDB, version {vaultdb.__version__} ({commit})\n"
@@ -61,28 +77,23 @@ def test_the_version_has_the_commit_however_the_program_came(
     assert version_of(tmp_path / "archive") == expected
     run("tar", "xf", next((source / "dist").glob("vaultdb-*.tar.gz")), "--strip=1", cwd=tmp_path / "sdist")
     assert version_of(tmp_path / "sdist") == expected
-    environment = Environment(tmp_path / "installed")
-    environment.install(wheels["vaultdb"])
-    assert environment.run("vaultdb", "--version") == expected
+    assert installed.run("vaultdb", "--version") == expected
 
 
 @pytest.mark.long
-def test_the_package_brings_the_files_for_prometheus(wheels: dict[str, Path], tmp_path: Path) -> None:
+def test_the_package_brings_the_files_for_prometheus(installed: Environment) -> None:
     """At the place that docs/operating/metrics.md names."""
-    environment = Environment(tmp_path / "installed")
-    environment.install(wheels["vaultdb"])
     files = {path.name for path in (PROJECT / "packaging" / "monitoring").iterdir()}
     assert files
-    assert {path.name for path in (tmp_path / "installed" / "share" / "vaultdb" / "monitoring").iterdir()} == files
+    assert {path.name for path in (installed.programs.parent / "share" / "vaultdb" / "monitoring").iterdir()} == files
 
 
 @pytest.mark.long
-def test_pytest_finds_the_fixtures_of_the_package(wheels: dict[str, Path], tmp_path: Path) -> None:
-    environment = Environment(tmp_path / "installed")
-    environment.install(wheels["vaultdb"])
+def test_pytest_finds_the_fixtures_of_the_package(installed: Environment, tmp_path: Path) -> None:
     program = tmp_path / "test_desk.py"
     program.write_text("def test(vault):\n    assert vault.increment('a') == 1\n")
-    assert "1 passed" in environment.run("python", "-m", "pytest", "-p", "no:cacheprovider", str(program))
+    without = [f"-pno:{plugin}" for plugin in ("cacheprovider", "hypothesispytest", "schemathesis")]
+    assert "1 passed" in installed.run("python", "-m", "pytest", *without, str(program))
 
 
 @pytest.mark.long
@@ -105,28 +116,24 @@ def test_every_package_names_those_who_made_it() -> None:
 
 
 @pytest.mark.long
-def test_the_light_package_does_all_that_its_page_shows(wheels: dict[str, Path], tmp_path: Path) -> None:
+def test_the_light_package_does_all_that_its_page_shows(light: Environment) -> None:
     """With the packages that it names, and no others.
 
     Planted bug: a module of the client that imports msgpack when it is loaded.
     """
-    environment = Environment(tmp_path / "light", others=CLIENT_NEEDS)
-    environment.install(wheels["vaultdb-client"])
     page = programs("docs/developing/client.md")
-    with LocalCluster(1) as cluster:
+    with PatientCluster(1) as cluster:
         address = f"127.0.0.1:{cluster.base_port}"
         text = "\n".join(block.text for block in page).replace('"127.0.0.1"', f'"{address}"')
-        said = environment.run("python", "-c", text)
+        said = light.run("python", "-c", text)
     assert said.splitlines() == [line for block in page for line in printed(block)]
 
 
 @pytest.mark.long
-def test_the_light_package_names_what_its_modules_import(wheels: dict[str, Path], tmp_path: Path) -> None:
+def test_the_light_package_names_what_its_modules_import(light: Environment) -> None:
     """Also where they do without, or load it later."""
-    environment = Environment(tmp_path / "light", others=CLIENT_NEEDS)
-    environment.install(wheels["vaultdb-client"])
     needed = set[str]()
-    for path in (environment.packages / "vaultdb-client").rglob("*.py"):
+    for path in (light.packages / "vaultdb-client").rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
             if isinstance(node, ast.ImportFrom):
                 needed.add((node.module or "").split(".")[0])

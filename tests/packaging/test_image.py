@@ -53,7 +53,7 @@ def test_a_node_runs_in_the_image(tmp_path: Path) -> None:
 
 def asked(port: int, method: str, path: str) -> int:
     """The status of the answer; 0: there is none."""
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=START_S)
     try:
         connection.request(method, path, b"100.50" if method == "PUT" else None)
         return connection.getresponse().status

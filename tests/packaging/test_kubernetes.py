@@ -13,19 +13,24 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 
+from bench.harness import cluster
 from bench.harness.ports import free_ports
-from tests.processes import PATIENCE_S, wait_until
+from tests.processes import PATIENCE_S
 
 PROJECT = Path(__file__).parents[2]
 MANUAL = (PROJECT / "docs/operating/containers.md").read_text(encoding="utf-8")
 PROBES = ("startupProbe", "livenessProbe", "readinessProbe")
 _UPDATES = itertools.count()
+
+wait_until = partial(cluster.wait_until, poll_ms=250)
+"""Each poll costs the pods several TLS handshakes."""
 
 
 def manifest(name: str) -> list[Any]:

@@ -8,7 +8,7 @@ from typing import IO
 
 import pytest
 
-from bench.harness.nodes import StandaloneCluster
+from tests.patient import PatientNodes
 
 pytestmark = pytest.mark.system
 
@@ -23,7 +23,7 @@ main()
 """
 
 
-class TellingNode(StandaloneCluster):
+class TellingNode(PatientNodes):
     """One node, which writes down each module that it loads."""
 
     def _spawn(self, node: int, command: list[str], output: IO[bytes]) -> subprocess.Popen[bytes]:

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from bench.harness.cluster import LocalCluster
 from tests.packaging.environments import PROJECT, run
 from tests.packaging.main_job import CLIENT, use_data_commands
+from tests.patient import PatientCluster
 
 pytestmark = pytest.mark.system
 
@@ -60,7 +60,7 @@ def test_every_command_can_be_loaded(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_the_client_and_the_commands_work_with_a_cluster(tmp_path: Path) -> None:
-    with LocalCluster(1) as cluster:
+    with PatientCluster(1) as cluster:
         address = f"{cluster.host}:{cluster.base_port}"
         variables = {"PYTHONPATH": MACOS, "XDG_CACHE_HOME": str(tmp_path / "cache")}
 

@@ -18,19 +18,19 @@ from typing import Any
 
 import pytest
 
+from bench.harness import cluster
 from bench.harness.network import Network
 from tests.documentation.pages import blocks
 from tests.health import builders
 from tests.packaging import machines
 from tests.packaging.machines import Machine
-from tests.processes import wait_until
 from vaultdb.health.rules.members import STARTS_MAX
 
 pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.timeout(1800)]
 
 PROJECT = Path(__file__).parents[2]
 CONFIGURATION = "/etc/vaultdb/production.toml"
-LONG_S = 120.0
+LONG_S = 300.0
 BOOKKEEPING = re.compile(
     r"/etc/(group|gshadow|passwd|shadow|subgid|subuid)-|/var/(lib/(dpkg|private|systemd)|log|cache/debconf|tmp/systemd-)"
     r"|/(run|tmp)/(credentials|lock|log|systemd|user|utmp)"
@@ -41,6 +41,9 @@ CONFINED = {"CapEff": "0000000000000000", "CapBnd": "0000000000000000", "NoNewPr
 """What the kernel tells of a process that its unit confines."""
 SUDO = 'sudo() { "$@"; }; '
 """The machines have no sudo, and their commands run as root."""
+
+wait_until = partial(cluster.wait_until, within_ms=LONG_S * 1000, poll_ms=500)
+"""Most conditions start a program, so frequent polls would take the processor from what they wait for."""
 
 
 @pytest.fixture(scope="module")
@@ -85,11 +88,14 @@ class Host(Machine):
     def wait_until_well(self) -> None:
         self.run("vaultdb", "status", "--wait", str(int(LONG_S)), "--config", CONFIGURATION)
 
+    def wait_for_port(self, port: int) -> None:
+        wait_until(lambda: f":{port}" in self.run("ss", "-ltn"), f"a program listens on port {port}")
+
     def request(
         self, method: str, path: str, body: str | None = None, *, host: str | None = None, port: int = 11000
     ) -> str:
         """The answer, which must be a good one; of its node, if nobody else is named."""
-        connection = http.client.HTTPConnection(host or self._network.address(0), port, timeout=30)
+        connection = http.client.HTTPConnection(host or self._network.address(0), port, timeout=LONG_S)
         with self._network.inside(0):
             connection.connect()
         connection.request(method, path, body, {"Accept": "application/octet-stream, text/html"})
@@ -131,6 +137,7 @@ def test_from_installation_to_purge(host: Host, package: Path) -> None:
     host.wait_until_well()
     host.request("PUT", "/key/price", "100.50")
     assert host.run("stat", "--format=%U %a", "/var/lib/vaultdb/node0") == "vaultdb 700\n"
+    host.wait_for_port(11100)
     assert "<title>VaultDB monitor</title>" in host.request("GET", "/", host="127.0.0.1", port=11100)
     for unit in ("vaultdb", "vaultdb-monitor"):
         told = host.run("cat", f"/proc/{host.property('MainPID', unit)}/status")
@@ -175,8 +182,8 @@ def test_an_upgrade_leaves_the_node_alone(host: Host, package: Path, tmp_path: P
     for process in ("api", "storage", "consensus"):
         (old,) = host.run("pgrep", "--full", f"vaultdb node0 {process}").split()
         host.run("kill", "-KILL", old)
-        wait_until(partial(is_another, host, process, old), f"{process} is restarted", LONG_S)
-    wait_until(partial(is_read, host), "a read after the restarts", LONG_S)
+        wait_until(partial(is_another, host, process, old), f"{process} is restarted")
+    wait_until(partial(is_read, host), "a read after the restarts")
     host.request("PUT", "/key/price", "101")
 
     host.install(package)
@@ -205,6 +212,8 @@ def test_a_secure_cluster_has_a_monitor(host: Host, package: Path) -> None:
         file.write("NODE=--id 0\n")
     host.run("systemctl", "start", "vaultdb", "vaultdb-monitor")
     host.wait_until_well()
+    host.wait_for_port(11100)
+    wait_until(host.path("/var/lib/vaultdb/monitor.history/history.sqlite").exists, "the monitor has a history")
     assert host.property("ActiveState", "vaultdb-monitor") == "active"
     assert host.property("NRestarts", "vaultdb-monitor") == "0"
     told = host.run("journalctl", "--no-pager", "--unit=vaultdb-monitor")
@@ -232,20 +241,20 @@ def test_systemd_restarts_what_a_restart_can_cure(host: Host, package: Path) -> 
     host.run("mount", "-t", "tmpfs", "-o", "size=300M", "tmpfs", "/var/lib/vaultdb")
     host.run("chown", "vaultdb:", "/var/lib/vaultdb")
     host.command("systemctl", "start", "vaultdb")
-    wait_until(lambda: host.property("ActiveState") == "failed", "a node without its id ends", LONG_S)
-    assert "Missing option '--id'" in host.journal()
+    wait_until(lambda: host.property("ActiveState") == "failed", "a node without its id ends")
+    wait_until(lambda: "Missing option '--id'" in host.journal(), "the journal has the reason")
     assert host.property("NRestarts") == "0"
 
     host.configure()
     host.command("dd", "if=/dev/zero", "of=/var/lib/vaultdb/full", "bs=1M")
     host.run("systemctl", "start", "vaultdb")
-    wait_until(lambda: int(host.property("NRestarts")) > 1, "it is tried again and again", LONG_S)
+    wait_until(lambda: int(host.property("NRestarts")) > 1, "it is tried again and again")
     assert "No space left on device" in host.journal()
     host.run("rm", "/var/lib/vaultdb/full")
     host.wait_until_well()
     supervisor = host.property("MainPID")
     host.run("kill", f"-{signal.SIGKILL}", supervisor)
-    wait_until(lambda: host.property("MainPID") not in ("0", supervisor), "systemd starts it anew", LONG_S)
+    wait_until(lambda: host.property("MainPID") not in ("0", supervisor), "systemd starts it anew")
     host.wait_until_well()
     host.run("dpkg", "--purge", "vaultdb")
     assert host.run("ls", "-A", "/var/lib/vaultdb") == ""
@@ -290,14 +299,14 @@ def test_three_secure_hosts_as_the_documentation_has_it(package: Path, tmp_path:
         run("scp dist/vaultdb_*.deb root@10.0.0.4:/tmp; ssh root@10.0.0.4 'apt install -y /tmp/vaultdb_*.deb'")
         pages = ("docs/operating/monitor.md", "docs/operating/security.md")
         assert "100.50" in "".join(run(block.text) for page in pages for block in blocks(page))
-        wait_until(lambda: "node3" in run("vaultdb members --config production.toml"), "node3 has joined", LONG_S)
+        wait_until(lambda: "node3" in run("vaultdb members --config production.toml"), "node3 has joined")
         run("vaultdb status --wait 120 --config production.toml; vaultdb promote node3 --config production.toml")
-        hosts[0].run("vaultdb", "status", "--config", CONFIGURATION)  # with the monitor's token
+        hosts[0].run("vaultdb", "status", "--wait", "120", "--config", CONFIGURATION)  # with the monitor's token
         curl = ("curl", "--fail", "--cacert", "/etc/vaultdb/keys/ca.crt", "-b", "cookies", "-c", "cookies")
         api = "https://localhost:11100/api"
         login = json.dumps({"token": (checkout / "scraper.token").read_text().strip()})
         hosts[0].run(*curl, "--json", login, f"{api}/login")
-        wait_until(lambda: "node3" in hosts[0].run(*curl, f"{api}/state"), "the monitor shows the new node", LONG_S)
+        wait_until(lambda: "node3" in hosts[0].run(*curl, f"{api}/state"), "the monitor shows the new node")
     finally:
         for machine in hosts:
             machine.close()
@@ -345,7 +354,7 @@ def test_advice_under_systemd(package: Path, tmp_path: Path) -> None:
                 found.extend(one for one in json.loads(shown)["findings"] if one["code"] == code)
                 return bool(found)
 
-            wait_until(is_found, f"the finding {code}", LONG_S)
+            wait_until(is_found, f"the finding {code}")
             return found[0]
 
         def follow(code: str, then: str = "") -> str:
@@ -367,7 +376,7 @@ def test_advice_under_systemd(package: Path, tmp_path: Path) -> None:
         last.run("systemctl", "stop", "vaultdb")
         last.run("rm", "-r", "/var/lib/vaultdb/node2")
         follow("node_down")
-        wait_until(lambda: " rebuild " in finding("not_admitted")["command"], "rebuild is advised", LONG_S)
+        wait_until(lambda: " rebuild " in finding("not_admitted")["command"], "rebuild is advised")
         start_when_asked = ' | while read -r line; do echo "$line"; case $line in *"start it now"*) START;; esac; done'
         assert "node2 is rebuilt" in follow(
             "not_admitted", start_when_asked.replace("START", "systemctl start vaultdb")
@@ -399,7 +408,7 @@ def test_advised_system_tools_run(host: Host, package: Path) -> None:
         return next(one["command"] for one in checks if (one["command"] or "").startswith(beginning))
 
     host.run("systemd-run", "python3", "-m", "http.server", "--bind", host.address, "11000")
-    wait_until(lambda: ":11000" in host.run("ss", "-ltn"), "another program has the port")
+    host.wait_for_port(11000)
     assert "python3" in host.run("sh", "-c", SUDO + doctor("sudo ss"))
     host.run("mkdir", "-m", "700", "-p", "/root/backups")
     assert "backups" in host.run("sh", "-c", doctor("namei", "runuser", "-u", "vaultdb", "--"))

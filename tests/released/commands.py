@@ -14,6 +14,7 @@ import click
 from click.testing import CliRunner
 
 from bench.harness.cluster import LocalCluster
+from tests.patient import PatientCluster
 from tests.released.command_runs import RUNS, STDIN, WITH_TOKENS
 from tests.released.documents import Document, differences, filled, in_the_end, shape_of, without_differences
 from vaultdb.cli import Setting, cli
@@ -32,7 +33,7 @@ def with_tokens() -> Iterator[LocalCluster]:
     directory = Path(tempfile.mkdtemp(prefix="vdb"))
     token, file = tokens.generate(), directory / "root.token"
     settings = {"tokens": "true", "root_token_sha256": tokens.digest_of(token), "token_file": str(file)}
-    cluster = LocalCluster(1, directory=directory, settings={f"security.{name}": v for name, v in settings.items()})
+    cluster = PatientCluster(1, directory=directory, settings={f"security.{name}": v for name, v in settings.items()})
     with tokens.new_file(file) as kept:
         kept.write(token)
     with cluster:
@@ -40,7 +41,7 @@ def with_tokens() -> Iterator[LocalCluster]:
 
 
 CLUSTERS: dict[str, tuple[Callable[[], contextlib.AbstractContextManager[LocalCluster]], list[list[str]]]] = {
-    "runs": (partial(LocalCluster, 1), RUNS),
+    "runs": (partial(PatientCluster, 1), RUNS),
     "runs with tokens": (with_tokens, WITH_TOKENS),
 }
 """By the name in recordings: the cluster, and what is run on it when a release is recorded."""
@@ -79,7 +80,7 @@ def run_faults(recorded: list[Document], places: dict[str, str]) -> Iterator[str
     """Everything in which the same runs end in another way."""
     for one in recorded:
         look = partial(_run_faults, one, places)
-        yield from in_the_end(look) if one["arguments"][0] == "status" else look()
+        yield from in_the_end(look) if one["arguments"][0] in ("status", "health", "doctor") else look()
 
 
 def _run_faults(recorded: Document, places: dict[str, str]) -> list[str]:

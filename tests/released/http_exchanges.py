@@ -19,10 +19,10 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any
 
+from tests.processes import PATIENCE_S
 from tests.released.documents import Document, differences, filled, in_the_end, named, shape_of, without_differences
 
 _STATUS = "/status"
-_TIMEOUT_S = 30.0
 _DIGITS = "<digits>"
 """In place of the value of a header."""
 _OF_THE_CONNECTION = frozenset(("connection", "content-length", "date", "keep-alive", "server", "transfer-encoding"))
@@ -69,7 +69,7 @@ class Client:
 
     def _ask(self, recorded: Document) -> Document:
         request = filled(recorded, self._kept)
-        connection = http.client.HTTPConnection("127.0.0.1", self._port, timeout=_TIMEOUT_S)
+        connection = http.client.HTTPConnection("127.0.0.1", self._port, timeout=PATIENCE_S)
         try:
             connection.request(request["method"], request["target"], _body(request), request.get("headers", {}))
             response = connection.getresponse()

@@ -21,7 +21,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from bench.harness.cluster import HttpReply, LocalCluster
+from bench.harness.cluster import HttpReply, LocalCluster, wait_until
+from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S
 from tests.released import formats
 from tests.released.documents import Document
@@ -29,6 +30,7 @@ from vaultdb import __version__
 from vaultdb.cluster.joining import JoinedIdentity
 from vaultdb.config import NodeAddress
 from vaultdb.errors import Unavailable
+from vaultdb.versions import NEWEST
 
 NODES = 3
 EXPECTED = "expected.json"
@@ -64,9 +66,19 @@ def extract(tar: tarfile.TarFile, directory: Path) -> None:
 @contextmanager
 def running_on(data: Path | None = None, settings: dict[str, str] | None = None) -> Iterator[LocalCluster]:
     """Three nodes of the program as it is now, on `data`, which is deleted afterwards."""
-    cluster = LocalCluster(NODES, directory=data, settings=settings)
-    with cluster:
+    with PatientCluster(NODES, directory=data, settings=settings) as cluster:
         yield cluster
+
+
+def upgrade(cluster: LocalCluster) -> None:
+    """Switch to the newest formats, once the leader has heard from all nodes, and wait until every node knows it."""
+
+    def is_known() -> bool:
+        replies = [cluster.request(node, "GET", "/cluster/version") for node in range(cluster.nodes)]
+        return all(reply.json.get("in_use") == NEWEST._asdict() for reply in replies)
+
+    wait_until(lambda: cluster.launch("cluster", "upgrade"), "the upgrade is accepted", poll_ms=500)
+    wait_until(is_known, "all nodes use the newest formats")
 
 
 def everything(cluster: LocalCluster, node: int) -> dict[str, str]:

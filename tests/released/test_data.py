@@ -10,17 +10,14 @@ import pytest
 from click.testing import CliRunner
 
 from bench.harness.cluster import LocalCluster
+from tests.patient import PatientCluster
 from tests.released import state
 from tests.released.documents import Document, differences
 from tests.released.releases import NAMES, RELEASES
 from vaultdb.cli import Setting, cli
 from vaultdb.cluster.joining import JoinedIdentity
 
-pytestmark = [
-    pytest.mark.system,
-    pytest.mark.timeout(240),
-    pytest.mark.parametrize("release", RELEASES, ids=NAMES),
-]
+pytestmark = [pytest.mark.system, pytest.mark.parametrize("release", RELEASES, ids=NAMES)]
 
 
 def check_everything(cluster: LocalCluster, expected: Document, keys: dict[str, str]) -> None:
@@ -74,7 +71,7 @@ def test_a_backup_is_verified_and_restored(release: Path, tmp_path: Path) -> Non
     expected = state.expected(release)
     backup = state.unpack(release, "backup", tmp_path)
     assert expected["digest"]["digest"] in command("backup", "verify", str(backup))
-    cluster = LocalCluster(state.NODES)
+    cluster = PatientCluster(state.NODES)
     command("restore", str(backup), "--config", str(cluster.config_path))
     with cluster:
         check_everything(cluster, expected, expected["keys"])

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from bench.harness.cluster import ROOT, HttpReply
+from bench.harness.cluster import ROOT, HttpReply, wait_until
 from tests.client.transports import know_no_ports, know_ports
-from tests.processes import wait_until
+from tests.processes import PATIENCE_S
 from tests.released import state
 from tests.released.releases import RELEASES
 from tests.released.test_rolling_upgrade import MixedNodes, check_out
@@ -36,10 +36,12 @@ class SecureNodes(MixedNodes):
         with tokens.new_file(file) as kept:
             kept.write(ROOT_TOKEN)
         settings = {"tokens": "true", "root_token_sha256": tokens.digest_of(ROOT_TOKEN), "token_file": str(file)}
-        self._secure = [part for name, value in settings.items() for part in ("--set", f"security.{name}={value}")]
+        self._plain = self._settings
+        added = [part for name, value in settings.items() for part in ("--set", f"security.{name}={value}")]
+        self._secure = [*self._plain, *added]
 
     def run(self, node: int, *options: str) -> None:
-        self._settings = self._secure if self.program_of(node) == ROOT else []
+        self._settings = self._secure if self.program_of(node) == ROOT else self._plain
         super().run(node, *options)
         self._settings = self._secure
 
@@ -47,10 +49,14 @@ class SecureNodes(MixedNodes):
         return tokens.headers(ROOT_TOKEN)
 
     def lead(self, node: int) -> None:
-        wait_until(lambda: self.request(node, "GET", "/health/ready").status == 200, f"node{node} serves")
-        if self.leader() != node:
-            self.request(self.leader(), "POST", "/cluster/leader", json.dumps({"id": node}).encode())
-        wait_until(lambda: self.leader() == node, f"node{node} leads")
+        """A leader abandons a transfer after an election timeout, so it may have to be asked again."""
+
+        def leads() -> bool:
+            if (leader := self.leader()) != node:
+                self.request(leader, "POST", "/cluster/leader", json.dumps({"id": node}).encode())
+            return leader == node
+
+        wait_until(leads, f"node{node} leads", poll_ms=200)
 
 
 def done(reply: HttpReply) -> HttpReply:
@@ -101,7 +107,7 @@ def test_names_of_tokens_in_the_log_leave_the_same_state_with_an_older_program(r
         cluster.replace(0, older)
         cluster.digests()
         cluster.replace_all(ROOT)
-        cluster.launch("cluster", "upgrade")
+        state.upgrade(cluster)
         write_all_kinds(cluster, 2, "ada")
         cluster.launch("retention", "set", LIMITS, "--all")
         cluster.launch("history", "purge", f"{LIMITS}old")
@@ -109,7 +115,7 @@ def test_names_of_tokens_in_the_log_leave_the_same_state_with_an_older_program(r
             (change,) = cluster.request(node, "GET", f"/history?key={LIMITS}ada").json["changes"]
             assert change["by"] == "ada"
         for choose_ports in (know_ports, know_no_ports):
-            with Client(f"{cluster.host}:{cluster.base_port}", token=ROOT_TOKEN) as client:
+            with Client(f"{cluster.host}:{cluster.base_port}", token=ROOT_TOKEN, timeout_s=PATIENCE_S) as client:
                 choose_ports(client)
                 with client.watch(key="ada/held", from_revision=change["revision"]) as events:
                     told = [(event.by, event.cause) for event in islice(events, 2)]

@@ -10,6 +10,7 @@ import pytest
 from bench.harness.cluster import LocalCluster
 from tests.documentation import tutorial
 from tests.documentation.workplace import Workplace
+from tests.patient import PatientCluster
 from tests.released import pages
 from tests.released.releases import PAGES, RELEASES, read
 from vaultdb import Client
@@ -25,7 +26,7 @@ def named(part: Path | str) -> str:
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[LocalCluster]:
-    with LocalCluster(1) as running:
+    with PatientCluster(1) as running:
         yield running
 
 

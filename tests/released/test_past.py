@@ -25,7 +25,7 @@ def test_the_past_is_told_as_before(folder: Path, tmp_path: Path) -> None:
         assert cluster.request(1, "GET", "/retention").json["rules"] == recorded["rules"]
         _check_times(cluster, recorded)
 
-        cluster.launch("cluster", "upgrade")
+        state.upgrade(cluster)
         cluster.launch("retention", "set", "limits/", "--all")
         past.wait_for_rules(cluster, range(state.NODES))
         before = cluster.put(0, "limits/a", "later").json["revision"]

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from bench.harness.cluster import ROOT
+from tests.processes import PATIENCE_S
 from tests.released import past
 from tests.released.releases import HERE
 from tests.released.test_rolling_upgrade import MixedNodes, check_out
@@ -21,7 +22,7 @@ def test_changes_are_listed_whichever_program_has_retained_them(tmp_path: Path) 
     older = check_out(HERE / "3e3d948", tmp_path / "older")
     with (
         MixedNodes(1, older, settings={"storage.history_revisions": str(_HISTORY)}) as cluster,
-        Client(f"127.0.0.1:{cluster.base_port}") as client,
+        Client(f"127.0.0.1:{cluster.base_port}", timeout_s=PATIENCE_S) as client,
     ):
         client.set_retention("risk/")
         past.wait_for_rules(cluster, range(1))

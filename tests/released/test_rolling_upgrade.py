@@ -9,17 +9,19 @@ import shutil
 import subprocess
 import sys
 import tarfile
+from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
 
-from bench.harness.cluster import ROOT
-from bench.harness.nodes import StandaloneCluster
+from bench.harness.cluster import ROOT, TIMEOUT_MS, wait_until
+from bench.load import steady
 from bench.load.steady import Writer, lost_writes, running
 from tests.consensus.programs import NEWER
-from tests.processes import wait_until
+from tests.patient import PatientNodes
+from tests.processes import PATIENCE_S
 from tests.released import state
 from tests.released.releases import NAMES, RELEASES
 from vaultdb.consensus.peers.roster import Roster, render
@@ -29,7 +31,7 @@ from vaultdb.versions import COMMANDS_WITH_TIME, FIRST
 pytestmark = [
     pytest.mark.system,
     pytest.mark.long,
-    pytest.mark.parametrize("release", RELEASES, ids=NAMES),
+    pytest.mark.parametrize("release", RELEASES, ids=NAMES, scope="module"),
 ]
 
 RATE = 40.0
@@ -52,7 +54,7 @@ def refusal_of(release: Path) -> Refusal:
     return OF_THE_FIRST if release.name == "ac90281" else OF_OTHERS
 
 
-class MixedNodes(StandaloneCluster):
+class MixedNodes(PatientNodes):
     """Each node runs the program that it was given last."""
 
     def __init__(self, nodes: int, program: Path, **options: Any) -> None:
@@ -74,15 +76,17 @@ class MixedNodes(StandaloneCluster):
         wait_until(lambda: self.request(node, "GET", "/health/ready").status == 200, f"node{node} serves")
 
     def replace_all(self, program: Path) -> None:
-        """The leader's last. Every node takes writes at each step."""
+        """The leader's last. Every node that runs takes writes at each step, also while another one is stopped."""
         leader = self.leader()
         for node in [*({*self._programs} - {leader}), leader]:
-            self.replace(node, program)
+            self.terminate(node)
+            self.check_writes({*self._programs} - {node})
+            self.go_on(node, program)
             self.check_writes()
 
-    def check_writes(self) -> None:
+    def check_writes(self, nodes: Iterable[int] | None = None) -> None:
         """Each node takes one, by itself, or by passing it on to a leader of whichever program."""
-        for node in range(self.nodes):
+        for node in range(self.nodes) if nodes is None else nodes:
             wait_until(partial(self._takes_writes, node), f"node{node} takes writes")
 
     def _takes_writes(self, node: int) -> bool:
@@ -92,7 +96,7 @@ class MixedNodes(StandaloneCluster):
         """Exit status and last words of a program that ends by itself on the data of `node`, which is stopped."""
         self._programs[node] = program
         self.run(node)
-        return self._processes.pop(node).wait(60), self.last_output(node)
+        return self._processes.pop(node).wait(PATIENCE_S), self.last_output(node)
 
 
 def check_out(release: Path, directory: Path) -> Path:
@@ -105,11 +109,27 @@ def check_out(release: Path, directory: Path) -> Path:
     return directory
 
 
-def next_release(directory: Path) -> Path:
+@pytest.fixture(scope="module")
+def older(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Tests share the programs, so that Python compiles their modules only once."""
+    return check_out(release, tmp_path_factory.mktemp("older"))
+
+
+@pytest.fixture(scope="module")
+def newer(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The pretended next release."""
+    directory = tmp_path_factory.mktemp("newer") / "program"
     shutil.copytree(ROOT, directory, ignore=shutil.ignore_patterns(".*", "__pycache__", "data", "docs", "tests"))
     with (directory / "vaultdb" / "versions.py").open("a", encoding="utf-8") as table:
         table.write(f"NEWEST = {NEWER}\n")
     return directory
+
+
+@pytest.fixture(autouse=True)
+def _patient_writer(monkeypatch: pytest.MonkeyPatch) -> None:
+    """While one node of three is stopped, a stall of another one delays all writes."""
+    monkeypatch.setattr(steady, "_GIVE_UP_MS", TIMEOUT_MS)
+    monkeypatch.setattr(steady, "_FINISH_TIMEOUT_S", 2 * PATIENCE_S)
 
 
 def tells_time(cluster: MixedNodes) -> bool:
@@ -118,9 +138,8 @@ def tells_time(cluster: MixedNodes) -> bool:
     return "time" in change
 
 
-def test_nodes_are_upgraded_one_after_the_other_and_go_back(release: Path, tmp_path: Path) -> None:
+def test_nodes_are_upgraded_one_after_the_other_and_go_back(older: Path) -> None:
     """No write is given up or lost, whichever program leads, and all nodes have the same state in the end."""
-    older = check_out(release, tmp_path / "older")
     with MixedNodes(3, older) as cluster:
         writer = Writer(cluster, RATE)
         with running(writer):
@@ -131,9 +150,9 @@ def test_nodes_are_upgraded_one_after_the_other_and_go_back(release: Path, tmp_p
         cluster.digests()
 
 
-def test_the_released_program_does_not_read_a_roster_of_newer_formats(release: Path, tmp_path: Path) -> None:
+def test_the_released_program_does_not_read_a_roster_of_newer_formats(release: Path, older: Path) -> None:
     """Planted bug: it goes on, and refuses commands that the others execute."""
-    older, refusal = check_out(release, tmp_path / "older"), refusal_of(release)
+    refusal = refusal_of(release)
     for in_use, is_read in ((FIRST, True), (NEWER, False)):
         program = f"from {refusal.reader} import parse; parse({render(Roster('ab', 1, {}, (), in_use))!r})"
         done = subprocess.run([sys.executable, "-c", program], cwd=older, capture_output=True, text=True)
@@ -141,9 +160,10 @@ def test_the_released_program_does_not_read_a_roster_of_newer_formats(release: P
         assert is_read or refusal.words in done.stderr
 
 
-def test_newer_formats_are_switched_on_under_writes_and_older_programs_refused(release: Path, tmp_path: Path) -> None:
+def test_newer_formats_are_switched_on_under_writes_and_older_programs_refused(
+    release: Path, older: Path, newer: Path
+) -> None:
     """Promise: a program that would not understand the log ends, with a sentence, before it votes or serves."""
-    older, newer = check_out(release, tmp_path / "older"), next_release(tmp_path / "next")
     with MixedNodes(3, older) as cluster:
         writer = Writer(cluster, RATE)
         with running(writer):
@@ -151,7 +171,9 @@ def test_newer_formats_are_switched_on_under_writes_and_older_programs_refused(r
             refused = cluster.request(0, "POST", "/cluster/version")
             assert (refused.status, refused.json["code"]) == (409, "change_refused")
             cluster.replace_all(newer)
-            assert cluster.request(1, "GET", "/cluster/version").json["obstacles"] == []
+            wait_until(
+                lambda: cluster.request(1, "GET", "/cluster/version").json.get("obstacles") == [], "all nodes are heard"
+            )
             knows_times = state.expected(release)["formats"]["commands"] >= COMMANDS_WITH_TIME
             assert tells_time(cluster) == knows_times, "an older program would take such entries for damage"
             assert cluster.request(1, "POST", "/cluster/version").json["in_use"] == NEWER._asdict()

@@ -10,7 +10,7 @@ import redis
 
 from bench.harness.cluster import ROOT
 from tests.processes import PATIENCE_S, wait_until
-from tests.released import past
+from tests.released import past, state
 from tests.released.releases import HERE
 from tests.released.test_rolling_upgrade import MixedNodes, check_out
 
@@ -23,7 +23,10 @@ ORDER = json.dumps(
 
 
 def check_messages(cluster: MixedNodes, sender: int, receiver: int) -> None:
-    sending, receiving = (redis.Redis(cluster.host, cluster.ports(node)["native"]) for node in (sender, receiver))
+    sending, receiving = (
+        redis.Redis(cluster.host, cluster.ports(node)["native"], socket_timeout=PATIENCE_S)
+        for node in (sender, receiver)
+    )
     with sending, receiving, receiving.pubsub() as subscription:
         subscription.subscribe("news")
         subscription.get_message(timeout=PATIENCE_S)
@@ -36,7 +39,7 @@ def check_messages(cluster: MixedNodes, sender: int, receiver: int) -> None:
 
 def holds_lease_after_a_read(cluster: MixedNodes, node: int) -> bool:
     assert cluster.get(node, "risk/a") == "10000"
-    consensus = cluster.request(node, "GET", "/status").json["consensus"]
+    consensus = cluster.full_status(node)["consensus"]
     return consensus["role"] == "follower" and consensus["read_lease"]["held"]
 
 
@@ -65,7 +68,7 @@ def test_a_mixed_cluster_agrees_and_refuses_new_commands_until_the_upgrade(tmp_p
         assert change["value"] == "10000"
 
         cluster.replace_all(ROOT)
-        cluster.launch("cluster", "upgrade")
+        state.upgrade(cluster)
         assert cluster.request(NEW, "POST", "/txn", ORDER).json["succeeded"]
         assert cluster.request(NEW, "POST", "/append?prefix=tape/", b"first").json["number"] == 1
         assert cluster.get(OLD, "order") == "sent"

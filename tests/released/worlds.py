@@ -12,6 +12,7 @@ from contextlib import AbstractContextManager, contextmanager
 import pytest
 
 from bench.harness.nodes import StandaloneCluster
+from tests.patient import PatientNodes
 
 HISTORY_REVISIONS = "20"
 """So few that a watch from the beginning is too late, and more than any other watch of a recording goes back."""
@@ -24,7 +25,7 @@ RESERVE_BYTES = 1 << 44
 def one_node() -> Iterator[StandaloneCluster]:
     # On a busy machine, SLOWLOG would otherwise have entries.
     settings = {"storage.history_revisions": HISTORY_REVISIONS, "api.slow_request_ms": "3600000"}
-    with StandaloneCluster(1, settings=settings) as cluster:
+    with PatientNodes(1, settings=settings) as cluster:
         yield cluster
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -252,6 +254,17 @@ class StorageNode:
             environment[failpoints.ENVIRONMENT] = f"{dies_at}:{token}"
         command = [sys.executable, "-m", "tests.storage.storage_child", str(self.config_path)]
         self.life.process = subprocess.Popen(command, cwd=PROJECT, stderr=subprocess.PIPE, text=True, env=environment)
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """Storage gets the messages that are sent in the block together, however slowly the test runs."""
+        assert self.child is not None
+        process = psutil.Process(self.child.pid)
+        process.suspend()
+        try:
+            yield
+        finally:
+            process.resume()
 
     def kill(self) -> None:
         assert self.child is not None

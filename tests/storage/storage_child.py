@@ -10,9 +10,11 @@ from vaultdb.errors import Fatal
 from vaultdb.runtime import logs
 from vaultdb.runtime.supervisor_link import SupervisorLink
 from vaultdb.storage import process
+from vaultdb.storage.apply import applier
 
 
 def main() -> int:
+    applier.monotonic_ns = lambda: 1  # a stall must not divide the results of one message
     node = config.load(sys.argv[1], environment={}).node(0)
     supervision = SupervisorLink(os.open(os.devnull, os.O_WRONLY), os.getppid())
     supervision.install_signal_handlers()

@@ -128,8 +128,9 @@ def test_a_gap_leads_to_one_new_subscription_and_nothing_is_applied_out_of_order
     node.start()
     node.consensus.stream(1, [b""])
     node.consensus.expect_applied(1)
-    for first_index in (3, 4, 5):
-        node.consensus.stream(first_index, [of_another_node(put(b"a", b"early"))])
+    with node.paused():
+        for first_index in (3, 4, 5):
+            node.consensus.stream(first_index, [of_another_node(put(b"a", b"early"))])
     assert node.consensus.expect(ipc.SUBSCRIBE) == [1, 0]
     node.consensus.stream(2, [of_another_node(put(b"a", b"in turn"))])
     assert node.consensus.expect_applied(2) == 0
@@ -223,8 +224,10 @@ def test_requests_are_served_while_a_digest_is_computed(node: StorageNode) -> No
         1, [of_another_node(commands.put(pairs[at : at + 10_000])) for at in range(0, 60_000, 10_000)]
     )
     node.consensus.expect_applied(6)
-    digest = node.api.ask(ipc.DIGEST)
-    read = node.api.read(b"00000000")
+    greet(node.api)
+    with node.paused():
+        digest = node.api.ask(ipc.DIGEST)
+        read = node.api.read(b"00000000")
     assert node.api.values(read) == [6, 6, [[b"v", 1]]], "the answer to the read does not wait for the scan"
     node.consensus.stream(7, [of_another_node(put(b"00000000", b"w"))])
     answered, applied, revision, keys, _ = node.api.expect(ipc.DIGEST_REPLY)

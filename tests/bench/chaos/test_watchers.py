@@ -11,7 +11,7 @@ from bench.chaos.cluster import MachineAddress
 from bench.chaos.transports.registry import TRANSPORTS, VAULTDB_TRANSPORTS
 from bench.chaos.watchers import WATCHERS
 from bench.checkers.watches import CHANGE, WatchSegment
-from bench.harness.cluster import LocalCluster
+from tests.patient import PatientCluster
 
 pytestmark = pytest.mark.system
 
@@ -29,7 +29,7 @@ async def watch_until(name: str, address: MachineAddress, revision: int) -> list
 
 def test_binary_values_are_recorded_alike() -> None:
     """Planted bug: a watcher that mistakes a binary value for a deletion, or crashes on it."""
-    with LocalCluster(1) as node:
+    with PatientCluster(1) as node:
         address = MachineAddress("127.0.0.1", node.ports(0)["http"], node.ports(0)["native"])
         loop = asyncio.new_event_loop()
         values: dict[str, list[str | None]] = {}

@@ -18,6 +18,7 @@ from bench.checkers import key_history
 from bench.checkers.history import visible
 from bench.checkers.states import VersionedState
 from bench.harness.cluster import LocalCluster
+from tests.patient import PatientCluster
 from vaultdb.runtime.clock import NS_PER_S
 
 pytestmark = pytest.mark.system
@@ -27,7 +28,7 @@ _REPETITIONS = 25
 
 @pytest.fixture
 def node() -> Iterator[LocalCluster]:
-    with LocalCluster(1) as running:
+    with PatientCluster(1) as running:
         yield running
 
 

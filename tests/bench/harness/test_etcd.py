@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from bench.harness.etcd import EtcdCluster, missing_requirement
+from tests.processes import PATIENCE_S
 
 pytestmark = [
     pytest.mark.system,
@@ -15,12 +16,14 @@ pytestmark = [
 ]
 
 
-def test_etcd_accepts_the_requests_of_vaultdb() -> None:
+def test_etcd_accepts_the_requests_of_vaultdb(monkeypatch: pytest.MonkeyPatch) -> None:
     """A value that is written to one member with VaultDB's requests can be read from another."""
+    monkeypatch.setattr("bench.harness.etcd._STATUS_TIMEOUT_S", PATIENCE_S)
     with EtcdCluster(3) as cluster:
+        cluster.leader_of_all()
 
         async def ask() -> list[tuple[int, bytes]]:
-            first, second = cluster.connection(0, 10), cluster.connection(1, 10)
+            first, second = cluster.connection(0, PATIENCE_S), cluster.connection(1, PATIENCE_S)
             written = await first.request("PUT", "/key/a/1", b"one")
             found = [await second.request("GET", f"/key/{key}") for key in ("a/1", "a/2")]
             first.close()

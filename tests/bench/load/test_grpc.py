@@ -11,6 +11,7 @@ from bench.harness.etcd import EtcdCluster, missing_requirement
 from bench.load import grpc
 from bench.load.dialects import KEYS_PER_REQUEST, EtcdDialect, key_of, value_of
 from bench.load.player import RequestTape, TapeRequest, compile_player
+from tests.processes import PATIENCE_S
 
 
 def test_fields_are_encoded_as_in_the_guide_to_protocol_buffers() -> None:
@@ -24,7 +25,8 @@ def test_a_message_must_fit_in_a_frame() -> None:
 
 @pytest.mark.long
 @pytest.mark.system
-def test_etcd_executes_the_requests_and_its_errors_are_faults(tmp_path: Path) -> None:
+def test_etcd_executes_the_requests_and_its_errors_are_faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("bench.harness.etcd._STATUS_TIMEOUT_S", PATIENCE_S)
     if reason := missing_requirement() or (shutil.which("cc") is None and "there is no C compiler"):
         pytest.skip(f"NOT TESTED: {reason}")
     player, dialect = compile_player(tmp_path), EtcdDialect()

@@ -10,6 +10,7 @@ import pytest
 
 from bench.load import paced
 from bench.load.paced import DONE, LoadStats, PacedClients
+from tests.processes import PATIENCE_S
 
 _REQUEST = b"how are you?"
 
@@ -29,7 +30,10 @@ class _Answering(socketserver.BaseRequestHandler):
 
 
 @pytest.fixture
-def server() -> Iterator[socketserver.ThreadingTCPServer]:
+def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[socketserver.ThreadingTCPServer]:
+    monkeypatch.setattr(paced, "ANSWER_TIMEOUT_S", PATIENCE_S)
+    # Clients reconnect faster than the server accepts, and the kernel retries a dropped connection only after seconds.
+    monkeypatch.setattr(socketserver.ThreadingTCPServer, "request_queue_size", 1_000)
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), _Answering) as running:
         running.daemon_threads = True
         running.left = 1_000_000  # type: ignore[attr-defined]

@@ -90,9 +90,10 @@ def test_connections_have_parts_of_their_own(program: Path, server: Server) -> N
 
 
 def test_it_starts_at_the_given_position_and_wraps_around(program: Path, server: Server) -> None:
-    tape(program, "redis", "get", "many", "put").play([server.server_address[1]], seconds=0.5, begin=0.67)
-    (asked,) = server.asked
-    assert asked[:4] == [b"put", b"get", b"many", b"put"]
+    requests = [TapeRequest(0, line) for line in (b"get\r\n", b"many\r\n", b"put\r\n")]
+    made = RequestTape(program, "redis", requests, connections=1, rate=8)
+    made.play([server.server_address[1]], seconds=0.5, begin=0.67)
+    assert server.asked == [[b"put", b"get", b"many", b"put"]]
 
 
 def test_a_rate_fixes_the_number_of_requests_however_fast_the_server_is(program: Path, server: Server) -> None:

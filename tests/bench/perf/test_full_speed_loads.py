@@ -11,6 +11,7 @@ from bench.harness.cluster import LocalCluster
 from bench.load.dialects import redis_command
 from bench.load.player import play_once
 from bench.perf import api_cpu, lua_scripts, random_keys
+from tests.patient import PatientCluster
 
 pytestmark = [
     pytest.mark.system,
@@ -21,7 +22,7 @@ pytestmark = [
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(1) as running:
+    with PatientCluster(1) as running:
         yield running
 
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from bench.harness.cluster import LocalCluster
 from bench.load.player import compile_player
 from bench.perf.local_reads import ROWS, LocalReadsBenchmark, Sample
+from tests.patient import PatientCluster
 
 
 def test_a_ratio_is_taken_within_each_round() -> None:
@@ -26,7 +26,7 @@ def test_the_worst_pause_is_the_longest() -> None:
 @pytest.mark.system
 @pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
 def test_reads_of_new_keys_are_answered_correctly(tmp_path: Path) -> None:
-    with LocalCluster(1) as cluster:
+    with PatientCluster(1) as cluster:
         bench = LocalReadsBenchmark(cluster, compile_player(tmp_path), seconds=0.2, keys=200)
         assert all(bench.new_keys())
         assert bench.faults == []

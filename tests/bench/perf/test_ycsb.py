@@ -8,12 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from bench.harness.cluster import ROOT, LocalCluster
+from bench.harness.cluster import ROOT
 from bench.load.dialects import HttpDialect, RespDialect, key_of
 from bench.load.player import PlayResult, TapeRequest, compile_player
 from bench.perf.ycsb import main
 from bench.perf.ycsb.rows import HTTP, PUT, ROWS, ROWS_FULL, YcsbRow
 from bench.perf.ycsb.systems import SystemUnderTest
+from tests.patient import PatientCluster
 from vaultdb.cli.data.workloads import INSERT, READ
 
 KEYS = 64 * 50
@@ -71,7 +72,7 @@ def test_every_row_is_answered_correctly(tmp_path: Path, monkeypatch: pytest.Mon
     """One node suffices, because the requests do not depend on the size of the cluster."""
     monkeypatch.setattr(main, "_LEASES_END_MS", 0)
     monkeypatch.setattr(main, "_FIXED_RATE_FACTOR", 1)
-    with LocalCluster(1) as cluster:
+    with PatientCluster(1) as cluster:
         ports = cluster.ports(0)
         addresses = {"http": [ports["http"]], "redis": [ports["native"]]}
         system = SystemUnderTest(

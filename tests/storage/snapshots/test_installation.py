@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.storage.databases import entry, open_engine, received_state, sst_files
-from tests.storage.harness import StorageNode
+from tests.storage.harness import PATIENCE_MS, StorageNode
 from vaultdb.errors import CorruptData, ExitCode
 from vaultdb.kv import commands
 from vaultdb.kv.machine import AppliedPosition
@@ -170,7 +170,7 @@ def test_what_waited_is_asked_again_of_the_new_life(node: StorageNode) -> None:
     receive_state(node)
     node.consensus.order(ipc.INSTALL, "s1", RECEIVED_INDEX)
     assert node.consensus.expect_subscription()[0] == RECEIVED_INDEX
-    assert monitor.poll(10_000), "the connection breaks"
+    assert monitor.poll(PATIENCE_MS), "the connection breaks"
     assert node.api.values(node.api.read(b"key080", min_index=RECEIVED_INDEX))[0] == RECEIVED_INDEX
     node.api.socket.disable_monitor()
 
