@@ -32,6 +32,9 @@ def test_the_tests_of_the_documentation_pass(tmp_path: Path) -> None:
 def test_the_real_node_is_one_for_all_tests_and_empty_for_each(tmp_path: Path) -> None:
     (tmp_path / "test_cluster.py").write_text(
         "import pytest\n"
+        "from redis.backoff import ConstantBackoff\n"
+        "from redis.retry import Retry\n"
+        "from redis.sentinel import Sentinel\n"
         "from vaultdb import Client\n"
         "@pytest.mark.parametrize('number', range(2))\n"
         "def test_cluster(vault_cluster, vault_real_node, number):\n"
@@ -39,6 +42,9 @@ def test_the_real_node_is_one_for_all_tests_and_empty_for_each(tmp_path: Path) -
         "    assert vault_cluster.retention() == []\n"
         "    assert Client().put('a', b'') == 1\n"
         "    assert len(vault_cluster.history('a')) == 1\n"
+        "    master = Sentinel([vault_real_node.redis_address]).master_for('local')\n"
+        "    patient = Retry(ConstantBackoff(0.5), 200, (Exception,))\n"
+        "    assert patient.call_with_retry(lambda: master.get('a'), lambda error: None) == b''\n"
         "    vault_cluster.set_retention('a')\n"
         "    print('at', vault_real_node.address)\n"
     )
