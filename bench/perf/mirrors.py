@@ -15,6 +15,7 @@ import argparse
 import asyncio
 import multiprocessing
 import random
+import select
 import sys
 from bisect import bisect_right
 from collections import defaultdict
@@ -138,7 +139,7 @@ def _read(nodes: str, options: argparse.Namespace, parent: Connection) -> None:
     ) as mirror:
         parent.send(None)
         parent.recv()
-        while not parent.poll(_READ_PAUSE_MS / 1000):
+        while not select.select([parent], [], [], _READ_PAUSE_MS / 1000)[0]:  # cheaper than `parent.poll`
             symbol, at_ns = random.randrange(options.symbols), monotonic_ns()
             try:
                 reads.append(MirrorRead(at_ns, symbol, int(mirror[_key(symbol)]), mirror.revision))

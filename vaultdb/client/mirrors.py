@@ -214,7 +214,8 @@ class MirrorState(Generic[V]):
                     self.values.pop(key, None)
                 else:
                     self.values[key] = value  # type: ignore[assignment]
-            self.values.update(event.unreadable)  # type: ignore[arg-type]
+            if event.unreadable:
+                self.values.update(event.unreadable)  # type: ignore[arg-type]
             self.revision = event.revision  # last, because readers derive the age of the values from it
         if self._waiters:
             self._wake_waiters()

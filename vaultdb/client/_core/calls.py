@@ -267,9 +267,13 @@ class ClientCalls(Generic[V]):
     def event(self, result: RawEvent) -> Event[V]:
         """Decode a watch event. Keys whose values cannot be decoded go into its `unreadable`."""
         decoder = ValueDecoder(self.codec)
-        changes = {key: None if value is None else decoder.decode(key, value) for key, value in result.changes}
-        deleted = frozenset(key for key, value in result.changes if value is None)
-        event = Event(result.revision, changes, deleted, result.time_ms)
+        changes: dict[str, V | None] = {}
+        deleted = []
+        for key, value in result.changes:
+            if value is None:
+                deleted.append(key)
+            changes[key] = None if value is None else decoder.decode(key, value)
+        event = Event(result.revision, changes, frozenset(deleted), result.time_ms)
         if result.by or result.cause:  # an event without these attributes pickles as in earlier releases
             event.by, event.cause = result.by, result.cause
         return separate_unreadable(event) if decoder.errors else event

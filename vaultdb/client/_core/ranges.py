@@ -265,9 +265,11 @@ class ResumingWatcher:
         for count, one in enumerate(events):
             if self._previous is not None and one.previous != self._previous:
                 self._abandon_node()
-                return events[:count]
+                events = events[:count]
+                break
             self._previous = one.revision if one.changes else one.previous
-            self._watch = self._watch._replace(from_revision=one.revision + 1)
+        if events:
+            self._watch = self._watch._replace(from_revision=events[-1].revision + 1)
         return events
 
     def until_probe_s(self, interval_s: float) -> float:
