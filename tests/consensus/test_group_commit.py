@@ -44,7 +44,7 @@ def in_turn(cluster: Cluster, members: Iterable[Member], payload: bytes = SEVERA
 def all_at_once(cluster: Cluster, payload: bytes = SEVERAL) -> None:
     for member in cluster.members:
         member.propose(next(_batches), payload=payload)
-    for _ in range(14):
+    for _ in range(WAIT_NS_MAX // NS_PER_MS + 2):
         cluster.step(1)
         if not any(member.driver.is_waiting for member in cluster.members):
             return
@@ -79,7 +79,7 @@ def test_the_wait_ends_if_the_others_send_nothing_and_is_not_repeated(cluster: C
         assert leader.driver.wakes_at_ns is not None
         cluster.step(1)
     assert leader.raft.last_index == before + 1
-    cluster.step(12)
+    cluster.step(WAIT_NS_MAX // NS_PER_MS)
     assert in_turn(cluster, [leader] * 2) == [1, 2]
 
 

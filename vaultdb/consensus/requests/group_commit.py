@@ -4,7 +4,7 @@ Each entry has a fixed cost on every node, however little it holds. While many c
 once, the leader therefore waits until all these nodes have sent new proposals. Their clients then get their replies
 together, and tend to send their next writes together too.
 
-The wait is limited to a few times what an entry costs the leader. With few clients there is no wait, because the fast
+The wait is limited to a multiple of what an entry costs the leader. With few clients there is no wait, because the fast
 ones would only be held up by the slow ones.
 """
 
@@ -19,10 +19,13 @@ from vaultdb.raft.messages import NodeId
 from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.wire.codec import array_length
 
-WAIT_NS_MAX = 12 * NS_PER_MS
+WAIT_NS_MAX = 25 * NS_PER_MS
 _WAIT_NS_MIN = NS_PER_MS
 """Shorter waits are skipped, because the process cannot sleep for less."""
-_WAIT_FACTOR = 5
+_WAIT_FACTOR = 10
+"""The wait must last until the clients of the previous entry have their replies, or they split into groups that each
+pay for an entry. That takes several times as long as the leader's own part.
+"""
 _SMOOTHING = 8
 _ORIGINS_MIN = 3
 _COMMANDS_MIN = 10
