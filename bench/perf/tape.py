@@ -204,7 +204,7 @@ class TapeBenchmark:
         groups = [names[at : at + KEYS_PER_REQUEST] for at in range(0, keys, KEYS_PER_REQUEST)]
         load = [TapeRequest(0, RespDialect().write(group)) for group in groups]
         self.faults += RequestTape(self._player, "redis", load, connections=1).play(self._ports("redis")).faults
-        beside = HTTP._replace(connections=2 * NODES, rate=_WRITES_BESIDE_READS_PER_S)
+        beside = HTTP._replace(connections=8 * NODES, rate=_WRITES_BESIDE_READS_PER_S)
         writes = self._writes(beside, _PUT_KEYS)
         for setup, dialect in ((HTTP, HttpDialect()), (REDIS_PIPELINED, RespDialect())):
             reads = self._tape(setup, list(requests(operations(YcsbRow(setup, "C"), keys, keys), dialect)))

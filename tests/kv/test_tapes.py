@@ -9,7 +9,7 @@ import pytest
 from tests.kv.node import Node, by_key, by_session
 from vaultdb import limits
 from vaultdb.errors import BadRequest, TooLarge
-from vaultdb.kv import commands, machine, tapes
+from vaultdb.kv import commands, machine
 from vaultdb.kv.commands import APPEND, entry_key
 from vaultdb.kv.machine import DONE, REFUSED
 from vaultdb.versions import NEWEST
@@ -84,6 +84,15 @@ def test_an_append_never_overwrites_a_key(node: Node) -> None:
     assert [node.value(entry_key(TAPE, number)) for number in (3, 4, 6, 8)] == [b"put"] * 4
 
 
+def test_a_busy_tape_notices_keys_that_are_put_in_its_way(node: Node) -> None:
+    """Planted bugs: the known end of a tape is not raised by a write, or unwritten keys are not checked."""
+    assert [append(node), append(node), append(node)] == [1, 2, 3]
+    put_entries(node, 4)
+    assert [append(node), append(node)] == [5, 6]
+    node.entry([1, commands.put([(entry_key(TAPE, 7), b"put")])], [2, ONE])
+    assert [node.value(entry_key(TAPE, number)) for number in (4, 7, 8)] == [b"put", b"put", b"v"]
+
+
 def test_a_long_run_takes_any_prefix(node: Node) -> None:
     append(node, b"%d%")
     node.entry(*[[7, commands.append(b"%d%", b"")]] * 20)
@@ -133,12 +142,10 @@ ODD_ONES: list[Any] = [
 
 @pytest.mark.parametrize("odd", ODD_ONES, ids=range(len(ODD_ONES)))
 @pytest.mark.parametrize("in_session", [range(0), range(9), range(4)], ids=["none", "all", "some"])
-@pytest.mark.parametrize("lookups_per_seek", [2, 100])
 def test_a_run_of_appends_has_the_effect_of_single_ones(
-    odd: Any, in_session: range, lookups_per_seek: int, monkeypatch: pytest.MonkeyPatch
+    odd: Any, in_session: range, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bugs: a run does not look for existing keys, or does not store the counter."""
-    monkeypatch.setattr(tapes, "_LOOKUPS_PER_SEEK", lookups_per_seek)
     together, alone = Node(in_use=NEWEST), Node(in_use=NEWEST)
     for node in (together, alone):
         node.entry([1, commands.session_open(b"S", 80_000)], [2, ONE], [3, commands.append(b"u/", b"")])

@@ -8,10 +8,12 @@ from itertools import repeat
 from vaultdb.kv import rows
 from vaultdb.kv.store import VALUE_FIELD, AppliedPosition, Changes, Event, Store, Versioned
 from vaultdb.kv.write_buffer import WriteBuffer
+from vaultdb.limits import TAPE_NUMBER_DIGITS
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_BOUND_EVENTS, Versions
 
 READ_KEYS = 16
 """The number of keys that are read at a time. It is small because each value may be as large as a MiB."""
+_TAPE_ENDS_MAX = 1_024
 
 Binding = tuple[int, int]
 """The deadline in ms and the lease id of a key. At least one of them is 0, and both are 0 for a key that never
@@ -32,6 +34,8 @@ class ReplicatedState:
         self._data: WriteBuffer[Versioned] = WriteBuffer()
         self._rows: WriteBuffer[bytes] = WriteBuffer()
         self.changes: Changes = self._data.changes
+        self._tape_ends: dict[bytes, bytes] = {}
+        """For the prefixes of recent appends, a key above which the store has no entry of that tape."""
         self.events: list[Event] = []
         self.applied_index, self.revision, self.clock_ms = store.position()
         self.in_use = rows.parse_formats(self.row(rows.FORMAT))
@@ -48,6 +52,10 @@ class ReplicatedState:
         """Write all buffered changes to the store atomically. If that fails, they stay buffered."""
         position = AppliedPosition(self.applied_index, self.revision, self.clock_ms)
         self._store.write(self._data.changes, position, self._rows.changes, self.events)
+        if tape_ends := self._tape_ends:
+            for key in self.changes:
+                if key > tape_ends.get(prefix := key[:-TAPE_NUMBER_DIGITS], key):
+                    tape_ends[prefix] = key
         self._clear_buffers()
 
     def revert(self) -> None:
@@ -78,6 +86,20 @@ class ReplicatedState:
             return found
         stored = set(found)
         return [key for key in keys if changes.get(key) is not None or key in stored]
+
+    def has_entries(self, prefix: bytes, keys: Sequence[bytes]) -> bool:
+        """Return whether one of `keys` exists, which are entries of the tape `prefix` in ascending order.
+
+        An append asks this for the keys that it would create. Only the first append to a tape has to ask the store.
+        """
+        if prefix not in self._tape_ends:
+            if len(self._tape_ends) >= _TAPE_ENDS_MAX:
+                self._tape_ends.clear()
+            end = prefix + b":"  # the character after "9"
+            self._tape_ends[prefix] = end if self._store.keys_in(keys[0], end, 1) else keys[0]
+        if keys[0] > self._tape_ends[prefix] and self.changes.keys().isdisjoint(keys):
+            return False
+        return bool(self.existing(keys))
 
     def bindings(self, keys: Sequence[bytes]) -> Iterator[Binding | None]:
         """Return an iterator over the (deadline, lease) of each key, with None for a missing key."""

@@ -18,8 +18,6 @@ _KEYS_PER_SEEK = 16
 """The search for the highest entry sees past this many consecutive keys that sort among the entries but are not
 entries.
 """
-_LOOKUPS_PER_SEEK = 16
-"""One seek costs about as much as looking up this many missing keys."""
 SEEK_BYTES = limits.KIB
 """Each seek counts as reading this many bytes, in addition to the keys that it finds."""
 
@@ -55,12 +53,12 @@ def next_entries(state: ReplicatedState, prefixes: Sequence[bytes]) -> tuple[Seq
     last = {prefix: counter(state, prefix) for prefix in set(prefixes)}
     if min(last.values()) == 0 or max(last.values()) + len(prefixes) > limits.TAPE_NUMBER_MAX:
         return None
-    if len(last) == 1 and len(prefixes) >= _LOOKUPS_PER_SEEK:
+    if len(last) == 1:
         ((prefix, number),) = last.items()
         consecutive = range(number + 1, number + 1 + len(prefixes))
         template = prefix.replace(b"%", b"%%") + b"%%0%dd" % limits.TAPE_NUMBER_DIGITS
         keys = [*map(template.__mod__, consecutive)]  # like `entry_key`, in a third of the time
-        return None if state.keys_in(keys[0], keys[-1] + b"\x00", 1) else (consecutive, keys)
+        return None if state.has_entries(prefix, keys) else (consecutive, keys)
     numbers = []
     for prefix in prefixes:
         last[prefix] += 1
