@@ -18,6 +18,7 @@ from bench.harness.cluster import LocalCluster
 from bench.harness.encrypted import CURVE, TLS, EncryptedCluster
 from tests.packaging.environments import PROJECT, run
 from tests.packaging.main_job import CLIENT, use_data_commands
+from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S
 
 PYTHON, CLIENT_PYTHON = (Path(sys.prefix) / name / "bin" / "python" for name in ("lowest", "lowest-client"))
@@ -48,7 +49,7 @@ def test_the_locked_versions_are_the_lower_bounds(project: str, extras: list[str
     assert {name: locked.get(name) for name in bounds} == bounds, "run `make lock`"
 
 
-class LowestCluster(LocalCluster):
+class LowestCluster(PatientCluster):
     def command(self, *arguments: str) -> list[str]:
         _python, *rest = super().command(*arguments)
         return [str(PYTHON), *rest]
@@ -79,7 +80,7 @@ class TestMainJob:
             assert b"VaultDB" in page.read()
 
     def test_the_redis_protocol(self, cluster: LocalCluster) -> None:
-        with redis.Redis(cluster.host, cluster.ports(0)["native"]) as client:
+        with redis.Redis(cluster.host, cluster.ports(0)["native"], socket_timeout=PATIENCE_S) as client:
             client.hset("order", mapping={"size": 3})
             assert (
                 client.eval("return cmsgpack.unpack(cmsgpack.pack(redis.call('HGET', KEYS[1], 'size')))", 1, "order")
@@ -103,7 +104,7 @@ class TestMainJob:
         assert cluster.get(0, "sheet/a") == "one"
 
     def test_new_certificates_and_encryption(self) -> None:
-        cluster = LowestEncryptedCluster(1, TLS | CURVE)
+        cluster = LowestEncryptedCluster(1, files=TLS | CURVE)
         cluster.launch("config", "keys")
         with cluster:
             cluster.launch("put", "price", "100.5")
