@@ -11,13 +11,23 @@ import pytest
 
 from bench.harness.cluster import LocalCluster
 from tests.client.conftest import HISTORY_REVISIONS
-from tests.client.scripted import Cluster, Stream
+from tests.client.scripted import Cluster, Stream, led_by
 from tests.processes import wait_until
 from vaultdb import Client, errors
 from vaultdb.client import TEXT, Event
 from vaultdb.client._core.background import BackgroundRunner
 from vaultdb.client._core.calls import ClientCalls
-from vaultdb.client._core.requests import KeyRange, NodeReply, PageRows, RawEvent, Request, ScanPage, WriteId
+from vaultdb.client._core.requests import (
+    KeyRange,
+    KeyState,
+    ListMembers,
+    NodeReply,
+    PageRows,
+    RawEvent,
+    Request,
+    ScanPage,
+    WriteId,
+)
 from vaultdb.client.mirrors import Mirror, MirrorState
 
 pytestmark = pytest.mark.system
@@ -112,3 +122,18 @@ def test_nothing_is_lost_between_loading_and_watching() -> None:
     assert (copy.revision, copy.values) == (7, {"b": "2"})
     with pytest.raises(errors.Forbidden):
         len(Mirror(copy, lambda: None, None))
+
+
+@pytest.mark.parametrize("leader", ["node0", "node1", "node2"])
+def test_a_new_client_with_a_tight_bound_watches_the_leader(leader: str) -> None:
+    """Planted bug: it watches any node, as the first calls of a client do."""
+
+    def script(_cluster: Cluster, _node: object, request: Request, _name: WriteId | None) -> NodeReply:
+        if isinstance(request, ListMembers):
+            return led_by(leader)
+        return NodeReply(PageRows([], "") if isinstance(request, ScanPage) else KeyState(None, 0), 5)
+
+    cluster = Cluster(script)
+    cluster.streams = [Stream([[RawEvent(5, 5, [])]])]
+    cluster.run(MirrorState(ClientCalls(cluster.executor, TEXT), KeyRange("c/"), None).start(0.1))
+    assert [node.host for node, _ in cluster.watched] == [leader]

@@ -91,6 +91,9 @@ class MirrorState(Generic[V]):
             return
         bound_s = seconds_of("max_staleness_s", bound_s, least="from 0 on")
         self._check_s = min(max(bound_s / _CHECKS_PER_BOUND, limits.WATCH_PROGRESS_MS_MIN / 1000), CHECK_S)
+        if self._check_s < CHECK_S:
+            # The leader applies a write first. A follower must also wait for uncommitted entries before it can answer.
+            self._executor.prefer_leader()
         yield from self.load()
         deadline_ns = self._executor.now_ns() + int(min(_CATCH_UP_S, self._calls.timeout_s) * NS_PER_S)
         try:

@@ -34,9 +34,11 @@ from vaultdb.errors import (
     Busy,
     Compacted,
     CursorExpired,
+    Forbidden,
     InsufficientStorage,
     OutOfRange,
     SessionNotFound,
+    Unauthorized,
     Unavailable,
     Undecided,
     Unknown,
@@ -85,6 +87,15 @@ def test_a_refusal_is_final() -> None:
     with pytest.raises(OutOfRange):
         cluster.run(cluster.executor.write(WRITE, 30))
     assert len(names(cluster)) == 2
+
+
+@pytest.mark.parametrize("refusal", [Unauthorized, Forbidden])
+def test_a_retry_whose_token_is_refused_says_nothing_about_the_first_attempt(refusal: type[VaultError]) -> None:
+    cluster = Cluster(answering(Unknown("lost"), refusal("revoked")))
+    with pytest.raises(Undecided, match="lost; revoked"):
+        cluster.run(cluster.executor.write(WRITE, 30))
+    with pytest.raises(refusal):
+        cluster.run(cluster.executor.write(WRITE, 30))
 
 
 def test_undecided_only_where_it_may_have_happened() -> None:

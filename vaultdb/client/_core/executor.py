@@ -43,7 +43,17 @@ from vaultdb.client._core.requests import (
 from vaultdb.client._core.retry_log import RetryLog
 from vaultdb.client._core.sessions import SessionPool
 from vaultdb.client._core.steps import SleepStep, Steps
-from vaultdb.errors import Rejected, SessionNotFound, Unavailable, Undecided, Unknown, Untrusted, VaultError
+from vaultdb.errors import (
+    Forbidden,
+    Rejected,
+    SessionNotFound,
+    Unauthorized,
+    Unavailable,
+    Undecided,
+    Unknown,
+    Untrusted,
+    VaultError,
+)
 from vaultdb.net.tokens import NO_TOKEN, TokenSource
 from vaultdb.runtime import clock
 
@@ -118,6 +128,10 @@ class RequestExecutor:
         if read == "linearizable":
             return LINEARIZABLE
         return ReadLevel(read, self.revision if read == "session" else 0)
+
+    def prefer_leader(self) -> None:
+        """Make the next call ask for the leader, as a client otherwise does only after several calls."""
+        self._calls = max(self._calls, _CALLS_BEFORE_DISCOVERY)
 
     def read(self, request: ReadRequest | KeepLease | RevokeLease | Txn, timeout_s: float) -> Steps[NodeReply]:
         """Execute a read, or a write that is safe to repeat. On timeout, raises the last error that a node returned, or
@@ -226,6 +240,8 @@ class RequestExecutor:
                 if type(request) is Batch:
                     _raise_if_retryable(answer)
             except VaultError as error:
+                if unknown is not None and write_id is not None and isinstance(error, Unauthorized | Forbidden):
+                    raise Undecided(f"it is not known whether it happened: {unknown}; {error}") from error
                 if error.retry_after_s is None and (error.is_answer or unknown is None):
                     raise
                 self.nodes.failed(node, now_ns(), started_ns)
