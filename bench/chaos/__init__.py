@@ -7,7 +7,7 @@ faults/               the kinds of faults
 clients, watchers     the client processes, and the watcher in each of them
 mirrors               reads of mirrors, which are checked against their bound
 workload/             the operations that clients send, each with its model
-transports/           HTTP, the native port and the Python client
+transports/           HTTP, the native port with and without Sentinel, and the Python client
 record, analysis      record the history, and pass it to bench.checkers
 controls              planted bugs, which prove that the checkers detect violations
 """

@@ -12,11 +12,12 @@ from collections.abc import Sequence
 from bench.chaos.nemesis import NemesisEvent
 from bench.chaos.record import DONE
 from bench.chaos.run import ChaosRun
-from bench.chaos.workload import feed, hot_keys
+from bench.chaos.workload import feed, hot_keys, limited
 from bench.checkers.suite import check_history
 from bench.checkers.timeline import render
 from bench.checkers.violations import ConsistencyViolation
 from bench.harness.results import CampaignResult
+from vaultdb.errors import Busy
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 
 _RATE_MIN = 100
@@ -101,6 +102,8 @@ def void_reasons(run: ChaosRun) -> list[str]:
         reasons.append(f"void: only {mixed} operations in {seconds:.0f} s")
     if run.lease_holders is not None and not (run.lease_holders and run.local_reads):
         reasons.append("void: no follower answered reads under a read lease")
+    if limited.KIND in done and not any(record.errors[Busy.code] for record in run.records):
+        reasons.append("void: the limit refused no write")
     if run.fault_count < _FAULT_RATE_MIN * seconds:
         reasons.append(f"void: only {run.fault_count} faults in {seconds:.0f} s")
     return reasons

@@ -12,7 +12,7 @@ import multiprocessing
 import os
 import random
 import signal
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.connection import Connection
 from typing import Any, NamedTuple
@@ -21,19 +21,25 @@ from bench.chaos.cluster import MachineAddress
 from bench.chaos.controls import with_planted_bug
 from bench.chaos.mirrors import BOUNDS_S, read_mirrors
 from bench.chaos.record import DONE, ClientRecord
-from bench.chaos.transports.base import DirectTransport
+from bench.chaos.transports.base import DirectTransport, OpTransport
 from bench.chaos.transports.client import AsyncClientTransport
+from bench.chaos.transports.native import NativeOpTransport
 from bench.chaos.transports.registry import TRANSPORTS
+from bench.chaos.transports.sentinel import SentinelTransport
 from bench.chaos.watchers import WATCHERS
 from bench.chaos.workload import feed
-from bench.chaos.workload.base import WorkloadState
+from bench.chaos.workload.base import WorkloadOp, WorkloadState
 from bench.chaos.workload.hot_keys import HotKeyLoad, HotKeyNode
+from bench.chaos.workload.limited import LimitedPutOp
 from bench.chaos.workload.locks import ELECTION, LOCK, LockClient
 from bench.chaos.workload.mix import next_request
 from bench.chaos.workload.tapes import ConsumerClient
+from bench.chaos.workload.writes import SentinelOp
 from vaultdb.errors import VaultError
 
 _THREADS = 64
+_LIMITED_CLIENT, _SENTINEL_CLIENT = 50, 51
+"""The ids of the client with a limit and of the client that uses Sentinel, counted from the first id of a process."""
 _CONSUMER_CLIENT = 60
 """The id of the client that consumes the tape, counted from the first id of its process."""
 _MIRROR_IDS = 90
@@ -59,6 +65,8 @@ class ClientProcessSpec(NamedTuple):
     """The operations per second that all clients of the process start, if the cluster keeps up."""
     seed: int
     addresses: Sequence[MachineAddress]
+    limited_token: str = ""
+    """The token of one more client, which has a low limit. It is empty if the cluster has no tokens."""
     is_control: bool = False
     """Whether to plant violations that the checkers must find."""
 
@@ -123,16 +131,22 @@ class _ClientWorker:
         loop.add_reader(self._connection.fileno(), self._on_parent_message)
         spec = self._spec
         watch_task = asyncio.create_task(self._watch())
-        load = [self._run_client(client_id) for client_id in range(spec.first_id, spec.first_id + spec.clients)]
-        if issubclass(TRANSPORTS[spec.transport], AsyncClientTransport):
+        kind, mix = TRANSPORTS[spec.transport], functools.partial(next_request, transport=spec.transport)
+        load = [self._run_client(number, kind, spec.addresses, mix) for number in range(spec.clients)]
+        if spec.limited_token:
+            addresses = [address._replace(token=spec.limited_token) for address in spec.addresses]
+            load.append(self._run_client(_LIMITED_CLIENT, kind, addresses, LimitedPutOp.generate))
+        if kind is NativeOpTransport:
+            load.append(self._run_client(_SENTINEL_CLIENT, SentinelTransport, spec.addresses, SentinelOp.generate))
+        if issubclass(kind, AsyncClientTransport):
             load += [
                 self._run_lock_client(spec.first_id + spec.clients + n, key) for n, key in enumerate((LOCK, ELECTION))
             ]
             load.append(self._run_consumer(spec.first_id + _CONSUMER_CLIENT))
             load += [self._read_mirrors(spec.first_id + _MIRROR_IDS + n, bound_s) for n, bound_s in enumerate(BOUNDS_S)]
-        if TRANSPORTS[spec.transport] is AsyncClientTransport:  # A pool of threads would start the puts in any order.
+        if kind is AsyncClientTransport:  # A pool of threads would start the puts in any order.
             load.append(self._run_feed(spec.first_id + _FEED_CLIENT))
-        if issubclass(TRANSPORTS[spec.transport], DirectTransport):
+        if issubclass(kind, DirectTransport):
             load.append(self._run_hot_keys())
         await asyncio.gather(*load)
         self._connection.send(None)
@@ -148,18 +162,24 @@ class _ClientWorker:
             self._final_revision = message
         self._stopping.set()
 
-    async def _run_client(self, client_id: int) -> None:
-        """Sends the requests of one client, one at a time."""
+    async def _run_client(
+        self,
+        number: int,
+        kind: type[OpTransport],
+        addresses: Sequence[MachineAddress],
+        generate: Callable[[WorkloadState], WorkloadOp],
+    ) -> None:
+        """Sends the requests of one client, one at a time. `number` is counted from the first id of the process."""
         spec, rng = self._spec, random.Random(self._generator.random())
-        transport = TRANSPORTS[spec.transport](spec.addresses, rng)
+        transport = kind(addresses, rng)
         if spec.is_control:
             transport = with_planted_bug(spec.transport, transport)
-        workload = WorkloadState(client_id, rng)
+        workload = WorkloadState(spec.first_id + number, rng)
         pause_s = spec.clients / spec.rate
         loop = asyncio.get_running_loop()
         next_at = loop.time()
         while not self._stopping.is_set():
-            await self._record.invoke(transport, next_request(workload, spec.transport), workload)
+            await self._record.invoke(transport, generate(workload), workload)
             next_at = max(next_at + rng.uniform(0, 2 * pause_s), loop.time() - 1)
             await asyncio.sleep(max(0.0, next_at - loop.time()))
         await transport.close()

@@ -14,6 +14,7 @@ from bench.chaos.operator import ChaosOperator
 from bench.harness.cluster import ROOT, TIMEOUT_MS
 from bench.harness.machines import MachineAddress, MachineCluster, missing_requirement
 from vaultdb.limits import MIB
+from vaultdb.net import tokens
 from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 
 __all__ = ["MachineAddress", "OperatedCluster", "missing_requirement"]
@@ -38,11 +39,15 @@ class OperatedCluster(MachineCluster):
     changes its members. Nodes 0 to 4 are the initial members.
     """
 
-    def __init__(self, *, is_new: bool = False, settings: dict[str, str] | None = None) -> None:
+    def __init__(
+        self, *, is_new: bool = False, has_tokens: bool = False, settings: dict[str, str] | None = None
+    ) -> None:
         """If `is_new` is true, the cluster is created by the code in this checkout. Otherwise an earlier release
         creates it, and the nodes are then upgraded.
         """
         super().__init__(settings=SETTINGS | (settings or {}))
+        if has_tokens:
+            self.use_root_token(tokens.generate())
         self.is_new = is_new
         self.operator = ChaosOperator(self)
         self.retention_changes = 0
@@ -118,3 +123,7 @@ class OperatedCluster(MachineCluster):
 
     def unexpected_failures(self) -> list[str]:
         return [*self.operator.failures, *self.bugs()]
+
+    def _environment(self, node: int) -> dict[str, str]:
+        """Adds the root token, if there is one, for the operator's commands."""
+        return super()._environment(node) | ({tokens.VARIABLE: self.token} if self.token else {})

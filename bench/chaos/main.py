@@ -12,8 +12,9 @@ failed run is kept in build/chaos.
 
 The seed determines the faults and the version that creates the cluster. An odd seed uses the released version, and
 members are also downgraded to it during the run. An even seed uses the current version with its newest formats, which
-read leases need. How clients interleave depends on the machine. The exit status is 0 if the run passes, and 77 if this
-machine cannot run it. It needs root, iproute2, nftables, e2fsprogs, strace and a C compiler.
+read leases need. A multiple of four also requires tokens, and adds clients whose token has a low limit. How clients
+interleave depends on the machine. The exit status is 0 if the run passes, and 77 if this machine cannot run it. It
+needs root, iproute2, nftables, e2fsprogs, strace and a C compiler.
 """
 
 from __future__ import annotations

@@ -16,6 +16,7 @@ from bench.chaos.controls import drop_watch_event
 from bench.chaos.nemesis import ChaosNemesis, NemesisEvent
 from bench.chaos.record import DONE, REFUSED, UNKNOWN, ClientRecord
 from bench.chaos.transports.registry import TRANSPORTS, VAULTDB_TRANSPORTS
+from bench.chaos.workload import limited
 from bench.chaos.workload.base import WorkloadState
 from bench.chaos.workload.mix import NEED_NEWEST_FORMATS
 from bench.chaos.workload.reads import ReadOp
@@ -47,7 +48,11 @@ class StoreUnderTest(NamedTuple):
     transports: Sequence[str]
 
 
-STORES = {"vaultdb": StoreUnderTest(lambda seed: OperatedCluster(is_new=seed % 2 == 0), VAULTDB_TRANSPORTS)}
+STORES = {
+    "vaultdb": StoreUnderTest(
+        lambda seed: OperatedCluster(is_new=seed % 2 == 0, has_tokens=seed % 4 == 0), VAULTDB_TRANSPORTS
+    )
+}
 
 
 @dataclass
@@ -136,20 +141,22 @@ def run(
     """
     transports = STORES[store].transports
     with STORES[store].make_cluster(seed) as cluster, ExitStack() as stack:
+        limited_token = limited.create_token(cluster) if cluster.token else ""
+        token_revisions = cluster.digests()["revision"] if limited_token else 0  # Now every member knows the token.
         chaos_run = ChaosRun(seed, monotonic_ns(), unsupported=() if cluster.is_new else NEED_NEWEST_FORMATS)
         nemesis = ChaosNemesis(cluster, seed, faults=faults)
         chaos_run.events = nemesis.events
         processes = []
         with cluster.on_client_host():
             for number, transport in enumerate(transports):
-                addresses = list(cluster.addresses().values())
+                addresses, rate = list(cluster.addresses().values()), _RATE / len(transports)
                 spec = ClientProcessSpec(
-                    transport, 100 * number, _CLIENTS, _RATE / len(transports), seed + number, addresses, is_control
+                    transport, 100 * number, _CLIENTS, rate, seed + number, addresses, limited_token, is_control
                 )
                 processes.append(ClientProcess(spec))
                 stack.callback(processes[-1].close)
         nemesis.run(seconds)
-        chaos_run.healing_ns, chaos_run.silent_revisions = monotonic_ns(), cluster.retention_changes
+        chaos_run.healing_ns, chaos_run.silent_revisions = monotonic_ns(), token_revisions + cluster.retention_changes
         _for_each_process(chaos_run, processes, ClientProcess.stop)
         try:
             nemesis.heal()

@@ -36,18 +36,18 @@ class RecordingWatcher(Protocol):
 
 class HttpRecordingWatcher(FailoverWatcher):
     def __init__(self, transport: OpTransport) -> None:
-        nodes = [(address.host, address.http) for address in transport.addresses]
-        super().__init__(nodes, "prefix=", transport.rng.randrange(9), _RECONNECT_CHANCE, transport.rng)
+        nodes, rng = [(address.host, address.http) for address in transport.addresses], transport.rng
+        super().__init__(nodes, "prefix=", rng.randrange(9), _RECONNECT_CHANCE, rng, transport.addresses[0].token)
 
 
 class NativeRecordingWatcher(FailoverWatcher):
     def __init__(self, transport: OpTransport) -> None:
-        nodes = [(address.host, address.native) for address in transport.addresses]
-        super().__init__(nodes, "", transport.rng.randrange(9), _RECONNECT_CHANCE, transport.rng)
+        nodes, rng = [(address.host, address.native) for address in transport.addresses], transport.rng
+        super().__init__(nodes, "", rng.randrange(9), _RECONNECT_CHANCE, rng, transport.addresses[0].token)
 
     async def _frames(self, host: str, port: int) -> AsyncGenerator[WatchFrame]:
         try:
-            connection = await NativeSocket.open(MachineAddress(host, 0, port))
+            connection = await NativeSocket.open(MachineAddress(host, 0, port, self._token))
         except Unavailable as error:
             raise ConnectionError(str(error)) from error
         start = () if self.position is None else ("FROM", self.position + 1)

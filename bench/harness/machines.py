@@ -50,11 +50,12 @@ def missing_requirement() -> str | None:
 
 
 class MachineAddress(NamedTuple):
-    """The address at which clients reach a member."""
+    """The address at which clients reach a member, and the token that they send, if it requires one."""
 
     host: str
     http: int
     native: int
+    token: str = ""
 
 
 class MachineCluster(deployment.Deployment):
@@ -101,7 +102,8 @@ class MachineCluster(deployment.Deployment):
         """Return the addresses of the current members, by node. Some of them may be down."""
         ports = {node: self.ports(node) for node in sorted(self.members)}
         return {
-            node: MachineAddress(self.host_of(node), found["http"], found["native"]) for node, found in ports.items()
+            node: MachineAddress(self.host_of(node), found["http"], found["native"], self.token)
+            for node, found in ports.items()
         }
 
     def released(self) -> Path:

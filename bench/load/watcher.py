@@ -26,7 +26,13 @@ class FailoverWatcher:
     """Watches `query`, reconnecting to the next node whenever a connection ends."""
 
     def __init__(
-        self, nodes: Sequence[tuple[str, int]], query: str, first: int, leave_share: float, generator: random.Random
+        self,
+        nodes: Sequence[tuple[str, int]],
+        query: str,
+        first: int,
+        leave_share: float,
+        generator: random.Random,
+        token: str = "",
     ) -> None:
         """`nodes` has the host and port of each node, and `first` is the index of the one to start with. `leave_share`
         is the probability that the watcher moves to another node after an event, without any failure.
@@ -34,6 +40,7 @@ class FailoverWatcher:
         self.leave_share = leave_share
         self._nodes = nodes
         self._query = query
+        self._token = token
         self._cursor = first
         self._generator = generator
         self._refusals = 0
@@ -77,6 +84,7 @@ class FailoverWatcher:
         OSError.
         """
         headers = "" if self.position is None else f"Last-Event-ID: {self.position}\r\n"
+        headers += f"Authorization: Bearer {self._token}\r\n" if self._token else ""
         async with asyncio.timeout(_CONNECT_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, port)
         try:

@@ -24,10 +24,10 @@ class AsyncClientTransport(OpTransport):
 
     def __init__(self, addresses: Sequence[MachineAddress], rng: random.Random) -> None:
         super().__init__(addresses, rng)
-        self.client = self._make_client(_nodes(addresses))
+        self.client = self._make_client(_nodes(addresses), addresses[0].token)
 
-    def _make_client(self, nodes: str) -> AsyncClient[str]:
-        return _client(nodes)
+    def _make_client(self, nodes: str, token: str) -> AsyncClient[str]:
+        return _client(nodes, token)
 
     async def execute(self, request: SendableOp) -> OpResult:
         return await request.via_client(self.client)
@@ -39,19 +39,19 @@ class AsyncClientTransport(OpTransport):
 class ThreadedClientTransport(AsyncClientTransport):
     """Uses Client, called from threads."""
 
-    def _make_client(self, nodes: str) -> AsyncClient[str]:
-        return _ThreadedClient(_blocking_client(nodes))  # type: ignore[return-value]
+    def _make_client(self, nodes: str, token: str) -> AsyncClient[str]:
+        return _ThreadedClient(_blocking_client(nodes, token))  # type: ignore[return-value]
 
 
 @functools.cache
-def _client(nodes: str) -> AsyncClient[str]:
+def _client(nodes: str, token: str) -> AsyncClient[str]:
     """Returns the client that all tasks of the process share, as they would in an application."""
-    return AsyncClient(nodes, codec=_CODEC, timeout_s=REQUEST_TIMEOUT_S)
+    return AsyncClient(nodes, codec=_CODEC, timeout_s=REQUEST_TIMEOUT_S, token=token)
 
 
 @functools.cache
-def _blocking_client(nodes: str) -> Client[str]:
-    return Client(nodes, codec=_CODEC, timeout_s=REQUEST_TIMEOUT_S)
+def _blocking_client(nodes: str, token: str) -> Client[str]:
+    return Client(nodes, codec=_CODEC, timeout_s=REQUEST_TIMEOUT_S, token=token)
 
 
 class _ThreadedClient:
@@ -72,6 +72,9 @@ class _ThreadedClient:
 
     def changes(self, *arguments: Any, **options: Any) -> _ThreadedScan:
         return _ThreadedScan(self._client.changes(*arguments, **options))
+
+    def using(self, **options: Any) -> _ThreadedClient:
+        return _ThreadedClient(self._client.using(**options))
 
     def at(self, revision: int) -> _ThreadedClient:
         return _ThreadedClient(self._client.at(revision))

@@ -45,7 +45,7 @@ class HttpOpTransport(DirectTransport):
             connection = self._connections.get(node)
             if connection is None:
                 connection = self._connections[node] = _ConnectTimeoutConnection(
-                    node.host, node.http, timeout_s=ATTEMPT_TIMEOUT_S
+                    node.host, node.http, timeout_s=ATTEMPT_TIMEOUT_S, token=node.token
                 )
             reply = await connection.request(method, path, data, tuple({**(headers or {}), **key_header}.items()))
             if 200 <= reply.status < 300:

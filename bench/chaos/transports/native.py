@@ -37,20 +37,24 @@ class NativeOpTransport(DirectTransport):
 
     async def _send(self, *words: str | int | bytes, same_node: bool = False) -> Any:
         async def attempt(node: MachineAddress, idempotency_key: str | None) -> Any:
-            connection = self._connections.get(node)
-            if connection is None:
-                connection = self._connections[node] = await NativeSocket.open(node)
             prefix = () if idempotency_key is None else ("VAULT.IDEMPOTENT", idempotency_key)
-            try:
-                reply = await connection.execute(*prefix, *words)
-            except Unknown:
-                self._connections.pop(node).close()
-                raise
-            if isinstance(reply, VaultError):
-                raise reply
-            return reply
+            return await self._execute(node, *prefix, *words)
 
         return await self.send_with_retries(attempt, is_write=words[0] not in _READ_COMMANDS, same_node=same_node)
+
+    async def _execute(self, node: MachineAddress, *words: str | int | bytes) -> Any:
+        """Sends a command to this node once, and returns the reply. Raises VaultError."""
+        connection = self._connections.get(node)
+        if connection is None:
+            connection = self._connections[node] = await NativeSocket.open(node)
+        try:
+            reply = await connection.execute(*words)
+        except Unknown:
+            self._connections.pop(node).close()
+            raise
+        if isinstance(reply, VaultError):
+            raise reply
+        return reply
 
     def batch_errors(self, reply: Any) -> Sequence[VaultError]:
         return [result for result in reply if isinstance(result, VaultError)] if isinstance(reply, list) else []
@@ -89,7 +93,7 @@ class NativeSocket:
         except OSError as error:  # a TimeoutError too
             raise Unavailable(f"{node.host}:{node.native} cannot be reached: {error!r}") from error
         try:
-            greeting = await connection.execute("HELLO", 3)
+            greeting = await connection.execute("HELLO", 3, *(("AUTH", "default", node.token) if node.token else ()))
         except Unknown as error:
             connection.close()
             raise Unavailable(str(error)) from error

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from bench.chaos.transports.base import OpResult, SendHttp, SendNative
+from bench.chaos.transports.sentinel import WrongMaster
 from bench.checkers.history import Changes, ModelLease, State
 from vaultdb.client import AsyncClient, Bounded
 from vaultdb.runtime.clock import NS_PER_MS
@@ -59,6 +60,8 @@ class WorkloadState:
         self.seen: dict[str, tuple[str | None, int]] = {}
         """Key → the value and revision that the client saw last."""
         self.lease: HeldLease | None = None
+        self.revert: WorkloadOp | None = None
+        """The revert to the client's last booking, unless it has been sent."""
         self._count = 0
 
     def value(self) -> str:
@@ -159,7 +162,7 @@ class CompositeOp(WorkloadOp):
         raise TypeError("each part is checked separately")
 
 
-OUTPUT_ERROR_CODES = {"precondition_failed", "out_of_range"}
-"""The codes of errors that count as regular outputs, because they depend on the stored data and the model predicts
-them.
+OUTPUT_ERROR_CODES = {"precondition_failed", "out_of_range", WrongMaster.code}
+"""The codes of errors that count as regular outputs, because the model predicts them. The first two depend on the
+stored data, and the last is never correct.
 """

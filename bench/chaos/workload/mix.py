@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from bench.chaos.transports.registry import VAULTDB_TRANSPORTS
-from bench.chaos.workload import historical, leases, reads, tapes, writes
+from bench.chaos.workload import bookings, historical, leases, reads, tapes, writes
 from bench.chaos.workload.base import WorkloadOp, WorkloadState
 
 
@@ -38,6 +38,7 @@ OPERATIONS = (
     WeightedOp(writes.BatchOp.generate, 4),
     WeightedOp(tapes.AppendOp.generate, 5),
     WeightedOp(leases.generate, 6, transports=("http", "native")),
+    WeightedOp(bookings.generate, 5, transports=bookings.TRANSPORTS),
     WeightedOp(historical.ReadThenOp.generate, 4, transports=historical.TRANSPORTS),
     WeightedOp(historical.ScanThenOp.generate, 3, transports=historical.TRANSPORTS),
     WeightedOp(historical.HistoryOp.generate, 3, transports=historical.TRANSPORTS),

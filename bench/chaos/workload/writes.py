@@ -209,6 +209,11 @@ class IncrementOp(SingleKeyOp):
 
 
 @dataclass(frozen=True)
+class SentinelOp(IncrementOp):
+    """An increment by the client that uses Sentinel. Reports count it separately."""
+
+
+@dataclass(frozen=True)
 class WithdrawOp(SingleKeyOp):
     """Decrements a counter if it is numerically above `floor`. The output is the new value, or None if the counter was
     not above `floor`.

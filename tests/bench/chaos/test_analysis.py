@@ -51,6 +51,14 @@ def test_a_run_that_should_use_read_leases_is_void_without_them() -> None:
     assert (result.faults, result.figures["reads_answered_locally"]) == ([], 100)
 
 
+def test_a_run_with_a_limit_is_void_if_nothing_is_refused() -> None:
+    run = run_of(READ)
+    run.records[0].outcomes["LimitedPut", DONE] = 5
+    assert analyze(run).faults == ["void: the limit refused no write"]
+    run.records[0].errors["busy"] = 1
+    assert analyze(run).faults == []
+
+
 def test_a_stale_read_is_reported_with_the_faults_around_it() -> None:
     stale = replace(READ, output="v1", revision=1)
     (message,) = analyze(run_of(stale)).faults

@@ -14,6 +14,7 @@ from bench.chaos.record import DONE, REFUSED, UNKNOWN, ClientRecord
 from bench.chaos.transports.base import DirectTransport
 from bench.chaos.transports.http import HttpOpTransport
 from bench.chaos.transports.native import NativeOpTransport
+from bench.chaos.transports.sentinel import SentinelTransport
 from bench.chaos.workload.base import WorkloadOp, WorkloadState
 from bench.chaos.workload.reads import ReadOp
 from bench.chaos.workload.writes import BatchOp, CompareAndSetOp, IncrementOp, PutOp
@@ -67,7 +68,7 @@ WRITE = CompareAndSetOp("register/1", "new", "old", 3)
 def record_request(
     kind: type[DirectTransport], script: Sequence[bytes], request: WorkloadOp = WRITE, *, retries_writes: bool
 ) -> tuple[ClientRecord, ScriptedReplyNode]:
-    record, node = ClientRecord("x"), ScriptedReplyNode(kind is NativeOpTransport, script)
+    record, node = ClientRecord("x"), ScriptedReplyNode(issubclass(kind, NativeOpTransport), script)
 
     async def run() -> None:
         server = await asyncio.start_server(node, "127.0.0.1", 0)
@@ -131,6 +132,18 @@ def test_a_batch_refused_after_an_unknown_outcome_is_retried(kind: type[DirectTr
     record, node = record_request(kind, script, batch, retries_writes=True)
     assert len(node.received) == 3
     assert [operation.output for operation in record.operations] == [None, 5, "x"]
+
+
+@pytest.mark.parametrize("reply", [DISCONNECT, b"-ERR unknown command 'SENTINEL'\r\n", b"-CLUSTERDOWN no\r\n"])
+def test_nothing_is_sent_if_a_sentinel_names_no_master(reply: bytes) -> None:
+    record, node = record_request(SentinelTransport, [reply], retries_writes=True)
+    assert (record.operations, record.errors, len(node.received)) == ([], {"unavailable": 1}, 1)
+
+
+def test_a_wrong_master_is_recorded_as_an_output() -> None:
+    script = [b"*1\r\n%1\r\n+name\r\n+local\r\n", b"*2\r\n+127.0.0.1\r\n+0\r\n"]
+    record, _ = record_request(SentinelTransport, script, retries_writes=True)
+    assert [operation.output for operation in record.operations] == ["wrong_master"]
 
 
 def test_a_request_to_an_unreachable_node_counts_as_refused() -> None:

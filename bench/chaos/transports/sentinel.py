@@ -1,0 +1,33 @@
+"""The transport of a Redis client that finds its node through Sentinel (docs/developing/sentinel.md).
+
+Once a sentinel has been asked, it also checks its node throughout the run, and disconnects all Redis clients of a node
+that stays unready.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from bench.chaos.cluster import MachineAddress
+from bench.chaos.transports.native import NativeOpTransport
+from vaultdb.errors import Rejected, Unavailable, VaultError
+
+
+class WrongMaster(Rejected):
+    """A sentinel has named another address than its own. The checkers report this as a wrong output."""
+
+    code = "wrong_master"
+
+
+class SentinelTransport(NativeOpTransport):
+    """Asks a node for the master before each attempt, and sends the command only if the node names itself."""
+
+    async def _execute(self, node: MachineAddress, *words: str | int | bytes) -> Any:
+        try:
+            (master,) = await super()._execute(node, "SENTINEL", "MASTERS")
+            named = await super()._execute(node, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", master[b"name"])
+        except VaultError as error:  # The node is not ready, or runs a release without Sentinel.
+            raise Unavailable(f"no master is named: {error}") from error
+        if named != [node.host.encode(), b"%d" % node.native]:
+            raise WrongMaster(f"{node.host} names {named}")
+        return await super()._execute(node, *words)
