@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from bench.harness.cluster import ROOT, TIMEOUT_MS, wait_until
+from bench.harness.cluster import ROOT, wait_until
 from bench.load import steady
 from bench.load.steady import Writer, lost_writes, running
 from tests.consensus.programs import NEWER
@@ -128,7 +128,7 @@ def newer(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(autouse=True)
 def _patient_writer(monkeypatch: pytest.MonkeyPatch) -> None:
     """While one node of three is stopped, a stall of another one delays all writes."""
-    monkeypatch.setattr(steady, "_GIVE_UP_MS", TIMEOUT_MS)
+    monkeypatch.setattr(steady, "_GIVE_UP_MS", 40_000)
     monkeypatch.setattr(steady, "_FINISH_TIMEOUT_S", 2 * PATIENCE_S)
 
 

@@ -14,7 +14,7 @@ import pytest
 from bench.faults.membership import Administrator
 from bench.harness.nodes import StandaloneCluster
 from bench.load.steady import Writer, lost_writes, running
-from tests.patient import PATIENT_SETTINGS
+from tests.patient import PATIENT_SETTINGS, PatientNodes
 from tests.system.test_five_nodes import wait_until
 from vaultdb import limits
 from vaultdb.runtime.failpoints import ENVIRONMENT
@@ -34,7 +34,7 @@ PATIENCE_MS = 120_000
 
 @pytest.fixture
 def cluster() -> Iterator[StandaloneCluster]:
-    with StandaloneCluster(4, founders=3, settings=SETTINGS) as running_nodes:
+    with PatientNodes(4, founders=3, settings=SETTINGS) as running_nodes:
         yield running_nodes
     assert running_nodes.processes() == [], "processes outlived the stop of the cluster"
 
@@ -92,7 +92,8 @@ def assert_no_leftovers(cluster: StandaloneCluster) -> None:
             for entry in [*path.glob("received/*"), *path.glob("checkpoints/*"), *path.glob("db.replaced")]
         ]
 
-    wait_until(lambda: not leftovers(), "nothing is left in received/ and checkpoints/", PATIENCE_MS)
+    # After a minute, the sender would delete an idle checkpoint anyway.
+    wait_until(lambda: not leftovers(), "nothing is left in received/ and checkpoints/", 50_000)
 
 
 def test_a_follower_that_lacks_what_was_cut_gets_a_snapshot_and_follows(cluster: StandaloneCluster) -> None:
@@ -159,7 +160,7 @@ def test_killed_while_a_snapshot_is_made_another_one_is(
     """On the leader, in storage and consensus."""
     token = tmp_path / "token"
     monkeypatch.setenv(ENVIRONMENT, f"{point}:{token}")
-    with StandaloneCluster(3, settings=SETTINGS) as cluster:
+    with PatientNodes(3, settings=SETTINGS) as cluster:
         follower = left_behind(cluster)
         token.touch()
         cluster.restart(follower)
@@ -189,7 +190,7 @@ def test_the_leadership_moves_and_a_node_stops_while_a_snapshot_is_on_its_way() 
     node that was stopped is brought one when it is back.
     """
     slow = {"snapshots.bytes_per_s": "524288"}
-    with StandaloneCluster(3, settings=SETTINGS | slow) as cluster:
+    with PatientNodes(3, settings=SETTINGS | slow) as cluster:
         follower = left_behind(cluster)
         leader = cluster.leader(among=others(cluster, follower))
         for number in range(24):
@@ -227,7 +228,7 @@ def test_a_slow_transfer_does_not_make_the_log_grow_and_ends_once_writes_pause()
     disk_bytes_max = limits.MIB
     slow = {"snapshots.bytes_per_s": "524288", "log.disk_bytes_max": str(disk_bytes_max)}
     sizes: list[int] = []
-    with StandaloneCluster(3, settings=SETTINGS | slow) as cluster:
+    with PatientNodes(3, settings=SETTINGS | slow) as cluster:
         follower = left_behind(cluster)
         leader = cluster.leader(among=others(cluster, follower))
         pause = threading.Event()

@@ -10,7 +10,6 @@ from bench.faults.garbage import _names_address, campaign
 from bench.load.messages import SENDER, peer_frames
 from bench.load.mutations import mutate
 from tests.patient import PATIENT_SETTINGS
-from tests.processes import PATIENCE_S
 from vaultdb.consensus.peers import format as peers
 
 
@@ -18,9 +17,9 @@ from vaultdb.consensus.peers import format as peers
 @pytest.mark.long
 def test_clients_do_not_notice_garbage(monkeypatch: pytest.MonkeyPatch) -> None:
     """The campaign counts every timeout and election as a fault, so a stall of the machine must cause neither."""
-    elections = {"raft.election_timeout_min_ms": "12000", "raft.election_timeout_max_ms": "15000"}
+    elections = {"raft.election_timeout_min_ms": "5000", "raft.election_timeout_max_ms": "7000"}
     monkeypatch.setattr("bench.faults.garbage.SETTINGS", PATIENT_SETTINGS | elections)
-    monkeypatch.setattr("bench.load.steady._ATTEMPT_TIMEOUT_S", PATIENCE_S)
+    monkeypatch.setattr("bench.load.steady._ATTEMPT_TIMEOUT_S", 15.0)
     found = campaign(cases=400, megabytes=8, connections=200, seed=1)
     assert not found.faults
     assert found.figures["plain_cases"] + found.figures["encrypted_cases"] == 400
