@@ -163,7 +163,7 @@ def test_only_an_abandoned_timeline_is_deleted(archive: Path, monkeypatch: pytes
     with monkeypatch.context() as earlier:
         earlier.setattr(clock, "wall_ms", lambda: START_MS + 302_000)  # its last segment is of the fourth second
         assert "may be in use" in str(delete(archive, old.name, "--yes").exception)
-    assert "latest state" in str(delete(archive, new.timeline.name, "--yes").exception)
+    assert "ends last" in str(delete(archive, new.timeline.name, "--yes").exception)
     assert "has no timeline" in str(delete(archive, "..", "--yes").exception)
     assert "to revision 8" in delete(archive, old.name, typed="n\n").output
     assert sorted(archive.rglob("*")) == before

@@ -70,14 +70,14 @@ def list_archive(options: ClusterOptions, location: str | None, as_json: bool) -
 def delete_timeline(options: ClusterOptions, location: str | None, name: str, yes: bool) -> None:
     """Delete a timeline that is no longer needed. The default is the configured archive.
 
-    A timeline is refused if it has the archive's latest state, or was written within the last five minutes. If the
-    command is interrupted, run it again.
+    A timeline is refused if it ends last, or covers any of the last five minutes. If the command is interrupted, run it
+    again.
     """
     store = _open(options, location)
     timeline = deletion.deletable_timeline(store, name)
     click.echo(_timeline_text(timeline))
     if not yes:
-        click.confirm("Delete this timeline permanently?", abort=True)
+        click.confirm("This may be the only copy of a lost cluster's last writes. Delete it permanently?", abort=True)
         deletion.deletable_timeline(store, name)  # its archiver may have resumed meanwhile
     with progress.display("delete", None, "objects") as advance:
         deletion.delete_timeline(timeline, advance)
