@@ -236,5 +236,6 @@ def test_released_nodes_keep_a_loose_bound_and_are_not_left() -> None:
 
 def test_a_mirror_that_cannot_watch_is_not_made() -> None:
     cluster = Cluster(lambda *_: NodeReply(PageRows([], ""), 5))
+    cluster.executor._next_discovery_ns = 1 << 62
     with pytest.raises(Unavailable, match="no more streams"):
         cluster.run(MirrorState(ClientCalls(cluster.executor, TEXT), KeyRange(""), None).start(1))
