@@ -6,17 +6,20 @@ import pytest
 
 from bench.faults.alerting.run import run
 from bench.harness.machines import missing_requirement
-from tests.processes import PATIENCE_S
 
-pytestmark = [pytest.mark.system, pytest.mark.long]
+pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.timeout(1_800)]
 
 SITUATIONS = ("slow-disk", "no-token", "frozen-node", "certificate-ended")
+WITHIN_S = 600
+"""`vaultdb health` gives a node less than a second to answer. On a busy machine, it may take many runs until the node
+with the slow disk does.
+"""
 
 
 def test_all_who_should_tell_the_operator_do_so() -> None:
     """Delays and false alarms are left to `python -m bench alerting`, since the machine may be too busy here."""
     if reason := missing_requirement():
         pytest.skip(f"NOT TESTED: {reason}")
-    rows = run(SITUATIONS, within_s=PATIENCE_S)
+    rows = run(SITUATIONS, within_s=WITHIN_S)
     assert len(rows) == len(SITUATIONS)
     assert {row.what: row.missed for row in rows if row.missed} == {}
