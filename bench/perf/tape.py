@@ -1,6 +1,6 @@
 """Checks a tape through kills of leaders and consumers, and compares the cost of appends with that of puts.
 
-    python -m bench tape [--trades 100000] [--writers 8] [--kills 10] [--rounds 5] [--parts kills rates reads]
+    python -m bench tape [--trades 100000] [--writers 8] [--kills 10] [--rounds 15] [--parts kills rates reads]
 
 kills   Writer processes append trades, and a consumer sums them, with a second one on standby. The trades are divided
         into --kills rounds. In the middle of each, the leader and the active consumer are killed. Every number must be
@@ -283,7 +283,7 @@ def main() -> int:
     parser.add_argument("--trades", type=int, default=100_000)
     parser.add_argument("--writers", type=int, default=8)
     parser.add_argument("--kills", type=int, default=10, help="of leaders, and as many of consumers; default: 10")
-    parser.add_argument("--rounds", type=int, default=5, help="of each comparison; default: 5")
+    parser.add_argument("--rounds", type=int, default=15, help="of each comparison; default: 15")
     parser.add_argument("--seconds", type=float, default=1.0, help="of a round of a comparison; default: 1")
     parser.add_argument("--keys", type=int, default=100_000, help="of YCSB; default: 100,000")
     options = parser.parse_args()
