@@ -4,6 +4,10 @@
     python environment.py dev     those of requirements-dev.lock, for tests and checks; .venv/dev.stamp
     python environment.py fuzz    that of requirements-fuzz.lock, for tests/fuzzing; .venv/fuzz.stamp
 
+The launcher installs the hash-pinned packages if they are missing, and updates them when requirements.lock changes. If
+the machine is offline, it falls back on the installed packages. It recreates a broken `.venv`, but never modifies one
+that is a symbolic link or belongs to another user.
+
 A stamp that is older than what it depends on is out of date, as make sees it. This file needs no package, and
 Python 3.6 can read it and say that it is too old.
 """

@@ -37,9 +37,7 @@ class NodeAddress:
     name: Name
     """The node's name, which may contain lower-case letters, digits and hyphens."""
     host: Host
-    """The name or IP address that clients and other nodes use to reach the node. To listen on a different address, set
-    `listen`.
-    """
+    """The node's host name or IP address. To listen on a different address, set `listen`."""
     http_port: Port
     """The port for the HTTP API."""
     peer_port: Port
@@ -66,17 +64,11 @@ class ClusterSettings:
     name: Name = "local"
     """The cluster's name. Nodes with different cluster names never communicate or open each other's data."""
     founding_timeout_ms: Ms = 10_000
-    """How long nodes without data wait for all the others before bootstrapping a cluster. After that, a majority is
-    enough.
-    """
+    """How long new nodes wait for all the others before forming a cluster. After that, a majority is enough."""
     self_healing: bool = True
-    """Whether a leader that has a slow disk, loses packets or keeps restarting transfers leadership to a healthier
-    node. If enabled, the launcher also restarts nodes that were killed.
-    """
+    """Whether an unhealthy leader transfers leadership, and whether the launcher restarts nodes that were killed."""
     auto_rebuild: bool = False
-    """Whether a node whose data is damaged or lost is automatically rebuilt from the others. This happens at most once
-    a day, and only while all other members are healthy (maintenance/auto_rebuild.py).
-    """
+    """Whether a node whose data is damaged or lost is rebuilt automatically (maintenance/auto_rebuild.py)."""
 
 
 @dataclass(frozen=True, config=STRICT)
@@ -90,21 +82,22 @@ class RaftSettings:
     election_timeout_max_ms: Ms = 600
     """The maximum time without a leader before a follower starts an election."""
     unreachable_delay_max_ms: Ms = 80
-    """The maximum time that a follower waits to start a pre-vote after losing its connection to the leader."""
+    """The maximum delay before a follower that is disconnected from the leader starts a pre-vote."""
     pre_vote: bool = True
-    """Whether candidates hold a pre-vote, so that a node returning from a partition does not depose the leader. Turn it
-    off only to measure its effect.
+    """Whether candidates hold a pre-vote, which keeps a rejoining node from deposing the leader. Turn it off only for
+    benchmarks.
     """
     leases: bool = True
     """Whether nodes use leases to serve linearizable reads locally. Leases assume that clock drift is bounded
     (CLOCK_DRIFT_PERCENT in raft/state.py).
     """
     lease_promise_ms: Ms = 90
-    """How long followers promise not to vote for another node while reads are being served. The leader then sends three
-    heartbeats in each such period, and failover can be delayed by this much. To lower `election_timeout_min_ms` below
-    this value, first restart all nodes with a shorter promise: after a restart, a node withholds its vote only for
-    `election_timeout_min_ms`.
+    """How long followers promise not to vote for another node while reads are being served. Failover can be delayed by
+    this much. Before you lower `election_timeout_min_ms` below this value, restart all nodes with a shorter
+    promise.
     """
+    # The leader sends three heartbeats in each such period. The order of those changes matters because a restarted node
+    # withholds its vote only for election_timeout_min_ms.
 
     @model_validator(mode="after")
     def _times_fit(self) -> Self:
@@ -134,10 +127,10 @@ class LogSettings:
     segment_bytes: Annotated[int, Field(ge=64 * limits.KIB, le=limits.GIB)] = 64 * limits.MIB
     """The size of each log file. Recovery reads one whole file at a time into memory."""
     memory_bytes: Bytes = 16 * limits.MIB
-    """The amount of memory that the consensus process uses for recent entries."""
+    """The amount of memory used for recent log entries."""
     retain_bytes: Bytes = 256 * limits.MIB
-    """The amount of log data kept for lagging members and the archiver, no matter how long they are offline. A member
-    that falls further behind receives a snapshot.
+    """The amount of log data kept for lagging or offline members and the archiver. A member that falls further behind
+    receives a snapshot.
     """
     disk_bytes_max: Bytes = 2 * limits.GIB
     """The maximum amount of log data that a leader keeps for members that are catching up. This limit is exceeded only
@@ -146,7 +139,7 @@ class LogSettings:
     stall_timeout_ms: Ms = 5_000
     """The consensus process exits if a disk write takes longer than this, so that another node can take over."""
     scrub_bytes_per_s: Annotated[int, Field(ge=0, le=1 << 40)] = 4 * limits.MIB
-    """The read rate for the hourly check of older log files, which detects corruption early; 0 turns this off."""
+    """The rate at which older log files are checked for corruption; 0 turns this off."""
 
     @model_validator(mode="after")
     def _sizes_fit(self) -> Self:
@@ -168,33 +161,29 @@ class SnapshotSettings:
 @dataclass(frozen=True, config=STRICT)
 class DiskSettings:
     reserve_bytes: Bytes = 64 * limits.MIB
-    """When free space on the data disk falls below this, the node refuses client writes and writes only to its log.
-    Compaction runs only if its output would leave this much space free.
-    """
+    """The node refuses client writes when free disk space falls below this."""
 
 
 @dataclass(frozen=True, config=STRICT)
 class StorageSettings:
     cache_bytes: Bytes = 64 * limits.MIB
-    """This is added to `api.cache_bytes` to give the size of the node's cache of recently used values."""
+    """The size of the value cache is this plus `api.cache_bytes`."""
     block_cache_bytes: Bytes = 32 * limits.MIB
     """The size of RocksDB's block cache."""
     memtable_bytes: Bytes = 32 * limits.MIB
     """The size of a RocksDB memtable."""
     flush_interval_ms: Ms = 10_000
-    """RocksDB is flushed at least this often while it receives writes, which limits how much must be replayed after a
-    crash. While the disk has no room for compaction, only full memtables are flushed.
+    """The maximum interval between RocksDB flushes, which limits how much is replayed after a crash. While the disk has
+    no room for compaction, only full memtables are flushed.
     """
     bloom_bits_per_key: Annotated[int, Field(ge=1, le=64)] = 10
     """The size of RocksDB's Bloom filters."""
     scrub_bytes_per_s: Annotated[int, Field(ge=0, le=1 << 40)] = 4 * limits.MIB
-    """The rate at which all keys and values are reread to detect corruption early; 0 turns this off. Cached blocks are
-    not read from disk.
-    """
+    """The rate at which keys and values are checked for corruption; 0 turns this off."""
     history_revisions: Annotated[int, Field(ge=1, le=1 << 32)] = 100_000
     """The number of recent revisions to keep, so that interrupted watches can resume."""
     history_bytes: Bytes = 64 * limits.MIB
-    """The maximum disk space, before compaction, used by the changes that are kept so that watches can resume."""
+    """The maximum disk space that those revisions use before compaction."""
 
 
 @dataclass(frozen=True, config=STRICT)
@@ -202,24 +191,22 @@ class ApiSettings:
     request_timeout_ms: Ms = 5_000
     """Every request receives a response within this time, even if its outcome is still unknown."""
     leader_wait_ms: Ms = 1_500
-    """A request waits this long for a leader before it is refused with 503."""
+    """How long a request waits for a leader before it fails with 503."""
     body_timeout_ms: Ms = 10_000
-    """The time allowed for receiving a request's headers. The same limit applies separately to the body."""
+    """The timeout for receiving a request's headers, and separately for its body."""
     connections_max: Annotated[int, Field(ge=1, le=65_536)] = limits.HTTP_CONNECTIONS_MAX
     """The maximum number of client connections."""
     cache_bytes: Annotated[int, Field(ge=0, le=1 << 40)] = 64 * limits.MIB
-    """This is added to `storage.cache_bytes` to give the size of the node's cache. If unset, it is derived from
-    `cache_percent`, but is never less than the default.
-    """
+    """The size of the value cache is this plus `storage.cache_bytes`."""
     cache_percent: Annotated[int, Field(ge=0, le=100)] = 2
-    """The percentage of the machine's memory (or cgroup limit) to divide among nodes that are started together. Each
-    node's `cache_bytes` is raised to its share, up to 512 MiB. If you set only `cache_bytes`, that exact size is used.
+    """The percentage of the machine's or cgroup's memory to divide among nodes that are started together. Each node's
+    `cache_bytes` is raised to its share, up to 512 MiB. If you set only `cache_bytes`, that exact size is used.
     """
     slow_request_ms: Annotated[int, Field(ge=0, le=3_600_000)] = 1_000
-    """Requests that take at least this long are logged, and listed by `vaultdb top` and `SLOWLOG`; 0 turns this off."""
+    """Requests that take at least this long are logged as slow; 0 turns this off."""
     idle_timeout_ms: Ms = 400_000
-    """Idle HTTP connections are closed after this time. By default, load balancers keep idle connections for up to
-    350 s. If the node closes a connection first, a request can be lost.
+    """Idle HTTP connections are closed after this time. Keep it above your load balancer's idle timeout (often up to
+    350 s), or requests can be lost.
     """
 
 
@@ -241,8 +228,8 @@ class SupervisorSettings:
     stop_deadline_ms: Ms = 5_000
     """The time allowed for the node to shut down cleanly. A process that exceeds its share of this time is killed."""
     caches_percent: Annotated[int, Field(ge=0, le=100)] = 50
-    """The maximum share of the machine's memory, or of the cgroup's limit, that the caches may use. Larger caches are
-    scaled down when the node starts; 0 turns this off.
+    """The maximum share of the machine's or cgroup's memory that the caches may use. Larger caches are scaled down at
+    startup; 0 turns this off.
     """
 
     @model_validator(mode="after")
@@ -256,23 +243,21 @@ class SupervisorSettings:
 @dataclass(frozen=True, config=STRICT)
 class BackupSettings:
     target_dir: FileName = ""
-    """The directory that holds the backups, each in its own subdirectory. If it exists on a node's machine, that node
-    warns when the newest verified backup is too old.
+    """The parent directory of your backups. If it exists on a node's machine, that node warns when the newest verified
+    backup is too old.
     """
     age_max_ms: Annotated[int, Field(ge=60_000, le=366 * 86_400_000)] = 26 * 3_600_000
     """The age at which the newest verified backup is reported as too old."""
     archive: ArchiveLocation = ""
-    """Where `vaultdb archive` keeps base backups and the log: a directory, or a URL such as `s3://bucket/path`. If it
-    is set, the launcher starts an archiver, and nodes keep the log for it.
+    """The archive's directory, or a URL such as `s3://bucket/path`. If it is set, the launcher starts an archiver, and
+    nodes keep the log for it.
     """
     base_interval_ms: LongMs = 6 * 3_600_000
     """The interval between base backups in the archive. A restore replays up to this much of the log."""
     check_interval_ms: LongMs = 4 * 3_600_000
     """The interval at which the archiver restores the latest state and compares it with the cluster's data."""
     keep_ms: LongMs = 7 * 86_400_000
-    """How far back in time you can restore from the archive. Older base backups and log segments are deleted after each
-    successful check.
-    """
+    """How far back in time you can restore from the archive."""
     lag_max_ms: LongMs = 60_000
     """How far the archive may fall behind before a warning is raised."""
     scratch_dir: FileName = ""
@@ -329,17 +314,13 @@ class SecuritySettings:
     keys are stored in its member list.
     """
     tokens: bool = False
-    """Whether every request needs an access token (docs/operating/security.md)."""
+    """Whether requests need an access token."""
     root_token_sha256: Digest = ""
-    """The SHA-256 hash of the root token, if there is one. This token is created by `config init --secure`, and has all
-    rights regardless of the stored tokens.
-    """
+    """The SHA-256 hash of the root token, which has all rights."""
     token_file: FileName = ""
     """The file from which commands and the monitor on this machine read their token, unless VAULTDB_TOKEN is set."""
     cut_off_ms: Annotated[int, Field(ge=30_000, le=86_400_000)] = 60_000
-    """How long a node keeps accepting tokens after losing contact with the leader. During this time, it cannot learn of
-    revocations.
-    """
+    """How long a node keeps accepting tokens after losing contact with the leader."""
     audit_writes: tuple[str, ...] = ()
     """Writes to keys with these prefixes are recorded in the audit log. An empty prefix matches every key."""
 

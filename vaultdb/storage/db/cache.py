@@ -31,7 +31,12 @@ _CAPACITY_BYTES_MIN: Final = limits.KIB
 
 
 class ValueCache:
-    """Caches the values that were written or read last, and which keys do not exist. It evicts the oldest first."""
+    """Caches the values that were written or read last, and which keys do not exist. It evicts the oldest first.
+
+    Every write adds an entry, even if the key is already cached. A steady stream of writes therefore cycles through the
+    whole cache, and a key that is read but never written causes one cache miss per cycle. A record must fit in one
+    segment, so a value larger than 1/35 of the cache may never be cached.
+    """
 
     def __init__(self, capacity_bytes: int, shared: mmap.mmap | None = None) -> None:
         """`shared` is memory of `capacity_bytes` that the api can read. Without it, the cache is private. The operating
