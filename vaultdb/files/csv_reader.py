@@ -1,4 +1,8 @@
-"""Converts the rows of a CSV file or sheet to records."""
+"""Converts the rows of a CSV file or sheet to records.
+
+In a sheet, a number stored as text and a date before 1900 are imported as text, and a duration becomes `36:00:00`. In
+the imported columns, a formula without a saved result makes the row invalid, and merged cells abort the import.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@
 If a key is not a valid path, some characters are percent-encoded: `%` itself, NUL, a slash that would make an empty
 name or descend into an existing file, and the dots in `.`, `..` and the names in DESKTOP_FILES. Only paths that use
 just these escapes are decoded on import, so foreign names such as `50%.txt` and `a%20b` are taken literally.
+
+No key can therefore escape the directory. An import ignores DESKTOP_FILES and a volume's `lost+found`.
 """
 
 from __future__ import annotations

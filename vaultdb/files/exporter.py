@@ -1,4 +1,7 @@
-"""Writes exports. The output goes to a temporary file or directory, which replaces the target once it is complete."""
+"""Writes exports. The output goes to a temporary file or directory, which replaces the target once it is complete.
+
+The temporary output is left behind only after SIGKILL.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 The file is not synced, so it may be behind after a power cut. That is harmless: a group is resent under the same
 idempotency key, and the cluster executes it only once as long as it remembers that key.
+
+Each record is kept for a week, and is identified by the cluster and a fingerprint of the rows.
 """
 
 from __future__ import annotations

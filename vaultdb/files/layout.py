@@ -1,4 +1,18 @@
-"""Determines the layout of a CSV file or sheet from the user's options and a sample of its first rows."""
+"""Determines the layout of a CSV file or sheet from the user's options and a sample of its first rows.
+
+Unless an option says otherwise, these rules apply:
+
+- The delimiter is the one declared in a first line such as `sep=;`, or else the tab, semicolon, comma or pipe that
+  splits most lines into the same number of fields.
+- The first row is a header if it contains `key` and `value`, column names given in an option, or text above at least
+  two columns of numbers or dates. Column names are case-insensitive.
+- The key is the `key` column, or else the first one. All other columns form the value. If there are columns besides
+  `key` and `value`, the user must choose.
+- Empty lines, trailing empty cells and a space after every delimiter are ignored.
+- Spaces around a key are preserved but cause a warning, as do keys that Excel has rounded (`9.78031E+12`) and a final
+  `Total` row.
+- In concatenated files, a repeated header counts as an invalid line, and a reordered header stops the import.
+"""
 
 from __future__ import annotations
 

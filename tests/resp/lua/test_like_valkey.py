@@ -1,4 +1,4 @@
-"""Generated scripts get the same replies here as from a real Valkey 9. docs/developing/redis.md lists the
+"""Generated scripts get the same replies here as from a real Valkey 9. vaultdb/api/resp/lua/sandbox.py lists the
 exceptions.
 """
 

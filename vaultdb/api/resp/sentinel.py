@@ -8,6 +8,8 @@ is not ready, the sentinel says so, which makes clients ask the next one.
 From its first use, the sentinel also checks the cluster periodically, for the clients that do not ask again on their
 own. If its node stays unready, it disconnects them. If another node is lost, it publishes +switch-master from that node
 to its own.
+
+The node disconnects its clients at most once per outage, and only if the sentinel has directed a client to it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Listens on the Redis protocol port (`native_port`). If the port cannot be opened, the node still serves HTTP."""
+"""Listens on the Redis protocol port (`native_port`). If the port cannot be opened, the node still serves HTTP.
+
+The node then tries to open the port again every few seconds, and reports the error in its log and as `api.redis.fault`
+in /status.
+"""
 
 from __future__ import annotations
 

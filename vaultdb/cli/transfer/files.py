@@ -84,7 +84,12 @@ def import_file(
 ) -> None:  # fmt: skip
     """Import keys from CSV, Excel, JSON or a directory of files. FILE can be - for standard input.
 
-    The whole file is checked before anything is written.
+    The whole file is checked before anything is written. Standard input is buffered in $TMPDIR.
+
+    With --json, the command prints one object with the fields format (xlsx for a workbook), encoding, sheet, delimiter,
+    header, columns, key, values, rows, written, revision, faults (the first 20, each with a line or path and a reason)
+    and faults_all (the total count). On failure, the object includes an error field, and undetermined fields are
+    omitted or null. Progress goes to standard error.
     """
     if resume and restart:
         raise click.UsageError("--resume and --restart cannot be combined.")
@@ -145,7 +150,11 @@ def export_file(
 ) -> None:  # fmt: skip
     """Export keys to CSV, JSON Lines or a directory of files. FILE can be - for standard output.
 
-    The export shows all keys as of one moment. FILE appears only when it is complete.
+    The export shows all keys as of one moment. FILE appears only when it is complete. On standard output, the
+    default format is JSON Lines.
+
+    With --json, the command prints one object with the fields format, keys and revision. On failure, the object
+    includes an error field. Progress goes to standard error.
     """
     from vaultdb.cli.transfer import file_export
     from vaultdb.files.csv_writer import CsvWriter

@@ -3,6 +3,9 @@
 Writes have priority over watches. A new revision does not wake watches directly, but marks their channel (the group of
 watches of one range) as dirty. The fan-out then wakes them a few at a time, at a bounded rate. A woken watch sends
 everything that has happened so far.
+
+`api.watches` in /status shows how many watches are open, and `python -m bench watchers` measures their effect on
+writers.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""The SENTINEL subcommands with which clients find a node. api/resp/sentinel.py explains which node is named."""
+"""The SENTINEL subcommands with which clients find a node. api/resp/sentinel.py explains which node is named.
+
+Replies never contain the `listen` address. Host names are returned unresolved, so that they match the certificates. A
+member that this node cannot reach is flagged as `s_down` and `disconnected`. GET-MASTER-ADDR-BY-NAME returns null for
+an unknown name.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,8 @@
 """Commands that describe the server: INFO, CONFIG, TIME and others. Clients, consoles and dashboards send many of them
 automatically.
+
+The memory figures in INFO refer to the api process. `CONFIG SET notify-keyspace-events` is accepted unless it specifies
+unsupported events.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ submits the job again. The result is a state-machine command that succeeds only 
 
 Running again for each of many keys would take quadratic time, so a job can also *explore*: it waits for each missing
 key instead. Those keys are read at different moments, so only their names are kept, for an ordinary run that follows.
+
+An undeclared key that a script both reads and writes counts twice towards the limit of 10,000. There is no extra cost
+for a key that is only overwritten with a plain SET, SETEX or MSET.
 """
 
 from __future__ import annotations

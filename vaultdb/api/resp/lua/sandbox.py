@@ -3,6 +3,20 @@
 lupa's wheels contain Lua 5.1.5, the version that Redis and Valkey use. prelude.lua decides what a script can reach, and
 withholds bytecode, `debug`, the environments of other functions, and Python objects. The libraries are written in Lua,
 in the other `.lua` files, so a script's data reaches Python only as the arguments of a command or as the result.
+
+Scripts can use `server` (or `redis`), `cjson`, `cmsgpack`, `struct`, `bit` and `os.clock`. The tests compare the
+sandbox with Valkey 9.1, which `make tools` installs. These differences remain:
+
+- Changes to cjson's settings, to library tables and to `_G` (with `rawset`) last only until the script ends.
+- `server.set_repl` accepts only `REPL_ALL`.
+- `SERVER_NAME` is `vaultdb`, `REDIS_VERSION` is `7.0.0`, and `VALKEY_VERSION` is `9.0.0`.
+- `cmsgpack.unpack` accepts the `bin` type, and rounds integers of 2^63 or more instead of wrapping them.
+- Numeric arguments are converted to the shortest exact representation, and `{double = -0}` loses its sign.
+- Error messages include the script's SHA-1. `pcall`, `xpcall` and `load` use different messages for invalid arguments.
+- `string.dump` is nil, `getmetatable("")` is false, and `coroutine.running()` returns a thread even at the top level.
+- The libraries are slower, and the iteration order of tables (which Lua leaves unspecified) differs.
+- A script that fails to compile is not stored.
+- The first script on a node takes about half a second longer, because the script process has to start.
 """
 
 from __future__ import annotations

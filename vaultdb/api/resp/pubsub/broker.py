@@ -4,6 +4,13 @@ A message is an ordinary write: a key derived from its channel is set and delete
 it, but every node has it in its history, in the same order. One task per node follows that history while there are
 subscribers. A subscriber that has missed changes is disconnected, which is how a Redis client learns that it may have
 lost messages.
+
+Messages keep their order within a transaction, and retention rules do not keep them. A watch on a prefix such as
+`\\x00message\\x00` reports each message as a key that is set and then deleted. PUBSUB lists only the channels that the
+caller's token may read.
+
+Notifications are published on the `__keyspace@N__` and `__keyevent@N__` channels of databases 0, 1 and 2. If a pattern
+matches several databases, each notification is delivered once, and the selected database takes precedence.
 """
 
 from __future__ import annotations

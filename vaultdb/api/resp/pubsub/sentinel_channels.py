@@ -1,5 +1,8 @@
 """The channels on which a Redis Sentinel announces events. They are local to each node, and only the node publishes on
 them. A subscription therefore needs neither a quorum nor any right to keys.
+
+The message on +switch-master is `name lost-host lost-port own-host own-port`. PUBSUB ignores connections that are
+subscribed only to these channels.
 """
 
 from __future__ import annotations
