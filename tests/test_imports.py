@@ -1,4 +1,9 @@
-"""The rules of ARCHITECTURE.md about which modules may import which."""
+"""The rules about which modules may import which. Import cycles are forbidden.
+
+Consensus never executes a command, so the only `kv` module that it imports is `write_set`. The api and the client
+import only `change_csv` from `files`, because it does no I/O. The examples import only the client, because users copy
+them.
+"""
 
 from __future__ import annotations
 

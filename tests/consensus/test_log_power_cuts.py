@@ -1,4 +1,6 @@
-"""Whatever the log was doing when the power went: what was acknowledged stands, and nothing stands in part."""
+"""Cuts the power to a simulated disk at every write, sync and deletion. Acknowledged entries must survive, and no entry
+may survive in part. Unlike a real ext4 file system, the simulated disk exposes a missing directory sync.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 Formulas yield their saved results. Number formats are ignored, so 5 % becomes 0.05. The exception is zero padding: a
 number that is shown as 0070 is an identifier, and stays 0070.
+
+openpyxl is used because it streams large sheets and, unlike faster libraries, reports cells that contain errors.
 """
 
 from __future__ import annotations

@@ -8,6 +8,10 @@ location of every entry, and the memberships) belongs to the event loop, which l
 The tail creates files. The index deletes them, because it alone reads the older ones. So a segment that restarts the
 log after a snapshot is durable by the time the loop learns of it, and only then are the earlier segments deleted. After
 a crash in between, recovery deletes them.
+
+Recovery rewrites and syncs the last record, which a failed sync may have left only in the page cache. Entries are
+verified again whenever they are read back. The log id is lost along with the node's votes, which lets its peers detect
+a replaced disk.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Converts the headers If-Match and If-None-Match to the comparisons of a conditional write."""
+"""Converts the headers If-Match and If-None-Match to the comparisons of a conditional write.
+
+Only GET, PUT and DELETE of a single key accept these headers; other routes reject them with 501. An If-Match header
+that has only weak or non-numeric tags is rejected with 400. In a session, If-Match takes only one tag.
+"""
 
 from __future__ import annotations
 
