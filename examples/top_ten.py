@@ -1,4 +1,8 @@
-"""The top ten by a number, such as instruments by traded volume. See docs/developing/recipes.md."""
+"""The top ten by a number, such as instruments by traded volume. See docs/developing/recipes.md.
+
+Each name has two keys: one holds its score, and the other is an index entry, sorted highest first. For daily rankings,
+put the date in the ranking's name, and remove old ones with `client.delete_range("ranking/volume-2026-01-02/")`.
+"""
 
 from __future__ import annotations
 

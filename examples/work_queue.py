@@ -1,5 +1,7 @@
 """Jobs that wait in a queue until a worker has done them. A job of a worker that dies goes to another one.
 
+Jobs are taken in key order. Idle workers wait on a watch, which also wakes them when a dead worker's claim expires.
+
 python -m examples.work_queue work ann              # in several terminals; kill one that is at work
 python -m examples.work_queue add report-1 report-2
 """

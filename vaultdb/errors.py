@@ -343,7 +343,18 @@ class ConfigInvalid(Rejected):
 
 
 class Unreadable(VaultError):
-    """Raised by the client when its codec cannot decode a value. The request itself, including any write, succeeded."""
+    """Raised by the client when its codec cannot decode a value. The request itself, including any write, succeeded.
+
+    `about["key"]` is the key, and `__cause__` is the codec's exception. Other keys remain readable:
+
+    - With `scan`, `watch` and `changes`, `next` raises the error once per affected key, and you can keep iterating.
+      The next event of a watch lists these keys in `unreadable`.
+    - A mirror logs a warning, lists the key in the event's `unreadable`, and continues. Until the value is replaced,
+      reading it raises the error, even through `items()` or `snapshot()`.
+    - With `get_many`, `snapshot`, `txn`, `history`, `diff` and `preview_revert`, the error's `result` holds the full
+      result, with an Unreadable in place of each undecodable value.
+    - In a batch, only the affected operation fails.
+    """
 
     code = "unreadable"
     result: Any = None

@@ -45,6 +45,8 @@ class AsyncClient(BaseClient[V]):
 
     Concurrent calls are batched automatically. An instance can be used in several event loops one after another, as in
     notebooks.
+
+    Exceptions in callbacks go to the event loop's exception handler, whereas Client uses `threading.excepthook`.
     """
 
     _Pool = AsyncConnectionPool
@@ -323,7 +325,7 @@ class AsyncClient(BaseClient[V]):
         """Create a lease, and keep it alive until the end of the `with`.
 
         `on_lost` is called in the event loop, and awaited if it is asynchronous. The end of the `with` does not cancel
-        it, but waits for it for up to `ttl_s`.
+        it, but waits for it for up to `ttl_s` unless the task is cancelled.
         """
         on_lost = callbacks.for_async("on_lost", on_lost)
         async with self._keep_alive(grant_lease(Lease, self._calls, ttl_s, on_lost)) as lease:
@@ -435,7 +437,7 @@ class AsyncScanIterator(BaseScanIterator[V]):
 
 
 class AsyncWatchIterator(BaseWatchIterator[V]):
-    """The asynchronous iterator and context manager that `watch` returns."""
+    """The asynchronous iterator and context manager that `watch` returns. No event is lost if `anext` times out."""
 
     def __aiter__(self) -> Self:
         return self

@@ -91,7 +91,7 @@ class Client(BaseClient[V]):
 
     def get_many(self, keys: Iterable[str], *, read: Read | None = None) -> dict[str, V]:
         """Return the values of those keys that exist, by key. The keys are read independently; use `txn` to read
-        several at one revision.
+        several at one revision. Over HTTP, stale and bounded reads take one request per key.
         """
         request = self._calls.get_many(keys, read)
         if not request.keys:
@@ -134,6 +134,8 @@ class Client(BaseClient[V]):
 
         The watch is active when this returns, and resumes on another node if one fails. With `conflate`, a reader that
         falls behind gets only the latest state of each key. Raises Compacted if the next changes are no longer kept.
+
+        A node also counts as failed if it lags or is silent for a second.
         """
         watcher = self._calls.follower(range_of(prefix, start, end), key, from_revision, conflate)
         self._run(watcher.open())
@@ -153,6 +155,10 @@ class Client(BaseClient[V]):
         `on_change` is called in another thread with each event, after the dictionary has been updated. With
         `max_staleness_s`, reading raises TooStale if the data may be older than that. A healthy cluster keeps a bound
         as low as 0.05 s.
+
+        The client verifies that the mirror is fresh five times per `max_staleness_s`, and at least once a second. Each
+        check takes a single read for all of the client's mirrors. With a bound below 5 s, the mirror watches the leader
+        if the client has its address, because the leader applies each write first.
         """
         copy = MirrorState(self._calls, range_of(prefix, start, end), callbacks.for_blocking("on_change", on_change))
         self._run(copy.start(max_staleness_s))
@@ -167,7 +173,11 @@ class Client(BaseClient[V]):
     # History.
 
     def at(self, moment: Moment) -> HistoricalView[V]:
-        """Return a read-only view of the store at an earlier revision or time (a datetime)."""
+        """Return a read-only view of the store at an earlier revision or time (a datetime).
+
+        A naive datetime is in local time. One with a ZoneInfo is never ambiguous, because `fold` selects between the
+        two occurrences of a time that a daylight saving change repeats.
+        """
         return HistoricalView(self, moment)
 
     def history(self, key: str, *, limit: int | None = None, read: Read | None = None) -> History[V]:

@@ -78,6 +78,8 @@ class Key:
         """The value of the key. `<` and `>` with a number compare numerically, and the transaction fails with
         NotANumber if the stored value is not a number. With the codec DECIMAL, so do `==` and `!=`. Everything else is
         compared byte by byte. A missing key differs from every value, and is neither less nor greater.
+
+        Comparing with a number raises BadRequest if the codec is binary and does not preserve numeric order.
         """
         return _Operand(self._name, "value")
 

@@ -2,6 +2,8 @@
 
 A lock is a key that is bound to a lease, and is only created if it does not exist. Its revision is the fencing token.
 examples/locks.py uses the same key, so its locks and these exclude each other.
+
+A waiting client reads the key and watches it from that revision, so it cannot miss a release.
 """
 
 from __future__ import annotations

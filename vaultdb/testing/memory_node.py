@@ -56,6 +56,8 @@ class MemoryNode:
 
     Any client in this process can connect with `Client(node.address)`. The node behaves like a cluster, except that its
     clock stands still: keys and leases expire only when you call `advance`.
+
+    The node is a single-member cluster. Calls from forked processes raise Unavailable.
     """
 
     def __init__(self, *, history_revisions: int = StorageSettings.history_revisions) -> None:
@@ -109,7 +111,10 @@ class MemoryNode:
         """Move the node's clock forward at once, as if all programs had been idle meanwhile.
 
         Keys and leases that expire in that time are gone when this returns. Mirrors are older by that time until
-        they next hear from the node, which `unavailable` prevents.
+        they next hear from the node, which `unavailable` prevents. Real time also counts towards their age.
+
+        To test `client.at(time)`, advance the clock between writes. Retention rules are applied once per simulated
+        minute, and whenever a rule changes.
         """
         duration_ms = round(1000 * seconds_of("what a node advances", seconds))
 

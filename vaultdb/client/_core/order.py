@@ -6,6 +6,11 @@ several consecutive writes of a key, because a node executes a batch in order.
 
 A ticket ends with its request, even if the outcome is unknown. sessions.py keeps such a write from taking effect after
 a later one.
+
+Puts, deletes, increments and appends that queue up behind a request are sent together, up to 500 at a time.
+Transactions, `put_many`, explicit batches, values of 64 KiB or more, and calls with different timeouts each need their
+own round trip. A failed write does not block later ones. Reads, lease renewals and writes to other keys never wait, but
+a client's `delete_range` calls run one at a time. `revert` joins the queue once it has computed its preview.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ If followers can hold read leases, any node answers a read as quickly as the lea
 distance to the nodes in the background, picks one of the nearest at random, and stays with it. Different clients thus
 spread over the nodes, while each client makes only one node hold a lease. In other clusters a follower has to ask the
 leader for each linearizable read, so reads go to the leader, like writes.
+
+Routing begins after the client's first ten calls. The distance to a ready node is the latency of its /health/live. The
+client switches nodes only if its node fails, lags or is no longer among the nearest.
 """
 
 from __future__ import annotations

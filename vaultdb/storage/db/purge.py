@@ -3,7 +3,8 @@
 The latest change is kept, so that watchers still end up with the current value. The request is stored in the same batch
 as that write, and from then on no earlier value is returned. Watchers get events without them (reads/polls.py), and
 history queries wait (history/reader.py) until they are erased (history/purge_job.py). The same batch stores a record of
-the purge, which is never removed.
+the purge, which takes about 70 bytes and is never removed. Release 0.2.0 stored no such record, and purging a retained
+key there made all of its earlier history unreadable. Now a read fails only if it would have returned an erased value.
 """
 
 from __future__ import annotations

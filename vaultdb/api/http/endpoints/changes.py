@@ -1,4 +1,11 @@
-"""GET /history for a range of keys: their changes in order, as pages of JSON or as one CSV file."""
+"""GET /history for a range of keys: their changes in order, as pages of JSON or as one CSV file.
+
+The token must have read access to the whole range.
+
+Outside the shared history, consecutive purged values of a key are merged into one entry. This entry has the revision of
+the first value, but no time or author. It is omitted if the requested period starts after that revision. The key's own
+history always lists the purge.
+"""
 
 from __future__ import annotations
 

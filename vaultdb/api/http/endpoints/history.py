@@ -1,4 +1,12 @@
-"""The endpoints that read earlier revisions: GET /key/<key>?revision=, GET /history and GET /diff."""
+"""The endpoints that read earlier revisions: GET /key/<key>?revision=, GET /history and GET /diff.
+
+A future revision is rejected with 400. If no changes of a key were kept, its history lists only the current value. If
+older changes were purged or pruned, `oldest_revision` is the revision of the last entry. In a diff, `before` or `after`
+is null if the key did not exist.
+
+In a historical scan (scans.py), one discarded value causes the whole page to fail. The error's `oldest_revision` is
+then the first revision at which that page can be read in full.
+"""
 
 from __future__ import annotations
 
