@@ -112,6 +112,8 @@ def running_survivors(config: Config, mine: LogEnd) -> list[Survivor]:
 def check_best(source: Path, mine: LogEnd, others: Sequence[Survivor]) -> None:
     """Check that it is safe to recover from the data directory `source`. `mine` is the end of its log.
 
+    Logs are compared by term first, because a later leader may have replaced the last entries of an older log.
+
     Raises Unavailable if another survivor has a newer log, if the survivors still form a majority, or if a survivor
     belongs to another cluster, which may be the result of an earlier recovery.
     """

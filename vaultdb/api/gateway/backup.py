@@ -6,6 +6,9 @@ A linearizable read precedes the checkpoint, so the backup includes every write 
 began. A stale backup contacts no other node, and contains whatever this node has applied. A checkpoint is a directory
 of hard links, checkpoints/backup-<random>-<number>. It belongs to one request, and is deleted when that request ends or
 fails. Threads read the disk and the event loop sends, so a slow client does not occupy a thread.
+
+A failure before the transfer starts returns 429 or 503. A later failure closes the connection, so that the body is
+shorter than Content-Length. If the client disconnects, the checkpoint is deleted within 30 s.
 """
 
 from __future__ import annotations

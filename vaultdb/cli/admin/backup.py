@@ -89,6 +89,9 @@ def create_backup(
     """Back up the running cluster to DIR, which must be new or empty.
 
     DIR may also be a URL such as s3://bucket/path. Each backup there becomes a timeline of an archive.
+
+    If you own the directory, its mode is set to 0700. A `lost+found` entry in it is ignored. The exit status is 1 after
+    a failure, and 128 plus the signal number after Ctrl-C, SIGTERM or SIGHUP.
     """
     if source is not None and (name is not None or not is_local):
         raise click.UsageError("--from requires --local, and cannot be combined with --node.")

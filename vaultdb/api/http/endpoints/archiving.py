@@ -6,6 +6,9 @@
     PUT    /cluster/archiver/report                     archiver_report    argument: the fields of the body
 
 gateway/archiving.py executes the first three, and consensus/archiving.py keeps the report.
+
+GET /cluster/log returns a MessagePack map with the next `entries`, and the cluster's `index`, `revision`, `time_ms`,
+`timeline` and `cluster_id`. It returns 410 if the node no longer has those entries.
 """
 
 from __future__ import annotations
