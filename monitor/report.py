@@ -12,6 +12,9 @@ the three of `ClusterLoad`, and a list in the order of `nodes` for each field of
 
 Ages (`age_ms`, `contact_ms`, `leaderless_ms`) are relative to the time of the report, so the client's clock does not
 matter.
+
+Until a node completes its first verification after startup, its key count is RocksDB's estimate, which may count
+overwritten keys more than once.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
 // The folders under the key browser's prefix, the largest first, with the number and the size of their keys.
+// The separator is "/", or ":" if there is no slash.
 
 import { h, text } from "./dom.js";
 import { bytes, integer } from "./format.js";

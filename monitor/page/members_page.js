@@ -1,4 +1,5 @@
 // The page of all nodes: the members with their addresses, sizes and silences, and the state of the backups.
+// New writes count towards a node's size once they are flushed, usually within 10 s.
 
 import { h, text } from "./dom.js";
 import { bytes, duration, NONE, utc } from "./format.js";

@@ -1,4 +1,5 @@
 // The tapes under the key browser's prefix, with the position and the lag of each consumer.
+// Only tapes that have a consumer, or an entry among the listed keys, are shown.
 
 import { h } from "./dom.js";
 import { integer, NONE } from "./format.js";

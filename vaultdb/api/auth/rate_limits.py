@@ -2,6 +2,9 @@
 
 A bucket holds one second's allowance. A request is admitted while the bucket is not empty, and is then charged in full,
 even if that leaves a debt. So a request of any size gets through eventually, and the average rate still holds.
+
+The connection limit covers both protocols together. An HTTP connection beyond the limit may still renew or end a lease
+or session, and is closed after that one request.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A request only increments integers of its own connection. They are added to the client's totals once a second, and when
 the connection closes or changes its token.
+
+A client without a token is named by CLIENT SETNAME, or by the first User-Agent header of its connection. The byte
+counts include watch traffic. A batch counts as refused only if its first operation was refused.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """Logs and lists the requests that take long, over HTTP and the Redis protocol alike.
 
 The log never has keys or values. The list has the first key of each request, for the callers who may read it.
+Transactions, batches and scans are listed without a key, and streams are not timed.
+
+A Redis command is logged with its name as the `route`, and its time is not split into stages. Pipelined commands that
+are executed together are logged once, under the name of the first.
 """
 
 from __future__ import annotations

@@ -72,6 +72,7 @@ def slow_writes(cluster: ClusterObservation, node: NodeObservation) -> Iterator[
 
 
 def full_disk(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
+    """Report a disk that is full, or soon will be. On a newly started node, the forecast covers a shorter period."""
     status = node.status
     if status is None:
         return
