@@ -137,6 +137,8 @@ static size_t grpc_answer(const char *text, size_t bytes, int *is_good) {
   for (size_t at = 0; at + FRAME_HEAD <= bytes;) {
     char type = text[at + 3], flags = text[at + 4];
     if ((at += frame_bytes(text + at)) > bytes) break;
+    // A server that replies before it has seen the end of a call then resets that stream, with the code NO_ERROR.
+    if (type == RST_STREAM && !memcmp(text + at - 4, "\0\0\0\0", 4)) continue;
     has_message |= type == DATA;
     *is_good = has_message && type == HEADERS;
     if (type == RST_STREAM || type == GOAWAY || (type == HEADERS && flags & END_STREAM)) return at;
