@@ -36,6 +36,7 @@ TIMEOUT_MS = 120_000
 """The timeout for operations that usually take a moment. It is generous because the machine may be busy."""
 _COMMAND_TIMEOUT_S = 300
 """The timeout for launcher commands. Only a command that hangs exceeds it."""
+_STILL_STARTING = ("is running in the background", "still does not serve")
 DEFAULT_PORTS = {"http": 11000, "peer": 12000, "native": 13000}
 """The ports of a node that has a host to itself."""
 QUICK_RESTARTS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": "1000"}
@@ -252,7 +253,7 @@ class LocalCluster(Cluster):
         """Start the cluster, and return once it serves."""
         # Killed nodes must stay down. Earlier releases never restart them, and reject this setting.
         stays_down = ("--set", "cluster.self_healing=false") if self._program == PROGRAM else ()
-        self.launch("start", "--detach", *stays_down)
+        self._launch_and_wait(range(self.nodes), "start", "--detach", *stays_down)
 
     def stop(self) -> None:
         """Stop the cluster, and return once all its processes have exited."""
@@ -264,7 +265,21 @@ class LocalCluster(Cluster):
 
     def restart(self, node: int) -> None:
         """Restart the node, and return once it serves."""
-        self.launch("restart", f"node{node}")
+        self._launch_and_wait([node], "restart", f"node{node}")
+
+    def _launch_and_wait(self, nodes: Sequence[int], *arguments: str) -> None:
+        """Run a launcher command that starts `nodes`. It waits for them for only 15 s, which a node that has to catch
+        up may exceed on a busy machine. So if the command has given up on running nodes, keep waiting here.
+        """
+        try:
+            self.launch(*arguments)
+        except Unavailable as error:
+            if not any(message in str(error) for message in _STILL_STARTING):
+                raise
+            try:
+                wait_until(lambda: all(self.request(node, "GET", "/health/ready").status == 200 for node in nodes), "")
+            except TimeoutError:
+                raise error from None
 
     def launch(self, *arguments: str, is_checked: bool = True) -> subprocess.CompletedProcess[str]:
         """Run a launcher command on this cluster. Raises Unavailable with its output if it fails."""

@@ -60,7 +60,7 @@ def restart(
     for warning in answer.splitlines()[1:]:
         warn(warning)
     deadline_ns = clock.deadline_after_ms(START_DEADLINE_MS)
-    while clock.ms_until(deadline_ns) > 0:
+    while True:
         observed = view.probe_node(node)
         if observed.serves:
             return observed.role
@@ -68,5 +68,9 @@ def restart(
             raise Unavailable(f"{node.name} is running, but the other nodes ignore it: {observed.notice}")
         if observed.failure:
             raise Unavailable(f"{node.name} failed: {observed.failure}; see `logs {node.name}`")
+        if clock.ms_until(deadline_ns) <= 0:
+            raise Unavailable(
+                f"{node.name} still does not serve after {START_DEADLINE_MS // 1000} s"
+                f" ({observed.not_ready_reason or observed.activity}); it keeps trying, see `logs {node.name}`"
+            )
         clock.sleep_ms(_POLL_MS)
-    raise Unavailable(f"{node.name} still does not serve after {START_DEADLINE_MS // 1000} s; see `logs {node.name}`")
