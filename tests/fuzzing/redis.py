@@ -10,7 +10,7 @@ from tests.fuzzing.target import cut, target
 from tests.resp.node import Connection
 from tests.resp.test_parser import read
 from tests.resp.wire import encoded, replies_of
-from vaultdb.api.resp.parser import single_get_key
+from vaultdb.api.resp.parser import keys_of_gets
 
 _NATIVE = messages.native()
 _WORDS = (
@@ -45,8 +45,8 @@ def redis_requests(data: bytes) -> None:
         assert in_pieces == requests
     if requests:
         assert read(b"".join(encoded(*request) for request in requests)) == (requests, "")
-    if (key := single_get_key(data)) is not None:
-        assert (requests, fault) == ([[b"GET", key]], "")
+    if (keys := keys_of_gets(data)) is not None:
+        assert (requests, fault) == ([[b"GET", key] for key in keys], "")
 
 
 _loop = asyncio.new_event_loop()

@@ -9,7 +9,7 @@ import pytest
 
 from tests.resp.wire import encoded
 from vaultdb import limits
-from vaultdb.api.resp.parser import RespParser, RespProtocolError, RespRequest, single_get_key, split_inline
+from vaultdb.api.resp.parser import RespParser, RespProtocolError, RespRequest, keys_of_gets, split_inline
 
 
 def read(*pieces: bytes) -> tuple[list[RespRequest], str]:
@@ -37,22 +37,23 @@ def test_requests_survive_any_cut(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_the_single_get_fast_path_agrees_with_the_parser(seed: int) -> None:
-    """Promise: the fast path accepts only bytes that the parser would read as the same GET."""
+def test_the_fast_path_for_gets_agrees_with_the_parser(seed: int) -> None:
+    """Promise: the fast path accepts only bytes that the parser would read as the same GETs."""
     rng = random.Random(seed)
     recognised = 0
     for _ in range(20_000):
-        key = rng.choice((b"k", b"$3", b"a\r\n", b"", b"x" * rng.choice((9, 10, 99, 500, 501))))
-        data = bytearray(encoded(rng.choice(("GET", "get", "Get", "SET")), key))
+        odd_keys = (b"k", b"$3", b"%b", b"a\r\n", b"\r", b"", encoded("GET", "k"))
+        keys = rng.choices((*odd_keys, *(b"x" * size for size in (9, 10, 99, 500, 501))), k=rng.choice((1, 1, 2, 3)))
+        data = bytearray(b"".join(encoded(rng.choice(("GET", "GET", "GET", "get", "SET")), key) for key in keys))
         for _ in range(rng.choice((0, 0, 1, 2))):
             at = rng.randrange(len(data) + 1)
             data[at : at + rng.randrange(2)] = rng.choice((b"", b"1", b"0", b"\r", b"\n", b"$", bytes(data[:40])))
-        found = single_get_key(bytes(data))
+        found = keys_of_gets(bytes(data))
         if found is not None:
             recognised += 1
-            assert read(bytes(data)) == ([[b"GET", found]], ""), data
-        elif 0 < len(key) < 100:
-            assert data != encoded("GET", key), data
+            assert read(bytes(data)) == ([[b"GET", key] for key in found], ""), data
+        elif all(0 < len(key) <= 500 and b"\r" not in key for key in keys):
+            assert data != b"".join(encoded("GET", key) for key in keys), data
     assert recognised > 2_000
 
 

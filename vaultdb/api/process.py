@@ -106,9 +106,9 @@ class ApiProcess:
                 local, local.readiness, node.config.security, AppliedTable.of(supervision.shared)
             )
             self._counters.load.token_limits = authenticator.token_limits
-        self._handler = HttpHandler(local, create_app(None), self._counters, authenticator)
+        handler = self._handler = HttpHandler(local, create_app(None), self._counters, authenticator)
         self._http = HttpConnections(
-            self._handler.handle, settings, self._counters, authenticator, self._handler.request_cache
+            handler.handle, settings, self._counters, authenticator, handler.request_cache, handler.read_cached
         )
         expiring_tokens = authenticator.expiring_tokens if authenticator is not None else list
         self._host_monitor = HostMonitor(node, loop, self._certificates, expiring_tokens, self._counters.write_times)

@@ -310,7 +310,7 @@ def conversation_with(node: Keys, counters: ApiCounters) -> Iterator[MemoryConne
 
     handler = HttpHandler(cast(Node, node), no_flask, counters)
     settings = ApiSettings(connections_max=100, body_timeout_ms=60_000, idle_timeout_ms=60_000)
-    connections = HttpConnections(handler.handle, settings, counters, None, handler.request_cache)
+    connections = HttpConnections(handler.handle, settings, counters, None, handler.request_cache, handler.read_cached)
     with MemoryConnection(handler.handle, connections=connections) as conversation:
         yield conversation
 

@@ -51,7 +51,9 @@ class Ports(AuthNode, FakeNode, AwaitableKeys):
         self._now_ns = monotonic_ns()
         node, authenticator = cast(Node, self), self.door if has_tokens else None
         handler = HttpHandler(node, lambda *_: [], self.counters, authenticator)
-        self._http = HttpConnections(handler.handle, ApiSettings(), self.counters, authenticator, handler.request_cache)
+        self._http = HttpConnections(
+            handler.handle, ApiSettings(), self.counters, authenticator, handler.request_cache, handler.read_cached
+        )
         broker = PubSubBroker(cast(Any, None), cast(Any, None))
         self._redis = RedisConnections(node, broker, IDENTITY, 100, 1_000, authenticator, self.counters)
 

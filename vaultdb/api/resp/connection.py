@@ -20,7 +20,7 @@ from vaultdb.api.resp.dispatcher import CommandDispatcher
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.lua.process_client import ScriptProcess
 from vaultdb.api.resp.lua.script_store import ScriptStore
-from vaultdb.api.resp.parser import RespParser, RespProtocolError, single_get_key
+from vaultdb.api.resp.parser import RespParser, RespProtocolError, keys_of_gets
 from vaultdb.api.resp.pubsub.broker import PubSubBroker, Subscriber
 from vaultdb.api.resp.pubsub.subscriber_counts import SubscriberCounts
 from vaultdb.api.resp.replies import encode_push, error
@@ -111,8 +111,8 @@ class RedisConnection(asyncio.Protocol):
         self._is_ending = False
         """Whether further input is ignored, and the connection closes after the outstanding replies."""
         self._is_read_paused = False
-        self._single_get_level: ConsistencyLevel | None = None
-        """The consistency level for the fast path that answers a lone GET without parsing it. It is None when that path
+        self._fast_get_level: ConsistencyLevel | None = None
+        """The consistency level for the fast path that answers GETs without the parser. It is None when that path
         must not be used: while a request is in flight, while the connection closes, or if the session's state changes
         how GET is answered.
         """
@@ -159,12 +159,12 @@ class RedisConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self._load.received_bytes += len(data)
-        dispatcher, level = self.dispatcher, self._single_get_level
-        if level is not None and (key := single_get_key(data)) is not None and dispatcher.try_single_get(key, level):
+        dispatcher, level = self.dispatcher, self._fast_get_level
+        if level is not None and (keys := keys_of_gets(data)) is not None and dispatcher.try_fast_gets(keys, level):
             if dispatcher.is_in_flight:
-                self._single_get_level = None
+                self._fast_get_level = None
             return
-        self._single_get_level = None
+        self._fast_get_level = None
         if self._is_ending:
             return
         self._unanswered_bytes += len(data)
@@ -184,7 +184,7 @@ class RedisConnection(asyncio.Protocol):
         return not self.transport.is_closing() and self.transport.can_write_eof()
 
     def pause_writing(self) -> None:
-        self._single_get_level = None
+        self._fast_get_level = None
         self._writer.pause()
         self.dispatcher.is_write_paused = True
         self.deadline_ns = self._connections.deadline_ns()
@@ -197,13 +197,13 @@ class RedisConnection(asyncio.Protocol):
         self._update_state()
 
     def begin_shutdown(self) -> None:
-        self._single_get_level = None
+        self._fast_get_level = None
         if not self.dispatcher.is_busy and not self.dispatcher.is_write_paused:
             self.deadline_ns = monotonic_ns() + SHUTDOWN_GRACE_MS * NS_PER_MS
 
     def disconnect(self) -> None:
         """Drop the waiting requests, and close the connection once the commands in flight have been answered."""
-        self._single_get_level = None
+        self._fast_get_level = None
         self._is_ending = True
         self.dispatcher.waiting.clear()
         self._update_state()
@@ -266,6 +266,6 @@ class RedisConnection(asyncio.Protocol):
             self._update_state()
         elif not is_unauthenticated and not unfinished_bytes:
             self.deadline_ns = _NEVER
-            self._single_get_level = dispatcher.session.single_get_level
+            self._fast_get_level = dispatcher.session.fast_get_level
         elif self.deadline_ns == _NEVER:
             self.deadline_ns = self._connections.deadline_ns()

@@ -12,7 +12,7 @@
 Only one batch, transaction or task is in flight per connection. `_finish` sends its replies and dispatches again.
 
 The fast paths at the end of the class skip the batch, with the same results. Consecutive GETs become one read, which
-takes a fifth of the time of a plan for each. A GET or a write that arrives alone goes straight to the node.
+takes a fifth of the time of a plan for each. On an idle connection, GETs or a single write go straight to the node.
 """
 
 from __future__ import annotations
@@ -44,14 +44,12 @@ from vaultdb.api.resp.replies import (
     Reply,
     bulk_strings,
     encode,
-    null_reply,
     status_of,
 )
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.attempt import TxnResult
 from vaultdb.errors import Forbidden, Rejected, Unavailable
 from vaultdb.kv import commands
-from vaultdb.kv.store import VALUE_FIELD
 from vaultdb.runtime.clock import monotonic_ns
 
 _WHILE_SUBSCRIBED = frozenset(
@@ -109,7 +107,7 @@ class CommandDispatcher:
         self.is_in_flight = False
         """Whether an asynchronous operation is running. It calls `_resume` when it finishes."""
         self._gets_in_flight = 0
-        """The number of GETs in the read that `_try_gets` or `try_single_get` has started."""
+        """The number of GETs in the read that `_try_gets` or `try_fast_gets` has started."""
         self._task: asyncio.Future[None] | None = None
         """The task of the running operation, if it has one. The event loop keeps only a weak reference to it."""
 
@@ -362,28 +360,26 @@ class CommandDispatcher:
 
     # Fast paths for GETs.
 
-    def try_single_get(self, key: bytes, level: ConsistencyLevel) -> bool:
-        """Execute a GET that arrived alone on an idle connection. Return False if the client must be authenticated
-        first.
+    def try_fast_gets(self, keys: list[bytes], level: ConsistencyLevel) -> bool:
+        """Execute GETs that arrived on an idle connection, without queueing them if their values are cached. Return
+        False if they must be parsed and dispatched like other commands.
         """
-        login = self.session.login
+        login, count = self.session.login, len(keys)
         node = self._node if login is None else login.authorized_node() if login.authenticator.is_fresh else None
-        if node is None:
+        if node is None or (count > 1 and (count > KEYS_MAX or self._budget.is_exhausted)):
             return False
-        values = node.read_cached((key,), level)
+        values = node.read_cached(keys, level)
         if values is None:
-            self._first_request, self._started_ns = [b"GET", key], monotonic_ns()
-            self.waiting.append(self._first_request)
-            self.is_in_flight, self._gets_in_flight = True, 1
-            node.submit_read((key,), level, self._on_values)
-        else:
-            self._outcomes.done += 1
-            self._load.requests += 1
-            (found,) = values.found
-            if found is None:
-                self._send(null_reply(self.session.protocol))
-            else:
-                self._send(b"$%d\r\n%b\r\n" % (len(found[VALUE_FIELD]), found[VALUE_FIELD]))
+            self.waiting += ([b"GET", key] for key in keys)
+            self._first_request, self._started_ns = self.waiting[0], monotonic_ns()
+            self.is_in_flight, self._gets_in_flight = True, count
+            node.submit_read(keys, level, self._on_values)
+            return True
+        self._outcomes.done += count
+        self._load.requests += count
+        if count > 1:
+            self._budget.spend(count)
+        self._send(bulk_strings(values.found, self.session.protocol))
         return True
 
     def _try_gets(self, node: Node) -> bool:
@@ -401,7 +397,7 @@ class CommandDispatcher:
         level = self.session.level
         values = node.read_cached(keys, level)
         if values is not None:
-            self._reply_to_first(len(keys), bulk_strings(values.found, null_reply(self.session.protocol)))
+            self._reply_to_first(len(keys), bulk_strings(values.found, self.session.protocol))
             return True
         if b"" in keys or max(map(len, keys)) > limits.KEY_BYTES_MAX:
             return False
@@ -415,7 +411,7 @@ class CommandDispatcher:
         if monotonic_ns() - self._started_ns >= self._slow_log.threshold_ns:
             self._log_slow(status_of(failure))
         if values is not None:
-            self._reply_to_first(len(values.found), bulk_strings(values.found, null_reply(self.session.protocol)))
+            self._reply_to_first(len(values.found), bulk_strings(values.found, self.session.protocol))
         elif error is not None:
             count = 1 if isinstance(error, Forbidden) else self._gets_in_flight  # Forbidden is about the first key only
             self._reply_to_first(count, encode(failure, self.session.protocol) * count, status_of(failure))

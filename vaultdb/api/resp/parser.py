@@ -206,33 +206,29 @@ def _redis_message(message: str) -> str:
     return f"expected '$', got '{found[1]}'" if found else message
 
 
-# The fast path for a single GET.
+# The fast path for GETs.
 
-_SINGLE_GET_KEY_BYTES_MAX = 500
-"""The maximum key length on the fast path. Longer keys go through the parser."""
-_END = b"\r\n"
-
-
-def _single_get_headers() -> dict[int, tuple[bytes, int]]:
-    found = {}
-    for key_bytes in range(1, _SINGLE_GET_KEY_BYTES_MAX + 1):
-        head = b"*2\r\n$3\r\nGET\r\n$%d\r\n" % key_bytes
-        found[len(head) + key_bytes + len(_END)] = head, len(head)
-    return found
+_GET_START = b"*2\r\n$3\r\nGET\r\n"
+_GET_FORMATS = [b"", *(_GET_START + b"$%d\r\n%%b\r\n" % key_bytes for key_bytes in range(1, 501))]
+"""The %-format of a GET for each length of its key. Empty keys and longer ones go through the parser."""
+_SINGLE_GET_HEADS = {len(one) - 2 + key_bytes: one[:-4] for key_bytes, one in enumerate(_GET_FORMATS) if key_bytes}
+"""Maps the total length of a GET to the bytes before its key."""
+_GETS_BYTES_MAX = 8 * limits.KIB
 
 
-_SINGLE_GET_HEADERS = _single_get_headers()
-"""Maps the total length of a GET request to the bytes before its key, and their length."""
+def keys_of_gets(data: bytes) -> list[bytes] | None:
+    """Return the keys if `data` consists of complete GETs and nothing else. Return None if it needs the parser.
 
-
-def single_get_key(data: bytes) -> bytes | None:
-    """Return the key if `data` is exactly one complete GET, and None otherwise.
-
-    Most clients send one command and wait for its reply. Parsing and planning a GET of a cached value like any other
-    command would take 50 % longer in the api process.
+    This takes a quarter of the parser's time, which would otherwise be the largest part of the cost of a cached read.
     """
-    expected = _SINGLE_GET_HEADERS.get(len(data))
-    if expected is None:
+    head = _SINGLE_GET_HEADS.get(len(data))
+    if head is not None and data.startswith(head) and data.endswith(b"\r\n"):
+        return [data[len(head) : -2]]
+    if len(data) > _GETS_BYTES_MAX or not data.startswith(_GET_START):
         return None
-    head, begin = expected
-    return data[begin:-2] if data.startswith(head) and data.endswith(_END) else None
+    # This guess is wrong for other commands and for keys with line ends, so it is checked by encoding it again.
+    keys = data.replace(_GET_START, b"").splitlines()[1::2]
+    try:
+        return keys if b"".join([_GET_FORMATS[len(key)] for key in keys]) % tuple(keys) == data else None
+    except (IndexError, TypeError):  # a key is too long, or empty
+        return None

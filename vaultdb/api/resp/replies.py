@@ -128,17 +128,18 @@ _BULK_HEADERS = [b"\r\n$%d\r\n" % length for length in range(1_024)]
 """Precomputed headers of short bulk strings. Formatting them each time would double the cost of encoding."""
 
 
-def bulk_strings(found: Sequence[Sequence[Any] | None], null: bytes) -> bytes:
-    """Encode the values that were read as consecutive bulk strings, with `null` for each missing key."""
+def bulk_strings(found: Sequence[Sequence[Any] | None], protocol: int) -> bytes:
+    """Encode the values that were read as consecutive bulk strings, with a null for each missing key."""
     if len(found) == 1:  # the most common case, for which the lists below are slower
         (one,) = found
-        return null if one is None else b"$%d\r\n%b\r\n" % (len(one[VALUE_FIELD]), one[VALUE_FIELD])
+        return null_reply(protocol) if one is None else b"$%d\r\n%b\r\n" % (len(one[VALUE_FIELD]), one[VALUE_FIELD])
     try:
         values = [one[VALUE_FIELD] for one in found]  # type: ignore[index]
         parts = 2 * values
         parts[::2] = [_BULK_HEADERS[length] for length in map(len, values)]
         parts[0] = parts[0][2:]
     except (TypeError, IndexError):  # a key is missing, a value is large, or `found` is empty
+        null = null_reply(protocol)
         return b"".join(
             [null if one is None else b"$%d\r\n%b\r\n" % (len(one[VALUE_FIELD]), one[VALUE_FIELD]) for one in found]
         )

@@ -137,8 +137,8 @@ class RedisSession:
         )
 
     @property
-    def single_get_level(self) -> ConsistencyLevel | None:
-        """The read level for the fast path of a single GET, or None if the session's state rules out that path."""
+    def fast_get_level(self) -> ConsistencyLevel | None:
+        """The read level for the fast path of GETs, or None if the session's state rules out that path."""
         is_special = self.queue is not None or self.subscriber.count or self.replies_to_suppress or self.has_quit
         return None if is_special else self.level
 

@@ -337,18 +337,19 @@ class HttpConnection(asyncio.Protocol):
 
     def _dispatch_cached(self, key: bytes, cached_plan: CachedPlan, body: bytes) -> None:
         """Dispatch a request that was found in the request cache. This is the hot path of most requests."""
-        request = HttpRequest(self, cached_plan.method, b"", b"", cached_plan.headers)
-        request.body, request.is_complete, request.is_dispatched, request.cached = body, True, True, (key, cached_plan)
         shared, load = self._shared, self.load
         if load.name is None:
             load.rename(cached_plan.headers.get(b"user-agent", b""))
-        answer = shared.handle(request)
-        if isinstance(answer, bytes):
+        answer = shared.read_cached(load, key, cached_plan) if cached_plan.template else None
+        if type(answer) is bytes:
             self.deadline_ns = shared.idle_until_ns
             data = shared.preamble(200, is_last=False) + answer
             load.sent_bytes += len(data)
             self.transport.write(data)
             return
+        request = HttpRequest(self, cached_plan.method, b"", b"", cached_plan.headers)
+        request.body, request.is_complete, request.is_dispatched, request.cached = body, True, True, (key, cached_plan)
+        answer = answer or shared.handle(request)
         self._requests.append(request)
         self.deadline_ns = _NEVER
         if answer is not None:

@@ -35,6 +35,7 @@ from vaultdb.api.http.routing.route import InfoPlan, Plan, RangePlan
 from vaultdb.api.http.server import request_cache, wsgi
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
 from vaultdb.api.http.server.request_cache import CachedPlan, RequestCache
+from vaultdb.api.load.clients import ConnectionLoad
 from vaultdb.api.load.slow_log import HTTP
 from vaultdb.api.model.admin import ARCHIVER_OPERATIONS, BACKUP
 from vaultdb.api.model.node import Node
@@ -93,6 +94,25 @@ class HttpHandler:
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=_DRAIN_TIMEOUT_S)
 
+    def read_cached(self, load: ConnectionLoad, key: bytes, cached_plan: CachedPlan) -> HttpAnswer | None:
+        """Answer a read that was found in the request cache, if its value is cached too and the connection has already
+        been authenticated. Otherwise return None, and the request must go to `handle`.
+        """
+        node, plan = self._node, cached_plan.plan
+        assert isinstance(plan, HttpReadPlan), "only reads have a template"
+        if self._authenticator is not None:
+            principal = self._authenticator.cached_principal(cached_plan.headers)
+            if principal is None or load.counted_token != principal.name:
+                return None
+            node = principal.node
+        try:
+            values = node.read_cached((key,), plan.level)
+            if values is None:
+                return None
+            return self._counted(load, request_cache.read_response(key, cached_plan, values, node))
+        except Exception:  # noqa: BLE001  `handle` reads again, and reports the error
+            return None
+
     def handle(self, request: HttpRequest) -> HttpAnswer | None:
         """Return the response to a request, or None if it will be sent later or the body is still awaited."""
         try:
@@ -105,11 +125,7 @@ class HttpHandler:
                 answer = self._execute(request, request.planned)
         except Exception as error:  # noqa: BLE001  one request's bug must not end the node's other requests
             answer = self._error_response(request, error)
-        if type(answer) is bytes:  # a cached read, for which the call below would be a noticeable cost
-            self._outcomes.done += 1
-            request.connection.load.requests += 1
-            return answer
-        return None if answer is None else self._counted(request, answer)
+        return None if answer is None else self._counted(request.connection.load, answer, request.path)
 
     def _begin(self, request: HttpRequest) -> HttpAnswer | None:
         path = unquote_to_bytes(request.path) if b"%" in request.path else request.path
@@ -197,7 +213,7 @@ class HttpHandler:
         level = cached_plan.plan.level
         values = node.read_cached((key,), level)
         if values is not None:
-            return request_cache.read_response(key, cached_plan, values, with_lease=node.reveals_leases)
+            return request_cache.read_response(key, cached_plan, values, node)
         self._start_timer(request)
         node.submit_read((key,), level, partial(self._on_read_done, request, node, key, cached_plan))
         return None
@@ -214,7 +230,7 @@ class HttpHandler:
         try:
             if values is None:
                 raise error or AssertionError("a read ends with values or an error")
-            answer = request_cache.read_response(key, cached_plan, values, with_lease=node.reveals_leases)
+            answer = request_cache.read_response(key, cached_plan, values, node)
         except Exception as fault:  # noqa: BLE001  as in `handle`
             answer = self._error_response(request, fault)
         self._reply(request, answer)
@@ -236,15 +252,14 @@ class HttpHandler:
             stages.enter(API, monotonic_ns())
             if sum(stages.spent_ns) >= self._slow_log.threshold_ns:
                 self._log_slow(request, stages.spent_ns, 200 if isinstance(answer, bytes) else answer.status)
-        request.connection.reply(request, self._counted(request, answer))
+        request.connection.reply(request, self._counted(request.connection.load, answer, request.path))
 
-    def _counted(self, request: HttpRequest, answer: HttpAnswer) -> HttpAnswer:
-        load = request.connection.load
+    def _counted(self, load: ConnectionLoad, answer: HttpAnswer, path: bytes = b"") -> HttpAnswer:
         load.requests += 1
         if isinstance(answer, bytes):
             self._outcomes.done += 1
             return answer
-        status = batches.first_status(answer) if request.path == b"/batch" else answer.status
+        status = batches.first_status(answer) if path == b"/batch" else answer.status
         self._outcomes.count(status)
         if status >= 400:
             load.count_failure(status)

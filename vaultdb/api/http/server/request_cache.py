@@ -18,6 +18,7 @@ from vaultdb.api.http.protocol import request_id
 from vaultdb.api.http.protocol.checks import Headers
 from vaultdb.api.http.protocol.json_rows import quoted
 from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import ReadValues
 
 _ENTRIES_MAX = 1024
@@ -93,20 +94,20 @@ class RequestCache:
         self._plans[before, data[begin.end() : end]] = cached_plan
 
 
-def read_response(key: bytes, cached_plan: CachedPlan, values: ReadValues, *, with_lease: bool) -> HttpResponse | bytes:
+def read_response(key: bytes, cached_plan: CachedPlan, values: ReadValues, node: Node) -> HttpResponse | bytes:
     """Return the response to a read. If the cached template applies, the result is the encoded response, without the
     status line and the headers that the connection adds.
     """
-    plan = cached_plan.plan
+    plan, template = cached_plan.plan, cached_plan.template
     assert isinstance(plan, HttpReadPlan), "only keys are read"
     (found,), revision, index, staleness_ms = values
-    if cached_plan.template and found is not None and len(found) == 2:
+    if template and found is not None and len(found) == 2:
         body, value_revision = found
         try:
             if not plan.raw:
                 body = f"{{{quoted(key.decode())}: {quoted(body.decode())}}}".encode()
             staleness = b"" if staleness_ms is None else b"vaultdb-staleness-ms: %d\r\n" % staleness_ms
-            return cached_plan.template % (revision, index, staleness, value_revision, len(body), body)
+            return template % (revision, index, staleness, value_revision, len(body), body)
         except UnicodeDecodeError:
             pass  # JSON cannot hold the value
-    return reads.read_response(plan._replace(key=key), values.result(with_lease=with_lease))
+    return reads.read_response(plan._replace(key=key), values.result(with_lease=node.reveals_leases))

@@ -11,7 +11,8 @@ from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.protocol import responses
 from vaultdb.api.http.protocol.responses import HeaderList
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
-from vaultdb.api.http.server.request_cache import RequestCache
+from vaultdb.api.http.server.request_cache import CachedPlan, RequestCache
+from vaultdb.api.load.clients import ConnectionLoad
 from vaultdb.api.transport.connections import SHUTDOWN_GRACE_MS, C, ConnectionSet
 from vaultdb.config import ApiSettings
 from vaultdb.errors import BadRequest
@@ -28,14 +29,17 @@ class HttpServerState(ConnectionSet[C]):
         counters: ApiCounters,
         authenticator: Authenticator | None = None,
         request_cache: RequestCache | None = None,
+        read_cached: Callable[[ConnectionLoad, bytes, CachedPlan], HttpAnswer | None] = lambda *_: None,
     ) -> None:
-        """`handle` is called for each request in order. It returns the response, or None if it will reply later.
+        """`handle` is called for each request in order. It returns the response, or None if it will reply later. A read
+        that is in `request_cache` is first offered to `read_cached`, which returns None if `handle` is needed.
 
         The setting `body_timeout_ms` limits each of these: receiving the headers, receiving the body, and the client
         reading its response. An idle connection is closed after `idle_timeout_ms`.
         """
         super().__init__(settings.connections_max, settings.body_timeout_ms)
         self.handle = handle
+        self.read_cached = read_cached
         self.counters = counters
         self.authenticator = authenticator
         self.request_cache = request_cache or RequestCache()

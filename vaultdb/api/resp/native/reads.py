@@ -55,9 +55,7 @@ async def _get(node: Node, session: RedisSession, arguments: Arguments) -> Reply
 
 async def _values(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
     revision, found = await _read_keys(node, arguments)
-    return EncodedReply(
-        b"*%d\r\n:%d\r\n%b" % (1 + len(found), revision, bulk_strings(found, null_reply(session.protocol)))
-    )
+    return EncodedReply(b"*%d\r\n:%d\r\n%b" % (1 + len(found), revision, bulk_strings(found, session.protocol)))
 
 
 def _plan_single_read(make_reply: Callable[[ReadValues], Reply], arguments: Arguments) -> ReadPlan | None:
