@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.harness import results
-from bench.harness.cluster import LocalCluster
+from bench.harness.cluster import LocalCluster, is_still_starting
 from bench.harness.results import CampaignResult
 from bench.load.ledger import Ledger
 from bench.load.steady import running
@@ -215,8 +215,9 @@ class NodeFlips:
         try:
             node_control.restart(self._config, config)
         except Unavailable as error:
-            notice = view.probe_node(config).notice
-            return (FlipOutcome.SILENCED, notice) if notice else self._outcome_of_exit(node, str(error))
+            if not is_still_starting(error):
+                notice = view.probe_node(config).notice
+                return (FlipOutcome.SILENCED, notice) if notice else self._outcome_of_exit(node, str(error))
         violations: list[str] = []
         try:
             self._wait_until_applied(node, goal)

@@ -36,7 +36,6 @@ TIMEOUT_MS = 120_000
 """The timeout for operations that usually take a moment. It is generous because the machine may be busy."""
 _COMMAND_TIMEOUT_S = 300
 """The timeout for launcher commands. Only a command that hangs exceeds it."""
-_STILL_STARTING = ("is running in the background", "still does not serve")
 DEFAULT_PORTS = {"http": 11000, "peer": 12000, "native": 13000}
 """The ports of a node that has a host to itself."""
 QUICK_RESTARTS = {"supervisor.backoff_max_ms": "100", "supervisor.crash_loop_restarts": "1000"}
@@ -88,6 +87,11 @@ def is_alive(pid: int | None) -> bool:
         with contextlib.suppress(psutil.NoSuchProcess):
             return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
     return False
+
+
+def is_still_starting(error: Unavailable) -> bool:
+    """Return whether the launcher's `start` or `restart` has merely stopped waiting for nodes that are running."""
+    return "is running in the background" in str(error) or "still does not serve" in str(error)
 
 
 def wait_until(
@@ -274,7 +278,7 @@ class LocalCluster(Cluster):
         try:
             self.launch(*arguments)
         except Unavailable as error:
-            if not any(message in str(error) for message in _STILL_STARTING):
+            if not is_still_starting(error):
                 raise
             try:
                 wait_until(lambda: all(self.request(node, "GET", "/health/ready").status == 200 for node in nodes), "")
