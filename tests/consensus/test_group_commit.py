@@ -97,6 +97,12 @@ def test_a_few_clients_do_not_wait_for_each_other(cluster: Cluster) -> None:
     assert in_turn(cluster, cluster.members, ONE) == [1, 2, 3, 4, 5]
 
 
+def test_six_writes_in_flight_are_worth_a_wait(cluster: Cluster) -> None:
+    cluster.members[0].propose(next(_batches), payload=ONE)
+    all_at_once(cluster, ONE)
+    assert in_turn(cluster, cluster.members, ONE) == [0, 0, 0, 0, 1]
+
+
 def test_queued_proposals_do_not_wait(cluster: Cluster) -> None:
     """One client can have many in progress, and would wait for its own next ones."""
     crowded(cluster)

@@ -28,7 +28,7 @@ pay for an entry. That takes several times as long as the leader's own part.
 """
 _SMOOTHING = 8
 _ORIGINS_MIN = 3
-_COMMANDS_MIN = 10
+_COMMANDS_MIN = 6
 """The leader delays proposals to batch them only if at least this many commands are waiting or uncommitted.
 
 The commands must also come from at least _ORIGINS_MIN nodes.
