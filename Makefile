@@ -28,7 +28,7 @@ test: WORKERS ?= 4
 test: $(VENV)/dev.stamp ## run the quick tests, including real clusters
 	$(PYTEST) -m "not long"
 
-test-long: WORKERS ?= 6
+test-long: WORKERS ?= 3
 test-long: tools ## run the long tests (root)
 	$(PYTEST) -m long
 
