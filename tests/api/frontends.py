@@ -8,7 +8,7 @@ import io
 import json
 import shutil
 import tempfile
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn, Protocol, cast
@@ -163,9 +163,51 @@ class FakeLoopService(AwaitableKeys, StoreKeys):
         raise Conflict("no tokens here")
 
 
-class FlaskFrontend:
-    """A WSGI server's part, no more: PATH_INFO decoded, bodies with their length."""
+def call_wsgi(
+    app: Any,
+    method: str,
+    target: str,
+    headers: Mapping[str, str] | None,
+    body: bytes = b"",
+    environ: Mapping[str, Any] | None = None,
+) -> tuple[int, dict[str, str], Any]:
+    """Call `app` as a WSGI server would, and return the status, the headers and the unread body."""
+    path, _, query = target.partition("?")
+    full: dict[str, Any] = {
+        "REQUEST_METHOD": method,
+        "SCRIPT_NAME": "",
+        "PATH_INFO": unquote_to_bytes(path).decode("latin-1"),
+        "QUERY_STRING": query,
+        "SERVER_NAME": "127.0.0.1",
+        "SERVER_PORT": "80",
+        "SERVER_PROTOCOL": "HTTP/1.1",
+        "wsgi.version": (1, 0),
+        "wsgi.url_scheme": "http",
+        "wsgi.input": io.BytesIO(body),
+        "wsgi.errors": io.StringIO(),
+        "wsgi.multithread": True,
+        "wsgi.multiprocess": False,
+        "wsgi.run_once": False,
+    }
+    if body:
+        full["CONTENT_LENGTH"] = str(len(body))
+    for name, value in (headers or {}).items():
+        if name.lower() in ("content-length", "content-type"):
+            full[name.upper().replace("-", "_")] = value
+        else:
+            full["HTTP_" + name.upper().replace("-", "_")] = value
+    full.update(environ or {})
+    started: list[Any] = []
 
+    def start_response(status: str, fields: list[tuple[str, str]], _exc_info: Any = None) -> Any:
+        started[:] = [int(status.split()[0]), {name.lower(): value for name, value in fields}]
+        return None
+
+    chunks = app(full, start_response)
+    return started[0], started[1], chunks
+
+
+class FlaskFrontend:
     def __init__(self) -> None:
         self.store = MachineStore()
         self.app = create_app(FakeService(self.store))
@@ -178,40 +220,8 @@ class FlaskFrontend:
         body: bytes = b"",
         environ: Mapping[str, Any] | None = None,
     ) -> Reply:
-        path, _, query = target.partition("?")
-        full: dict[str, Any] = {
-            "REQUEST_METHOD": method,
-            "SCRIPT_NAME": "",
-            "PATH_INFO": unquote_to_bytes(path).decode("latin-1"),
-            "QUERY_STRING": query,
-            "SERVER_NAME": "127.0.0.1",
-            "SERVER_PORT": "80",
-            "SERVER_PROTOCOL": "HTTP/1.1",
-            "wsgi.version": (1, 0),
-            "wsgi.url_scheme": "http",
-            "wsgi.input": io.BytesIO(body),
-            "wsgi.errors": io.StringIO(),
-            "wsgi.multithread": True,
-            "wsgi.multiprocess": False,
-            "wsgi.run_once": False,
-        }
-        if body:
-            full["CONTENT_LENGTH"] = str(len(body))
-        for name, value in (headers or {}).items():
-            if name.lower() in ("content-length", "content-type"):
-                full[name.upper().replace("-", "_")] = value
-            else:
-                full["HTTP_" + name.upper().replace("-", "_")] = value
-        full.update(environ or {})
-        started: list[Any] = []
-
-        def start_response(status: str, fields: list[tuple[str, str]], _exc_info: Any = None) -> Any:
-            started[:] = [int(status.split()[0]), {name.lower(): value for name, value in fields}]
-            return None
-
-        chunks: Iterable[bytes] = self.app(full, start_response)
-        content = b"".join(chunks)
-        return Reply(started[0], started[1], content)
+        status, fields, chunks = call_wsgi(self.app, method, target, headers, body, environ)
+        return Reply(status, fields, b"".join(chunks))
 
 
 class HttpFrontend:

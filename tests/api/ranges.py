@@ -1,7 +1,7 @@
-"""A real gateway over fake storage and consensus with views and changes, and both front ends over that gateway.
+"""A real gateway over the real storage of `vaultdb.testing`, and both front ends over that gateway.
 
-The fakes let a test script what real storage does only rarely: short and empty pages, reused view numbers, repeated
-events, and a revision that falls back after a restart. Tests that need none of that can use `vaultdb.testing`.
+The links between them let a test script what happens only rarely: short and empty pages, unanswered queries, and
+restarts. Tests that need none of that can use `MemoryNode`.
 """
 
 from __future__ import annotations
@@ -11,12 +11,14 @@ import contextlib
 import json
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
+from functools import cached_property
 from typing import Any, NamedTuple, TypeVar, cast
-from urllib.parse import unquote_to_bytes
-from wsgiref.util import setup_testing_defaults
+
+import pytest
 
 from tests.api.conversation import MemoryConnection, SlowTransport, turns
-from tests.api.frontends import Reply
+from tests.api.frontends import Reply, call_wsgi
+from tests.api.links import ME, SETTINGS, ScriptedLink
 from tests.processes import PATIENCE_S
 from vaultdb.api.flask_app import create_app
 from vaultdb.api.gateway.counters import ApiCounters
@@ -29,211 +31,127 @@ from vaultdb.api.http.server.handler import HttpHandler
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import ReadResult
-from vaultdb.config import ApiSettings
+from vaultdb.config import StorageSettings
+from vaultdb.kv.state import ReplicatedState
 from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns, ms_until
+from vaultdb.storage.reads import scans
+from vaultdb.testing.backends import InMemoryStorage
 from vaultdb.wire import ipc
-from vaultdb.wire.codec import pack, unpack
 
 T = TypeVar("T")
 
-ME = 4711
 PAGE_ROWS = 100
-VIEWS = 64
+_REVISIONS_PER_BATCH = 100
 
 
-class FakeView(NamedTuple):
-    data: dict[bytes, tuple[bytes, int]]
-    applied: int
-    revision: int
-
-
-class FakeRangeStore:
-    """The store: each write is one revision. `oldest` may be raised, as trimming does."""
-
-    def __init__(self) -> None:
-        self.data: dict[bytes, tuple[bytes, int]] = {}
-        self.revision = 0
-        self.events: dict[int, list[Any]] = {}
-        self.oldest = 1
-        self.views: dict[int, FakeView] = {}
-        self.released: list[int] = []
-        self.next_view = 1
-
-    def write(self, *pairs: tuple[bytes, bytes | None]) -> int:
-        self.revision += 1
-        for key, value in pairs:
-            if value is None:
-                self.data.pop(key, None)
-            else:
-                self.data[key] = (value, self.revision)
-        self.events[self.revision] = [self.revision, 1_000 + self.revision, [part for pair in pairs for part in pair]]
-        return self.revision
-
-    def trim_below(self, oldest: int) -> None:
-        self.oldest = oldest
-        self.events = {revision: event for revision, event in self.events.items() if revision >= oldest}
-
-    def scan(self, view: int, start: bytes, end: bytes, keys_max: int, flags: int, at_least: int) -> list[Any]:
-        """The fields of PAGE behind the number of the batch. It looks at PAGE_ROWS keys, whether they are wanted or
-        not.
-        """
-        if view == 0:
-            if len(self.views) >= VIEWS:
-                return [self.revision, self.revision, ipc.BUSY_VIEWS, [], False, 0, b""]
-            view, self.next_view = self.next_view, self.next_view + 1
-            self.views[view] = FakeView(dict(self.data), self.revision, self.revision)
-        if view not in self.views:
-            return [self.revision, self.revision, ipc.NO_VIEW, [], False, 0, b""]
-        data, applied, revision = self.views[view]
-        is_reverse = bool(flags & ipc.REVERSE)
-        keys = sorted((key for key in data if key >= start and (not end or key < end)), reverse=is_reverse)
-        looked_at = keys if flags & ipc.COUNT_ONLY else keys[: min(keys_max, PAGE_ROWS)]
-        wanted = [key for key in looked_at if data[key][1] >= at_least]
-        rows = [[key, None if flags & ipc.KEYS_ONLY else data[key][0], data[key][1]] for key in wanted]
-        more, count = len(keys) > len(looked_at), len(wanted)
-        next_ = b"" if not more else looked_at[-1] + (b"" if is_reverse else b"\0")
-        if flags & ipc.COUNT_ONLY:
-            rows = []
-        if not (more and flags & ipc.KEEP):
-            del self.views[view]
-            view = 0
-        return [applied, revision, view, rows, more, count, next_]
-
-
-class FakeLink:
-    """A link to a fake sibling process that replies in a later iteration. `there` says whether it is reachable."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.there = True
-        self.sent: list[list[Any]] = []
-        self._loop = loop
-
-    def start(
-        self, on_message: Callable[[bytes], None], on_writable: Callable[[], None], on_lost: Callable[[], None]
-    ) -> None:
-        self._on_message, self.on_writable, self.on_lost = on_message, on_writable, on_lost
+class AnsweringLink(ScriptedLink):
+    """Passes each message to `answer` in a later iteration of the event loop."""
 
     def try_send(self, frame: bytes) -> bool:
-        if self.there:
-            message = unpack(frame)
-            self.sent.append(message)
-            self._loop.call_soon(self.take, *message)
+        if super().try_send(frame):
+            asyncio.get_running_loop().call_soon(self.answer, self.sent[-1])
         return self.there
 
-    def take(self, kind: int, instance_id: int, *fields: Any) -> None:
+    def answer(self, message: list[Any]) -> None:
         raise NotImplementedError
 
-    def say(self, kind: int, *fields: Any) -> None:
-        if self.there:
-            self._on_message(pack((kind, ME, *fields)))
 
-    def die(self) -> None:
-        self.there = False
-        self.on_lost()
+class StorageLink(AnsweringLink):
+    """A link to real storage, whose clock stands still, so that nothing times out on a busy machine. A scan looks at
+    PAGE_ROWS keys for one page, even if none of them matches. While `held` is set, queries get no reply.
+    """
 
-    def come_back(self) -> None:
-        self.there = True
-        self.on_writable()
-
-    def close(self) -> None:
-        self.there = False
-
-
-class FakeConsensusLink(FakeLink):
-    def __init__(self, loop: asyncio.AbstractEventLoop, memory: FakeRangeStore) -> None:
-        super().__init__(loop)
-        self.memory = memory
-        self.age_ms = 0
-        self.refusal: tuple[str, str] | None = None
-
-    def take(self, kind: int, _instance_id: int, *fields: Any) -> None:
-        if kind == ipc.READ_INDEX:
-            if self.refusal is not None:
-                self.say(ipc.REJECTED, fields[0], *self.refusal, 1)
-            else:
-                self.say(ipc.READ_STATE, fields[0], self.memory.revision, self.age_ms)
-
-
-class FakeStorageLink(FakeLink):
-    """A fake storage process. While `held` is set, it records queries without replying."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, memory: FakeRangeStore) -> None:
-        super().__init__(loop)
-        self.memory = memory
+    def __init__(self) -> None:
+        super().__init__()
         self.held = False
-        self.overlap = 0
-        """HISTORY is answered with so many events of before, too."""
-        self.waiting: list[tuple[int, int, int]] = []
-        """HISTORY: number, from_revision, bytes_max."""
+        self.log: list[Mapping[bytes, bytes | None]] = []
+        """The changes of each revision, which `restart` writes again."""
+        self._resources = contextlib.ExitStack()
 
-    def take(self, kind: int, _instance_id: int, *fields: Any) -> None:
-        memory = self.memory
-        if kind == ipc.RELEASE:
-            memory.released.append(fields[0])
-            memory.views.pop(fields[0], None)
-        elif self.held:
-            pass
-        elif kind == ipc.READ:
-            number, _, min_revision, _, keys = fields
-            if memory.revision >= min_revision:
-                found = [memory.data.get(key) for key in keys]
-                self.say(ipc.VALUES, number, memory.revision, memory.revision, found)
-        elif kind == ipc.SCAN:
-            number, _, _, _, *scan = fields
-            self.say(ipc.PAGE, number, *memory.scan(*scan))
-        elif kind == ipc.POLL_CHANGES:
-            number, from_revision, bytes_max, _ = fields
-            self.waiting.append((number, from_revision, bytes_max))
-            self.tell()
-        elif kind == ipc.HISTORY_QUERY:  # there are no retention rules
-            self.say(ipc.HISTORY_REPLY, fields[0], memory.revision, memory.revision, memory.oldest, [], None, [])
+    @cached_property
+    def real(self) -> InMemoryStorage:
+        patch = self._resources.enter_context(pytest.MonkeyPatch.context())
+        patch.setattr(scans, "_SLICE_KEYS_MAX", PAGE_ROWS)
+        patch.setattr(scans, "_FILTER_NS", 0)
+        real = InMemoryStorage(asyncio.get_running_loop(), StorageSettings(), clock=lambda: 0)
+        real.link.deliver = self.say_bytes
+        self._resources.callback(real.close)
+        return real
 
-    def tell(self) -> None:
-        """Reply to the waiting queries that can be answered now."""
-        memory = self.memory
-        waiting, self.waiting = self.waiting, []
-        for number, from_revision, bytes_max in waiting:
-            events: list[Any] = []
-            size_bytes = 0
-            for revision in range(max(1, from_revision - self.overlap), memory.revision + 1):
-                if revision not in memory.events or size_bytes > bytes_max:
-                    break
-                events.append(memory.events[revision])
-                size_bytes += sum(len(part or b"") for part in memory.events[revision][2])
-            if events[self.overlap :] or from_revision < memory.oldest:
-                self.say(ipc.CHANGES, number, memory.revision, memory.oldest, events)
-            else:
-                self.waiting.append((number, from_revision, bytes_max))
+    @property
+    def state(self) -> ReplicatedState:
+        return self.real.machine._state
 
-    def restart(self) -> None:
-        """Simulate a restart, which loses views and waiting queries but not the data."""
-        self.waiting.clear()
-        self.memory.views.clear()
+    @property
+    def views(self) -> int:
+        return self.real._reads.statistics()["scans"]["views"]
+
+    def keep_history(self, revisions: int) -> None:
+        self.real._engine.history._revisions_max = revisions
+
+    def write(self, *revisions: Mapping[bytes, bytes | None], author: Any = 0) -> int:
+        """Write each mapping as one log entry, at the log time 1000 plus its revision. Return the last revision."""
+        state = self.state
+        for changes in revisions:
+            revision = state.revision + 1
+            self.real.machine.begin(state.applied_index + 1, 1_000 + revision)
+            state.commit_revision({k: None if v is None else (v, revision) for k, v in changes.items()}, author)
+            if len(state.events) == _REVISIONS_PER_BATCH:
+                state.write()
+        state.write()
+        self.log += revisions
+        self.real._reads.answer_ready(0)
+        return state.revision
+
+    def answer(self, message: list[Any]) -> None:
+        if message[0] == ipc.SCAN:
+            message = [*message[:9], min(message[9], PAGE_ROWS), *message[10:]]
+        if not self.closed and (not self.held or message[0] == ipc.RELEASE):
+            self.real._on_message(message)
+
+    def restart(self, revision: int | None = None) -> None:
+        """Lose the views, the waiting queries and the writes after `revision`. View numbers are used again."""
         self.die()
+        self._resources.close()
+        vars(self).pop("real", None)
+        kept, self.log = self.log[:revision], []
+        self.write(*kept)
         self.come_back()
 
+    def close(self) -> None:
+        super().close()
+        self._resources.close()
 
-class FakeRangeNode:
-    """A real gateway over the fake processes. Create it in a running event loop."""
 
-    def __init__(self, **settings: Any) -> None:
-        loop = asyncio.get_running_loop()
-        self.memory = FakeRangeStore()
-        self.consensus, self.storage = FakeConsensusLink(loop, self.memory), FakeStorageLink(loop, self.memory)
-        self.counters = ApiCounters()
+class ConsensusLink(AnsweringLink):
+    """Answers requests for a read index, with the age `age_ms`, or with the code and message in `refusal`."""
+
+    def __init__(self, storage: StorageLink) -> None:
+        super().__init__()
+        self.age_ms = 0
+        self.refusal: tuple[str, str] | None = None
+        self._storage = storage
+
+    def answer(self, message: list[Any]) -> None:
+        kind, _, number, *_ = message
+        if kind == ipc.READ_INDEX and self.refusal is not None:
+            self.say(ipc.REJECTED, number, *self.refusal, 1)
+        elif kind == ipc.READ_INDEX and not self.closed:
+            self.say(ipc.READ_STATE, number, self._storage.state.applied_index, self.age_ms)
+
+
+class RangeNode:
+    """A real gateway between the two links. Create it in a running event loop, and close the gateway at the end."""
+
+    def __init__(self) -> None:
+        self.storage = StorageLink()
+        self.consensus = ConsensusLink(self.storage)
         self.gateway = Gateway(
-            loop,
-            self.consensus,
-            self.storage,
-            ApiSettings(**settings),
-            instance_id=ME,
-            counters=self.counters,
+            asyncio.get_running_loop(), self.consensus, self.storage, SETTINGS, instance_id=ME, counters=ApiCounters()
         )
 
     def write(self, *pairs: tuple[bytes, bytes | None]) -> int:
-        revision = self.memory.write(*pairs)
-        self.storage.tell()
-        return revision
+        return self.storage.write(dict(pairs))
 
     def later(self, ms: int) -> None:
         self.gateway.sweep(monotonic_ns() + ms * 1_000_000)
@@ -248,18 +166,17 @@ async def settle() -> None:
 
 
 def in_world(
-    test: Callable[[FakeRangeNode], Coroutine[Any, Any, None]],
+    test: Callable[[RangeNode], Coroutine[Any, Any, None]],
 ) -> Callable[[], None]:
     """Run the test in a loop. At its end no view is left in use, and no watch."""
 
     async def run() -> None:
-        world = FakeRangeNode()
-        await asyncio.wait_for(test(world), PATIENCE_S)
-        gateway = world.gateway
-        assert len(gateway.watches) == 0, "a watch was left behind"
-        assert gateway.scans.streams == 0, "a stream was left behind"
-        assert not gateway.scans.views.users, f"views left in use: {gateway.scans.views.users}"
-        gateway.close()
+        world = RangeNode()
+        with contextlib.closing(world.gateway) as gateway:
+            await asyncio.wait_for(test(world), PATIENCE_S)
+            assert len(gateway.watches) == 0, "a watch was left behind"
+            assert gateway.scans.streams == 0, "a stream was left behind"
+            assert not gateway.scans.views.users, f"views left in use: {gateway.scans.views.users}"
 
     def wrapper() -> None:
         asyncio.run(run())
@@ -371,24 +288,25 @@ class RangeFrontend:
         self.loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self.loop.run_forever, daemon=True)
         self._thread.start()
-        self.world = self.run(self._make())
-        self.memory = self.world.memory
-        self.app = create_app(cast(Any, BlockingService(self.loop, self.node)))
-        self.handler = HttpHandler(self.node, self.app, ApiCounters())
-
-    async def _make(self) -> FakeRangeNode:
-        world = FakeRangeNode()
-        self.node = cast(Node, world.gateway)
-        return world
+        self.world = self.call(RangeNode)
+        self.storage = self.world.storage
+        node = cast(Node, self.world.gateway)
+        self.app = create_app(cast(Any, BlockingService(self.loop, node)))
+        self.handler = HttpHandler(node, self.app, ApiCounters())
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(PATIENCE_S)
 
-    def write(self, *pairs: tuple[bytes, bytes | None]) -> int:
-        async def write() -> int:
-            return self.world.write(*pairs)
+    def call(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Call `function` in the node's thread."""
 
-        return self.run(write())
+        async def call() -> T:
+            return function(*arguments)
+
+        return self.run(call())
+
+    def write(self, *pairs: tuple[bytes, bytes | None]) -> int:
+        return self.call(self.world.write, *pairs)
 
     def request(self, method: str, target: str, headers: Mapping[str, str] | None = None) -> Reply:
         """Return the complete response. Do not use this for a watch, which never ends."""
@@ -407,22 +325,9 @@ class RangeFrontend:
 
     @contextlib.contextmanager
     def _flask(self, method: str, target: str, headers: Mapping[str, str]) -> Iterator[Any]:
-        path, _, query = target.partition("?")
-        environ: dict[str, Any] = {"REQUEST_METHOD": method, "QUERY_STRING": query}
-        environ["PATH_INFO"] = unquote_to_bytes(path).decode("latin-1")
-        environ |= {"HTTP_" + name.upper().replace("-", "_"): value for name, value in headers.items()}
-        setup_testing_defaults(environ)
-        started: list[Any] = []
-
-        def start_response(status: str, fields: list[tuple[str, str]], _exc_info: Any = None) -> Any:
-            started[:] = [int(status.split()[0]), {name.lower(): value for name, value in fields}]
-            return None
-
-        chunks: Any = self.app(environ, start_response)
-        try:
-            yield (*started, iter(chunks))
-        finally:
-            chunks.close()
+        status, fields, chunks = call_wsgi(self.app, method, target, headers)
+        with contextlib.closing(chunks):
+            yield status, fields, iter(chunks)
 
     @contextlib.contextmanager
     def _http(self, method: str, target: str, headers: Mapping[str, str]) -> Iterator[Any]:
@@ -458,10 +363,7 @@ class RangeFrontend:
             self.run(end())
 
     def close(self) -> None:
-        async def end() -> None:
-            self.world.gateway.close()
-
-        self.run(end())
+        self.call(self.world.gateway.close)
         self.loop.call_soon_threadsafe(self.loop.stop)
         self._thread.join(PATIENCE_S)
         self.loop.close()

@@ -17,7 +17,7 @@ import zmq
 
 from tests.kv.memory_store import MemoryStore
 from tests.processes import PATIENCE_S
-from vaultdb.api.model.results import Digest, ReadResult
+from vaultdb.api.model.results import Digest
 from vaultdb.errors import Rejected, VaultError
 from vaultdb.kv.machine import StateMachine, Versioned
 from vaultdb.runtime.checkpoint import Manifest, seal
@@ -75,11 +75,6 @@ class MachineStore:
             results += self._machine.apply(unpack(pack([request])))
             self._machine.write()
         return results
-
-    def read(self, key: bytes) -> ReadResult:
-        self.reads += 1
-        versioned: tuple[Any, ...] = self.data.get(key) or (None, 0)
-        return ReadResult(versioned[0], versioned[1], self.applied, self.revision, None, *versioned[2:])
 
     def administer(self, operation: str, argument: Any) -> dict[str, Any]:
         """Record an admin request, and return a document that describes it."""
@@ -153,8 +148,8 @@ class FakeSiblings:
         kind, instance_id, batch, *rest = message
         store = self.store
         if kind == ipc.READ:
-            found = [store.read(key) for key in rest[3]]
-            values = [None if one.value is None else store.data[key] for key, one in zip(rest[3], found, strict=True)]
+            store.reads += len(rest[3])
+            values = store.memory.read(rest[3])
             self._to_api(self.storage, ipc.VALUES, instance_id, batch, store.applied, store.revision, values)
         elif kind == ipc.SCAN:  # every range is empty here: ranges.py has a storage that scans
             self._to_api(

@@ -81,8 +81,8 @@ class FakeNode(StoreKeys):
 
     def _keys(self, spec: ScanSpec) -> list[bytes]:
         start, end = spec.range
-        wanted = [key for key in self.store.data if key >= start and key < (end or limits.KEYS_END)]
-        return sorted(wanted, reverse=spec.reverse)
+        found = self.store.memory.keys_in(start, end or limits.KEYS_END, len(self.store.data))
+        return found[::-1] if spec.reverse else found
 
 
 def connections_of(node: FakeNode, connections_max: int = 10, name: str = IDENTITY.name) -> RedisConnections:

@@ -59,8 +59,12 @@ class InMemoryLink:
 class InMemoryStorage:
     """Replaces the storage process of a node: it applies log entries to an in-memory database, and answers reads."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, settings: StorageSettings) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, settings: StorageSettings, clock: Callable[[], int] = monotonic_ns
+    ) -> None:
+        """`clock` returns the time in nanoseconds by which requests and idle scans time out."""
         self._loop = loop
+        self._clock = clock
         self.link = InMemoryLink(loop, self._on_message)
         with tempfile.TemporaryDirectory(prefix="vdb") as directory:
             self._engine = engine = Engine(Path(directory), settings, in_memory=True)
@@ -91,7 +95,7 @@ class InMemoryStorage:
             for part in split_into_messages(results):
                 self.link.deliver(pack([ipc.RESULTS, instance_id, part]))
         self._finish_retention_work(stamp_ms * NS_PER_MS)
-        self._reads.answer_ready(monotonic_ns())
+        self._reads.answer_ready(self._clock())
 
     def _finish_retention_work(self, now_ns: int) -> None:
         """Finish the work for retention rules and purges before the next request.
@@ -106,7 +110,7 @@ class InMemoryStorage:
         """Continue the running scans, history queries and hashes of the data, and answer the requests for new changes
         whose wait has timed out.
         """
-        self._reads.advance(monotonic_ns())
+        self._reads.advance(self._clock())
         if self._reads.busy:
             self._loop.call_soon(self.advance)
 
@@ -120,7 +124,7 @@ class InMemoryStorage:
             self._engine.close()
 
     def _on_message(self, message: Any) -> None:
-        if self._reads.handle(ipc.API, message, monotonic_ns()):
+        if self._reads.handle(ipc.API, message, self._clock()):
             self.advance()
         elif message[0] == ipc.DISK:
             self.link.deliver(pack([ipc.REJECTED, *message[1:], NotFound.code, "an in-memory node has no disk", None]))

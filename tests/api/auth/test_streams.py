@@ -7,7 +7,7 @@ from typing import cast
 
 import pytest
 
-from tests.api.ranges import FakeRangeNode, events_of, in_world
+from tests.api.ranges import RangeNode, events_of, in_world
 from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
 from vaultdb.api.auth.rights import Rights
 from vaultdb.api.auth.token_table import AccessToken
@@ -25,7 +25,7 @@ AFTER_COMPACTED = {b"last-event-id": b"-1"}
 class PrefixReader:
     """A client whose token may read the keys under a/, until `is_valid` is cleared."""
 
-    def __init__(self, world: FakeRangeNode) -> None:
+    def __init__(self, world: RangeNode) -> None:
         self.is_valid = True
         principal = Principal(AccessToken("desk", "", Rights((b"a/",), ()), 0, 0))
         self._node = AuthorizedNode(cast(Node, world.gateway), principal, self._revalidate)
@@ -38,7 +38,7 @@ class PrefixReader:
 
 
 @in_world
-async def test_other_ranges_are_forbidden(world: FakeRangeNode) -> None:
+async def test_other_ranges_are_forbidden(world: RangeNode) -> None:
     reader = PrefixReader(world)
     for path, query, headers in (
         (b"/keys", b"prefix=b/", {}),
@@ -52,7 +52,7 @@ async def test_other_ranges_are_forbidden(world: FakeRangeNode) -> None:
 
 
 @in_world
-async def test_a_scan_ends_with_an_error_when_its_token_is_revoked(world: FakeRangeNode) -> None:
+async def test_a_scan_ends_with_an_error_when_its_token_is_revoked(world: RangeNode) -> None:
     world.write((b"a/1", b"secret"))
     reader = PrefixReader(world)
     stream = await reader.get(b"/keys", b"prefix=a/", NDJSON)
@@ -65,7 +65,7 @@ async def test_a_scan_ends_with_an_error_when_its_token_is_revoked(world: FakeRa
 
 
 @in_world
-async def test_a_watch_is_dropped_when_its_token_is_revoked(world: FakeRangeNode) -> None:
+async def test_a_watch_is_dropped_when_its_token_is_revoked(world: RangeNode) -> None:
     world.write((b"a/1", b"old"))
     reader = PrefixReader(world)
     stream = await reader.get(b"/watch", b"prefix=a/", {})

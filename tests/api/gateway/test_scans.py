@@ -8,8 +8,9 @@ from typing import Any, cast
 
 import pytest
 
-from tests.api.links import read_one
-from tests.api.ranges import FakeRangeNode, in_world, settle
+from tests.api.links import ME, read_one
+from tests.api.ranges import RangeNode, in_world, settle
+from vaultdb import limits
 from vaultdb.api.gateway.scans import scanner, views
 from vaultdb.api.gateway.scans.cursors import CursorCodec, ScanCursor
 from vaultdb.api.http.endpoints import scans
@@ -23,53 +24,52 @@ from vaultdb.errors import Busy, CursorExpired, Unavailable
 from vaultdb.wire import ipc
 
 
-def fill(world: FakeRangeNode, count: int) -> None:
-    for number in range(count):
-        world.write((b"k%05d" % number, b"v"))
+def fill(world: RangeNode, count: int) -> None:
+    world.storage.write(*({b"k%05d" % number: b"v"} for number in range(count)))
 
 
-async def respond(world: FakeRangeNode, plan: ScanPlan) -> HttpResponse | ResponseStream:
+async def respond(world: RangeNode, plan: ScanPlan) -> HttpResponse | ResponseStream:
     return await scans.respond(cast(Node, world.gateway), plan)
 
 
-async def page(world: FakeRangeNode, scan: ScanSpec | ScanPlan) -> dict[str, Any]:
+async def page(world: RangeNode, scan: ScanSpec | ScanPlan) -> dict[str, Any]:
     response = await respond(world, scan if isinstance(scan, ScanPlan) else ScanPlan(scan))
     assert isinstance(response, HttpResponse)
     found: dict[str, Any] = json.loads(response.body)
     return found
 
 
-async def following(world: FakeRangeNode, cursor: str, limit: int = 10) -> dict[str, Any]:
+async def following(world: RangeNode, cursor: str, limit: int = 10) -> dict[str, Any]:
     return await page(world, ScanSpec(cursor=cursor, limit=limit))
 
 
 @in_world
-async def test_the_same_page_can_be_read_again(world: FakeRangeNode) -> None:
+async def test_the_same_page_can_be_read_again(world: RangeNode) -> None:
     """Promise: a client whose answer was lost asks again, also while another request uses the view."""
     fill(world, 50)
     first = await page(world, ScanSpec(limit=10))
     one, two = await asyncio.gather(following(world, first["cursor"]), following(world, first["cursor"]))
     assert one["keys"] == two["keys"]
     assert (await following(world, first["cursor"]))["keys"] == one["keys"]
-    assert len(world.memory.views) == 1
+    assert world.storage.views == 1
 
 
 @in_world
-async def test_cursors_are_bounded_and_the_one_idle_longest_goes(world: FakeRangeNode) -> None:
+async def test_cursors_are_bounded_and_the_one_idle_longest_goes(world: RangeNode) -> None:
     """Promise: clients that take only the first page do not keep others from reading."""
     fill(world, 50)
     pages = [await page(world, ScanSpec(limit=10)) for _ in range(views.CURSORS_MAX)]
     await following(world, pages[0]["cursor"])
     pages.append(await page(world, ScanSpec(limit=10)))
     await asyncio.sleep(0)
-    assert len(world.memory.views) == views.CURSORS_MAX
+    assert world.storage.views == views.CURSORS_MAX
     with pytest.raises(CursorExpired):
         await following(world, pages[1]["cursor"])
     assert (await following(world, pages[0]["cursor"]))["revision"] == 50
 
 
 @in_world
-async def test_a_view_of_another_life_of_storage_is_not_taken_for_ours(world: FakeRangeNode) -> None:
+async def test_a_view_of_another_life_of_storage_is_not_taken_for_ours(world: RangeNode) -> None:
     """Promise: one state over all pages. Planted bug that this catches: a view known by its number alone."""
     fill(world, 50)
     first = await page(world, ScanSpec(limit=10))
@@ -77,7 +77,6 @@ async def test_a_view_of_another_life_of_storage_is_not_taken_for_ours(world: Fa
     number = decode(first["cursor"]).view
     world.storage.restart()
     world.write((b"new", b"v"))
-    world.memory.next_view = number
     second = await page(world, ScanSpec(limit=10))
     assert decode(second["cursor"]).view == number
     with pytest.raises(CursorExpired):
@@ -85,7 +84,7 @@ async def test_a_view_of_another_life_of_storage_is_not_taken_for_ours(world: Fa
 
 
 @in_world
-async def test_a_page_outlives_a_restart_of_storage(world: FakeRangeNode) -> None:
+async def test_a_page_outlives_a_restart_of_storage(world: RangeNode) -> None:
     """Promise: a question that was on its way is asked again; nothing of it was seen yet."""
     fill(world, 50)
     world.storage.held = True
@@ -97,7 +96,7 @@ async def test_a_page_outlives_a_restart_of_storage(world: FakeRangeNode) -> Non
 
 
 @in_world
-async def test_a_view_that_comes_for_nobody_is_given_back(world: FakeRangeNode) -> None:
+async def test_a_view_that_comes_for_nobody_is_given_back(world: RangeNode) -> None:
     """Promise: a client that gave up leaves no view behind."""
     fill(world, 50)
     world.storage.held = True
@@ -105,14 +104,15 @@ async def test_a_view_that_comes_for_nobody_is_given_back(world: FakeRangeNode) 
     await settle()
     asked.cancel()
     await asyncio.sleep(0)
-    number = world.storage.sent[-1][2]
-    world.storage.say(ipc.PAGE, number, *world.memory.scan(0, b"", b"", 10, ipc.KEEP, 0))
+    world.storage.held = False
+    world.storage.answer(world.storage.sent[-1])
+    assert world.storage.views == 1
     await settle()
-    assert not world.memory.views
+    assert not world.storage.views
 
 
 @in_world
-async def test_the_rest_is_never_read_from_another_state(world: FakeRangeNode) -> None:
+async def test_the_rest_is_never_read_from_another_state(world: RangeNode) -> None:
     """Planted bug: a page with more and without a view; the next one takes a new view, and shows another state."""
     world.storage.held = True
     asked = asyncio.ensure_future(page(world, ScanSpec(limit=10, level=STALE)))
@@ -123,7 +123,7 @@ async def test_the_rest_is_never_read_from_another_state(world: FakeRangeNode) -
 
 
 @in_world
-async def test_streams_and_counts_are_bounded(world: FakeRangeNode) -> None:
+async def test_streams_and_counts_are_bounded(world: RangeNode) -> None:
     fill(world, 5_000)
     streams = [await respond(world, ScanPlan(ScanSpec(), streamed=True)) for _ in range(scanner.STREAMS_MAX)]
     for plan in (ScanPlan(ScanSpec(), streamed=True), ScanPlan(ScanSpec(), counted=True)):
@@ -136,11 +136,11 @@ async def test_streams_and_counts_are_bounded(world: FakeRangeNode) -> None:
         stream.close()
     await settle()
     assert (await page(world, ScanPlan(ScanSpec(), counted=True)))["count"] == 5_000
-    assert len(world.memory.views) == 1  # the cursor's
+    assert world.storage.views == 1  # the cursor's
 
 
 @in_world
-async def test_a_count_that_nobody_waits_for_holds_its_slot(world: FakeRangeNode) -> None:
+async def test_a_count_that_nobody_waits_for_holds_its_slot(world: RangeNode) -> None:
     """Promise: so many counts, and no more, keep storage busy. Planted bug: the slot of a client that went away is free
     while storage goes on counting.
     """
@@ -162,7 +162,7 @@ async def test_a_count_that_nobody_waits_for_holds_its_slot(world: FakeRangeNode
 
 
 @in_world
-async def test_a_page_has_one_deadline_over_all_its_questions(world: FakeRangeNode) -> None:
+async def test_a_page_has_one_deadline_over_all_its_questions(world: RangeNode) -> None:
     """Promise: a page comes, or is refused, within request_timeout_ms. Planted bug: a deadline for each question."""
     fill(world, 500)
     assert len((await page(world, ScanSpec(limit=450, level=STALE)))["keys"]) == 450
@@ -178,7 +178,7 @@ def test_rare_rows_come_in_pages_that_may_be_empty(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(scanner, "ms_until", lambda _: 0)
 
     @in_world
-    async def rare(world: FakeRangeNode) -> None:
+    async def rare(world: RangeNode) -> None:
         fill(world, 350)
         found = await page(world, ScanSpec(revision_at_least=350))
         assert (found["keys"], found["more"]) == ([], True)
@@ -192,7 +192,7 @@ def test_rare_rows_come_in_pages_that_may_be_empty(monkeypatch: pytest.MonkeyPat
 
 
 @in_world
-async def test_a_page_that_waits_for_a_revision_says_so(world: FakeRangeNode) -> None:
+async def test_a_page_that_waits_for_a_revision_says_so(world: RangeNode) -> None:
     world.storage.held = True
     asked = asyncio.ensure_future(page(world, ScanSpec(level=ConsistencyLevel("session", min_revision=9))))
     await settle()
@@ -202,7 +202,7 @@ async def test_a_page_that_waits_for_a_revision_says_so(world: FakeRangeNode) ->
 
 
 @in_world
-async def test_pages_under_way_are_bounded(world: FakeRangeNode) -> None:
+async def test_pages_under_way_are_bounded(world: RangeNode) -> None:
     fill(world, 50)
     world.storage.held = True
     asked = [asyncio.ensure_future(page(world, ScanSpec(limit=10, level=STALE))) for _ in range(scanner.PAGES_MAX)]
@@ -215,7 +215,7 @@ async def test_pages_under_way_are_bounded(world: FakeRangeNode) -> None:
 
 
 @in_world
-async def test_a_slow_client_has_one_page_read_ahead_and_no_more(world: FakeRangeNode) -> None:
+async def test_a_slow_client_has_one_page_read_ahead_and_no_more(world: RangeNode) -> None:
     """Promise: memory of a stream is flat. Planted bug that this catches: pages that are read as fast as they come."""
     fill(world, 5_000)
     world.storage.sent.clear()
@@ -230,7 +230,7 @@ async def test_a_slow_client_has_one_page_read_ahead_and_no_more(world: FakeRang
 
 
 @in_world
-async def test_a_stop_ends_a_stream_and_says_so(world: FakeRangeNode) -> None:
+async def test_a_stop_ends_a_stream_and_says_so(world: RangeNode) -> None:
     fill(world, 5_000)
     stream = await respond(world, ScanPlan(ScanSpec(), streamed=True))
     assert not isinstance(stream, HttpResponse)
@@ -246,16 +246,16 @@ async def test_a_stop_ends_a_stream_and_says_so(world: FakeRangeNode) -> None:
 
 
 @in_world
-async def test_too_many_views_is_busy(world: FakeRangeNode) -> None:
+async def test_too_many_views_is_busy(world: RangeNode) -> None:
     fill(world, 500)
-    for _ in range(64):
-        world.memory.scan(0, b"", b"", 10, ipc.KEEP, 0)
+    for number in range(limits.VIEWS_MAX):  # for another api process, so that this one does not release them
+        world.storage.answer([ipc.SCAN, ME + 1, number, 0, 0, 1, 0, b"", b"", 10, ipc.KEEP, 0])
     with pytest.raises(Busy):
         await page(world, ScanSpec(limit=10))
 
 
 @in_world
-async def test_reads_of_one_turn_wait_for_no_more_than_their_own_level(world: FakeRangeNode) -> None:
+async def test_reads_of_one_turn_wait_for_no_more_than_their_own_level(world: RangeNode) -> None:
     """Promise: a read of a revision that is far away does not hold up the others. Planted bug that this catches: one
     question to storage for all levels.
     """
@@ -273,7 +273,7 @@ async def test_reads_of_one_turn_wait_for_no_more_than_their_own_level(world: Fa
 
 
 @in_world
-async def test_a_cursor_that_another_made_is_not_ours(world: FakeRangeNode) -> None:
+async def test_a_cursor_that_another_made_is_not_ours(world: RangeNode) -> None:
     """Promise: no client names a view or flags that no page gave it. Planted bug: a digest without a secret."""
     fill(world, 50)
     first = await page(world, ScanSpec(limit=10))

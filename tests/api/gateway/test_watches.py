@@ -11,7 +11,7 @@ from typing import Any, cast
 
 import pytest
 
-from tests.api.ranges import FakeRangeNode, Watcher, events_of, in_world, settle
+from tests.api.ranges import RangeNode, Watcher, events_of, in_world, settle
 from vaultdb import limits
 from vaultdb.api.gateway.watches import changes as watch_history
 from vaultdb.api.gateway.watches import hub as watches
@@ -29,7 +29,7 @@ from vaultdb.wire import ipc
 ALL = Range()
 
 
-async def watch(world: FakeRangeNode, plan: WatchSpec) -> Watcher:
+async def watch(world: RangeNode, plan: WatchSpec) -> Watcher:
     stream = await world.gateway.watches.open(plan, sse)
     return Watcher(stream)
 
@@ -40,6 +40,12 @@ def has(watcher: Watcher, changes: int) -> Callable[[], bool]:
 
 def reached(watcher: Watcher, revision: int) -> Callable[[], bool]:
     return lambda: next((event.id for event in reversed(watcher.events) if event.kind == "change"), None) == revision
+
+
+def polls_from(world: RangeNode, revision: int) -> bool:
+    """Return whether the last message to storage asks for the changes from `revision` on."""
+    kind, _, _, first, *_ = world.storage.sent[-1]
+    return (kind, first) == (ipc.POLL_CHANGES, revision)
 
 
 def check_chain(watcher: Watcher, position: int) -> None:
@@ -71,19 +77,18 @@ def test_every_watch_sees_all_that_matches_wherever_it_begins(monkeypatch: pytes
     monkeypatch.setattr(watch_stream, "CHUNK_BYTES", 300)
 
     @in_world
-    async def run(world: FakeRangeNode) -> None:
+    async def run(world: RangeNode) -> None:
         rng = random.Random(7)
 
-        def write() -> None:
-            world.write((b"%c%d" % (rng.choice(b"abc"), rng.randrange(9)), b"v"), (b"d", b""))
+        def changes() -> dict[bytes, bytes]:
+            return {b"%c%d" % (rng.choice(b"abc"), rng.randrange(9)): b"v", b"d": b""}
 
-        for _ in range(3_000):
-            write()
+        world.storage.write(*(changes() for _ in range(3_000)))
         begin = 3_000 - back
         everything = await watch(world, WatchSpec(ALL, begin))
         some = await watch(world, WatchSpec(Range(b"a", b"b"), begin))
         for _ in range(500):
-            write()
+            world.storage.write(changes())
             if rng.random() < 0.3:
                 await asyncio.sleep(0)
         last = world.write((b"a0", b"last"))
@@ -91,7 +96,7 @@ def test_every_watch_sees_all_that_matches_wherever_it_begins(monkeypatch: pytes
             await watcher.until(reached(watcher, last))
             check_chain(watcher, begin)
         assert everything.revisions == list(range(begin + 1, last + 1))
-        matching = [r for r in range(begin + 1, last + 1) if world.memory.events[r][2][0][:1] == b"a"]
+        matching = [r for r in range(begin + 1, last + 1) if min(world.storage.log[r - 1])[:1] == b"a"]
         assert some.revisions == matching
         for watcher in (everything, some):
             await watcher.close()
@@ -100,7 +105,7 @@ def test_every_watch_sees_all_that_matches_wherever_it_begins(monkeypatch: pytes
 
 
 @in_world
-async def test_one_question_and_one_serialisation_serve_all(world: FakeRangeNode) -> None:
+async def test_one_question_and_one_serialisation_serve_all(world: RangeNode) -> None:
     """Promise: what is done once per range is not done once per watch. Planted bug that this catches: a text that is
     made and not kept.
     """
@@ -122,7 +127,7 @@ async def test_one_question_and_one_serialisation_serve_all(world: FakeRangeNode
 
 
 @in_world
-async def test_progress_is_told_when_nothing_matches_and_is_true(world: FakeRangeNode) -> None:
+async def test_progress_is_told_when_nothing_matches_and_is_true(world: RangeNode) -> None:
     """Promise: a mark R is sent only when everything up to R that matches was sent. Planted bug that this catches: a
     mark of where the ring is, sent while a change waits for its turn.
     """
@@ -155,9 +160,8 @@ def test_a_watch_that_matches_little_of_a_long_past_is_told_how_far_it_is(monkey
     monkeypatch.setattr(watch_stream, "PROGRESS_S", 0)
 
     @in_world
-    async def run(world: FakeRangeNode) -> None:
-        for number in range(1, 5_001):
-            world.write((b"a" if number % 1_700 == 0 else b"x", b"v"))
+    async def run(world: RangeNode) -> None:
+        world.storage.write(*({b"a" if number % 1_700 == 0 else b"x": b"v"} for number in range(1, 5_001)))
         watcher = await watch(world, WatchSpec(Range(b"a", b"b"), 0))
         await watcher.until(lambda: watcher.events and watcher.events[-1].id == 5_000)
         check_chain(watcher, 0)
@@ -169,7 +173,7 @@ def test_a_watch_that_matches_little_of_a_long_past_is_told_how_far_it_is(monkey
 
 
 @in_world
-async def test_a_revision_is_one_event(world: FakeRangeNode) -> None:
+async def test_a_revision_is_one_event(world: RangeNode) -> None:
     """Promise: atomic. Planted bug that this catches: an event for each key."""
     watcher = await watch(world, WatchSpec(Range(b"k", b"l")))
     world.write(*((b"k%d" % number, b"v") for number in range(2_000)), (b"z", b"v"))
@@ -179,7 +183,7 @@ async def test_a_revision_is_one_event(world: FakeRangeNode) -> None:
 
 
 @in_world
-async def test_previous_is_of_this_watch(world: FakeRangeNode) -> None:
+async def test_previous_is_of_this_watch(world: RangeNode) -> None:
     """Promise: a subscriber of one prefix detects a gap. Planted bug that this catches: the revision before, of the
     store or of another watch of the same range.
     """
@@ -201,7 +205,7 @@ async def test_previous_is_of_this_watch(world: FakeRangeNode) -> None:
 
 
 @in_world
-async def test_storage_restarts(world: FakeRangeNode) -> None:
+async def test_storage_restarts(world: RangeNode) -> None:
     """Promise: a restart of storage is a delay for a watch, and no more; also when it comes back at an older state and
     applies the same entries again.
     """
@@ -209,13 +213,10 @@ async def test_storage_restarts(world: FakeRangeNode) -> None:
     for _ in range(5):
         world.write((b"k", b"v"))
     await watcher.until(lambda: len(watcher.changes) == 5)
-    memory = world.memory
-    memory.revision, later = 3, {revision: memory.events.pop(revision) for revision in (4, 5)}
-    world.storage.restart()
+    world.storage.restart(revision=3)
     await settle()
-    for revision, event in later.items():
-        memory.revision, memory.events[revision] = revision, event
-        world.storage.tell()
+    for _ in range(2):
+        world.write((b"k", b"v"))
     world.write((b"k", b"after"))
     await watcher.until(lambda: len(watcher.changes) == 6)
     check_chain(watcher, 0)
@@ -224,15 +225,15 @@ async def test_storage_restarts(world: FakeRangeNode) -> None:
 
 
 @in_world
-async def test_what_was_told_before_is_not_told_again(world: FakeRangeNode) -> None:
+async def test_what_was_told_before_is_not_told_again(world: RangeNode) -> None:
     """Promise: unique. Planted bug that this catches: the ring begun anew at an event of the past."""
     watcher = await watch(world, WatchSpec(ALL))
     world.write((b"k", b"1"))
     await watcher.until(has(watcher, 1))
-    world.storage.overlap = 1
-    for _ in range(3):
-        world.write((b"k", b"v"))
-        await settle()
+    for revision in (2, 3, 4):
+        await watcher.until(partial(polls_from, world, revision))
+        events = [[one, 0, [b"k", b"v"]] for one in (revision - 1, revision)]
+        world.storage.say(ipc.CHANGES, world.storage.sent[-1][2], revision, 1, events)
     await watcher.until(has(watcher, 4))
     check_chain(watcher, 0)
     assert world.gateway.watches.ring.first == 1
@@ -240,15 +241,14 @@ async def test_what_was_told_before_is_not_told_again(world: FakeRangeNode) -> N
 
 
 @in_world
-async def test_a_gap_ends_the_watches_that_have_it_and_no_other(world: FakeRangeNode) -> None:
+async def test_a_gap_ends_the_watches_that_have_it_and_no_other(world: RangeNode) -> None:
     """Promise: after a snapshot was installed, `compacted`, and never silently the events behind it."""
     watcher = await watch(world, WatchSpec(ALL))
     world.write((b"k", b"v"))
     await watcher.until(lambda: watcher.changes)
-    world.storage.waiting.clear()
-    world.memory.revision = 100
-    world.memory.trim_below(101)
     world.storage.restart()
+    world.storage.state.revision = 100  # without events, which clears the history
+    world.storage.state.write()
     await watcher.until(lambda: watcher.ended)
     assert [event.kind for event in watcher.events] == ["progress", "change", "compacted"]
     assert watcher.events[-1].data["oldest_revision"] == 101
@@ -265,7 +265,7 @@ def test_one_that_falls_out_of_the_ring_goes_on_by_itself(monkeypatch: pytest.Mo
     monkeypatch.setattr(watch_tail, "RING_EVENTS_MAX", 50)
 
     @in_world
-    async def run(world: FakeRangeNode) -> None:
+    async def run(world: RangeNode) -> None:
         stream = await world.gateway.watches.open(WatchSpec(ALL), sse)
         slow = stream.chunks()
         events = events_of(await anext(slow))
@@ -294,9 +294,8 @@ def test_conflation_gives_a_slow_reader_the_latest_of_each_key(monkeypatch: pyte
     monkeypatch.setattr(watches, "BEGIN_BACK", 10)
 
     @in_world
-    async def run(world: FakeRangeNode) -> None:
-        for number in range(1_000):
-            world.write((b"k%d" % (number % 3), b"%d" % number))
+    async def run(world: RangeNode) -> None:
+        world.storage.write(*({b"k%d" % (number % 3): b"%d" % number} for number in range(1_000)))
         stream = await world.gateway.watches.open(WatchSpec(ALL, 1_000 - back, conflate=True), sse)
         slow = stream.chunks()
         events = events_of(await anext(slow))
@@ -304,8 +303,7 @@ def test_conflation_gives_a_slow_reader_the_latest_of_each_key(monkeypatch: pyte
             world.write((b"k0", b"single"))
             events += events_of(await anext(slow))
             assert "conflated" not in events[-1].data
-        for number in range(500):
-            world.write((b"k%d" % (number % 3), b"%d" % number))
+        world.storage.write(*({b"k%d" % (number % 3): b"%d" % number} for number in range(500)))
         world.write((b"k1", None))
         last = world.write((b"k2", b"end"))
         while world.gateway.watches.ring.position < last:
@@ -337,9 +335,8 @@ def test_one_that_never_gets_into_step_is_dropped_with_a_reason(monkeypatch: pyt
     monkeypatch.setattr(watches, "BEGIN_BACK", 10)
 
     @in_world
-    async def run(world: FakeRangeNode) -> None:
-        for _ in range(2_000):
-            world.write((b"k", b"v"))
+    async def run(world: RangeNode) -> None:
+        world.storage.write(*[{b"k": b"v"}] * 2_000)
         watcher = await watch(world, WatchSpec(ALL, 0))
         await watcher.until(lambda: watcher.ended)
         assert watcher.events[-1].kind == "dropped"
@@ -354,7 +351,7 @@ def test_watches_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "WATCHES_MAX", 3)
 
     @in_world
-    async def run(world: FakeRangeNode) -> None:
+    async def run(world: RangeNode) -> None:
         opened = [await world.gateway.watches.open(WatchSpec(ALL), sse) for _ in range(3)]
         with pytest.raises(Busy, match="3 watches"):
             await world.gateway.watches.open(WatchSpec(ALL), sse)
@@ -371,7 +368,7 @@ def test_frames_are_bounded_over_all_channels(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(watch_tail, "MATCHES_MAX", 100)
 
     @in_world
-    async def run(world: FakeRangeNode) -> None:
+    async def run(world: RangeNode) -> None:
         watchers = [await watch(world, WatchSpec(Range(b"", b"z%d" % number))) for number in range(30)]
         for watcher in watchers:
             await watcher.until(has(watcher, 0))
@@ -389,7 +386,7 @@ def test_frames_are_bounded_over_all_channels(monkeypatch: pytest.MonkeyPatch) -
 
 
 @in_world
-async def test_the_fan_out_leaves_turns_to_others(world: FakeRangeNode) -> None:
+async def test_the_fan_out_leaves_turns_to_others(world: RangeNode) -> None:
     """Promise: however many watches there are, what else the loop has to do is not held up by all of them at once."""
     watchers = [await watch(world, WatchSpec(ALL)) for _ in range(10 * watches.WAKES_PER_SLICE)]
     await watchers[-1].until(lambda: all(watcher.events for watcher in watchers))
@@ -413,7 +410,7 @@ def test_the_fan_out_does_not_rest_for_long_after_the_process_was_stopped(monkey
     monkeypatch.setattr(watches, "monotonic_ns", lambda: next(minutes))
 
     @in_world
-    async def run(world: FakeRangeNode) -> None:
+    async def run(world: RangeNode) -> None:
         world.gateway.watches._is_busy = lambda: True
         watchers = [await watch(world, WatchSpec(ALL)) for _ in range(2 * watches.WAKES_PER_SLICE)]
         await watchers[-1].until(lambda: all(watcher.events for watcher in watchers))
@@ -437,9 +434,8 @@ def test_marks_go_on_behind_a_storage_that_does_not_answer(monkeypatch: pytest.M
         return len(watcher.events) > 3
 
     @in_world
-    async def run(world: FakeRangeNode) -> None:
-        for _ in range(1_000):
-            world.write((b"k", b"v"))
+    async def run(world: RangeNode) -> None:
+        world.storage.write(*[{b"k": b"v"}] * 1_000)
         streams = [
             await world.gateway.watches.open(WatchSpec(ALL, 0), sse) for _ in range(3 * watch_history.FETCHES_MAX)
         ]
@@ -459,7 +455,7 @@ def test_marks_go_on_behind_a_storage_that_does_not_answer(monkeypatch: pytest.M
 
 
 @in_world
-async def test_nobody_left_means_that_nobody_reads(world: FakeRangeNode) -> None:
+async def test_nobody_left_means_that_nobody_reads(world: RangeNode) -> None:
     """Promise: without a watch, storage is not asked. Planted bug that this catches: looking whether a watch is left
     only when one leaves, while another is being opened that fails then.
     """
@@ -476,18 +472,16 @@ async def test_nobody_left_means_that_nobody_reads(world: FakeRangeNode) -> None
 
 
 @in_world
-async def test_an_empty_answer_that_comes_early_is_no_reason_to_hurry(world: FakeRangeNode) -> None:
+async def test_an_empty_answer_that_comes_early_is_no_reason_to_hurry(world: RangeNode) -> None:
     """Promise: whatever storage answers, it is asked a few times a second. Planted bug that this catches: asking again
     at once after an answer with nothing.
     """
     watcher = await watch(world, WatchSpec(ALL))
-    await watcher.until(lambda: watcher.events and world.storage.waiting)
+    await watcher.until(lambda: watcher.events and polls_from(world, 1))
     storage = world.storage
     turns = 20
     for _ in range(turns):
-        waiting, storage.waiting = storage.waiting, []
-        for number, *_ in waiting:
-            storage.say(ipc.CHANGES, number, 0, 1, [])
+        storage.say(ipc.CHANGES, storage.sent[-1][2], 0, 1, [])
         await asyncio.sleep(0.005)
     assert [kind for kind, *_ in storage.sent].count(ipc.POLL_CHANGES) < turns // 2
     world.write((b"k", b"v"))
@@ -531,7 +525,7 @@ def test_one_event_of_many_keys_and_thousands_of_watches(last: bytes | None) -> 
 
 
 @in_world
-async def test_the_changes_of_an_event_are_found_in_whatever_order_they_were_written(world: FakeRangeNode) -> None:
+async def test_the_changes_of_an_event_are_found_in_whatever_order_they_were_written(world: RangeNode) -> None:
     """Promise: complete. Planted bug that this catches: looking for a range in keys that are in no order."""
     watcher = await watch(world, WatchSpec(Range(b"b", b"d")))
     await watcher.until(lambda: watcher.events)
@@ -544,7 +538,7 @@ async def test_the_changes_of_an_event_are_found_in_whatever_order_they_were_wri
 
 
 @in_world
-async def test_nobody_hears_of_keys_that_the_cluster_keeps_for_itself(world: FakeRangeNode) -> None:
+async def test_nobody_hears_of_keys_that_the_cluster_keeps_for_itself(world: RangeNode) -> None:
     watcher = await watch(world, WatchSpec(Range()))
     await watcher.until(lambda: watcher.events)
     world.write((limits.KEYS_END + b"own", b"1"))
@@ -573,7 +567,7 @@ def test_what_is_serialised_is_bounded_over_all_ranges(monkeypatch: pytest.Monke
     monkeypatch.setattr(watch_tail, "RING_EVENTS_MAX", 5)
 
     @in_world
-    async def run(world: FakeRangeNode) -> None:
+    async def run(world: RangeNode) -> None:
         hub = world.gateway.watches
         sizes = (300, 10_000, 100_000)
         watchers = [await watch(world, WatchSpec(Range(b"", b"z%d" % number))) for number in range(20)]
@@ -604,7 +598,7 @@ def test_a_large_change_is_handed_out_in_slices_and_to_a_few_ranges_at_a_time(
     monkeypatch.setattr(watch_stream, "PROGRESS_S", 3_600)  # on a busy machine, progress would come before the change
 
     @in_world
-    async def run(world: FakeRangeNode) -> None:
+    async def run(world: RangeNode) -> None:
         hub = world.gateway.watches
         stalled = [
             await hub.open(WatchSpec(Range(b"", b"z%d" % number), conflate=conflate), sse) for number in range(3)
@@ -638,7 +632,7 @@ def test_a_large_change_is_handed_out_in_slices_and_to_a_few_ranges_at_a_time(
 
 
 @in_world
-async def test_one_that_takes_a_large_change_too_slowly_is_cut_off_when_others_wait(world: FakeRangeNode) -> None:
+async def test_one_that_takes_a_large_change_too_slowly_is_cut_off_when_others_wait(world: RangeNode) -> None:
     """Promise: an event that a client counts is whole, and room for large ones comes free. Planted bug that this
     catches: a slow reader that holds the room for as long as it takes a little.
     """
@@ -669,7 +663,7 @@ def test_a_reader_that_fails_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> N
         raise ArithmeticError("a bug")
 
     @in_world
-    async def run(world: FakeRangeNode) -> None:
+    async def run(world: RangeNode) -> None:
         told: list[dict[str, object]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
         watcher = await watch(world, WatchSpec(ALL))
@@ -685,10 +679,9 @@ def test_a_reader_that_fails_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @in_world
-async def test_a_stop_ends_every_watch_at_once(world: FakeRangeNode) -> None:
+async def test_a_stop_ends_every_watch_at_once(world: RangeNode) -> None:
     """Promise: a stopping node is not held up by its watches, also not by those that wait for a page of the past."""
-    for _ in range(3_000):
-        world.write((b"k", b"v"))
+    world.storage.write(*[{b"k": b"v"}] * 3_000)
     live = await watch(world, WatchSpec(ALL))
     await live.until(lambda: live.events)
     world.storage.held = True
@@ -705,7 +698,7 @@ async def test_a_stop_ends_every_watch_at_once(world: FakeRangeNode) -> None:
         await world.gateway.watches.open(WatchSpec(ALL), sse)
 
 
-async def watch_at(world: FakeRangeNode, position: int) -> Watcher:
+async def watch_at(world: RangeNode, position: int) -> Watcher:
     """Without asking storage for the present revision."""
     hub = world.gateway.watches
     stream = watch_stream.WatchStream(
@@ -764,7 +757,7 @@ def test_pages_of_the_past_are_forgotten_where_a_purge_may_have_been_missed() ->
 
 
 @in_world
-async def test_frequent_progress_reports_new_revisions_with_one_timer(world: FakeRangeNode) -> None:
+async def test_frequent_progress_reports_new_revisions_with_one_timer(world: RangeNode) -> None:
     """Promise: a watch with `progress_ms` learns of writes to other keys without a sweep, and an unchanged revision is
     only repeated as a heartbeat.
     """

@@ -7,16 +7,13 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Iterator
-from pathlib import Path
-from typing import Any, cast
+from typing import cast
 from urllib.parse import quote
 
 import pytest
 
 from tests.api.frontends import Reply
 from tests.api.ranges import RangeFrontend
-from tests.storage.db.test_event_history import settings
-from tests.storage.history.test_search import HistoryHarness, switch_times
 from vaultdb import limits
 from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
 from vaultdb.api.auth.rights import Rights
@@ -29,50 +26,40 @@ from vaultdb.api.model.history import HistorySpec
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
 from vaultdb.errors import BadRequest, Forbidden, Unauthorized
-from vaultdb.storage.db.engine import Engine
-from vaultdb.storage.history.reader import parse_query
+from vaultdb.kv.rows import TimeRow, time_from
 from vaultdb.wire import ipc
 
 
-class HistoryFrontend:
-    """A frontend whose storage has a past. `waited_for`: the index that the last question had to wait for."""
+class HistoryFrontend(RangeFrontend):
+    def commit(self, *revisions: dict[bytes, bytes | None]) -> int:
+        return self.call(self.storage.write, *revisions)
 
-    def __init__(self, frontend: RangeFrontend, desk: HistoryHarness) -> None:
-        self.frontend = frontend
-        self.desk = desk
-        self.waited_for = -1
-        self._take = frontend.world.storage.take
-        frontend.world.storage.take = self.take  # type: ignore[method-assign]
+    def switch_times(self, behind_ms: int) -> None:
+        """Record times of day from the next revision on, as kv/recorded_time.py does."""
+        state = self.storage.state
+        self.call(state.set_row, time_from(state.revision + 1), TimeRow(behind_ms, 0).packed())
 
-    def take(self, kind: int, _instance_id: int, *fields: Any) -> None:
-        if kind != ipc.HISTORY_QUERY:
-            self._take(kind, _instance_id, *fields)
-            return
-        question = parse_query(b"api", [kind, 7, *fields])
-        assert question is not None
-        self.waited_for = question.min_index
-        self.desk.past.begin(question)
-        while self.desk.past.busy:
-            self.desk.past.advance(0)
-        self.frontend.world.storage.say(ipc.HISTORY_REPLY, *self.desk.answers.pop())
+    @property
+    def waited_for(self) -> int:
+        """The index that the last query had to wait for."""
+        return int(self.storage.sent[-1][3])
 
     def get(self, target: str, **headers: str) -> Reply:
-        return self.frontend.request("GET", target, headers)
+        return self.request("GET", target, headers)
 
 
 @pytest.fixture(params=["flask", "http"])
-def stage(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[HistoryFrontend]:
-    engine = Engine(tmp_path / "db", settings(revisions=20))
-    frontend = RangeFrontend(request.param)
-    yield HistoryFrontend(frontend, HistoryHarness(engine))
+def stage(request: pytest.FixtureRequest) -> Iterator[HistoryFrontend]:
+    frontend = HistoryFrontend(request.param)
+    frontend.call(frontend.storage.keep_history, 20)
+    yield frontend
     frontend.close()
-    engine.close()
 
 
 def test_a_key_is_read_as_it_was(stage: HistoryFrontend) -> None:
-    stage.desk.write({b"a": b"1"})
-    stage.desk.write({b"a": b"\xff"})
-    stage.desk.write({b"a": None})
+    stage.commit({b"a": b"1"})
+    stage.commit({b"a": b"\xff"})
+    stage.commit({b"a": None})
     reply = stage.get("/key/a?revision=1")
     assert (reply.status, reply.json, reply.headers["etag"]) == (200, {"a": "1"}, '"1"')
     assert reply.headers["vaultdb-revision"] == "3"
@@ -87,21 +74,21 @@ def test_a_key_is_read_as_it_was(stage: HistoryFrontend) -> None:
 
 def test_a_read_of_the_past_waits_as_every_other_one(stage: HistoryFrontend) -> None:
     """Planted bug: storage is asked without an index, and tells a node's own past."""
-    stage.desk.write({b"a": b"1"})
+    stage.commit({b"a": b"1"})
     for _ in range(3):
-        stage.frontend.write((b"b", b"1"))
+        stage.write((b"b", b"1"))
     for target in ("/key/a?revision=1", "/history?key=a", "/diff?from_revision=1"):
         assert stage.get(target).status == 200
-        assert stage.waited_for == 3
+        assert stage.waited_for == 5
         assert stage.get(target + "&consistency=stale").status == 200
         assert stage.waited_for == 0
 
 
 def test_what_is_not_kept_is_refused_and_the_oldest_is_named(stage: HistoryFrontend) -> None:
     for number in range(50):
-        stage.desk.write({b"loud": b"%d" % number})
-    changed = stage.desk.write({b"loud": b"x", b"quiet": b"1"})
-    oldest = stage.desk.engine.history.extent.oldest
+        stage.commit({b"loud": b"%d" % number})
+    changed = stage.commit({b"loud": b"x", b"quiet": b"1"})
+    oldest = stage.storage.real._engine.history.extent.oldest
     for target in ("/key/loud?revision=5", "/history?key=loud&revision=5", "/diff?from_revision=5"):
         reply = stage.get(target)
         assert (reply.status, reply.json["code"], reply.json["oldest_revision"]) == (410, "compacted", oldest - 1)
@@ -113,10 +100,10 @@ def test_what_is_not_kept_is_refused_and_the_oldest_is_named(stage: HistoryFront
 
 
 def test_the_history_of_a_key(stage: HistoryFrontend) -> None:
-    stage.desk.write({b"a": b"1"})
-    stage.desk.write({b"b": b"1"})
-    stage.desk.write({b"a": None})
-    stage.desk.write({b"a": b"\xff"})
+    stage.commit({b"a": b"1"})
+    stage.commit({b"b": b"1"})
+    stage.commit({b"a": None})
+    stage.commit({b"a": b"\xff"})
     assert stage.get("/history?key=a&limit=2").json == {
         "key": "a",
         "changes": [
@@ -136,11 +123,11 @@ def test_the_history_of_a_key(stage: HistoryFrontend) -> None:
 
 def test_a_time_of_day_takes_the_place_of_a_revision(stage: HistoryFrontend) -> None:
     """1767225600 is the new year of 2026; log time is 1000 ms and the revision here."""
-    stage.desk.write({b"a": b"0"})
+    stage.commit({b"a": b"0"})
     assert "knows no times" in stage.get("/key/a?at=2026-01-01T00:00:02Z").json["detail"]
-    switch_times(stage.desk, 1_767_225_600_000, 0)
-    stage.desk.write({b"a": b"1"})
-    stage.desk.write({b"a": b"2"})
+    stage.switch_times(1_767_225_600_000)
+    stage.commit({b"a": b"1"})
+    stage.commit({b"a": b"2"})
     assert stage.get("/key/a?at=2026-01-01T00:00:01.002Z").json == {"a": "1"}
     assert stage.get("/key/a?at=2026-01-01T02:00:01.002%2B02:00").json == {"a": "1"}
     assert stage.get("/key/a?at=2026-06-01T00:00:00Z").json == {"a": "2"}
@@ -157,11 +144,11 @@ def test_a_time_of_day_takes_the_place_of_a_revision(stage: HistoryFrontend) -> 
 
 
 def test_the_differences_of_a_range_page_by_page(stage: HistoryFrontend) -> None:
-    stage.desk.write({b"r/a": b"1", b"r/b": b"1", b"r/c": b"same", b"s": b"1"})
-    stage.desk.write({b"r/a": b"2", b"r/b": None, b"r/c": b"same", b"r/\xff": b"new", b"s": b"2"})
+    stage.commit({b"r/a": b"1", b"r/b": b"1", b"r/c": b"same", b"s": b"1"})
+    stage.commit({b"r/a": b"2", b"r/b": None, b"r/c": b"same", b"r/\xff": b"new", b"s": b"2"})
     query = "/diff?prefix=r/&from_revision=1&limit=1"
     found, reply = [], stage.get(query).json
-    stage.desk.write({b"r/b": b"later"})
+    stage.commit({b"r/b": b"later"})
     while True:
         assert (reply["from_revision"], reply["to_revision"]) == (1, 2)
         found += reply["keys"]
@@ -177,15 +164,15 @@ def test_the_differences_of_a_range_page_by_page(stage: HistoryFrontend) -> None
 
 def test_a_range_as_it_was_comes_in_pages_which_any_node_continues(stage: HistoryFrontend) -> None:
     """Planted bugs: the rest of a page that storage gave at once is lost; the next page is of the current state."""
-    stage.desk.write({b"r/a": b"1", b"r/b": b"1", b"r/\xff": b"1", b"s": b"1"})
-    stage.desk.write({b"r/a": b"2", b"r/b": None, b"r/c": b"new"})
+    stage.commit({b"r/a": b"1", b"r/b": b"1", b"r/\xff": b"1", b"s": b"1"})
+    stage.commit({b"r/a": b"2", b"r/b": None, b"r/c": b"new"})
     found, page = [], stage.get("/keys?prefix=r/&at_revision=1&limit=1").json
     while True:
         assert page["revision"] == 1
         found += page["keys"]
         if not page["more"]:
             break
-        stage.desk.write({b"r/b": b"later"})
+        stage.commit({b"r/b": b"later"})
         assert CursorCodec().decode(page["cursor"]).revision == 1, "another node does not know it"
         page = stage.get(f"/keys?limit=1&cursor={page['cursor']}").json
     assert found == [
@@ -202,10 +189,10 @@ def test_a_range_as_it_was_comes_in_pages_which_any_node_continues(stage: Histor
 
 
 def test_a_range_is_refused_if_one_key_is_not_known(stage: HistoryFrontend) -> None:
-    stage.desk.write({b"a": b"1", b"b": b"1"})
+    stage.commit({b"a": b"1", b"b": b"1"})
     for _ in range(30):
-        stage.desk.write({b"other": b"x"})
-    changed = stage.desk.write({b"b": b"2"})
+        stage.commit({b"other": b"x"})
+    changed = stage.commit({b"b": b"2"})
     assert len(stage.get(f"/keys?prefix=a&at_revision={changed - 1}").json["keys"]) == 1
     refused = stage.get(f"/keys?at_revision={changed - 1}")
     assert (refused.status, refused.json["code"], refused.json["oldest_revision"]) == (410, "compacted", changed)
@@ -262,7 +249,7 @@ def test_a_cursor_that_somebody_made_up_is_refused() -> None:
     ],
 )
 def test_bad_questions_are_refused_by_name(stage: HistoryFrontend, target: str, named: str) -> None:
-    stage.desk.write({b"a": b"1"})
+    stage.commit({b"a": b"1"})
     reply = stage.get(target)
     assert reply.status == 400
     assert named in reply.json["detail"]
@@ -273,7 +260,7 @@ def test_if_match_does_not_go_with_a_revision(stage: HistoryFrontend) -> None:
 
 
 def test_questions_are_bounded(stage: HistoryFrontend, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stage.frontend.world.gateway._history._limit, "in_flight", QUERIES_MAX)
+    monkeypatch.setattr(stage.world.gateway._history._limit, "in_flight", QUERIES_MAX)
     assert stage.get("/history?key=a").status == 429
 
 
@@ -330,7 +317,7 @@ def test_a_revoked_token_gets_no_further_page_of_changes() -> None:
 
 
 def test_the_changes_of_a_range_come_in_pages_of_whole_revisions(stage: HistoryFrontend) -> None:
-    stage.desk.write({b"r/b": b"1", b"r/a": b"\xff"}, {b"other": b"1"}, {b"r/a": None})
+    stage.commit({b"r/b": b"1", b"r/a": b"\xff"}, {b"other": b"1"}, {b"r/a": None})
     assert stage.get("/history?prefix=r/&limit=1").json == {
         "changes": [
             {"key": "r/a", "revision": 1, "time_ms": 1_001, "value_base64": "/w=="},
@@ -348,8 +335,8 @@ def test_the_changes_of_a_range_come_in_pages_of_whole_revisions(stage: HistoryF
 
 
 def test_a_time_may_be_in_lower_case_and_is_rounded_down(stage: HistoryFrontend) -> None:
-    switch_times(stage.desk, 10_000, 0)
-    stage.desk.write({b"a": b"1"}, {b"a": b"2"})
+    stage.switch_times(10_000)
+    stage.commit({b"a": b"1"}, {b"a": b"2"})
     assert stage.get("/key/a?at=1970-01-01t00:00:11.0019z").json == {"a": "1"}
     assert stage.get("/key/a?at=1970-01-01T00:00:60Z").json == {"a": "2"}
     future = stage.get("/key/a?at=9999-12-31T23:59:59-23:00")

@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 import pytest
 
+from tests.api.conversation import turns
 from tests.api.http.test_contract import problem
 from tests.api.ranges import RangeFrontend, SseEvent, events_of
 from vaultdb import limits
@@ -24,12 +25,15 @@ def frontend(request: pytest.FixtureRequest) -> Iterator[RangeFrontend]:
 
 
 def fill(frontend: RangeFrontend, count: int, prefix: bytes = b"k") -> None:
-    for number in range(count):
-        frontend.write((b"%s%04d" % (prefix, number), b"v%d" % number))
+    frontend.call(frontend.storage.write, *({b"%s%04d" % (prefix, n): b"v%d" % n} for n in range(count)))
 
 
-async def forget_views(frontend: RangeFrontend) -> None:
-    frontend.memory.views.clear()
+def views(frontend: RangeFrontend) -> int:
+    return frontend.call(lambda: frontend.storage.views)
+
+
+def forget_views(frontend: RangeFrontend) -> None:
+    frontend.call(frontend.storage.real._reads.close)
 
 
 def keys_of(body: bytes) -> list[str]:
@@ -52,7 +56,7 @@ class TestPages:
             "cursor": None,
         }
         assert reply.headers["content-type"] == "application/json"
-        assert reply.headers["vaultdb-revision"] == reply.headers["vaultdb-applied-index"] == "2"
+        assert (reply.headers["vaultdb-revision"], reply.headers["vaultdb-applied-index"]) == ("2", "3")
         assert reply.headers["vaultdb-consistency"] == "linearizable"
         assert reply.headers["vaultdb-staleness-ms"] == "0"
 
@@ -66,9 +70,7 @@ class TestPages:
         fill(frontend, 220)
         if query in ("prefix=k", "start=k&end=l"):
             frontend.write((b"j", b""), (b"l", b""))
-        whole = sorted(key.decode() for key in frontend.memory.data if not query or (key[:1] in b"kl" and key != b"l"))
-        if query == "":
-            whole = sorted(key.decode() for key in frontend.memory.data)
+        whole = [f"k{number:04}" for number in range(220)]
         parameters = f"{query}&limit={limit}&reverse={'true' if reverse else 'false'}"
         found: list[str] = []
         revision = None
@@ -85,7 +87,7 @@ class TestPages:
             assert limit < 10_000 or len(page["keys"]) < limit
             parameters = f"cursor={page['cursor']}&limit={limit}"
         assert found == (whole[::-1] if reverse else whole)
-        assert not frontend.memory.views
+        assert not views(frontend)
 
     def test_a_page_of_more_than_storage_gives_at_once(self, frontend: RangeFrontend) -> None:
         fill(frontend, 450)
@@ -94,8 +96,7 @@ class TestPages:
 
     def test_a_page_has_fewer_keys_rather_than_more_bytes(self, frontend: RangeFrontend) -> None:
         """Promise: an answer is bounded, whatever the values are."""
-        for number in range(300):
-            frontend.write((b"k%03d" % number, b"x" * 20_000))
+        frontend.write(*((b"k%03d" % number, b"x" * 20_000) for number in range(300)))
         page = frontend.request("GET", "/keys?limit=300").json
         assert page["more"]
         assert len(page["keys"]) < 300
@@ -162,7 +163,7 @@ class TestPages:
     def test_a_cursor_whose_view_is_gone_is_410(self, frontend: RangeFrontend) -> None:
         fill(frontend, 3)
         cursor = frontend.request("GET", "/keys?limit=1").json["cursor"]
-        frontend.run(forget_views(frontend))
+        forget_views(frontend)
         detail = problem(frontend.request("GET", f"/keys?cursor={cursor}"), 410, "cursor_expired")
         assert "begin again" in detail
 
@@ -202,14 +203,14 @@ class TestPages:
         rows = json.loads(body)["keys"] if not headers else [json.loads(line) for line in body.splitlines()[1:-1]]
         expected = ["k0350", "k0949"]
         assert [row["key"] for row in rows] == (expected[::-1] if reverse else expected)
-        assert not frontend.memory.views
+        assert not views(frontend)
 
     def test_methods(self, frontend: RangeFrontend) -> None:
         fill(frontend, 2)
         head, get = frontend.request("HEAD", "/keys"), frontend.request("GET", "/keys")
         assert (head.status, head.body, head.stable_headers) == (200, b"", get.stable_headers)
         assert frontend.request("HEAD", "/keys", NDJSON).body == b""
-        assert not frontend.memory.views
+        assert not views(frontend)
 
 
 class TestStreams:
@@ -242,7 +243,7 @@ class TestStreams:
         *_, last = self.lines(frontend.request("GET", "/keys?limit=250", NDJSON).body)
         assert (last["count"], last["more"]) == (250, True)
         assert len(frontend.request("GET", f"/keys?cursor={last['cursor']}").json["keys"]) == 50
-        assert not frontend.memory.views
+        assert not views(frontend)
 
     def test_an_empty_range(self, frontend: RangeFrontend) -> None:
         assert self.lines(frontend.request("GET", "/keys?prefix=none", NDJSON).body) == [
@@ -257,7 +258,7 @@ class TestStreams:
         fill(frontend, 1_000)
         with frontend.open("GET", "/keys", NDJSON) as (_, _, chunks):
             body = next(chunks) + next(chunks)
-            frontend.run(forget_views(frontend))
+            forget_views(frontend)
             body += b"".join(chunks)
         last = self.lines(body)[-1]
         assert last["error"]["code"] == "cursor_expired"  # type: ignore[index]
@@ -267,13 +268,9 @@ class TestStreams:
         with frontend.open("GET", "/keys", NDJSON) as (_, _, chunks):
             next(chunks)
             next(chunks)
-
-        async def settle() -> int:
-            return frontend.world.gateway.scans.streams
-
-        assert frontend.run(settle()) == 0
-        frontend.run(settle())
-        assert not frontend.memory.views
+        assert frontend.call(lambda: frontend.world.gateway.scans.streams) == 0
+        frontend.run(turns())
+        assert not views(frontend)
 
     @pytest.mark.parametrize(
         ("accept", "is_streamed"),
@@ -376,9 +373,9 @@ class TestWatches:
         assert two.data["changes"] == [{"key": "a", "deleted": True}]
 
     def test_what_is_gone_is_said_to_be_gone(self, frontend: RangeFrontend) -> None:
+        frontend.call(frontend.storage.keep_history, 5)
         for number in range(9):
             frontend.write((b"a", b"%d" % number))
-        frontend.memory.trim_below(5)
         with frontend.open("GET", "/watch?from_revision=3") as (status, _, chunks):
             events = events_of(b"".join(chunks))
         assert status == 200
@@ -392,8 +389,8 @@ class TestWatches:
         revision is told `compacted` each time.
         """
         frontend.write((b"a", b"1"))
+        frontend.call(frontend.storage.keep_history, 1)
         frontend.write((b"a", b"2"))
-        frontend.memory.trim_below(2)
         for query in ("", "?from_revision=1&conflate=true"):
             reply = frontend.request("GET", "/watch" + query, {"Last-Event-ID": "-1"})
             assert (reply.status, reply.body) == (204, b"")
@@ -437,11 +434,7 @@ class TestWatches:
     def test_a_client_that_goes_away_leaves_nothing(self, frontend: RangeFrontend) -> None:
         with frontend.open("GET", "/watch") as (_, _, chunks):
             next(chunks)
-
-        async def watches() -> int:
-            return len(frontend.world.gateway.watches)
-
-        assert frontend.run(watches()) == 0
+        assert frontend.call(len, frontend.world.gateway.watches) == 0
 
     def test_without_a_leader_it_is_refused(self, frontend: RangeFrontend) -> None:
         frontend.world.consensus.refusal = ("unavailable", "there is no leader")

@@ -8,7 +8,7 @@ from typing import Any, cast
 import hiredis
 
 from tests.api.conversation import MemoryTransport
-from tests.api.ranges import FakeRangeNode, in_world, settle
+from tests.api.ranges import RangeNode, in_world, settle
 from tests.resp.node import IDENTITY
 from tests.resp.wire import encoded, shown
 from vaultdb.api.gateway.watches.stream import CHUNK_BYTES
@@ -26,7 +26,7 @@ class Reader(MemoryTransport):
     received.
     """
 
-    def __init__(self, world: FakeRangeNode, protocol: int = 3) -> None:
+    def __init__(self, world: RangeNode, protocol: int = 3) -> None:
         super().__init__()
         gateway = world.gateway
         self.connections = RedisConnections(
@@ -91,7 +91,7 @@ async def end(client: Reader) -> None:
 
 
 @in_world
-async def test_a_watch_pushes_every_change_and_resumes_without_a_gap(world: FakeRangeNode) -> None:
+async def test_a_watch_pushes_every_change_and_resumes_without_a_gap(world: RangeNode) -> None:
     """Promise: a watch delivers every matching change exactly once, from any revision and on any connection."""
     first = Reader(world)
     for number in range(5):
@@ -113,7 +113,7 @@ async def test_a_watch_pushes_every_change_and_resumes_without_a_gap(world: Fake
 
 
 @in_world
-async def test_a_connection_has_many_watches_beside_its_commands(world: FakeRangeNode) -> None:
+async def test_a_connection_has_many_watches_beside_its_commands(world: RangeNode) -> None:
     client = Reader(world)
     await client.ask("VAULT.WATCH", "one", "KEY", "k")
     await client.ask("VAULT.WATCH", "two", "START", "a", "END", "c", "KEYS")
@@ -136,7 +136,7 @@ async def test_a_connection_has_many_watches_beside_its_commands(world: FakeRang
 
 
 @in_world
-async def test_a_watch_that_is_reset_before_its_first_push_leaves_nothing(world: FakeRangeNode) -> None:
+async def test_a_watch_that_is_reset_before_its_first_push_leaves_nothing(world: RangeNode) -> None:
     """Caught: its task was cancelled before it had started, so the watch never released its id and its slot."""
     client = Reader(world)
     client.protocol.data_received(encoded("VAULT.WATCH", "w") + encoded("RESET") + encoded("HELLO", 3))
@@ -147,16 +147,15 @@ async def test_a_watch_that_is_reset_before_its_first_push_leaves_nothing(world:
 
 
 @in_world
-async def test_an_end_says_why(world: FakeRangeNode) -> None:
+async def test_an_end_says_why(world: RangeNode) -> None:
     """`compacted` means that the next changes are gone, and `dropped` that the watch can be resumed."""
     client = Reader(world)
-    for _ in range(2_000):
-        world.write((b"k", b"v"))
-    world.memory.trim_below(500)
+    world.storage.keep_history(1_500)
+    world.storage.write(*[{b"k": b"v"}] * 2_000)
     await client.ask("VAULT.WATCH", "old", "FROM", 5)
     await until(lambda: client.pushes and client.pushes[-1][0] == b"vault.end")
     assert client.pushes[-1][1:3] == [b"old", b"compacted"]
-    assert client.pushes[-1][4] == 500
+    assert client.pushes[-1][4] == 501
     assert str(await client.ask("VAULT.WATCH", "new", "FROM", 9_999)).startswith("-ERR the watch would begin behind")
     assert await client.ask("VAULT.WATCH", "new") == 2_000
     world.gateway.stop_streams()
@@ -165,7 +164,7 @@ async def test_an_end_says_why(world: FakeRangeNode) -> None:
 
 
 @in_world
-async def test_nothing_comes_between_the_pieces_of_a_large_change(world: FakeRangeNode) -> None:
+async def test_nothing_comes_between_the_pieces_of_a_large_change(world: RangeNode) -> None:
     """Promise: replies and other watches wait for the end of a push, and a watch that is ended meanwhile completes it.
     Planted bug: replies are written immediately.
     """
@@ -190,7 +189,7 @@ async def test_nothing_comes_between_the_pieces_of_a_large_change(world: FakeRan
 
 
 @in_world
-async def test_a_client_that_does_not_read_is_cut_off(world: FakeRangeNode) -> None:
+async def test_a_client_that_does_not_read_is_cut_off(world: RangeNode) -> None:
     """Promise: no data piles up for the client, and it is eventually disconnected."""
     client = Reader(world)
     await client.ask("VAULT.WATCH", "w")
@@ -210,7 +209,7 @@ async def test_a_client_that_does_not_read_is_cut_off(world: FakeRangeNode) -> N
 
 
 @in_world
-async def test_version_2_has_no_pushes(world: FakeRangeNode) -> None:
+async def test_version_2_has_no_pushes(world: RangeNode) -> None:
     client = Reader(world, protocol=2)
     assert "HELLO 3" in str(await client.ask("VAULT.WATCH", "w"))
     await client.ask("HELLO", 3)
@@ -221,13 +220,12 @@ async def test_version_2_has_no_pushes(world: FakeRangeNode) -> None:
 
 
 @in_world
-async def test_a_slow_reader_may_have_the_latest_only(world: FakeRangeNode) -> None:
+async def test_a_slow_reader_may_have_the_latest_only(world: RangeNode) -> None:
     client = Reader(world)
     await client.ask("VAULT.WATCH", "w", "CONFLATE")
     await until(lambda: client.pushes)
     client.protocol.pause_writing()
-    for number in range(500):
-        world.write((b"k%d" % (number % 2), b"%d" % number))
+    world.storage.write(*({b"k%d" % (number % 2): b"%d" % number} for number in range(500)))
     await settle()
     client.protocol.resume_writing()
     await until(lambda: client.changes()[-1:] and client.changes()[-1][0] == 500)
@@ -237,10 +235,10 @@ async def test_a_slow_reader_may_have_the_latest_only(world: FakeRangeNode) -> N
 
 
 @in_world
-async def test_authors_are_included_only_on_request(world: FakeRangeNode) -> None:
+async def test_authors_are_included_only_on_request(world: RangeNode) -> None:
     """Both watches cover the same range, and must not share their encoded events."""
     for by in ("ann", TTL_EXPIRED, [LEASE_REVOKED, "bob"]):
-        world.memory.events[world.memory.write((b"a", None))].append(by)
+        world.storage.write({b"a": None}, author=by)
     world.write((b"a", b"1"))
     client = Reader(world)
     await client.ask("VAULT.WATCH", "with", "FROM", 1, "AUTHORS")
