@@ -215,7 +215,7 @@ class NodeFlips:
         try:
             node_control.restart(self._config, config)
         except Unavailable as error:
-            if not is_still_starting(error):
+            if not (is_still_starting(error) and self._serves_later(node)):
                 notice = view.probe_node(config).notice
                 return (FlipOutcome.SILENCED, notice) if notice else self._outcome_of_exit(node, str(error))
         violations: list[str] = []
@@ -231,6 +231,17 @@ class NodeFlips:
         if notice := view.probe_node(config).notice:
             return FlipOutcome.SILENCED, notice
         return self._outcome_of_exit(node, error_message) if error_message else (FlipOutcome.HARMLESS, "")
+
+    def _serves_later(self, node: int) -> bool:
+        """Wait for a node that is slow to start, and return whether it serves. Stale reads would not show that, since a
+        node that never becomes ready answers them too.
+        """
+        deadline_ns = deadline_after_ms(_SETTLES_WITHIN_MS)
+        while True:
+            seen = view.probe_node(self._config.node(node))
+            if seen.serves or seen.notice or seen.failure or ms_until(deadline_ns) <= 0:
+                return seen.serves
+            sleep_ms(_POLL_MS)
 
     def _outcome_of_exit(self, node: int, otherwise: str) -> tuple[FlipOutcome, str]:
         """Return the outcome for a node that does not serve.
