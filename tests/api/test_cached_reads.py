@@ -1,0 +1,147 @@
+"""The fast paths for cached reads: pipelines of GETs on the Redis port, and HTTP reads from the request cache."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.api.load.ports import HttpClient, Ports, with_ports
+from tests.resp.test_dispatcher import turns
+from tests.resp.wire import encoded, replies_of
+from vaultdb.api.auth import authenticator, rate_limits
+from vaultdb.api.model import token_requests
+from vaultdb.api.resp.budget import COMMANDS_MAX
+from vaultdb.api.resp.pipeline import KEYS_MAX
+from vaultdb.errors import Unavailable
+from vaultdb.kv import commands
+from vaultdb.runtime.clock import NS_PER_S
+
+GETS = [("GET", "a/1"), ("GET", "a/2")]
+VALUES = [b"1", b"2"]
+
+
+def fill_cache(ports: Ports) -> None:
+    """Store three keys, and answer every read from the cache. The node stays in contact with its leader."""
+    ports.store.apply([[1, commands.put([(b"a/1", b"1"), (b"a/2", b"2"), (b"b", b"3")])]])
+    ports.read_cached = ports.values  # type: ignore[method-assign]
+    ports.confirmed_ns += 3_600 * NS_PER_S
+
+
+async def status_of(http: HttpClient, key: str = "a/1") -> int:
+    return (await http.ask("GET", f"/key/{key}"))[0]
+
+
+def test_cached_reads_need_the_right_to_each_key() -> None:
+    """Planted bug: either fast path reads from the unrestricted node."""
+
+    async def story(ports: Ports) -> None:
+        fill_cache(ports)
+        await ports.create("desk", read=["a/"])
+        http, redis = ports.http("desk"), await ports.redis("desk")
+        assert [await status_of(http, key) for key in ("a/1", "a/2", "b", "a/3")] == [200, 200, 403, 404]
+        first, forbidden, last = await redis.ask(GETS[0], ("GET", "b"), GETS[1])
+        assert ([first, last], forbidden[:7]) == (VALUES, "-NOPERM")
+
+    with_ports(story)
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("is_revoked", [True, False], ids=["revoked", "expired"])
+def test_cached_reads_end_with_the_token(is_revoked: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bugs: GETs do not check that the cached tokens are current; HTTP serves a read without a principal."""
+
+    async def story(ports: Ports) -> None:
+        fill_cache(ports)
+        await ports.create("desk", read=["a/"], ttl_ms=86_400_000)
+        http, redis = ports.http("desk"), await ports.redis("desk")
+        assert [await status_of(http) for _ in range(2)] == [200, 200]
+        assert await redis.ask(*GETS) == VALUES
+        if is_revoked:
+            await ports.order(token_requests.REVOKE, "desk")
+        else:
+            monkeypatch.setattr(authenticator, "wall_ms", lambda: 2**62)
+        assert [reply[:7] for reply in await redis.ask(*GETS)] == ["-NOAUTH"] * 2
+        assert await status_of(http) == 401
+
+    with_ports(story)
+
+
+@pytest.mark.sources
+def test_cached_reads_count_against_the_limits_of_their_token(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bugs: a cached HTTP read skips the login of a new connection; a pipeline is charged as one read."""
+    monkeypatch.setattr(rate_limits, "monotonic_ns", lambda: 0)
+
+    async def story(ports: Ports) -> None:
+        fill_cache(ports)
+        await ports.create("desk")
+        await ports.limit("desk", connections=2, reads=5)
+        http, redis = ports.http("desk"), await ports.redis("desk")
+        assert await status_of(http) == 200
+        status, problem = await ports.http("desk").ask("GET", "/key/a/1")
+        assert (status, problem.get("limit")) == (429, "connections")
+        assert await redis.ask(*GETS) == VALUES
+        assert [await status_of(http) for _ in range(3)] == [200, 200, 429]
+        assert [reply[:9] for reply in await redis.ask(*GETS)] == ["-TRYAGAIN"] * 2
+
+    with_ports(story)
+
+
+def test_each_cached_read_is_counted_once() -> None:
+    """Planted bugs: a pipeline counts as one request; a missing key is also passed to `HttpHandler.handle`."""
+
+    async def story(ports: Ports) -> None:
+        fill_cache(ports)
+        http, redis = ports.http(user_agent="web"), await ports.redis()
+        await redis.ask(("CLIENT", "SETNAME", "feed"))
+        assert await redis.ask(*GETS, ("GET", "none")) == [*VALUES, None]
+        assert [await status_of(http, key) for key in ("a/1", "a/1", "a/2", "none")] == [200, 200, 200, 404]
+        assert (ports.counters.redis.answered, ports.counters.http.answered) == (4, 4)
+        assert {name: row["requests"] for name, row in ports.last_second().items()} == {"feed": 4, "web": 4}
+
+    with_ports(story, has_tokens=False)
+
+
+def test_cached_gets_follow_the_state_of_the_session() -> None:
+    """Planted bugs: the nulls are always those of RESP2; the fast path is used within MULTI."""
+
+    async def story(ports: Ports) -> None:
+        fill_cache(ports)
+        redis = await ports.redis()
+        await redis.ask(("MULTI",))
+        assert await redis.ask(*GETS) == [b"QUEUED"] * 2
+        await redis.ask(("DISCARD",), ("HELLO", 3))
+        await redis.ask(GETS[0], ("GET", "none"))
+        assert redis.client.got == b"$1\r\n1\r\n_\r\n"
+
+    with_ports(story, has_tokens=False)
+
+
+def test_cached_gets_yield_to_other_clients() -> None:
+    """Planted bugs: the fast path does not spend the budget, or does not check it."""
+
+    async def story(ports: Ports) -> None:
+        fill_cache(ports)
+        redis = await ports.redis()
+        await redis.ask(("PING",))
+        redis.client.got = b""
+        for _ in range(20):
+            redis.protocol.data_received(encoded(*GETS[0]) * KEYS_MAX)
+        assert COMMANDS_MAX <= len(replies_of(redis.client.got)) < COMMANDS_MAX + KEYS_MAX
+        await turns()
+        assert replies_of(redis.client.got) == [b"1"] * 20 * KEYS_MAX
+
+    with_ports(story, has_tokens=False)
+
+
+def test_gets_that_miss_the_cache_each_get_the_error_in_their_place() -> None:
+    """Planted bug: only the first GET is queued while the read is in flight."""
+
+    async def story(ports: Ports) -> None:
+        redis = await ports.redis()
+        await redis.ask(("PING",))
+        ports.is_slow, ports.refusal = True, Unavailable("no leader")
+        assert await redis.ask(*GETS) == await redis.ask(("PING",)) == []
+        ports.answer()
+        first, second, *others = replies_of(redis.client.got)
+        assert ("no leader" in first, second, others) == (True, first, [b"PONG"])
+
+    with_ports(story, has_tokens=False)
