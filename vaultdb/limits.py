@@ -18,8 +18,9 @@ serves as the prefix of the cluster's internal keys.
 TOKENS_KEY = KEYS_END + b"tokens"
 """The internal key that holds all tokens and roles."""
 ANSWER_KEY = KEYS_END + b"answer"
-"""A scratch key that is never stored. A Redis transaction whose reply must be kept for retries sets, reads and deletes
-it.
+"""A scratch key through which a Redis transaction saves its reply for retries. The transaction sets the key to the
+reply and reads it back, which puts the reply into the transaction's result, and a retry receives that stored result.
+The transaction then deletes the key, so the key itself is never stored.
 """
 RETENTION_KEY = KEYS_END + b"retention"
 """The internal key that holds the retention rules (kv/retention.py)."""
