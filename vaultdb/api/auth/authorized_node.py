@@ -92,7 +92,9 @@ class AuthorizedNode(AwaitableKeys):
             self._limiter.admit_reads(count)
 
     def _charge_rows(self, count: int) -> None:
-        """Charge the rows of a scan, whose number is known only afterwards."""
+        """Charge the keys that a scan has returned to the token's read limit. Their number is known only after they
+        have been read.
+        """
         if self._limiter is not None:
             self._limiter.charge_reads(count)
 
@@ -143,7 +145,8 @@ class AuthorizedNode(AwaitableKeys):
         by: str = "",
     ) -> None:
         """Propose the commands that the token allows, in order and under the token's name. Each command that it does
-        not allow fails with Forbidden. Beyond a limit, all the others fail with Busy, unless they are exempt.
+        not allow fails with Forbidden. If the allowed commands together exceed a rate limit, they all fail with Busy,
+        except for those in EXEMPT_COMMANDS.
         """
         by = by or self._principal.name
         refusals: dict[int, Rejected] = {}
@@ -311,7 +314,9 @@ class AuthorizedNode(AwaitableKeys):
 
 
 class _ChargingEncoder:
-    """A ScanEncoder that reports the number of rows that it passes to another."""
+    """A ScanEncoder that wraps another encoder and reports how many keys it encodes, so that they can be charged to a
+    rate limit.
+    """
 
     def __init__(self, encoder: ScanEncoder, charge: Callable[[int], None]) -> None:
         self._encoder = encoder
@@ -324,7 +329,7 @@ class _ChargingEncoder:
 
 
 class AuthorizedScan:
-    """A streamed scan that ends with an error, between two rows, when its reader's token becomes invalid."""
+    """A streamed scan that ends with an error, between two keys, when its reader's token becomes invalid."""
 
     def __init__(self, scan: OpenScan, is_authorized: Callable[[], Awaitable[bool]], encoder: ScanEncoder) -> None:
         self.state = scan.state

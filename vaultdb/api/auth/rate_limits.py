@@ -53,11 +53,13 @@ def limit_error(token: str, name: str, limit: int | None) -> Busy:
 
 
 class _Bucket:
-    """The allowance for one rate."""
+    """A token bucket that enforces one rate limit, such as reads per second."""
 
     def __init__(self, token: str, name: str, rate: int, clock_ns: Callable[[], int]) -> None:
         self._balance = self._capacity = rate * NS_PER_S
-        """These count billionths, so that refilling in many small steps causes no rounding errors."""
+        """The balance and the capacity are in billionths of a key or byte, so that refilling in many small steps causes
+        no rounding errors.
+        """
         self._token = token
         self._name = name
         self._rate = rate
@@ -126,14 +128,14 @@ class RateLimiter:
 
 
 def _read_count(command: Any) -> int:
-    """Return the number of values that a command returns. Of a transaction, the branch with more reads counts."""
+    """Return the number of values that a command returns. For a transaction, count the branch with more reads."""
     if command[commands.KIND_FIELD] != commands.TXN:
         return 0
     return max(sum(op[commands.KIND_FIELD] in (commands.GET, commands.LAST) for op in branch) for branch in command[2:])
 
 
 def _written_bytes(command: Any) -> int:
-    """Return the size of the keys and values that a command writes. Of a transaction, the larger branch counts."""
+    """Return the size of the keys and values that a command writes. For a transaction, count the larger branch."""
     kind = command[commands.KIND_FIELD]
     if kind == commands.TXN:
         return max(sum(map(_operation_bytes, branch)) for branch in command[2:])

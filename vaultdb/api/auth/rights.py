@@ -1,8 +1,9 @@
 """The rights of a token: to keys by prefix, and to cluster operations by name. This module does no I/O.
 
-The right to write allows putting a value without learning anything about the key, and appending to a tape, which
-reveals only the new entry's number. Operations that reveal something about a key, even only that it existed, also need
-the right to read it: deleting, incrementing and comparing.
+The right to write allows putting a value without learning anything about the key. It also allows appending to a tape (a
+series of consecutively numbered keys under one prefix), which reveals only the new entry's number. Operations that
+reveal something about a key, even only that it existed, also need the right to read it: deleting, incrementing and
+comparing.
 """
 
 from __future__ import annotations

@@ -58,8 +58,9 @@ class WriteAudit:
         """Return the fields of the audit log event for a command, or {} if the command writes no audited key.
 
         The fields list the audited keys that the command sets or deletes. For a range deletion that may include audited
-        keys, they give the range instead. `succeeded` says whether the comparisons of a transaction held.
-        Without the command's `result`, the number of an append is not known, so the tape's prefix is listed.
+        keys, they give the range instead. `succeeded` says whether the comparisons of a transaction held. An append
+        writes a key that consists of a prefix and the next sequence number. Without the command's `result` that number
+        is unknown, so only the prefix is listed.
         """
         if isinstance(command, commands.DeleteRange):
             _, start, end, _ = command

@@ -46,7 +46,9 @@ async def execute(node: ArchiveSource, request: AdminRequest) -> Fields:
 
 
 async def _claim(node: ArchiveSource, wanted: ArchiverClaim) -> Fields:
-    """Take or renew the lease. Return its holder and, if that is the caller, the cluster's timeline."""
+    """Take or renew the lease that lets one archiver at a time copy the log. Return its holder and, if that is the
+    caller, the name of the cluster's timeline (its history of writes in the archive).
+    """
     key, owner = limits.ARCHIVER_KEY, wanted.owner.encode()
     take: Op = (commands.PUT, key, owner, limits.ARCHIVER_LEASE_MS, 0)
     expire = commands.ExpireOp(commands.EXPIRE, key, limits.ARCHIVER_LEASE_MS)  # this uses up no revision
@@ -72,8 +74,9 @@ async def _release(node: ArchiveSource, owner: str) -> Fields:
 
 
 async def _read_log(node: ArchiveSource, after: int | None) -> Fields:
-    """Return the first few entries after the index `after`, and a position that covers every write that was
-    acknowledged before `time_ms`. No entry lies beyond that position. Raises Compacted.
+    """Return the first few log entries after the index `after`, together with the current time and this node's applied
+    index. That index covers every write that was acknowledged before that time, and no returned entry lies beyond it.
+    Raises Compacted.
     """
     time_ms = wall_ms()
     state = await node.probe(limits.TIMELINE_KEY)
@@ -109,6 +112,9 @@ async def _cluster_id(node: ArchiveSource) -> str:
 
 
 def _timeline_in(value: bytes | None, cluster_id: str) -> str | None:
-    """Return the timeline in a value of TIMELINE_KEY, unless it is that of the cluster which this one came from."""
+    """Return the timeline name stored in a value of TIMELINE_KEY. The name identifies the cluster's history of writes
+    in the archive. Return None if there is no value, or if it was written by another cluster, from whose backup this
+    cluster was restored.
+    """
     stored_id, _, timeline = (value or b"").decode().partition(" ")
     return timeline if value and stored_id == cluster_id else None

@@ -228,8 +228,8 @@ class Gateway(AwaitableKeys):
             return ProcessStatuses(consensus, await storage)
 
     async def log_time_ms(self) -> int:
-        """Return the log time (the replicated clock by which keys expire), or a slightly earlier time. Raises
-        Unavailable.
+        """Return the time of the replicated clock by which keys expire. The result may be slightly behind that clock.
+        Raises Unavailable.
         """
         status = await self._query_process(self._consensus, ipc.STATUS, self._timeout_ns // NS_PER_MS, Fields)
         if (time_ms := (status or {}).get("log_time_ms")) is None:

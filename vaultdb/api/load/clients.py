@@ -22,10 +22,12 @@ COUNTERS = ("requests", "write_requests", "received_bytes", "sent_bytes", "error
 UNSERVED_STATUSES = (Busy.http_status, Unavailable.http_status, InsufficientStorage.http_status)
 """The statuses of valid requests that the node could not serve at the time, or that exceeded a limit."""
 OTHER_TOKENS = "(other)"
-"""The label of the tokens beyond `limits.TOKEN_LABELS_MAX`. It is not a valid name of a token."""
+"""The metrics label shared by all tokens beyond the first `limits.TOKEN_LABELS_MAX`. It is not a valid token name."""
 _NAME_BYTES_MAX = 64
 _LABEL_IDLE_NS = 3_600 * NS_PER_S
-"""A token that has been idle for this long loses its label, so that revoked tokens make room for new ones."""
+"""A token that has been idle for this long loses its own label in the metrics, so that revoked tokens make room for new
+ones.
+"""
 _ZERO = (0,) * len(COUNTERS)
 
 _Counts = tuple[int, ...]
@@ -33,8 +35,8 @@ _Counts = tuple[int, ...]
 
 
 class ClientId(NamedTuple):
-    """A token, or else an address with the name that the client gave itself. All are None for the clients that did not
-    fit into the table.
+    """Identifies a client in the load statistics: by its token or, if it has none, by its address and the name that it
+    gave itself. All fields are None in the entry that sums up the clients that did not fit into the table.
     """
 
     token: str | None = None
@@ -43,7 +45,9 @@ class ClientId(NamedTuple):
 
 
 class ConnectionLoad:
-    """The identity of one connection, and its counts since they were last added to the table."""
+    """The identity of one connection's client, and its request and byte counts that have not yet been added to the
+    `ClientTable`.
+    """
 
     __slots__ = (*COUNTERS, "_table", "address", "counted_token", "is_closed", "name", "token")
 
@@ -61,7 +65,9 @@ class ConnectionLoad:
         """The name that the client gave itself, which may be empty. It is None until `rename` is called."""
         self.token: str | None = None
         self.counted_token: str | None = None
-        """The token whose limit on connections this one counts against. It is None if it was beyond that limit."""
+        """The token against whose connection limit this connection is counted. It is None if the connection is not
+        logged in, or if the token had already reached its limit.
+        """
         self.is_closed = False
         self._reset()
 
@@ -109,7 +115,7 @@ class ConnectionLoad:
             self.flush()
 
     def flush(self) -> None:
-        """Move the counts to the table."""
+        """Add this connection's counts to the `ClientTable`, and reset them."""
         counts = (self.requests, self.write_requests, self.received_bytes, self.sent_bytes, self.errors, self.refused)
         if counts != _ZERO:
             self._table.add(self.client, counts)
@@ -143,7 +149,7 @@ class ClientTable:
         self._seconds: deque[dict[ClientId, _Counts]] = deque(maxlen=limits.LOAD_WINDOW_S)
         self._token_totals: dict[str, _Counts] = {}
         self._token_active_ns: dict[str, int] = {}
-        """The time of the last request of each token that has a label of its own."""
+        """The time of the last request of each token that has its own label in the metrics."""
 
     def connect(self, address: str) -> ConnectionLoad:
         """Return the counters of a new connection. The caller must close them."""
@@ -178,7 +184,9 @@ class ClientTable:
                 totals[OTHER_TOKENS] = _sum(totals.get(OTHER_TOKENS), counts)
 
     def busiest(self, window_s: float) -> list[dict[str, Any]]:
-        """Return the rates of the clients with the most requests. `window_s` is the duration of the kept seconds."""
+        """Return the request and byte rates of the clients with the most requests. `window_s` is the length of the
+        period that the recorded counts cover.
+        """
         connections = Counter(connection.client for connection in self.open)
         seconds: defaultdict[ClientId, list[_Counts]] = defaultdict(list, {client: [_ZERO] for client in connections})
         for second in self._seconds:
@@ -193,7 +201,9 @@ class ClientTable:
         ]
 
     def token_totals(self) -> dict[str, dict[str, int]]:
-        """Return the counts of each token since it got its label, and its open connections."""
+        """Return each token's number of open connections, and its counts since it was first listed separately in the
+        metrics.
+        """
         connections: Counter[str] = Counter()
         for token, count in self.token_connections.items():
             connections[token if token in self._token_totals else OTHER_TOKENS] += count

@@ -19,11 +19,13 @@ from vaultdb.kv.commands import Command
 INTERVAL_MIN = 32
 """At most one in this many keys is sampled, on average."""
 SAMPLES_MAX = 256
-"""The number of samples that are kept of each second."""
+"""The maximum number of sampled keys that are kept for each second."""
 SMALL_COMMAND_BYTES_MAX = 512
 """Commands up to this size have few keys, and are sampled as a whole. Larger ones are sampled key by key."""
 _SAMPLES_MIN = 2
-"""The number of samples from which a key or a prefix is reported. Any key may be sampled once by chance."""
+"""The minimum number of times that a key or a prefix must be sampled to be reported as frequent. Any key may be sampled
+once by chance.
+"""
 _READ_OPS = frozenset((commands.GET, commands.GET_REVISION, commands.LAST))
 _SEGMENTS = re.compile(rb"([/:]*[^/:]+[/:])([^/:]+[/:])?")
 
@@ -38,8 +40,9 @@ class _Second(NamedTuple):
 
 
 class KeySampler:
-    """Samples a stream of keys. The caller subtracts their number from `countdown`, and calls `sample` or
-    `sample_commands` if that makes it negative.
+    """Samples the keys that clients use, to find the most frequent ones. For each request, the caller subtracts the
+    number of keys or commands from `countdown`. If that makes it negative, the caller calls `sample` or
+    `sample_commands`.
     """
 
     __slots__ = ("_random", "_samples", "_scale", "_seconds", "countdown")
@@ -54,13 +57,16 @@ class KeySampler:
         self._seconds: deque[_Second] = deque(maxlen=limits.LOAD_WINDOW_S)
 
     def sample(self, keys: Sequence[bytes]) -> None:
-        """Take the samples that are due from the keys that were subtracted last."""
+        """Record a sample of `keys`. The caller has just subtracted their number from `countdown`, whose negative value
+        now selects the key to record.
+        """
         while self.countdown < 0:
             self._add((keys[self.countdown],))
 
     def sample_commands(self, written: Sequence[Command], size_bytes: int) -> None:
-        """Take the samples that are due from the commands that were subtracted last. It must also be called if their
-        average size exceeds SMALL_COMMAND_BYTES_MAX.
+        """Record a sample of the keys that these commands write. The caller has just subtracted the number of commands
+        from `countdown`. Call this if `countdown` is now negative, or if the average size of the commands exceeds
+        SMALL_COMMAND_BYTES_MAX.
         """
         if size_bytes <= SMALL_COMMAND_BYTES_MAX * len(written):
             while self.countdown < 0:
@@ -83,7 +89,9 @@ class KeySampler:
         self.countdown = min(self.countdown, 2 * INTERVAL_MIN * self._scale)
 
     def estimates(self, *, of_prefixes: bool) -> dict[bytes, int]:
-        """Return how often each frequent key, or each frequent prefix, was used in the kept seconds."""
+        """Estimate how often each frequent key, or each frequent prefix, was used in the last `limits.LOAD_WINDOW_S`
+        seconds.
+        """
         seconds = [(second.prefixes if of_prefixes else second.keys, second.interval) for second in self._seconds]
         samples: Counter[bytes] = Counter()
         for counts, _ in seconds:
@@ -104,8 +112,9 @@ class KeySampler:
 
 
 def written_keys(command: Any) -> Sequence[bytes]:
-    """Return the keys that a command writes. For an append, that is the tape's prefix, and for a range, its start. Of a
-    transaction, the branch with more writes counts.
+    """Return the keys that a command writes. An append, which writes the next numbered key under a prefix, is
+    represented by that prefix, and a range deletion by the start of the range. For a transaction, return the keys of
+    the branch with more writes.
     """
     kind = command[commands.KIND_FIELD]
     keys: Sequence[bytes] = ()

@@ -28,7 +28,9 @@ class NodeLoad:
         self.token_limits: Callable[[], list[_Row]] = list
         """Returns the limits of the tokens that have any."""
         self._ends_ns = deque([monotonic_ns()], maxlen=limits.LOAD_WINDOW_S + 1)
-        """The start of the oldest kept second, followed by the end of each."""
+        """The boundaries of the one-second intervals for which load is recorded: the start of the oldest interval,
+        followed by the end of each interval.
+        """
 
     def sweep(self, now_ns: int) -> None:
         if now_ns - self._ends_ns[-1] >= NS_PER_S:
@@ -72,7 +74,9 @@ class NodeLoad:
 
 
 def _without_parents(prefixes: dict[bytes, tuple[int, int]]) -> dict[bytes, tuple[int, int]]:
-    """Leave out each prefix whose whole load belongs to one longer prefix."""
+    """Return `prefixes` without those that have the same read and write counts as a longer prefix that begins with
+    them.
+    """
     return {
         prefix: counts
         for prefix, counts in prefixes.items()

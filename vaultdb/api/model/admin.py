@@ -35,11 +35,13 @@ class UsageSpec(NamedTuple):
 
 
 class ArchiverClaim(NamedTuple):
-    """A request for the archiver's lease."""
+    """A request for the lease that lets one archiver at a time copy the cluster's log."""
 
     owner: str
     timeline: str
-    """The name that the cluster's timeline gets if it has none yet, or if it is `abandon`."""
+    """The name to give the cluster's timeline (its history of writes in the archive). It is used only if the timeline
+    has no name yet, or if its current name equals `abandon`.
+    """
     abandon: str | None
 
 

@@ -60,10 +60,11 @@ async def execute_batch(
     node: KeyAccess, items: list[BatchItem], idempotency_key: IdempotencyKey | None
 ) -> tuple[list[BatchOutcome], int]:
     """Execute a batch. Return the outcome of each item, and the revision of the store that the gets have seen, or 0 if
-    none was read. The gets are read while the writes are in flight.
+    no key was read. The gets are read while the writes are in flight.
 
-    Raises Busy if a limit of the client's token refuses the batch, which then has no effect. A limit never refuses only
-    the gets, because clients retry such a batch, and would finally report that its writes did not happen.
+    Raises Busy if a rate limit of the client's token refuses the batch, which then has no effect. The gets are charged
+    to the read limit before any write is proposed. Otherwise the limit could refuse the gets after the writes had taken
+    effect. The client would then retry the whole batch, and on giving up would wrongly report that nothing was written.
     """
     gets = [key for _, key, _, command in items if command is None]
     reader = node.reserve_reads(len(gets)) if gets else node
@@ -87,8 +88,9 @@ async def execute_batch(
 
 
 def counted_status(status: int) -> int:
-    """Return the status under which a batch is counted, given that of its first operation. A batch succeeds even if its
-    operations fail, but the counters must show when the node cannot serve them.
+    """Return the HTTP status under which the node's request counters record a batch, given the status of its first
+    operation. The response to a batch is a success even if its operations fail, but the counters must still show when
+    the node is overloaded or unavailable.
     """
     return status if status >= 500 or status == Busy.http_status else 200
 

@@ -170,7 +170,9 @@ class Node(KeyAccess, Protocol):
     async def digest(self) -> Digest: ...
 
     async def log_time_ms(self) -> int:
-        """Return the log time (the replicated clock by which keys expire), or a slightly earlier time."""
+        """Return the time of the replicated clock by which keys expire. The result may be slightly behind that
+        clock.
+        """
         ...
 
     async def backup(self, *, is_stale: bool) -> OpenBackup: ...

@@ -62,7 +62,7 @@ _NO_LOGIN = "NOAUTH Authentication required."
 _GET = (b"GET", b"get")
 _NO_REQUEST: RespRequest = []
 _WRAPPER_WORDS = {"vault.once": 4, "vault.idempotent": 2}
-"""For the commands that execute another, the number of words before that."""
+"""For each command that wraps another command, the number of words in the request before the wrapped command's name."""
 
 
 class CommandDispatcher:

@@ -68,7 +68,9 @@ class RedisLogin:
         self._load.log_out()
 
     def _log_in(self, principal: Principal | None) -> None:
-        """Adopt this principal. If its token has too many connections, set `refusal`, and adopt none."""
+        """Make `principal` the connection's user. If its token has too many connections, set `refusal` and leave the
+        connection logged out instead.
+        """
         self.principal, self.refusal = principal, None
         if principal is not None and not self._load.log_in(principal.name, limit := principal.token.limits.connections):
             self.principal, self.refusal = None, limit_error(principal.name, "connections", limit)

@@ -147,7 +147,9 @@ class PipelineBatch:
     def _on_values(
         self, reads: list[_PlannedRead], level: ConsistencyLevel, values: ReadValues | None, error: Exception | None
     ) -> None:
-        """Store the replies of the first reads, and read the others again if the result does not cover them."""
+        """Store the replies of the reads whose values have arrived. The result may cover only the first few reads, in
+        which case the rest are submitted again.
+        """
         outcomes: list[Any]
         if values is None:
             outcomes = [error] * (1 if isinstance(error, Forbidden) else len(reads))  # it is about the first key only

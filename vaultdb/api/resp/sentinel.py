@@ -29,7 +29,9 @@ from vaultdb.runtime.logs import logger
 
 CHECK_INTERVAL_S = 0.5
 FAILED_CHECKS_MAX = 3
-"""The node is down after this many periodic checks in a row have failed. They take longer than an election."""
+"""The node is reported as down after this many periodic checks in a row have failed. Together the checks take longer
+than an election, so a change of leader alone does not mark the node as down.
+"""
 _WILDCARD_HOSTS = ("0.0.0.0", "::")
 
 

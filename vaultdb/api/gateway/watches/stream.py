@@ -157,7 +157,9 @@ class WatchStream:
         self.idle_ns = idle_ms * NS_PER_MS
         """After this long without an event, the watch sends a progress event even if the revision is the same."""
         self.timer_ms = progress_ms if progress_ms is not None and progress_ms < idle_ms else 0
-        """The shorter interval at which the watch reports revisions that changed only other keys, or 0."""
+        """The interval at which the watch sends a progress event if writes outside its range have advanced the
+        revision. It is 0 unless the client has asked for an interval shorter than `idle_ns`.
+        """
         self._progress_position = position
 
     @property

@@ -144,7 +144,9 @@ def _document(position: int, item: BatchItem, outcome: BatchOutcome, read_revisi
 
 
 def first_status(response: HttpResponse) -> int:
-    """Return the status under which the response to a batch is counted."""
+    """Return the HTTP status under which the node's request counters record a batch. It depends on the result of the
+    batch's first operation.
+    """
     first = _FIRST_STATUS.match(response.body)
     return response.status if first is None else counted_status(int(first[1]))
 

@@ -368,8 +368,8 @@ class HttpHandler:
 
 
 def _log_in(request: HttpRequest, path: bytes, principal: Principal) -> None:
-    """Count the request's connection as one of this token. Beyond the token's limit, the connection is closed after
-    this request, which raises Busy unless it renews or ends a lease or session.
+    """Count the request's connection against the connection limit of the client's token. If the limit is exceeded, the
+    connection is closed after this request, and Busy is raised unless the request renews or ends a lease or session.
     """
     limit = principal.token.limits.connections
     if not request.connection.load.log_in(principal.name, limit, len(request.body)):

@@ -112,7 +112,9 @@ def _slow_requests(session: RedisSession) -> list[SlowRequest]:
 
 
 def _slowlog_get(session: RedisSession, arguments: Arguments) -> Reply:
-    """SLOWLOG GET. Of a request's arguments, it has only the first key, if the client may read that."""
+    """Execute SLOWLOG GET. Each entry shows the command and its first key, but no other arguments. The key is left out
+    if the client may not read it.
+    """
     message = "ERR count should be greater than or equal to -1"
     count = parse_integer(arguments[0], message) if arguments else _SLOWLOG_DEFAULT_COUNT
     if count < -1:

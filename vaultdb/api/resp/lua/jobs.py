@@ -22,7 +22,9 @@ class ScriptJob(NamedTuple):
     """The values that were read, by key."""
     wall_ms: int
     log_ms: int | None
-    """The time of the replicated clock by which keys expire, or slightly less. None if it has not been fetched."""
+    """A reading of the replicated clock by which keys expire, or None if that clock has not been read. The reading may
+    be slightly behind the clock, but is never ahead of it.
+    """
     protocol: int
     listed: Mapping[bytes, Sequence[bytes]]
     """The keys that match each pattern that a script has passed to KEYS."""

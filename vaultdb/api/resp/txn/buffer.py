@@ -58,9 +58,9 @@ class TxnBuffer:
         log_ms: int | None = None,
         commands_version: int = FIRST.commands,
     ) -> None:
-        """`found` holds the values that were read. `log_ms` is the time of the replicated clock by which keys expire,
-        or slightly less. It is needed only if one of the values has a ttl. `commands_version` is the version of the
-        command format that the cluster uses.
+        """`found` holds the values that were read. `log_ms` is a reading of the replicated clock by which keys expire,
+        and may be slightly behind that clock. It is needed only if one of the values has a ttl. `commands_version` is
+        the version of the command format that the cluster uses.
         """
         self.wall_ms = wall_ms
         self._found = found
