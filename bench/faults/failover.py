@@ -20,16 +20,16 @@ from bench.harness import tables
 from bench.harness.isolation import SKIPPED
 from bench.harness.results import CampaignResult
 
-COLUMNS = ("fault", "configuration", "rounds", "gap, ms", "etcd's gap, ms")
+COLUMNS = ("fault", "configuration", "rounds", "VaultDB gap (ms)", "etcd gap (ms)")
 FAULTS = {
-    "kill": "The node is killed and restarted",
-    "pause": "The node is frozen",
-    "blackhole": "Its host is unreachable",
-    "deaf": "It cannot receive from peers",
-    "mute": "It cannot send to peers",
-    "stall": "Its disk hangs",
+    "kill": "The leader is killed and restarted",
+    "pause": "The leader is frozen",
+    "blackhole": "The leader's host is unreachable",
+    "deaf": "The leader cannot receive messages from its peers",
+    "mute": "The leader cannot send messages to its peers",
+    "stall": "The leader's disk hangs",
 }
-_KILLS = {"node": "The node is killed", "consensus": "Its consensus process is killed"}
+_KILLS = {"node": "The leader is killed", "consensus": "The leader's consensus process is killed"}
 _RATE = 100.0
 
 
@@ -37,7 +37,7 @@ def kill_rows(kills: int) -> tuple[list[Sequence[object]], bool]:
     """Kill leaders on one host. Return the rows, and whether both campaigns passed."""
     plain, leased = leader_kills.campaign(kills, _RATE), leader_kills.campaign(kills, _RATE, _RATE)
     groups = [(title, "one host", [one for one in plain.kills if one.what == what]) for what, title in _KILLS.items()]
-    groups.append(("Either is killed", "one host, with reads", leased.kills))
+    groups.append(("The leader or its consensus process is killed", "one host, with reads", leased.kills))
     rows: list[Sequence[object]] = []
     for title, configuration, group in groups:
         if gaps := [one.gap_ms for one in group]:

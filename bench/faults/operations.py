@@ -69,7 +69,7 @@ class StepResult(NamedTuple):
         return tables.row((self.step, f"{self.took_s:.0f}", gap, slowest, self.failed, self.lost))
 
 
-COLUMNS = ("step", "duration, s", "gap, ms", "slowest request, ms", "failed requests", "lost writes")
+COLUMNS = ("step", "duration (s)", "gap (ms)", "slowest request (ms)", "failed requests", "lost writes")
 
 
 class OperatorRun:
@@ -120,7 +120,11 @@ class OperatorRun:
     def upgrade(self) -> None:
         """Upgrade from the released program to this one, downgrade again, and upgrade once more."""
         released = self.cluster.program_of(0)
-        for what, program in (("Rolling upgrade", ROOT), ("Rolling downgrade", released), ("Second upgrade", ROOT)):
+        for what, program in (
+            ("Rolling upgrade", ROOT),
+            ("Rolling downgrade", released),
+            ("Second rolling upgrade", ROOT),
+        ):
             with self.step(what):
                 leader = self.cluster.leader(among=self.members)
                 for node in [*(node for node in self.members if node != leader), leader]:
@@ -130,7 +134,7 @@ class OperatorRun:
                     self.cluster.wait_until_healthy(node)
 
     def undisturbed(self) -> None:
-        with self.step("No change"):
+        with self.step("Baseline (no maintenance)"):
             sleep_ms(OUTAGE_MS)
 
     def rolling_restart(self) -> None:
@@ -143,7 +147,7 @@ class OperatorRun:
         """Cut the power of the leader's host. Its connections go silent without being closed."""
         cluster = self.cluster
         cluster.cli(0, "transfer", "node4")
-        with self.step("The leader's host loses power"):
+        with self.step("Power failure on the leader's host"):
             cluster.cut_power(4)
             sleep_ms(OUTAGE_MS)
             cluster.cli(0, "status")
@@ -151,14 +155,14 @@ class OperatorRun:
     def replacement(self) -> None:
         """Replace the dead machine by a new one with an empty disk and the same name."""
         cluster = self.cluster
-        with self.step("Replacing that host"):
+        with self.step("Replacing the failed host"):
             cluster.move(4, SPARE)
             cluster.rebuild(4)
             cluster.wait_until_healthy(0)
 
     def grow(self) -> None:
         cluster, new = self.cluster, range(FOUNDERS, GROWN)
-        with self.step(f"Growing to {GROWN} nodes"):
+        with self.step(f"Scaling up to {GROWN} nodes"):
             cluster.write_configs(GROWN)
             for node in new:
                 cluster.run(node)
@@ -168,7 +172,7 @@ class OperatorRun:
 
     def shrink(self) -> None:
         cluster = self.cluster
-        with self.step(f"Shrinking to {KEPT} nodes"):
+        with self.step(f"Scaling down to {KEPT} nodes"):
             leaving = self.members[KEPT:]
             self.use_members(self.members[:KEPT])
             for node in leaving:
@@ -204,7 +208,7 @@ class OperatorRun:
     def invalid_config(self) -> None:
         """Put a mistake into the new configuration file. The first host to get it stays down until it is corrected."""
         cluster, file = self.cluster, self.cluster.config_of(1)
-        with self.step("One invalid configuration file"):
+        with self.step("Invalid configuration file on one node"):
             right = file.read_text(encoding="utf-8")
             file.write_text(right.replace("heartbeat_ms = 100", 'heartbeat_ms = "often"'), encoding="utf-8")
             cluster.restart_service(1)
@@ -218,7 +222,7 @@ class OperatorRun:
     def full_disk(self) -> None:
         cluster = self.cluster
         filling = cluster.disk_of(SMALL_DISK) / "filler"
-        with self.step("One full disk"):
+        with self.step("Full disk on one node"):
             with filling.open("wb") as file:
                 free = os.statvfs(cluster.disk_of(SMALL_DISK))
                 os.posix_fallocate(file.fileno(), 0, free.f_bavail * free.f_frsize - 48 * MIB)
@@ -240,7 +244,7 @@ class OperatorRun:
         cluster, (survivor, *others) = self.cluster, self.members
         machines = cluster.free_machines(self.members)
         failed = self.failed
-        with self.step(f"Losing {len(others)} of {len(self.members)} hosts, and `recover`"):
+        with self.step(f"Losing {len(others)} of {len(self.members)} hosts and running `recover`"):
             for node in others:
                 cluster.cut_power(node)
                 if node != others[-1]:

@@ -41,8 +41,8 @@ SLOWDOWN_PERCENT_MAX = 10
 GROWTH_MIB_MAX = 10
 LOST_S_MAX = 3
 COLUMNS = (
-    "writes/s without", "with the archiver", "slowdown, %", "archiver's CPU, % of a core", "its memory, MiB",
-    "growth, MiB", "writes lost, s",
+    "writes/s without archiver", "writes/s with archiver", "slowdown (%)", "archiver CPU (% of a core)",
+    "archiver memory (MiB)", "memory growth (MiB)", "data loss window (s)",
 )  # fmt: skip
 """The headings of the figures, in the order in which `measure` returns them."""
 

@@ -21,7 +21,7 @@ from bench.harness import tables
 from bench.harness.cluster import LocalCluster
 from vaultdb.runtime.clock import sleep_ms
 
-COLUMNS = ("process", "count", "CPU, % of a core", "memory, MB")
+COLUMNS = ("process", "count", "CPU (% of a core)", "memory (MB)")
 _SETTLE_MS = 5_000
 _NODES_PERCENT_MAX = 10.0
 _MONITOR_PERCENT_MAX = 3.0

@@ -31,10 +31,11 @@ from vaultdb.config import Config
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
 COLUMNS = (
-    "data, GB", "loading, s", "memory of a node, MB", "random read, median / 99 %, ms", "batched reads, keys/s",
-    "restart, ms", "after kill -9, ms", "backup, s", "its size, MB", "rebuild, s", "restore and start, s",
+    "data (GB)", "load time (s)", "memory per node (MB)", "random read latency, p50 / p99 (ms)",
+    "batched reads (keys/s)", "restart (ms)", "restart after kill -9 (ms)", "backup time (s)", "backup size (MB)",
+    "node rebuild (s)", "restore and startup (s)",
 )  # fmt: skip
-RESTART_COLUMNS = ("start after", "median, ms", "worst, ms")
+RESTART_COLUMNS = ("restart after", "median (ms)", "worst (ms)")
 """The headings of the table of `--only-restart`."""
 _NODE = 2
 _WRITE_KEYS_MAX = 5_000

@@ -183,16 +183,18 @@ class Row(NamedTuple):
 
 def _pause_row(fault: str, *, of_leader: bool = False, is_killed: bool = True) -> Row:
     measure = partial(LocalReadsBenchmark.pause_of_writes, of_leader=of_leader, is_killed=is_killed)
-    return Row(f"Pause of writes when {fault}", measure, "{:,.0f} ms")
+    return Row(f"Write pause when {fault}", measure, "{:,.0f} ms")
 
 
 ROWS = {
-    "lone": Row("Latency of one connection at a follower", LocalReadsBenchmark.lone, "{:.2f} ms"),
-    "concurrent": Row("Reads of 32 connections at a follower", LocalReadsBenchmark.concurrent, "{:,.0f}/s", min),
+    "lone": Row("Follower read latency, one connection", LocalReadsBenchmark.lone, "{:.2f} ms"),
+    "concurrent": Row("Follower read throughput, 32 connections", LocalReadsBenchmark.concurrent, "{:,.0f}/s", min),
     "killed-holder": _pause_row("a lease holder is killed"),
     "frozen-holder": _pause_row("a lease holder is frozen", is_killed=False),
     "killed-leader": _pause_row("the leader is killed", of_leader=True),
-    "new-keys": Row("First reads of new keys on all nodes", LocalReadsBenchmark.new_keys, "{:,.0f}/s", min),
+    "new-keys": Row(
+        "Read throughput for newly written keys, all nodes", LocalReadsBenchmark.new_keys, "{:,.0f}/s", min
+    ),
 }
 """The rows in the order in which they are measured. `new-keys` is last, because its data would slow restarts."""
 

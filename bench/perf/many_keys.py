@@ -37,7 +37,7 @@ from vaultdb.storage.db.disk_space import DiskSpace
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.flusher import Flusher
 
-COLUMNS = ("keys stored", "puts/s", "write amplification", "disk, MB", "memory, MB")
+COLUMNS = ("keys stored", "puts/s", "write amplification", "disk (MB)", "memory (MB)")
 """The headings of the summary table. It has a row for each power of ten of stored keys, and a row for the final
 number.
 """

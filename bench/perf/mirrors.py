@@ -34,12 +34,12 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 COLUMNS = (
     "quotes/s",
     "mirrors",
-    "bound, ms",
+    "staleness bound (ms)",
     "reads",
-    "refused",
-    "older than the bound",
-    "oldest, ms",
-    "acknowledgement to mirror, ms",
+    "reads refused",
+    "reads exceeding the bound",
+    "maximum staleness (ms)",
+    "delay after acknowledgement (ms)",
 )
 _NODES = 5
 _PREFIX = "quotes/"
@@ -207,7 +207,7 @@ def main() -> int:
         options.mirrors,
         options.bound_ms,
         f"{len(ages) + refused:,}",
-        f"{100 * refused / max(len(ages) + refused, 1):.2f} %",
+        f"{100 * refused / max(len(ages) + refused, 1):.2f}%",
         too_old,
         f"{max(ages, default=0):.0f}",
         f"{delays['ms_median']:.1f} / {delays['ms_p99']:.1f}",

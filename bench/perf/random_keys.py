@@ -26,7 +26,7 @@ from bench.load.dialects import RespDialect, redis_command
 from bench.load.player import play_once
 from bench.perf.request_cost import CpuUsage
 
-COLUMNS = ("command", "keys", "requests/s", "api, µs", "consensus, µs", "storage, µs", "memory, MB")
+COLUMNS = ("command", "keys", "requests/s", "api CPU (µs)", "consensus CPU (µs)", "storage CPU (µs)", "memory (MB)")
 VALUE = "x" * 100
 WRITTEN_AT_ONCE = 100
 WRITES_EVERY_S = 0.5

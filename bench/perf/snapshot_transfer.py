@@ -29,7 +29,14 @@ from vaultdb.errors import Unavailable, Unknown
 from vaultdb.limits import KIB, MIB
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
 
-COLUMNS = ("data", "catch-up time", "write latency before, ms", "during, ms", "after, ms", "longest gap")
+COLUMNS = (
+    "data size",
+    "catch-up time",
+    "write latency before transfer (ms)",
+    "during transfer (ms)",
+    "after transfer (ms)",
+    "longest write pause",
+)
 _NODES = 3
 _VALUE_BYTES = 256 * KIB
 _CALM_MS = 8_000

@@ -188,9 +188,10 @@ class TapeBenchmark:
         faults += cluster.differing_states()
         self.faults += faults
         title = (
-            f"{trades:,} trades of {writers} writers, {leaders_killed} leaders and {consumers_killed} consumers killed"
+            f"{trades:,} trades from {writers} writers;"
+            f" {leaders_killed} leaders and {consumers_killed} consumers killed"
         )
-        yield title, "WRONG" if faults else "each once, exact sum", "–", "–"
+        yield title, "WRONG" if faults else "each processed once, sum correct", "–", "–"
 
     def rates(self) -> Iterator[Row]:
         for setup in (HTTP, REDIS_PIPELINED):
@@ -210,7 +211,7 @@ class TapeBenchmark:
             reads = self._tape(setup, list(requests(operations(YcsbRow(setup, "C"), keys, keys), dialect)))
             for port in self._ports(setup.protocol):  # fills the caches
                 self.faults += reads.play([port]).faults
-            title = f"YCSB C beside {beside.rate} writes a second: {setup.name}"
+            title = f"YCSB C with {beside.rate} writes/s: {setup.name}"
             yield self._compare(title, partial(self._play_beside, setup, reads, beside), *writes)
 
     def _compare(self, title: str, measure: Callable[[T], float], appends: T, puts: T) -> Row:

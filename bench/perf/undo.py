@@ -17,7 +17,7 @@ from bench.harness.cluster import LocalCluster
 from bench.perf.large_data import load, seconds_of
 from vaultdb import Client
 
-COLUMNS = ("deleted keys", "kept by", "export before, s", "export --at, s", "revert, s")
+COLUMNS = ("deleted keys", "retained by", "export before deletion (s)", "export --at (s)", "revert (s)")
 RATIO_MAX = 3.0
 _PREFIX = "key-"
 

@@ -55,7 +55,7 @@ def _no_faults(_: Figures) -> bool:
 POWER_CUTS = CampaignRun("bench power-cut", "--cycles 100", quick="--cycles 20")
 MEMBERS = CampaignRun("bench membership", "--cycles 30 --transfers 0", quick="--cycles 6 --transfers 0")
 PROCESS_KILLS = CampaignRun("bench process-kills", "--kills 50", quick="--kills 20")
-GAPS = "median {kill_gap_ms_median:.0f}, 99 % {kill_gap_ms_p99:.0f}, worst {kill_gap_ms_max:.0f} ms"
+GAPS = "median {kill_gap_ms_median:.0f}, 99% {kill_gap_ms_p99:.0f}, worst {kill_gap_ms_max:.0f} ms"
 WORST_GAPS = (
     "paused {pause_gap_ms_max:.0f}, unreachable {blackhole_gap_ms_max:.0f}, cannot receive {deaf_gap_ms_max:.0f},"
     " cannot send {mute_gap_ms_max:.0f}, disk stalled {stall_gap_ms_max:.0f} ms"
@@ -66,7 +66,7 @@ ELECTION_TIMEOUT_MS = 600
 ROWS = (
     ScorecardRow(
         1,
-        "All faults are injected while every interface is in use",
+        "Every type of fault is injected while all interfaces are in use",
         "0 violations in 100,000 operations",
         12,
         (CampaignRun("bench chaos", "--minutes 10", quick="--minutes 2"),),
@@ -91,10 +91,10 @@ ROWS = (
     ScorecardRow(
         3,
         "Random faults are simulated",
-        "0 violations at 40 × real time",
+        "0 violations at 40× real time",
         5,
         (CampaignRun("tests.simulation", "--minutes 5", quick="--minutes 2"),),
-        "{violations} violations in {runs:,} runs ({simulated_hours:.1f} h) at {times_real_time:.0f} × real time",
+        "{violations} violations in {runs:,} runs ({simulated_hours:.1f} h) at {times_real_time:.0f}× real time",
         lambda found: found["times_real_time"] >= 40,
         is_quick=True,
     ),
@@ -141,8 +141,8 @@ ROWS = (
     ),
     ScorecardRow(
         7,
-        "Leadership transfers, rejoining nodes and quiet periods",
-        f"99 % of gaps under {ELECTION_TIMEOUT_MS} ms, no unnecessary elections",
+        "Leadership is transferred, nodes rejoin, and the cluster runs undisturbed",
+        f"99% of gaps under {ELECTION_TIMEOUT_MS} ms, no unnecessary elections",
         15,
         (
             CampaignRun(
@@ -216,14 +216,14 @@ ROWS = (
     ),
     ScorecardRow(
         14,
-        "The load is three times the peak while a follower is stopped",
-        "at least 70 % of peak throughput and at most 256 MB per process; excess requests are rejected",
+        "Clients send three times the peak load while a follower is stopped",
+        "at least 70% of peak throughput and at most 256 MB per process; excess requests are rejected",
         6,
         (CampaignRun("bench overload", quick="--seconds 20"),),
-        "{http_writes_goodput_percent:.0f} % of {http_writes_peak_per_second:,.0f}/s,"
+        "{http_writes_goodput_percent:.0f}% of {http_writes_peak_per_second:,.0f}/s,"
         " {http_writes_memory_mb_max:.0f} MB, recovery in {http_writes_recovery_s:.0f} s",
         _no_faults,
-        etcd_figure="{etcd_writes_goodput_percent:.0f} % of {etcd_writes_peak_per_second:,.0f}/s,"
+        etcd_figure="{etcd_writes_goodput_percent:.0f}% of {etcd_writes_peak_per_second:,.0f}/s,"
         " {etcd_writes_memory_mb_max:.0f} MB, recovery in {etcd_writes_recovery_s:.0f} s",
     ),
     ScorecardRow(
@@ -238,7 +238,7 @@ ROWS = (
     ScorecardRow(
         16,
         "A random process is killed",
-        "the node recovers within 2 s in 99 % of cases",
+        "the node recovers within 2 s in 99% of cases",
         5,
         (PROCESS_KILLS,),
         "a median of {serving_ms_median:.0f} ms and a 99th percentile of {serving_ms_p99:,.0f} ms over {kills} kills",

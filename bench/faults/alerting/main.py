@@ -20,7 +20,7 @@ from bench.harness import results, tables
 from bench.harness.isolation import SKIPPED
 from bench.harness.machines import missing_requirement
 
-COLUMNS = ("fault", "reported after, s", "cleared after, s")
+COLUMNS = ("fault", "time to alert (s)", "time to clear (s)")
 """The headings of the summary table. Its times are those of the slowest of the places that report health problems."""
 
 

@@ -17,8 +17,8 @@ HEADING, COMPARISON_HEADING = "YCSB", "Compared with the previous release"
 """The sections of the page that hold the comparison with other stores, and with another version."""
 CHART = "benchmarks-ycsb.svg"
 """The file name of the chart, which is stored beside the page."""
-LOAD_COLUMNS = ("system", "keys loaded per second, in requests of 100")
-FIXED_RATE_COLUMNS = ("requests", "system", "per second", "p50, ms", "p99, ms", "p99.9, ms")
+LOAD_COLUMNS = ("system", "load rate with 100 keys per request (keys/s)")
+FIXED_RATE_COLUMNS = ("requests", "system", "requests/s", "p50 (ms)", "p99 (ms)", "p99.9 (ms)")
 _PEERS = {"http": "etcd", "redis": "Redis"}
 """The system that VaultDB is compared with, by protocol."""
 
@@ -42,7 +42,7 @@ def per_second(rounds: Sequence[YcsbRound]) -> float:
 
 def columns(names: Sequence[str]) -> list[str]:
     """Return the headings of a table of VaultDB and at most one other system."""
-    figures = [heading for name in names for heading in (f"{name}, ops/s", "read, ms", "write, ms")]
+    figures = [heading for name in names for heading in (f"{name} (ops/s)", "read latency (ms)", "write latency (ms)")]
     return ["clients", "workload", *figures, *["ratio"] * (len(names) > 1)]
 
 
@@ -100,7 +100,7 @@ def fixed_rate_table(found: YcsbResults) -> str:
 
 def comparison_columns(names: Sequence[str]) -> list[str]:
     """Return the headings of a table of two versions."""
-    return ["workload", *(f"{name}, ops/s" for name in names), "ratio", "range", "ratio of CPU time", "range"]
+    return ["workload", *(f"{name} (ops/s)" for name in names), "ratio", "range", "CPU time ratio", "range"]
 
 
 def comparison(found: YcsbResults, names: Sequence[str]) -> str:

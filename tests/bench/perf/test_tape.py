@@ -28,4 +28,4 @@ def test_a_tape_is_exact_after_a_leader_and_a_consumer_were_killed(
     monkeypatch.setattr(tape, "NODES", 3)
     monkeypatch.setattr(sys, "argv", ["tape", "--parts", "kills", "--trades", "3000", "--writers", "2", "--kills", "1"])
     assert tape.main() == 0
-    assert "each once, exact sum" in tables.find(capsys.readouterr().out)[tables.row(tape.COLUMNS)]
+    assert "each processed once, sum correct" in tables.find(capsys.readouterr().out)[tables.row(tape.COLUMNS)]

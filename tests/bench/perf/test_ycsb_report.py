@@ -48,8 +48,8 @@ def test_each_way_has_its_own_peer() -> None:
         YcsbRow(REDIS, "C"): {"VaultDB": [played(2)], "Redis": [played(8)]},
     }
     first, second = (part.splitlines() for part in report.tables(found, NAMES).split("\n\n"))
-    assert "etcd, ops/s" in first[0]
-    assert "Redis, ops/s" in second[0]
+    assert "etcd (ops/s)" in first[0]
+    assert "Redis (ops/s)" in second[0]
     assert cells("\n".join(second), "C")[-1] == "0.25"
 
 
