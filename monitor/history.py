@@ -43,7 +43,7 @@ class ChartSample:
     lag: tuple[float | None, ...]
     load: ClusterLoad = NO_LOAD
     figures: tuple[NodeFigures, ...] = ()
-    """Empty in samples that an earlier release has saved."""
+    """The other chart values of each node, in the order of `node_ids`. Empty in samples saved by an earlier release."""
 
 
 class Mean(NamedTuple):

@@ -149,7 +149,7 @@ class KeyProxy:
         headers.append((b"allow", ", ".join(self.methods(VALUE)).encode()))
         is_stale = (
             answer.headers.get("vaultdb-consistency") == "stale"
-        )  # the log time does not advance without a leader
+        )  # the clock by which keys expire does not advance without a leader
         if (deadline_ms := answer.headers.get("vaultdb-expires-at")) and not is_stale:
             now_ms = _log_time_ms(await self._forward(token, "GET", "/status"))
             headers.append((b"vaultdb-ttl-ms", b"%d" % max(0, int(deadline_ms) - now_ms)))
@@ -195,7 +195,9 @@ def _parameters(query: bytes, count_max: int) -> list[tuple[str, str]]:
 
 
 def _last_numbers_request(query: bytes) -> bytes:
-    """Convert the query `prefix=P&...` into a transaction that only reads the tapes' counters. Raises BadRequest."""
+    """Convert the query `prefix=P&...` into a transaction that reads the number of the last entry of each tape (a
+    sequence of numbered entries under a key prefix). Raises BadRequest.
+    """
     pairs = _parameters(query, limits.TAPES_MAX)
     if {name for name, _ in pairs} != {"prefix"}:
         raise BadRequest("the parameter prefix is needed, and no other")

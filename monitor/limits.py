@@ -49,9 +49,11 @@ make that six times larger.
 """
 KEY_VALUE_BYTES_MAX = 1024 * 1024
 TAPES_MAX = 50
-"""The most tapes whose last numbers the page may request at once."""
+"""The most tapes (sequences of numbered entries under a key prefix) whose last entry number the web page may ask for in
+one request.
+"""
 LOAD_TIMEOUT_MS = 2_000
-"""How long the page of the load waits for a node, before it shows the load of the others."""
+"""How long the monitor waits for a node's response to GET /load, before it shows the load of the other nodes only."""
 SEND_TIMEOUT_MS = 10_000
 """How long a send on the event stream may block before the client is disconnected."""
 TIMEOUTS_UNTIL_DOWN = 2

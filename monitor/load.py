@@ -71,7 +71,9 @@ class LoadMeter:
         )
 
     def latencies(self, node_id: int) -> tuple[float | None, float | None]:
-        """Return the 99th percentiles of one node's write and read latency. Call it after `load`."""
+        """Return the 99th percentiles of one node's write and read latency. Call `load` first, which discards the
+        statuses of nodes that have stopped answering.
+        """
         statuses = self._statuses.get(node_id)
         times = _histogram_deltas([(statuses[0], statuses[-1])] if statuses else [])
         return quantile_ms(times.get(_WRITE, ()), 0.99), quantile_ms(times.get(_READ, ()), 0.99)
@@ -96,9 +98,10 @@ def _histogram_deltas(spans: Sequence[_Span]) -> Mapping[str, Sequence[int]]:
     for before, after in spans:
         for name, counts in after.status.histograms.items():
             old = before.status.histograms.get(name)
-            if old is None:  # its process did not answer in the older status
+            if old is None:  # the process that keeps this histogram is missing from the older status
                 continue
-            if any(now < then for now, then in zip(counts, old, strict=True)):  # its process has restarted
+            # The process that keeps this histogram has restarted.
+            if any(now < then for now, then in zip(counts, old, strict=True)):
                 old = (0,) * len(counts)
             total = found.setdefault(_READ if name.startswith(_READ) else name, [0] * len(counts))
             total[:] = [sum(three) for three in zip(total, counts, (-count for count in old), strict=True)]

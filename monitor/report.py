@@ -76,7 +76,9 @@ def _availability(collector: Collector, wall_ms: int) -> dict[str, Any]:
 
 
 def _archive(collector: Collector) -> dict[str, Any] | None:
-    """Return the state of the archive, or None if there is none. A time is None if it is unknown or has not come."""
+    """Return the state of the archive, or None if there is no archive. A timestamp in the result is None if it is
+    unknown or its event has never happened.
+    """
     if (newest := archive.newest_info(collector.cluster)) is None:
         return None
     info, _ = newest
@@ -85,7 +87,7 @@ def _archive(collector: Collector) -> dict[str, Any] | None:
 
 
 def _backup(collector: Collector) -> dict[str, Any] | None:
-    """Return the newest verified backup that any node reports, or None if none has a directory for backups."""
+    """Return the newest verified backup that any node reports, or None if no node has a backup directory."""
     reported = [info for status in collector.cluster.statuses.values() if (info := status.machine.backups) is not None]
     newest = max(reported, key=lambda info: (info.created_ms, info.fault), default=None)
     return None if newest is None else newest.model_dump(include={"directory", "created_ms", "fault"})

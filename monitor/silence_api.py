@@ -107,7 +107,8 @@ class SilenceApi:
         if not is_bearer and b"cookie" in headers and self._logins is not None:
             token = await self._logins.check(headers[b"cookie"])
         elif not (is_bearer and token.strip() and token.isascii() and token.isprintable()):
-            raise Unauthorized("show a token")  # without one, the nodes would go by the monitor's client certificate
+            # Without a token, the nodes would grant the rights of the monitor's own client certificate.
+            raise Unauthorized("show a token")
         if tokens.digest_of(token) == security.root_token_sha256:
             return "root"
         for view in self._collector.nodes:

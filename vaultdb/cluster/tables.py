@@ -121,7 +121,9 @@ def limits_text(values: dict[str, Any]) -> str:
 
 
 def _with_limits(table: Table, rows: Sequence[dict[str, Any]]) -> list[list[str]]:
-    """Add a column for limits if any of the tokens or roles has one, and return each one's cells for it."""
+    """Add a "limits" column to `table` if any of the tokens or roles in `rows` has limits. Return the cells to append
+    to each row: one cell if the column was added, and otherwise none.
+    """
     if not any("limits" in row for row in rows):
         return [[] for _ in rows]
     table.add_column("limits", overflow="fold")

@@ -1,8 +1,8 @@
-"""Serves the committed log to the archiver, and keeps the archiver's last report.
+"""Serves the committed log to the archiver, and keeps the archiver's last progress report.
 
-The active archiver reports to every node about once a second. The report is not stored: a node that is configured with
-an archive and has no report keeps as much of the log as `log.retain_bytes` allows. A node without that setting forgets
-a report after an hour, since the archiver may have been retired.
+The active archiver reports to every node about once a second. The report is kept in memory only. A node that is
+configured with an archive but has no report yet keeps as much of the log as `log.retain_bytes` allows. A node that is
+not configured with an archive forgets a report after an hour, since the archiver may have been retired.
 """
 
 from __future__ import annotations
@@ -22,7 +22,9 @@ _FORGET_NS = 3_600 * NS_PER_S
 
 
 def read_log(raft: RaftNode, log: WriteAheadLog, after: int, last: int) -> list[bytes] | None:
-    """Return the payloads of the first few committed entries in (after, last], or None if they have been cut."""
+    """Return the payloads of the committed entries in (after, last], or of only the first of these entries if there are
+    too many for one reply. Return None if the entry that follows `after` has been deleted from the log.
+    """
     if after >= last:
         return []
     if after < log.base_index:
@@ -39,7 +41,9 @@ class ArchiverState:
         self._report: dict[str, Any] | None = None
         self._reported_ns = self._now_ns = 0
         self._complete_ns: int | None = None
-        """The time up to which the archive is known to be complete. Until the first report, it is the node's start."""
+        """The time up to which the archive is known to contain all writes. Until the archiver reports its lag, this is
+        the time at which the node started.
+        """
 
     def update(self, now_ns: int) -> None:
         self._now_ns = now_ns
@@ -49,14 +53,18 @@ class ArchiverState:
             self._report = None
 
     def on_report(self, report: dict[str, Any], now_ns: int) -> None:
-        """Store a report, which the api has validated. An archiver that does not know its lag yet sends None."""
+        """Store the archiver's progress report, which the api process has validated. Its `lag_ms` is None if the
+        archiver does not know yet how far behind it is.
+        """
         self._report, self._reported_ns = dict(report), now_ns
         if (lag_ms := self._report.pop("lag_ms")) is not None:
             self._complete_ns = now_ns - lag_ms * NS_PER_MS
 
     @property
     def archived_index(self) -> int | None:
-        """The index above which the archiver needs the log, or None if there is no archiver."""
+        """The log index up to which entries have been archived. It is 0 if an archive is configured but the archiver
+        has not reported yet, and None if there is no archiver.
+        """
         if self._report is None:
             return 0 if self._settings.archive else None
         return int(self._report["index"])

@@ -253,7 +253,11 @@ class Driver:
                 raise BadRequest("not a message of the api that is known here")
 
     def _roll_log(self, index: int) -> dict[str, int]:
-        """Start a new segment if that lets the log be cut up to `index`. Return how far it is and can be cut."""
+        """Start a new log segment if that is needed before the entries up to `index` can be deleted.
+
+        Return `base_index`, up to which entries are already deleted, and `segment_index`, up to which they can be
+        deleted with the existing segments.
+        """
         if self._log.highest_cut_index < index <= self._raft.stable_index and not self._disk_space.is_full:
             self._writer.submit(LogWrite(self._submitted, None, [], ends_segment=True))
         return {"base_index": self._log.base_index, "segment_index": self._log.highest_cut_index}

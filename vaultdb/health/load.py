@@ -14,7 +14,9 @@ from vaultdb.health.no_answer import NoAnswer
 from vaultdb.health.status_client import StatusClient
 
 _BYTES_MAX = 8 * limits.MIB
-"""The size limit of a response. It has up to 168 keys, and escaping can make a key six times as long."""
+"""The size limit of a response to GET /load. The response names up to 168 database keys, and JSON escaping can make
+each key six times as long.
+"""
 
 _Row = dict[str, Any]
 
@@ -99,9 +101,10 @@ async def fetch(client: StatusClient) -> LoadReport:
 
 
 def merge(reports: Sequence[LoadReport]) -> _Row:
-    """Return the load of all these nodes together, as a JSON document with the fields of GET /load.
+    """Merge the nodes' load reports into one JSON document with the fields of GET /load.
 
-    `nodes` replaces `node`, and each slow request names its node. Each client also has a `label`, and its `limits`.
+    A list `nodes` replaces the field `node`, and each slow request names its node. Each client also gets a `label` for
+    display, and the `limits` of its token.
     """
     token_limits = {row.token: row.model_dump() for report in reports for row in report.limits}
     clients = _summed((row for report in reports for row in report.clients), lambda row: row["requests_per_s"])
@@ -122,7 +125,7 @@ def merge(reports: Sequence[LoadReport]) -> _Row:
 
 
 def client_label(row: _Row) -> str:
-    """Return the text that names the client in a row of `clients` or `slow`."""
+    """Return a display name for the client in `row`, an item of a load report's `clients` or `slow` list."""
     return row["token"] or " ".join(filter(None, (row["address"], row["name"]))) or "other clients"
 
 
@@ -131,7 +134,9 @@ def _uses(row: _Row) -> float:
 
 
 def _summed(rows: Iterable[BaseModel], load: Callable[[_Row], float]) -> list[_Row]:
-    """Add up the numbers of the rows whose other fields are equal, and sort them by `load`, highest first."""
+    """Merge the items of `rows` that are equal in all non-numeric fields, by adding up their numeric fields. Return the
+    merged items sorted by `load`, highest first.
+    """
     totals: dict[tuple[object, ...], _Row] = {}
     for row in (model.model_dump() for model in rows):
         numbers = [name for name, value in row.items() if isinstance(value, int | float)]

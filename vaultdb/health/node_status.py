@@ -286,7 +286,9 @@ class BackupInfo(_Lenient):
 
 
 class ArchiverReport(_Lenient):
-    """The last report of the active archiver. Times are by its wall clock, and 0 means never."""
+    """The last progress report that the active archiver sent to the node. Timestamps are by the archiver's wall clock,
+    and are 0 if the event has never happened.
+    """
 
     owner: Text
     timeline: Text
@@ -307,7 +309,7 @@ class ArchiveInfo(_Lenient):
     lag_ms: Count
     lag_max_ms: Count
     silent_ms: Count = 0
-    """The age of `report`."""
+    """The time since the node received the archiver's last report."""
     report: ArchiverReport | None = None
 
 
@@ -427,7 +429,9 @@ class NodeStatus(_Lenient):
     member_roles: Rows[MemberRole] = _at("consensus.membership.members", ())
     cluster_id: Text | None = _at("consensus.membership.cluster_id")
     holds_lease: StrictBool | None = _at("consensus.read_lease.held")
-    """Whether the node answers linearizable reads by itself, or None if its release does not report that."""
+    """Whether the node holds a lease that lets it answer linearizable reads without asking other nodes, or None if its
+    release does not report that.
+    """
     lease_waits_total: Count | None = _at("consensus.counters.lease_waits_total")
     archive: ArchiveInfo | None = _at("consensus.archive")
     consensus_times: dict[str, OnErrorOmit[_Histogram]] | None = _at("consensus.times")

@@ -185,9 +185,10 @@ class LeaseRequest(NamedTuple):
 
 
 class LeaseGrant(NamedTuple):
-    """Grants a read lease that lasts for `duration_us` from the request's `requested_us`, on the holder's clock.
+    """The leader's message that grants a read lease to a follower or learner.
 
-    `index` is the leader's last index. Meanwhile, no later entry is committed until the holder has confirmed it.
+    The lease lasts for `duration_us` from the request's `requested_us`, on the receiver's clock. `index` is the
+    leader's last log index. While the lease lasts, no later entry is committed until the receiver has confirmed it.
     """
 
     src: NodeId

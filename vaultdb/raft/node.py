@@ -76,7 +76,9 @@ class RaftNode:
         self._protocol.set_time(now_us)
 
     def clock_due_us(self) -> int:
-        """Return the time at which `clock` must be called because something waits for a read lease to end, or 0."""
+        """Return the time at which `clock` must next be called, because a commit or a leadership transfer is waiting
+        for a read lease to end. Return 0 if nothing is waiting.
+        """
         protocol = self._protocol
         replication = protocol.replication
         if replication is None or (protocol.transfer is None and replication.quorum_index <= self._log.commit_index):
@@ -241,16 +243,16 @@ class RaftNode:
             protocol.outbox.append(ReadIndex(self.id, protocol.leader, protocol.term, context))
 
     def want_lease(self, is_wanted: bool, *, confirm_on_receipt: bool = True) -> None:
-        """Say whether this node has readers, and should therefore obtain and renew a lease.
+        """Set whether this node is serving linearizable reads, and should therefore obtain and renew a lease.
 
-        Unless `confirm_on_receipt` is set, the holder of a read lease confirms entries only by acknowledging them, so
-        that every commit waits for its disk.
+        With `confirm_on_receipt`, a follower or learner that holds a lease confirms entries to the leader as soon as
+        they arrive. Otherwise it confirms them only once they are durable, so that every commit waits for its disk.
         """
         self._protocol.wants_lease, self._protocol.confirms_on_receipt = is_wanted, confirm_on_receipt
 
     def take_lease(self) -> LeaseUpdate:
-        """Return the leader's lease or the read lease of this node, with the entries that are new since the last
-        call.
+        """Return the state of the lease under which this node may serve reads by itself, whether as the leader or as
+        the holder of a read lease. The result includes the log entries that are new since the last call.
         """
         return self._protocol.take_lease()
 

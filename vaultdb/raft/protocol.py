@@ -93,7 +93,9 @@ class Protocol:
         self.wants_lease = self.confirms_on_receipt = False
         self.lease_lapses = 0
         self._lease_index: int | None = None
-        """The index of the last LeaseUpdate, or None if this node has been without a lease since."""
+        """The log index that `take_lease` last returned, or None if this node had no lease at that call or has changed
+        its role since.
+        """
         self.outbox: list[Message] = []
         self.outbox_after_sync: list[Message] = []
         self.read_states: list[ReadState] = []
@@ -251,7 +253,9 @@ class Protocol:
     # Read leases (read_leases.py).
 
     def set_time(self, now_us: int) -> None:
-        """Set the current time, and continue with everything that waited for a grant to end."""
+        """Set the current time. On the leader, expire the read leases that have ended, and resume any commit or
+        leadership transfer that was waiting for them.
+        """
         self.now_us = now_us
         replication = self.replication
         if replication is not None and 0 < replication.grants.next_end_us <= now_us:
@@ -260,7 +264,9 @@ class Protocol:
             self._continue_transfer()
 
     def take_lease(self) -> LeaseUpdate:
-        """Return this node's lease, with the entries that it has come to cover since the last call."""
+        """Return the state of the lease under which this node may serve reads by itself, with the log entries that are
+        new since the last call.
+        """
         log, replication, held = self.log, self.replication, self.held
         if replication is None:
             until_us, index, known = held.until_us, held.index, held.received
@@ -280,9 +286,11 @@ class Protocol:
         return LeaseUpdate(until_us, index, entries if entries[-1].index == index else None)
 
     def _grant_leases(self, replication: Replication) -> None:
-        """Answer the requests for read leases, after the appends, so that a holder has the entries that a grant names.
+        """Answer the peers' requests for read leases. Call this after the appends are queued, so that a peer receives
+        the entries before the grant that refers to them.
 
-        Nothing is granted during a transfer or a membership change, which wait for all grants to end.
+        No lease is granted during a leadership transfer or a membership change, because both wait for all read leases
+        to end.
         """
         until_us = 0 if replication.is_unsettled else self.lease_until_us
         self.outbox += replication.grants.grant(self.now_us, until_us, replication.progress)
@@ -362,8 +370,9 @@ class Protocol:
     def _become(self, role: Role, leader: NodeId) -> None:
         """Switch to `role`, and drop the state of the previous role.
 
-        The election timer keeps running, except that it restarts if this node was the leader. A leader is part of the
-        quorum on whose promises its grants of read leases rest, so it stays bound like a follower until they end.
+        The election timer keeps running, except that it restarts if this node was the leader. A former leader does not
+        help to elect another node until the read leases that it granted have ended, because it was part of the quorum
+        that guaranteed them.
         """
         if leader != self.leader:
             self.forwarded_reads.clear()

@@ -1,14 +1,15 @@
 """Read leases, with which followers and learners serve linearizable reads without asking the leader.
 
-This follows Moraru, Andersen and Kaminsky, "Paxos Quorum Leases" (2014). A node with readers, called a holder, asks for
-a lease whenever it answers a heartbeat. The leader grants it once a quorum has answered that heartbeat, for as long as
-the quorum's promises last. Until the grant has ended, the leader commits no entry that the holder has not confirmed.
-So while its lease lasts, a holder knows every entry that may have been committed, and a read needs to wait only for
-those entries that change its keys.
+This follows Moraru, Andersen and Kaminsky, "Paxos Quorum Leases" (2014). A node with readers asks for a lease whenever
+it answers a heartbeat. A voter that answers a heartbeat promises not to elect another leader for some time. The leader
+grants the lease once a quorum has answered that heartbeat, for as long as these promises last. Until the lease has
+ended, the leader commits no entry whose receipt the lease's holder has not confirmed. So while its lease lasts, a
+holder knows every entry that may have been committed, and a read needs to wait only for those entries that change its
+keys.
 
-A lease is never taken back; it runs out. Anything that lets another node lead without the promises must therefore wait
-until all grants have ended: a leadership transfer, the commit of a membership change, and the vote of a leader that has
-stepped down. tests/simulation/read_leases.pml is a model of this protocol.
+A lease is never taken back; it runs out. Anything that lets another node lead in spite of the promises must therefore
+wait until all read leases have ended: a leadership transfer, the commit of a membership change, and the vote of a
+leader that has stepped down. tests/simulation/read_leases.pml is a model of this protocol.
 """
 
 from __future__ import annotations
@@ -25,13 +26,17 @@ from vaultdb.raft.quorum import UNLIMITED
 from vaultdb.raft.state import CLOCK_DRIFT_PERCENT, RaftConfig
 
 ROUND_TRIPS_PER_LEASE = 8
-"""A node gets leases only while this many round trips to it fit into one lease. Every write waits for a round trip to
-each holder, so a distant node must ask the leader for its reads instead.
+"""A node gets a read lease only if a lease lasts at least this many times as long as a round trip to the node. Every
+write waits for a round trip to each lease holder, so a distant node must ask the leader for its reads instead.
 """
 NEAR_LEASES = 16
-"""One quick round trip qualifies a node for the duration of this many leases, since a slow one may just be load."""
+"""After one fast enough round trip, a node remains eligible for read leases for this many lease durations. Slower round
+trips in that time are ignored, because they may be caused by load rather than distance.
+"""
 BACKOFF_LEASES = 8
-"""A node that has made a commit wait until its grant ended gets no lease for the duration of this many leases."""
+"""If a commit had to wait for a node's read lease to expire, that node gets no new lease for this many lease
+durations.
+"""
 
 
 class LeaseUpdate(NamedTuple):
@@ -42,7 +47,9 @@ class LeaseUpdate(NamedTuple):
     index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     """While the lease lasts, no entry above this index is committed."""
     entries: Sequence[Entry] | None
-    """The entries after the previous update's index up to `index`, or None if they are not all known."""
+    """The log entries after the `index` of the previous LeaseUpdate, up to this `index`. None means that some of them
+    are not available, so any key may have changed.
+    """
 
 
 NO_LEASE = LeaseUpdate(0, 0, None)
@@ -50,14 +57,16 @@ NO_LEASE = LeaseUpdate(0, 0, None)
 
 @dataclass(slots=True)
 class GrantRecord:
-    """The leader's record of a peer that has asked for leases. It outlives the peer's membership and `Progress`."""
+    """The leader's record of a peer that has asked for read leases. It is kept even if the peer is removed from the
+    cluster.
+    """
 
     until_us: int = 0
-    """The end of the newest grant, on the leader's clock."""
+    """The time at which the peer's newest read lease ends, on the leader's clock."""
     confirmed: int = 0
-    """The peer knows of all entries up to this index, or will before it uses a lease."""
+    """The highest log index that the peer knows to exist, or will learn of before it uses a read lease."""
     required: int = 0
-    """The peer gets no further grant until it has confirmed this index."""
+    """The log index that the peer must confirm before it gets another read lease."""
     near_until_us: int = 0
     barred_until_us: int = 0
 
@@ -71,19 +80,21 @@ class LeaseGrants:
         self._log = log
         self._records: defaultdict[NodeId, GrantRecord] = defaultdict(GrantRecord)
         self._requests: dict[NodeId, LeaseRequest] = {}
-        """The newest request of each peer, until a quorum has answered the heartbeat that it belongs to."""
+        """The newest lease request of each peer. Each request is sent in reply to a heartbeat, and waits here until a
+        quorum has answered that heartbeat.
+        """
         self.open: dict[NodeId, GrantRecord] = {}
-        """The peers whose grants have not ended yet."""
+        """The peers whose read leases have not ended yet."""
         self.has_work = False
 
     @property
     def commit_limit(self) -> int:
-        """The highest index that all holders have confirmed."""
+        """The highest log index that all holders of read leases have confirmed. No later entry may be committed."""
         return min([record.confirmed for record in self.open.values()], default=UNLIMITED)
 
     @property
     def next_end_us(self) -> int:
-        """The time at which the next grant ends, or 0 if none is open."""
+        """The time at which the next read lease ends, or 0 if no peer holds a lease."""
         return min([record.until_us for record in self.open.values()], default=0)
 
     def requested(self, request: LeaseRequest) -> None:
@@ -103,9 +114,10 @@ class LeaseGrants:
         return True
 
     def grant(self, now_us: int, leader_until_us: int, progress: Mapping[NodeId, Progress]) -> list[LeaseGrant]:
-        """Return the grants that the leader's own lease, which lasts until `leader_until_us`, makes possible.
+        """Grant the waiting requests for read leases that can be granted now, and return the messages to send.
 
-        `now_us` must have been read after the requests arrived, because each holder counts from its request.
+        No read lease outlasts the leader's own lease, which ends at `leader_until_us`. `now_us` must have been read
+        after the requests arrived, because each peer measures its lease from the time at which it sent its request.
         """
         self.has_work = False
         grants = []
@@ -122,9 +134,9 @@ class LeaseGrants:
         return grants
 
     def expire(self, now_us: int, quorum_index: int) -> int:
-        """Close the grants that have ended, and return how many of them were holding up a commit.
+        """Remove the read leases that have ended, and return how many of them were holding up a commit.
 
-        `quorum_index` is the index that would be committed if there were no holders.
+        `quorum_index` is the index that would be committed if no peer held a lease.
         """
         lapses = 0
         for peer, record in list(self.open.items()):
@@ -137,7 +149,9 @@ class LeaseGrants:
         return lapses
 
     def _is_eligible(self, peer: NodeId, record: GrantRecord, progress: Progress | None, now_us: int) -> bool:
-        """Return whether `peer` keeps up with the log, so that a grant will not delay writes for long."""
+        """Return whether `peer` is near enough and keeps up with the log, so that giving it a read lease will not delay
+        writes for long.
+        """
         if progress is None or progress.state is not ProgressState.REPLICATE:
             return False
         if peer not in self.open and progress.next_index <= self._log.last_index:
@@ -148,8 +162,9 @@ class LeaseGrants:
     def _open(self, request: LeaseRequest, record: GrantRecord, now_us: int, until_us: int) -> LeaseGrant:
         index = record.required = self._log.last_index
         if request.src not in self.open:
-            # The peer can read only by this grant or a later one, and each of them reports these entries. That is not
-            # true of a renewal, which may be lost while the previous grant is still in use.
+            # The peer has no lease, so it can serve reads only after it receives this grant or a later grant, and each
+            # of those tells it about the entries up to `index`. The same cannot be assumed for a renewal, which may be
+            # lost while the previous lease is still in use.
             record.confirmed = index
             self.open[request.src] = record
         record.until_us = max(record.until_us, until_us)
@@ -163,11 +178,15 @@ class HeldLease:
     def __init__(self) -> None:
         self.until_us = 0
         self.received = 0
-        """The log is known to equal the leader's up to this index."""
+        """The index up to which this node's log is known to equal the leader's."""
         self.granted = 0
-        """The leader's last index at the newest grant. It may have committed up to there without this node."""
+        """The leader's last log index when it granted the newest lease. The leader may commit up to this index without
+        waiting for this node's confirmation.
+        """
         self.heartbeat_us = 0
-        """The leader's timestamp of a heartbeat that is yet to be answered with a request, or 0 if there is none."""
+        """The leader's timestamp in the heartbeat that this node has yet to answer with a lease request, or 0 if no
+        such heartbeat is waiting.
+        """
         self._requested_us = 0
         self._confirmed = 0
 
@@ -188,8 +207,8 @@ class HeldLease:
         return LeaseConfirmation(me, leader, term, self.received)
 
     def on_grant(self, grant: LeaseGrant) -> None:
-        """Accept a grant that answers the newest request. Another one may be meant for an earlier process, whose clock
-        was different.
+        """Start or extend the read lease if `grant` answers this node's newest request. Other grants are ignored,
+        because they may be meant for an earlier process, whose clock was different.
         """
         if grant.requested_us == self._requested_us > 0:
             self.granted = max(self.granted, grant.index)

@@ -383,7 +383,8 @@ class Replication:
     # Commit.
 
     def maybe_commit(self) -> None:
-        """Commit what a quorum holds durably, if it is of this term; older entries go with it (§5.4.2, figure 8).
+        """Commit up to the highest entry that a quorum holds durably, provided that it is from the current term.
+        Entries of earlier terms are committed along with it (§5.4.2, figure 8).
 
         An entry must also be confirmed by all holders of read leases.
         """
@@ -396,10 +397,11 @@ class Replication:
 
     @property
     def _lease_limit(self) -> int:
-        """The highest index that may be committed while read leases are open.
+        """The highest index that may be committed while peers hold read leases.
 
-        The grants rest on the promises of a quorum of the present membership, which overlaps with every quorum of the
-        next one, but not of the one after that. So a membership is committed only after the grants have ended.
+        A read lease is safe because a quorum of the current membership has promised not to elect another leader. That
+        quorum overlaps with every quorum of the next membership, but not necessarily with those of later memberships.
+        So a new membership is committed only after the leases have ended.
         """
         log, limit = self._log, self.grants.commit_limit
         return min(limit, log.membership_index - 1) if log.membership_index > log.commit_index else limit

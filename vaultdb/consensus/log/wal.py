@@ -174,7 +174,7 @@ class WriteAheadLog:
 
     @property
     def highest_cut_index(self) -> int:
-        """The highest base index that `cut` can reach with the present segments."""
+        """The highest index up to which `cut` could delete entries without a new segment being started."""
         newest = self._segments[-1]
         return self.base_index if newest.overwrites_base else newest.header.base_index
 

@@ -23,8 +23,10 @@ WAIT_NS_MAX = 25 * NS_PER_MS
 _WAIT_NS_MIN = NS_PER_MS
 """Shorter waits are skipped, because the process cannot sleep for less."""
 _WAIT_FACTOR = 10
-"""The wait must last until the clients of the previous entry have their replies, or they split into groups that each
-pay for an entry. That takes several times as long as the leader's own part.
+"""The leader waits for more proposals for at most this multiple of the time that it spends on one entry.
+
+The wait must last until the clients of the previous entry have their replies, which takes several times as long as the
+leader's own work. Otherwise the clients split into groups that each need a separate entry.
 """
 _SMOOTHING = 8
 _ORIGINS_MIN = 3

@@ -1,7 +1,8 @@
-"""Connects the Raft core's lease to the api process, through shared memory (wire/lease.py).
+"""Publishes this node's lease to the api process through shared memory (wire/lease.py). While the lease lasts, the api
+process can serve linearizable reads by itself.
 
-A node obtains a lease only while linearizable reads arrive, and only then does it look for the keys in new entries. So
-a load of writes alone pays nothing.
+A node obtains a lease only while linearizable reads arrive, and only then does it decode new entries to find the keys
+that they change. A workload without such reads therefore has no extra cost.
 """
 
 from __future__ import annotations
@@ -37,13 +38,17 @@ class LeasePublisher:
             shared.withdraw()  # An earlier process may have left a lease behind.
 
     def synced(self, took_ns: int) -> None:
-        """Record the duration of a sync. If it is short, the acknowledgement after it can double as the confirmation
-        that the leader needs from a holder, which saves a message for each entry.
+        """Record how long a sync of the log took.
+
+        The holder of a read lease must confirm each entry to the leader. If syncs are fast, the normal acknowledgement
+        after the sync serves as that confirmation, which saves a message for each entry.
         """
         self._is_disk_slow = took_ns > FAST_NS
 
     def update(self, now_us: int) -> None:
-        """Tell the core whether this node needs a lease. Before the cluster is upgraded, only a leader gets one."""
+        """Tell the Raft core whether this node needs a lease to serve reads. Until the cluster uses a message format
+        that supports read leases, only the leader gets a lease.
+        """
         if self._shared is not None:
             is_wanted = self._shared.is_wanted(now_us) and not self._admission.is_silenced
             self._marks_keys = is_wanted and self._admission.in_use.peers >= PEERS_WITH_READ_LEASES
@@ -53,7 +58,10 @@ class LeasePublisher:
             )
 
     def publish(self) -> None:
-        """Publish the lease. This must precede every message that confirms an entry, reveals a commit or hands over."""
+        """Write the current state of the lease to the memory shared with the api process.
+
+        Call this before sending any message that confirms an entry, reveals a commit or hands over leadership.
+        """
         shared = self._shared
         if shared is None:
             return
@@ -69,7 +77,9 @@ class LeasePublisher:
         shared.publish(until_us if self.is_held else 0, index, self._raft.commit_index)
 
     def _mark(self, shared: SharedLease, entries: Sequence[Entry]) -> bool:
-        """Mark the keys that `entries` may change, and return False if they may change any key."""
+        """Record in `shared` which keys `entries` may change. Return False if the keys of some entry cannot be
+        determined.
+        """
         for entry in entries:
             if entry.kind != EntryKind.COMMAND:
                 continue

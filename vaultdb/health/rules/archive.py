@@ -1,4 +1,6 @@
-"""Rules about the archive: its lag, its last base, its last restore check, and gaps."""
+"""Health rules for the archive. They report when it lags behind the log, when a base (a full copy of the data) or a
+restore check is overdue or has failed, and when it has a gap.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +20,17 @@ ARCHIVE_GAP = "archive_gap"
 _SILENT_MS = 10_000
 """The time without a report after which the archiver counts as absent."""
 _GRACE_MS = 600_000
-"""A base or check is overdue after two intervals and this time, which matters if the intervals are short."""
+"""A new base (a full copy of the data) or a restore check is overdue after twice its configured interval plus this
+time. The extra time prevents false alarms if the interval is short.
+"""
 _GAP_SHOWN_MS = 24 * 3_600_000
 
 
 def newest_info(cluster: ClusterObservation) -> tuple[ArchiveInfo, NodeObservation] | None:
-    """Return the archive's state from the node that has heard from the archiver last, and that node. If none has, it is
-    the node that has waited longest. Return None if the cluster has no archive.
+    """Return the most recent information about the archive, and the node that provided it.
+
+    That is the node that heard from the archiver most recently. If no node has heard from the archiver, it is the node
+    that has waited longest for a report. Return None if the cluster has no archive.
     """
     found = [(info, node) for node in cluster.nodes if node.status is not None and (info := node.status.archive)]
     return min(found, key=lambda one: (one[0].report is None, one[0].silent_ms, -one[0].lag_ms), default=None)
