@@ -1,5 +1,5 @@
-"""Health rules for the archive. They report when it lags behind the log, when a base (a full copy of the data) or a
-restore check is overdue or has failed, and when it has a gap.
+"""Health rules for the archive. They report when it lags behind the log, when a base backup is overdue, when a restore
+check is overdue or has failed, and when the archive has a gap.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ ARCHIVE_GAP = "archive_gap"
 _SILENT_MS = 10_000
 """The time without a report after which the archiver counts as absent."""
 _GRACE_MS = 600_000
-"""A new base (a full copy of the data) or a restore check is overdue after twice its configured interval plus this
-time. The extra time prevents false alarms if the interval is short.
+"""A base backup or a restore check is overdue after twice its configured interval plus this time. The extra time
+prevents false alarms if the interval is short.
 """
 _GAP_SHOWN_MS = 24 * 3_600_000
 
