@@ -241,7 +241,9 @@ class AsyncClient(BaseClient[V]):
     async def usage(
         self, prefix: str = "", *, separator: str = "/", limit: int = 100, read: Read | None = None
     ) -> Usage:
-        """Add up the keys under `prefix` and their bytes, and list the `limit` largest next segments."""
+        """Count the keys under `prefix` and their bytes, and list the `limit` largest folders and keys directly below
+        it. A folder consists of the keys that are equal up to the next `separator`.
+        """
         return await self._run(read_usage(self._calls, prefix, separator, limit, read))
 
     async def disk_usage(self) -> DiskUsage:
@@ -291,24 +293,32 @@ class AsyncClient(BaseClient[V]):
     # Tapes.
 
     async def append(self, prefix: str, value: V, *, ttl_s: float | None = None) -> int:
-        """Store a value under the next number of the tape `prefix`, and return that number."""
+        """Append a value to the tape (a sequence of numbered keys) under `prefix`, and return the new entry's
+        number.
+        """
         number: int = await self._submit(self._calls.append(prefix, value, ttl_s))
         return number
 
     async def last_number(self, prefix: str) -> int:
-        """Return the number of a tape's last entry, even if that has been deleted, or 0 for a new tape."""
+        """Return the number of the last entry that `append` added under `prefix`, even if it has been deleted, or 0 if
+        nothing was ever appended.
+        """
         return (await self._run(self._calls.last_number(prefix)))[0]
 
     def consume(
         self, prefix: str, name: str, *, ttl_s: float = 10.0, wait_s: float | None = None, owner: str | None = None
     ) -> AsyncConsumer[V]:
-        """Iterate over the entries of a tape after the stored position of the consumer `name`, in one process at a
-        time. Only `consumer.commit` stores the position.
+        """Iterate over the entries of a tape (the numbered keys that `append` writes under `prefix`), starting after
+        the stored position of the consumer `name`.
+
+        Only one process at a time reads under that name. Only `consumer.commit` stores the position.
         """
         return AsyncConsumer(self, prefix, name, ttl_s, wait_s, owner)
 
     async def consumers(self, prefix: str | None = None) -> list[ConsumerStatus]:
-        """Return the position and the lag of each consumer of a tape, or of all tapes."""
+        """Return the position and the lag of each consumer of the tape (a sequence of numbered keys) under `prefix`, or
+        of all tapes.
+        """
         return await self._run(list_consumers(self._calls, prefix))
 
     # Leases, locks and elections.

@@ -255,7 +255,9 @@ class Client(BaseClient[V]):
     # Space.
 
     def usage(self, prefix: str = "", *, separator: str = "/", limit: int = 100, read: Read | None = None) -> Usage:
-        """Add up the keys under `prefix` and their bytes, and list the `limit` largest next segments."""
+        """Count the keys under `prefix` and their bytes, and list the `limit` largest folders and keys directly below
+        it. A folder consists of the keys that are equal up to the next `separator`.
+        """
         return self._run(read_usage(self._calls, prefix, separator, limit, read))
 
     def disk_usage(self) -> DiskUsage:
@@ -319,29 +321,34 @@ class Client(BaseClient[V]):
     # Tapes.
 
     def append(self, prefix: str, value: V, *, ttl_s: float | None = None) -> int:
-        """Store a value under the next number of the tape `prefix`, and return that number. The key is the prefix and
-        the number in 20 digits. The entry is deleted after `ttl_s`.
+        """Append a value to the tape (a sequence of numbered keys) under `prefix`, and return the new entry's number.
+        The entry's key is the prefix followed by that number in 20 digits. The entry is deleted after `ttl_s`.
         """
         number: int = self._submit(self._calls.append(prefix, value, ttl_s))
         return number
 
     def last_number(self, prefix: str) -> int:
-        """Return the number of a tape's last entry, even if that has been deleted, or 0 for a new tape."""
+        """Return the number of the last entry that `append` added under `prefix`, even if it has been deleted, or 0 if
+        nothing was ever appended.
+        """
         return self._run(self._calls.last_number(prefix))[0]
 
     def consume(
         self, prefix: str, name: str, *, ttl_s: float = 10.0, wait_s: float | None = None, owner: str | None = None
     ) -> Consumer[V]:
-        """Iterate over the entries of a tape after the stored position of the consumer `name`: first the stored
-        entries, and then new ones as they are appended. Only `consumer.commit` stores the position.
+        """Iterate over the entries of a tape (the numbered keys that `append` writes under `prefix`), starting after
+        the stored position of the consumer `name`: first the stored entries, and then new ones as they are appended.
 
-        One process of a name is active at a time, so this waits for the active one to close its consumer, or for
-        `ttl_s` after it dies. Raises Taken after `wait_s`. `consumers` reports the active process as `owner`.
+        Only `consumer.commit` stores the position. Only one process at a time reads under a name, so this waits until
+        the active process closes its consumer, or for `ttl_s` after it dies. Raises Taken after `wait_s`. `consumers`
+        reports the active process as `owner`.
         """
         return Consumer(self, prefix, name, ttl_s, wait_s, owner)
 
     def consumers(self, prefix: str | None = None) -> list[ConsumerStatus]:
-        """Return the position and the lag of each consumer of a tape, or of all tapes."""
+        """Return the position and the lag of each consumer of the tape (a sequence of numbered keys) under `prefix`, or
+        of all tapes.
+        """
         return self._run(list_consumers(self._calls, prefix))
 
     # Leases, locks and elections.

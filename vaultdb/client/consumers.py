@@ -1,4 +1,5 @@
-"""Consumers, which read a tape from a stored position (docs/developing/tapes.md).
+"""Consumers, which read a tape (an append-only sequence of numbered keys) from a stored position
+(docs/developing/tapes.md).
 
 The position is the decimal number in the key `consumer/<name>/<prefix>`. The active process holds the lock of the same
 name, and each commit is a transaction that compares both the lock and the position.
@@ -56,7 +57,9 @@ class BaseConsumer(Generic[V]):
         self._is_committing = False
         """Whether a commit has begun whose outcome is not known."""
         self._is_undecided = False
-        """Whether that commit has ended. Until then, another thread or task may continue to read."""
+        """Whether a commit was interrupted or failed with an unknown outcome, after which reading raises Lost. While a
+        commit is merely in progress, another thread or task may continue to read.
+        """
         self._is_polling = False
         self._is_closed = False
 
@@ -103,7 +106,9 @@ class BaseConsumer(Generic[V]):
                 self._end()
 
     def _take(self, limit: int) -> list[TapeEntry[V]]:
-        """Return received entries up to the next gap or unreadable value. If that comes first, pass it and raise."""
+        """Return up to `limit` received entries, stopping before a gap in the numbers or an unreadable value. If the
+        very next entry is missing or unreadable, move the position past it and raise Gap or Unreadable.
+        """
         received = self._reader.entries
         taken: list[TapeEntry[V]] = []
         while received and len(taken) < limit:
@@ -149,7 +154,9 @@ class BaseConsumer(Generic[V]):
         return self._on_commit(outcome)
 
     def _on_commit(self, outcome: Outcome) -> Outcome:
-        """Return the outcome without the consumer's own operations. Raises Lost."""
+        """Return the outcome of a commit's transaction, without the results of the operations that the consumer added.
+        Raises Lost if the consumer has lost its lock or someone else has changed its position.
+        """
         self._is_committing = False
         if outcome:
             self._stored_revision = outcome.revision
@@ -266,7 +273,9 @@ class AsyncConsumer(BaseConsumer[V]):
 
 
 def list_consumers(calls: ClientCalls[Any], prefix: str | None) -> Steps[list[ConsumerStatus]]:
-    """Return the consumers of the tape `prefix`, or of all tapes, sorted by prefix and name."""
+    """Return the consumers of the tape (a sequence of numbered keys) under `prefix`, or of all tapes, sorted by prefix
+    and name.
+    """
     wanted = None if prefix is None else prefix_of(prefix)
     _, positions = yield from read_range(calls.executor, KeyRange(_POSITIONS), calls.timeout_s)
     _, locks = yield from read_range(calls.executor, KeyRange(_LOCKS + _POSITIONS), calls.timeout_s)
@@ -284,5 +293,7 @@ def list_consumers(calls: ClientCalls[Any], prefix: str | None) -> Steps[list[Co
 
 
 def _parse_position(value: bytes) -> int | None:
-    """Return the number in a position's key, or None. It may have been put by hand, with a line break."""
+    """Parse the value that stores a consumer's position, or return None if it is not a number. The value may have been
+    written by hand, with a line break.
+    """
     return int(value) if len(value) <= _POSITION_BYTES_MAX and value.strip().isdigit() else None

@@ -107,11 +107,13 @@ class Key:
         return increment_of(self._name, by, min, max)
 
     def append(self, value: Any, *, ttl_s: float | None = None) -> Operation:
-        """Store `value` as the next entry of the tape whose prefix is this key."""
+        """Append `value` to the tape (a sequence of numbered keys) whose prefix is this key."""
         return Append(prefix_of(self._name), value, ttl_ms_of(ttl_s))
 
     def last_number(self) -> Operation:
-        """Read the last number of the tape whose prefix is this key."""
+        """Read the number of the last entry appended to the tape (a sequence of numbered keys) whose prefix is this
+        key.
+        """
         return Last(prefix_of(self._name))
 
 

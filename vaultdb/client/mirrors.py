@@ -29,13 +29,13 @@ from vaultdb.runtime.clock import NS_PER_S
 V = TypeVar("V")
 
 _CHECKS_PER_BOUND = 5
-"""How many proofs and progress events a mirror asks for within its bound. Waiting for the next of each takes up to two
-fifths of the bound, which leaves the rest for delays.
+"""How many times per `max_staleness_s` a mirror asks for the cluster's revision, and for a progress event. Waiting for
+the next of each takes up to two fifths of that time, which leaves the rest for delays.
 """
 _PROGRESS_MS_MAX = 100
 """The longest interval between progress events. It limits how long `wait` takes for a write outside the range."""
 _CATCH_UP_S = 1.0
-"""How long a new mirror tries to get within its bound before it is returned."""
+"""How long a new mirror tries to become as fresh as `max_staleness_s` requires before it is returned."""
 
 
 class MirrorState(Generic[V]):
@@ -79,12 +79,15 @@ class MirrorState(Generic[V]):
         return (self._proofs.now_ns() - fresh_ns) / NS_PER_S
 
     def is_within(self, bound_s: float) -> bool:
-        """Return whether the data is no older than `bound_s`. This looks for a newer proof only if it needs one."""
+        """Return whether the data is no older than `bound_s`. The age is recomputed only if the last known age is too
+        high.
+        """
         return self._proofs.now_ns() - self._fresh_ns <= bound_s * NS_PER_S or self.staleness_s <= bound_s
 
     def start(self, bound_s: float | None) -> Steps[None]:
-        """Load the range. With a bound, also catch up with the writes made meanwhile, so that the first read is not
-        refused. The callback is not called for those. Raises BadRequest if the bound is invalid.
+        """Load the range. If a maximum staleness is set, also catch up with the writes made meanwhile, so that the
+        first read is not refused. The callback is not called for those writes. Raises BadRequest if the maximum is
+        invalid.
         """
         if bound_s is None or bound_s == inf:
             yield from self.load()
@@ -107,7 +110,9 @@ class MirrorState(Generic[V]):
             raise
 
     def _catch_up(self) -> Steps[None]:
-        """Take one step of both `follow` and `prove`, without calling the callback."""
+        """Apply the next events of the watch without calling the callback, and then read the cluster's revision if that
+        is due.
+        """
         watcher = self._watch()
         watcher.take_s = self._check_s
         for raw in (yield from watcher.next()):
@@ -123,7 +128,9 @@ class MirrorState(Generic[V]):
         return work
 
     def prove(self) -> Steps[None]:
-        """Ask for proofs as often as the bound needs, until the updates end."""
+        """Keep reading the cluster's revision, often enough to show that the mirror is within its maximum staleness,
+        until the updates end.
+        """
         while not self._is_ended:
             watcher = self._watcher
             if watcher is None or watcher.stream is None:

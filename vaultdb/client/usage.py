@@ -1,4 +1,6 @@
-"""What takes up space: the results of `usage` and `disk_usage`, and the steps of those calls, which do no I/O."""
+"""The results of `usage` and `disk_usage`, which report what takes up space, and the logic of those calls. This module
+does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +14,14 @@ from vaultdb.client._core.steps import Steps
 from vaultdb.errors import BadRequest
 
 Accuracy = Literal["exact", "estimate", "at_least"]
-"""With "at_least", the figures are lower bounds, because the node is still sampling its keys."""
+"""How accurate a count or size is. With "at_least" it is a lower bound, because the node is still sampling its keys."""
 
 
 @dataclass(frozen=True, slots=True)
 class UsageEntry:
-    """A folder, or a key that is in no further folder. `name` is the whole prefix or key."""
+    """The space used by a single key, or by a folder: the keys that are equal up to the next separator. `name` is the
+    whole key, or the folder's whole prefix.
+    """
 
     name: str
     folder: bool
@@ -28,7 +32,9 @@ class UsageEntry:
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """The keys under a prefix, and the length of their names and values. `entries` are its largest parts."""
+    """The number of keys under a prefix, and the total size of their names and values. `entries` are the largest
+    folders and keys directly below the prefix.
+    """
 
     prefix: str
     revision: int

@@ -14,7 +14,9 @@ from vaultdb.errors import Unreadable
 V = TypeVar("V")
 
 _STEP_BYTES_MAX = limits.MIB
-"""The size of a step of a large revert. It fits into a request even if JSON escapes every byte."""
+"""The maximum size of each part into which a large revert is split. A part fits into a request even if JSON escapes
+every byte.
+"""
 
 
 class Entry(NamedTuple, Generic[V]):
@@ -178,7 +180,7 @@ class RetentionRule:
 
 
 class TapeEntry(NamedTuple, Generic[V]):
-    """An entry of a tape, as a consumer returns it."""
+    """An entry of a tape (an append-only sequence of numbered keys), as a consumer returns it."""
 
     number: int
     key: str
@@ -187,7 +189,7 @@ class TapeEntry(NamedTuple, Generic[V]):
 
 
 class ConsumerStatus(NamedTuple):
-    """The progress of one consumer of a tape."""
+    """How far one consumer has read a tape (an append-only sequence of numbered keys)."""
 
     prefix: str
     name: str
@@ -195,7 +197,7 @@ class ConsumerStatus(NamedTuple):
     """The number of the last entry that the consumer has committed."""
     last_number: int
     owner: str | None
-    """The process that is active, or None if there is none."""
+    """The name of the process that is now reading as this consumer, or None if there is none."""
 
     @property
     def lag(self) -> int:

@@ -109,7 +109,7 @@ def check_target(target: Path, *, is_directory: bool, is_forced: bool) -> None:
 
 
 def without_prefix(rows: Rows, prefix: str) -> Iterator[tuple[str, bytes]]:
-    """Yield the rows with `prefix` removed from each key."""
+    """Yield the (key, value) pairs with `prefix` removed from each key."""
     for key, value in rows:
         if key == prefix:
             raise UnreadableFile(f"the key {shown(key)} would be empty without the prefix; leave out --strip-prefix")
@@ -117,7 +117,7 @@ def without_prefix(rows: Rows, prefix: str) -> Iterator[tuple[str, bytes]]:
 
 
 def write_directory(rows: Rows, top: Path, advance: Callable[[int], None]) -> int:
-    """Write one file per row, and return the number of rows."""
+    """Write one file per key, and return the number of keys."""
     count = 0
     for key, value in rows:
         directory.write(top, key, value)

@@ -115,8 +115,8 @@ def write(
     journal: ImportJournal,
     advance: Callable[[int], None],
 ) -> int | None:
-    """Write the records that the journal does not cover yet. Returns the last revision, or None if nothing was left to
-    write.
+    """Write the records that `journal`, the saved progress of the import, does not list as written. Returns the last
+    revision, or None if nothing was left to write.
 
     The journal stays correct after any interruption. `advance` is called with the size of each written group. Raises
     UnreadableFile if the source has changed since it was checked.

@@ -64,7 +64,7 @@ class TableLayout:
     columns: tuple[str, ...]
     keys: tuple[int, ...]
     values: tuple[int, ...]
-    """`keys` and `values` are the indexes of the key columns and of the value columns."""
+    """The indexes of the value columns, as `keys` has those of the key columns."""
     is_object: bool
     """Whether each value is a JSON object made from several columns."""
     separator: str = "/"

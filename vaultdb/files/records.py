@@ -11,7 +11,7 @@ from vaultdb import limits
 from vaultdb.errors import Rejected, shown
 
 Location = int | str
-"""The origin of a record: a line number, or the path of a file in a directory."""
+"""Where a record was read from: a line number, or the path of a file in a directory."""
 
 
 class ImportRecord(NamedTuple):

@@ -31,14 +31,15 @@ def _is_own_task() -> bool:
     """Return whether the current call of the client is a task by itself, as in `create_task(client.put(…))`.
 
     Such a call starts only in the next iteration of the event loop. A write that is awaited directly therefore lets one
-    iteration pass before it takes its ticket, so that it does not overtake the calls that were made before it.
+    iteration pass before it joins the queue of its key, so that it does not overtake the calls that were made before
+    it.
     """
     task = asyncio.current_task()
     return task is not None and getattr(task.get_coro(), "__qualname__", "").startswith("AsyncClient.")
 
 
 class _TaskTicket(Ticket):
-    """The ticket of a write that is not batched."""
+    """The place of an unbatched write in the queues of its keys, where its task waits for earlier writes."""
 
     def __init__(self, request: Request) -> None:
         super().__init__(request)

@@ -73,7 +73,9 @@ class BatchQueue(Generic[C]):
         self._joint_puts = kind == PUTS
 
     def add_write(self, call: C) -> bool:
-        """Give a write its place in the order, and return whether it is the first of its key and may be queued."""
+        """Put a write behind the client's earlier writes to the same key. Return True if there are none, so that it may
+        be queued for a batch now.
+        """
         call.keys, call.queue = [call.request.key], self
         return self.order.add(call, self.timeout_s)
 
@@ -106,9 +108,10 @@ class BatchQueue(Generic[C]):
         return calls
 
     def _candidates(self, taken: Sequence[C]) -> Iterator[C]:
-        """Dequeue the waiting calls one by one, and then yield the later writes of the keys that have been `taken`.
+        """Dequeue the waiting calls one by one, and then yield the later writes to the keys of the calls in `taken`.
 
-        Joint puts take the later writes along only if those are the majority, since they cannot join a transaction.
+        A batch of puts that is merged into one transaction cannot include such later writes, so it takes them only if
+        they are the majority.
         """
         while self.waiting:
             yield self.waiting.popleft()

@@ -172,7 +172,9 @@ class ClientCalls(Generic[V]):
                 return deleted
 
     def last_number(self, prefix: str) -> Steps[tuple[int, int]]:
-        """Return the last number of a tape, and the revision at which it was read."""
+        """Return the number of the last entry appended to the tape (a sequence of numbered keys) under `prefix`, and
+        the revision at which that number was read.
+        """
         answer = yield from self.executor.read(Txn((), [Last(prefix_of(prefix))]), self.timeout_s)
         assert isinstance(answer.result, TxnReply)
         (number,) = answer.result.results
@@ -205,7 +207,9 @@ class ClientCalls(Generic[V]):
         return outcome
 
     def _for_key(self, key: str) -> ClientCalls[Any]:
-        """Return the calls with the codec that applies to a key of a transaction."""
+        """Return a ClientCalls that uses the codec of `key`, a key in a transaction, or `self` if the key has
+        no codec.
+        """
         return ClientCalls(self.executor, key.codec) if isinstance(key, NameWithCodec) else self
 
     def _comparison(self, given: Any) -> Comparison:

@@ -109,7 +109,9 @@ class RequestExecutor:
         now_ns: Callable[[], int] = clock.boot_ns,
         age_ns: Callable[[], int] | None = None,
     ) -> None:
-        """`age_ns` is the clock by which mirrors age. The default is `now_ns`."""
+        """`age_ns` is the clock that measures how stale a mirror (a local copy of a key range) is. The default is
+        `now_ns`.
+        """
         self.generator = generator or random.Random()
         self.nodes = NodeSelector(addresses, self.generator)
         self.now_ns = now_ns
@@ -122,7 +124,9 @@ class RequestExecutor:
         self._next_discovery_ns = 0
         self._state = _ProcessState(ReadRouter(self.nodes, self.generator, now_ns), now_ns)
         self.write_order: Callable[[], WriteOrder] = lambda: self._process_state().order
-        """Returns the order that the caller's writes belong to. AsyncClient replaces it with one per event loop."""
+        """Returns the WriteOrder that keeps the caller's writes to each key in sequence. AsyncClient replaces this
+        function, so that each event loop has its own WriteOrder.
+        """
 
     def level(self, read: Read) -> ReadLevel:
         if read == "linearizable":

@@ -12,7 +12,9 @@ from collections import deque
 from collections.abc import Callable
 
 PROOFS_MAX = 256
-"""The number of proofs that are kept. A mirror that lags by more than this overstates its age."""
+"""The number of proofs (cluster revisions, each with the time at which it was requested) that are kept. A mirror that
+lags by more proofs than this reports its data as older than it is.
+"""
 _MISSING_KEY = f"vaultdb:none:{os.urandom(8).hex()}"
 
 
@@ -23,16 +25,18 @@ class FreshnessProofs:
         self.now_ns = now_ns
         """The clock by which ages are measured."""
         self.asked_ns = 0
-        """When a proof was last requested. The reply may still be outstanding."""
+        """When the client last asked for the cluster's current revision. The reply may still be outstanding."""
         self.prefix = ""
-        """The prefix of the key to read. It is empty unless the client's token may read only some keys."""
+        """The prefix of the nonexistent key that is read to learn the cluster's revision. It is empty unless the
+        client's token may read only some keys.
+        """
         self.revision = 0
-        """The revision in the latest proof."""
+        """The latest revision that the cluster is known to have reached."""
         self._proofs: deque[tuple[int, int]] = deque(maxlen=PROOFS_MAX)
 
     @property
     def key(self) -> str:
-        """A key that does not exist."""
+        """A key that does not exist, which is read only to learn the cluster's current revision."""
         return self.prefix + _MISSING_KEY
 
     def add(self, asked_ns: int, revision: int) -> None:

@@ -24,7 +24,7 @@ V = TypeVar("V")
 Moment = int | datetime
 """A revision, or a time, which selects the latest revision at or before it. A time without a zone is local."""
 _PAGE_ROWS = 1_000
-"""The maximum number of rows that a node returns in one page."""
+"""The maximum number of results that a node returns in one page of history."""
 
 
 class HistoryCalls(Generic[V]):

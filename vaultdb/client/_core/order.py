@@ -29,9 +29,9 @@ from vaultdb.runtime.clock import NS_PER_S
 T = TypeVar("T")
 
 RANGES = None
-"""Takes the place of a key for all deletions of ranges."""
+"""A pseudo-key under which all range deletions are queued, so that they run one at a time."""
 _RECHECK_S = 0.2
-"""How often a waiting thread looks for itself whether it is next, because an interrupt may have lost its wake-up."""
+"""How often a waiting thread checks whether its write may be sent, because an interrupt may have lost its wake-up."""
 
 
 def written_keys(request: Request) -> list[str | None]:
@@ -53,7 +53,9 @@ def waited_too_long() -> Unavailable:
 
 
 class Ticket:
-    """The place of one call in the order. A subclass defines how the caller waits."""
+    """The place of one write in the queues of its keys, where it waits for the client's earlier writes. A subclass
+    defines how the caller waits.
+    """
 
     keys: Sequence[str | None] = ()
     queue: object = None
@@ -63,7 +65,9 @@ class Ticket:
     is_abandoned = False
     """Whether the caller has stopped waiting for the result."""
     is_batched = False
-    """Whether a batch has taken the call. The ticket then lasts until the batch ends, even if it is abandoned."""
+    """Whether the write has been included in a batch. It then holds up later writes to its key until the batch ends,
+    even if its caller has stopped waiting.
+    """
     is_finished = False
 
     def __init__(self, request: Any) -> None:
@@ -74,7 +78,7 @@ class Ticket:
         return self.is_finished or (self.is_abandoned and not self.is_batched)
 
     def wake(self) -> None:
-        """Tell the caller that the ticket has become the first of a key."""
+        """Wake the caller, because its write has reached the front of the queue for one of its keys."""
         raise NotImplementedError
 
     def wait(self, timeout_s: float) -> Any:
@@ -83,7 +87,7 @@ class Ticket:
 
 
 class ThreadTicket(Ticket):
-    """The ticket of a call that blocks its thread."""
+    """A write's place in the queues of its keys, for a caller that waits by blocking its thread."""
 
     def __init__(self, request: Any) -> None:
         self.request = request
@@ -134,7 +138,7 @@ class WriteOrder:
             self.finish([ticket])
 
     def add(self, ticket: Ticket, timeout_s: float) -> bool:
-        """Append a ticket to the lists of its keys, and return whether its write may be sent now."""
+        """Append a write's ticket to the queue of each of its keys, and return whether the write may be sent now."""
         with self.lock:
             lists = self._tickets
             if type(ticket.request) is DeleteRange:
@@ -153,7 +157,9 @@ class WriteOrder:
             return is_next
 
     def _add_ranges(self, keys: Sequence[Any]) -> None:
-        """Start the list of each new key with the unfinished deletions of ranges that contain it."""
+        """For each key that has no queue of writes yet, start one with the unfinished range deletions that cover the
+        key, so that the new write waits for them.
+        """
         new_keys = [key for key in keys if key not in self._tickets]
         for ticket in self._tickets[RANGES]:
             for key in new_keys:
@@ -162,7 +168,9 @@ class WriteOrder:
                     self._tickets.setdefault(key, []).append(ticket)
 
     def wait(self, ticket: Ticket) -> Steps[None]:
-        """Wait until the ticket is the first of all its keys, or a batch has taken it. Raises Unavailable."""
+        """Wait until the write has reached the front of the queues of all its keys, or has been included in a batch.
+        Raises Unavailable on timeout.
+        """
         while True:
             with self.lock:
                 if ticket.is_batched or all(self._first(key) is ticket for key in ticket.keys):
@@ -178,8 +186,10 @@ class WriteOrder:
         return timeout_s if ticket.deadline_ns is None else (ticket.deadline_ns - self._now_ns()) / NS_PER_S
 
     def followers(self, batch: Sequence[Ticket]) -> Iterator[Any]:
-        """Yield the later writes that can join a batch, whose tickets are each the first of their only key. The caller
-        must hold `lock`.
+        """Yield the writes that are queued directly behind those in `batch` and can be sent with them.
+
+        Each write in `batch` must have a single key, and be at the front of that key's queue. The caller must hold
+        `lock`.
         """
         for first in batch:
             for ticket in islice(self._tickets[first.keys[0]], 1, None):
@@ -189,7 +199,9 @@ class WriteOrder:
                     yield ticket
 
     def finish(self, tickets: Sequence[Ticket]) -> None:
-        """End the tickets, and wake the calls that come next. This may be repeated."""
+        """Mark these writes as ended, and wake the writes that are next for their keys. Calling this twice is
+        harmless.
+        """
         with self.lock:
             for ticket in tickets:
                 ticket.is_finished = True
@@ -203,8 +215,8 @@ class WriteOrder:
                         self._first(key)
 
     def _first(self, key: str | None) -> Ticket | None:
-        """Remove the ended tickets from the front of a key's list, and return the first remaining one. It is woken if
-        it has just become the first.
+        """Remove the ended writes from the front of a key's queue, and return the ticket of the first remaining write.
+        Its caller is woken if it has just reached the front.
         """
         tickets = self._tickets.get(key, [])
         for position, ticket in enumerate(tickets):

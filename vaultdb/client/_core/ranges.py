@@ -26,7 +26,9 @@ _PATIENCE_S_MIN = 1.0
 while no node does better, so that a watch also gets through on an overloaded cluster.
 """
 _PATIENCE_S_MAX = 15.0
-"""The limit of that time. It always applies to nodes of earlier releases, which report progress only every 5 s."""
+"""The longest that a watch waits for a silent or stuck node before it switches to another. Nodes of earlier releases
+always get this much time, because they report progress only every 5 s.
+"""
 _LAG_S_MAX = 12.0
 """A watch leaves a node that does not reach the cluster's revision within this time, even if it makes progress."""
 _PROBE_TIMEOUT_S_MIN = 0.25
@@ -115,7 +117,7 @@ class ResumingWatcher:
         self._previous: int | None = None
         self._buffered: Sequence[RawEvent] = ()
         self._probe_from_ns = self._proofs.now_ns()
-        """The earliest time from which the interval to the next probe is counted."""
+        """The next request for the cluster's revision is due no earlier than one interval after this time."""
         self._patience_s = _PATIENCE_S_MIN
         self._has_heartbeats = True
         """Whether the node has accepted the request for frequent progress events."""
@@ -206,7 +208,9 @@ class ResumingWatcher:
         return patience_s - (self._executor.now_ns() - since_ns) / NS_PER_S
 
     def _is_lagging(self, now_ns: int) -> bool:
-        """Compare the watch with the latest proof, and return whether it has been stuck or behind for too long."""
+        """Compare the watch's revision with the latest known revision of the cluster, and return whether the watch has
+        been stuck or behind for too long.
+        """
         if (following := self._watch.from_revision) is None:
             return False
         if self._target is None or self._target < following:
@@ -273,13 +277,16 @@ class ResumingWatcher:
         return events
 
     def until_probe_s(self, interval_s: float) -> float:
-        """Return the time until the next probe is due. A probe by any watch of the client counts."""
+        """Return the time until the cluster's revision should be read again. A read by any watch of the client
+        counts.
+        """
         return interval_s - (self._proofs.now_ns() - max(self._proofs.asked_ns, self._probe_from_ns)) / NS_PER_S
 
     def probe(self, interval_s: float) -> Steps[None]:
-        """Read the cluster's revision and add it to the client's proofs, if the watch is connected and a probe is due.
+        """Read the cluster's current revision and record it for all of the client's watches and mirrors, if this watch
+        is connected and such a read is due.
 
-        Another thread or task may call this while one waits in `next`.
+        Another thread or task may call this while the watch's reader waits in `next`.
         """
         if self.stream is None or self.until_probe_s(interval_s) > _WAIT_S_MIN:
             return
@@ -320,9 +327,10 @@ class ResumingWatcher:
 def read_range(
     executor: RequestExecutor, span: KeyRange, timeout_s: float
 ) -> Steps[tuple[int, list[tuple[str, bytes, int]]]]:
-    """Read a whole range, and return the revision and the rows. Starts over if the node fails between pages.
+    """Read a whole range, and return the revision and the (key, value, revision) of each key.
 
-    Raises CursorExpired if that keeps happening, as behind a proxy that sends each page to a different node.
+    Starts over if the node fails between pages. Raises CursorExpired if that keeps happening, as behind a proxy that
+    sends each page to a different node.
     """
     restarts = 0
     while True:

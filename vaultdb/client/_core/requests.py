@@ -156,14 +156,16 @@ class Increment(NamedTuple):
 
 class Append(NamedTuple):
     key: str
-    """The prefix of the tape."""
+    """The key prefix of the tape (an append-only sequence of numbered keys) to append to."""
     value: bytes
     """The encoded value, or the program's own object, as in Put."""
     ttl_ms: int | None = None
 
 
 class Last(NamedTuple):
-    """Reads the last number of the tape whose prefix is `key`. It exists only as an operation of a transaction."""
+    """Reads the number of the last entry appended to the tape (a sequence of numbered keys) whose prefix is `key`. It
+    exists only as an operation of a transaction.
+    """
 
     key: str
 
@@ -239,7 +241,9 @@ class OpenSession(NamedTuple):
 
 
 class KeepSession(NamedTuple):
-    """Renews a write session. It serves as a fence, because it changes no key (see sessions.py)."""
+    """Renews a write session. Because it changes no key, the client also sends it to make the nodes refuse the
+    session's abandoned writes (see sessions.py).
+    """
 
     session: str
 
@@ -276,7 +280,7 @@ class PageRows(NamedTuple):
     """One page of a scan."""
 
     rows: Sequence[tuple[str, bytes, int]]
-    """Each row is (key, value, revision)."""
+    """The (key, value, revision) of each key in the page."""
     cursor: str
     """The cursor for the next page, or "" after the last page."""
 
@@ -370,7 +374,7 @@ def key_of(key: object) -> str:
 
 
 def prefix_of(prefix: object) -> str:
-    """Validate and return the prefix of a tape. Raises BadRequest or TooLarge."""
+    """Validate and return the key prefix of a tape (a sequence of numbered keys). Raises BadRequest or TooLarge."""
     if not isinstance(prefix, str) or not prefix:
         raise BadRequest(f"the prefix of a tape is a str that is not empty, not {prefix!r:.60}")
     if len(prefix.encode(errors="replace")) > limits.TAPE_PREFIX_BYTES_MAX:

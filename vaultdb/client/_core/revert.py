@@ -31,7 +31,8 @@ def preview(calls: ClientCalls[V], prefix: str, moment: Moment) -> Steps[RevertP
 
 
 def revert(calls: ClientCalls[Any], target: str | RevertPreview[Any], moment: Moment | None) -> Steps[int | None]:
-    """Execute a preview, or revert the prefix `target` to `moment`. Return the revision, or None if nothing differs.
+    """Make the changes that `target` lists if it is a RevertPreview, or else revert the prefix `target` to `moment`.
+    Return the revision, or None if nothing differs.
 
     The stored bytes are written back, so the codec plays no part.
     """
@@ -75,7 +76,9 @@ def checked_preview(found: Sequence[Difference[bytes]], had_ttl: Sequence[str]) 
 
 
 def _with_bytes(calls: ClientCalls[Any]) -> ClientCalls[bytes]:
-    """Return the calls for stored bytes. They are linearizable, because a stale diff would leave keys out."""
+    """Return a ClientCalls that passes values as raw bytes. Its reads are linearizable, because a stale diff would
+    leave keys out.
+    """
     return ClientCalls(calls.executor, BYTES, timeout_s=calls.timeout_s)
 
 

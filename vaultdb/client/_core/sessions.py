@@ -57,7 +57,9 @@ class SessionPool:
         self._private_count = itertools.count()
         self._released: deque[WriteId] = deque()
         self._abandoned: dict[str, dict[str | None, int]] = {}
-        """For each session, the keys of its abandoned writes, with the `lowest` that fences them."""
+        """For each session, the keys of the writes that were abandoned with an unknown outcome. Each key maps to the
+        value of `lowest` that a later command must carry to make the nodes refuse that write.
+        """
 
     def claim(self, count: int = 1) -> WriteId | str:
         """Reserve `count` sequence numbers, and return the WriteId.
@@ -91,7 +93,9 @@ class SessionPool:
         return self.claim(count)
 
     def release(self, write_id: WriteId) -> None:
-        """Mark a write as finished or abandoned, so that `lowest` can pass it."""
+        """Mark a write as finished or abandoned, so that the session's lowest awaited sequence number can advance past
+        it.
+        """
         self._released.append(write_id)
 
     def forget(self, session: str) -> None:
@@ -109,7 +113,9 @@ class SessionPool:
                 ends[key] = max(end, ends.get(key, 0))
 
     def needed_fence(self, request: WriteRequest, write_id: WriteId | None) -> tuple[str, int] | None:
-        """Return the session and the `lowest` of a fence that must precede a write, or None if it may be sent."""
+        """Check whether a write must be preceded by a fence, a command that makes the nodes refuse earlier, abandoned
+        writes to its keys. Return the session and the `lowest` for that fence, or None if no fence is needed.
+        """
         if not self._abandoned:
             return None
         keys = written_keys(request)
@@ -121,8 +127,11 @@ class SessionPool:
         return None
 
     def claim_fence(self, session: str, lowest: int) -> WriteId | None:
-        """Reserve the sequence number for a fence. Returns None while writes below `lowest` are still in flight, since
-        the fence would discard their results, or while the session has no room.
+        """Reserve the sequence number for a fence, a command that makes the nodes refuse the session's writes numbered
+        below `lowest`.
+
+        Returns None while such writes are still in flight, since the fence would discard their results, or while the
+        session has no room.
         """
         with self._lock:
             if self._is_claiming:
@@ -138,7 +147,9 @@ class SessionPool:
                 self._is_claiming = False
 
     def executed(self, write_id: WriteId) -> None:
-        """Record that the state machine has executed a command, which fences the writes below its `lowest`."""
+        """Record that the state machine has executed a command. From then on, the nodes refuse the session's writes
+        that are numbered below the command's `lowest`.
+        """
         if write_id.session in self._abandoned:
             with self._lock:
                 ends = self._abandoned.get(write_id.session, {})

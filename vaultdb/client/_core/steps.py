@@ -50,7 +50,9 @@ class Transport(Protocol):
         """
 
     def spawn(self, steps: Steps[None]) -> None:
-        """Start to execute `steps` in the background, on connections of their own. They may never be finished."""
+        """Start to execute the I/O operations that the generator `steps` yields, in the background and on separate
+        connections. There is no guarantee that the generator runs to its end.
+        """
 
     def close(self) -> None:
         """Close the idle connections. Later calls open new ones."""
@@ -74,7 +76,10 @@ class SleepStep(NamedTuple):
 
 
 class WaitStep(NamedTuple):
-    """Waits for another call of the client. `wait` blocks, or in AsyncClient returns an awaitable."""
+    """Pauses a write until the same client's earlier writes to its keys have ended, so that writes take effect in the
+    order in which they were made. It also ends after `timeout_s`. `wait` blocks, or in AsyncClient returns an
+    awaitable.
+    """
 
     wait: Callable[[float], Any]
     timeout_s: float

@@ -1,5 +1,5 @@
-"""Reads the entries of a tape in order: first the stored ones with a scan, and then new ones with a watch. This module
-does no I/O.
+"""Reads a tape (an append-only sequence of numbered keys under a prefix) in order: first the stored entries with a
+scan, and then new ones with a watch. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -16,11 +16,13 @@ from vaultdb.errors import Compacted, Conflict, CursorExpired
 
 
 class RawEntry(NamedTuple):
-    """An entry whose value has not been decoded yet."""
+    """An entry of a tape (an append-only sequence of numbered keys) whose value has not been decoded yet."""
 
     number: int
     value: bytes | None
-    """None if the entry does not exist yet. Such a marker says that all earlier entries have been received."""
+    """The entry's encoded value. None means that this is not a real entry, but a signal that all entries before
+    `number` have been received.
+    """
     revision: int
 
 
@@ -29,10 +31,12 @@ def entry_key(prefix: str, number: int) -> str:
 
 
 class TapeReader:
-    """Receives the entries after a number. Those that it skips were deleted before it could read them.
+    """Receives the entries of a tape (an append-only sequence of numbered keys) that follow the number `after`. An
+    entry is skipped only if it was deleted before it could be read.
 
-    It scans only up to the tape's last number, and accepts only the next number from a watch. A key that someone has
-    put far ahead of the tape therefore does not make it skip entries. Any method can be interrupted and called again.
+    The reader scans only up to the tape's last number, and accepts only the next number from a watch. A key that
+    someone has put far ahead of the tape therefore does not make it skip entries. Any method can be interrupted and
+    called again.
     """
 
     def __init__(self, calls: ClientCalls[Any], prefix: str, after: int) -> None:
@@ -51,7 +55,9 @@ class TapeReader:
         return self._watcher is not None and self._pages is None
 
     def receive(self, wait_s: float) -> Steps[None]:
-        """Take one step, which may add to `entries`. Wait at most `wait_s` for new entries."""
+        """Start reading, fetch the next page of the scan, or wait at most `wait_s` for the watch, whichever is next.
+        Any entries received are added to `entries`.
+        """
         try:
             if self._watcher is None:
                 yield from self._restart()

@@ -20,7 +20,9 @@ advanced_ns: dict[str, int] = {}
 
 
 def clock_of(host: str) -> Callable[[], int]:
-    """Return the clock by which the mirrors of a node age. That of an in-memory node jumps when a test advances it."""
+    """Return the clock that measures how stale the mirrors (local copies of key ranges) of a node are. For an in-memory
+    node, this clock jumps when a test advances the node's time.
+    """
     return (lambda: boot_ns() + advanced_ns.get(host, 0)) if host.endswith(DOMAIN) else boot_ns
 
 

@@ -32,7 +32,7 @@ from vaultdb.runtime.logs import logger
 from vaultdb.runtime.supervisor_link import SupervisorLink
 
 _INTERVAL_MS = 1_000
-"""The interval between two segments, and between two reports."""
+"""The interval at which the archiver uploads new log entries, and at which it reports its status to the nodes."""
 _RENEW_MS = limits.ARCHIVER_LEASE_MS // 4
 _MEMBERS_EVERY_REPORTS = 10
 _LOG_FAULT_MS = 60_000
@@ -76,7 +76,9 @@ class Archiver:
         self._holder: str | None = None
         self._lease_end_ns = self._renew_ns = 0
         self._abandon: str | None = None
-        """A timeline that the cluster's log does not continue."""
+        """The name of an archived history (timeline) that the cluster's log no longer continues, so that a new one must
+        be started.
+        """
         self._fault: str | None = None
         self._log_fault_ns = 0
 
@@ -122,7 +124,9 @@ class Archiver:
         return is_done
 
     def report(self) -> dict[str, Any] | None:
-        """Return the report for the nodes (api/http/schemas/status_schema.py), or None if another archiver's is due."""
+        """Return the status report for the nodes (api/http/schemas/status_schema.py), or None if this archiver is not
+        the active one.
+        """
         if (activity := self.activity) is None or not self._has_lease():
             return None
         position, upkeep = activity.shipper.position, activity.upkeep

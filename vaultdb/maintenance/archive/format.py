@@ -46,7 +46,7 @@ _HEADER = re.compile(rb"vaultdb-archive (\d{1,9}) ([0-9a-f]{64})\n")
 
 
 class Position(NamedTuple):
-    """A point in a timeline."""
+    """A point in a cluster's archived history: a log index, with its revision and time."""
 
     index: int  # type: ignore[assignment]  # shadows the unused tuple.index
     revision: int
@@ -78,12 +78,14 @@ def is_timeline_name(name: str) -> bool:
 
 
 def position_name(position: Position) -> str:
-    """Return the name of a base or check within its folder."""
+    """Return the name, within its folder, of the base backup or restore check at this position."""
     return f"{position.index:020}-{position.revision:020}-{position.time_ms:015}"
 
 
 def parse_position(name: str) -> Position | None:
-    """Return the position of the base or check with this full name, or None for a foreign object."""
+    """Return the position of the base backup or restore check with this full name, or None if the name has another
+    form.
+    """
     found = re.fullmatch(_POSITION, name.rpartition("/")[2])
     return None if found is None else Position(*map(int, found.groups()))
 
@@ -98,7 +100,7 @@ def segment_name(segment: Segment) -> str:
 
 
 def parse_segment(name: str) -> Segment | None:
-    """Return the segment with this full name, or None for a foreign object."""
+    """Return the log segment with this full name, or None if the name has another form."""
     found = re.fullmatch(rf"(\d{{20}})-{_POSITION}", name.rpartition("/")[2])
     return None if found is None else Segment(int(found[1]), Position(*map(int, found.groups()[1:])))
 

@@ -33,7 +33,9 @@ _REQUESTS_AHEAD = 8
 
 
 class Span(NamedTuple):
-    """A range of a timeline in which every moment can be restored. Between two spans, the log has a gap."""
+    """A stretch of a cluster's archived history in which every moment can be restored. Between two spans, the archived
+    log has a gap.
+    """
 
     first: Position
     last: Position
@@ -46,13 +48,17 @@ def is_archive(location: str) -> bool:
 
 
 def timelines(store: Store) -> list[Timeline]:
-    """Return the archive's timelines in the order in which they began. One that has just begun may have no base."""
+    """Return the archive's timelines (one history per created or restored cluster) in the order in which they began. A
+    timeline that has just begun may have no base backup yet.
+    """
     found = [Timeline(store, name) for name in store.folders(fmt.TIMELINES) if fmt.is_timeline_name(name)]
     return [timeline for timeline in found if any(store.names(timeline.path()))]  # a store may keep empty folders
 
 
 class Timeline:
-    """The bases and the log of one cluster. Nothing is cached, so each call sees what has been added since."""
+    """The archived history of one cluster: its base backups and its log. Nothing is cached, so each call sees what has
+    been added since the last.
+    """
 
     def __init__(self, store: Store, name: str) -> None:
         self.store = store
@@ -124,7 +130,9 @@ class Timeline:
         return payloads
 
     def read_segments(self, after_index: int = 0) -> Iterator[tuple[Segment, Future[list[bytes]]]]:
-        """Like `segments`, with the future of each segment's payloads."""
+        """Yield each log segment that has entries after `after_index`, together with a future of its entries'
+        payloads.
+        """
         return run_ahead(self.read_segment, self.segments(after_index))
 
     def entries(self, after_index: int) -> Generator[tuple[int, list[bytes]], None, None]:

@@ -35,7 +35,9 @@ _CLOCK_SKEW_MS = 30_000
 
 
 def until_of(moment: int | datetime | None) -> Until:
-    """Return the limit for a revision, a time, or the latest state if `moment` is None. Raises BadRequest."""
+    """Return the point at which a replay of the log stops: the revision or time `moment`, or the end of the log if
+    `moment` is None. Raises BadRequest.
+    """
     if not isinstance(moment, datetime):
         return Until(revision=moment)
     time_ms = round(moment.timestamp() * 1_000_000) // 1000
@@ -54,7 +56,9 @@ def moment_text(revision: int, time_ms: int) -> str:
 
 
 def restorable_timelines(store: Store) -> list[Timeline]:
-    """Return the timelines that have a base, oldest first. There is at least one."""
+    """Return the timelines (archived cluster histories) that have a base backup, oldest first. The list is
+    never empty.
+    """
     found = [timeline for timeline in reader.timelines(store) if timeline.bases()]
     if not found:
         raise NotFound(f"there is no archive with a base backup in {store.location}")
@@ -62,7 +66,9 @@ def restorable_timelines(store: Store) -> list[Timeline]:
 
 
 def end_of(timeline: Timeline, base: Position | None = None, until: Until = NO_LIMIT) -> Position:
-    """Return the position at which the log after `base` has passed `until`, or ends. The default is the newest base."""
+    """Return the end of the first log segment after the base backup `base` that goes beyond `until`, or the end of the
+    log if none does. `base` defaults to the newest base backup.
+    """
     end = base or timeline.bases()[-1]
     for segment in timeline.segments(end.index):
         end = reader.latest(end, segment.end)
@@ -72,7 +78,9 @@ def end_of(timeline: Timeline, base: Position | None = None, until: Until = NO_L
 
 
 def choose_timeline(store: Store, until: Until, name: str | None = None) -> Timeline:
-    """Return the timeline called `name`, or else the one that has the moment. Raises BadRequest if several have it."""
+    """Return the timeline (archived cluster history) called `name`, or else the timeline that covers `until`. Raises
+    BadRequest if several cover it.
+    """
     found = restorable_timelines(store)
     if name is not None:
         names = ", ".join(timeline.name for timeline in found)
@@ -171,7 +179,9 @@ def write_backup(
 
 
 def _bases_to_try(timeline: Timeline, until: Until) -> list[Position]:
-    """Return the bases from which `until` may be reached, the best one first."""
+    """Return the base backups from which `until` can be reached, in the order in which to try them. The first is the
+    newest suitable backup, which leaves the least log to replay.
+    """
     bases = timeline.bases()
     usable = [base for base in reversed(bases) if _is_at_or_before(base, until)]
     if not usable:

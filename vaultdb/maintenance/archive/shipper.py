@@ -33,7 +33,9 @@ class LogShipper:
         """The wall-clock time up to which the log is archived, if that is known."""
         self.cluster_id: str | None = None
         self.skips = 0
-        """How often `position` has skipped entries. Nothing after them can be restored without a new base."""
+        """How many times `position` has jumped over log entries that could not be archived. Nothing after such a gap
+        can be restored without a new base backup.
+        """
         self.is_interrupted = False
         """Set this after a failure. The cluster may have been down, and have come back with older disks."""
         self._last: Segment | None = None
@@ -108,7 +110,7 @@ class LogShipper:
         return None
 
     def _differs(self, segment: Segment) -> bool:
-        """Return whether the cluster is known to have another entry at the end of the segment."""
+        """Return whether the cluster's log is known to differ from the archived segment at the segment's last index."""
         with contextlib.suppress(Compacted, CorruptData):
             entries = self._read(segment.end.index - 1).entries
             return bool(entries) and entries[0] != self._timeline.read_segment(segment)[-1]

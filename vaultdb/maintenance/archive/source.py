@@ -22,7 +22,9 @@ from vaultdb.net.tls import trust_of
 Address = tuple[str, int]
 
 _TIMEOUTS_S = (1.0, 15.0)
-"""The timeout for each node in the first and second round. The first is short, to skip a frozen node quickly."""
+"""The timeout for each node on the first and on the second pass over the nodes. The first is short, to skip a frozen
+node quickly.
+"""
 _REPORT_TIMEOUT_S = 2.0
 _DIGEST_TIMEOUT_S = 630.0
 
@@ -71,7 +73,9 @@ class ClusterSource:
         self._request("DELETE", f"/cluster/archiver?owner={owner}")
 
     def read_log(self, after: int | None) -> LogPage:
-        """Return the first few entries after an index, or none for None. Raises Compacted if no node has them."""
+        """Return the first few log entries after the index `after`, and the cluster's current position. If `after` is
+        None, only the position is returned. Raises Compacted if no node has the entries.
+        """
         found = msgpack.unpackb(
             self._request("GET", "/cluster/log" + ("" if after is None else f"?after={after}")).body
         )

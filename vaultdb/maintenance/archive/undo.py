@@ -59,7 +59,9 @@ class ArchivedKeys:
     """The keys of a prefix at one revision."""
 
     def __init__(self, engine: Engine, prefix: str, purges: list[_Purges], cluster: Cluster | None) -> None:
-        """`cluster` is asked about each key if `purges` may be incomplete, and is None otherwise."""
+        """`purges` holds the purges recorded in the archive. If those may be incomplete, `cluster` is the running
+        cluster, which is then asked about each key. Otherwise `cluster` is None.
+        """
         self.revision = engine.position().revision
         self._engine, self._prefix, self._purges, self._cluster = engine, prefix, purges, cluster
 
@@ -150,7 +152,7 @@ def _wait_for(timeline: Timeline, revision: int) -> None:
 
 
 def _record_name(key: bytes) -> bytes:
-    """Return what the records of all purges of `key` begin with."""
+    """Return the prefix of the database keys under which the purges of `key` are recorded."""
     return purge_record_key(key, 0)[:-_REVISION_BYTES]
 
 

@@ -53,7 +53,9 @@ class Schedule:
 
 
 class Upkeep:
-    """Runs one task at a time, beside the shipper. Other threads may read its attributes, and set `cancelled`."""
+    """Takes base backups, checks that the archive can be restored, and prunes it, one task at a time, while another
+    thread uploads the log. Other threads may read its attributes, and set `cancelled`.
+    """
 
     def __init__(
         self,
@@ -73,11 +75,11 @@ class Upkeep:
         self.base = Schedule(config.backup.base_interval_ms)
         self.check = Schedule(config.backup.check_interval_ms)
         self.gap_ms = 0
-        """When the last gap in the timeline ended, or 0."""
+        """The time at which the last gap in the archived log ended, or 0 if there is no gap."""
         self._surveyed_skips: int | None = None
         self._needs_base = True
         self._restorable_ms: int | None = None
-        """The last time that can be restored while a base is needed."""
+        """The latest time that can be restored. It is used while a gap in the archived log awaits a new base backup."""
         self._base_node: int | None = None
 
     @property
@@ -94,7 +96,9 @@ class Upkeep:
             self.step()
 
     def step(self) -> None:
-        """Run the task that is due, if any. A check precedes a scheduled base, so that it replays as much as it can."""
+        """Run the task that is due, if any. A restore check runs before a scheduled base backup, so that the check
+        replays as much of the log as possible.
+        """
         if self._shipper.position is None or not self._has_lease():
             return
         if self._surveyed_skips != self._shipper.skips:
@@ -114,7 +118,9 @@ class Upkeep:
                 self._log.error(failure, why=str(error))
 
     def _survey(self) -> None:
-        """Find out whether the log continues a base, and when the last base was taken and the last check passed."""
+        """Find out whether the archived log is unbroken since a base backup, when the last base backup was taken, and
+        when the last restore check passed.
+        """
         skips, position = self._shipper.skips, self._shipper.position
         assert position is not None
         spans, bases = self._timeline.spans(), self._timeline.bases()

@@ -79,16 +79,19 @@ class TimelineWriter(Timeline):
         return count
 
     def taken_ms(self, base: Position) -> int | None:
-        """Return the wall-clock time at which a base was taken, or None if its manifest is damaged.
+        """Return the wall-clock time at which a base backup was taken, or None if its manifest is damaged.
 
-        In a cluster that has not been upgraded, `base.time_ms` is log time, which may be far behind.
+        In a cluster that has not been upgraded, `base.time_ms` comes from the clock by which keys expire, which may be
+        far behind the wall clock.
         """
         with contextlib.suppress(CorruptData, ValueError):
             return max(base.time_ms, int(datetime.fromisoformat(self.manifest(base).created).timestamp() * 1000))
         return None
 
     def _unneeded(self, oldest_ms: int) -> Iterator[str]:
-        """Yield the manifests first, so that no base is listed without its files and its log."""
+        """Yield the names of the objects that pruning deletes. Manifests come first, so that no base backup is listed
+        without its files and its log.
+        """
         bases, checks = self.bases(), self.checks()
         if not bases or not checks:
             return
