@@ -27,9 +27,13 @@ RETENTION_KEY = KEYS_END + b"retention"
 PURGE_KEY = KEYS_END + b"purge"
 """The internal key whose value names the key that was purged last. Writing it starts the purge."""
 ARCHIVER_KEY = KEYS_END + b"archiver"
-"""The internal key that names the active archiver. Its TTL is the archiver's lease."""
+"""The internal key that names the active archiver, the process that copies the log to an archive. The archiver holds
+that role until the key's TTL runs out.
+"""
 TIMELINE_KEY = KEYS_END + b"timeline"
-"""The internal key that holds the cluster's id and the name of its timeline in the archive."""
+"""The internal key that holds the cluster's id and the name of its timeline, which is the branch of history under which
+its log is archived.
+"""
 MESSAGE_PREFIX = b"\x00message\x00"
 """The prefix under which published messages are written. Only subscribers see these writes."""
 VALUE_BYTES_MAX = 1 * MIB
@@ -37,7 +41,9 @@ COMMAND_BYTES_MAX = 4 * MIB
 """The total size of the keys and values of one atomic command."""
 COMMAND_OPERATIONS_MAX = 10_000
 TAPE_NUMBER_DIGITS = 20
-"""The key of a tape's entry is the tape's prefix, followed by the entry's number in this many digits."""
+"""The number of digits in the keys of a tape, which is a sequence of keys that consist of a common prefix and a
+zero-padded number.
+"""
 TAPE_PREFIX_BYTES_MAX = KEY_BYTES_MAX - TAPE_NUMBER_DIGITS
 HTTP_HEADER_BYTES_MAX = 32 * KIB
 """The size of the request line and headers. Percent-encoding can triple the size of a key."""
@@ -57,7 +63,7 @@ ROLES_MAX = 100
 TOKEN_RULES_MAX = 100
 """The number of prefixes that one token may read, and likewise that it may write."""
 TOKEN_LIMIT_MAX = 10**12
-"""The highest value of a token's limit."""
+"""The highest value to which a usage limit of an access token can be set."""
 BATCH_ANSWER_BYTES_MAX = 8 * MIB
 """The total size of the values in one response to POST /batch. A get that would exceed it fails with an error."""
 
@@ -90,7 +96,9 @@ SCRIPT_JOB_BYTES_MAX = 64 * MIB
 # The state machine. These limits affect the results of commands, so they must be equal on all replicas.
 TTL_MS_MAX = 10 * 366 * 24 * 3_600_000
 TAPE_NUMBER_MAX = 2**53 - 1
-"""The highest number of a tape's entry. Every JSON parser reads it exactly."""
+"""The highest number in a tape (a sequence of numbered keys). Every JSON parser reads integers up to this size
+exactly.
+"""
 SESSION_BYTES_MAX = 64
 SESSION_TTL_MS_MIN = 10_000
 SESSION_TTL_MS_MAX = 24 * 3_600_000
@@ -103,7 +111,9 @@ IDEMPOTENCY_KEYS_MAX = 1_000_000
 """The number of stored idempotency keys. When it is reached, the oldest 0.1 % are evicted."""
 FINGERPRINT_BYTES = 16
 CLOCK_OFFSETS_MAX = 10_000
-"""The number of stored offsets between log time and the wall clock. Each leader adds a few."""
+"""The most stored offsets between the timestamps in the log and the wall clock. They give each revision its time of
+day, and each leader adds a few.
+"""
 LEASES_MAX = 100_000
 LEASE_KEYS_MAX = 10_000
 """The number of keys of one lease, which are deleted together when it ends. Their names total at most
@@ -112,7 +122,9 @@ COMMAND_BYTES_MAX.
 LEASE_VALUE_BYTES_MAX = 256 * MIB
 """The total size of the values of one lease's keys, which are all read when it ends."""
 EXPIRIES_PER_ENTRY = 1_000
-"""The number of rows that one log entry expires, unless a single lease or session has more."""
+"""The most keys and internal records that expiry removes at one log entry, unless a single lease or session has
+more.
+"""
 EXPIRED_BYTES_PER_ENTRY = 16 * MIB
 """The total size of the values that one log entry expires, unless a single one is larger."""
 ENTRY_REMOVALS_MAX = 20_000
@@ -176,7 +188,9 @@ WATCHES_MAX = 3_072
 """The number of watches of one api process. They count towards HTTP_CONNECTIONS_MAX."""
 WATCH_PROGRESS_MS_MIN = 5
 WATCH_PROGRESS_MS_MAX = 5_000
-"""The range of intervals between progress events that a watch may ask for."""
+"""The shortest and longest interval that a watch may request between progress events, which report the current
+revision.
+"""
 WATCH_HEARTBEAT_MS = 400
 """The shortest interval between progress events that report no new revision."""
 WATCH_TEXT_BYTES_MAX = 32 * MIB
@@ -207,7 +221,7 @@ LOAD_KEY_ROWS_MAX = 20
 """The number of the busiest keys that are reported, and likewise of prefixes."""
 SLOW_REQUESTS_MAX = 128
 TOKEN_LABELS_MAX = 50
-"""The number of tokens that have metrics of their own. Further ones share a label."""
+"""The most access tokens that get their own label in the metrics. Any further tokens share one label."""
 
 # The archiver.
 ARCHIVER_LEASE_MS = 10_000

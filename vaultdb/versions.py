@@ -39,12 +39,12 @@ OLDEST = FIRST
 NEWEST = FIRST._replace(peers=5, commands=5)
 
 PEERS_WITH_KEYS = 4
-"""From this version of `peers` on, the roster holds the members' public keys, and nodes exchange them."""
+"""From this version of `peers` on, the member list holds the members' public keys, and nodes exchange them."""
 PEERS_WITH_READ_LEASES = 5
 """From this version of `peers` on, followers and learners can hold read leases (raft/read_leases.py)."""
 
 COMMANDS_WITH_TIME = 3
-"""From this version of `commands` on, entries can record how far log time is behind the wall clock."""
+"""From this version of `commands` on, a log entry can record how far its timestamp is behind the wall clock."""
 COMMANDS_WITH_AUTHORS = 4
 """From this version of `commands` on, the history records the author of each revision (kv/store.py), and renewing a TTL
 does not count as a change.
@@ -56,15 +56,19 @@ COMMANDS_WITH_RETENTION = 4
 COMMANDS_WITH_NUMBERS = 5
 """From this version of `commands` on, transactions can compare values as decimal numbers."""
 COMMANDS_WITH_TAPES = 5
-"""From this version of `commands` on, values can be appended to tapes (kv/tapes.py)."""
+"""From this version of `commands` on, values can be appended to tapes, which are sequences of numbered keys with a
+common prefix (kv/tapes.py).
+"""
 COMMANDS_WITH_PURGE_RIGHT = 5
 """From this version of `commands` on, tokens and roles can have the right to purge the keys with chosen prefixes."""
 COMMANDS_WITH_LIMITS = 5
-"""From this version of `commands` on, tokens and roles can have limits."""
+"""From this version of `commands` on, access tokens and roles can have usage limits."""
 COMMANDS_WITH_BOUND_EVENTS = 5
 """From this version of `commands` on, the history records which values were written with a TTL or lease."""
 COMMANDS_WITH_ORIGIN_READS = 5
-"""From this version of `commands` on, a transaction of gets alone is executed only by the node that proposed it."""
+"""From this version of `commands` on, a transaction that consists only of gets is executed only by the node that
+proposed it.
+"""
 COMMANDS_WITH_REMOVED_RULES = 5
 """From this version of `commands` on, removing a retention rule never shortens the history of other keys."""
 

@@ -11,7 +11,9 @@ from vaultdb import limits
 from vaultdb.kv.failures import TOO_MUCH_AT_ONCE, CommandFailed
 
 _RANGE_KEYS_MIN = 200
-"""A range scan is charged as this many keys even if it is empty, because RocksDB has to skip recent tombstones."""
+"""The number of removals that each range deletion is charged in addition to its keys, even if the range is empty,
+because RocksDB has to skip recent tombstones.
+"""
 
 
 class EntryBudget:

@@ -106,7 +106,9 @@ class Increment(NamedTuple):
 
 
 class Append(NamedTuple):
-    """Stores `value` as the next entry of a tape. It can be a command by itself, or an operation of a transaction."""
+    """Stores `value` under the next key of a tape, which is a sequence of numbered keys that start with `prefix`. It
+    can be a command by itself, or an operation of a transaction.
+    """
 
     kind: Literal[15]
     prefix: Key
@@ -115,7 +117,9 @@ class Append(NamedTuple):
 
 
 Op = PutOp | DeleteOp | ReadOp | ExpireOp | Increment | Append
-"""An operation of a transaction. Every one starts with its kind and its key, or the prefix of its tape."""
+"""An operation of a transaction. Its first field is its kind. The second is its key or, for APPEND and LAST, the common
+prefix of a sequence of numbered keys.
+"""
 
 
 class Compare(NamedTuple):
@@ -173,7 +177,7 @@ class SessionControl(NamedTuple):
 Command = (
     Put | Delete | Txn | Increment | Append | DeleteRange | LeaseGrant | LeaseCommand | SessionOpen | SessionControl
 )
-"""A command as the api builds it. Every one starts with its kind."""
+"""A command as the api process builds it. It is a tuple whose first field is its kind, such as PUT."""
 
 KIND_FIELD: Final = 0
 """The position of the kind in any Command or Op."""
@@ -310,7 +314,9 @@ def increment(key: bytes, delta: int, minimum: int | None = None, maximum: int |
 
 
 def append(prefix: bytes, value: bytes, *, ttl_ms: int = 0) -> Append:
-    """Store `value` under the next number of the tape `prefix`. Requires command version 5."""
+    """Build a command that stores `value` under the next key of a tape, which is a sequence of numbered keys that start
+    with `prefix`. Requires command version 5.
+    """
     check_tape_prefix(prefix)
     _check_value(prefix, value)
     _check_ttl(ttl_ms, 0, limits.TTL_MS_MAX)
@@ -318,13 +324,17 @@ def append(prefix: bytes, value: bytes, *, ttl_ms: int = 0) -> Append:
 
 
 def op_last(prefix: bytes) -> ReadOp:
-    """Read the last number of the tape `prefix`. Requires command version 5."""
+    """Build an operation that reads the last number used in a tape, which is a sequence of numbered keys that start
+    with `prefix`. Requires command version 5.
+    """
     check_tape_prefix(prefix)
     return LAST, prefix
 
 
 def entry_key(prefix: bytes, number: int) -> bytes:
-    """Return the key of the entry with this number on the tape `prefix`."""
+    """Return the key of one entry of a tape (a sequence of numbered keys): `prefix`, followed by `number` padded with
+    zeros.
+    """
     return b"%b%0*d" % (prefix, limits.TAPE_NUMBER_DIGITS, number)
 
 
@@ -395,7 +405,9 @@ def check_key(key: bytes) -> None:
 
 
 def check_tape_prefix(prefix: bytes) -> None:
-    """Raise BadRequest if the prefix is empty, or TooLarge if the keys of its entries would be over the limit."""
+    """Check the common prefix of a tape (a sequence of numbered keys). Raise BadRequest if it is empty, or TooLarge if
+    a key made of the prefix and a number would be too long.
+    """
     if not prefix:
         raise BadRequest("the prefix is empty; the prefix of a tape has at least one byte")
     if len(prefix) > limits.TAPE_PREFIX_BYTES_MAX:

@@ -68,8 +68,8 @@ class StateMachine:
         self._state = state
         self._budget = EntryBudget()
         self._origin_budget = EntryBudget()
-        """The budget of the transactions that other replicas skip. They must not affect the outcome of other
-        commands.
+        """A separate read budget for transactions that consist only of gets. Only the node that proposed them executes
+        them, so they must not use up the budget of other commands, whose outcome has to be equal on all replicas.
         """
         self._deadlines = DeadlineIndex(state)
         self._leases = LeaseTable(state, self._deadlines)
@@ -223,7 +223,9 @@ class StateMachine:
         return [[request, DONE, revision, 1] for request, revision in zip(run.requests, revisions, strict=True)]
 
     def _append_run(self, run: PutRun) -> list[Result]:
-        """Like `_put_run`, for consecutive appends, which need not belong to a session."""
+        """Execute consecutive appends together, with the same effect as executing them one by one, but faster. They
+        need not belong to a session.
+        """
         state = self._state
         prefixes, values = zip(*run.pairs, strict=True)
         entries = tapes.next_entries(state, prefixes) if state.in_use.commands >= COMMANDS_WITH_TAPES else None
@@ -281,7 +283,7 @@ class StateMachine:
         return result if body is None else [*result, body, False]
 
     def _execute_gets(self, request: int, command: object) -> Result:
-        """Execute a transaction of gets alone, without any effect on the state or on later commands."""
+        """Execute a transaction that consists only of gets. It has no effect on the state or on later commands."""
         if not is_valid_command(command, self._state.in_use.commands):
             return self._refused(request)
         transaction = PendingTransaction(self._state, self._leases, self._origin_budget, limits.TXN_READ_BYTES_MAX)

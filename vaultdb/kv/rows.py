@@ -142,7 +142,9 @@ MEMBER_KEY_AT = len(member(0, b""))
 
 
 def tape(prefix: bytes) -> bytes:
-    """Return the storage key of the last number of the tape `prefix`."""
+    """Return the storage key of the counter that holds the last number used in a tape, which is a sequence of numbered
+    keys that start with `prefix`.
+    """
     return b"\x02n" + prefix
 
 

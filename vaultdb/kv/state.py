@@ -35,7 +35,9 @@ class ReplicatedState:
         self._rows: WriteBuffer[bytes] = WriteBuffer()
         self.changes: Changes = self._data.changes
         self._tape_ends: dict[bytes, bytes] = {}
-        """For the prefixes of recent appends, a key above which the store has no entry of that tape."""
+        """For each recently used tape (a sequence of numbered keys), by its prefix: an upper bound of its keys in the
+        store.
+        """
         self.events: list[Event] = []
         self.applied_index, self.revision, self.clock_ms = store.position()
         self.in_use = rows.parse_formats(self.row(rows.FORMAT))
@@ -88,9 +90,11 @@ class ReplicatedState:
         return [key for key in keys if changes.get(key) is not None or key in stored]
 
     def has_entries(self, prefix: bytes, keys: Sequence[bytes]) -> bool:
-        """Return whether one of `keys` exists, which are entries of the tape `prefix` in ascending order.
+        """Return whether any of `keys` exists. They must be in ascending order, and belong to one tape, which is a
+        sequence of numbered keys that start with `prefix`.
 
-        An append asks this for the keys that it would create. Only the first append to a tape has to ask the store.
+        An append calls this with the keys that it would create. An upper bound of the tape's stored keys is cached, so
+        usually only the first call reads the store.
         """
         if prefix not in self._tape_ends:
             if len(self._tape_ends) >= _TAPE_ENDS_MAX:

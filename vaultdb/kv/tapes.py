@@ -1,8 +1,9 @@
-"""Numbers the entries of tapes. A tape is a prefix, and its entries are ordinary keys: the prefix and a number.
+"""Numbers the entries of tapes. A tape is a sequence of ordinary keys, its entries, each of which consists of the
+tape's prefix and a number.
 
-A bookkeeping row holds the last number of each tape, so deleting entries does not reset it. Entries can also arrive as
-plain puts, as they do in an import. A tape that has no row yet, or whose next key exists, therefore continues after its
-highest entry.
+An internal counter holds the last number of each tape, so deleting entries does not reset it. Entries can also arrive
+as plain puts, as they do in an import. A tape that has no counter yet, or whose next key exists, therefore continues
+after its highest entry.
 """
 
 from __future__ import annotations
@@ -15,22 +16,26 @@ from vaultdb.kv.commands import entry_key
 from vaultdb.kv.state import ReplicatedState
 
 _KEYS_PER_SEEK = 16
-"""The search for the highest entry sees past this many consecutive keys that sort among the entries but are not
-entries.
+"""The number of keys read in each step of the search for the highest numbered key under a prefix. Unrelated keys may
+sort among the numbered ones, and the search copes with fewer than this many of them in a row.
 """
 SEEK_BYTES = limits.KIB
-"""Each seek counts as reading this many bytes, in addition to the keys that it finds."""
+"""Each step of the search for the highest numbered key is charged as reading this many bytes, in addition to the keys
+that it finds.
+"""
 
 
 def counter(state: ReplicatedState, prefix: bytes) -> int:
-    """Return the number of the tape's last append, or 0 if there was none."""
+    """Return the number that the last append to `prefix` gave its key, or 0 if nothing was ever appended."""
     return rows.parse_number(state.row(rows.tape(prefix)))
 
 
 def last_number(state: ReplicatedState, prefix: bytes, low: int, charge: Callable[[int], None]) -> int:
-    """Return the number after which the tape continues if its counter is `low`. No entry has the next number.
+    """Return the last number in use in the sequence of numbered keys under `prefix`. The key with the next number does
+    not exist.
 
-    `charge` is called with the bytes that a search reads, and may raise CommandFailed.
+    `low` is the number of the last append, or 0. If it is 0 or the key after it exists, the highest number is searched
+    for. `charge` is called with the bytes that the search reads, and may raise CommandFailed.
     """
     if low and not state.existing([entry_key(prefix, low + 1)]):
         return low
@@ -47,8 +52,11 @@ def last_number(state: ReplicatedState, prefix: bytes, low: int, charge: Callabl
 
 
 def next_entries(state: ReplicatedState, prefixes: Sequence[bytes]) -> tuple[Sequence[int], list[bytes]] | None:
-    """Return the numbers and the keys that consecutive appends to `prefixes` would get, or None if any of them might
-    need `last_number` to search. This changes nothing.
+    """Return the numbers and the keys that consecutive appends would create, one for each of `prefixes`. This changes
+    nothing.
+
+    Return None if the stored counters are not enough to tell, for example because one of those keys exists already. The
+    caller must then use `last_number` for each append.
     """
     last = {prefix: counter(state, prefix) for prefix in set(prefixes)}
     if min(last.values()) == 0 or max(last.values()) + len(prefixes) > limits.TAPE_NUMBER_MAX:
@@ -68,5 +76,7 @@ def next_entries(state: ReplicatedState, prefixes: Sequence[bytes]) -> tuple[Seq
 
 
 def store_last_numbers(state: ReplicatedState, numbers: dict[bytes, int]) -> None:
-    """Store the last number of each tape, by its prefix."""
+    """Store the counters of tapes (sequences of numbered keys). `numbers` maps each tape's prefix to its last
+    number.
+    """
     state.set_rows([(rows.tape(prefix), rows.number(number)) for prefix, number in numbers.items()])

@@ -58,7 +58,7 @@ class PendingTransaction:
         self._leases_seen: set[int] = set()
         self._has_renewals = False
         self._appended: dict[bytes, int] = {}
-        """The last number of each tape that was appended to."""
+        """For each prefix that this transaction has appended a numbered key to, the number of the last such key."""
 
     def commit(self) -> int:
         """Apply the changes, if there are any, as the next revision, and return the number of changed keys.
@@ -140,7 +140,9 @@ class PendingTransaction:
         return total
 
     def append(self, prefix: bytes, value: bytes, ttl_ms: int) -> int:
-        """Store `value` as the next entry of the tape, and return its number."""
+        """Store `value` under the next key in the sequence of numbered keys that start with `prefix`, and return the
+        key's number.
+        """
         number = self.last_number(prefix) + 1
         if number > limits.TAPE_NUMBER_MAX:
             message = f"the tape {shown(prefix)} has reached the highest number, {limits.TAPE_NUMBER_MAX}"
@@ -150,7 +152,9 @@ class PendingTransaction:
         return number
 
     def last_number(self, prefix: bytes) -> int:
-        """Return the number after which the tape continues."""
+        """Return the last number in use in the sequence of numbered keys under `prefix`, including this transaction's
+        own writes. The next append gets the number after it.
+        """
         number = self._appended.get(prefix) or tapes.counter(self._state, prefix)
         while True:
             number = tapes.last_number(self._state, prefix, number, self._charge)

@@ -22,7 +22,9 @@ _NO_KEYS = frozenset(
         commands.SESSION_CLOSE,
     }
 )
-"""The commands that change no existing key without a TTL or a lease."""
+"""The kinds of command for which no keys are listed, because they only create new keys, remove keys that have a lease,
+or change no key at all.
+"""
 _NO_KEY_OPS = frozenset({commands.GET, commands.GET_REVISION, commands.APPEND, commands.LAST})
 _WRITE_OPS = frozenset({commands.PUT, commands.DELETE, commands.INCREMENT, commands.EXPIRE})
 

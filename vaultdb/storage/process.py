@@ -203,8 +203,8 @@ class StorageProcess:
         self._results = ResultSender(partial(try_send, self._router, ipc.API), self._counters)
         self._waiter = SocketPoller(two_way=[self._router, self._consensus], receiving=[self._connections])
         self._deferred: deque[list[bytes]] = deque()
-        """ENTRIES messages that arrived while writes were paused. They total at most APPLY_WINDOW_BYTES for each
-        subscription.
+        """The ENTRIES messages that arrived while writes were paused. Consensus sends at most APPLY_WINDOW_BYTES of
+        unapplied entries after each SUBSCRIBE, which bounds this queue.
         """
         self._subscribe_due = False
         self._report_due = False

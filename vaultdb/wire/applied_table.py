@@ -45,7 +45,7 @@ class AppliedTable:
     # Called by storage.
 
     def record_tokens_change(self, index: int) -> None:
-        """Publish that the tokens may have changed at the log index `index`."""
+        """Tell the api process that the access tokens may have changed at the log index `index`."""
         self._words[_TOKENS] = max(self._words[_TOKENS], index)
 
     # Called by consensus.

@@ -41,8 +41,9 @@ OLDEST: Final = 0
 END: Final = 1
 SEGMENTS: Final = 32
 HEADER: Final = Struct("<QQIHB")
-"""The position of the bucket's previous record, the value's revision, the value's size with EXPIRING or ABSENT added,
-the key's size, and the key's size again, up to SHORT_KEY_BYTES_MAX.
+"""The header of a cached value. Its fields are the position of the previous record in the same hash bucket, the value's
+revision, the value's size plus the flag EXPIRING or ABSENT if one applies, the key's size, and the key's size again in
+one byte, capped at SHORT_KEY_BYTES_MAX.
 """
 BINDING: Final = Struct("<QQ")
 COMMIT: Final = Struct("<QQ")
@@ -54,14 +55,18 @@ _HEADER_AND_KEY: Final = Struct("<QQIH256p")
 """Reads the last byte of HEADER and the key as a Pascal string, which decodes both in one call if the key is short."""
 _BUCKETS_AT: Final = 64
 _BYTES_PER_BUCKET: Final = 128
-"""There is one bucket for this many bytes of memory. A ring full of 100-byte values has about one record in each."""
+"""The cache has one hash bucket for this many bytes of memory. When it is full of 100-byte values, each bucket holds
+about one value.
+"""
 _STEPS_MAX: Final = 16
 """The most records that a lookup examines for one key. A key that changes often makes its bucket's chain long."""
 _SMALL_VALUE_BYTES_MAX: Final = limits.KIB
-"""A lookup copies at most MESSAGE_BYTES_MAX of values that are larger than this. Smaller ones are not counted."""
+"""Values up to this size do not count towards the limit of MESSAGE_BYTES_MAX that one lookup may copy."""
 
 Cached = tuple[bytes, int] | tuple[bytes, int, int, int] | None
-"""A Versioned (kv/store.py), or None for a key that does not exist."""
+"""A cached (value, revision), followed by the deadline and lease id if the key expires, or None for a key that does not
+exist.
+"""
 
 
 class CacheReader:

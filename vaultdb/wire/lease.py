@@ -35,11 +35,15 @@ WANTED_US = 1_000_000
 
 _UNTIL, _INDEX, _COMMITTED, _FLOOR = range(4)
 _READ_AT = 8
-"""This word has a cache line of its own, because the api writes it for every read."""
+"""The position of the word that holds the time of the last linearizable read. It has a CPU cache line of its own,
+because the api process writes it for every read.
+"""
 _MARKS = 16
 _PLAIN_VALUE_FIELDS = 2
 _FRESHNESS_KEY = b"vaultdb:none"
-"""The mirrors of released clients read this key, which they expect to be missing, to learn the current revision."""
+"""A key that released clients read to learn the current revision, when they check that their local copy of a key range
+is up to date. They expect it to be missing.
+"""
 
 
 class SharedLease:
@@ -73,7 +77,9 @@ class SharedLease:
         self._words[_FLOOR] = index
 
     def publish(self, until_us: int, index: int, committed: int) -> None:
-        """Write the lease, after all entries up to `index` have been marked."""
+        """Publish a lease that lasts until `until_us`, with the read index `index` and the commit index `committed`.
+        Every entry up to `index` must have been passed to `mark` or `mark_all` first.
+        """
         words = self._words
         words[_INDEX] = index
         words[_COMMITTED] = committed
@@ -97,10 +103,11 @@ class SharedLease:
         return self._words[_COMMITTED]
 
     def are_current(self, keys: Sequence[bytes], found: Sequence[Sequence[Any] | None], applied_index: int) -> bool:
-        """Return whether the values `found` at `applied_index` cannot have been changed by any later entry.
+        """Return whether `found`, the values of `keys` at `applied_index`, cannot have been changed by any later log
+        entry.
 
-        Call this after `index` has shown that the lease holds. The marks do not cover missing keys, keys with a TTL or
-        a lease, and internal keys, which the state machine may change without a command that names them.
+        Call this after `index` has shown that the lease holds. The result is always False for missing keys, keys that
+        expire, and internal keys, because the state machine may change them without a command that names them.
         """
         if self._words[_FLOOR] > applied_index:
             return False

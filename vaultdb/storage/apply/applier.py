@@ -25,7 +25,7 @@ _READ_BYTES_MAX = limits.ENTRY_READ_BYTES_MAX
 _BATCH_NS = 100 * NS_PER_MS
 """The time limit of a batch, since small commands can be expensive. Reads wait at most this long, plus one entry."""
 _HASH_INTERVAL_MS = 3_600_000
-"""The interval between two state hashes, on the replicated clock that log entries carry."""
+"""How often the state is hashed, so that replicas can be compared. It is measured by the timestamps of log entries."""
 _SLICE_REQUESTS = 8
 """A large proposal is applied this many requests at a time, with a heartbeat to the supervisor in between.
 
@@ -46,8 +46,8 @@ class Applier:
         counters: StorageCounters,
         heartbeat: Callable[[], None] = lambda: None,
     ) -> None:
-        """`heartbeat` tells the supervisor that the process is alive. It is called regularly, however much there is to
-        apply.
+        """`heartbeat` tells the supervisor that the process is alive. It is called regularly while entries are
+        applied.
         """
         self._heartbeat = heartbeat
         self._batch_deadline_ns = 0

@@ -24,10 +24,14 @@ from vaultdb.wire.cache import (
 )
 
 WRITE_THROUGH_BYTES_MAX: Final = 16 * limits.KIB
-"""A larger value is cached only when it is read, so that writes of large values neither slow down nor evict much."""
+"""The largest value that is cached when it is written. A larger value is cached only when it is read, so that writes of
+large values stay fast and do not evict many other values.
+"""
 _KEY_BYTES_MAX: Final = 0xFFFF
 _CAPACITY_BYTES_MIN: Final = limits.KIB
-"""This much has room for commit records, but for no value."""
+"""The smallest size of the cache's memory. A cache of this size holds no values. It only has room to record the log
+index and revision of the latest write, which every lookup needs.
+"""
 
 
 class ValueCache:
@@ -51,13 +55,17 @@ class ValueCache:
         self._records = [0] * SEGMENTS
         """The number of value records in each segment."""
         self._used_bytes = 0
-        """The size of all segments that were begun, counting each once for every lap."""
+        """The total size of the segments that writing has entered so far. A segment is counted again each time it is
+        reused.
+        """
         self.hits = 0
         self.misses = 0
         self.evictions = 0
 
     def begin(self, state: AppliedPosition) -> None:
-        """Discard what an earlier storage process has cached, and publish the position at which this one starts."""
+        """Discard what an earlier storage process has cached, and publish `state`, the log position at which this
+        process starts.
+        """
         reader = self._reader
         # No position above `oldest` plus one lap has been used.
         start = (reader.words[OLDEST] // reader.lap_bytes + 2) * reader.lap_bytes
@@ -75,7 +83,9 @@ class ValueCache:
         return cached[0], misses
 
     def write(self, changes: Changes, state: AppliedPosition) -> None:
-        """Publish a write that has reached `state`. Call this before replying to the write."""
+        """Cache the `changes` of a write, and show them to readers together with `state`, the log position after the
+        write. Call this before replying to the write.
+        """
         self._append(changes.items(), WRITE_THROUGH_BYTES_MAX)
         self._commit(state)
 
@@ -102,7 +112,8 @@ class ValueCache:
         }
 
     def _append(self, items: Iterable[tuple[bytes, Versioned | None]], body_bytes_max: int) -> None:
-        """Append a record for each key. If one is too large, empty its bucket, which may hold the key's old value.
+        """Append a cache record for each key. If a record is too large to be cached, empty the key's hash bucket
+        instead, because the bucket may hold the key's old value.
 
         Every node runs this loop for every key that is written, so it works on local variables.
         """

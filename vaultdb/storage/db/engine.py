@@ -74,7 +74,9 @@ class TableFile(NamedTuple):
     level: int
     size_bytes: int
     tombstone_bytes: int
-    """The share of `size_bytes` that tombstones would take if they were as large as the other records."""
+    """An estimate of how much of `size_bytes` is taken by tombstones (RocksDB's deletion markers), assuming that they
+    are as large as the other records.
+    """
 
 
 class Engine:
@@ -317,8 +319,8 @@ class Engine:
         )
 
     def obsolete_tables(self) -> set[Path]:
-        """Return the table files that are not part of the current state. Open views keep them, or they are still being
-        written.
+        """Return the table files on disk that are not part of the current state. Such a file is either still being
+        written, or kept by an open snapshot of the database.
         """
         return {*self._translate_errors.path.glob("*.sst")} - {table.path for table in self.tables()}
 

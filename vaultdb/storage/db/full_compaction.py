@@ -27,7 +27,9 @@ _POLL_NS = 20 * NS_PER_MS
 _SLICE_PAUSE_NS = 2 * NS_PER_MS
 _NEVER_NS = 1 << 62
 _WAIT_NS = 60 * NS_PER_S
-"""How long the job waits for entries, for a flush, or for readers of old files. An idle scan ends after half of it."""
+"""How long a compaction job waits for log entries to be applied, for a flush, or for readers to release old files. It
+is twice the time after which an idle scan releases its files.
+"""
 _SLICE_ROWS = 1_000
 _SLICE_BYTES = 256 * limits.KIB
 _ROW_OVERHEAD_BYTES = 16
@@ -35,7 +37,9 @@ _ROW_OVERHEAD_BYTES = 16
 
 
 class FullCompaction:
-    """Runs one job at a time. Close it after the last flush, and before the engine."""
+    """Compacts the whole database on request, one job at a time. Close it after the last flush, and before the
+    engine.
+    """
 
     def __init__(self, engine: Engine, flusher: Flusher, disk_space: DiskSpace) -> None:
         self._engine = engine
@@ -44,7 +48,9 @@ class FullCompaction:
         self._pool = ThreadPoolExecutor(max_workers=1, thread_name_prefix="compact")
         self._job: int | None = None
         self._steps: Iterator[int] | None = None
-        """The running job. It yields the time for which it pauses."""
+        """The running job as a generator, or None if no job is running. Each yielded number is a pause in
+        nanoseconds.
+        """
         self._is_rewriting = False
         self._progress = 0.0
         self._error: str | None = None
@@ -71,7 +77,9 @@ class FullCompaction:
             self._steps, self.next_ns = None, _NEVER_NS
 
     def close(self) -> None:
-        """Abandon the job. RocksDB does no background work after this if it was compacting for the job."""
+        """Abandon the running job. If RocksDB was compacting for it, all of RocksDB's background work is stopped for
+        good.
+        """
         if self._is_rewriting:
             self._is_rewriting = False
             self._engine.cancel_background_work()
@@ -120,8 +128,8 @@ class FullCompaction:
         return self._disk_space.free_bytes() - self._disk_space.reserve_bytes
 
     def _plan_step(self, low: bytes) -> Generator[int, None, tuple[bytes, bytes]]:
-        """Return the first and last key of a step that the disk has room for. It begins at `low` or earlier. Raises
-        InsufficientStorage.
+        """Return the first and last key of the next range to compact, chosen so that the output fits on the disk. The
+        range begins at `low` or earlier. Raise InsufficientStorage if no range fits.
         """
         self._check_disk()
         files = self._engine.tables()

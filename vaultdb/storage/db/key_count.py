@@ -32,7 +32,9 @@ class KeyCount:
         self.is_complete = is_complete
         """Whether all keys have been counted."""
         self.wanted_until_ns = 0
-        """The scrubber hurries to complete the count until this time, because a client has asked for an estimate."""
+        """The time until which the background scan of the database (the scrubber) runs faster to finish counting the
+        keys, because a client has asked for an estimate.
+        """
         self._sample: dict[int, tuple[bytes, int]] = {}
         """The name of each sampled key, and its size including the value, by the key's hash."""
         self._mask = 0

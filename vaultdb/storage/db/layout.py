@@ -103,7 +103,7 @@ _COMPLEMENT = (1 << 64) - 1
 _NUMBER_BYTES = 8
 _PREFIX_LENGTH_BYTES = 2
 _RETAINED_SUFFIX = struct.Struct(">HQ")
-"""The end of a retained row's key: 0x00 0x00, and the complement of the revision."""
+"""The end of the RocksDB key of a retained change: 0x00 0x00, and the bitwise complement of the revision."""
 
 
 def data_range(start: bytes, end: bytes) -> tuple[bytes, bytes]:
@@ -143,12 +143,14 @@ def retained_revision(row: bytes) -> int:
 
 
 def index_section(prefix: bytes) -> bytes:
-    """Return the start of all RocksDB keys in the section of the index by revision for a rule's prefix."""
+    """Return the common prefix of the RocksDB keys that index, by revision, the changes kept by the retention rule for
+    `prefix`.
+    """
     return REVISION_INDEX + len(prefix).to_bytes(_PREFIX_LENGTH_BYTES, "big") + prefix
 
 
 def parse_index_section(row: bytes) -> bytes:
-    """Return the prefix of the section to which `row`, a RocksDB key of the index by revision, belongs."""
+    """Return the prefix of the retention rule to which `row`, a RocksDB key of the index by revision, belongs."""
     at = len(REVISION_INDEX) + _PREFIX_LENGTH_BYTES
     return row[at : at + int.from_bytes(row[len(REVISION_INDEX) : at], "big")]
 

@@ -314,7 +314,12 @@ class RetentionStore:
 
 
 def _indexed_state(revision: int, extent: RetainedExtent) -> bytes | None:
-    """Return the value of INDEXED_KEY for a complete index. A write or a pruning pass without the index changes it."""
+    """Return the value to store under INDEXED_KEY when the index by revision is complete, or None if nothing is
+    retained.
+
+    The value describes the current revision and the size of the retained records. If a release that ignores the index
+    writes or prunes, the stored value no longer matches, which shows that the index is out of date.
+    """
     return INDEXED.pack(revision, *extent) if extent.rows else None
 
 

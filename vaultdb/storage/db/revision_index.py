@@ -37,7 +37,9 @@ _SLICE_BYTES = 128 * limits.KIB
 _FIRST_TAKE_ROWS = 4
 _REVISION_BYTES = 8
 _RANGES_CACHED = 32
-"""The number of key ranges for which the last removal is cached. It exceeds the number of concurrent queries."""
+"""The number of key ranges for which the result of `last_removal` is cached. It exceeds the number of concurrent
+history queries.
+"""
 
 
 class _Database(Protocol):
@@ -50,7 +52,9 @@ class _Database(Protocol):
 
 @dataclass(slots=True)
 class _LastRemoval:
-    """The last revision of which a rule's count has removed a change in some range, as far as it has been searched."""
+    """The progress of a search in one key range for the newest change that was removed because its key had more changes
+    than the retention rule keeps. `revision` is the highest revision of such a change found so far.
+    """
 
     revision: int
     unread: list[tuple[bytes, bytes]]
@@ -58,20 +62,28 @@ class _LastRemoval:
 
 
 class RevisionIndex:
-    """Names the index rows of retained changes, and reads them from the current state of the database."""
+    """An index of the changes that retention rules keep, ordered by revision. It builds the RocksDB keys of the index,
+    and reads the index from the current state of the database.
+    """
 
     def __init__(self, db: _Database, *, is_current: bool) -> None:
-        """Unless the stored index `is_current`, it cannot be read until `rebuild_slice` has completed it."""
+        """`is_current` says whether the stored index matches the retained changes. If it does not, the index cannot be
+        read until repeated calls of `rebuild_slice` have rebuilt it.
+        """
         self._db = db
         self._sections: dict[bytes, bytes] = {}
-        """The start of the RocksDB keys of each section, by its prefix."""
+        """The index has one section for each retention rule. This maps a rule's prefix to the common prefix of the
+        RocksDB keys in its section.
+        """
         self._lengths: list[int] = []
-        """The lengths of those prefixes, in descending order."""
+        """The distinct lengths of the prefixes in `_sections`, in descending order."""
         self.add_sections(self._stored_prefixes())
         self._rebuild_from = None if is_current else REVISION_INDEX
-        """The next RocksDB key that the rebuild examines: first in the index, and then among the retained rows."""
+        """The next RocksDB key that the rebuild examines, or None if the index is complete. The rebuild first goes
+        through the old index, and then through the retained changes.
+        """
         self._newer_revision = 0
-        """The revision of the retained row that the rebuild has examined last."""
+        """The revision of the retained change that the rebuild examined last."""
         self._removals: dict[tuple[bytes, bytes], _LastRemoval] = {}
 
     @property
@@ -92,20 +104,26 @@ class RevisionIndex:
         raise KeyError(key)
 
     def possible_rows(self, retained_row: bytes) -> list[bytes]:
-        """Return the RocksDB keys under which a retained row may be indexed. New changes go under the first."""
+        """Return the RocksDB keys under which the change stored at the key `retained_row` may be indexed, one for each
+        matching rule prefix. A new change is indexed under the first of them.
+        """
         key, revision = parse_retained_key(retained_row)
         sections = (self._sections.get(key[:length]) for length in self._lengths)
         return [index_key(section, revision, key) for section in sections if section]
 
     def record_removal(self, key: bytes, revision: int) -> None:
-        """Record that the changes of `key` up to `revision` are being removed, because they exceed a rule's count."""
+        """Record that the changes of `key` up to `revision` are being removed, because the key has more changes than
+        its retention rule keeps.
+        """
         self._db.amend({self.new_row(key, 0): revision.to_bytes(_REVISION_BYTES, "big")})
         for (start, end), removal in self._removals.items():
             if start <= key < end:
                 removal.revision = max(removal.revision, revision)
 
     def rebuild_slice(self) -> None:
-        """Delete some rows of the outdated index or, once they are gone, index some retained rows."""
+        """Do a limited part of rebuilding the index: delete some records of the outdated index or, once they are all
+        gone, index some retained changes.
+        """
         low = self._rebuild_from
         assert low is not None
         changes: dict[bytes, bytes | None] = {INDEXED_KEY: None}
@@ -138,10 +156,11 @@ class RevisionIndex:
             yield int.from_bytes(entry[:_REVISION_BYTES], "big"), entry[_REVISION_BYTES:]
 
     def last_removal(self, start: bytes, end: bytes) -> int | None:
-        """Return the last revision of which a rule's count has removed a change in [start, end), or 0.
+        """Return the revision of the newest change in [start, end) that was removed because its key had more changes
+        than the retention rule keeps, or 0 if no change was removed.
 
-        The first answer for a range examines each key that has lost changes, a limited number per call. The result is
-        None until then.
+        The first query for a range has to examine every key that has lost changes. Each call examines a limited number
+        of them, and returns None until all have been examined.
         """
         removal = self._removals.pop((start, end), None)
         if removal is None:
@@ -166,8 +185,9 @@ class RevisionIndex:
         ]
 
     def _read(self, section: bytes, after: int, until: int) -> Iterator[bytes]:
-        """Yield the revision and key of each row as one string. The first reads are short, as there may be many
-        sections.
+        """Yield the changes that one section of the index lists for the revisions in (after, until]. Each is a byte
+        string of the revision followed by the key. The first reads are short, because many sections may be read at
+        once.
         """
         low, high = index_key(section, after + 1, b""), index_key(section, until + 1, b"")
         rows_max = _FIRST_TAKE_ROWS

@@ -52,7 +52,9 @@ class ChangeSearch:
     def __init__(self, engine: Engine, view: DatabaseView, query: HistoryQuery, until: int) -> None:
         self.result = SearchResult()
         self.oldest = engine.history.extent.oldest
-        """Once the search is finished, the first revision from which on no change of the range is missing."""
+        """Once the search is finished, the oldest revision such that all changes of the range since then are still
+        stored.
+        """
         self._engine = engine
         self._view = view
         self._query = query

@@ -93,15 +93,15 @@ class KeyHistory:
         return since if revision < since and type(state) is not int else state
 
     def state_if_retained(self, key: bytes, revision: int, unknown: int) -> KeyState:
-        """Return the state of `key` at `revision`, as in `mark_if_bound`, or the argument `unknown` if no retention
-        rule covered the key then.
+        """Return the state of `key` at `revision`, or the argument `unknown` if no retention rule covered the key then.
+        True is appended to the state if the value had a TTL or lease.
         """
         since = self.complete_since(key, key + b"\x00")
         return unknown if since is None or revision < since else self.mark_if_bound(key, self._find(key, revision))
 
     def mark_if_bound(self, key: bytes, state: KeyState) -> KeyState:
-        """Return a retained state of `key`, followed by True if the value was written with a TTL or lease, or has
-        expired.
+        """Return `state`, a [value, revision] of `key`, with True appended if that value was written with a TTL or
+        lease, or later expired. A state without a value is returned unchanged.
         """
         if type(state) is not list:
             return state
@@ -198,11 +198,11 @@ def retained_changes(
     engine: Engine, start: bytes, end: bytes, after: int, until: int
 ) -> Iterator[tuple[int, bytes, RetainedChange | None]]:
     """Yield (revision, key, change) for the retained changes of the keys in [start, end) with revisions in (after,
-    until], in that order. The index by revision must be complete.
+    until], sorted by revision and key. The index by revision must be complete.
 
-    The first of each run of purged values has the value ERASED, and no time.
+    Consecutive purged values of a key appear as a single change, which has the value ERASED and no time.
 
-    Changes that were examined but do not belong there are yielded as None, so that the caller can limit its work.
+    For an index record that was examined but does not match, `change` is None. This lets the caller limit its work.
     """
     for revision, key in engine.retention.index.entries(start, end, after, until):
         change = None
@@ -228,7 +228,9 @@ def _state_in(row: bytes, packed: bytes) -> KeyState:
 
 
 def _change_in(row: RawRow | None) -> RetainedChange:
-    """Return the change in a retained row, or an empty change if there is none."""
+    """Decode a retained change from its RocksDB (key, value) pair. Return a change with revision 0 if `row` is None, or
+    only says that the key's state is unknown.
+    """
     if row is None or row[1] == UNKNOWN:
         return RetainedChange(0, 0, None)
     return RetainedChange(retained_revision(row[0]), *unpack(row[1]))

@@ -17,8 +17,8 @@ from vaultdb.storage.history.search import (
 from vaultdb.wire.history import KeyState, SearchResult
 
 _EXAMINED_MAX = 10_000
-"""The most current keys, and the most changed keys, that are examined for one page. If this limit is reached, the page
-may list few keys or none.
+"""The limit on the keys that are examined for one page. It applies separately to the keys that exist now and to the
+keys that have changed since the requested revision. If it is reached, the page may list few keys or none.
 """
 _SLICE_KEYS = 500
 _SLICE_BYTES = 64 * limits.KIB

@@ -19,20 +19,28 @@ _KEYS_MAX = 128_000
 _BYTES_MAX = 16 * limits.MIB
 """The most keys and bytes that one search finds. They take about 50 MB of memory."""
 _SCANS_MAX = 2
-"""The most scans that read ahead at once. Others search for each page."""
+"""The most scans for which the changes of many pages are kept in memory at once. Any further scan searches the event
+history again for each page.
+"""
 _PAGE_ROWS_MIN = 1_000
-"""A query for fewer rows does not read ahead, because its client probably wants no more."""
+"""The smallest page size, in results, for which later pages are prepared in advance. A client that asks for fewer
+results probably wants no further page.
+"""
 
 PageSearch = Callable[[ChangedKeys | None], HistorySearch]
-"""A function that starts the search for one page, given what is known."""
+"""A function that starts the search for one page. Its argument holds the changed keys that an earlier search has found,
+or is None if there was no such search.
+"""
 
 
 @dataclass(eq=False)
 class _Scan:
     identity: tuple[object, ...]
-    """What all pages of the scan have in common."""
+    """The values by which a query is recognised as a later page of this scan: the end of the range, the revisions, and
+    the latest purge.
+    """
     deadline_ns: int
-    """The deadline of its latest query. A scan that has not continued by then is dropped."""
+    """The deadline of the scan's latest query. The scan is dropped if no further page is requested by then."""
     known: ChangedKeys | None = None
 
     def covers(self, key: bytes) -> bool:
@@ -41,7 +49,9 @@ class _Scan:
 
 
 class ReadAhead:
-    """The scans that have read ahead."""
+    """Speeds up paginated queries about earlier revisions, by searching the event history once for many pages and
+    keeping the result.
+    """
 
     def __init__(self) -> None:
         self._scans: list[_Scan] = []
@@ -70,7 +80,9 @@ class ReadAhead:
 
 
 class _ScanPage:
-    """The search for one page of a scan. It runs `ahead` first, and drops the scan once its keys are used up."""
+    """The search for one page of a scan. If `ahead` is given, that search runs first, and finds the changed keys for
+    many pages. The scan is removed from `scans` once its pages have passed all those keys.
+    """
 
     def __init__(self, scans: list[_Scan], scan: _Scan, ahead: DiffSearch | None, page: PageSearch) -> None:
         self.result = SearchResult()

@@ -28,7 +28,9 @@ _SLICE_BYTES = 64 * limits.KIB
 _SLICE_KEYS = 100
 _ROW_FRAMING_BYTES = 16
 _TRUNCATION_SLACK = 1.5
-"""How far a search may exceed its limits while it reads. Truncating sorts all keys, so it must be rare."""
+"""The factor by which a search may exceed its limits on keys and bytes before it drops the excess. Dropping requires
+sorting all keys, so it must be rare.
+"""
 
 ReadCurrent = Callable[[bytes], Versioned | None]
 """A function that reads the latest value of a key, which may be newer than the query's snapshot.
@@ -176,8 +178,8 @@ class ChangedKeys:
     states: dict[bytes, _StatePair]
     erased: set[bytes]
     all_changed: tuple[bytes, bytes] = (b"", b"")
-    """A range of RocksDB keys in which a RangeSearch found no current key. Later pages skip it, because it may have
-    very many tombstones, and any key that appears in it has changed.
+    """A range of RocksDB keys in which a RangeSearch found no existing key. Later pages skip the range, because it may
+    have very many tombstones. That is safe: a key created there later is newer than the requested revision.
     """
 
 
@@ -288,7 +290,9 @@ class DiffSearch:
         return len(self._states) > factor * self._keys_max or self._bytes > factor * self._bytes_max
 
     def _add_known(self) -> bool:
-        """Add the known keys of this page and the one after them, and return whether there were any."""
+        """Add this page's changed keys from the result of an earlier search, plus one more key to show where the next
+        page starts. Return whether any key was added.
+        """
         known = self._known
         first = bisect_left(known.keys, self._start)
         keys = known.keys[first : min(first + self._keys_max + 1, bisect_left(known.keys, self._changes.end))]

@@ -37,7 +37,9 @@ class TimeSearch:
     def __init__(
         self, engine: Engine, view: DatabaseView, query: HistoryQuery, until: int, retained: KeyHistory | None
     ) -> None:
-        """`retained` may have changes that are older than the event history, with their times."""
+        """`retained` reads the changes that retention rules keep, whose times may go back further than the event
+        history. It is None if there are no rules.
+        """
         oldest = engine.history.extent.oldest
         self.result = SearchResult()
         self._engine = engine
@@ -98,7 +100,9 @@ class TimeSearch:
                 yield False
 
     def _latest_time_of(self, revision: int) -> int:
-        """Return the upper bound of a revision's recorded time. `_time_of` is the lower bound."""
+        """Return the latest wall-clock time at which `revision` may have been written. Before the start of the event
+        history, times are known only to within a second.
+        """
         if self._retained is None or revision >= self._history_oldest:
             return self._time_of(revision)
         stored, clock_ms = self._retained.time_sample(revision)

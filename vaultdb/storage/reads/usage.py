@@ -24,21 +24,31 @@ from vaultdb.storage.db.layout import DATA, HEADER_BYTES, decode
 from vaultdb.wire import ipc
 
 _BYTES_PER_WORK = 1 * limits.KIB
-"""Work is counted in keys. Reading this many bytes costs as much as reading one more key."""
+"""The number of bytes that count as one unit of a query's work. Reading a key also counts as one unit."""
 _EXACT_WORK = 15_000
 _WORK_MAX = 30_000
 _SLICE_KEYS = 100
-"""Keys are read in slices of this size. After _EXACT_WORK, a folder that fills a whole slice is not read further."""
+"""The number of keys that are read at a time. Once a query has done _EXACT_WORK units of work, it skips the rest of any
+folder (keys with the same next path segment) that fills such a read.
+"""
 _SLICE_BYTES = _SLICE_KEYS * _BYTES_PER_WORK
 _SAMPLES_MIN = 4
-"""A folder that is known only from the sample is listed if the sample has this many of its keys."""
+"""The number of a folder's keys that must be in the random sample of keys for the folder to be listed, if the query did
+not read any of its keys.
+"""
 _SLICE_NAMES = 500
-"""The number of sampled keys, or of candidates for the list of the largest, that are examined in one slice."""
+"""The number of sampled keys, or of candidates for the list of the largest folders and keys, that are examined before
+other requests may run.
+"""
 _OTHER_WORK_FACTOR = 4
-"""A turn continues until it has lasted 1 / _OTHER_WORK_FACTOR of the time since the previous turn."""
+"""Each time a query gets to run, it works for 1 / _OTHER_WORK_FACTOR of the time that the process has just spent on
+other things, up to _TURN_NS_MAX.
+"""
 _TURN_NS_MAX = 5 * NS_PER_MS
 _WANTED_NS = 60 * NS_PER_S
-"""How long an incomplete sample is completed at a higher rate after a query has needed it."""
+"""How long the background scan that builds the sample of keys runs faster, after a query has found the sample
+incomplete.
+"""
 
 
 class UsageQuery(NamedTuple):
@@ -82,10 +92,12 @@ class _Tally:
         self._skipped_from: dict[bytes, bytes] = {}
         """For each folder that was not read to its end, the first key that was skipped."""
         self._estimated: Counter[bytes] = Counter()
-        """For each name, the number of sampled keys that were added to it."""
+        """For each folder or key in the result, the number of sampled keys from which its skipped part was
+        estimated.
+        """
         self._accuracy = ipc.EXACT
         self.slices = self._run()
-        """Yields after each slice of the work, and returns the fields of the reply."""
+        """The query as a generator. It yields after each small piece of work, and returns the fields of the reply."""
 
     def _run(self) -> Generator[None, None, dict[str, Any]]:
         work = 0
@@ -115,7 +127,9 @@ class _Tally:
         self._bytes[name] = self._bytes.get(name, 0) + size_bytes
 
     def _count(self, *, may_skip: bool) -> int:
-        """Count the next keys, and return the work that it took."""
+        """Count the next few keys, and return the units of work done: one for each key and for each _BYTES_PER_WORK
+        read. With `may_skip`, the rest of a large folder is skipped.
+        """
         rows, ended = self.view.take(DATA + self._next, DATA + self._end, _SLICE_KEYS, _SLICE_BYTES)
         key, name, read_bytes = b"", b"", 0
         for row, stored in rows:
@@ -130,7 +144,9 @@ class _Tally:
         return len(rows) + read_bytes // _BYTES_PER_WORK
 
     def _estimate(self, samples: list[tuple[bytes, int]]) -> None:
-        """Add those of the sampled keys that stand for keys that were skipped."""
+        """Estimate the skipped keys from `samples`, which are (key, size) pairs. Each sampled key in a skipped range is
+        added to the totals, multiplied by the number of keys that it stands for.
+        """
         prefix = self.query.prefix
         for key, size_bytes in samples:
             if key.startswith(prefix):
@@ -142,7 +158,9 @@ class _Tally:
                     self._estimated[name] += 1
 
     def _result(self, counted: list[bytes]) -> Generator[None, None, dict[str, Any]]:
-        """Return the fields of the reply. `counted` are the names that were found in the database, in key order."""
+        """Build the fields of the reply, yielding between pieces of work, and return them. `counted` lists the folders
+        and keys that were read from the database, in key order.
+        """
         query, next_start = self.query, None
         unfinished = {*self._skipped_from}
         if self._next < self._end and counted and self._is_folder(counted[-1]) and self._next.startswith(counted[-1]):
@@ -188,7 +206,9 @@ class UsageReader:
         self._engine = engine
         self._reply = reply
         self._running: deque[_Tally] = deque()
-        """The api limits how many queries it sends at once."""
+        """The queries in progress. The queue needs no limit, because the api process limits how many it sends at
+        once.
+        """
         self._turn_ended_ns = 0
 
     @property
@@ -203,7 +223,7 @@ class UsageReader:
         self._running.append(_Tally(self._engine, query))
 
     def advance(self, now_ns: int) -> None:
-        """Give the next query a turn. A query whose deadline has passed is dropped."""
+        """Work on the next query for a few milliseconds at most. A query whose deadline has passed is dropped."""
         if not self._running:
             return
         tally = self._running.popleft()

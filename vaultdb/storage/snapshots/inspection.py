@@ -92,7 +92,9 @@ def _read(engine: Engine, low: bytes, high: bytes) -> None:
 
 
 def recorded_ms(directory: Path) -> int:
-    """Return the recorded time (kv/recorded_time.py) of the database's last entry, or its log time if it has none."""
+    """Return the wall-clock time of the last log entry that the database has applied. If the cluster recorded no
+    wall-clock times, return that entry's timestamp on the replicated clock.
+    """
     with open_read_only(directory) as engine:
         clock_ms, (stored,) = engine.position().clock_ms, engine.rows((kv_rows.TIME,))
     return clock_ms if stored is None else kv_rows.parse_time(stored).recorded_ms(clock_ms)

@@ -31,11 +31,13 @@ class Until(NamedTuple):
     """Where a replay stops. Without any limit, it applies all entries that it is given."""
 
     index: int | None = None  # type: ignore[assignment]  # shadows the unused tuple.index
-    """The last entry to apply."""
+    """The index of the last log entry to apply."""
     revision: int | None = None
-    """The last revision to make. The rest of its entry is not applied."""
+    """The revision at which the replay stops. One log entry can hold many commands, so the replay may stop in the
+    middle of an entry, right after the command or expiry that creates this revision.
+    """
     time_ms: int | None = None
-    """A wall-clock time. Entries whose recorded time (kv/recorded_time.py) is later are not applied."""
+    """The wall-clock time at which the replay stops. Log entries that were written later are not applied."""
 
 
 NO_LIMIT = Until()
@@ -66,7 +68,7 @@ class Replay:
 
     @property
     def time_ms(self) -> int:
-        """The recorded time of `position`, or 0 if the cluster did not record times yet."""
+        """The wall-clock time of the last applied log entry, or 0 if the cluster did not yet record such times."""
         return self._machine.time_ms
 
     def run(self, entries: Iterable[tuple[int, bytes]], on_entries: Callable[[int], None] = lambda _: None) -> bool:
@@ -107,11 +109,11 @@ class Replay:
 
 
 class _LaterEntry(Exception):
-    """The next entry was written after the time at which the replay stops."""
+    """Raised to stop a replay when the next log entry was written after the requested time."""
 
 
 class _BoundedMachine(StateMachine):
-    """A state machine that does not go beyond a limit."""
+    """A state machine that stops applying at the log index, revision or time given by `until`."""
 
     def __init__(self, store: Store, until: Until) -> None:
         super().__init__(store)
