@@ -17,7 +17,7 @@ class WebhookSettings:
     """A webhook to which the monitor sends alerts."""
 
     format: Literal["json", "slack", "pagerduty"] = "json"
-    """The format of the request: json, slack or pagerduty."""
+    """The request format: json, slack or pagerduty."""
     url: Url | None = None
     """The URL to call."""
     url_file: FileName = ""
@@ -25,7 +25,7 @@ class WebhookSettings:
     key_file: FileName = ""
     """A file that contains the PagerDuty routing key."""
     severity: AlertSeverity = "warning"
-    """The lowest severity to send: critical, warning or info."""
+    """The minimum alert severity: critical, warning or info."""
 
     @model_validator(mode="after")
     def _is_complete(self) -> Self:
@@ -50,7 +50,7 @@ class MailSettings:
     host: Host = "127.0.0.1"
     """The SMTP server."""
     port: Port = 587
-    """The port of the SMTP server."""
+    """The SMTP server's port."""
     encryption: Literal["starttls", "tls", "none"] = "starttls"
     """How the connection is encrypted: starttls, tls or none."""
     user: str = ""
@@ -58,7 +58,7 @@ class MailSettings:
     password_file: FileName = ""
     """A file that contains the password."""
     severity: AlertSeverity = "warning"
-    """The lowest severity to send: critical, warning or info."""
+    """The minimum alert severity: critical, warning or info."""
 
     @model_validator(mode="after")
     def _is_complete(self) -> Self:

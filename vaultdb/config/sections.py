@@ -92,8 +92,8 @@ class RaftSettings:
     (CLOCK_DRIFT_PERCENT in raft/state.py).
     """
     lease_promise_ms: Ms = 90
-    """How long followers promise not to vote for another node while reads are being served. Failover can be delayed by
-    this much. Before you lower `election_timeout_min_ms` below this value, restart all nodes with a shorter
+    """How long followers promise not to vote for another node while reads are being served. This can delay failover by
+    the same amount. Before you lower `election_timeout_min_ms` below this value, restart all nodes with a shorter
     promise.
     """
     # The leader sends three heartbeats in each such period. The order of those changes matters because a restarted node
@@ -129,17 +129,17 @@ class LogSettings:
     memory_bytes: Bytes = 16 * limits.MIB
     """The amount of memory used for recent log entries."""
     retain_bytes: Bytes = 256 * limits.MIB
-    """The amount of log data kept for lagging or offline members and the archiver. A member that falls further behind
-    receives a snapshot.
+    """The amount of log data retained for lagging or offline members and the archiver. A member that falls further
+    behind receives a snapshot.
     """
     disk_bytes_max: Bytes = 2 * limits.GIB
-    """The maximum amount of log data that a leader keeps for members that are catching up. This limit is exceeded only
-    while RocksDB cannot be flushed.
+    """The maximum amount of log data that a leader retains while members catch up. This limit is exceeded only while
+    RocksDB cannot be flushed.
     """
     stall_timeout_ms: Ms = 5_000
-    """The consensus process exits if a disk write takes longer than this, so that another node can take over."""
+    """The disk write timeout. If it expires, the consensus process exits so that another node can take over."""
     scrub_bytes_per_s: Annotated[int, Field(ge=0, le=1 << 40)] = 4 * limits.MIB
-    """The rate at which older log files are checked for corruption; 0 turns this off."""
+    """The rate at which older log files are checked for corruption; 0 disables the check."""
 
     @model_validator(mode="after")
     def _sizes_fit(self) -> Self:
@@ -161,13 +161,13 @@ class SnapshotSettings:
 @dataclass(frozen=True, config=STRICT)
 class DiskSettings:
     reserve_bytes: Bytes = 64 * limits.MIB
-    """The node refuses client writes when free disk space falls below this."""
+    """The free disk space below which the node rejects client writes."""
 
 
 @dataclass(frozen=True, config=STRICT)
 class StorageSettings:
     cache_bytes: Bytes = 64 * limits.MIB
-    """The size of the value cache is this plus `api.cache_bytes`."""
+    """The value cache size is the sum of this setting and `api.cache_bytes`."""
     block_cache_bytes: Bytes = 32 * limits.MIB
     """The size of RocksDB's block cache."""
     memtable_bytes: Bytes = 32 * limits.MIB
@@ -179,11 +179,11 @@ class StorageSettings:
     bloom_bits_per_key: Annotated[int, Field(ge=1, le=64)] = 10
     """The size of RocksDB's Bloom filters."""
     scrub_bytes_per_s: Annotated[int, Field(ge=0, le=1 << 40)] = 4 * limits.MIB
-    """The rate at which keys and values are checked for corruption; 0 turns this off."""
+    """The rate at which keys and values are checked for corruption; 0 disables the check."""
     history_revisions: Annotated[int, Field(ge=1, le=1 << 32)] = 100_000
     """The number of recent revisions to keep, so that interrupted watches can resume."""
     history_bytes: Bytes = 64 * limits.MIB
-    """The maximum disk space that those revisions use before compaction."""
+    """The disk space limit for recent revisions, before compaction."""
 
 
 @dataclass(frozen=True, config=STRICT)
@@ -193,20 +193,20 @@ class ApiSettings:
     leader_wait_ms: Ms = 1_500
     """How long a request waits for a leader before it fails with 503."""
     body_timeout_ms: Ms = 10_000
-    """The timeout for receiving a request's headers, and separately for its body."""
+    """The timeout for receiving a request. It applies separately to the headers and the body."""
     connections_max: Annotated[int, Field(ge=1, le=65_536)] = limits.HTTP_CONNECTIONS_MAX
     """The maximum number of client connections."""
     cache_bytes: Annotated[int, Field(ge=0, le=1 << 40)] = 64 * limits.MIB
-    """The size of the value cache is this plus `storage.cache_bytes`."""
+    """The value cache size is the sum of this setting and `storage.cache_bytes`."""
     cache_percent: Annotated[int, Field(ge=0, le=100)] = 2
-    """The percentage of the machine's or cgroup's memory to divide among nodes that are started together. Each node's
-    `cache_bytes` is raised to its share, up to 512 MiB. If you set only `cache_bytes`, that exact size is used.
+    """The percentage of machine or cgroup memory to divide among nodes started together. Each node's `cache_bytes` is
+    raised to its share, up to 512 MiB. If you set only `cache_bytes`, that exact size is used.
     """
     slow_request_ms: Annotated[int, Field(ge=0, le=3_600_000)] = 1_000
-    """Requests that take at least this long are logged as slow; 0 turns this off."""
+    """Requests that take at least this long are logged as slow; 0 disables the slow request log."""
     idle_timeout_ms: Ms = 400_000
-    """Idle HTTP connections are closed after this time. Keep it above your load balancer's idle timeout (often up to
-    350 s), or requests can be lost.
+    """Idle HTTP connections are closed after this time. Set it higher than your load balancer's idle timeout (often up
+    to 350 s), or requests can be lost.
     """
 
 
@@ -224,12 +224,12 @@ class SupervisorSettings:
     """If a process is restarted more than this many times within `crash_loop_window_ms`, the node exits with an error.
     """
     crash_loop_window_ms: Ms = 30_000
-    """The period in which restarts are counted."""
+    """The time window for counting restarts."""
     stop_deadline_ms: Ms = 5_000
     """The time allowed for the node to shut down cleanly. A process that exceeds its share of this time is killed."""
     caches_percent: Annotated[int, Field(ge=0, le=100)] = 50
     """The maximum share of the machine's or cgroup's memory that the caches may use. Larger caches are scaled down at
-    startup; 0 turns this off.
+    startup; 0 disables the limit.
     """
 
     @model_validator(mode="after")
@@ -243,14 +243,14 @@ class SupervisorSettings:
 @dataclass(frozen=True, config=STRICT)
 class BackupSettings:
     target_dir: FileName = ""
-    """The parent directory of your backups. If it exists on a node's machine, that node warns when the newest verified
+    """The parent directory of your backups. If it exists on a node's host, that node warns when the newest verified
     backup is too old.
     """
     age_max_ms: Annotated[int, Field(ge=60_000, le=366 * 86_400_000)] = 26 * 3_600_000
     """The age at which the newest verified backup is reported as too old."""
     archive: ArchiveLocation = ""
     """The archive's directory, or a URL such as `s3://bucket/path`. If it is set, the launcher starts an archiver, and
-    nodes keep the log for it.
+    nodes retain log entries for it.
     """
     base_interval_ms: LongMs = 6 * 3_600_000
     """The interval between base backups in the archive. A restore replays up to this much of the log."""
@@ -269,9 +269,9 @@ class BackupSettings:
 @dataclass(frozen=True, config=STRICT)
 class MonitorSettings:
     host: Host = "127.0.0.1"
-    """The address on which the monitor listens."""
+    """The monitor's listen address."""
     port: Port = 11100
-    """The port on which the monitor listens."""
+    """The port that the monitor listens on."""
     poll_ms: Ms = 1_000
     """The interval at which the monitor polls each node."""
     history_dir: FileName = ""
@@ -314,11 +314,11 @@ class SecuritySettings:
     keys are stored in its member list.
     """
     tokens: bool = False
-    """Whether requests need an access token."""
+    """Whether requests require an access token."""
     root_token_sha256: Digest = ""
     """The SHA-256 hash of the root token, which has all rights."""
     token_file: FileName = ""
-    """The file from which commands and the monitor on this machine read their token, unless VAULTDB_TOKEN is set."""
+    """The token file used by commands and the monitor on this machine, unless VAULTDB_TOKEN is set."""
     cut_off_ms: Annotated[int, Field(ge=30_000, le=86_400_000)] = 60_000
     """How long a node keeps accepting tokens after losing contact with the leader."""
     audit_writes: tuple[str, ...] = ()
@@ -356,6 +356,6 @@ class SecuritySettings:
 @dataclass(frozen=True, config=STRICT)
 class LoggingSettings:
     level: LogLevel = "info"
-    """The lowest level that is logged: debug, info, warning or error."""
+    """The minimum log level: debug, info, warning or error."""
     format: Literal["json", "console"] = "json"
-    """The format of log lines: json or console."""
+    """The log format: json or console."""

@@ -207,7 +207,7 @@ def _report_intact(name: str, manifest: Manifest, found: verify.DatabaseSummary)
 @click.option("--force", is_flag=True, help="Rebuild the node even if it leads; leadership is transferred first.")
 @click.option("--discard", is_flag=True, help="Delete the damaged data instead of keeping it.")
 def rebuild_node(options: ClusterOptions, name: str, force: bool, discard: bool) -> None:
-    """Replace the data of a node whose disk is damaged.
+    """Rebuild a node's data after a disk failure.
 
     It gets a fresh copy from the other nodes. Run this on the node's machine. If it is interrupted, run it again.
     """

@@ -39,7 +39,7 @@ def node(
     seed: str | None, name: str | None, host: str | None, listen: str | None, http_port: int | None,
     peer_port: int | None, native_port: int | None,
 ) -> None:  # fmt: skip
-    """Run one node in the foreground, for production. It logs to standard error, and stops on SIGTERM.
+    """Run one node in the foreground, for production use. It logs to standard error, and stops on SIGTERM.
 
     With --join, the node is added to a running cluster as a learner. Its data directory is named after it. Use the same
     command to start it again.
@@ -84,7 +84,7 @@ def node(
     "--test-alert", is_flag=True, help="Send a test message to every receiver of alerts, say which have it, and exit."
 )
 def run_monitor(options: ClusterOptions, test_alert: bool) -> None:
-    """Run the monitor in the foreground, for production.
+    """Run the monitor in the foreground, for production use.
 
     Its web page shows the state of the cluster, and it sends alerts. It logs to standard error, and stops on SIGTERM or
     Ctrl-C.

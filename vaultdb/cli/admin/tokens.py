@@ -149,7 +149,7 @@ def limit_token(options: ClusterOptions, name: str, **given: int | str | None) -
 @cluster_options
 @click.argument("name", metavar="NAME")
 def revoke(options: ClusterOptions, name: str) -> None:
-    """Revoke a token on all nodes at once."""
+    """Revoke a token immediately on all nodes."""
     _, admin = options.connect()
     admin.revoke_token(name)
     click.echo(f"Revoked the token {name}.")
@@ -171,7 +171,7 @@ def set_role(
     options: ClusterOptions, name: str, read: tuple[str, ...], write: tuple[str, ...], may: tuple[str, ...],
     purge: tuple[str, ...],
 ) -> None:  # fmt: skip
-    """Set the rights of a role and its tokens on all nodes at once."""
+    """Set the rights of a role and its tokens, effective immediately."""
     _, admin = options.connect()
     admin.set_role(name, {"read": read, "write": write, "may": may} | ({"purge": purge} if purge else {}))
     click.echo(f"Set the role {name}.")

@@ -44,7 +44,7 @@ def dump_log(directory: Path, as_json: bool) -> None:
 @log_tools.command("verify")
 @LOG_DIRECTORY
 def verify_log(directory: Path) -> None:
-    """Check the log in DIR, as a node does when it starts. Exit status 1 if it is damaged."""
+    """Run a node's startup checks on the log in DIR. Exit status 1 if it is damaged."""
     with not_found_is_usage():
         verdict = loginspect.verify(directory)
     for message in verdict.messages:

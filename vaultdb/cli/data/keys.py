@@ -108,7 +108,7 @@ def read_value(value: str | None, *, is_hex: bool) -> bytes:
 @click.option("--max", "high", type=int, help="Refuse a sum above this.")
 @AS_JSON
 def incr(client: Client[bytes], key: str, by: int, low: int | None, high: int | None, as_json: bool) -> None:
-    """Add N (default 1) to the number in KEY, and show the result. N is added exactly once, even if nodes fail."""
+    """Increment KEY by N (default 1), and show the result. N is added exactly once, even if nodes fail."""
     _print_number(key, value=client.increment(key, by, min=low, max=high), as_json=as_json)
 
 
@@ -129,7 +129,7 @@ def _print_number(key: str, *, as_json: bool, **fields: int) -> None:
 def delete(
     client: Client[bytes], keys: tuple[str, ...], prefix: str | None, everything: bool, yes: bool, as_json: bool
 ) -> None:
-    """Delete the given keys, or a range of keys after confirmation. Shows how many keys were deleted."""
+    """Delete the given keys or, after confirmation, a key range. Shows how many keys were deleted."""
     if (keys != ()) + (prefix is not None) + everything != 1:
         raise click.UsageError("give either keys, --prefix or --all")
     if keys:

@@ -23,7 +23,7 @@ _HINT = "Type one line for each step, such as `if missing KEY` or `put KEY VALUE
 @click.argument("lines", metavar="[LINE]...", nargs=-1)
 @click.option("--json", "as_json", is_flag=True, help="Machine-readable: the response of POST /txn.")
 def txn(client: Client[bytes], lines: tuple[str, ...], as_json: bool) -> None:
-    """Execute several operations in one atomic step.
+    """Execute several operations atomically.
 
     Each LINE, or each line of standard input if there are none, is one of these:
 
