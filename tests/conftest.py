@@ -1,7 +1,7 @@
 """Shared set-up of all tests, and what to observe when you write one.
 
 - Mark a test `long` if it needs root or a system package, or if it costs more than about five seconds of processor
-  time. `make test` has five minutes on two cores for all the others.
+  time. `make test` runs all the others.
 - Tests run next to each other and on busy machines. Wait for a condition (`processes.wait_until`), not for a time, and
   do not judge how long something takes. If something must not end early, give it a time that no test reaches.
 - A busy machine may cause an election at any moment. A test that cannot bear one has to wait until the cluster is calm.

@@ -17,7 +17,7 @@ HEADER = Path(sysconfig.get_path("include"), "Python.h")
 pytestmark = [
     pytest.mark.system,
     pytest.mark.long,
-    pytest.mark.timeout(7200),  # it takes half an hour beside five other workers
+    pytest.mark.timeout(7200),  # it can take half an hour on a busy machine
     pytest.mark.skipif(shutil.which("cc") is None or not HEADER.exists(), reason="needs gcc and Python's headers"),
 ]
 

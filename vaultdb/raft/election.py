@@ -82,8 +82,8 @@ class ElectionTimer:
         self._promised_ticks = max(self._promised_ticks, self._config.bound_ticks)
 
     def won(self) -> None:
-        """Reset the election backoff and end any promise to the previous leader, because this node has become the
-        leader.
+        """Record that this node has become the leader. That resets the election backoff, and ends its promise not to
+        vote while the previous leader's lease lasts.
         """
         self._promised_ticks = 0
         self._span = self._config.unreachable_ticks_max

@@ -1,6 +1,7 @@
 """Reads keys. A linearizable or bounded read gets a read index from consensus, and then the values at that index from
-storage. A session or stale read only needs storage. While the node holds a lease, that supplies the index
-(wire/lease.py), and cached values are returned at once unless a write to one of their keys is pending.
+storage. A session or stale read only needs storage. While the node holds a read lease or the leader's lease, the index
+comes from shared memory instead (wire/lease.py), and cached values are returned at once unless a write to one of their
+keys is pending.
 
 Reads with the same staleness bound share one index query. A read only uses an index that was requested after it arrived
 (Raft thesis §6.4), so reads that arrive while a query is in flight wait briefly for it to finish, and then share the

@@ -87,7 +87,7 @@ class Ticket:
 
 
 class ThreadTicket(Ticket):
-    """A write's place in the queues of its keys, for a caller that waits by blocking its thread."""
+    """Lets a write block its thread until the same client's earlier writes to the same keys have finished."""
 
     def __init__(self, request: Any) -> None:
         self.request = request

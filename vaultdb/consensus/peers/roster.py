@@ -71,7 +71,7 @@ class Roster(NamedTuple):
     retired: tuple[str, ...]
     """The log ids, and the prefixes of public keys, that are no longer accepted."""
     versions: Versions = FIRST
-    """The format versions that the cluster uses once the membership entry with this member list is committed."""
+    """The versions of the message and storage formats that the cluster uses once this member list is committed."""
 
 
 UNFORMED = Roster("", 0, {}, ())

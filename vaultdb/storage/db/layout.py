@@ -132,13 +132,13 @@ def retained_key(key: bytes, revision: int) -> bytes:
 
 
 def parse_retained_key(row: bytes) -> tuple[bytes, int]:
-    """Return the data key and the revision that are encoded in `row`, the RocksDB key of a retained change."""
+    """Return the data key and the revision in `row`, the RocksDB key of a change that a retention rule keeps."""
     key = row[len(RETAINED) : -_RETAINED_SUFFIX.size].replace(b"\x00\x01", b"\x00")
     return key, _COMPLEMENT - int.from_bytes(row[-_NUMBER_BYTES:], "big")
 
 
 def retained_revision(row: bytes) -> int:
-    """Return the revision that is encoded in `row`, the RocksDB key of a retained change."""
+    """Return the revision that is encoded in `row`, the RocksDB key of a change that a retention rule keeps."""
     return _COMPLEMENT - int.from_bytes(row[-_NUMBER_BYTES:], "big")
 
 

@@ -36,8 +36,8 @@ or is None if there was no such search.
 @dataclass(eq=False)
 class _Scan:
     identity: tuple[object, ...]
-    """The values by which a query is recognised as a later page of this scan: the end of the range, the revisions, and
-    the latest purge.
+    """What all pages of this scan have in common, so that a later page is recognised: the end of the key range, the
+    revisions that it asks about, and the latest purge (an erasure of history on request).
     """
     deadline_ns: int
     """The deadline of the scan's latest query. The scan is dropped if no further page is requested by then."""
