@@ -121,7 +121,7 @@ def test_a_node_with_a_key_of_its_own_making_is_turned_away_by_name(
     nodes.until(lambda: nodes.buses[0].refused_total >= 2, "it tries, and again later")
     assert 0 not in nodes.buses[1].connected
     told = capfd.readouterr().err
-    assert told.count("somebody was turned away at the port for peers") == 1
+    assert told.count("rejected a connection on the peer port") == 1
     assert own.split()[1] in told
     assert "127.0.0.1" in told
 
@@ -166,7 +166,7 @@ def test_a_frozen_peer_is_not_said_to_have_another_key(
         nodes.until(has_tried_again, "the first attempts have failed")
         for connection in accepted:
             connection.close()
-    assert "does not let this node in" not in capfd.readouterr().err
+    assert "rejected by a peer" not in capfd.readouterr().err
 
 
 def _is_open(connection: socket.socket) -> bool:

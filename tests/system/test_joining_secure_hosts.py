@@ -85,7 +85,7 @@ def _public_keys(cluster: SecureHostCluster) -> dict[int, list[str]]:
 
 
 def _has_turned_away(cluster: SecureHostCluster, node: int, key: str) -> bool:
-    return any("was turned away" in line and key in line for line in _log(cluster, node).splitlines())
+    return any("rejected a connection" in line and key in line for line in _log(cluster, node).splitlines())
 
 
 def _log(cluster: SecureHostCluster, node: int) -> str:

@@ -97,7 +97,7 @@ def test_a_node_with_a_key_of_its_own_making_gets_nowhere(shared: SecureHostClus
         shared.run(4)
         for node in range(4):
             wait_until(partial(_turned_away, shared, node, line.split()[1]), f"node{node} to turn it away")
-        wait_until(lambda: "does not let this node in" in shared.last_output(4), "node4 to say so itself")
+        wait_until(lambda: "rejected by a peer" in shared.last_output(4), "node4 to say so itself")
         assert not _is_ready(shared, 4)
         assert shared.put(0, "still", "served").status == 200
     finally:
@@ -109,7 +109,7 @@ def test_a_node_with_a_key_of_its_own_making_gets_nowhere(shared: SecureHostClus
 
 
 def _turned_away(cluster: SecureHostCluster, node: int, key: str) -> bool:
-    told = [line for line in _log(cluster, node).splitlines() if "was turned away" in line]
+    told = [line for line in _log(cluster, node).splitlines() if "rejected a connection" in line]
     return any(key in line and cluster.network.address(4) in line for line in told)
 
 

@@ -78,4 +78,4 @@ class PeerAuthenticator:
         self._logged_ns[address] = now_ns
         if len(self._logged_ns) > _ADDRESSES_MAX:
             self._logged_ns.popitem(last=False)
-        self._log.warning("somebody was turned away at the port for peers", address=address, why=why, **fields)
+        self._log.warning("rejected a connection on the peer port", address=address, why=why, **fields)

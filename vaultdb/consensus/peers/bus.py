@@ -107,7 +107,7 @@ class PeerBus:
         """
         self._keys = keys
         self._refusal_condition = LoggedCondition(
-            "a peer does not let this node in", "a peer lets this node in", grace_ms=_REFUSAL_GRACE_MS
+            "connection rejected by a peer", "connection accepted by a peer", grace_ms=_REFUSAL_GRACE_MS
         )
         self._context = context
         self._resolver = resolver
