@@ -36,7 +36,7 @@ def test_the_settings_that_it_names_exist() -> None:
     settings = set(re.findall(r"`(\w+_(?:ticks|bytes|appends|lag)_\w+)`", page))
     assert "promotion_lag_max" in settings
     assert settings <= {*RaftConfig.__slots__}
-    assert f"{100 - state.CLOCK_DRIFT_PERCENT} %" in page
+    assert f"{100 - state.CLOCK_DRIFT_PERCENT}%" in page
 
 
 def test_the_modules_that_it_names_exist() -> None:
