@@ -16,6 +16,7 @@ from vaultdb.client._core.requests import (
     Batch,
     Get,
     Increment,
+    KeepSession,
     KeyRange,
     KeyState,
     ListMembers,
@@ -231,6 +232,21 @@ def test_refused_retries_do_not_hide_what_the_first_attempt_may_have_done(
     cluster = Cluster(answering(first, limited), nodes=1)
     with pytest.raises(raised, match="the token is limited"):
         cluster.run(cluster.executor.write(Batch([WRITE, WRITE]), 30))
+
+
+def test_a_write_that_is_forbidden_in_a_retried_batch_is_undecided_and_fenced() -> None:
+    forbidden = Forbidden("the role has changed")
+    reply = NodeReply([forbidden, 5, forbidden], 5)
+    batch = Batch([WRITE, Increment("m"), Get("n")])
+    cluster = Cluster(answering(Unknown("lost"), reply, NodeReply(6, 6)), nodes=1)
+    first, second, read = cluster.run(cluster.executor.write(batch, 30)).result
+    assert (type(first), second, read) == (Undecided, 5, forbidden)
+    assert "lost; the role has changed" in str(first)
+    cluster.run(cluster.executor.write(WRITE, 30, once=False))
+    assert [type(request) for _, request, _ in cluster.asked[-2:]] == [KeepSession, Increment]
+
+    cluster = Cluster(answering(reply), nodes=1)
+    assert cluster.run(cluster.executor.write(batch, 30)).result == [forbidden, 5, forbidden]
 
 
 def test_an_interrupted_write_gives_its_name_back() -> None:

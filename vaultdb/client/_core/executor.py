@@ -36,6 +36,7 @@ from vaultdb.client._core.requests import (
     Request,
     RevokeLease,
     ScanPage,
+    SingleWrite,
     Txn,
     WriteId,
     WriteRequest,
@@ -195,6 +196,8 @@ class RequestExecutor:
             else:
                 if _has_written(request, answer):
                     sessions.executed(write_id)
+                if type(request) is Batch and Undecided in map(type, answer.result):  # type: ignore[call-overload]
+                    sessions.abandon(request, write_id, count)
                 return answer
             finally:
                 sessions.release(write_id)
@@ -243,6 +246,8 @@ class RequestExecutor:
                 answer = yield from self.ports.send(node, request, write_id, budget.timeout_s(started_ns))
                 if type(request) is Batch:
                     _raise_if_retryable(answer)
+                    if unknown is not None:
+                        answer = _with_refusals_undecided(request, answer, unknown)
             except VaultError as error:
                 if unknown is not None and write_id is not None and isinstance(error, Unauthorized | Forbidden):
                     raise Undecided(f"it is not known whether it happened: {unknown}; {error}") from error
@@ -346,6 +351,21 @@ def _raise_if_retryable(answer: NodeReply) -> None:
             if isinstance(one, SessionNotFound | Unknown) or not any(isinstance(it, int | Unknown) for it in results):
                 raise one
             raise Unknown(f"a part of the batch was refused: {one}")
+
+
+def _with_refusals_undecided(batch: Batch, answer: NodeReply, unknown: Unknown) -> NodeReply:
+    """Replace Forbidden by Undecided for the writes of a retried batch. The token may have had the right when an
+    earlier attempt arrived.
+    """
+    results: Any = answer.result
+    return answer._replace(
+        result=[
+            Undecided(f"it is not known whether it happened: {unknown}; {result}")
+            if isinstance(result, Forbidden) and isinstance(operation, SingleWrite)
+            else result
+            for operation, result in zip(batch.operations, results, strict=True)
+        ]
+    )
 
 
 def _undecided_message(message: str, unknown: Unknown, node_error: VaultError | None) -> str:
