@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import gc
 import multiprocessing
 import random
 import select
@@ -169,6 +170,8 @@ def measure(nodes: str, options: argparse.Namespace) -> tuple[list[Quote], list[
             reader.recv()
         for reader in readers:
             reader.send(None)
+        gc.disable()  # a collection of the recorded quotes would stop the feed, which would then send a burst
+        stack.callback(gc.enable)
         start_ns = monotonic_ns()
         quotes = asyncio.run(_feed(nodes, options))
         seconds = (monotonic_ns() - start_ns) / NS_PER_S

@@ -33,30 +33,23 @@ class MatchedChange:
     revision's event instead of copying it, so that thousands of watched ranges can share one event.
     """
 
-    __slots__ = ("_begin", "_end", "_size_bytes", "encoded", "event", "is_in_ring", "watch_filter")
+    __slots__ = ("_begin", "_size_bytes", "encoded", "event", "is_in_ring", "parts", "revision", "watch_filter")
 
     def __init__(self, event: ChangeEvent, watch_filter: WatchFilter, begin: int = 0, end: int | None = None) -> None:
         self.event = event
+        self.revision = event[EVENT_REVISION]
+        self.parts = (len(event[EVENT_CHANGES]) if end is None else end) - begin
+        """The number of keys and values."""
         self.watch_filter = watch_filter
         self.encoded: bytes | None = None
         """The encoded change, or None if it is not cached. `EncodedChanges` accounts for its memory."""
         self.is_in_ring = False
         self._begin = begin
-        self._end = end
         self._size_bytes = 0
 
     @property
-    def revision(self) -> int:
-        return self.event[EVENT_REVISION]
-
-    @property
     def flat(self) -> list[bytes | None]:
-        return self.event[EVENT_CHANGES][self._begin : self._end]
-
-    @property
-    def parts(self) -> int:
-        """The number of keys and values."""
-        return (len(self.event[EVENT_CHANGES]) if self._end is None else self._end) - self._begin
+        return self.event[EVENT_CHANGES][self._begin : self._begin + self.parts]
 
     @property
     def is_large(self) -> bool:

@@ -13,7 +13,7 @@ from typing import Protocol
 
 from vaultdb import limits
 from vaultdb.api.gateway.watches.changes import ChangeReader
-from vaultdb.api.gateway.watches.channel import MatchedChange, WatchChannel, WatchFilter
+from vaultdb.api.gateway.watches.channel import LARGE_BYTES, MatchedChange, WatchChannel, WatchFilter
 from vaultdb.api.gateway.watches.encoded import EncodedChanges
 from vaultdb.api.gateway.watches.ring import EventRing
 from vaultdb.api.model.watches import ChangesReply, WatchEncoder
@@ -340,12 +340,13 @@ class WatchStream:
     def _encode_each(self, matched: Iterable[MatchedChange]) -> tuple[bytes | None, int]:
         texts: list[bytes] = []
         taken = size_bytes = 0
+        change_head = self._encoder.change_head
         for change in matched:
             if change.revision > self.position:
-                if texts and change.is_large:
-                    break
-                text = self._encode_change(change)
-                if text is None:
+                if (text := change.encoded) is not None and len(text) <= LARGE_BYTES:  # another watch has sent it
+                    text = change_head(change.revision, self.previous, None, change.parts) + text
+                    self.position = self.previous = change.revision
+                elif (texts and change.is_large) or (text := self._encode_change(change)) is None:
                     break
                 texts.append(text)
                 size_bytes += len(text)
