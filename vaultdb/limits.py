@@ -75,6 +75,10 @@ REDIS_INLINE_BYTES_MAX = 64 * KIB
 """The size of an inline command, which is a plain line of text as typed into telnet."""
 REDIS_UNAUTHENTICATED_BYTES_MAX = 64 * KIB
 """The size of a command from a client that has not authenticated yet, if tokens are required."""
+THROTTLE_MS = 50
+"""How long a connection is held up after one of its requests was refused as busy. Refusals take CPU time too, so a
+client that retries at once would otherwise slow down the others.
+"""
 REDIS_READ_AHEAD_BYTES = 1 * MIB
 """The size of the queued commands of one connection. Beyond it, the node stops reading until it has replied."""
 REDIS_UNREAD_BYTES_MAX = 8 * MIB

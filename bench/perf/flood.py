@@ -5,7 +5,8 @@
 Ordinary clients send 200 puts and 200 linearizable gets a second over HTTP, to all nodes. In turns, they run alone,
 and beside a client that offers the leader --rate writes a second over HTTP or the Redis protocol, with a token that is
 limited to --limit. Each turn takes --seconds. A percentile is the median of those of the rounds. The run fails if a
-flood raises the 99th percentile of the others by more than half, or if the limit does not hold.
+flood raises the 99th percentile of the others by more than half, or if the limit does not hold. The flood uses 16
+connections. The node holds each of them up after a refusal, so fewer writes arrive than are scheduled.
 """
 
 from __future__ import annotations
@@ -109,7 +110,7 @@ def evaluate(
         seconds = sum(stats.seconds for stats in ordinary[name])
         ratio = figures[f"others_{name}_p99_us"] / figures[f"others_{_ALONE}_p99_us"]
         figures[f"others_{name}_p99_percent"] = round(100 * ratio)
-        figures[f"flood_{name}_offered_per_s"] = outcomes.total() / seconds
+        figures[f"flood_{name}_answered_per_s"] = outcomes.total() / seconds
         figures[f"flood_{name}_done_per_s"] = outcomes[DONE] / seconds
         if ratio > P99_RATIO_MAX:
             faults.append(f"{name}: the flood raised the p99 of the others to {ratio:.2f} times")

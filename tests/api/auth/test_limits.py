@@ -59,6 +59,33 @@ def test_both_protocols_share_one_allowance(now_s: list[float]) -> None:
     with_ports(story)
 
 
+def test_a_refused_connection_is_held_up_and_others_are_not() -> None:
+    async def story(ports: Ports) -> None:
+        await ports.create("desk")
+        await ports.limit("desk", writes=0)
+        redis, other = await ports.redis("desk"), await ports.redis("desk")
+        assert refused(await redis.ask(("SET", "a", 1), ("SET", "a", 2), ("GET", "a"))) == [True, True, False]
+        assert await other.ask(("GET", "a")) == [None]
+        assert (redis.client.is_read, other.client.is_read) == (False, True)
+        assert await ports.http("desk").ask("PUT", "/key/a", "1") == (0, None)
+        assert (await ports.http("desk").ask("GET", "/key/a"))[0] == 404
+        assert ports.last_second()["desk"]["refused"] == 3
+
+    with_ports(story, throttle_ms=3_600_000)
+
+
+def test_a_connection_is_served_again_after_it_was_held_up() -> None:
+    async def story(ports: Ports) -> None:
+        await ports.create("desk")
+        await ports.limit("desk", writes=0)
+        redis = await ports.redis("desk")
+        assert refused(await redis.ask(("SET", "a", 1))) == [True]
+        assert redis.client.is_read
+        assert (await ports.http("desk").ask("PUT", "/key/a", "1"))[0] == 429
+
+    with_ports(story, throttle_ms=0)
+
+
 def test_cached_reads_and_the_rows_of_scans_are_limited(now_s: list[float]) -> None:
     async def story(ports: Ports) -> None:
         await ports.create("desk")

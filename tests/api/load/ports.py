@@ -6,11 +6,13 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable
 from typing import Any, cast
+from unittest import mock
 
 from tests.api.auth.test_access import ROOT, AuthNode
 from tests.api.conversation import MemoryConnection
 from tests.resp.node import IDENTITY, FakeNode
 from tests.resp.test_dispatcher import Client, turns
+from vaultdb import limits
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.server.connections import HttpConnections
 from vaultdb.api.http.server.handler import HttpHandler
@@ -68,8 +70,8 @@ class Ports(AuthNode, FakeNode, AwaitableKeys):
         made = await self.order(token_requests.CREATE, body=json.dumps({"name": name, **fields}).encode())
         self.secrets[name] = made["token"]
 
-    async def limit(self, name: str, operation: str = token_requests.LIMIT_TOKEN, **limits: object) -> dict[str, Any]:
-        return dict((await self.order(operation, name, json.dumps(limits).encode()))["limits"])
+    async def limit(self, name: str, operation: str = token_requests.LIMIT_TOKEN, **values: object) -> dict[str, Any]:
+        return dict((await self.order(operation, name, json.dumps(values).encode()))["limits"])
 
     def http(self, token: str = "", user_agent: str = "") -> HttpClient:
         client = HttpClient(self._http.handle, connections=self._http)
@@ -91,8 +93,9 @@ class Ports(AuthNode, FakeNode, AwaitableKeys):
         return {row["token"] or row["name"]: {name.removesuffix("_per_s"): row[name] for name in row} for row in rows}
 
 
-def with_ports(story: Callable[[Ports], Awaitable[None]], *, has_tokens: bool = True) -> None:
+def with_ports(story: Callable[[Ports], Awaitable[None]], *, has_tokens: bool = True, throttle_ms: int = 0) -> None:
     async def run() -> None:
         await story(Ports(has_tokens=has_tokens))
 
-    asyncio.run(run())
+    with mock.patch.object(limits, "THROTTLE_MS", throttle_ms):
+        asyncio.run(run())

@@ -49,7 +49,7 @@ class ConnectionLoad:
     `ClientTable`.
     """
 
-    __slots__ = (*COUNTERS, "_table", "address", "counted_token", "is_closed", "name", "token")
+    __slots__ = (*COUNTERS, "_table", "address", "counted_token", "is_closed", "must_throttle", "name", "token")
 
     requests: int
     write_requests: int
@@ -69,6 +69,8 @@ class ConnectionLoad:
         logged in, or if the token had already reached its limit.
         """
         self.is_closed = False
+        self.must_throttle = False
+        """Whether a request was refused as busy, and the connection has yet to be held up for `limits.THROTTLE_MS`."""
         self._reset()
 
     @property
@@ -109,6 +111,7 @@ class ConnectionLoad:
         """
         if status in UNSERVED_STATUSES:
             self.refused += requests
+            self.must_throttle |= status == Busy.http_status
         elif status != NotFound.http_status:
             self.errors += requests
         if self.is_closed:  # the client has given up waiting

@@ -1,7 +1,7 @@
 """One Redis connection: it feeds received bytes to the parser and the dispatcher, and does flow control.
 
-It limits how much a client can send ahead, leave unread, and leave unfinished. Connections have no timers: each has at
-most one deadline, and a sweep over all of them runs several times a second.
+It limits how much a client can send ahead, leave unread, and leave unfinished. Deadlines need no timers: each
+connection has at most one, and a sweep over all connections runs several times a second.
 """
 
 from __future__ import annotations
@@ -111,6 +111,7 @@ class RedisConnection(asyncio.Protocol):
         self._is_ending = False
         """Whether further input is ignored, and the connection closes after the outstanding replies."""
         self._is_read_paused = False
+        self._is_throttled = False
         self._fast_get_level: ConsistencyLevel | None = None
         """The consistency level for the fast path that answers GETs without the parser. It is None when that path
         must not be used: while a request is in flight, while the connection closes, or if the session's state changes
@@ -232,6 +233,20 @@ class RedisConnection(asyncio.Protocol):
         self._writer.write(encode_push(message, self.dispatcher.session.protocol))
         self._writer.enforce_unread_limit()
 
+    def _throttle(self) -> None:
+        """Stop reading for a moment. Commands that have already arrived are not delayed, so a keepalive in a pipeline
+        does not wait once for each refused command before it.
+        """
+        self._load.must_throttle = False
+        if not self._is_throttled:
+            self._is_throttled = self._is_read_paused = True
+            self.transport.pause_reading()
+            asyncio.get_running_loop().call_later(limits.THROTTLE_MS / 1000, self._end_throttle)
+
+    def _end_throttle(self) -> None:
+        self._is_throttled = False
+        self._update_state()
+
     def _update_state(self) -> None:
         """Pause or resume reading, set the deadline, or close the connection. Called after data was received or a reply
         was sent.
@@ -239,6 +254,8 @@ class RedisConnection(asyncio.Protocol):
         dispatcher = self.dispatcher
         if self.transport.is_closing():
             return
+        if self._load.must_throttle:
+            self._throttle()
         if dispatcher.is_busy:
             if not self._is_read_paused and self._unanswered_bytes > limits.REDIS_READ_AHEAD_BYTES:
                 self._is_read_paused = True
@@ -251,7 +268,7 @@ class RedisConnection(asyncio.Protocol):
             self.deadline_ns = self._connections.deadline_ns()
             self.transport.close()
             return
-        if self._is_read_paused:
+        if self._is_read_paused and not self._is_throttled:
             self._is_read_paused = False
             self.transport.resume_reading()
         if dispatcher.is_write_paused:

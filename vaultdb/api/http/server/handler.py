@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, NamedTuple
 from urllib.parse import unquote_to_bytes
 
+from vaultdb import limits
 from vaultdb.api.auth import admin_audit
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal
@@ -125,7 +126,7 @@ class HttpHandler:
                 answer = self._execute(request, request.planned)
         except Exception as error:  # noqa: BLE001  one request's bug must not end the node's other requests
             answer = self._error_response(request, error)
-        return None if answer is None else self._counted(request.connection.load, answer, request.path)
+        return None if answer is None else self._complete(request, answer)
 
     def _begin(self, request: HttpRequest) -> HttpAnswer | None:
         path = unquote_to_bytes(request.path) if b"%" in request.path else request.path
@@ -252,7 +253,21 @@ class HttpHandler:
             stages.enter(API, monotonic_ns())
             if sum(stages.spent_ns) >= self._slow_log.threshold_ns:
                 self._log_slow(request, stages.spent_ns, 200 if isinstance(answer, bytes) else answer.status)
-        request.connection.reply(request, self._counted(request.connection.load, answer, request.path))
+        if self._complete(request, answer) is not None:
+            request.connection.reply(request, answer)
+
+    def _complete(self, request: HttpRequest, answer: HttpAnswer) -> HttpAnswer | None:
+        """Count a response and return it. If the client must be throttled, return None and send the response later.
+
+        The response is delayed, and not the next request, because a proxy may use the connection for another client.
+        """
+        load = request.connection.load
+        self._counted(load, answer, request.path)
+        if not load.must_throttle:
+            return answer
+        load.must_throttle = False
+        asyncio.get_running_loop().call_later(limits.THROTTLE_MS / 1000, request.connection.reply, request, answer)
+        return None
 
     def _counted(self, load: ConnectionLoad, answer: HttpAnswer, path: bytes = b"") -> HttpAnswer:
         load.requests += 1
