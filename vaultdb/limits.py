@@ -76,8 +76,8 @@ REDIS_INLINE_BYTES_MAX = 64 * KIB
 REDIS_UNAUTHENTICATED_BYTES_MAX = 64 * KIB
 """The size of a command from a client that has not authenticated yet, if tokens are required."""
 THROTTLE_MS = 50
-"""How long a connection is held up after one of its requests was refused as busy. Refusals take CPU time too, so a
-client that retries at once would otherwise slow down the others.
+"""How long a connection is held up after one of its requests was refused with 429 or TRYAGAIN. Refusals take CPU time
+too, so a client that retries at once would otherwise slow down the others.
 """
 REDIS_READ_AHEAD_BYTES = 1 * MIB
 """The size of the queued commands of one connection. Beyond it, the node stops reading until it has replied."""

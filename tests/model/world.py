@@ -68,6 +68,7 @@ class World:
             self.note("the client asks for pages of two rows")
             stack.enter_context(patch("vaultdb.client._core.ranges._PAGE_KEYS_MAX", 2))
             stack.enter_context(patch("vaultdb.client._core.history._PAGE_ROWS", 2))
+        stack.enter_context(patch("vaultdb.limits.THROTTLE_MS", 0))
         self.model = Model(history_revisions, _START_MS)
         self.node = stack.enter_context(
             ListeningNode(history_revisions=history_revisions, start_ms=_START_MS, announces_native_port=is_native)

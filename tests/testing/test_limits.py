@@ -17,7 +17,7 @@ from vaultdb.testing import MemoryNode
 @pytest.fixture
 def desk(node: MemoryNode, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client[bytes]]:
     """A client with the token `desk`. All clients give up after one attempt, instead of at their timeout."""
-    monkeypatch.setattr(RetryBudget, "backoff_s", lambda _: None)
+    monkeypatch.setattr(RetryBudget, "backoff_s", lambda *_: None)
     with Client(node.address, token=node.token("desk"), timeout_s=PATIENCE_S) as made:
         yield made
 

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from tests.api.load.ports import Ports, with_ports
+from tests.resp.test_dispatcher import turns
 from vaultdb import limits
 from vaultdb.api.auth import rate_limits
 from vaultdb.api.model import token_requests
@@ -70,6 +71,10 @@ def test_a_refused_connection_is_held_up_and_others_are_not() -> None:
         assert await ports.http("desk").ask("PUT", "/key/a", "1") == (0, None)
         assert (await ports.http("desk").ask("GET", "/key/a"))[0] == 404
         assert ports.last_second()["desk"]["refused"] == 3
+        http = ports.http("desk")
+        http.say(f"PUT /key/a HTTP/1.1\r\nHost: x\r\n{http.headers}Content-Length: 1\r\n\r\n1".encode() * 3)
+        await turns()
+        assert http.client.statuses == [429, 429], "only the last request of a pipeline is delayed"
 
     with_ports(story, throttle_ms=3_600_000)
 

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from tests.client.scripted import Cluster, Script, Stream, led_by
+from vaultdb import limits
 from vaultdb.client._core.executor import SESSION_TTL_MS
 from vaultdb.client._core.nodes import NodeEndpoint, NodePort
 from vaultdb.client._core.ranges import ResumingWatcher, read_range
@@ -110,6 +111,23 @@ def test_undecided_only_where_it_may_have_happened() -> None:
     cluster = Cluster(answering(Unknown("lost")))
     with pytest.raises(Unavailable):
         cluster.run(cluster.executor.read(Get("k"), 30))
+
+
+@pytest.mark.parametrize("timeout_ms", range(60, 1_000, 47))
+def test_a_refused_write_is_not_sent_again_too_late_for_the_delayed_refusal(timeout_ms: int) -> None:
+    busy = Busy("limited")
+    busy.is_answer = True
+    answer, sent_ns = answering(busy), []
+
+    def script(cluster: Cluster, node: NodeEndpoint, request: Request, name: WriteId | None) -> NodeReply | VaultError:
+        sent_ns.append(cluster.now_ns)
+        return answer(cluster, node, request, name)
+
+    cluster = Cluster(script)
+    deadline_ns = cluster.now_ns + timeout_ms * NS_PER_MS
+    with pytest.raises(Busy):
+        cluster.run(cluster.executor.write(WRITE, timeout_ms / 1000))
+    assert deadline_ns - sent_ns[-1] > limits.THROTTLE_MS * NS_PER_MS
 
 
 def test_a_write_that_was_never_sent_is_not_undecided() -> None:

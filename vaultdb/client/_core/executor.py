@@ -1,7 +1,7 @@
 """Executes requests: chooses a node, and retries on others until there is a result. This module does no I/O.
 
 A write is retried under the same WriteId until a node reports its outcome, so it happens at most once. It raises
-`Undecided` only if the timeout expires while the outcome is unknown.
+`Undecided` only if the timeout expires, or its token or session stops being valid, while the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from vaultdb import limits
 from vaultdb.client._core import forks
 from vaultdb.client._core.freshness import FreshnessProofs
 from vaultdb.client._core.nodes import NodeEndpoint, NodeSelector
@@ -45,6 +46,7 @@ from vaultdb.client._core.retry_log import RetryLog
 from vaultdb.client._core.sessions import SessionPool
 from vaultdb.client._core.steps import SleepStep, Steps
 from vaultdb.errors import (
+    Busy,
     Forbidden,
     Rejected,
     SessionNotFound,
@@ -263,7 +265,7 @@ class RequestExecutor:
                     untrusted.add(node)
                     if len(untrusted) == len(self.nodes.all) and unknown is None:
                         raise
-                pause_s = None if is_final and unknown else budget.backoff_s()
+                pause_s = None if is_final and unknown else budget.backoff_s(_reserve_s(node_error))
                 if pause_s is None:
                     if unknown is not None and (write_id is not None or is_final):
                         raise Undecided(
@@ -323,6 +325,13 @@ def _spill_threshold(request: Request, write_id: WriteId | None) -> int:
     if isinstance(request, Get | GetMany | ScanPage) and request.level != LINEARIZABLE:
         return 1
     return _NODE_READS_MAX
+
+
+def _reserve_s(node_error: VaultError | None) -> float:
+    """Return the least time that another attempt needs. A busy node delays its answer, and an attempt that timed out
+    meanwhile would turn a refused write into an undecided one.
+    """
+    return 2 * limits.THROTTLE_MS / 1000 if isinstance(node_error, Busy) else 0.0
 
 
 def _sequence_count(request: WriteRequest) -> int:
@@ -399,13 +408,13 @@ class RetryBudget:
         """Give each further attempt enough time for the node's own timeout to expire."""
         self._attempt_s = ATTEMPT_TIMEOUT_S_MAX
 
-    def backoff_s(self) -> float | None:
-        """Return the delay before the next attempt, or None if no time is left. It has jitter, so that clients that
-        failed together do not retry together.
+    def backoff_s(self, reserve_s: float = 0.0) -> float | None:
+        """Return the delay before the next attempt, or None if no more than `reserve_s` would be left after it. It has
+        jitter, so that clients that failed together do not retry together.
         """
         pause_s = self._backoff_s * self._executor.generator.uniform(0.5, 1.5)
         self._backoff_s = min(2 * self._backoff_s, BACKOFF_S_MAX)
-        if self._executor.now_ns() + int(pause_s * clock.NS_PER_S) >= self.deadline_ns:
+        if self._executor.now_ns() + int((pause_s + reserve_s) * clock.NS_PER_S) >= self.deadline_ns:
             return None
         return pause_s
 

@@ -206,6 +206,10 @@ class HttpConnection(asyncio.Protocol):
 
     # Called by the handler.
 
+    @property
+    def is_pipelining(self) -> bool:
+        return len(self._requests) > 1
+
     def receive(self, request: HttpRequest, body_limit: BodyLimit) -> None:
         if not self._requests or self._requests[0] is not request:
             return  # the client is gone

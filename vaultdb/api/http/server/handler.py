@@ -260,12 +260,15 @@ class HttpHandler:
         """Count a response and return it. If the client must be throttled, return None and send the response later.
 
         The response is delayed, and not the next request, because a proxy may use the connection for another client.
+        In a pipeline only the last request is delayed, so that a keepalive does not wait for each one before it.
         """
         load = request.connection.load
         self._counted(load, answer, request.path)
         if not load.must_throttle:
             return answer
         load.must_throttle = False
+        if request.connection.is_pipelining:
+            return answer
         asyncio.get_running_loop().call_later(limits.THROTTLE_MS / 1000, request.connection.reply, request, answer)
         return None
 
@@ -376,7 +379,7 @@ class HttpHandler:
         try:
             await request.connection.send(request, answer.headers, answer.chunks())
         except (OSError, VaultError) as error:
-            self._log.error("an answer was broken off", error=str(error))
+            self._log.error("response aborted", error=str(error))
         finally:
             answer.close()
         return None

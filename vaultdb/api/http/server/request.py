@@ -20,6 +20,11 @@ class Responder(Protocol):
     """The client's address."""
     load: ConnectionLoad
 
+    @property
+    def is_pipelining(self) -> bool:
+        """Whether further requests are queued behind the one that is being handled."""
+        ...
+
     def receive(self, request: HttpRequest, body_limit: BodyLimit) -> None:
         """Wait for the rest of the body. The handler then gets the request again, unless the body exceeds
         `body_limit`.
