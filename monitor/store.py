@@ -83,7 +83,7 @@ class MonitorStore:
                 self.drop(kind, key)
                 lost += 1
         if lost:
-            self._log.warning("entries of the history cannot be read, and are left out", kind=kind, entries=lost)
+            self._log.warning("skipping unreadable history entries", kind=kind, entries=lost)
         return loaded
 
     def put(self, kind: str, key: str, at_ms: int, value: Any, *, soon: bool = True) -> None:
@@ -93,7 +93,7 @@ class MonitorStore:
         try:
             row = _Row(at_ms, to_json(value).decode())
         except ValueError as error:  # a lone surrogate in a string
-            self._log.warning("an entry of the history cannot be written, and is left out", kind=kind, why=str(error))
+            self._log.warning("skipping a history entry that cannot be saved", kind=kind, why=str(error))
             return
         with self._changes_lock:
             self._changes[kind, key] = row
@@ -125,7 +125,7 @@ class MonitorStore:
                 self._fail(str(error))
                 return False
             if self.fault:
-                self._log.info("the history is written again")
+                self._log.info("saving the history has resumed")
             self.fault = ""
             return True
 
@@ -160,7 +160,7 @@ class MonitorStore:
         path, aside = self._path, self._path.with_suffix(".damaged")
         rows = {(kind, key): row for kind, found in self._loaded.items() for key, row in found.items()}
         self._log.error(
-            "the history is damaged; the monitor goes on with what can be read",
+            "the history is damaged; continuing with the readable part",
             why=self.damage, entries=len(rows), moved_to=str(aside),
         )  # fmt: skip
         if self._connection is not None:
@@ -225,7 +225,7 @@ class MonitorStore:
     def _fail(self, why: str) -> None:
         if not self.fault:
             self._log.warning(
-                "the history is not written, and will not outlive the monitor", why=why, path=str(self._path)
+                "cannot save the history; it will be lost when the monitor stops", why=why, path=str(self._path)
             )
         self.fault = why
 

@@ -25,10 +25,10 @@ class MonitorTokenSource:
         except ConfigInvalid as error:  # perhaps it is still being written
             if self._fault != str(error):
                 self._fault = str(error)
-                logger("monitor").warning("the new token cannot be used; the old one stays", why=self._fault)
+                logger("monitor").warning("the new token cannot be used; keeping the old one", why=self._fault)
             return self._token
         self._fault = ""
         if found and found != self._token:
             self._token = found
-            logger("monitor").info("another token is used from now on")
+            logger("monitor").info("token reloaded")
         return self._token

@@ -91,7 +91,7 @@ class AlertSender:
                     self._send_or_give_up(message)
                     break
                 if pause_ms == limits.ALERT_PAUSE_MS_MIN:
-                    self._log.warning("an alert has not arrived yet, and is sent again", why=str(error))
+                    self._log.warning("alert delivery failed; retrying", why=str(error))
             else:
                 self._mark_delivered(message)
                 break
@@ -157,7 +157,9 @@ class AlertSender:
             try:
                 self.deliver_next()
             except Exception:  # noqa: BLE001  a bug that one message meets must not silence the alerts after it
-                self._log.exception("an alert was lost by a bug", lines=self._current and self._current.lines)
+                self._log.exception(
+                    "an alert was lost because of an internal error", lines=self._current and self._current.lines
+                )
 
     def _mark_delivered(self, message: AlertMessage) -> None:
         self._log.info("alert sent", alert=message.headline)

@@ -42,9 +42,9 @@ class HeartbeatSender:
             self.send()
         except DeliveryFailed as error:
             if not self._fault:
-                log.warning("the heartbeat does not arrive", why=str(error))
+                log.warning("heartbeat delivery failed", why=str(error))
             self._fault = str(error)
             return
         if self._fault:
-            log.info("the heartbeat arrives again")
+            log.info("heartbeat delivery recovered")
         self._fault = ""

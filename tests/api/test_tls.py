@@ -122,7 +122,7 @@ def test_certificates_are_renewed_while_the_node_runs(own: ApiServer, keys: Path
     with Client(f"127.0.0.1:{own.port}", cacert=f"{keys}/ca.crt", cert=mine) as client:
         client.put("a", b"1")
         (keys / "node0.key").write_text("no key")
-        wait_until(lambda: "the old ones stay" in own.log(), "a warning")
+        wait_until(lambda: "keeping the old ones" in own.log(), "a warning")
         assert shown() == before
         renew(keys, "node0")
         wait_until(lambda: shown() != before, "the new certificate")

@@ -173,7 +173,9 @@ def test_pods_start_renew_their_keys_and_are_restarted(pods: list[Pod], tmp_path
     for pod in pods:
         pod.update_volumes(tmp_path)
     wait_until(lambda: [pod.certificate() for pod in pods] == renewed, "the new certificates are in use")
-    wait_until(lambda: all("the new key of this node counts" in pod.log for pod in pods), "the new keys are known")
+    wait_until(
+        lambda: all("the new key of this node is registered" in pod.log for pod in pods), "the new keys are known"
+    )
 
     pods[0].execute("kill", "node0", "api")  # the supervisor starts it again, with the paths that it has read before
     wait_until(pods[0].passes_probes, "the api runs again")

@@ -70,7 +70,7 @@ def test_a_silent_process_is_killed_and_restarted(start_node: NodeFactory) -> No
     node.wait_until_running()
     os.kill(node.process("storage")["pid"], signal.SIGSTOP)
     restarts_to(node, "storage", 2)
-    assert "storage is silent and is killed" in node.log
+    assert "storage is not responding; killing it" in node.log
     assert len(node.starts("consensus")) == len(node.starts("api")) == 1
 
 
@@ -82,7 +82,7 @@ def test_what_a_silent_process_hung_in_is_told_for_it(start_node: NodeFactory) -
     pipe = f"waiting for read of {node.directory}/consensus.pipe"
     assert f"s while it was {pipe}" in node.process("consensus")["last_words"]
     told = [json.loads(line) for line in node.log.splitlines()]
-    assert [line["activity"] for line in told if line["event"] == "consensus is silent and is killed"] == [pipe]
+    assert [line["activity"] for line in told if line["event"] == "consensus is not responding; killing it"] == [pipe]
 
 
 def test_a_pause_of_the_supervisor_kills_nobody(start_node: NodeFactory) -> None:

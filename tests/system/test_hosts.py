@@ -94,7 +94,7 @@ def test_hosts_that_boot_before_their_dns_server_answers_wait_for_it() -> None:
         for node in range(cluster.nodes):
             cluster.run(node)
         for node in range(cluster.nodes):
-            wait_until(partial(says, cluster, node, "waits until it can listen"), f"a line of node{node}", LONG_MS)
+            wait_until(partial(says, cluster, node, "waiting for the listen address"), f"a line of node{node}", LONG_MS)
         for node in range(cluster.nodes):
             cluster.write_etc_hosts(node)
         cluster.wait_until_up(range(cluster.nodes))

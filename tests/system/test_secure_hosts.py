@@ -155,7 +155,7 @@ def _log(cluster: SecureHostCluster, node: int) -> str:
 
 
 def _knows_its_new_key(cluster: SecureHostCluster, node: int) -> bool:
-    return "the new key of this node counts" in _log(cluster, node)
+    return "the new key of this node is registered" in _log(cluster, node)
 
 
 def _is_ready(cluster: SecureHostCluster, node: int) -> bool:

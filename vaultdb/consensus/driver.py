@@ -275,7 +275,7 @@ class Driver:
                     self._applied(applied, clock_ms, next_due_ms)
                     self._logger.info("storage subscribed", applied_index=applied, flushed_index=flushed)
                 else:
-                    self._logger.info("storage is to take another state first", applied_index=applied)
+                    self._logger.info("storage must install a snapshot first", applied_index=applied)
             case [ipc.CHECKPOINT_REPLY, int(instance_id), int(batch), bool(made), str(name), int(index), int(_)]:
                 self._snapshots.on_checkpoint(instance_id, batch, made, name, index)
             case [ipc.APPLIED, instance_id, applied, flushed, clock_ms, next_due_ms] if ipc.is_well_formed(message):
@@ -523,7 +523,7 @@ class Driver:
 
     def _reset_to_snapshot(self, snapshot: Snapshot) -> None:
         """Reset the components that depend on the log, because a received snapshot replaces it and storage's state."""
-        self._logger.info("log begins anew after a snapshot", index=snapshot.index, term=snapshot.term)
+        self._logger.info("log reset after a snapshot", index=snapshot.index, term=snapshot.term)
         self._storage.reset()
         self._log_time = LogTime()
         self._router.replaced(snapshot.index, snapshot.term)

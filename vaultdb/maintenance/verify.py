@@ -62,7 +62,7 @@ def mark_verified(directory: Path, manifest: Manifest, target_dir: str) -> None:
         try:
             verified_backups.record_verified(directory.resolve(), manifest.created)
         except OSError as error:
-            logger("backup").warning("the backup cannot be noted as verified", why=str(error))
+            logger("backup").warning("cannot mark the backup as verified", why=str(error))
 
 
 def verify_and_describe(directory: Path, manifest: Manifest, target_dir: str) -> str:

@@ -63,19 +63,19 @@ class ServerCertificates:
         except ConfigInvalid as error:  # one of the files may still be being written
             if self._fault != str(error):
                 self._fault = str(error)
-                self._log.warning("new certificates cannot be used; the old ones stay", why=self._fault)
+                self._log.warning("the new certificates cannot be used; keeping the old ones", why=self._fault)
             return
         self._stamp, self._fault = stamp, ""
-        self._log.info("the certificate is read anew", file=self._cert_file)
+        self._log.info("certificate reloaded", file=self._cert_file)
         self._check_validity()
 
     def _check_validity(self) -> None:
         """Log a warning if the certificate expires soon, or if clients cannot verify it."""
         self.expires_ms, self.fault = self.validity()
         if self.expires_ms is None:
-            self._log.warning("callers do not accept the certificate", file=self._cert_file, why=self.fault)
+            self._log.warning("clients cannot verify the certificate", file=self._cert_file, why=self.fault)
         elif (left_ms := self.expires_ms - wall_ms()) < _DAYS_LEFT_MIN * _DAY_MS:
-            self._log.warning("the certificate ends soon", file=self._cert_file, days_left=left_ms // _DAY_MS)
+            self._log.warning("the certificate expires soon", file=self._cert_file, days_left=left_ms // _DAY_MS)
 
     def validity(self) -> tuple[int | None, str | None]:
         """Return (expiry time in ms, None) if clients can verify the certificate, or else (None, reason)."""

@@ -31,12 +31,12 @@ def addresses(node: NodeConfig, supervision: SupervisorLink, resolve: Resolver =
         found = [address for address in answer.addresses if hosts.is_local_address(address)]
         if found:
             if logged_error:
-                log.info("the node can listen now", waited_s=(monotonic_ns() - started_ns) // NS_PER_S)
+                log.info("the listen address is available", waited_s=(monotonic_ns() - started_ns) // NS_PER_S)
             _check_reachable(node, found, supervision, resolve)
             return found
         fault = answer.error or f"{', '.join(answer.addresses)} is no address of this machine"
         if fault != logged_error and not supervision.stopping:
-            log.warning("the node waits until it can listen", host=node.listen_host, why=fault)
+            log.warning("waiting for the listen address to become available", host=node.listen_host, why=fault)
             logged_error = fault
         _pause(supervision)
     return []

@@ -357,7 +357,7 @@ class StorageProcess:
         if self._installations_missed > _INSTALLATIONS_MISSED_MAX:
             raise CorruptData(f"{self._node.received_dir / install.name} is to be installed, and is never there")
         self._subscribe_at_ns = monotonic_ns() + _RESUBSCRIBE_INTERVAL_NS
-        self._log.warning("a received state is not there any more, subscribing again", name=install.name)
+        self._log.warning("a received snapshot is missing, subscribing again", name=install.name)
 
     def _resubscribe_after_gap(self, first_index: int, next_index: int) -> None:
         now_ns = monotonic_ns()

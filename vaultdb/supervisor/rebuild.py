@@ -41,7 +41,7 @@ class RebuildScheduler:
 
     def begin(self, damage: str | None, now_ns: int) -> None:
         """Start a rebuild because of `damage`. No process may be using the data any more."""
-        self._log.error("data is damaged or lost, so the node is rebuilt", error=damage)
+        self._log.error("data is damaged or lost; rebuilding the node", error=damage)
         self._slot.main, self._slot.exit_message = self._replace, None
         self._slot.restart_at_ns = now_ns + (_RETRY_NS if self._is_replaced else 0)
 

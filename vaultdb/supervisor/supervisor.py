@@ -138,7 +138,7 @@ class Supervisor:
             self._slots[name].restart_at_ns = self._started_ns
         if self._rebuild is not None:
             self._rebuild.resume(self._started_ns)
-        self._log.info("node starts", pid=self._identity.pid)
+        self._log.info("node starting", pid=self._identity.pid)
         restore_note.log_and_remove(self._node.data_dir)
         while not self._signals.stop_requests:
             now_ns = monotonic_ns()
@@ -283,7 +283,9 @@ class Supervisor:
         slot.exit_message = child.kill_reason = f"{silent} while it was {activity}" if activity else silent
         child.signal(signal.SIGKILL)
         self._write_status(monotonic_ns())  # before logging, which may block on the same disk
-        self._log.error(f"{slot.name} is silent and is killed", silent_ms=silent_ns // NS_PER_MS, activity=activity)
+        self._log.error(
+            f"{slot.name} is not responding; killing it", silent_ms=silent_ns // NS_PER_MS, activity=activity
+        )
 
     def _next_wake_ns(self, now_ns: int) -> int:
         restarts = [slot.restart_at_ns for slot in self._slots.values() if slot.restart_at_ns is not None]
@@ -337,7 +339,7 @@ class Supervisor:
             return
         slot.child.signal(signal.SIGTERM)
         if not self._wait_for_end(slot, deadline_ns):
-            self._log.warning(f"{name} did not stop in time and is killed")
+            self._log.warning(f"{name} did not stop in time; killing it")
             self._kill(name)
         self._write_status(monotonic_ns())
 

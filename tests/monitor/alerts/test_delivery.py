@@ -73,7 +73,7 @@ def test_it_tries_again_with_growing_pauses(clock: Clock) -> None:
     assert receiver.taken == [first, second]
     assert clock.pauses_ms == [1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 60_000, 60_000]
     assert [line["event"] for line in lines] == [
-        "an alert has not arrived yet, and is sent again",
+        "alert delivery failed; retrying",
         "alert sent",
         "alert sent",
     ]

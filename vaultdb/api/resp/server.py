@@ -74,7 +74,7 @@ class RedisServer:
             self._retry_ns = monotonic_ns() + _RETRY_S * NS_PER_S
             if self._listen_error != str(failure):
                 self._listen_error = str(failure)
-                self._log.warning("the native port is not served; HTTP is", why=self._listen_error)
+                self._log.warning("cannot serve the Redis port; serving HTTP only", why=self._listen_error)
             return
         self._listen_error = None
         await self._listeners.open(listeners)

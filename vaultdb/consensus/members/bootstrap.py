@@ -103,11 +103,13 @@ class _Bootstrap:
 
     def _log_decision(self, membership: Membership) -> None:
         if not membership.voters:
-            self._logger.info("a cluster sends its log", cluster_id=self._founding.cluster_id)
+            self._logger.info("receiving the log of an existing cluster", cluster_id=self._founding.cluster_id)
         elif self._founding.silent:
-            self._logger.warning("a cluster is founded while nodes are silent", silent=self._founding.silent)
+            self._logger.warning(
+                "bootstrapping a new cluster although some nodes have not responded", silent=self._founding.silent
+            )
         else:
-            self._logger.info("a cluster is founded", voters=membership.voters)
+            self._logger.info("bootstrapping a new cluster", voters=membership.voters)
 
     def _explain(self) -> None:
         """Start answering the api, and log why this node is waiting whenever the reason changes."""

@@ -76,7 +76,7 @@ class KeyExchange:
         self._index, self._roster = index, roster
         new = self._local_keys[1:]
         if new and member is not None and {*new} <= {*member.keys} and (before is None or before.keys != member.keys):
-            logger("consensus").info("the new key of this node counts: restart it to use that", key=new[0])
+            logger("consensus").info("the new key of this node is registered; restart the node to use it", key=new[0])
         self._broadcast()
 
     def update(self, now_ns: int) -> None:

@@ -82,9 +82,9 @@ class RosterReconciler:
             _, index = raft.propose_membership([], context=render(wanted))
         except (ChangeRefused, Busy) as error:
             self._next_ns = now_ns + _BACKOFF_NS
-            self._logger.info("the roster cannot be brought up to date now", reason=str(error))
+            self._logger.info("cannot update the member list now", reason=str(error))
         else:
-            self._logger.info("roster brought up to date", index=index, cluster_id=wanted.cluster_id)
+            self._logger.info("member list updated", index=index, cluster_id=wanted.cluster_id)
 
     def _common_versions(self) -> Versions:
         """Return the newest versions that all members heard so far support. A new cluster starts with these."""

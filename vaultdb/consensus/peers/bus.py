@@ -278,7 +278,7 @@ class PeerBus:
                 return
             candidates = candidates[candidates.index(link.resolved) + 1 :] or candidates
         elif link is not None:
-            self._logger.info("peer has another address", peer=peer, address=candidates[0].endpoint)
+            self._logger.info("peer address changed", peer=peer, address=candidates[0].endpoint)
         if link is not None:
             self._disconnect(peer)
         self._open_connection(peer, known[candidates[0]], candidates[0], next(iter(self._curves(peer)), None))

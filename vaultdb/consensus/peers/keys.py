@@ -146,11 +146,11 @@ class PeerKeys:
         except ConfigInvalid as error:  # a file may still be being written
             if self._fault != str(error):
                 self._fault = str(error)
-                logger("consensus").warning("new keys of peers cannot be used; the old ones stay", why=self._fault)
+                logger("consensus").warning("the new peer keys cannot be used; keeping the old ones", why=self._fault)
             return
         self._stamp, self._fault, self._next = stamp, "", next_public
         self._rebuild_index()
-        logger("consensus").info("the keys of the peers are read anew", file=str(self._path), nodes=[*self._file_keys])
+        logger("consensus").info("peer keys reloaded", file=str(self._path), nodes=[*self._file_keys])
 
 
 def load_peer_keys(node: NodeConfig) -> PeerKeys | None:

@@ -108,7 +108,7 @@ class SnapshotReceiver:
             self._logger.error("a malformed snapshot was offered", peer=sender.src, reason=str(error))
             return
         if (manifest.cluster, manifest.index) != (self._cluster, offer.index) or not is_snapshot_name(offer.snapshot):
-            self._logger.error("a snapshot was offered that is not what it should be", peer=sender.src)
+            self._logger.error("an invalid snapshot was offered", peer=sender.src)
             return
         resolved = self._resolver.addresses(address.host)
         if not resolved:
@@ -136,7 +136,7 @@ class SnapshotReceiver:
             return False
         name, index = found
         is_sent = self._send(pack([ipc.INSTALL, name, index]))
-        self._logger.info("storage is to take a received state", snapshot=name, index=index, is_sent=is_sent)
+        self._logger.info("asking storage to install a received snapshot", snapshot=name, index=index, is_sent=is_sent)
         reach("snapshot.install.sent")
         return True
 

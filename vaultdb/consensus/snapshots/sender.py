@@ -327,7 +327,7 @@ class SnapshotSender:
             if receiver.has_whole_file and found.verifier is None:
                 found.verifier = CheckpointVerifier(found.path, found.manifest)
             self.failures_total += 1
-            self._logger.warning("a snapshot is not fetched any more", peer=peer, snapshot=found.name)
+            self._logger.warning("the peer has stopped fetching the snapshot", peer=peer, snapshot=found.name)
             self._give_up(peer)
 
     def _give_up(self, peer: NodeId) -> None:

@@ -120,7 +120,7 @@ class Archiver:
             return True
         if self._fault is not None:
             self._fault = None
-            self._log.info("the archiver works again")
+            self._log.info("the archiver has recovered")
         return is_done
 
     def report(self) -> dict[str, Any] | None:

@@ -148,7 +148,9 @@ class Upkeep:
             self._timeline.add_base(scratch / "base", lambda _: self._wait_until(self._has_lease))
         self._base_node = manifest.node
         self.base.succeeded()
-        self._log.info("base taken", index=manifest.index, revision=manifest.revision, bytes=manifest.total_bytes)
+        self._log.info(
+            "base backup finished", index=manifest.index, revision=manifest.revision, bytes=manifest.total_bytes
+        )
         if self._needs_base:
             self._surveyed_skips = None
 

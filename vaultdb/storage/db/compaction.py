@@ -41,7 +41,7 @@ class CompactionGate:
             self._engine.set_auto_compaction(fits)
         if fits and self._has_warned:
             self._has_warned = False
-            self._log.info("the database is compacted again", free_bytes=free_bytes)
+            self._log.info("database compaction has resumed", free_bytes=free_bytes)
         # Do not warn during a compaction, whose output is what takes up the space.
         elif not fits and not self._has_warned and not self._engine.is_compacting:
             self._has_warned = True

@@ -142,7 +142,7 @@ def _runner_main(connection: socket.socket, finished: memoryview) -> NoReturn:
     except ConnectionError:  # the api process has closed the connection
         os._exit(0)
     except Exception as error:  # noqa: BLE001  it is logged, and the abort below reports it
-        logger("scripts").error("a job has failed", exc_info=error)
+        logger("scripts").error("script job failed", exc_info=error)
     finally:
         os.abort()
 

@@ -171,7 +171,7 @@ class LuaSandbox:
             self._store(str(refusal).encode(errors="replace"))
             return False
         except Exception as error:  # noqa: BLE001  a script must not see it
-            logger("scripts").error("a function for scripts failed", function=name.decode(), exc_info=error)
+            logger("scripts").error("script library function failed", function=name.decode(), exc_info=error)
             self._store(b"ERR internal error; the log of this node has more about it")
             return False
         return True
