@@ -27,13 +27,12 @@ from bench.harness.cluster import DEFAULT_PORTS, ROOT, wait_until
 from bench.harness.deployment import Deployment
 from bench.harness.disks import LoopDisk
 from bench.harness.isolation import SKIPPED
+from bench.harness.machines import RELEASED
 from bench.load.steady import Reader, Writer, longest_gap_ms, running, slowest_ms
 from vaultdb.errors import Unavailable
 from vaultdb.limits import MIB
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns, sleep_ms
 
-RELEASED = "ac90281"
-"""The commit of the earlier release from which the nodes are upgraded."""
 FOUNDERS = 5
 GROWN = 7
 KEPT = 3
