@@ -16,11 +16,12 @@ import pytest
 from tests.launcher.conftest import free_ports
 from tests.launcher.fake_cluster import Document, FakeMembers
 from tests.launcher.test_joining import as_row
-from vaultdb.cluster import processes
+from vaultdb.cluster import processes, view
 from vaultdb.cluster.joining import JoinedIdentity
 from vaultdb.config import Config, NodeAddress
 from vaultdb.consensus.process import first_membership
 from vaultdb.errors import AlreadyOwned, Busy, ChangeRefused, IoFailed, Unavailable, Unknown, VaultError
+from vaultdb.health.no_answer import NoAnswer
 from vaultdb.maintenance import rebuild
 from vaultdb.maintenance.rebuild import Rebuild
 from vaultdb.raft.membership import NOBODY_YET
@@ -122,6 +123,29 @@ def test_the_steps_in_their_order(config: Config, cluster: Members) -> None:
     assert cluster.asked == [REMOVED, added, PROMOTED]
     assert_rebuilt(config, cluster)
     assert any("start it now" in sentence for sentence in said), "nobody was told to start the node"
+
+
+def test_the_rebuild_ends_when_the_node_is_ready(config, cluster, monkeypatch):
+    """The log can catch up before the api process listens. A script may send requests as soon as `rebuild` returns."""
+    refused = {"answer": None, "error": NoAnswer("connection refused", refused=True)}
+    starting = {"answer": {"role": "follower"}, "not_ready_reason": "storage is starting"}
+    results = [refused, starting, {"answer": {"role": "follower", "ready": True}}]
+    monkeypatch.setattr(view, "probe_node", lambda node: view.ProbedNode(node, supervisor={}, **results.pop(0)))
+    monkeypatch.setattr(rebuild, "STALLED_MS", 60_000)
+    run(config, cluster)
+    assert results == []
+    assert_rebuilt(config, cluster)
+
+
+def test_a_node_that_never_becomes_ready_is_reported(config, cluster, monkeypatch):
+    with monkeypatch.context() as patch:
+        error = NoAnswer("connection refused", refused=True)
+        patch.setattr(view, "probe_node", lambda node: view.ProbedNode(node, None, {}, error=error))
+        with pytest.raises(Unavailable, match=r"node2 is not ready \(connection refused\)"):
+            run(config, cluster)
+    run(config, cluster)
+    assert cluster.asked.count(REMOVED) == 1
+    assert_rebuilt(config, cluster)
 
 
 ADDED_FIELDS = ("name", "host", "http_port", "peer_port", "native_port")

@@ -84,7 +84,7 @@ class Rebuild:
         self._lock_path = config.data_path / f"{name}.rebuild.lock"
 
     def run(self, *, force: bool, discard: bool, progress: Callable[[int], AbstractContextManager[Advance]]) -> None:
-        """Run the whole rebuild, and return once the node has caught up and has its former role.
+        """Run the whole rebuild, and return once the node has its former role and is ready for requests.
 
         `progress` is called with the number of log entries to catch up on. Raises Unavailable if the node cannot be
         rebuilt now, AlreadyOwned if another process is rebuilding it, IoFailed, and any error with which the cluster
@@ -94,7 +94,9 @@ class Rebuild:
             plan = self._plan(force=force)
             node = self._stop_and_replace(plan)
             self._start(node)
-            self._finish(plan, node, progress, discard=discard)
+            self._catch_up(plan, node, progress)
+            self._wait_until_ready(node)
+            self._clean_up(self._config.data_path / plan.aside, discard=discard)
 
     def replace(self) -> None:
         """Run the first half of a rebuild: remove the node from the cluster, move its data aside, and add it again as a
@@ -117,26 +119,21 @@ class Rebuild:
             if plan is None:
                 return
             if plan.moved:
-                self._finish(plan, self._add_member(plan), progress, discard=False)
-                return
-            row = find_member(self._cluster.members(), self._name)
-            if row is None or not (row["connected"] and row["caught_up"]):
-                raise Unavailable(f"the rebuild of {self._name} that was begun has not replaced its data")
+                self._catch_up(plan, self._add_member(plan), progress)
+            else:
+                row = find_member(self._cluster.members(), self._name)
+                if row is None or not (row["connected"] and row["caught_up"]):
+                    raise Unavailable(f"the rebuild of {self._name} that was begun has not replaced its data")
             self._clean_up(self._config.data_path / plan.aside, discard=False)
 
-    def _finish(
-        self,
-        plan: RebuildPlan,
-        node: NodeConfig,
-        progress: Callable[[int], AbstractContextManager[Advance]],
-        *,
-        discard: bool,
+    def _catch_up(
+        self, plan: RebuildPlan, node: NodeConfig, progress: Callable[[int], AbstractContextManager[Advance]]
     ) -> None:
+        """Wait until the node has caught up, and promote it if it was a voter."""
         self._wait_until_caught_up(node, progress)
         if plan.votes:
             self._promote(node)
         reach("rebuild.caught_up")
-        self._clean_up(self._config.data_path / plan.aside, discard=discard)
 
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:
@@ -336,9 +333,7 @@ class Rebuild:
         reached, received_percent = 0, None
         with progress(_highest_match_index(self._cluster.members())) as advance:
             while (row := self._row()) is None or not (row["caught_up"] and row["connected"]):
-                observed = view.probe_node(node)
-                if observed.failure is not None:
-                    raise Unavailable(f"{self._name} failed: {observed.failure}; see its log")
+                observed = self._probe(node)
                 if observed.status is not None and observed.status.received_percent != received_percent:
                     stall_timer, received_percent = _StallTimer(self._name), observed.status.received_percent
                 now_at = reached if row is None else row["match_index"] or 0
@@ -357,6 +352,19 @@ class Rebuild:
             except (ChangeRefused, Unavailable) as error:  # it fell behind again, or the leader changed
                 stall_timer.wait(f"is not promoted: {error}")
         self._notify(f"{self._name} is a voter.")
+
+    def _wait_until_ready(self, node: NodeConfig) -> None:
+        """Wait until the node answers requests. Its log can catch up before its storage and api processes have started.
+
+        Raises Unavailable if the node fails, or applies nothing for STALLED_MS.
+        """
+        stall_timer, applied_index = _StallTimer(self._name), None
+        while (observed := self._probe(node)).supervisor is not None and not observed.serves:
+            if observed.error is not None and (observed.error.rejects_token or observed.error.certificate_error):
+                return  # the node listens, but this command cannot read its status
+            if observed.status is not None and observed.status.applied_index != applied_index:
+                stall_timer, applied_index = _StallTimer(self._name), observed.status.applied_index
+            stall_timer.wait(f"is not ready ({observed.not_ready_reason or observed.error})")
 
     def _clean_up(self, aside: Path, *, discard: bool) -> None:
         """Delete the rebuild's state file and lock file and, with `discard`, the damaged data.
@@ -380,6 +388,13 @@ class Rebuild:
 
     def _node(self, me: NodeAddress, members: tuple[NodeAddress, ...]) -> NodeConfig:
         return NodeConfig(configuration.with_nodes(self._config, members, _SOURCE), me, joins=True)
+
+    def _probe(self, node: NodeConfig) -> view.ProbedNode:
+        """Probe the node. Raises Unavailable if it has exited with an error."""
+        observed = view.probe_node(node)
+        if observed.failure is not None:
+            raise Unavailable(f"{self._name} failed: {observed.failure}; see its log")
+        return observed
 
     def _row(self) -> Document | None:
         """Return the node's entry in the cluster's member list, or None while no leader answers.
