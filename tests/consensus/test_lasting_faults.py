@@ -83,7 +83,8 @@ def test_a_wrong_address_in_the_leaders_file_cuts_nobody_off_and_is_named(tmp_pa
         sentence = "the configuration file of node0 has node2 at 127.0.0.1:9; it is reached at 127.0.0.1:2002"
         assert lives(leader)["address_faults"] == [sentence]
         assert lives(misplaced)["address_faults"] == []
-        assert [line["sentence"] for line in events(lines, "an address is wrong")] == [sentence] * (1 + was_rebuilt)
+        logged = events(lines, "a member's address is misconfigured")
+        assert [line["sentence"] for line in logged] == [sentence] * (1 + was_rebuilt)
 
 
 def test_nodes_move_to_other_ports_one_after_the_other(tmp_path: Path) -> None:
@@ -113,7 +114,7 @@ def test_a_lost_quorum_and_a_lost_member_have_two_lines(tmp_path: Path) -> None:
         for member in lost:
             member.kill()
         cluster.run(6_000)
-        [begin] = events(lines, "writes and linearizable reads cannot be served here")
+        [begin] = events(lines, "this node cannot serve writes or linearizable reads")
         assert begin["log_level"] == "error"
         assert "no quorum: 1 of 3" in begin["why"]
         assert "`vaultdb recover`" in begin["why"]
@@ -123,9 +124,9 @@ def test_a_lost_quorum_and_a_lost_member_have_two_lines(tmp_path: Path) -> None:
             member.start()
         cluster.elect()
         cluster.run(1_500)
-        [end] = events(lines, "writes and linearizable reads can be served here again")
+        [end] = events(lines, "this node can serve writes and linearizable reads again")
         assert 5 < end["lasted_s"] < 10
-        assert len(events(lines, "a member is not missed any more")) == 2
+        assert len(events(lines, "a member is reachable again or was removed")) == 2
 
 
 def test_a_removed_node_that_goes_on_running_is_told_of_once_by_each(tmp_path: Path) -> None:
@@ -135,12 +136,12 @@ def test_a_removed_node_that_goes_on_running_is_told_of_once_by_each(tmp_path: P
         removed = cluster.follower()
         asked(cluster, leader, 1, CHANGE, [{"change": "remove", "id": removed.node.id}])
         cluster.run(5_000)
-        told = events(lines, "a node is not listened to")
+        told = events(lines, "ignoring messages from an excluded node")
         assert 1 <= len(told) <= 2
-        assert len(events(lines, "this node is not listened to, and does not vote")) == 1
+        assert len(events(lines, "this node is excluded from the cluster and does not vote")) == 1
         removed.kill()
         cluster.run(11_000)
-        assert len(events(lines, "a node that was not listened to is gone")) == len(told)
+        assert len(events(lines, "no longer receiving messages from an excluded node")) == len(told)
 
 
 def test_where_a_majority_was_wiped_nobody_is_told_to_change_members(tmp_path: Path) -> None:

@@ -26,8 +26,8 @@ class Availability:
         self._disk_speed = disk_speed
         self._admission = admission
         self._outage = LoggedCondition(
-            "writes and linearizable reads cannot be served here",
-            "writes and linearizable reads can be served here again",
+            "this node cannot serve writes or linearizable reads",
+            "this node can serve writes and linearizable reads again",
             grace_ms=OUTAGE_MS,
             level="error",
         )

@@ -67,7 +67,7 @@ class DiskSpaceMonitor:
         self._now_ns = 0
         self.free_bytes = disk.free_bytes()
         self._full_condition = LoggedCondition(
-            "the disk is full: writes are refused", "the disk has room again", level="error"
+            "the disk is full: writes are refused", "the disk is no longer full", level="error"
         )
         self._apply_limits()
 

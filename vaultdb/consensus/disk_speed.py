@@ -43,7 +43,7 @@ class DiskSpeedMonitor:
 
         It is None while they agree with `is_slow`.
         """
-        self._slow_condition = LoggedCondition("the disk is slow", "the disk is quick again")
+        self._slow_condition = LoggedCondition("the disk is slow", "the disk is no longer slow")
         self.typical_ms = 0.0
         """The median latency of recent syncs, or the age of the write in flight if it has stalled."""
         self._reported_ms = 0.0

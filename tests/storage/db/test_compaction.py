@@ -132,7 +132,7 @@ def test_a_disk_that_has_no_room_for_a_compaction_only_grows(disk: Path) -> None
         node.child.terminate()
         code, written = node.ended()
         assert code == ExitCode.CLEAN
-        assert written.count("no room to compact") == 1
+        assert written.count("not enough disk space to compact") == 1
         node.consensus.forget()
         assert node.start() == [FILES, FILES]
         status = node.api.status()

@@ -125,16 +125,18 @@ class Admission:
         frame.
         """
         self._refusal_condition = LoggedCondition(
-            "a node is not listened to", "a node that was not listened to is gone", level="error"
+            "ignoring messages from an excluded node",
+            "no longer receiving messages from an excluded node",
+            level="error",
         )
         self._foreign_condition = LoggedCondition(
-            "a node of another cluster of the same name speaks to this one; one of them is configured wrongly",
-            "a node of another cluster of the same name speaks to this one no more",
+            "cluster ID mismatch with a peer that has the same cluster name; check the configuration",
+            "no longer receiving messages with a mismatched cluster ID",
             level="error",
         )
         self._exclusion_condition = LoggedCondition(
-            "this node is not listened to, and does not vote",
-            "this node is a member in good standing again",
+            "this node is excluded from the cluster and does not vote",
+            "this node is no longer excluded from the cluster",
             level="error",
         )
         self.dropped_total = 0

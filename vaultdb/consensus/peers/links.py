@@ -92,7 +92,9 @@ class LinkMonitor:
         self._slow_ms = slow_ms
         self._links: dict[NodeId, LinkStats] = {}
         """The statistics of each connected peer for which the system provides counters."""
-        self._loss_condition = LoggedCondition("links lose packets", "links lose no more packets")
+        self._loss_condition = LoggedCondition(
+            "packet loss detected on peer links", "packet loss on peer links has ended"
+        )
 
     def update(self, now_ns: int) -> None:
         found = {peer: packets for peer in self._peers.connected if (packets := self._peers.packets(peer)) is not None}

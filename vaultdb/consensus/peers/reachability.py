@@ -21,9 +21,11 @@ class Reachability:
         self._peers = peers
         self._next_ns = 0
         self._unreachable_condition = LoggedCondition(
-            "a member cannot be reached", "a member is not missed any more", grace_ms=UNREACHABLE_MS
+            "a member cannot be reached", "a member is reachable again or was removed", grace_ms=UNREACHABLE_MS
         )
-        self._wrong_address_condition = LoggedCondition("an address is wrong", "an address is not wrong any more")
+        self._wrong_address_condition = LoggedCondition(
+            "a member's address is misconfigured", "a member's address is no longer misconfigured"
+        )
         self.faults: list[str] = []
         """Messages about wrong addresses in configuration files."""
 

@@ -19,7 +19,7 @@ class PeerResolver:
         self._in_flight: set[str] = set()
         self._needed: set[str] = set()
         self._failure_condition = LoggedCondition(
-            "a peer's name cannot be looked up", "a peer's name is missed no more"
+            "cannot resolve a peer's host name", "a peer's host name resolves again or is no longer used"
         )
         self._answers: Mailbox[DnsResult] = Mailbox()
 

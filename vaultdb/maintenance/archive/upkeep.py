@@ -107,7 +107,7 @@ class Upkeep:
         elif not self._needs_base and self.check.is_due():
             self._attempt(self._check, self.check, "the restore check failed")
         elif self.base.is_due(is_needed=self._needs_base):
-            self._attempt(self._take_base, self.base, "no base was taken")
+            self._attempt(self._take_base, self.base, "base backup failed")
 
     def _attempt(self, task: Callable[[], None], schedule: Schedule, failure: str) -> None:
         try:

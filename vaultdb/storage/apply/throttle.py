@@ -75,6 +75,6 @@ class WriteThrottle:
         if not self._has_warned:
             self._has_warned = True
             self._log.error(
-                "RocksDB failed in the background, and the disk is full: entries wait until there is room",
+                "RocksDB failed in the background, and the disk is full; not applying entries until space is freed",
                 free_bytes=self._disk_space.free_bytes(),
             )

@@ -46,7 +46,7 @@ class CompactionGate:
         elif not fits and not self._has_warned and not self._engine.is_compacting:
             self._has_warned = True
             self._log.warning(
-                "the disk has no room to compact the database, so it only grows",
+                "not enough disk space to compact the database; it will keep growing",
                 free_bytes=free_bytes,
                 needed_bytes=needed_bytes,
             )
