@@ -1,1 +1,1 @@
-"""The command line. Tests of commands that need a real node are in tests/client and tests/launcher."""
+"""Tests of the command line. Those that need a real node are in tests/client and tests/launcher."""

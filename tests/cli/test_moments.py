@@ -1,4 +1,4 @@
-"""Times as people write them for --at, --from and --to."""
+"""Parsing of the times that users pass to --at, --from and --to."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_the_client_refuses_a_local_time_that_is_repeated_or_skipped() -> None:
 
 @pytest.mark.parametrize("hour", [0, 1])
 def test_a_datetime_with_a_zone_is_one_instant_in_the_repeated_hour_too(hour: int) -> None:
-    """Both are 02:30 in Paris, as `datetime.now(zone)` returns them."""
+    """Both instants are 02:30 in Paris. They differ in `fold`, as the results of `datetime.now(zone)` would."""
     instant = datetime(2025, 10, 26, hour, 30, tzinfo=UTC)
     assert moment_parameter(instant.astimezone(ZoneInfo("Europe/Paris")), "revision", "at") == {
         "at": instant.isoformat()

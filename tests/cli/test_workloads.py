@@ -1,4 +1,4 @@
-"""YCSB's workloads: each operation as often, and each record as popular, as the benchmark defines it."""
+"""The YCSB workloads have the operation mix and the record popularity that the benchmark defines."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_ranks_are_as_popular_as_zipf_says() -> None:
 
 
 def test_popular_records_lie_anywhere() -> None:
-    """The most popular record of YCSB's ten billion has 3.8 % of the draws, the second half of that."""
+    """Among YCSB's ten billion records, the most popular gets 3.8 % of the draws, and the second gets half as many."""
     choose = record_chooser(WORKLOADS["A"], "zipfian", Random(3))
     drawn = Counter(choose(100_000) for _ in range(DRAWS))
     (first, often), (second, less) = drawn.most_common(2)
@@ -76,7 +76,7 @@ def test_uniform_records_are_equally_popular() -> None:
 
 @pytest.mark.parametrize("distribution", DISTRIBUTIONS)
 def test_the_newest_records_are_read_most(distribution: str) -> None:
-    """Also when there are more than at first."""
+    """This also holds as the number of records grows."""
     choose = record_chooser(WORKLOADS["D"], distribution, Random(6))
     for records in (1, 2, 3, 1_000, 2_000):
         drawn = Counter(choose(records) for _ in range(10_000))

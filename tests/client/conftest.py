@@ -1,4 +1,4 @@
-"""One real node for all tests of this package."""
+"""Fixtures for the client tests, including one real node that they all share."""
 
 from __future__ import annotations
 
@@ -60,10 +60,11 @@ def in_memory_address() -> Iterator[str]:
     params=[f"{kind}-{way}" for kind in ("blocking", "asynchronous") for way in ("http", "native", "memory")]
 )
 def client(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
-    """A Client, or an AsyncClient that is called as one. Each is used with a real node, over HTTP alone or all but the
-    members natively, and with one in memory, which has to behave alike.
+    """A Client, or an AsyncClient wrapped in a SyncAdapter. Each is tested in three setups that must behave alike: a
+    real node over HTTP only, a real node over the native (Redis protocol) port wherever possible, and an in-memory
+    node.
     """
-    # On a busy machine, a short attempt would time out, and the client would then turn to the other port.
+    # On a busy machine, a short attempt would time out, and the client would then switch to the other port.
     monkeypatch.setattr(executor, "ATTEMPT_TIMEOUT_S_MIN", PATIENCE_S)
     monkeypatch.setattr(executor, "ATTEMPT_TIMEOUT_S_MAX", PATIENCE_S)
     kind, way = request.param.split("-")
@@ -95,7 +96,7 @@ def memory_node() -> Iterator[MemoryNode]:
 
 @pytest.fixture(params=["blocking", "asynchronous"])
 def any_client(request: pytest.FixtureRequest, memory_node: MemoryNode) -> Iterator[Any]:
-    """A Client, or an AsyncClient that is called like one, for `memory_node`."""
+    """A client for `memory_node`: either a Client, or an AsyncClient wrapped in a SyncAdapter."""
     if request.param == "blocking":
         with Client(memory_node.address) as client:
             yield client

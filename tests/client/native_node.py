@@ -18,7 +18,9 @@ Script = Callable[[list[bytes]], bytes]
 
 
 class NativeNode(socketserver.ThreadingTCPServer):
-    """Starts listening at once. `asked` records every command after the greeting; `accepted` counts connections."""
+    """A server that starts listening at once. `asked` records every command after the handshake, and `accepted` counts
+    the connections.
+    """
 
     allow_reuse_address = True
     daemon_threads = True

@@ -23,7 +23,9 @@ def led_by(host: str) -> NodeReply:
 
 
 class Stream:
-    """A scripted watch. Each element is a list of events that arrive together, or an error. Then it is silent."""
+    """A scripted watch stream. Each element is an error, or a list of events that arrive together. After the last one,
+    the stream is silent.
+    """
 
     def __init__(self, events: Sequence[Sequence[RawEvent] | VaultError]) -> None:
         self.events = list(events)
@@ -37,7 +39,7 @@ class Stream:
 
 
 class Cluster:
-    """A Transport that replies by a script. `asked` records each request with its node and WriteId."""
+    """A Transport whose replies come from a script. `asked` records each request with its node and WriteId."""
 
     def __init__(self, script: Script | None = None, nodes: int = 3, seed: int = 1) -> None:
         self.now_ns = 0

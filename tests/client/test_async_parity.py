@@ -7,7 +7,7 @@ from tests.released.surface import class_document
 from vaultdb import AsyncClient, Client
 
 BLOCKING = {"await": None, "async with": "with", "async for": "for", "anext": "next"}
-"""What is written for the blocking client instead."""
+"""Maps each asynchronous construct to its equivalent for the blocking client."""
 
 
 def names_in(given: Document) -> set[str]:
@@ -15,7 +15,7 @@ def names_in(given: Document) -> set[str]:
 
 
 def test_both_clients_have_the_same_methods() -> None:
-    """Planted bug: an argument, or a default, that only one of them has."""
+    """Planted bug: only one of the clients has a certain argument or default value."""
     blocking, asynchronous = class_document(Client, "Client"), class_document(AsyncClient, "AsyncClient")
     for what in ("call", "methods"):
         assert blocking[what] == asynchronous[what]

@@ -20,7 +20,7 @@ from vaultdb.testing import MemoryNode
 pytestmark = pytest.mark.system
 
 TTL_S = 3_600
-"""No test reaches this, unless it advances the clock."""
+"""A TTL that expires only if a test advances the clock."""
 
 
 def test_a_batch_has_an_outcome_for_each(client: Any) -> None:
@@ -70,7 +70,9 @@ def test_a_batch_tells_what_failed_when_the_rest_is_done(client: Any) -> None:
 
 
 def test_a_batch_tells_each_operation_what_became_of_it(client: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The second request of two is lost, and one value is not JSON."""
+    """The batch needs three requests. The second one is lost, so the third is never sent. One value is not valid
+    JSON.
+    """
     client.put("k", b"{")
     sent: list[int] = []
     other = client.using(codec=JSON)
@@ -116,7 +118,7 @@ def test_a_batch_takes_nothing_that_it_would_not_send(client: Any) -> None:
 
 @pytest.fixture
 def renewal_pauses(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """Shorten the pauses between the renewals of leases. The list has the seconds that each would have taken."""
+    """Shorten the pauses between lease renewals. Return a list that collects their original lengths in seconds."""
     pauses: list[float] = []
 
     def shortened(seconds: float) -> SleepStep:
@@ -134,7 +136,7 @@ def wait_for_renewal(client: Any, lease: Any) -> None:
 
 
 def test_a_lease_outlives_its_ttl(any_client: Any, memory_node: MemoryNode, renewal_pauses: list[float]) -> None:
-    """Planted: no keeper, and one that renews too seldom."""
+    """Planted bugs: the lease is never renewed; it is renewed too rarely."""
     with any_client.lease(TTL_S) as lease:
         any_client.put("workers/7", b"alive", lease=lease)
         for _ in range(3):

@@ -1,4 +1,4 @@
-"""`vaultdb bench`: what it counts, and that it leaves nothing behind."""
+"""`vaultdb bench` reports correct statistics and deletes its keys afterwards."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def test_percentiles_are_of_all_calls() -> None:
 
 
 class Stalling(AsyncClient[bytes]):
-    """Answers nobody before `together` calls wait."""
+    """A fake client whose puts block until `together` of them are waiting, and whose gets always fail."""
 
     def __init__(self, together: int) -> None:
         super().__init__("127.0.0.1:1")
@@ -65,10 +65,10 @@ def plan(**options: Any) -> BenchSettings:
 
 
 def test_an_open_loop_counts_from_when_a_call_was_due(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first of 200 calls is answered after 100 ms, and holds up those that are due meanwhile. A closed loop would
-    tell of one slow call.
+    """The first of 200 calls takes 100 ms, and delays those that are due in the meantime. A closed loop would report
+    only one slow call.
 
-    Planted bug: a call is counted from when it is begun.
+    Planted bug: latency is measured from when a call actually starts.
     """
     monkeypatch.setattr(load_generator, "IN_FLIGHT_MAX", 1)
     monkeypatch.setattr(load_generator, "_LATE_NS_MAX", 600_000 * NS_PER_MS)
@@ -117,13 +117,13 @@ def test_failures_are_counted_by_their_code(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_a_new_key_is_read_once_all_before_it_are_there() -> None:
-    """Planted bug: a key may be chosen as soon as its own write is acknowledged."""
+    """Planted bug: a key can be chosen for reading as soon as its own write is acknowledged."""
     with BenchRunner(Stalling(2), "b/", plan(keys=10)) as bench:
 
         async def insert_two() -> list[int]:
             first = asyncio.ensure_future(bench._insert())
             await asyncio.sleep(0)
-            await bench._insert()  # overtakes it
+            await bench._insert()  # This insert finishes before the first one.
             found = [bench._keys]
             await first
             return [*found, bench._keys]
@@ -172,7 +172,7 @@ def test_without_a_cluster_there_is_one_sentence() -> None:
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("loop", [[], ["--rate", "500"]], ids=["closed", "open"])
 def test_who_breaks_it_off_finds_nothing_left(address: str, number: signal.Signals, loop: list[str]) -> None:
-    """Planted bug: the calls that are in progress go on while the keys are deleted."""
+    """Planted bug: the calls in flight keep running while the keys are deleted."""
     command = [sys.executable, "-m", "vaultdb.cli", "bench", "put", "--seconds", "600", "--nodes", address, *loop]
     with Client(address) as client, subprocess.Popen(command, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None

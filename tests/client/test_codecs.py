@@ -1,4 +1,4 @@
-"""A codec can read everything that it writes, or refuses the put; errors say which codec takes the value."""
+"""A codec refuses to write any value that it could not read back. Error messages suggest a codec that accepts it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def calls(codec: Codec[Any]) -> ClientCalls[Any]:
 
 @pytest.mark.parametrize("value", [{1700000000000: 187.5}, {1.5: None}, {None: True}, {b"a": b"b"}, [[{}]], 2**64 - 1])
 def test_msgpack_reads_what_it_writes(value: Any) -> None:
-    """Catches: a dictionary with numbers as keys was written, and could never be read."""
+    """Catches: a dictionary with numeric keys could be written, but never read."""
     both = calls(MSGPACK)
     assert both.decode("k", both.encode(value)) == value
 
@@ -100,7 +100,9 @@ def test_json_takes_keys_of_several_types() -> None:
     ],
 )
 def test_a_value_that_could_not_be_read_is_refused(codec: Codec[Any], value: Any) -> None:
-    """Catches: OverflowError, AttributeError, and a key that msgpack writes and does not read."""
+    """Catches: OverflowError or AttributeError was raised instead of BadRequest; msgpack wrote a dictionary key that it
+    could not read back.
+    """
     with pytest.raises(BadRequest):
         calls(codec).encode(value)
 
@@ -114,7 +116,7 @@ def test_a_price_that_is_a_number_is_sent_to_a_codec_that_takes_it() -> None:
 
 
 def test_msgpack_that_is_not_installed_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    """When the client is made. Catches: values that are "nothing that MSGPACK can read"."""
+    """The error is raised when the client is created. Catches: the missing package made every value look unreadable."""
     monkeypatch.setitem(sys.modules, "msgpack", None)
     with pytest.raises(BadRequest, match="-m pip install msgpack"):
         Client("127.0.0.1", codec=MSGPACK)
@@ -127,7 +129,7 @@ def test_an_unreadable_value_names_its_key() -> None:
 
 
 def test_codecs_and_errors_travel_between_processes() -> None:
-    """Catches: an error with arguments of its own, which no process could load."""
+    """Catches: an error class with its own constructor arguments could not be unpickled."""
     for codec in (BYTES, TEXT, JSON, MSGPACK, DECIMAL, DECIMAL_JSON):
         assert pickle.loads(pickle.dumps(codec)) is codec
     own = Codec("TEXT", str.encode, bytes.decode)

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.system
 
 @pytest.fixture
 def client(address: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client[bytes]]:
-    """The commands go to the same node."""
+    """A client for the real node. The commands are pointed at the same node."""
     monkeypatch.setenv("VAULTDB_NODES", address)
     with Client(address) as found:
         yield found
@@ -31,7 +31,7 @@ def client(address: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client[byt
 
 @pytest.fixture
 def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Standard output is one."""
+    """Make the commands treat standard output as a terminal."""
     monkeypatch.setattr(output, "is_terminal", lambda: True)
 
 
@@ -78,7 +78,7 @@ def test_values_come_and_go_in_hexadecimal(client: Client[bytes]) -> None:
 
 @pytest.mark.usefixtures("terminal")
 def test_a_terminal_is_told_that_nothing_was_found(client: Client[bytes]) -> None:
-    """Planted: the head of a table without rows."""
+    """Planted bug: a table header is printed without any rows."""
     client.put("found/a", b"1")
     nothing, one = run("scan", "nothing/"), run("scan", "found/", "--limit", "1")
     assert (nothing.stdout, nothing.stderr) == ("", "No keys found.\n")
@@ -87,7 +87,9 @@ def test_a_terminal_is_told_that_nothing_was_found(client: Client[bytes]) -> Non
 
 
 def test_numbers_below_zero_are_values(client: Client[bytes]) -> None:
-    """Planted: what begins with a dash is an option. Then no short position can be set from a shell."""
+    """Planted bug: every argument that starts with a dash is parsed as an option, so negative values cannot be set from
+    a shell.
+    """
     output_of("put", "position", "-300", "--ttl", "60")
     assert client.get("position") == b"-300"
     assert output_of("incr", "position", "-1", "--min", "-301") == "-301\n"
@@ -108,7 +110,7 @@ def test_numbers_below_zero_are_values(client: Client[bytes]) -> None:
 
 
 def test_who_must_type_the_value_is_told_so(client: Client[bytes], monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted: silence, in which a terminal waits for ever."""
+    """Planted bug: the command waits for input from the terminal without showing a prompt."""
     assert run("put", "k", input="piped").stderr == ""
     monkeypatch.setattr(keys, "is_interactive", lambda: True)
     assert "Ctrl-D" in run("put", "k", input="typed").stderr
@@ -117,7 +119,7 @@ def test_who_must_type_the_value_is_told_so(client: Client[bytes], monkeypatch: 
 
 @pytest.mark.usefixtures("terminal")
 def test_a_terminal_is_safe_from_what_is_stored(client: Client[bytes]) -> None:
-    """An escape sequence could change the title, or what the next commands seem to say."""
+    """A stored escape sequence could change the window title, or falsify the output of later commands."""
     client.put("k\x1b", b"two\nlines \x1b]0;title\x07\xff")
     assert output_of("get", "k\x1b") == "two\nlines \\x1b]0;title\\x07\\xff\n"
     shown = output_of("scan")
@@ -208,7 +210,9 @@ def test_a_range_is_deleted_by_who_means_it(client: Client[bytes], monkeypatch: 
 
 
 def test_without_a_cluster_it_says_so_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted: `start` alone, which starts another cluster, on the data of the default configuration."""
+    """Planted bug: the hint suggests `start` without `--data`, which would start a different cluster in the default
+    data directory.
+    """
     monkeypatch.delenv("VAULTDB_NODES", raising=False)
     result = run("get", "k", "--data", str(tmp_path))
     assert result.exit_code == 1
@@ -216,7 +220,9 @@ def test_without_a_cluster_it_says_so_at_once(tmp_path: Path, monkeypatch: pytes
 
 
 def test_nodes_of_other_machines_are_not_to_be_started_here(tmp_path: Path) -> None:
-    """Planted: `start`, which cannot listen at their addresses. As a name, 127.1 could be that of any machine."""
+    """Planted bug: the hint suggests `start`, which cannot listen on another machine's address. The host 127.1 is
+    local, but is treated as the name of another machine.
+    """
     file = tmp_path / "production.toml"
     http, peer, native = range(port := free_ports(3), port + 3)
     ports = f"http_port = {http}\npeer_port = {peer}\nnative_port = {native}\n"
@@ -228,7 +234,7 @@ def test_nodes_of_other_machines_are_not_to_be_started_here(tmp_path: Path) -> N
 
 
 def test_the_cluster_of_the_configuration_is_found(client: Client[bytes], node: LocalCluster) -> None:
-    """As by every other command, and whatever VAULTDB_NODES says."""
+    """As in all other commands, `--config` takes precedence over VAULTDB_NODES."""
     client.put("k", b"1")
     environment = {"VAULTDB_NODES": "127.0.0.1:1"}
     assert output_of("get", "k", "--config", str(node.config_path), env=environment) == "1\n"

@@ -1,4 +1,4 @@
-"""Shells complete commands, options and keys by the script of `vaultdb completion`."""
+"""Shell completion of commands, options and keys, using the script from `vaultdb completion`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.system
 
 @pytest.fixture
 def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A shell finds `vaultdb`."""
+    """Put a `vaultdb` executable on the PATH."""
     path = tmp_path / "vaultdb"
     path.write_text(
         f"#!{sys.executable}\nimport sys\nsys.path.insert(0, {str(Path.cwd())!r})\n"
@@ -28,7 +28,7 @@ def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def completed(*words: str) -> list[str]:
-    """The words that bash offers for the last one."""
+    """Return the completions that bash offers for the last word."""
     script = (
         f'eval "$(vaultdb completion bash)"; COMP_WORDS=({shlex.join(words)}); COMP_CWORD={len(words) - 1}\n'
         '_vaultdb_completion vaultdb; printf "%s\\n" "${COMPREPLY[@]}"'

@@ -1,4 +1,4 @@
-"""Promises of both clients, on a real node."""
+"""The behaviour that both clients guarantee, on a real node and on an in-memory one."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_any_text_is_a_key(client: Any, key: str) -> None:
 
 
 def test_a_key_of_the_greatest_length_is_watched_and_read_in_the_past(client: Any) -> None:
-    """Caught: the end of the range that stood for one key was a byte too long."""
+    """Catches: the end of a single-key range was one byte longer than the key size limit."""
     key, neighbour = "a" * 4096, "a" * 4095 + "b"
     with client.watch(key=key) as changes:
         client.put(neighbour, b"0")
@@ -52,7 +52,7 @@ def test_a_key_of_the_greatest_length_is_watched_and_read_in_the_past(client: An
 
 @pytest.mark.parametrize("read", ["linearizable", "session", "stale", Bounded(500)])
 def test_every_level_reads(client: Any, read: Any) -> None:
-    """On one node all of them see the last write."""
+    """With a single node, every read level sees the latest write."""
     client.put("a", b"1")
     assert client.get("a", read=read) == b"1"
     assert client.using(read=read).get("a") == b"1"
@@ -99,7 +99,7 @@ def test_an_increment_stays_within_its_bounds(client: Any) -> None:
 
 
 def test_many_keys_are_set_at_one_revision(client: Any) -> None:
-    """And read, scanned and deleted over several requests each."""
+    """There are enough keys that reading or scanning them can take several requests."""
     values = {f"s/{number:04}": b"%d" % number for number in range(2_500)}
     revision = client.put_many(values)
     client.put("t", b"")
@@ -179,7 +179,7 @@ def test_a_watch_begins_where_it_was_asked_for(client: Any) -> None:
 
 
 def test_a_watch_tells_that_its_beginning_is_gone(client: Any, node: LocalCluster) -> None:
-    # While there is a watch, its node remembers more than the history has.
+    # While any watch is open, the node retains more changes than the configured history.
     wait_until(lambda: node.status(0)["api"]["watches"] == 0, "the watches of other tests have ended")
     first = client.put("w", b"")
     for _ in range(2 * HISTORY_REVISIONS):
@@ -244,14 +244,16 @@ def test_bad_arguments_are_named(
 
 
 def test_a_refused_write_names_no_batch(client: Any) -> None:
-    """It may have travelled as one."""
+    """The client may send a single write as a batch, but the error must not reveal that."""
     with pytest.raises(errors.BadRequest, match=r"^ttl_ms") as refused:
         client.put("k", b"1", ttl_s=10**12)
     assert "operation" not in refused.value.about
 
 
 def test_numbers_can_be_those_of_numpy(client: Any) -> None:
-    """Its integers are none of Python's, but have `__index__`, and its numbers are registered as real."""
+    """NumPy integers are not `int`s but have `__index__`, and NumPy floats are registered as `numbers.Real`. `Integer`
+    and `Fraction` imitate them here.
+    """
     revision = client.put("k", b"1", ttl_s=Fraction(3600))
     assert client.put("k", b"2", if_revision=Integer(revision)) == revision + 1
     assert [entry.value for entry in client.scan("k", limit=Integer(1))] == [b"2"]

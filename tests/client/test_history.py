@@ -47,7 +47,7 @@ def test_a_range_and_many_keys_as_they_were(client: Any) -> None:
 
 
 def test_the_state_at_every_revision_is_what_a_watch_has_seen() -> None:
-    """Planted bug: a search that passes over the oldest change that it needs."""
+    """Planted bug: the search skips the oldest change that it needs."""
     source = random.Random(3)
     keys = [f"k/{number}" for number in range(8)]
     with MemoryNode() as node, Client(node.address) as client, client.watch("k/") as changes:
@@ -91,7 +91,7 @@ def test_the_changes_of_a_key_and_the_oldest_that_is_kept(client: Any) -> None:
 
 
 def test_a_key_as_it_was_at_a_time_of_day(client: Any) -> None:
-    """The time is that of the leader, which runs on this machine."""
+    """Times come from the leader's clock, which here is this machine's clock."""
     client.put("timed", b"1")
     (change,) = client.history("timed", limit=1)
     assert abs(change.time - datetime.now(UTC)) < timedelta(minutes=10)
@@ -116,7 +116,7 @@ def test_the_keys_that_differ(client: Any) -> None:
         Difference("r/d", Entry("r/d", None, 0), Entry("r/d", b"2", changed), False),
     ]
     found = client.diff("r/", from_revision=begun)
-    # Of a key that was never there the node cannot know it, once it has forgotten older changes.
+    # Once older changes are discarded, the node cannot know that a key did not exist before.
     assert found[:2] == expected[:2]
     assert found[2]._replace(before=expected[2].before) == expected[2]
     assert [one.key for one in client.diff("r/", from_revision=begun, to_revision=changed)] == ["r/a", "r/d"]
@@ -149,7 +149,9 @@ def test_the_commands_tell_the_past(address: str, monkeypatch: pytest.MonkeyPatc
 
 
 def test_a_revert_is_one_step_and_shows_what_it_does(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bugs: a key that is made anew at each revert; one that changed meanwhile and is written over."""
+    """Planted bugs: every revert rewrites keys that already have the right value; a concurrent change is
+    overwritten.
+    """
     monkeypatch.setenv("VAULTDB_NODES", address)
     with Client(address) as client:
         begun = client.put_many({"r/a": b"1", "r/b": b"1"})

@@ -10,7 +10,9 @@ PROJECT = Path(__file__).parents[2]
 
 
 def test_a_python_without_the_packages_is_told_where_they_are() -> None:
-    """Planted: the bare error of Python. It names a package that the program never heard of, and no way out."""
+    """Planted bug: Python's own error is raised. It names a package that the program never imported, and suggests no
+    fix.
+    """
     program = "import sys; sys.modules['httptools'] = None; from vaultdb import Client"
     done = subprocess.run([sys.executable, "-c", program], cwd=PROJECT, capture_output=True, text=True)
     *_, last = done.stderr.splitlines()
@@ -19,7 +21,7 @@ def test_a_python_without_the_packages_is_told_where_they_are() -> None:
 
 
 def test_the_tab_key_finds_what_is_loaded_later() -> None:
-    """Catches: dir(vaultdb) without Client."""
+    """Catches: dir(vaultdb) did not list Client, which is imported lazily."""
     program = "import vaultdb, vaultdb.client; print(*dir(vaultdb), *dir(vaultdb.client))"
     done = subprocess.run([sys.executable, "-c", program], cwd=PROJECT, capture_output=True, text=True, check=True)
     assert {"Client", "AsyncClient", "__version__", "JSON", "Key", "Lock"} <= set(done.stdout.split())

@@ -1,4 +1,4 @@
-"""Forks, signals, silence, the end of a program: nothing hangs, and nothing happens twice."""
+"""Forks, signals, unresponsive nodes and program exit never make the client hang or execute a write twice."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ pytestmark = pytest.mark.system
 
 @pytest.fixture
 def silent() -> Iterator[str]:
-    """A node that takes connections and requests, and never answers."""
+    """The address of a fake node that accepts connections and requests, but never replies."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield f"127.0.0.1:{listener.getsockname()[1]}"
 
 
 def test_parent_and_child_go_on_after_a_fork(address: str) -> None:
-    """Planted: the child keeps the parent's session. Then it is told what the parent's writes were told."""
+    """Planted bug: the child keeps the parent's session, and so receives the stored results of the parent's writes."""
     client = Client(address)
     client.increment("n")
     child = os.fork()
@@ -75,7 +75,7 @@ PICKLED_BY_3E3D948 = (
     "(V127.0.0.1|p6|I1|tp7|aNg0|(cvaultdb.tokens|Login|p8|g2|Ntp9|Rp10|(dp11|V_is_found|p12|I00|sVtoken|p13|Vabc|p14|"
     "sbI00|tp15|(cvaultdb.client.codecs|TEXT|p16|Vlinearizable|p17|F30.0|tp18|tp19|b."
 )
-"""`Client("127.0.0.1:1", codec=TEXT, token="abc")` in protocol 0, with | for each line break."""
+"""`Client("127.0.0.1:1", codec=TEXT, token="abc")`, pickled with protocol 0, with | for each line break."""
 
 
 def test_a_client_that_an_earlier_release_pickled_can_be_loaded() -> None:
@@ -86,7 +86,9 @@ def test_a_client_that_an_earlier_release_pickled_can_be_loaded() -> None:
 
 
 def test_a_child_takes_nothing_from_its_parent(address: str) -> None:
-    """Planted: the child, which leaves the `with` too, ends the parent's lock and watch."""
+    """Planted bug: when the child leaves the `with` block, it releases the parent's lock and closes the parent's
+    watch.
+    """
     with Client(address) as client, client.watch("n") as changes, client.lock("l") as lock:
         client.put("n", b"1")
         child = os.fork()
@@ -144,13 +146,13 @@ def test_an_interrupt_ends_a_call(silent: str) -> None:
 
 
 def test_a_silent_node_is_left_for_another_one(silent: str, address: str) -> None:
-    for _ in range(3):  # it is chosen at random who is asked first
+    for _ in range(3):  # The client picks its first node at random.
         with Client([silent, address]) as client:
             assert client.increment("n") > 0
 
 
 def test_a_client_serves_one_event_loop_after_the_other(address: str) -> None:
-    """As notebooks have them."""
+    """Notebooks use a client in this way."""
     client = AsyncClient(address)
 
     async def count() -> int:
@@ -160,7 +162,7 @@ def test_a_client_serves_one_event_loop_after_the_other(address: str) -> None:
 
 
 def test_event_loops_of_many_threads_share_a_client(address: str) -> None:
-    """As asynchronous views of Flask do, each of which has a loop of its own."""
+    """Flask's asynchronous views do this, because each runs in its own event loop."""
     client = AsyncClient(address, timeout_s=PATIENCE_S)
 
     async def count() -> None:
@@ -189,7 +191,7 @@ def test_a_cancelled_call_leaves_the_others_alone(silent: str, address: str) -> 
 
 
 def test_a_client_that_was_idle_for_long_goes_on(address: str, node: LocalCluster) -> None:
-    """Its session has ended meanwhile."""
+    """The test simulates a long idle period by ending the client's session."""
     with Client(address) as client:
 
         def end_session() -> None:
@@ -229,7 +231,7 @@ ELSEWHERE = """
 import os, select, time
 del os.fork, os.register_at_fork, select.poll, time.clock_gettime_ns, time.CLOCK_BOOTTIME, time.CLOCK_MONOTONIC
 """
-"""Windows has none of these."""
+"""Removes the functions and constants that Windows lacks."""
 
 
 def test_the_client_needs_nothing_of_linux(address: str) -> None:
@@ -241,7 +243,7 @@ def test_the_client_needs_nothing_of_linux(address: str) -> None:
 
 
 def test_the_package_is_cheap_to_import() -> None:
-    """A node, which forks often, and whoever asks for the version alone."""
+    """This matters to nodes, which fork often, and to programs that only need the version."""
     program = (
         "import sys, vaultdb, vaultdb.client.admin; print([m for m in ('httptools', 'asyncio') if m in sys.modules])"
     )

@@ -55,7 +55,7 @@ def test_every_port_accepts_the_interval_of_progress_events(client: Any) -> None
 
 
 def test_it_goes_on_where_history_is_gone(address: str, node: LocalCluster) -> None:
-    """It then loads again, and tells what has changed."""
+    """The mirror reloads its keys, and reports the differences to its callback."""
     told: list[Event[bytes]] = []
     with Client(address) as client:
         client.put_many({"c/a": b"1", "c/b": b"2"})
@@ -93,7 +93,7 @@ def test_a_fork_has_none(address: str) -> None:
 
 
 def test_one_that_is_let_go_of_ends(address: str) -> None:
-    """Planted: no __del__, and its thread goes on for ever."""
+    """Planted bug: the mirror has no `__del__`, so its thread runs forever."""
 
     def followers() -> int:
         return sum(thread.name == "vaultdb follows a mirror" for thread in threading.enumerate())
@@ -106,7 +106,7 @@ def test_one_that_is_let_go_of_ends(address: str) -> None:
 
 
 def test_nothing_is_lost_between_loading_and_watching() -> None:
-    """Planted: it watches from now on. Then the change at 6 is missing."""
+    """Planted bug: the watch starts at the current revision, and so misses the change at revision 6."""
 
     def script(_cluster: Cluster, _node: object, request: Request, _name: WriteId | None) -> NodeReply:
         return NodeReply(PageRows([("a", b"1", 4)], ""), 5) if isinstance(request, ScanPage) else NodeReply(None, 7)
@@ -126,7 +126,7 @@ def test_nothing_is_lost_between_loading_and_watching() -> None:
 
 @pytest.mark.parametrize("leader", ["node0", "node1", "node2"])
 def test_a_new_client_with_a_tight_bound_watches_the_leader(leader: str) -> None:
-    """Planted bug: it watches any node, as the first calls of a client do."""
+    """Planted bug: the watch goes to a random node, like a client's other first calls."""
 
     def script(_cluster: Cluster, _node: object, request: Request, _name: WriteId | None) -> NodeReply:
         if isinstance(request, ListMembers):

@@ -141,7 +141,7 @@ async def expect_value(client: AsyncClient[bytes], write: str, value: bytes) -> 
 
 @pytest.mark.parametrize(("first", "second"), PAIRS)
 def test_a_retry_is_not_overtaken(memory: str, first: str, second: str) -> None:
-    """Catches: a symbol ended on an older quote after the leader was killed."""
+    """Catches: after the leader was killed, a retried write overwrote a newer value of the same key."""
 
     async def scenario(client: AsyncClient[bytes], network: Network) -> None:
         release = network.hold_next(Unknown("the leader is dead"))
@@ -162,7 +162,11 @@ def test_a_retry_is_not_overtaken(memory: str, first: str, second: str) -> None:
 async def abandon_behind_a_slow_write(
     client: AsyncClient[bytes], network: Network, first: str, second: str, *, cancel: bool = False
 ) -> None:
-    """The slow write keeps the session's lowest number down, so the later write cannot shut out the abandoned one."""
+    """Abandon a write while a slow one is in flight, and check that it cannot overwrite a later write.
+
+    The slow write holds back the session's lowest open sequence number, so the later write alone does not fence off the
+    abandoned one.
+    """
     release = network.hold_next()
     slow = asyncio.create_task(client.put_many({"slow": b""}))
     await until(lambda: network.sent)

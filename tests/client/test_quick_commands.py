@@ -1,4 +1,4 @@
-"""Scripts call `vaultdb get` and `put` in loops, so these load little."""
+"""Scripts call `vaultdb get` and `put` in loops, so these commands must import few modules."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PROGRAM = "import sys; sys.path.insert(0, sys.argv.pop(1)); from vaultdb.cli imp
 
 
 def loaded(*arguments: str, **variables: str) -> set[str]:
-    """The modules that a Python program loads from its beginning to its end."""
+    """Run a Python program, and return the names of all modules that it imports."""
     command = [sys.executable, "-X", "importtime", "-c", *arguments]
     done = subprocess.run(command, env={**os.environ, **variables}, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
@@ -28,7 +28,9 @@ def loaded(*arguments: str, **variables: str) -> set[str]:
 
 @pytest.mark.parametrize("words", [("put", "price", "100.50"), ("get", "price")], ids=["put", "get"])
 def test_a_command_for_keys_loads_little(words: tuple[str, ...], node: LocalCluster, tmp_path: Path) -> None:
-    """Planted: the configuration is read and all nodes are asked each time, with all that this takes."""
+    """Planted bug: every invocation parses the configuration and queries all nodes, and imports the modules for
+    that.
+    """
     node.put(0, "price", "100")
     budget = 2 * len(loaded("import click, asyncio"))
     line = (PROGRAM, str(PROJECT), *words, "--config", str(node.config_path))

@@ -21,7 +21,7 @@ from vaultdb.client._core import ranges
 from vaultdb.testing import MemoryNode
 
 LONG_S = 3_600
-"""A time to live that no test reaches, unless it advances the clock."""
+"""A TTL that expires only if a test advances the clock."""
 
 
 def key(number: int, prefix: str = "t/") -> str:
@@ -54,7 +54,7 @@ def vault(memory: MemoryNode) -> Iterator[Client[bytes]]:
 
 
 def test_a_tape_is_written_and_consumed_over_every_transport(client: Any) -> None:
-    tape = f"{uuid.uuid4().hex}/é/"  # the counters of a shared node outlast its keys
+    tape = f"{uuid.uuid4().hex}/é/"  # On a shared node, a tape's counter survives the deletion of its keys.
     assert [client.last_number(tape), client.append(tape, b"\xff"), client.append(tape, b"", ttl_s=LONG_S)] == [0, 1, 2]
     done = client.txn(then=[Key(tape, codec=JSON).append({"a": 1}), Key(tape).last_number()])
     assert list(done.results) == [3, 3]
@@ -90,7 +90,7 @@ def test_only_committed_entries_are_skipped_by_the_next_process(any_client: Any)
 
 
 def test_a_deposed_consumer_commits_nothing(memory: MemoryNode, vault: Client[bytes]) -> None:
-    """Planted bug: the commit does not compare the lock."""
+    """Planted bug: the commit does not check that the consumer still holds its lock."""
     fill(vault, 1)
     with vault.consume("t/", "risk", ttl_s=LONG_S) as paused:
         next(paused)

@@ -1,4 +1,4 @@
-"""The programs of a page run as they stand, one after the other, and print what the page says."""
+"""The programs on a documentation page run unchanged and in order, and print the output that the page shows."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ from vaultdb.client import Key
 pytestmark = pytest.mark.system
 
 NOBODY = "127.0.0.1:1"
-"""Is not asked: the fault is found before."""
+"""An address that is never contacted, because the input is rejected first."""
 BOOKING = """
 # A fill is booked once.
 if missing fills/8812
@@ -33,7 +33,7 @@ else
 
 @pytest.fixture
 def client(address: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client[bytes]]:
-    """The commands go to the same node."""
+    """A client for the real node. The commands are pointed at the same node."""
     monkeypatch.setenv("VAULTDB_NODES", address)
     with Client(address) as found:
         yield found
@@ -60,7 +60,7 @@ def test_lines_are_arguments_too(client: Client[bytes]) -> None:
 
 
 def test_json_is_that_of_the_server(client: Client[bytes], node: LocalCluster) -> None:
-    """The same documents over HTTP and by the command give the same answers."""
+    """A JSON document gives the same result through the command as over HTTP."""
     documents = [
         {
             "compare": [

@@ -1,4 +1,4 @@
-"""Type checkers understand programs with the client: those of the documentation, and what follows from a result."""
+"""Type checkers accept the documentation's programs, and infer the right types for the client's results."""
 
 from __future__ import annotations
 
@@ -56,7 +56,9 @@ def written(tmp_path_factory: pytest.TempPathFactory) -> Path:
     ids=["mypy", "pyright"],
 )
 def test_a_type_checker_accepts_the_examples(checker: tuple[str, ...], written: Path) -> None:
-    """Catches: pyright took the branch behind `else` for impossible, because an outcome is a tuple."""
+    """Catches: pyright considered the `else` branch of `if done:` unreachable, because a transaction's result is a
+    tuple.
+    """
     done = subprocess.run(
         [sys.executable, "-m", *checker], cwd=written, env={"MYPYPATH": str(PROJECT)}, capture_output=True, text=True
     )

@@ -24,7 +24,7 @@ THEN = {"r/deleted": b"1", "r/kept": b"1", "r/overwritten": b"1", "r/secret": b"
 
 
 class Desk:
-    """Makes each write in the cluster and in its archive."""
+    """Applies each write to both the cluster and its archive."""
 
     def __init__(self, client: Client[bytes], archived: ArchivedCluster, archive: Path) -> None:
         self.client, self.archived, self.archive = client, archived, str(archive)
@@ -50,7 +50,7 @@ class Desk:
 
 @pytest.fixture
 def desk(vault: Client[bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Desk]:
-    """Revision 1 has THEN."""
+    """A cluster and an archive whose keys under "r/" had the values THEN at revision 1, and have changed since."""
     monkeypatch.setattr(undo, "_CATCH_UP_MS", 0)
     with ArchivedCluster.writing(tmp_path / "archive") as archived:
         made = Desk(vault, archived, tmp_path / "archive")

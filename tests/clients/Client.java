@@ -10,7 +10,7 @@ import java.net.http.HttpResponse.BodyHandlers;
 import java.nio.charset.StandardCharsets;
 import java.util.Iterator;
 
-/** Arguments: the address of a node, and a key. Prints each answer. */
+/** Exercises a node, and prints each response. The arguments are the node's URL and a key. */
 class Client {
     static final HttpClient CLIENT = HttpClient.newHttpClient(); // offers HTTP/2 with each request
     static final PrintStream OUT = new PrintStream(System.out, true, StandardCharsets.UTF_8);

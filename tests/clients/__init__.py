@@ -1,1 +1,1 @@
-"""Other HTTP clients and a browser, each with its own habits, on a real node."""
+"""Tests with third-party HTTP clients, Redis clients and a browser, on real nodes."""

@@ -1,4 +1,4 @@
-// Arguments: the address of a node, and a key. Prints each answer.
+// Exercises a node, and prints each response. The arguments are the node's URL and a key.
 package main
 
 import (

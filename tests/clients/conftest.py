@@ -1,4 +1,4 @@
-"""One node for all clients."""
+"""Provides one real node that the tests of all clients share."""
 
 from __future__ import annotations
 
@@ -17,6 +17,6 @@ HISTORY_REVISIONS = 10
 
 @pytest.fixture(scope="package")
 def node() -> Iterator[LocalCluster]:
-    """It keeps few revisions, so that a watch soon asks for what is gone."""
+    """A real node that keeps few revisions, so that a watch soon reaches compacted ones."""
     with PatientCluster(1, settings={"storage.history_revisions": str(HISTORY_REVISIONS)}) as running:
         yield running

@@ -1,4 +1,4 @@
-# Arguments: the address of a node, and a key, percent-encoded. Prints each answer.
+# Exercises a node, and prints each response. The arguments are the node's URL and a percent-encoded key.
 set -eu
 key=$1/key/$2
 
@@ -7,9 +7,9 @@ revision=$(echo "$put" | tr -cd 0-9)
 echo "$put"
 curl -sS -w '\n' "$key"
 curl -sS -w '\n' -X PUT --data-binary 0 -H 'If-None-Match: *' "$key"
-printf 101 | curl -sS -w '\n' -T - -H "If-Match: \"$revision\"" "$key" # of unknown length: in chunks
+printf 101 | curl -sS -w '\n' -T - -H "If-Match: \"$revision\"" "$key" # unknown length, so it is chunked
 curl -sS -H 'Accept: application/x-ndjson' "$1/keys?prefix=$2"
 curl -sS -w '\n' -X DELETE "$key"
-# It ends by itself when it writes again, and nobody reads that.
+# The watch keeps running in the background, and exits on its next write to the closed pipe.
 { curl -sN "$1/watch?prefix=$2&from_revision=$revision" 2>/dev/null & } |
     sed -n '/^id/p; /"deleted":true/q'

@@ -1,4 +1,4 @@
-/* Orders by Redis' protocol, with Debian's hiredis: cc orders.c -lhiredis */
+/* Stores orders over the Redis protocol, with Debian's hiredis. Build with: cc orders.c -lhiredis */
 
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -73,7 +73,7 @@ int main(int argc, char **argv)
     take(redisCommand(node, "HGETALL order:1"));
     take(redisCommand(node, "EXEC"));
 
-    /* VaultDB's own. */
+    /* Commands that are specific to VaultDB. */
     take(redisCommand(node, "VAULT.PUT price 101"));
     take(redisCommandArgv(node, 4, words, NULL));
     take(redisCommand(node, "VAULT.IDEMPOTENT fill-1 VAULT.INCREMENT position BY -300"));

@@ -1,4 +1,4 @@
-"""HTTP as its clients speak it: each program beside this file does the same with another one, on a real node."""
+"""Common HTTP clients on a real node. Each has a program in this directory that performs the same operations."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ pytestmark = pytest.mark.system
 HERE = Path(__file__).parent
 KEY = "a/café +1&?;=#%41"
 PLAIN_KEY = "a/café 1"
-"""Of what must be encoded it has only what the program itself encodes in an address."""
+"""A key whose only special characters are those that wget and HTTPie percent-encode by themselves."""
 PATH = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 
 
 class Client(NamedTuple):
     needs: str
-    """A program on the path, or a module of this Python."""
+    """The name of a required program on the PATH, or of a required Python module."""
     install: str
     command: tuple[str, ...]
     key: str = KEY
@@ -55,8 +55,8 @@ CLIENTS = {
     "name", [pytest.param(name, marks=pytest.mark.long if "apt" in CLIENTS[name].install else ()) for name in CLIENTS]
 )
 def test_a_client_puts_gets_compares_scans_deletes_and_watches(node: LocalCluster, name: str) -> None:
-    """Promise: what people have at hand works as it is, with its own ways to offer HTTP/2, to send a body in chunks, to
-    wait for `100 Continue`, and to encode a path.
+    """Promise: common HTTP clients work without special settings, however they offer HTTP/2, send chunked bodies, wait
+    for `100 Continue`, or encode paths.
     """
     client = CLIENTS[name]
     if shutil.which(client.needs, path=PATH) is None and importlib.util.find_spec(client.needs) is None:

@@ -1,4 +1,4 @@
-"""A watch as a page reads it: the EventSource of a real browser."""
+"""Watches from a web page, through the EventSource of a real browser."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ WATCH = """(from) => new Promise((resolve) => {
     }
     source.onerror = () => { if (source.readyState === EventSource.CLOSED) end(); };
 })"""
-"""What it is told until it ends by itself, or goes on for too long."""
+"""JavaScript that returns the events of a watch once the EventSource has closed itself or received five events."""
 
 
 def test_a_watch_of_what_is_gone_ends(node: LocalCluster, watched_page: WatchedPage) -> None:
-    """Promise: an EventSource is told `compacted` once, and does not come back for ever."""
-    # While there is a watch, its node remembers more than the history has.
+    """Promise: an EventSource receives `compacted` once, and does not keep reconnecting."""
+    # While any watch is open, the node retains more changes than the configured history.
     wait_until(lambda: node.status(0)["api"]["watches"] == 0, "the watches of other tests have ended")
     for _ in range(2 * HISTORY_REVISIONS):
         node.request(0, "PUT", "/key/events/a", b"v")

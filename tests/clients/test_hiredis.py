@@ -1,4 +1,4 @@
-"""Redis' protocol in C, where a program links what Debian has."""
+"""A C program that uses the Redis protocol through Debian's hiredis library."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Streams for clients of HTTP/1.0, which know no chunks: they end with the connection."""
+"""Streamed responses for HTTP/1.0 clients. That version has no chunked encoding, so a stream ends when the connection
+closes.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,7 @@ pytestmark = pytest.mark.system
 
 
 def ask(node: LocalCluster, request: str, until: bytes | None = None) -> tuple[str, bytes]:
-    """Head and body: the whole answer, or as much as has `until` in it."""
+    """Send a request, and return the headers and body of the response. Stop reading early once `until` has arrived."""
     with socket.create_connection(("127.0.0.1", node.base_port), timeout=PATIENCE_S) as client:
         client.sendall(f"{request}\r\n\r\n".encode())
         received = b""

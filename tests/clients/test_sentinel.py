@@ -58,7 +58,7 @@ for (let fill = 1; ; await new Promise((resolve) => setTimeout(resolve, 200))) {
 
 
 class Program:
-    """A running program of the manual."""
+    """A running example program from the documentation."""
 
     def __init__(self, name: str, source: str, directory: Path, token: str) -> None:
         self.name = name
@@ -96,7 +96,7 @@ def cluster() -> Iterator[StandaloneCluster]:
 
 @pytest.fixture(scope="module")
 def token(cluster: StandaloneCluster) -> str:
-    """A token that has rights only to the positions."""
+    """A token that has access only to the keys under "position/"."""
     numbers, found = count(), {}
 
     def is_created() -> bool:

@@ -1,4 +1,4 @@
-"""Arguments: the address of a node, and a key. Prints each answer."""
+"""Exercises a node with httpx, and prints each response. The arguments are the node's URL and a key."""
 
 from __future__ import annotations
 

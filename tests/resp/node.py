@@ -29,7 +29,7 @@ IDENTITY = RedisServerIdentity("node0", "local", "1.2.3", "db0", 13000, 5)
 
 
 class FakeNode(StoreKeys):
-    """Adds the scans, admin requests and log time that Redis commands need beside keys."""
+    """Extends StoreKeys with the scans, admin requests and log time that Redis commands need."""
 
     oldest = 1
     """The oldest revision in the node's history."""

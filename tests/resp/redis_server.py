@@ -16,8 +16,8 @@ from tests.processes import wait_until
 from tests.resp.wire import Wire
 
 PROGRAM = shutil.which("redis-check-rdb")
-"""The redis-server binary under another name. It acts by argv[0], and Debian ships this name without installing a
-service.
+"""The redis-server binary under another name. Its behaviour depends on argv[0], and Debian ships it under this name
+without installing a service.
 """
 
 

@@ -163,7 +163,7 @@ def test_keys_are_described() -> None:
 
 
 def test_subcommands_have_their_number_of_arguments() -> None:
-    """Caught: surplus arguments were ignored."""
+    """Catches: surplus arguments were ignored."""
 
     async def run() -> None:
         client = Client()

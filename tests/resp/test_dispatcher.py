@@ -92,7 +92,9 @@ def test_a_command_sees_what_those_before_it_did() -> None:
 
 @pytest.mark.parametrize(("in_use", "proposed"), [(NEWEST, [8]), (FIRST, [1, 1, 1, 1])])
 def test_only_reads_between_writes_are_proposed(in_use: Versions, proposed: list[int]) -> None:
-    """Promise: each read sees all earlier commands and no later one. None is proposed if all nodes would execute it."""
+    """Promise: each read sees all earlier commands and no later one. Reads go through the log only if the cluster's
+    version lets the other nodes skip them.
+    """
 
     async def run() -> None:
         client = Client()
@@ -172,8 +174,9 @@ def test_a_ttl_is_read_linearizably_even_after_writes_in_its_pipeline() -> None:
 
 
 def test_a_write_makes_the_state_fresh_enough_for_the_reads_sent_with_it() -> None:
-    """Promise: they need no read index. Planted bugs: the same for a read that arrives while the write is in flight,
-    which must also see writes that were acknowledged meanwhile; and after a replayed or failed write.
+    """Promise: reads that are pipelined after a write need no read index. Planted bugs: the read index is also skipped
+    for a read that arrives while the write is in flight, which must see writes that were acknowledged meanwhile; it is
+    skipped after a replayed or failed write.
     """
 
     async def run() -> None:
@@ -198,8 +201,8 @@ def test_a_write_makes_the_state_fresh_enough_for_the_reads_sent_with_it() -> No
 
 
 def test_adjacent_reads_see_one_state() -> None:
-    """Promise: a later read never sees an older state. Planted bug: a read for each key, of which a cache hit overtakes
-    an earlier one that has to wait.
+    """Promise: a later read never sees an older state. Planted bug: each key is read separately, so a cache hit
+    overtakes an earlier read that has to wait.
     """
 
     async def run() -> None:
@@ -423,7 +426,7 @@ def test_a_transaction_is_one_command() -> None:
 
 
 def test_a_command_that_is_refused_leaves_the_others_of_its_transaction() -> None:
-    """As in Redis. Here the state machine first rejects the whole transaction."""
+    """Redis behaves the same way. Internally, the state machine first rejects the whole transaction."""
 
     async def run() -> None:
         client = Client()
@@ -443,7 +446,7 @@ def test_a_watched_key_that_changed_ends_the_transaction() -> None:
         await one.ask(("WATCH", "a"), ("MULTI",), ("SET", "a", "one"))
         await other.ask(("SET", "a", "other"))
         assert await one.ask(("EXEC",), ("GET", "a")) == [None, b"other"]
-        # Between the look at the keys and the write, too.
+        # A change between reading the keys and committing also aborts the transaction.
         await one.ask(("WATCH", "a"), ("MULTI",), ("SET", "b", "one"))
         node.before_write = lambda: node.store.apply([[1, commands.put([(b"a", b"late")])]])
         assert await one.ask(("EXEC",)) == [None]
@@ -496,7 +499,7 @@ def test_ttl_is_kept_and_reported() -> None:
     ],
 )
 def test_fractions_are_added_exactly(present: str, delta: str, total: str) -> None:
-    """Caught: sums were silently cut to 17 decimal places or 34 digits."""
+    """Catches: sums were silently cut to 17 decimal places or 34 digits."""
 
     async def run() -> None:
         client = Client()
@@ -508,7 +511,7 @@ def test_fractions_are_added_exactly(present: str, delta: str, total: str) -> No
 
 
 def test_refusals_name_the_limit() -> None:
-    """Caught: SET … EX 2147483647 was answered with "invalid expire time" and nothing else."""
+    """Catches: SET … EX 2147483647 failed with "invalid expire time", without naming the limit."""
 
     async def run() -> None:
         client = Client()

@@ -147,7 +147,7 @@ def test_every_primary_of_a_cluster_is_copied(node: LocalCluster, target: redis.
 
 
 def test_missing_permissions_are_reported(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:
-    """Redis replies NOPERM for some keys, for a command, and for the query of the other cluster nodes."""
+    """Redis replies NOPERM in three cases: for some keys, for a command, and when asked for the other cluster nodes."""
     port = source.connection_pool.connection_kwargs["port"]
     source.acl_setuser("some", enabled=True, passwords=["+p"], keys=["key:1*"], commands=["+@read", "+select"])
     source.acl_setuser("none", enabled=True, passwords=["+p"], keys=["*"], commands=["+scan", "+type", "+select"])

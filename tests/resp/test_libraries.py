@@ -1,6 +1,6 @@
-"""Libraries that people put in front of Redis, each in its ordinary use: they print the same with a real redis-server.
+"""Runs typical programs for popular Redis-based libraries. Each must print the same with VaultDB as with redis-server.
 
-`make test-long` installs them in an environment of their own. Their output must not depend on speed, so keys and
+`make test-long` installs the libraries in a separate environment. The output must not depend on timing, so keys and
 locks last for an hour, and the libraries' timeouts are switched off.
 """
 

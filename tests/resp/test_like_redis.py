@@ -132,7 +132,7 @@ OF_HASHES = st.one_of(
     command("HINCRBYFLOAT", HASHES, FIELDS, st.sampled_from(["0.5", "x"])),
     command("HSCAN", HASHES, "0"),
     command("HSCAN", HASHES, "0", "MATCH", "f*", "COUNT", "100"),
-    # Commands that strings take too, and those of hashes on a string.
+    # Commands that work on both hashes and strings. SET lets the hash commands run on a string.
     command("EXPIRE", HASHES, "1000"),
     command("TTL", HASHES),
     command("TYPE", HASHES),
@@ -157,7 +157,9 @@ def compare(ports: tuple[int, int], requests: list[Request], *, is_pipelined: bo
     in_a_year = wall_ms() // 1_000 + 365 * 86_400
 
     def timeless(word: Any, place: int) -> Any:
-        """Keeps the answers independent of the clocks: no key expires during the test, and no two ttls are equal."""
+        """Replace time arguments so that replies do not depend on the clocks: no key expires during the test, and no
+        two TTLs are equal.
+        """
         if word in TTLS:
             return 1_000 * int(word) + 100_003 * place
         return in_a_year if word == "in a year" else word

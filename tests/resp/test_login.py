@@ -110,7 +110,7 @@ def test_in_a_batch_only_the_puts_that_are_forbidden_fail() -> None:
 
 
 def test_of_gets_that_come_together_only_the_forbidden_ones_fail() -> None:
-    """Each error names its own key, and has the position of its request."""
+    """Each error names its own key, and appears at the position of its request."""
 
     async def story(connection: Connection, _: FakeNode) -> None:
         gets = [encoded("GET", key) for key in ("a/1", "a/2", "b/1", "b/2", "a/3")]

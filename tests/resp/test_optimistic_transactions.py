@@ -104,8 +104,8 @@ class DelayedWriteNode(FakeNode):
 
 
 def test_a_stored_error_also_cancels_an_attempt_in_flight(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: the client gets an error saying that nothing was done, and then the delayed first try commits under
-    another key.
+    """Planted bug: the client gets an error saying that nothing was done, and then the delayed first attempt commits
+    under another idempotency key.
     """
 
     async def run() -> None:

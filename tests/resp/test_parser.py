@@ -25,7 +25,7 @@ def read(*pieces: bytes) -> tuple[list[RespRequest], str]:
 
 @pytest.mark.parametrize("seed", range(4))
 def test_requests_survive_any_cut(seed: int) -> None:
-    """Values look like headers of large arrays, which must be refused outside of values only."""
+    """Some values look like headers of oversized arrays. Such bytes must be rejected only outside a value."""
     rng = random.Random(seed)
     parts = (b"GET", b"x\n*2000000\r\n*99999999999\r\n", b"", b"\r\n*1234567\r\n" * 3, b"*1000000", b"\n", b"$12")
     for _ in range(3_000):

@@ -1,4 +1,4 @@
-"""Publish, subscribe and notifications, over a node in memory."""
+"""Publish, subscribe and keyspace notifications, mostly on an in-memory node."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ from vaultdb.errors import Forbidden
 
 @pytest.fixture(autouse=True)
 def _no_subscriber_counts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Never write them. Unlike a real node, FakeNode would show their internal keys to a test that runs slowly."""
+    """Keep the subscriber counts from being written. Unlike a real node, FakeNode would expose their internal keys to a
+    test that runs slowly.
+    """
     monkeypatch.setattr(subscriber_counts, "_DEBOUNCE_S", 3_600)
 
 
@@ -72,8 +74,9 @@ def test_messages_reach_their_subscribers() -> None:
 def test_a_subscriber_sees_writes_sent_after_its_request(
     channel: str, writes: list[Request], heard: list[bytes]
 ) -> None:
-    """Promise: as in Redis, this holds for writes on another connection and before the reply to SUBSCRIBE, for which
-    redis-py does not wait. Caught: the subscription began at a revision that was read some writes later.
+    """Promise: as in Redis, this holds even for writes that another connection sends before the reply to SUBSCRIBE,
+    because redis-py does not wait for that reply. Catches: the subscription began at a revision that was read several
+    writes later.
     """
 
     async def run() -> None:
@@ -101,7 +104,9 @@ def test_a_subscriber_sees_writes_sent_after_its_request(
 
 
 def test_messages_of_a_transaction_are_sent_with_it() -> None:
-    """Promise: redis-py makes a transaction of every pipeline, also of one that publishes what it has written."""
+    """Promise: PUBLISH works inside MULTI. By default, redis-py wraps every pipeline in a transaction, including one
+    that publishes what it has written.
+    """
 
     async def run() -> None:
         connections = connections_of(FakeNode())

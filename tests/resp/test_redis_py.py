@@ -1,4 +1,4 @@
-"""redis-py as people use it, on a real node: pools, pipelines, transactions, both versions of the protocol."""
+"""Typical use of redis-py on a real node: connection pools, pipelines and transactions, with RESP2 and RESP3."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from tests.resp.without_timeouts import remove_timeouts
 
 pytestmark = pytest.mark.system
 RARE_ELECTIONS = {"raft.election_timeout_min_ms": "3000", "raft.election_timeout_max_ms": "6000"}
-"""Settings for clients that do not retry a write whose outcome an election has left unknown."""
+"""Settings that make elections rare, for clients that do not retry a write whose outcome is unknown."""
 
 
 @pytest.fixture(autouse=True)
 def _no_socket_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a timeout, redis-py would send an increment or a message again."""
+    """Disable socket timeouts, because redis-py would resend an increment or a message after one."""
     for module in (redis.connection, redis.asyncio.connection):
         connection_class = module.AbstractConnection
         monkeypatch.setattr(connection_class, "__init__", connection_class.__init__)  # restores it after the test

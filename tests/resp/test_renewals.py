@@ -1,4 +1,4 @@
-"""EXPIRE and its relatives change how long a key lives, and nothing else."""
+"""EXPIRE and related commands change a key's TTL, but not its value or revision."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The node as a Sentinel, over a node in memory. tests/clients/test_sentinel.py has real nodes and clients."""
+"""The Redis Sentinel commands, on an in-memory node. tests/clients/test_sentinel.py uses real nodes and clients."""
 
 from __future__ import annotations
 
@@ -138,8 +138,9 @@ def test_a_node_that_is_not_ready_is_not_named(reason: str) -> None:
 
 
 def test_a_node_that_stays_unready_disconnects_its_clients_once() -> None:
-    """Promise: clients that only ask a sentinel when they connect leave a node that is cut off. An election does not
-    disconnect them, a command in flight is answered, and nothing behind it is executed.
+    """Promise: a node that is cut off closes its connections, because some clients ask a sentinel only when they
+    connect. An election does not disconnect them. A command in flight gets its reply, and commands queued behind it are
+    not executed.
     """
 
     async def run() -> None:

@@ -1,4 +1,4 @@
-"""The native port of a real api process: served, taken by another program, and stopped."""
+"""The Redis port of a real api process: normal service, a port that is already in use, and shutdown."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.system
 
 @pytest.fixture
 def own() -> Iterator[ApiServer]:
-    """An api process for one test, which may stop it."""
+    """A separate api process for each test, so that the test may stop it."""
     server = ApiServer()
     try:
         yield server.wait_until_up()
@@ -88,7 +88,7 @@ def test_garbage_ends_one_connection_only(own: ApiServer) -> None:
 
 
 def test_a_client_that_is_gone_is_noticed_as_soon_as_by_redis() -> None:
-    """Caught: the kernel's probes began after two hours, when firewalls have long forgotten the connection."""
+    """Catches: TCP keepalive probes began only after two hours, long after firewalls drop an idle connection."""
 
     async def run() -> None:
         connections = connections_of(FakeNode())

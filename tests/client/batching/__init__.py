@@ -1,1 +1,1 @@
-"""The automatic batching of concurrent calls."""
+"""Tests of the automatic batching of concurrent calls."""

@@ -1,4 +1,6 @@
-"""Batched calls of tasks: each has its own result, and the node treats them like single calls."""
+"""Batching of calls from asyncio tasks. Each call gets its own result, and the node treats it like an unbatched
+call.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +37,7 @@ pytestmark = pytest.mark.system
 
 
 class RecordingPool(AsyncConnectionPool):
-    """`sent` has every request that leaves."""
+    """A connection pool that records every request in `sent`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -47,7 +49,7 @@ class RecordingPool(AsyncConnectionPool):
 
 
 def gathered(address: str, calls: Callable[[AsyncClient[bytes]], list[Awaitable[Any]]]) -> tuple[list[Any], int]:
-    """The result or error of each call, and how many requests all of them took."""
+    """Run the calls concurrently. Return the result or error of each, and the total number of requests sent."""
 
     async def main() -> tuple[list[Any], int]:
         async with AsyncClient(address) as client:
@@ -102,7 +104,7 @@ def test_large_values_that_do_not_fit_together_are_read_all_the_same(address: st
 
 
 def test_a_write_has_the_same_name_in_a_batch_and_alone(address: str) -> None:
-    """A caller that sends it again may do so in either way."""
+    """A write keeps its WriteId, so the client can retry it either in a batch or as a single request."""
     host, port = address.split(":")
     http = NodeEndpoint(host, int(port), 0).http
     with Client(address) as client:
@@ -131,7 +133,7 @@ def test_a_write_has_the_same_name_in_a_batch_and_alone(address: str) -> None:
 
 
 class AsyncGatedPool(AsyncConnectionPool):
-    """Answers when it is told to."""
+    """A fake connection pool that withholds its replies until `go` is set."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -151,7 +153,9 @@ class AsyncGatedPool(AsyncConnectionPool):
 async def sent(
     calls: Callable[[AsyncClient[bytes]], list[Awaitable[Any]]], held: int = 2, *, joint_puts: bool = False
 ) -> list[Request]:
-    """The requests that leave. The first answers come when there are so many requests."""
+    """Run the calls concurrently, and return the requests that they send. Replies are withheld until `held` requests
+    are in flight.
+    """
     async with AsyncClient("127.0.0.1") as client:
         slow = AsyncGatedPool()
         use_transport(client, slow, joint_puts=joint_puts)
@@ -164,7 +168,7 @@ async def sent(
 
 
 def test_joint_puts_of_different_keys_are_one_transaction() -> None:
-    """Planted: those of one key too. Then two callers have the same revision for different values."""
+    """Planted bug: puts of the same key are merged too, so two callers get the same revision for different values."""
 
     def calls(client: AsyncClient[bytes]) -> list[Awaitable[Any]]:
         return [client.put(f"k{number % 20}", b"%d" % number) for number in range(25)]
@@ -177,13 +181,13 @@ def test_joint_puts_of_different_keys_are_one_transaction() -> None:
 
 
 def test_joint_puts_of_the_same_key_are_a_batch() -> None:
-    """One after the other they would take a journey each."""
+    """If they were sent one at a time, each would need its own round trip."""
     asked = asyncio.run(sent(lambda client: [client.put("k", b"%d" % n) for n in range(25)], 1, joint_puts=True))
     assert [type(request) for request in asked] == [Put, Batch]
 
 
 def test_a_node_that_says_nothing_keeps_no_others_waiting() -> None:
-    """Planted: calls wait until what is in progress has ended, which may take all the time that they have."""
+    """Planted bug: queued calls wait for the requests in flight to finish, which can use up their whole timeout."""
     asked = asyncio.run(sent(lambda client: [client.increment(f"k{number}") for number in range(10)], 3))
     assert [type(request) for request in asked] == [Increment, Increment, Batch]
 
@@ -215,7 +219,7 @@ def test_calls_with_times_of_their_own_take_no_more_memory(address: str) -> None
 
 @pytest.mark.parametrize("is_open", [True, False])
 def test_stale_reads_share_requests_only_where_a_request_takes_many(is_open: bool) -> None:
-    """Over HTTP each key is a request: one behind the other they would take as many journeys."""
+    """Over HTTP, each key needs its own request, so a batch of stale reads would take one round trip per key."""
 
     class Echo(AsyncConnectionPool):
         def __init__(self) -> None:

@@ -28,7 +28,7 @@ SECRET = "k13"
 
 
 def guarded(_cluster: Cluster, _node: NodeEndpoint, request: Request, _name: WriteId | None) -> NodeReply | VaultError:
-    """As a node answers a token that may not do anything with SECRET."""
+    """Reply as a node would to a token that has no access to the key SECRET."""
     if isinstance(request, ListMembers):
         return led_by("node0")
     if isinstance(request, OpenSession):
@@ -53,7 +53,7 @@ def guarded(_cluster: Cluster, _node: NodeEndpoint, request: Request, _name: Wri
     ],
 )
 def test_a_key_that_is_forbidden_to_one_call_harms_no_other(call: Any, told: Any) -> None:
-    """Planted: the refusal of one for all that travel with it."""
+    """Planted bug: when one call is forbidden, every call in its batch fails."""
     keys = [f"k{number}" for number in range(100)]
     cluster = Cluster(guarded)
     results = cluster.run(execute_batch(cluster.executor, [*map(call, keys)], 30.0, joint_puts=True))

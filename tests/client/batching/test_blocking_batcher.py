@@ -1,4 +1,4 @@
-"""Batched calls of threads: each has its own result, even if the sending thread is interrupted."""
+"""Batching of calls from threads. Each call gets its own result, even if the sending thread is interrupted."""
 
 from __future__ import annotations
 
@@ -23,7 +23,9 @@ CALLS = 20
 
 
 class GatedPool(BlockingConnectionPool):
-    """Holds increments until `go`, and answers each with the number of its key then."""
+    """A fake connection pool that holds increments until `go` is set, and then returns each one's key as an integer.
+    The key "13" fails with NotANumber.
+    """
 
     def __init__(self, client: Client[bytes], then: Callable[[Request], object] = lambda _: None) -> None:
         super().__init__()
@@ -54,7 +56,7 @@ class GatedPool(BlockingConnectionPool):
 
 
 def begun(client: Client[bytes], slow: GatedPool, pool: ThreadPoolExecutor) -> Sequence[Future[int]]:
-    """So many increments: two are in progress, and the others wait for them."""
+    """Start CALLS increments, and return their futures. Two are in flight, and the rest are queued behind them."""
     calls: list[Future[int]] = []
     for number in range(CALLS):
         calls.append(pool.submit(client.increment, str(number)))
@@ -64,7 +66,7 @@ def begun(client: Client[bytes], slow: GatedPool, pool: ThreadPoolExecutor) -> S
 
 @pytest.fixture
 def client(monkeypatch: pytest.MonkeyPatch) -> Client[bytes]:
-    """Whose calls wait for others as long as it takes."""
+    """A client whose queued calls wait practically forever for the requests in flight."""
     monkeypatch.setattr("vaultdb.client._batching.batch_queue.DELAY_S_MAX", 1_000.0)
     monkeypatch.setattr("vaultdb.client._batching.batch_queue._DELAY_DIVISOR", 0.03)
     return Client("127.0.0.1")
@@ -99,7 +101,9 @@ def test_an_error_that_concerns_all_is_everybodys(client: Client[bytes]) -> None
 
 
 def test_who_sends_for_others_and_is_interrupted_takes_none_along(client: Client[bytes]) -> None:
-    """Another thread goes on, and sends it again under the same name. Planted: it is told to all that nobody knows."""
+    """Another thread takes over the batch and resends it with the same WriteId. Planted bug: every call in the batch
+    fails with an unknown outcome.
+    """
     interrupted: list[Request] = []
 
     def interrupt(request: Request) -> None:
@@ -118,7 +122,7 @@ def test_who_sends_for_others_and_is_interrupted_takes_none_along(client: Client
 
 
 def test_a_node_that_says_nothing_keeps_no_others_waiting() -> None:
-    """Planted: calls wait until what is in progress has ended, which may take all the time that they have."""
+    """Planted bug: queued calls wait for the requests in flight to finish, which can use up their whole timeout."""
     client = Client("127.0.0.1")
     slow = GatedPool(client)
     with ThreadPoolExecutor(CALLS) as pool:
@@ -129,10 +133,11 @@ def test_a_node_that_says_nothing_keeps_no_others_waiting() -> None:
 
 
 def test_a_call_with_little_time_is_told_what_became_of_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Catches: Undecided for calls that another thread had not sent yet."""
+    """Catches: Undecided was raised for calls that another thread had not sent yet."""
     monkeypatch.setattr("vaultdb.client._batching.blocking_batcher._GRACE_S", 1_000.0)
     client = Client("127.0.0.1", timeout_s=0.01)
-    client._calls.executor.now_ns = lambda: 1  # no call runs out of time before it is sent, however busy the machine is
+    # Stop the clock, so that no call times out before it is sent, however busy the machine is.
+    client._calls.executor.now_ns = lambda: 1
     slow = GatedPool(client)
     with ThreadPoolExecutor(CALLS) as pool:
         calls = [pool.submit(client.increment, str(number)) for number in range(12)]
@@ -143,7 +148,9 @@ def test_a_call_with_little_time_is_told_what_became_of_it(monkeypatch: pytest.M
 
 
 def test_who_interrupts_its_own_thread_goes_alone(client: Client[bytes]) -> None:
-    """A signal handler, while its thread has the room that it would wait for."""
+    """A call from a signal handler must bypass the queue. Otherwise, it could wait for a slot that its own thread
+    holds.
+    """
     told: list[int] = []
 
     def handle(_: Request) -> None:
@@ -158,7 +165,7 @@ def test_who_interrupts_its_own_thread_goes_alone(client: Client[bytes]) -> None
 
 
 def test_calls_with_times_of_their_own_take_no_more_memory(address: str) -> None:
-    """As of a program that gives each the rest of its own time."""
+    """Each call has a different timeout, as in a program that passes on the time remaining until its own deadline."""
     with Client(address) as client:
         for number in range(2 * QUEUES_MAX):
             client.using(timeout_s=30 + number).get("k")

@@ -1,1 +1,1 @@
-"""The client's routing, retries and sessions."""
+"""Tests of the client's routing, retries and sessions."""

@@ -1,7 +1,8 @@
-"""The core against the real state machine, over a network that loses, delays and repeats. No sockets, no threads.
+"""Runs the client's executor against the real state machine, over a simulated network that loses, delays and duplicates
+requests. No sockets or threads are used.
 
-Writers are interleaved at random. A request may be refused, lost, or done without an answer; it may also arrive long
-after its client has given it up. Idle times are longer than sessions live.
+Writers are interleaved at random. A request may be refused, lost, or executed without a reply. It may also arrive long
+after the client has abandoned it. Some idle periods are long enough for sessions to expire.
 """
 
 from __future__ import annotations
@@ -29,7 +30,9 @@ ERRORS = {"session_not_found": SessionNotFound, "sequence_not_open": SequenceNot
 
 
 class World:
-    """One run. `sums` has what the writers were told, `undecided` how often they were told that nobody knows."""
+    """One simulation run. `sums` holds the results of successful increments, and `undecided` counts the writes whose
+    outcome is unknown.
+    """
 
     def __init__(self, seed: int) -> None:
         self._random = random.Random(seed)
@@ -41,7 +44,7 @@ class World:
         self.undecided = 0
 
     def run(self) -> int:
-        """Every writer to its end, and every packet; the number that is counted then."""
+        """Run all writers to completion, deliver all delayed requests, and return the final value of the counter."""
         steps: dict[int, tuple[Steps[NodeReply], Step]] = {}
         left = [WRITES] * WRITERS
         while steps or any(left):
@@ -117,7 +120,7 @@ class World:
         try:
             self._write(INCREMENT, name)
         except VaultError:
-            return  # refused, as it must be when its client has given it up
+            return  # A request that the client has abandoned is expected to be refused.
 
     def _do(self, command: Any, once: Any = None) -> list[Any]:
         return self._replica.do(command, once=once, at=self._cluster.now_ns // NS_PER_MS)
@@ -128,8 +131,9 @@ class World:
 
 @pytest.mark.parametrize("first", range(0, 200, 50))
 def test_every_write_happens_once(first: int) -> None:
-    """Planted in vaultdb/client: another name for each try; a new session after any doubt; a number that is given back
-    while a try of it may be answered. Each makes sums come twice, or counts what nobody was told of.
+    """Planted bugs in vaultdb/client: each attempt gets a new WriteId; a new session is opened after any unknown
+    outcome; a sequence number is released while an attempt that uses it may still get a reply. Each of these causes
+    duplicate sums, or increments that no writer knows about.
     """
     undecided = 0
     for seed in range(first, first + 50):

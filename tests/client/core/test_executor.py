@@ -52,7 +52,9 @@ WRITE = Increment("n")
 
 
 def answering(*told: NodeReply | VaultError) -> Script:
-    """Opens sessions s1, s2 and so on, and gives these answers to other requests; the last one for ever."""
+    """Return a script that opens the sessions s1, s2 and so on, and reports node2 as the leader. Other requests get the
+    given replies in order, and the last one repeats.
+    """
     left = list(told)
     keys: list[str] = []
 
@@ -75,7 +77,7 @@ def names(cluster: Cluster) -> list[WriteId]:
 
 
 def test_a_write_is_sent_again_under_its_name_until_a_node_tells_how_it_ended() -> None:
-    """Planted: a name for each try. Then a lost answer makes two increments."""
+    """Planted bug: each attempt gets a new WriteId, so a lost reply causes a double increment."""
     cluster = Cluster(answering(Unknown("lost"), Unavailable("no leader"), Unknown("lost"), NodeReply(1, 7)))
     assert cluster.run(cluster.executor.write(WRITE, 30)).result == 1
     assert names(cluster) == [WriteId("s1", 1, 1)] * 4
@@ -131,7 +133,7 @@ def test_a_refused_write_is_not_sent_again_too_late_for_the_delayed_refusal(time
 
 
 def test_a_write_that_was_never_sent_is_not_undecided() -> None:
-    """Planted: it is sent when its time is over, and nobody waits for the answer."""
+    """Planted bug: the write is sent after its deadline, when the client no longer waits for the reply."""
 
     def script(cluster: Cluster, _node: NodeEndpoint, _request: Request, _name: WriteId | None) -> NodeReply:
         cluster.sleep(1)
@@ -144,13 +146,15 @@ def test_a_write_that_was_never_sent_is_not_undecided() -> None:
 
 
 def answered(error: VaultError) -> VaultError:
-    """By a node, and not made of its silence."""
+    """Mark the error as a reply from a node, as opposed to a timeout or connection failure."""
     error.is_answer = True
     return error
 
 
 def test_what_a_node_says_is_told_rather_than_the_silence_of_others() -> None:
-    """Planted: the last error. Then who has lost a quorum hears that some node does not answer, and nothing of why."""
+    """Planted bug: the last error is raised. After a loss of quorum, the user then sees only that some node does not
+    respond, and not the cause.
+    """
     cluster = Cluster(answering(answered(Unavailable("no quorum")), Unknown("node1 does not answer")))
     with pytest.raises(Unavailable, match=r"^no quorum$"):
         cluster.run(cluster.executor.read(Get("k"), 30))
@@ -163,7 +167,7 @@ def test_what_a_node_says_is_told_rather_than_the_silence_of_others() -> None:
 
 
 def test_who_waits_is_told_why(caplog: pytest.LogCaptureFixture) -> None:
-    """Planted: silence. Then a program whose cluster is not started seems to hang for half a minute."""
+    """Planted bug: nothing is logged, so a program seems to hang for 30 s if its cluster is not running."""
     cluster = Cluster(answering(Unavailable("node1 cannot be reached")))
     with pytest.raises(Unavailable):
         cluster.run(cluster.executor.read(Get("k"), 1.5))
@@ -201,7 +205,9 @@ def test_a_write_that_cannot_be_retried_waits_for_the_timeout_of_the_node(monkey
 
 
 def test_a_session_that_has_ended_is_replaced() -> None:
-    """It lives for its ttl after the last write, so nothing of this one was done, whatever was lost before."""
+    """A session lives for its TTL after the last write. SessionNotFound therefore proves that this write was never
+    executed, even if an earlier reply was lost.
+    """
     cluster = Cluster(answering(NodeReply(1, 1), Unknown("lost"), SessionNotFound("ended"), NodeReply(2, 2)))
     cluster.run(cluster.executor.write(WRITE, 30))
     assert cluster.run(cluster.executor.write(WRITE, 30)).result == 2
@@ -209,7 +215,9 @@ def test_a_session_that_has_ended_is_replaced() -> None:
 
 
 def test_a_machine_that_was_suspended_does_not_know() -> None:
-    """Planted: no look at the clock. Then the increment is done twice if the lost one was done."""
+    """Planted bug: the client does not check how much time has passed. If the lost attempt was executed, the increment
+    then happens twice.
+    """
 
     def script(
         cluster: Cluster, _node: NodeEndpoint, _request: Request, name: WriteId | None
@@ -295,7 +303,9 @@ def test_calls_at_the_same_time_spread() -> None:
 
 @pytest.mark.parametrize(("level", "nodes"), [(LINEARIZABLE, 1), (STALE, 2)])
 def test_stale_reads_do_not_all_wait_for_one_node(level: ReadLevel, nodes: int) -> None:
-    """Promise: a node that hangs, leader or not, does not hold them up: a client has two in progress."""
+    """Promise: one hung node, even the leader, cannot block all stale reads. The client's two concurrent requests go to
+    different nodes.
+    """
     cluster = Cluster(answering(NodeReply(KeyState(b"", 1), 1)))
     reads = [cluster.executor.read(Get("k", level), 30) for _ in range(2)]
     assert len({next(read).port.node for read in reads}) == nodes  # type: ignore[union-attr]
@@ -312,7 +322,9 @@ def test_calls_one_after_the_other_go_to_the_leader() -> None:
 
 
 def test_a_silent_node_costs_a_call_now_and_then_only() -> None:
-    """Planted: a node rests only as long as one that refuses. Then calls wait for it twice as often."""
+    """Planted bug: a node that times out gets the same backoff as one that refuses requests, so calls wait for it twice
+    as often.
+    """
     waited = 0
 
     def script(cluster: Cluster, node: NodeEndpoint, request: Request, _name: WriteId | None) -> NodeReply | VaultError:
@@ -331,7 +343,9 @@ def test_a_silent_node_costs_a_call_now_and_then_only() -> None:
 
 
 def test_the_question_for_the_leader_leaves_a_call_time() -> None:
-    """Planted: it takes as long for a call with less time. Then this one fails, although other nodes would answer."""
+    """Planted bug: the timeout of leader discovery ignores the call's own timeout. A call with a short timeout then
+    fails, although other nodes would reply.
+    """
 
     class Hanging(Cluster):
         def send(self, port: NodePort, request: Request, write_id: WriteId | None, timeout_s: float) -> NodeReply:
@@ -362,7 +376,7 @@ def test_a_snapshot_begins_anew_when_its_node_is_gone() -> None:
 
 
 def test_a_snapshot_ends_if_each_page_goes_to_another_node() -> None:
-    """Planted bug: it begins again for ever, without a word."""
+    """Planted bug: the snapshot restarts forever without reporting an error."""
     cluster = Cluster(lambda *_: page("a", cursor="c") if len(cluster.asked) % 2 else CursorExpired("of another node"))
     with pytest.raises(CursorExpired, match="proxy"):
         cluster.run(read_range(cluster.executor, KeyRange(""), 30))
@@ -388,7 +402,7 @@ def mark(revision: int, previous: int) -> RawEvent:
 
 
 def followed(cluster: Cluster, count: int, watch: WatchRequest | None = None) -> list[int]:
-    """The revisions of so many changes."""
+    """Run a watch, and return the revisions of its first `count` changes."""
     follower = ResumingWatcher(cluster.executor, watch or WatchRequest(KeyRange("")), 30)
     revisions: list[int] = []
     while len(revisions) < count:
@@ -397,7 +411,9 @@ def followed(cluster: Cluster, count: int, watch: WatchRequest | None = None) ->
 
 
 def test_a_watch_goes_on_at_another_node_behind_what_was_told() -> None:
-    """Planted: it goes on from the last change. Then what a mark had passed by is asked for again."""
+    """Planted bug: the watch resumes after the last change instead of the last progress event, and so requests
+    revisions that it has already passed.
+    """
     cluster = Cluster(answering(NodeReply(KeyState(None, 0), 0)))
     cluster.streams = [
         Stream([[mark(3, 3)], [change(5, 3), mark(8, 5)], Unavailable("it broke")]),
@@ -415,7 +431,9 @@ def test_a_gap_is_noticed_and_filled() -> None:
 
 
 def test_an_interrupted_watch_loses_nothing() -> None:
-    """As by asyncio.wait_for, or by Ctrl-C in a notebook: while it was asked where the others are."""
+    """The interrupt arrives while the watch asks another node for its revision. It could come from asyncio.wait_for, or
+    from Ctrl-C in a notebook.
+    """
     interrupts = [KeyboardInterrupt(), KeyboardInterrupt()]
 
     def script(cluster: Cluster, _node: NodeEndpoint, _request: Request, _name: WriteId | None) -> NodeReply:
@@ -438,7 +456,7 @@ def test_an_interrupted_watch_loses_nothing() -> None:
 
 
 def test_a_watch_that_is_ended_looks_for_no_other_node() -> None:
-    """Whether it ends before or while a node is asked."""
+    """This holds whether the watch is closed before or during a connection attempt."""
 
     class Ending(Cluster):
         def listen(self, *told: Any) -> Stream:
@@ -455,7 +473,7 @@ def test_a_watch_that_is_ended_looks_for_no_other_node() -> None:
 
 
 def test_a_node_that_is_cut_off_is_left() -> None:
-    """It says every 5 s that nothing happens, while the others go on."""
+    """The partitioned node reports the same revision every 5 s, while the other nodes advance."""
     cluster = Cluster(answering(NodeReply(KeyState(None, 0), 20)))
     still = Stream([[mark(3, 3)], *([(), [mark(3, 3)]] * 20)])
     cluster.streams = [still, Stream([[change(20, 3)]])]

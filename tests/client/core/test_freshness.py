@@ -1,4 +1,4 @@
-"""The age of mirrors, and how watches leave bad nodes, on a simulated cluster with a fake clock."""
+"""The staleness of mirrors, and the failover of watches, on a simulated cluster with a fake clock."""
 
 from __future__ import annotations
 
@@ -42,8 +42,8 @@ class NodeStream(Stream):
 
 
 class BusyCluster(Cluster):
-    """Its nodes report progress as they are asked to. A frozen node sends nothing, and one that is cut off repeats its
-    last revision and answers no read.
+    """A cluster whose nodes send progress events at the requested interval. A frozen node sends nothing. A node that is
+    cut off repeats its last revision and does not reply to reads.
     """
 
     def __init__(self) -> None:
@@ -139,7 +139,9 @@ def test_a_tight_bound_holds_on_a_quiet_prefix_from_the_first_read(readable: str
 
 @pytest.mark.parametrize(("reply_s", "lag_ms"), [(0.2, 1), (0.2, 150), (0.001, 200)])
 def test_the_age_is_never_understated(reply_s: float, lag_ms: int) -> None:
-    """Planted bugs: the age counts from the reply; a proof counts before the mirror has reached its revision."""
+    """A proof of freshness is a read that returns the current revision. Planted bugs: the age is measured from the
+    reply instead of the request; a proof is used before the mirror has reached its revision.
+    """
     cluster = BusyCluster()
     mirror = cluster.mirror(0.05)
     cluster.reply_s, cluster.lag_ns = reply_s, lag_ms * NS_PER_MS

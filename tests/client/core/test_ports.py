@@ -1,4 +1,6 @@
-"""The client chooses the port of a node: HTTP serves at once, and the native one takes over at no cost."""
+"""How the client chooses between a node's ports. It uses HTTP at first, and switches to the native (Redis protocol)
+port without delaying any call.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +44,7 @@ OVER_HTTP = b"over HTTP"
 
 
 class FakeHttpPool(BlockingConnectionPool):
-    """Needs no node to answer over HTTP."""
+    """A connection pool that fakes the replies to HTTP requests, and really sends native ones."""
 
     def send(self, port: NodePort, request: Request, write_id: WriteId | None, timeout_s: float) -> NodeReply:
         return (
@@ -60,7 +62,7 @@ class AsyncFakeHttpPool(AsyncConnectionPool):
 
 
 class PortHarness:
-    """Asks a node with either client's transport."""
+    """Sends reads to a node through the blocking or the asynchronous transport."""
 
     def __init__(self, kind: str) -> None:
         self._loop = asyncio.new_event_loop() if kind == "asynchronous" else None
@@ -74,7 +76,7 @@ class PortHarness:
 
         async def main() -> bytes:
             found = value(await run_async(steps, self.transport))
-            await asyncio.sleep(0.001)  # in which a connection is opened
+            await asyncio.sleep(0.001)  # Let the background task open a connection.
             return found
 
         return self._loop.run_until_complete(main())
@@ -94,7 +96,9 @@ def harness(request: pytest.FixtureRequest) -> Any:
 
 
 def test_a_silent_port_keeps_no_call_waiting(harness: PortHarness, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As behind a firewall. Planted: the first call opens the connection by itself, and waits for ever."""
+    """The port never replies, as if it were behind a firewall. Planted bug: the first call opens the connection itself,
+    and waits forever.
+    """
     for module in (async_connections, blocking_connections):
         monkeypatch.setattr(module, "CONNECT_TIMEOUT_S", 1_000_000.0)
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -104,7 +108,7 @@ def test_a_silent_port_keeps_no_call_waiting(harness: PortHarness, monkeypatch: 
 
 
 def test_each_event_loop_has_connections_of_its_own() -> None:
-    """Planted: a call in one loop forgets what the other one is opening. Then each call opens another connection."""
+    """Planted bug: a call in one loop discards the other loop's pending connection, so every call opens a new one."""
     ports, transport = PortSelector(clock.boot_ns), AsyncFakeHttpPool()
     loops = [asyncio.new_event_loop() for _ in range(2)]
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -130,7 +134,7 @@ def test_the_native_port_takes_over_and_gives_back(harness: PortHarness) -> None
         assert {harness.get(node) for _ in range(20)} == {b"k"}
         assert server.accepted == accepted, "a connection is kept"
     server.hang_up()
-    with contextlib.suppress(Unknown):  # of a call that was on its way
+    with contextlib.suppress(Unknown):  # The call may still use the closed connection.
         harness.get(node)
     wait_until(lambda: harness.get(node) == OVER_HTTP, "HTTP answers again")
 
@@ -161,7 +165,7 @@ def test_a_port_that_fails_is_tried_ever_less_often() -> None:
 
 
 def test_a_scan_goes_on_where_it_began() -> None:
-    """A node does not know the cursors of its other port."""
+    """A cursor is valid only on the port that issued it."""
     node, ports = NodeEndpoint("host", 1, 0), PortSelector(lambda: 0)
     node.native = NodePort(node, 2, "c1")
 
@@ -178,7 +182,7 @@ def test_a_scan_goes_on_where_it_began() -> None:
 
 
 def test_a_watch_waits_for_no_native_port() -> None:
-    """It has a connection of its own, so it goes to a port that was reached lately."""
+    """A watch needs its own connection, so it uses the native port only if that port was reached recently."""
     node, ports, watch = NodeEndpoint("host", 1, 0), PortSelector(lambda: 0), WatchRequest(KeyRange(""))
     node.native = NodePort(node, 2, "c1")
     assert next(ports.send(node, watch, None, 30)).port is node.http  # type: ignore[union-attr]
@@ -197,7 +201,7 @@ def test_a_watch_goes_over_http_to_a_node_that_does_not_know_authors() -> None:
 
 
 def test_native_ports_are_those_that_the_cluster_tells() -> None:
-    """By the client's own name of the host. Where it cannot be told which member an address is, HTTP will do."""
+    """The client keeps its own host name for each node. If it cannot match an address to a member, it uses HTTP."""
     members = [
         MemberAddress("10.0.0.1", 11000, 13000),
         MemberAddress("10.0.0.2", 11000, 13000),
@@ -213,7 +217,7 @@ def test_native_ports_are_those_that_the_cluster_tells() -> None:
 
 @pytest.mark.parametrize("kind", ["blocking", "asynchronous"])
 def test_good_connections_are_used_while_no_other_can_be_opened(kind: str) -> None:
-    """Catches: a node that refused one more connection got all calls over HTTP."""
+    """Catches: after a node refused one additional connection, all calls to it went over HTTP."""
     harness = PortHarness(kind)
     with NativeNode(echo) as server:
         node = server.node()
@@ -225,7 +229,7 @@ def test_good_connections_are_used_while_no_other_can_be_opened(kind: str) -> No
 
 @pytest.mark.parametrize("kind", ["blocking", "asynchronous"])
 def test_a_port_rests_whatever_refused_the_connection(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Catches: a node that was too busy to greet was asked for another connection at each call."""
+    """Catches: if a node was too busy for the handshake, every call tried to open another connection."""
     tried = []
 
     def refuse(*_: object) -> None:
@@ -248,7 +252,9 @@ def test_a_port_rests_whatever_refused_the_connection(kind: str, monkeypatch: py
 
 @pytest.mark.parametrize("ends", [False, True])
 def test_a_watch_over_http_tells_of_discarded_changes(ends: bool) -> None:
-    """Also when the whole answer has come before the client looks. Catches: it was taken for a refusal."""
+    """This also holds if the whole response arrives before the client reads it. Catches: such a response was mistaken
+    for a refusal.
+    """
     wire = wire_of(NodeEndpoint("127.0.0.1", 1, 0).http, NO_TOKEN)
     wire.encoded(WatchRequest(KeyRange(prefix="k"), 3), None)
     event = b'id: -1\nevent: compacted\ndata: {"oldest_revision": 9, "reason": "discarded"}\n\n'

@@ -81,7 +81,9 @@ class Network(Cluster):
 
 
 def test_each_client_stays_with_one_node_and_clients_spread() -> None:
-    """Planted bugs: the node with the shortest round trip, which is the same for all; a new choice at each survey."""
+    """Planted bugs: every client picks the node with the shortest round trip, and so the same one; a client picks a new
+    node after each latency measurement.
+    """
     chosen: Counter[str] = Counter()
     for seed in range(40):
         network = Network(seed, node3=0.2)
@@ -118,7 +120,7 @@ def test_without_read_leases_reads_go_to_the_leader_and_nothing_is_measured() ->
 
 
 def test_a_node_that_fails_or_lags_is_left_for_good() -> None:
-    """Promise: the client does not return to it when its backoff ends, since another node is as near."""
+    """Promise: the client does not return to the node when its backoff ends, since another node is just as near."""
     network = Network(node0=30)
     (silent,) = network.readers()
     network.silent = {silent}
@@ -156,7 +158,7 @@ def test_weaker_reads_follow_a_write_to_a_near_leader() -> None:
 
 
 def test_forked_workers_choose_for_themselves(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: they keep the parent's random numbers, and so all read from one node."""
+    """Planted bug: the workers inherit the parent's random state, and so all read from one node."""
     chosen = set()
     for _ in range(20):
         network = Network()

@@ -40,7 +40,7 @@ def test_the_lowest_number_is_that_of_the_oldest_open_write() -> None:
 
 
 def test_a_write_that_takes_long_holds_up_nobody() -> None:
-    """Planted: no look at the window. Then the server refuses the thousandth write behind it."""
+    """Planted bug: the pool ignores the session window, so the node refuses the thousandth write after a slow one."""
     names = SessionPool("me")
     slow = opened(names, "s")
     for _ in range(limits.SESSION_WINDOW - 1):
@@ -67,7 +67,7 @@ def test_a_session_that_the_server_forgot_is_not_used_again() -> None:
 
 
 def test_a_signal_handler_that_writes_gets_numbers_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted: a Lock in place of the RLock, and it hangs."""
+    """Planted bug: the pool uses a Lock instead of an RLock, and deadlocks."""
     names = SessionPool("me")
     opened(names, "s")
     told: list[WriteId | str] = []
@@ -90,7 +90,7 @@ def test_threads_never_get_the_same_number() -> None:
     def claim() -> None:
         for _ in range(2_000):
             name = names.claim()
-            while isinstance(name, str):  # one of the others is not served for long
+            while isinstance(name, str):  # If another thread stalls, the window fills up and a new session is needed.
                 name = names.opened(name, f"session of {name}")
             found.append(name)
             names.release(name)

@@ -1,1 +1,1 @@
-"""The client's connections and wire formats."""
+"""Tests of the client's connections and wire formats."""

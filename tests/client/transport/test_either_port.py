@@ -1,4 +1,4 @@
-"""A write that is sent again may go to the other port. The node must take it for the same write there."""
+"""A write may be retried on the node's other port. The node must recognize it as the same write."""
 
 from __future__ import annotations
 
@@ -62,13 +62,15 @@ WRITES: dict[str, Callable[[int, str], WriteRequest]] = {
     "batch": lambda *_: Batch([Put("new", b"1", if_revision=0), Increment("old"), Delete("old")]),
     "grant": lambda *_: GrantLease(600_000),
 }
-"""Each is made of the revision of the key "old", and a lease."""
+"""Each function builds a request from the revision of the key "old" and a lease id."""
 
 
 @pytest.mark.parametrize("is_http_first", [True, False])
 @pytest.mark.parametrize("name", WRITES)
 def test_both_ports_give_the_first_answer(address: str, name: str, is_http_first: bool) -> None:
-    """Promise: exactly once. A port that makes another command of the request answers IdempotencyMismatch."""
+    """Promise: a write is executed exactly once. If the two ports translated the request into different commands, the
+    retry would fail with IdempotencyMismatch.
+    """
     with Client(address) as client:
         know_ports(client)
         (node,) = client._calls.executor.nodes.all

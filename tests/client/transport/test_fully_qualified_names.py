@@ -1,4 +1,4 @@
-"""A host name with a final dot, such as `vault.prod.svc.cluster.local.`, which says that no domain is to be added."""
+"""Host names with a trailing dot, such as `vault.prod.svc.cluster.local.`. The dot disables DNS search domains."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ NAME = "vault.example"
 
 @pytest.fixture
 def port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
-    """Of a server with a certificate for NAME."""
+    """The port of a TLS server that has a certificate for NAME."""
     CertificateAuthority.create(tmp_path / "ca.crt", "tests").issue(tmp_path / "n.crt", tmp_path / "n.key", "n", [NAME])
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "n.crt", tmp_path / "n.key")
@@ -53,7 +53,7 @@ def port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
 
 
 def test_tls_works_with_a_complete_name(port: int, tmp_path: Path) -> None:
-    """Catches: the address was refused, and certificates do not have the dot."""
+    """Catches: the address was rejected; the name did not match the certificate, which has no trailing dot."""
     trust = Trust(f"{tmp_path}/ca.crt")
     ((host, number),) = addresses_of(f"https://{NAME}.:{port}")
     node = NodeEndpoint(host, number, 0)

@@ -62,7 +62,7 @@ def test_a_node_that_does_not_know_the_request_yet_is_named() -> None:
 
 
 def test_what_is_no_node_is_told_so() -> None:
-    """A write may have gone anywhere then, so the next node is asked under the same name."""
+    """The outcome of a write is then unknown, so the client retries it on the next node with the same WriteId."""
     with pytest.raises(Unknown, match="what answers at host:1 does not speak HTTP"):
         read(b"SSH-2.0-OpenSSH_9.2\r\n")
     with pytest.raises(Unknown, match="not a node of VaultDB but another server answers"):
@@ -84,8 +84,8 @@ MONITOR = b'{"status": 404, "detail": "there is no such page", "code": "not_foun
     ],
 )
 def test_a_server_that_answers_in_place_of_the_node_is_no_node(response: RawResponse, error: type[VaultError]) -> None:
-    """Catches: KeyError and ValueError, for headers that only nodes send, or send in this form. And None for a key that
-    exists, when the monitor's port was asked.
+    """Catches: KeyError and ValueError were raised when a node's headers were missing or had another format; a read
+    from the monitor's port returned None for a key that exists.
     """
     for request in (Get("k"), GetMany(["k"]), Get("k", ReadLevel("stale")), Get("a//b")):
         with pytest.raises(error, match="not a node of VaultDB but another server answers at host:1") as raised:
@@ -107,8 +107,8 @@ def test_the_404_of_a_released_node_counts() -> None:
     ],
 )
 def test_what_a_proxy_says_of_a_write(status: int, error: type[VaultError]) -> None:
-    """It has refused the request, unless it may have passed it on. Catches: Unknown for all of them, so that the client
-    tried until the time was over, and then did not know whether the write had happened.
+    """An error from a proxy counts as a rejection, unless the proxy may have forwarded the request. Catches: every
+    status raised Unknown, so the client retried until its timeout and then reported an unknown outcome.
     """
     response = RawResponse(status, {b"server": b"nginx/1.22"}, b"<html><h1>It is  refused</h1></html>")
     with pytest.raises(error, match=f"nginx/1.22 answers at host:1: HTTP status {status}, 'It is refused'") as raised:
@@ -118,7 +118,7 @@ def test_what_a_proxy_says_of_a_write(status: int, error: type[VaultError]) -> N
 
 @pytest.mark.parametrize("key", ["a//b", "/a", "a/", "a/../b", "./a", "..", "a b", "ü", "a%2Fb", "a?b", "a#b", "a;b"])
 def test_no_proxy_sees_a_key_that_it_would_rewrite(key: str) -> None:
-    """Catches: nginx made h/a of h//a, so that a put replaced the value of another key."""
+    """Catches: nginx rewrote h//a to h/a, so a put replaced the value of another key."""
     for request in (
         Get(key),
         Put(key, b""),
@@ -133,7 +133,9 @@ def test_no_proxy_sees_a_key_that_it_would_rewrite(key: str) -> None:
 
 @pytest.mark.parametrize("event", [b"retry: 5", b"data: soon", b"data: {}", b'event: compacted\ndata: {"reason": 1}'])
 def test_an_event_that_no_node_sends_ends_the_watch(event: bytes) -> None:
-    """Catches: KeyError and ValueError; after Unavailable the watch goes on at another node."""
+    """The error must be Unavailable, so that the watch resumes on another node. Catches: KeyError and ValueError were
+    raised instead.
+    """
     with pytest.raises(Unavailable, match="not understood"):
         SseParser().feed(event + b"\n\n")
 

@@ -24,20 +24,20 @@ from vaultdb.net.tokens import NO_TOKEN
 
 
 def echo(command: list[bytes]) -> bytes:
-    """To a get: the key as its value."""
+    """Reply to a read with the key as its value."""
     key = command[-1]
     return b"*3\r\n:9\r\n$%d\r\n%b\r\n:7\r\n" % (len(key), key)
 
 
 @pytest.mark.parametrize("reply", [7, [7, 3], [7, 3, b"a"], {"a": 1}, "OK"])
 def test_a_reply_of_another_form_is_not_understood(reply: Any) -> None:
-    """Catches: AttributeError and KeyError, for a cursor that is a number and for a map."""
+    """Catches: AttributeError was raised for a numeric cursor, and KeyError for a map."""
     with pytest.raises(Unknown, match="not understood"):
         decode_reply(ScanPage(KeyRange(prefix="a")), reply)
 
 
 class GatedScript:
-    """Answers nothing before `go`."""
+    """A script that withholds its replies until `go` is set."""
 
     def __init__(self) -> None:
         self.go = threading.Event()
@@ -75,7 +75,7 @@ def test_one_connection_carries_many_calls() -> None:
 
 @pytest.mark.parametrize("end", ["timeout", "cancellation"])
 def test_a_call_that_ends_early_leaves_the_others_their_replies(end: str) -> None:
-    """Planted: its place among those that wait is freed. Then each later call gets the reply of the one before."""
+    """Planted bug: the call is removed from the reply queue, so each later call gets its predecessor's reply."""
     held = GatedScript()
 
     async def main(server: NativeNode) -> None:
@@ -102,9 +102,11 @@ def test_a_call_that_ends_early_leaves_the_others_their_replies(end: str) -> Non
 
 @pytest.mark.filterwarnings("error")
 def test_a_connection_given_up_while_it_opens_leaves_no_message() -> None:
-    """Planted: who waited for the second reply to the greeting is told, and is gone."""
+    """Planted bug: an error is set on the future for the second handshake reply, which nothing awaits any more, so
+    asyncio logs it.
+    """
     with warnings.catch_warnings(action="ignore"):
-        gc.collect()  # the garbage of earlier tests
+        gc.collect()  # Collect the garbage of earlier tests.
     told: list[dict[str, Any]] = []
 
     async def main(port: NodePort) -> None:
@@ -134,7 +136,7 @@ def test_a_watch_that_is_let_go_of_ends_its_connection() -> None:
 
 
 def test_writes_wait_for_no_reads_and_reads_for_no_writes() -> None:
-    """Each kind has a connection of its own, since a node answers one after the other."""
+    """Reads and writes use separate connections, because a node replies to the requests of one connection in order."""
     held = GatedScript()
 
     async def main(server: NativeNode) -> None:
@@ -187,7 +189,9 @@ def test_a_thread_that_gives_up_leaves_no_reply_to_the_next_call() -> None:
 
 
 def test_another_cluster_is_told_nothing() -> None:
-    """It may listen there behind a tunnel. Planted: the greeting is not compared."""
+    """A tunnel can make the port lead to another cluster. Planted bug: the cluster id in the handshake is not
+    checked.
+    """
     with NativeNode(echo, "c2") as server:
         with pytest.raises(NotNative, match="belongs to another cluster"):
             NativeOnlyPool().send(server.native(), Increment("n"), None, 30)
@@ -201,7 +205,7 @@ def test_what_speaks_another_protocol_is_no_node() -> None:
         NativeOnlyPool().send(server.native(), Increment("n"), None, 30)
 
 
-# The format.
+# The wire format.
 
 
 def test_a_write_says_who_it_is() -> None:
@@ -239,6 +243,6 @@ def test_each_operation_of_a_batch_has_a_result_or_an_error() -> None:
 
 @pytest.mark.parametrize("reply", [[9], [9, b"1", b"2", b"3"]])
 def test_as_many_values_come_as_were_asked_for_at_most_and_one_at_least(reply: list[Any]) -> None:
-    """Planted: no look at their number. Then the client asks for the rest again and again, and never ends."""
+    """Planted bug: the number of values is not checked, so the client requests the remaining keys forever."""
     with pytest.raises(Unknown, match="not understood"):
         decode_reply(GetMany(["a", "b"]), reply)

@@ -1,4 +1,4 @@
-"""A proxy between client and node, which rewrites the paths that it passes on, and refuses what is too large for it."""
+"""The client behind a proxy that normalizes request paths and rejects large bodies."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ BODY_MAX = 1_000_000
 
 
 class Proxy(BaseHTTPRequestHandler):
-    """As nginx does with `proxy_pass http://vault/;`."""
+    """A proxy that behaves like nginx with `proxy_pass http://vault/;`."""
 
     protocol_version = "HTTP/1.1"
     node: str
@@ -51,7 +51,7 @@ class Proxy(BaseHTTPRequestHandler):
     do_GET = do_PUT = do_POST = do_DELETE = pass_on
 
     def log_message(self, *_: Any) -> None:
-        """Be quiet."""
+        """Suppress the request log."""
 
 
 @pytest.fixture
@@ -83,13 +83,13 @@ def test_every_key_is_kept_as_it_is(proxy: str, address: str) -> None:
 
 
 def test_what_is_too_large_for_a_proxy_is_refused_at_once(proxy: str) -> None:
-    """Catches: the client tried again until the time was over, and then did not know whether the write had happened."""
+    """Catches: the client retried until its timeout, and then reported an unknown outcome."""
     with pytest.raises(TooLarge, match="HTTP status 413, '413 Request Entity Too Large'"):
         Client(proxy, timeout_s=1_000_000).put_many({"a": b"x" * 600_000, "b": b"x" * 600_000})
 
 
 def test_the_port_of_the_monitor_has_no_keys(node: Any, address: str) -> None:
-    """Catches: None for a key that exists. A watch ends at once too."""
+    """Every read fails immediately, and so does a watch. Catches: None was returned for a key that exists."""
     Client(address).put("price", b"100.50")
     wrong = Client(f"127.0.0.1:{node.monitor_port}", timeout_s=1_000_000)
     for call in (

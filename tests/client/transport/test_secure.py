@@ -1,4 +1,4 @@
-"""Both ports of a node that speaks TLS and wants tokens."""
+"""The client on both ports of a node that requires TLS and tokens."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ TOKEN = tokens.generate()
 
 @pytest.fixture(scope="module")
 def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]]:
-    """The address of a node, and the file with its authority."""
+    """The address of a node, and the path of its CA certificate."""
     directory: Path = tmp_path_factory.mktemp("keys")
     security = {f"security.{name}": path for name, path in made_certificates(directory).items()}
     with tokens.new_file(directory / "root.token") as kept:
@@ -37,7 +37,7 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]
 
 
 def test_a_certificate_that_nobody_accepts_is_said_at_once(secure: tuple[str, str], tmp_path: Path) -> None:
-    """Promise: a wrong --cacert is not tried until the time is over."""
+    """Promise: with a wrong --cacert, a call fails immediately instead of retrying until its timeout."""
     address, _ = secure
     made_certificates(tmp_path)
 
@@ -55,7 +55,7 @@ def test_a_certificate_that_nobody_accepts_is_said_at_once(secure: tuple[str, st
 
 
 def test_threads_come_to_the_native_port(secure: tuple[str, str]) -> None:
-    """Planted: the greeting shows no token. Then everything stays with HTTP."""
+    """Planted bug: the handshake omits the token, so all calls keep using HTTP."""
     address, cacert = secure
     with Client(address, cacert=cacert, token=TOKEN) as client:
         node = client._calls.executor.nodes.all[0]
@@ -80,7 +80,7 @@ def test_tasks_come_to_the_native_port(secure: tuple[str, str]) -> None:
 
 
 class Rotation:
-    """Puts a new token into a file, again and again, and makes the one before void."""
+    """Rotates a token file. Each call of `next` writes a new token to it and revokes the previous one."""
 
     def __init__(self, admin: ClusterAdmin, file: Path) -> None:
         self.file = file
@@ -111,7 +111,9 @@ def rotation(secure: tuple[str, str], tmp_path: Path, monkeypatch: pytest.Monkey
 
 
 def test_threads_take_another_token_from_its_file(secure: tuple[str, str], rotation: Rotation) -> None:
-    """Promise: to replace a token stops no program. Planted bugs: it is read once; connections keep to the old one."""
+    """Promise: programs keep working when their token is rotated. Planted bugs: the file is read only once; open
+    connections keep using the old token.
+    """
     address, cacert = secure
     with Client(address, cacert=cacert) as client:
         assert client.increment("threads") == 1
@@ -128,7 +130,7 @@ def test_threads_take_another_token_from_its_file(secure: tuple[str, str], rotat
 
 
 def test_tasks_take_another_token_from_its_file(secure: tuple[str, str], rotation: Rotation) -> None:
-    """The same."""
+    """Promise: programs that use AsyncClient also keep working when their token is rotated."""
     address, cacert = secure
 
     async def main() -> None:

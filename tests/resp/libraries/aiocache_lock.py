@@ -1,4 +1,4 @@
-"""aiocache: a cache, and its lock against many that compute the same."""
+"""aiocache: a cache, and the locks that prevent cache stampedes and lost updates."""
 
 import asyncio
 import sys

@@ -1,4 +1,4 @@
-"""Celery: results of tasks, which are told to those who wait."""
+"""Celery: the result backend, which notifies clients that wait for a task."""
 
 import sys
 import threading

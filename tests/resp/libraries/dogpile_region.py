@@ -1,4 +1,4 @@
-"""dogpile.cache: a region with a lock over all processes."""
+"""dogpile.cache: a cache region with a distributed lock."""
 
 import sys
 

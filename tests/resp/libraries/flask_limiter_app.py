@@ -1,4 +1,4 @@
-"""Flask-Limiter: a page that may be asked for so many times."""
+"""Flask-Limiter: a route with a rate limit."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""limits: the strategies for rates, as Flask-Limiter and slowapi use them."""
+"""limits: the rate-limiting strategies that Flask-Limiter and slowapi use."""
 
 import sys
 

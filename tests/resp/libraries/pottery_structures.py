@@ -1,4 +1,4 @@
-"""pottery: Python's containers and locks."""
+"""pottery: Redis-backed Python containers and locks."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""redlock-py: the algorithm Redlock on one server."""
+"""redlock-py: the Redlock algorithm on a single server."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""sherlock: locks over one interface for several stores."""
+"""sherlock: distributed locks, with its Redis backend."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""throttled-py: its algorithms."""
+"""throttled-py: its rate-limiting algorithms."""
 
 import sys
 

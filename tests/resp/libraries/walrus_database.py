@@ -1,4 +1,4 @@
-"""walrus: cache and hashes. Its locks need lists."""
+"""walrus: its cache and hashes. Its locks are not tested, because they need Redis lists."""
 
 import sys
 

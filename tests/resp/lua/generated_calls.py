@@ -82,7 +82,7 @@ _EXTENSIONS = [bytes.fromhex("d6ff00000007"), bytes.fromhex("d40501"), bytes.fro
 
 
 class Calls:
-    """The methods return Lua expressions, or lists of them separated by commas."""
+    """A random generator whose methods return Lua expressions, or comma-separated lists of them."""
 
     def __init__(self, seed: int | str) -> None:
         self._random = Random(seed)
@@ -128,7 +128,7 @@ class Calls:
         return self.table(depth) if depth < 3 and self._random.random() < 0.4 else self.scalar(self.number)
 
     def table(self, depth: int = 0) -> str:
-        """A table with named fields has only one, because the order of its keys is unspecified."""
+        """Return a table constructor. It has at most one named field, because the order of keys is unspecified."""
         kind = self._random.randrange(4)
         if kind == 0:
             key = self._one_of(self.string, self.small, "0.5", "true", "30", *(f"'{name}'" for name in ("ok", "err")))
@@ -148,7 +148,9 @@ class Calls:
         )
 
     def _short_number(self) -> str:
-        """Valkey's algorithm does not always find the shortest text of a number with more digits, or above 2^62."""
+        """Return a number with at most 12 digits, either below 2^62 or from a fixed list. For other numbers, Valkey
+        does not always print the shortest representation.
+        """
         number = float(f"{self._number():.12g}")
         return literal(number if abs(number) < 2**62 or not math.isfinite(number) else self._random.choice(_LARGE))
 
@@ -172,7 +174,9 @@ class Calls:
         return literal(text)
 
     def msgpack(self, *before_offset: str) -> str:
-        """The data, further arguments, and an offset at the start of a value or outside of the data."""
+        """Return arguments for unpacking: the data, `before_offset`, and an offset that is nil, at the start of a
+        value, or outside the data.
+        """
         random = self._random
         packer = msgpack.Packer(use_single_float=random.random() < 0.3)
         parts = []
@@ -219,7 +223,9 @@ class Calls:
         return " ".join(f"cjson.{call}" for call in random.sample(calls, random.randint(0, 3)))
 
     def arguments(self, function: str) -> str:
-        """Mostly arguments of the types that the function expects. A function that is not listed gets any."""
+        """Return arguments for the function, usually of the types that it expects. Unlisted functions get arbitrary
+        ones.
+        """
         library, _, name = function.replace("redis.", "server.").rpartition(".")
 
         def anything() -> str:

@@ -1,5 +1,5 @@
-"""How scripts and transactions are executed: flags, MULTI, rights and cost. The node is in memory, and the process of
-scripts is real. Costs are counted, not timed.
+"""How scripts and transactions are executed: flags, MULTI, rights and cost. The node is in memory, and the script
+process is real. Costs are counted, not timed.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from vaultdb.api.resp.lua.process_client import ScriptProcess, _RunnerSlot
 from vaultdb.kv import commands, hashes
 
 CHAIN = "local key, n = ARGV[1], -1 while key do key, n = redis.call('get', key), n + 1 end"
-"""Each key holds the name of the next one, and `n` is their number."""
+"""Lua code that follows a chain of keys, each holding the name of the next, and counts them in `n`."""
 NO_SCRIPT = "-NOSCRIPT No matching script. Please use EVAL."
 
 
@@ -171,7 +171,7 @@ def test_scripts_can_be_loaded_and_flushed_within_a_transaction(run: Run) -> Non
 
 
 def test_commands_for_the_connection_take_effect_with_their_transaction(run: Run) -> None:
-    """They work beside a script, and do nothing if the transaction fails."""
+    """Connection commands can share a transaction with a script, and have no effect if the transaction fails."""
 
     async def story(client: Client) -> None:
         replies = await client.multi(("CLIENT", "SETNAME", "one"), ("EVAL", "return 1", 0), ("CLIENT", "GETNAME"))
@@ -288,7 +288,9 @@ class TransferringNode(FakeNode):
 @pytest.mark.parametrize("database", [0, 2])
 @pytest.mark.parametrize("ending", ["", "while n ~= 20 do end"])
 def test_a_script_never_answers_from_a_mixed_state(run: Run, command: str, database: int, ending: str) -> None:
-    """Keys that are read one by one add up to 21. Neither that sum nor the endless loop that it causes may show."""
+    """During a transfer, reading the accounts one by one gives a sum of 21 instead of 20. The client must see neither
+    that sum nor an error from the endless loop that it causes.
+    """
 
     async def story(client: Client) -> None:
         await client.ask_all([("SELECT", database), *[("SET", f"account{number + 1}", 1) for number in range(20)]])
@@ -398,7 +400,7 @@ def test_a_script_can_ask_what_its_token_may_do(run: Run) -> None:
 
 @pytest.fixture
 def converted(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """The number of fields of each hash that this process decodes or encodes."""
+    """Records the number of fields of each hash that this process decodes or encodes."""
     counts: list[int] = []
     decoded, encode = hashes.decode_hash, hashes.encode_hash
 

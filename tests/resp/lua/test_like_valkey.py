@@ -29,8 +29,8 @@ NOT_COMPARED = {
 }
 OWN_LIBRARIES = ("bit", "cjson", "cmsgpack", "struct", "server")
 
-# Shows values exactly, which the conversion to a reply does not. Valkey keeps cjson's settings for later scripts, so
-# each script uses a new instance.
+# Prints values exactly, because converting them to a reply loses information. Valkey keeps cjson's settings for later
+# scripts, so each script uses a new instance.
 PREAMBLE = """local cjson = cjson.new() math.randomseed(7) local function show(value)
     if type(value) == 'number' then return string.format('%.17g', value) end
     if type(value) == 'string' then return '"' .. value .. '"' end

@@ -17,7 +17,7 @@ JOB = ScriptJob([[SCRIPT, b"return 5", b"0"]], {}, 0, None, 2, {}, 1, 4)
 
 
 def test_a_process_that_cannot_start_fails_the_scripts_that_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The next script tries again."""
+    """The next script triggers a new attempt to start the process."""
 
     async def run() -> None:
         scripts = ScriptProcess("node0")
@@ -33,7 +33,7 @@ def test_a_process_that_cannot_start_fails_the_scripts_that_wait(monkeypatch: py
 
 
 def test_what_scripts_leave_takes_no_room_of_the_next_ones() -> None:
-    """Together, their sources exceed the memory limit of one script."""
+    """Together, the scripts' source texts exceed the memory limit of one script."""
     runner = JobExecutor()
     padding = b" " * limits.MIB
     scripts = [b"return %d%b" % (number, padding) for number in range(2 * limits.SCRIPT_MEMORY_BYTES_MAX // limits.MIB)]
@@ -42,7 +42,7 @@ def test_what_scripts_leave_takes_no_room_of_the_next_ones() -> None:
 
 
 def test_a_script_that_ends_its_process_is_not_tried_again() -> None:
-    """Its result is small in Lua, but the reply exceeds the memory of the process."""
+    """The script's result is small in Lua, but encoding it as a reply exceeds the memory limit of the process."""
     script = b"local s, t = string.rep('x', 1e6), {} for i = 1, 1e4 do t[i] = s end return t"
 
     async def run() -> None:

@@ -162,7 +162,7 @@ def test_coroutines_that_a_script_has_dropped_are_collected() -> None:
 
 
 def test_the_libraries_do_not_call_python(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A call of Python costs several times as much as packing a small table."""
+    """A call into Python costs several times as much as packing a small table."""
     calls: list[object] = []
     monkeypatch.setattr(LuaSandbox, "_host", lambda _, *arguments: calls.append(arguments))
     script = """local t = cjson.decode(cjson.encode(cmsgpack.unpack(cmsgpack.pack({n = 5}))))

@@ -16,7 +16,7 @@ async def accept(_: bytes) -> None:
 
 
 def test_a_script_is_kept_again_after_another_node_forgot_it() -> None:
-    """Otherwise EVALSHA would not find it there, although SCRIPT LOAD has just succeeded here."""
+    """Otherwise, EVALSHA would fail on the other node, although SCRIPT LOAD has just succeeded on this one."""
 
     async def run() -> None:
         keys = StoreKeys()

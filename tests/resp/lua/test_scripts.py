@@ -1,4 +1,4 @@
-"""Scripts, on a real node and on a real Valkey: the answers are the same."""
+"""Lua scripts on a real node, including a comparison of their replies with those of a real Valkey."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ SCRIPTS = [
     "return redis.call('ping')",
     "return redis.call('echo', 'hello')",
     "return #redis.call('time')",
-    # Faults.
+    # Errors.
     "return redis.call('incr', 'a', 'b')",
     "return redis.call('nosuch')",
     "return redis.pcall('incr', 'a', 'b')",
@@ -214,7 +214,7 @@ def test_a_script_may_be_a_part_of_a_transaction(node: LocalCluster) -> None:
 
 
 def test_scripts_that_change_one_key_at_the_same_time_all_count(node: LocalCluster) -> None:
-    """They read a key that they have not named, and write what they have computed from it."""
+    """Each script reads an undeclared key, and writes back a value computed from it."""
     clients = [Wire(node.ports(0)["native"]) for _ in range(20)]
     clients[0].ask("DEL", "total")
     script = "local n = tonumber(redis.call('get', 'total') or 0) redis.call('set', 'total', n + 1) return n"
@@ -229,7 +229,9 @@ def test_scripts_that_change_one_key_at_the_same_time_all_count(node: LocalClust
 
 
 def test_an_idempotent_script_is_executed_once(node: LocalCluster) -> None:
-    """Promise: when it is sent again after a lost reply, it gets the first reply, even if it could no longer run."""
+    """Promise: a script that is retried after a lost reply gets its original reply, even if running it again would
+    fail.
+    """
     wire = Wire(node.ports(0)["native"])
     script = "if redis.call('incr', KEYS[1]) > 1 then while true do end end return {1, 'first'}"
     name = wire.ask("SCRIPT", "LOAD", script)
@@ -262,7 +264,7 @@ METAMETHODS = [
 
 @pytest.mark.parametrize("script", METAMETHODS)
 def test_metamethods_run_only_within_their_script(node: LocalCluster, script: str) -> None:
-    """A real redis-server ends by some of these."""
+    """Some of these scripts crash a real redis-server."""
     wire = Wire(node.ports(0)["native"])
     answer = wire.ask("EVAL", script, 0)
     assert answer == [] or answer.startswith("-ERR unknown error")
@@ -285,7 +287,7 @@ def test_scripts_too_large_for_one_commit_are_committed_separately(node: LocalCl
     clients = [Wire(node.ports(0)["native"]) for _ in range(8)]
     script = "redis.call('set', 'large:' .. ARGV[1], ARGV[2]) return 'fine'"
     first = Wire(node.ports(0)["native"])
-    first.send("EVAL", "for i = 1, 2e7 do end", 1, "same")  # the others wait behind it
+    first.send("EVAL", "for i = 1, 2e7 do end", 1, "same")  # The other scripts queue up behind this one.
     for number, client in enumerate(clients):
         client.send("EVAL", script, 1, "same", number, b"x" * 900_000)
     assert [client.receive() for client in clients] == [b"fine"] * len(clients)

@@ -100,7 +100,8 @@ def test_pages() -> None:
         revision, cursor, *rows = await ask(client, "VAULT.SCAN linearizable PREFIX k LIMIT 3")
         assert (revision, rows[:3], len(rows)) == (6, [b"k0", b"0", 1], 9)
         revision, end, *rows = await ask(client, f"VAULT.NEXT {cursor.decode()} LIMIT 10")
-        assert rows == [b"k3", b"3", 4, b"k4", b"4", 5, b"other", b"", 6]  # this cursor knows no end
+        # The fake node's cursor does not keep the end of the range.
+        assert rows == [b"k3", b"3", 4, b"k4", b"4", 5, b"other", b"", 6]
         assert end is None
         assert await ask(client, "VAULT.SCAN stale START k3 END k4 KEYS") == [6, None, b"k3", None, 4]
 
@@ -324,7 +325,7 @@ def test_limits() -> None:
 
 
 def test_a_key_of_the_greatest_length_is_a_range() -> None:
-    """Caught: the end of that range was a byte too long, so it could not be deleted."""
+    """Catches: the end of a single-key range was one byte over the key size limit, so the key could not be deleted."""
 
     async def run() -> None:
         client, key = Client(), "a" * limits.KEY_BYTES_MAX
@@ -392,7 +393,7 @@ def test_bad_requests(line: str) -> None:
 
 
 def test_the_cluster() -> None:
-    """Clients compare the cluster's id before they write."""
+    """Clients check the cluster's id before they write."""
 
     async def run() -> None:
         assert await ask(Client(), "VAULT.CLUSTER") == b"c0ffee"

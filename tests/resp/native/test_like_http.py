@@ -88,7 +88,7 @@ def test_refusals(server: ApiServer, method: str, target: str, body: dict[str, A
     wire.close()
     fields = json.loads(answer.partition("\t")[2])
     told = {name: value for name, value in problem.items() if name not in BESIDE}
-    # The words of JSON and of parameters have no place here.
+    # "field" names a JSON field or query parameter, which the Redis protocol does not have.
     assert {name: value for name, value in told.items() if name != "field"}.items() <= fields.items(), answer
 
 

@@ -1,4 +1,4 @@
-"""Watches over Redis' protocol, on a real gateway over a store in memory."""
+"""Watches over the Redis protocol, on a real gateway with an in-memory store."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class Reader(MemoryTransport):
 
 
 async def until(condition: Any) -> None:
-    """Wait for the condition. `in_world` has the time limit."""
+    """Wait until the condition is true. The `in_world` decorator enforces the timeout."""
     while not condition():
         await asyncio.sleep(0.001)
 
@@ -137,7 +137,7 @@ async def test_a_connection_has_many_watches_beside_its_commands(world: RangeNod
 
 @in_world
 async def test_a_watch_that_is_reset_before_its_first_push_leaves_nothing(world: RangeNode) -> None:
-    """Caught: its task was cancelled before it had started, so the watch never released its id and its slot."""
+    """Catches: the watch's task was cancelled before it had started, so it never released its id and its slot."""
     client = Reader(world)
     client.protocol.data_received(encoded("VAULT.WATCH", "w") + encoded("RESET") + encoded("HELLO", 3))
     await until(lambda: len(client.answers) == 4)
@@ -165,8 +165,8 @@ async def test_an_end_says_why(world: RangeNode) -> None:
 
 @in_world
 async def test_nothing_comes_between_the_pieces_of_a_large_change(world: RangeNode) -> None:
-    """Promise: replies and other watches wait for the end of a push, and a watch that is ended meanwhile completes it.
-    Planted bug: replies are written immediately.
+    """Promise: replies and other watches wait until a push has been sent completely, even if its watch is cancelled
+    meanwhile. Planted bug: replies are written immediately.
     """
     client = Reader(world)
     value = b"x" * (5 * CHUNK_BYTES)
@@ -175,7 +175,7 @@ async def test_nothing_comes_between_the_pieces_of_a_large_change(world: RangeNo
     client.stops_within = True
     world.write((b"large", value))
     await until(lambda: not client.stops_within)
-    client.protocol.dispatcher.is_write_paused = False  # as if the answers were in progress already
+    client.protocol.dispatcher.is_write_paused = False  # Simulate commands that were already executing.
     client.send("PING")
     client.send("VAULT.UNWATCH", "w")
     client.send("VAULT.UNWATCH", "other")
