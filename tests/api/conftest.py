@@ -1,4 +1,4 @@
-"""Fixtures of the api's tests."""
+"""Fixtures for the api tests."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.certificates import made_certificates
 
 
 class ServerFrontend:
-    """The real process, as a frontend."""
+    """Adapts a real api process to the `Frontend` interface."""
 
     def __init__(self, server: ApiServer) -> None:
         assert server.siblings is not None
@@ -47,7 +47,7 @@ def server() -> Iterator[ApiServer]:
 
 @pytest.fixture(scope="session")
 def tls_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
-    """The same, speaking TLS."""
+    """A shared api process like `server`, but with TLS."""
     files = made_certificates(tmp_path_factory.mktemp("keys"))
     server = ApiServer(connections_max=200, security=files)
     try:
@@ -58,7 +58,7 @@ def tls_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
 
 @pytest.fixture
 def store(server: ApiServer) -> Iterator[MachineStore]:
-    """The server's store, empty at first. It must survive the test."""
+    """The shared server's store, initially empty. The server must still be alive after the test."""
     assert server.siblings is not None
     server.siblings.store.reset()
     yield server.siblings.store
@@ -85,13 +85,13 @@ FRONTENDS = [
 
 @pytest.fixture(params=FRONTENDS)
 def frontend(request: pytest.FixtureRequest) -> Frontend:
-    """The API by each of its ways, over an empty store."""
+    """Each front end of the HTTP API in turn, over an empty store."""
     found: Frontend = _frontend(request.param, request)
     return found
 
 
 @pytest.fixture(params=["flask", "http"])
 def fake_frontend(request: pytest.FixtureRequest) -> Frontend:
-    """Both frontends in this process, over an empty store."""
+    """Each of the two in-process front ends in turn, over an empty store."""
     found: Frontend = _frontend(request.param, request)
     return found

@@ -18,7 +18,7 @@ READ_BYTES = 200_000
 
 
 class MemoryTransport(asyncio.Transport):
-    """The client's end. It keeps the bytes that it gets."""
+    """An in-memory transport that acts as the client. It collects the server's output in `got`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -97,7 +97,7 @@ class SlowTransport(MemoryTransport):
         self._writes.put_nowait(b"")
 
     async def take(self) -> bytes:
-        """The next write, or nothing if the server has hung up."""
+        """Return the server's next write, or empty bytes if it has closed the connection."""
         if self._is_full and self._writes.empty():
             self._is_full = False
             self.connection.resume_writing()

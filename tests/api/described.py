@@ -25,7 +25,7 @@ _OF_HTTP = {"accept", "authorization", "connection", "content-length", "content-
 
 
 def resolved(item: Any) -> Any:
-    """The target of a reference, or the item itself if it is none."""
+    """Return the target of a reference, or the item itself if it is not a reference."""
     if "$ref" not in item:
         return item
     _, _, section, name = item["$ref"].split("/")
@@ -33,7 +33,7 @@ def resolved(item: Any) -> Any:
 
 
 def _strict(schema: Any) -> Any:
-    """The schema without references, and with every object closed to other fields."""
+    """Return the schema with its references resolved, and with additional properties forbidden in every object."""
     if isinstance(schema, list):
         return [_strict(part) for part in schema]
     if not isinstance(schema, dict):
@@ -108,5 +108,5 @@ class SchemaCheckedNode:
 
 
 def _events(response: http.client.HTTPResponse) -> Iterator[Any]:
-    """The data of a watch's first events. The test must have made that many changes."""
+    """Return the data of a watch's first `_EVENTS` events. The test must have made enough changes."""
     return islice((json.loads(line[6:]) for line in response if line.startswith(b"data: ")), _EVENTS)

@@ -39,7 +39,7 @@ from vaultdb.kv.commands import Command
 
 
 class Reply(NamedTuple):
-    """A response, header names in lower case."""
+    """An HTTP response, with header names in lower case."""
 
     status: int
     headers: dict[str, str]
@@ -51,7 +51,7 @@ class Reply(NamedTuple):
 
     @property
     def stable_headers(self) -> dict[str, str]:
-        """Without those that belong to the server or the connection."""
+        """The headers, except those that depend on the server or the connection."""
         return {n: v for n, v in self.headers.items() if n not in ("date", "connection", "transfer-encoding")}
 
 
@@ -64,7 +64,7 @@ class Frontend(Protocol):
 
 
 class FakeService:
-    """`flask_app.Service` in ten lines."""
+    """A minimal implementation of `flask_app.Service`."""
 
     def __init__(self, store: MachineStore) -> None:
         self.store = store
@@ -123,7 +123,7 @@ class FakeService:
 
 
 class FakeLoopService(AwaitableKeys, StoreKeys):
-    """`Node` over the same, as far as HTTP needs it."""
+    """The parts of `Node` that HTTP needs, implemented over a `FakeService`."""
 
     def __init__(self, service: FakeService) -> None:
         super().__init__(service.store)
@@ -225,7 +225,7 @@ class FlaskFrontend:
 
 
 class HttpFrontend:
-    """A node's own HTTP, from the bytes of a connection to the handler, without a socket."""
+    """The node's own HTTP server, from request parsing to the handler, without a socket."""
 
     def __init__(self) -> None:
         self.store = MachineStore()
@@ -244,7 +244,7 @@ class HttpFrontend:
         return Reply(response.status, fields, response.read())
 
     def send_part(self, request: bytes) -> bytes:
-        """What a client gets that goes away in the middle of its request."""
+        """Send an incomplete request, disconnect, and return what the server has sent."""
 
         async def send() -> bytes:
             with MemoryConnection(self.handler.handle, self.counters) as conversation:

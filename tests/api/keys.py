@@ -53,7 +53,7 @@ class StoreKeys:
         refusal = self.refusal or (self.store.failure if level.needs_consensus else None)
         if refusal is not None:
             self._later(lambda: callback(None, refusal))
-        elif self.cache is not None:  # nobody but the leader is asked
+        elif self.cache is not None:  # The values are cached, so storage is not read.
             self._later(lambda: callback(self._cached(keys), None))
         else:
             self.messages.append(("read", len(keys)))

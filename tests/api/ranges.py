@@ -158,8 +158,8 @@ class RangeNode:
 
 
 async def settle() -> None:
-    """Let the event loop run what is ready, and its short timers. One sleep would not do: if the process stalls, that
-    ends after two iterations.
+    """Let the event loop run its ready callbacks and short timers. A single sleep is not enough, because it would end
+    after two iterations if the process stalled.
     """
     for _ in range(20):
         await asyncio.sleep(0.001)
@@ -168,7 +168,7 @@ async def settle() -> None:
 def in_world(
     test: Callable[[RangeNode], Coroutine[Any, Any, None]],
 ) -> Callable[[], None]:
-    """Run the test in a loop. At its end no view is left in use, and no watch."""
+    """Run the test in an event loop, and check that no watch, stream or view is still in use afterwards."""
 
     async def run() -> None:
         world = RangeNode()
@@ -195,7 +195,7 @@ class SseEvent(NamedTuple):
 
 
 def events_of(text: bytes) -> list[SseEvent]:
-    """Every whole event in the text."""
+    """Parse all complete events in `text`."""
     found = []
     for block in text.decode().split("\n\n")[:-1]:
         fields = dict(line.split(": ", 1) for line in block.split("\n"))
@@ -207,7 +207,7 @@ def events_of(text: bytes) -> list[SseEvent]:
 
 
 class Watcher:
-    """Reads a watch of the gateway as fast as it comes."""
+    """Reads the events of a watch as fast as they arrive."""
 
     def __init__(self, stream: Any) -> None:
         self.stream = stream
@@ -233,7 +233,8 @@ class Watcher:
         return [event.data["revision"] for event in self.changes]
 
     async def until(self, condition: Callable[[], object], what: str = "events") -> None:
-        deadline_ns = deadline_after_ms(PATIENCE_S * 500)  # before the test's own timeout, for the better message
+        # This expires before the test's own timeout, because it gives a better message.
+        deadline_ns = deadline_after_ms(PATIENCE_S * 500)
         while ms_until(deadline_ns) > 0:
             if condition():
                 return
@@ -247,11 +248,11 @@ class Watcher:
         self.stream.close()
 
 
-# Both frontends over a world of their own.
+# Both front ends, each over its own node.
 
 
 class BlockingService:
-    """`flask_app.Service` for a node in another thread, as far as ranges need it."""
+    """The parts of `flask_app.Service` that ranges need, for a node in another thread."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, node: Node) -> None:
         self._loop, self._node = loop, node

@@ -1,4 +1,4 @@
-"""Sends HTTP byte by byte to a real api process."""
+"""Sends raw HTTP bytes to a real api process."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.api.server import ApiServer
 
 
 def exchange(server: ApiServer, data: bytes, *, then_close: bool = True) -> bytes:
-    """Send, say that no more comes, and return everything until the server hangs up."""
+    """Send `data`, half-close if `then_close` is set, and return all that arrives until the server closes."""
     with closing(server.connect()) as client:
         client.sendall(data)
         if then_close:

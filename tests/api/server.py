@@ -1,6 +1,6 @@
-"""A real api process for tests:
+"""A real api process for tests.
 
-`python -m tests.api.server CONFIG` is the process, `ApiServer` starts one and talks to it.
+`python -m tests.api.server CONFIG` runs the process. `ApiServer` starts one, and sends it requests.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ from vaultdb.runtime.supervisor_link import SupervisorLink
 
 START_TIMEOUT_MS = 60_000
 LONG_MS = 600_000
-"""A time that no test reaches."""
+"""A timeout that never expires during a test."""
 _TIMEOUTS = dict.fromkeys(("request_timeout_ms", "leader_wait_ms", "body_timeout_ms"), LONG_MS)
 
 
 class ApiServer:
-    """The api process of a one-node cluster, with stand-ins for its siblings.
+    """The api process of a one-node cluster, with fake consensus and storage processes.
 
     No request times out unless the test sets a timeout, because either process may stall on a busy machine.
     """
@@ -97,7 +97,7 @@ class ApiServer:
                     return self
             except OSError:
                 pass
-            sleep_ms(50)  # on a busy machine, the process could not start for all the questions
+            sleep_ms(50)  # On a busy machine, polling without a pause would starve the starting process.
         raise AssertionError(f"the api process did not come up: {self.log()}")
 
     def request(self, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b"") -> Reply:

@@ -1,6 +1,6 @@
-"""Stand-ins for what stands behind the api: a store in memory, and the two ROUTERs of a node's other processes over it.
+"""Fakes for the api's sibling processes: an in-memory store, and the ROUTER sockets of consensus and storage.
 
-Run as a script it is a process of its own: `python -m tests.api.siblings CONSENSUS_ENDPOINT STORAGE_ENDPOINT`.
+To run them in a separate process, use `python -m tests.api.siblings CONSENSUS_ENDPOINT STORAGE_ENDPOINT`.
 """
 
 from __future__ import annotations
@@ -27,9 +27,10 @@ from vaultdb.wire.codec import pack, unpack
 
 
 class MachineStore:
-    """The real state machine over a store in memory, where every write is committed at once.
+    """The real state machine over an in-memory store. Every write is committed immediately.
 
-    `failure` ends everything; `queue_is_full` makes ack=queued wait; `clock_ms` is the log time of the next write.
+    If `failure` is set, requests that need consensus fail with it. `queue_is_full` makes `ack=queued` wait for the
+    commit. `clock_ms` is the log time of the next write.
     """
 
     in_use = NEWEST
@@ -95,7 +96,7 @@ class MachineStore:
 
 
 class FakeSiblings:
-    """Consensus and storage of one node, over one store."""
+    """Fake consensus and storage processes that share one store."""
 
     def __init__(
         self, consensus_endpoint: str, storage_endpoint: str, store: MachineStore, checkpoints: Path | None = None
@@ -106,7 +107,7 @@ class FakeSiblings:
         self.consensus = sockets.bind_router(self.context, consensus_endpoint)
         self.storage = sockets.bind_router(self.context, storage_endpoint)
         self._kept: deque[tuple[zmq.Socket[bytes], bytes]] = deque()
-        """Answers for an api that has not connected to that socket yet, as storage keeps them."""
+        """Replies that are held until the api connects to their socket, as the real storage process holds them."""
 
     def serve(self, stopping: Callable[[], bool]) -> None:
         poller = zmq.Poller()
@@ -151,7 +152,7 @@ class FakeSiblings:
             store.reads += len(rest[3])
             values = store.memory.read(rest[3])
             self._to_api(self.storage, ipc.VALUES, instance_id, batch, store.applied, store.revision, values)
-        elif kind == ipc.SCAN:  # every range is empty here: ranges.py has a storage that scans
+        elif kind == ipc.SCAN:  # Every range is empty here. For real scans, see ranges.py.
             self._to_api(
                 self.storage, ipc.PAGE, instance_id, batch, store.applied, store.revision, 0, [], False, 0, b""
             )
@@ -181,7 +182,7 @@ class FakeSiblings:
 
 
 class SiblingsThread:
-    """Siblings served by a thread of the test's own process, so that a test can look into the store."""
+    """Runs the fake siblings in a thread of the test process, so that a test can inspect their store."""
 
     def __init__(
         self,

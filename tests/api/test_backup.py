@@ -39,11 +39,11 @@ from vaultdb.runtime.checkpoint import Manifest
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 from vaultdb.wire import ipc
 
-# The tar.
+# The tar archive.
 
 
 def test_a_backup_is_a_tar_that_begins_with_its_manifest(frontend: Frontend, tmp_path: Path) -> None:
-    """Promise: tar(1) alone makes of it a directory that verifies; Content-Length tells where it ends."""
+    """Promise: tar(1) alone extracts a directory that passes verification, and Content-Length is the archive's size."""
     frontend.request("PUT", "/key/k", body=b"v")
     reply = frontend.request("POST", "/cluster/backup")
     assert reply.status == 200
@@ -80,7 +80,7 @@ def test_sizes_beyond_what_old_tars_can_say() -> None:
     assert tarfile.TarInfo.frombuf(header, "utf-8", "strict").size == 1 << 36
 
 
-# Refusals.
+# Rejected requests.
 
 
 @pytest.mark.parametrize(
@@ -123,7 +123,7 @@ def test_a_stale_backup_needs_no_leader(fake_frontend: Frontend) -> None:
     assert fake_frontend.request("POST", "/cluster/backup?consistency=stale").status == 200
 
 
-# The question to storage.
+# The checkpoint request to storage.
 
 
 async def ask(node: ScriptedNode, name: str = "backup-x", *, is_stale: bool = False) -> asyncio.Task[CheckpointInfo]:
@@ -133,7 +133,7 @@ async def ask(node: ScriptedNode, name: str = "backup-x", *, is_stale: bool = Fa
 
 
 async def confirm(node: ScriptedNode, index: int) -> None:
-    """Answer the linearizable read that comes first."""
+    """Complete the linearizable read that precedes the checkpoint."""
     number, *_ = node.consensus.take(ipc.READ_INDEX)
     node.consensus.say(ipc.READ_STATE, number, index)
     await turn()
@@ -145,9 +145,9 @@ async def confirm(node: ScriptedNode, index: int) -> None:
 
 @scripted
 async def test_the_checkpoint_is_asked_for_after_a_confirmed_read(node: ScriptedNode) -> None:
-    """Promise: whatever was acknowledged before the request is in the backup.
+    """Promise: the backup contains every write that was acknowledged before the request.
 
-    Planted bug that this catches: a checkpoint that is asked for at once.
+    Planted bug: the checkpoint is requested without a linearizable read first.
     """
     task = await ask(node)
     assert node.storage.sent == []
@@ -160,7 +160,7 @@ async def test_the_checkpoint_is_asked_for_after_a_confirmed_read(node: Scripted
 
 @scripted
 async def test_a_stale_one_asks_nobody_else(node: ScriptedNode) -> None:
-    """Promise: it can be had without a quorum."""
+    """Promise: a stale backup works without a quorum."""
     task = await ask(node, is_stale=True)
     assert node.consensus.sent == []
     number, name = node.storage.take(ipc.CHECKPOINT)
@@ -170,9 +170,9 @@ async def test_a_stale_one_asks_nobody_else(node: ScriptedNode) -> None:
 
 @scripted
 async def test_an_older_state_than_was_confirmed_is_refused(node: ScriptedNode) -> None:
-    """Storage died in between and came back with less.
+    """Storage died after the read, and restarted with an older state.
 
-    Planted bug that this catches: a checkpoint whose index nobody compares.
+    Planted bug: the checkpoint's index is not compared with the read index.
     """
     task = await ask(node)
     await confirm(node, 7)
@@ -219,11 +219,11 @@ async def test_a_stray_answer_is_counted(node: ScriptedNode) -> None:
     assert node.counters.stray == 1
 
 
-# The directories.
+# The checkpoint directories.
 
 
 class Source:
-    """A gateway whose checkpoints stand in `directory`."""
+    """A fake gateway that creates its checkpoints in `directory`."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -297,7 +297,8 @@ def test_leftovers_are_deleted_at_the_start_and_what_is_not_ours_stays(source: S
         owner = BackupManager(source, source.directory, 0)
         wait_until_only(source.directory, "peer-2", "making.backup-77-1")
         made = await owner.begin()
-        source.store.make_checkpoint(source.directory / "backup-late-9")  # storage was slow: its asker had given up
+        # Storage finished this checkpoint after its request had timed out.
+        source.store.make_checkpoint(source.directory / "backup-late-9")
         other = await owner.begin()
         assert "backup-late-9" not in names_in(source.directory)
         assert len(names_in(source.directory)) == 4
@@ -332,9 +333,9 @@ def test_nothing_is_left_of_a_backup_that_could_not_begin(source: Source, fault:
 
 
 def test_what_is_finished_when_nobody_waits_for_it_is_deleted_soon(source: Source) -> None:
-    """Promise: not only with the next backup, which may be a day away.
+    """Promise: an abandoned checkpoint is deleted soon, and not only at the next backup, which may be a day later.
 
-    Planted bug that this catches: leftovers that only `begin` looks for.
+    Planted bug: only `begin` looks for leftover checkpoints.
     """
 
     async def test() -> None:
@@ -369,7 +370,7 @@ def sealed(directory: Path, size_bytes: int) -> tuple[Manifest, list[str]]:
 
 
 def test_a_file_that_lost_its_end_is_not_padded(tmp_path: Path) -> None:
-    """Promise: what the manifest does not describe is not sent as if it were."""
+    """Promise: a file that is shorter than its manifest entry causes an error, instead of being padded."""
     manifest, _ = sealed(tmp_path / "made", 5_000)
     (tmp_path / "made" / "000001.sst").write_bytes(b"x" * 4_999)
     with pytest.raises(IoFailed, match="lacks 1 bytes"):
@@ -382,9 +383,9 @@ def test_a_file_that_lost_its_end_is_not_padded(tmp_path: Path) -> None:
 def test_a_client_that_hardly_takes_anything_is_given_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rate_bytes_per_s: int, is_sent: bool
 ) -> None:
-    """Promise: nobody keeps a checkpoint for ever by taking a little now and then.
+    """Promise: a client cannot keep a checkpoint forever by reading very slowly.
 
-    Planted bug that this catches: a stream that lasts as long as its client does not stand still.
+    Planted bug: the stream continues for as long as the client reads anything.
     """
     seconds = 0.0
     monkeypatch.setattr(backups, "monotonic_ns", lambda: int(seconds * NS_PER_S))
@@ -399,7 +400,7 @@ def test_a_client_that_hardly_takes_anything_is_given_up(
 
 
 def test_a_full_disk_ends_it(tmp_path: Path) -> None:
-    """Promise: what a checkpoint keeps on the disk is given back when the node needs the room."""
+    """Promise: a backup is aborted, which frees its checkpoint, when the node runs low on disk space."""
     manifest, _ = sealed(tmp_path / "made", 5_000)
     chunks = Backup(tmp_path / "made", manifest, lambda: None, reserve_bytes=1 << 60).chunks()
     with pytest.raises(Unavailable, match=r"disk\.reserve_bytes"):
@@ -414,7 +415,7 @@ def handler_of(service: FakeLoopService) -> HttpHandler:
 
 
 class Watched(FakeService):
-    """Its backup tells when it was closed."""
+    """A service that records when its backup is closed."""
 
     def __init__(self, store: MachineStore, directory: Path) -> None:
         super().__init__(store)
@@ -431,7 +432,7 @@ class Watched(FakeService):
 
 
 def test_a_broken_read_leaves_the_response_incomplete(tmp_path: Path) -> None:
-    """The server then hangs up before Content-Length is reached; the checkpoint is given up."""
+    """The server closes the connection before it has sent Content-Length bytes, and releases the checkpoint."""
     store = MachineStore()
     store.files = {"000001.sst": b"x" * 5_000}
     service = Watched(store, tmp_path / "made")
@@ -452,7 +453,9 @@ def test_a_broken_read_leaves_the_response_incomplete(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("ending", ["whole", "gone", "never read", "broken"])
 def test_flask_gives_the_checkpoint_up_however_it_ends(tmp_path: Path, ending: str) -> None:
-    """Promise: under any WSGI server, which calls close() on what it was given (PEP 3333)."""
+    """Promise: the checkpoint is released under any WSGI server, since it must call close() on the response (PEP
+    3333).
+    """
     store = MachineStore()
     store.files = {"000001.sst": b"short" if ending != "broken" else b"x" * 5_000}
     service = Watched(store, tmp_path / "made")
@@ -471,7 +474,7 @@ def test_flask_gives_the_checkpoint_up_however_it_ends(tmp_path: Path, ending: s
 
 
 def test_a_client_that_hangs_up_while_the_checkpoint_is_made_ends_that() -> None:
-    """Planted bug that this catches: a checkpoint of many minutes, and a place among two, for nobody."""
+    """Planted bug: an abandoned checkpoint continues for many minutes, and occupies one of the two backup slots."""
     ended: list[str] = []
 
     class Slow(FakeLoopService):
@@ -496,7 +499,7 @@ def test_a_client_that_hangs_up_while_the_checkpoint_is_made_ends_that() -> None
 
 
 def test_nothing_is_read_for_a_client_that_is_gone() -> None:
-    """Planted bug that this catches: a stream that nobody watches, which is read to its end for nobody."""
+    """Planted bug: the backup is read to the end after its client has disconnected."""
     store = MachineStore()
     store.files = {"000001.sst": bytes(64 * backups.CHUNK_BYTES)}
     read: list[int] = []
@@ -529,7 +532,7 @@ class TestRealServer:
         """A test may pass settings as the fixture's parameter."""
         server = ApiServer(**getattr(request, "param", {}))
         assert server.siblings is not None
-        server.siblings.store.files = {"000001.sst": bytes(32 * limits.MIB)}  # more than any socket buffers
+        server.siblings.store.files = {"000001.sst": bytes(32 * limits.MIB)}  # This exceeds any socket buffer.
         try:
             yield server.wait_until_up()
         finally:
@@ -548,7 +551,7 @@ class TestRealServer:
         wait_until_only(own.node.checkpoints_dir)
 
     def test_a_client_that_does_not_read_delays_nobody(self, own: ApiServer) -> None:
-        """Promise: memory is bounded by what a connection may buffer, and the loop goes on."""
+        """Promise: memory is limited to the connection's buffer, and the event loop is not blocked."""
         with self.begin(own), self.begin(own):
             refused = own.request("POST", "/cluster/backup")
             assert (refused.status, refused.json["code"]) == (429, "busy")

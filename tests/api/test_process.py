@@ -38,7 +38,7 @@ def own() -> Iterator[ApiServer]:
 
 
 def test_a_stop_fits_this_processs_share_of_the_deadline() -> None:
-    """Behind that the supervisor kills it."""
+    """The supervisor kills the process once its share of the stop deadline has passed."""
     share_ms = SupervisorSettings().stop_deadline_ms / len(STOP_ORDER)
     assert share_ms > process.STOP_GRACE_MS + process.STOP_LAST_MS + 1_000 * (process.IDLE_TICK_S + process.TICK_S)
 
@@ -53,8 +53,8 @@ def test_sigterm_ends_it_cleanly(own: ApiServer) -> None:
 
 
 def test_a_connection_without_a_request_ends_after_the_time_that_is_set() -> None:
-    """Promise: by default the load balancers of AWS end it first, whose longest default is 350 s. A request that they
-    send just as the server ends the connection is lost.
+    """Promise: the default idle timeout exceeds those of the AWS load balancers (at most 350 s by default), so they
+    close the connection first. Otherwise a request that they send just as the server closes it would be lost.
     """
     assert ApiSettings().idle_timeout_ms > 350_000
     server = ApiServer(idle_timeout_ms=100)
@@ -70,8 +70,8 @@ def test_a_connection_without_a_request_ends_after_the_time_that_is_set() -> Non
 
 @pytest.mark.parametrize("is_stalled", [False, True])
 def test_requests_under_way_get_an_answer_when_it_stops(own: ApiServer, is_stalled: bool) -> None:
-    """Promise: a stop tells the waiting writer the truth: unknown, for its proposal was sent. That also holds if the
-    process does not run again until its time for stopping is over.
+    """Promise: when the process stops, a write that was already proposed gets an unknown outcome. This holds even if
+    the process is suspended until its stop deadline has passed.
     """
     assert own.siblings is not None
     own.siblings.store.failure = Unknown("silence")
@@ -91,8 +91,8 @@ def test_requests_under_way_get_an_answer_when_it_stops(own: ApiServer, is_stall
 
 
 def test_clients_that_do_not_read_do_not_hold_up_the_end(own: ApiServer) -> None:
-    """Promise: this process ends whatever clients do. Planted bugs that this catches: leaving a connection that waits
-    for room to write, or one that closes with bytes unsent, to their own deadline.
+    """Promise: the process exits whatever its clients do. Planted bugs: it waits for the timeout of a connection that
+    is blocked on writing, or of one that is closing with unsent bytes.
     """
     assert own.request("PUT", "/key/large", body=bytes(1_000_000)).status == 200
     stalled = [socket.socket() for _ in range(8)]
@@ -110,7 +110,7 @@ def test_clients_that_do_not_read_do_not_hold_up_the_end(own: ApiServer) -> None
 
 
 def test_a_restart_takes_the_same_port_at_once(own: ApiServer) -> None:
-    """Promise: connections in TIME_WAIT do not keep a successor out."""
+    """Promise: connections in TIME_WAIT do not prevent a new process from binding the port."""
     for _ in range(5):
         own.request("GET", "/health/live")
     assert own.stop() == ExitCode.CLEAN
@@ -122,7 +122,7 @@ def test_a_restart_takes_the_same_port_at_once(own: ApiServer) -> None:
 
 
 def test_a_taken_port_is_one_sentence_and_its_own_exit_code() -> None:
-    """Promise: ADDRESS_TAKEN, with the address named."""
+    """Promise: the exit code is ADDRESS_TAKEN, and the message names the address."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -137,7 +137,9 @@ def test_a_taken_port_is_one_sentence_and_its_own_exit_code() -> None:
 
 
 def test_ctrl_c_is_left_to_the_launcher(own: ApiServer) -> None:
-    """Promise: SIGINT, which a terminal sends to all, ends nothing here. Catches: uvicorn's own signal handlers."""
+    """Promise: the process ignores SIGINT, which a terminal sends to the whole process group. Catches: a server
+    library, such as uvicorn, installs its own signal handlers.
+    """
     own.child.send_signal(signal.SIGINT)
     until_ns = deadline_after_ms(500)
     while ms_until(until_ns) > 0:
@@ -145,7 +147,9 @@ def test_ctrl_c_is_left_to_the_launcher(own: ApiServer) -> None:
 
 
 def test_without_siblings_it_is_alive_not_ready_and_tells_status() -> None:
-    """Promise: graceful degradation: status with nulls and who is missing; reads and writes get 503."""
+    """Promise: the api degrades gracefully. /status has nulls and names the missing processes, and reads and writes get
+    503.
+    """
     server = ApiServer(request_timeout_ms=700, siblings=False, port=free_ports(1))
     try:
         server.wait_until_up("/health/live")

@@ -21,7 +21,7 @@ LONG_MS = 600_000
 
 
 def test_a_node_refuses_connections_until_it_can_serve(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its clients have others to ask. Planted bug: listening at once, and letting them wait."""
+    """Refused clients can try other nodes. Planted bug: the node listens immediately, and makes them wait."""
     monkeypatch.setattr(process, "READY_WAIT_MS", LONG_MS)
     monkeypatch.setattr("vaultdb.api.gateway.reads.READY_TIMEOUT_MS", LONG_MS)
     port = free_ports(1)
@@ -39,7 +39,7 @@ def test_a_node_refuses_connections_until_it_can_serve(tmp_path: Path, monkeypat
     thread.start()
 
     def asked() -> int | None:
-        """The status of an answer; None: refused."""
+        """Return the status of /health/ready, or None if the connection is refused."""
         connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
         try:
             connection.request("GET", "/health/ready")
@@ -50,7 +50,7 @@ def test_a_node_refuses_connections_until_it_can_serve(tmp_path: Path, monkeypat
             connection.close()
 
     for _ in range(2):
-        os.read(reader, 1)  # its loop turns, and has turned
+        os.read(reader, 1)  # Two heartbeats show that the event loop is running.
     assert asked() is None
     siblings = SiblingsThread(node.consensus_endpoint, node.storage_endpoint)
     try:

@@ -41,7 +41,7 @@ def answers_of(
     story: Callable[[int, Callable[[], Coroutine[Any, Any, None]]], Coroutine[Any, Any, bytes]],
     certificates: ServerCertificates | None = None,
 ) -> bytes:
-    """What the story returns. It is called with the port of a server and a function that stops it."""
+    """Run `story` with the port of a new server and a function that stops it, and return its result."""
 
     async def serve() -> bytes:
         ok = HttpResponse(200, [(b"content-length", b"2")], b"ok")
@@ -53,7 +53,7 @@ def answers_of(
         await listeners.open([listener])
 
         async def stop() -> None:
-            """As api/process.py does."""
+            """Stop the server in the same way as api/process.py."""
             await listeners.close()
             connections.begin_shutdown()
             await listeners.abort_handshakes()
@@ -68,7 +68,7 @@ def answers_of(
 
 
 def test_a_request_on_a_connection_that_nobody_has_accepted_yet_is_answered() -> None:
-    """Planted bug: closing the listener, with which the kernel resets who waits there."""
+    """Planted bug: the listener is closed, so the kernel resets the connections in its backlog."""
 
     async def story(port: int, stop: Callable[[], Coroutine[Any, Any, None]]) -> bytes:
         with connected(port) as client:
@@ -82,7 +82,9 @@ def test_a_request_on_a_connection_that_nobody_has_accepted_yet_is_answered() ->
 
 
 def test_a_request_that_meets_the_stop_on_an_idle_connection_is_answered() -> None:
-    """Planted bug: closing idle connections at once. Pipelined ones are answered as well: only the last one ends it."""
+    """Planted bug: idle connections are closed immediately. Pipelined requests are answered too, and only the last
+    response closes the connection.
+    """
 
     async def story(port: int, stop: Callable[[], Coroutine[Any, Any, None]]) -> bytes:
         with connected(port) as client:
@@ -100,8 +102,8 @@ def test_a_request_that_meets_the_stop_on_an_idle_connection_is_answered() -> No
 
 
 def test_a_client_that_meets_the_stop_in_its_handshake_is_answered(tmp_path: Path) -> None:
-    """Planted bug: a stop that waits for open connections only. With TLS 1.3, the client has sent its request before it
-    could learn that nobody takes it.
+    """Planted bug: the shutdown waits only for established connections. With TLS 1.3, the client sends its request
+    before it can learn that the server will not accept it.
     """
     files: dict[str, Any] = {**made_certificates(tmp_path)}
     security = SecuritySettings(**files)

@@ -1,4 +1,4 @@
-"""HTTP and Redis' protocol over TLS, on a real api process."""
+"""HTTP and the Redis protocol over TLS, on a real api process."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.system
 
 
 def test_every_frontend_of_http_answers(tls_server: ApiServer) -> None:
-    """Each way through the api; and one that is refused while it still sends."""
+    """This covers each request path through the api, and a request that is rejected before its body is complete."""
     assert tls_server.request("PUT", "/key/a", body=b"x" * 100_000).status == 200
     assert tls_server.request("GET", "/key/a").body == b'{"a": "%s"}' % (b"x" * 100_000)
     assert tls_server.request("GET", "/key/a?consistency=stale").status == 200
@@ -97,7 +97,7 @@ def keys(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def own(keys: Path) -> Iterator[ApiServer]:
-    """A process of the test's own, which asks for certificates."""
+    """A separate api process for the test, which requires client certificates."""
     server = ApiServer(security=made_certificates(keys) | {"client_certs": "required"})
     try:
         yield server.wait_until_up()
@@ -106,10 +106,12 @@ def own(keys: Path) -> Iterator[ApiServer]:
 
 
 def test_certificates_are_renewed_while_the_node_runs(own: ApiServer, keys: Path) -> None:
-    """Connections that are open go on. A broken file changes nothing. Planted bug: a context that is made once."""
+    """Open connections keep working, and an invalid file is ignored. Planted bug: the TLS context is created only
+    once.
+    """
 
     def shown() -> int:
-        """The serial number of what a new connection is shown."""
+        """Return the serial number of the certificate that a new connection receives."""
         assert own.trust is not None
         with (
             socket.create_connection(("127.0.0.1", own.port), PATIENCE_S) as plain,
@@ -154,7 +156,7 @@ def test_faults_of_the_files_name_them(tmp_path: Path) -> None:
 
 
 def test_how_long_callers_accept_a_certificate_is_known(tmp_path: Path) -> None:
-    """The log warns of one that ends, and of one that another authority has signed."""
+    """The node uses this to warn about a certificate that is about to expire or was signed by another CA."""
     made_certificates(tmp_path)
     files = security_in(tmp_path)
     shown = ServerCertificates(files, "node0")

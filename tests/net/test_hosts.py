@@ -1,4 +1,4 @@
-"""Hosts: one spelling, brackets only before a port, and every address of a name is listened on."""
+"""Hosts have one canonical spelling, with brackets only before a port. A node listens on every address of a name."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_brackets_stand_before_a_port() -> None:
 
 @pytest.fixture
 def names(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A resolver that knows three names; it lists addresses of IPv6 first, as most systems do."""
+    """Install a resolver that knows three names. It lists IPv6 addresses first, as most systems do."""
     known = {"both": ["::1", "127.0.0.1"], "six": ["::1"], "absent": ["2001:db8::1", "127.0.0.1"]}
     resolve = socket.getaddrinfo
 
@@ -72,7 +72,9 @@ def names(monkeypatch: pytest.MonkeyPatch) -> None:
     ("host", "reached"), [("both", ["127.0.0.1", "::1"]), ("six", ["::1"]), ("::", ["127.0.0.1", "::1"])]
 )
 def test_every_address_of_a_name_is_listened_on(host: str, reached: list[str]) -> None:
-    """A client may take any of them, and some take the first alone. Planted bug: listening on the first alone."""
+    """A client may use any of the addresses, and some try only the first. Planted bug: only the first address is
+    bound.
+    """
     port = free_ports(1)
     listeners = hosts.listen(host, port, backlog=1)
     try:
@@ -95,7 +97,7 @@ def test_an_address_that_this_machine_has_not_is_passed_over_if_there_is_another
 
 @pytest.mark.parametrize("host", ["vault0..internal", "a" * 64])
 def test_a_name_that_cannot_be_looked_up_is_an_error_of_the_system(host: str) -> None:
-    """Python's codec for host names has errors of its own, which no caller expects."""
+    """Python's codec for host names raises its own errors, which callers do not expect, so they become `OSError`."""
     with pytest.raises(OSError, match="not a host name"):
         hosts.listen(host, 1, backlog=1)
 
@@ -108,12 +110,14 @@ def test_where_one_address_is_taken_no_other_is_kept() -> None:
         with pytest.raises(OSError, match="in use") as caught:
             hosts.listen("both", port, backlog=1)
         socket.create_server(("127.0.0.1", port)).close()
-    del caught  # until here it kept alive, and so open, what was not closed
+    del caught  # Until now, the exception's traceback kept any leaked socket open.
 
 
 @pytest.mark.usefixtures("names")
 def test_names_with_an_address_of_ipv4_are_known_by_it() -> None:
-    """Nodes of every version reach each other at such names. Planted bug: taking the first address as it comes."""
+    """IPv4 comes first, so that nodes of all versions can reach each other. Planted bug: the resolver's first address
+    is used.
+    """
     assert [one.family for one in hosts.addresses_of("both", 1)] == [V4, V6]
     assert hosts.resolve("both") == ["127.0.0.1", "::1"]
     assert [hosts.is_address(host) for host in ("both", "127.0.0.1", "::1", "1.2")] == [False, True, True, False]

@@ -1,4 +1,4 @@
-"""Where a node listens: names and addresses that are not there yet, and those where nobody could reach it."""
+"""A node waits for names and addresses that are not available yet, and rejects an address that peers cannot reach."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ELSEWHERE = "192.0.2.1"
 
 
 class Dns:
-    """What `resolve` answers for each name, in turn; the last answer stays."""
+    """A fake resolver that returns each name's results in turn, and then repeats the last one."""
 
     def __init__(self, answers: Mapping[str, list[list[str]]]) -> None:
         self._answers = {host: list(found) for host, found in answers.items()}
@@ -43,7 +43,7 @@ def supervision(monkeypatch: pytest.MonkeyPatch) -> Iterator[SupervisorLink]:
 
 
 def test_a_name_and_an_address_that_are_not_there_yet_are_waited_for(supervision: SupervisorLink) -> None:
-    """With one line for each reason. Planted bug: taking whatever is wrong for a port that is taken."""
+    """Each reason is logged once. Planted bug: every error is reported as a port in use."""
     dns = Dns({"vault0": [[], [], [ELSEWHERE], [ELSEWHERE, "127.0.0.1"]]})
     with capture_logs() as lines:
         assert listen_address.addresses(node("vault0"), supervision, dns.resolve) == ["127.0.0.1"]
@@ -60,7 +60,7 @@ def test_who_waits_can_be_stopped(supervision: SupervisorLink) -> None:
 
 @pytest.mark.parametrize("other", [[ELSEWHERE], []], ids=["elsewhere", "in no file of this machine"])
 def test_a_node_that_others_could_not_reach_is_refused(supervision: SupervisorLink, other: list[str]) -> None:
-    """Debian's /etc/hosts has such a line for the machine's own name."""
+    """Debian's /etc/hosts maps the machine's own name to 127.0.1.1."""
     dns = Dns({"vault0": [["127.0.1.1"]], "vault1": [other]})
     with pytest.raises(ConfigInvalid, match=r"vault0 is 127\.0\.1\.1 .* node1 cannot reach it; set `listen`"):
         listen_address.addresses(node("vault0", "vault1"), supervision, dns.resolve)

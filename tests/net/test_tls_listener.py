@@ -1,4 +1,4 @@
-"""Who stands at a port that speaks TLS and says nothing, or too many of them."""
+"""The TLS listener limits how long clients may take for their handshake, and how many may be pending."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Echo(asyncio.Protocol):
 
 
 async def hung_up(connection: socket.socket) -> bool:
-    """Once the other end has closed it."""
+    """Wait until the connection is readable, and return whether the other end has closed it."""
     connection.setblocking(False)
     async with asyncio.timeout(PATIENCE_S):
         return await asyncio.get_running_loop().sock_recv(connection, 1) == b""
@@ -62,7 +62,7 @@ def test_who_says_nothing_is_not_waited_for(
 def test_of_many_that_say_nothing_the_first_makes_room(
     listener: socket.socket, certificates: ServerCertificates, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted bug: a bound that keeps those out who have something to say."""
+    """Planted bug: silent connections fill the limit, and keep legitimate clients out."""
     monkeypatch.setattr(tls_listener, "_WAITING_MAX", 2)
 
     async def run() -> None:
@@ -90,7 +90,7 @@ def test_of_many_that_say_nothing_the_first_makes_room(
 def test_of_many_that_end_no_handshake_the_first_makes_room(
     listener: socket.socket, certificates: ServerCertificates, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted bug: only who says nothing at all is counted."""
+    """Planted bug: only connections that have sent nothing count towards the limit."""
     monkeypatch.setattr(tls_listener, "_WAITING_MAX", 2)
     monkeypatch.setattr(tls_listener, "_HANDSHAKE_TIMEOUT_S", 10 * PATIENCE_S)
 

@@ -1,4 +1,4 @@
-"""Programs find their token in variables and files."""
+"""Programs find their token in environment variables and files."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_the_variable_the_named_file_and_the_configured_one(tmp_path: Path, monk
 
 
 def test_what_is_wrong_with_a_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: the sentence names the cause and the cure, and never the token."""
+    """Promise: the error message gives the cause and the remedy, and never contains the token."""
     path = tmp_path / "token"
     assert tokens.find(str(path)) == "", "a configured file is for those who have it"
     monkeypatch.setenv(tokens.FILE_VARIABLE, str(path))

@@ -1,4 +1,4 @@
-"""The manifest of a state on disk: what it names is there and whole, and nothing of it is believed unchecked."""
+"""A checkpoint's manifest is validated when it is read, and the files that it lists must exist and be intact."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def test_a_damaged_manifest_is_refused(state: Path, content: bytes) -> None:
     ],
 )
 def test_no_file_outside_the_directory_can_be_named(name: str) -> None:
-    """Manifests come from peers. Planted bug: joining the name to the directory unchecked."""
+    """Manifests come from peers. Planted bug: the name is joined to the directory without validation."""
     with pytest.raises(CorruptData, match="describes no file"):
         checkpoint.parse(document(files=[{"name": name, "bytes": 1, "sha256": "0" * 64}]))
 
@@ -151,7 +151,7 @@ def test_nothing_may_be_missing(field: str) -> None:
 
 
 def test_a_crash_while_the_manifest_is_written_leaves_none(state: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The manifest is the sign of completeness, so it is there as a whole or not at all."""
+    """The manifest marks the checkpoint as complete, so it must be written atomically."""
 
     class Crash(Exception):
         pass

@@ -1,4 +1,4 @@
-"""Which options of a process its sentences repeat."""
+"""The options that a process repeats when its messages suggest a command."""
 
 from __future__ import annotations
 
@@ -11,7 +11,9 @@ from vaultdb.runtime import command_line
 
 
 def test_commands_find_the_cluster_from_any_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted: `restart node2` on the monitor's page starts nothing, because it means another cluster."""
+    """Planted bug: the `restart node2` command on the monitor's page starts nothing, because it refers to another
+    cluster.
+    """
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(
         sys, "argv", ["launcher.py", "start", "--detach", "--config", "my.toml", "--data=/srv/v", "--set", "a.b=c"]

@@ -1,4 +1,4 @@
-"""The record of the newest verified backup, between the commands and the nodes."""
+"""The record of the newest verified backup, which the backup commands write and the nodes read."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DAY_MS = 24 * 3600 * 1000
 
 
 async def told(directory: str) -> object:
-    """What a node tells once it has looked."""
+    """Return the backup status that a node reports after it has searched `directory`."""
     last = LastBackup(BackupSettings(target_dir=directory), asyncio.get_running_loop())
     last.sweep(1)
     assert last.stats() is None
@@ -29,11 +29,13 @@ async def told(directory: str) -> object:
 
 
 def test_the_newest_verified_backup_is_known_while_it_is_there(tmp_path: Path) -> None:
-    """Planted bugs: an older one that is verified later replaces it; a deleted one counts, or hides the one before."""
+    """Planted bugs: an older backup that is verified later replaces the newest; a deleted backup still counts, or hides
+    the previous one.
+    """
     assert verified_backups.newest(tmp_path / "none") is None
     assert verified_backups.newest(tmp_path) == (0, None)
     for name, created in (("new", NEW), ("old", OLD)):
-        (tmp_path / name).mkdir(mode=0o000)  # a node may look at the record only
+        (tmp_path / name).mkdir(mode=0o000)  # A node may be allowed to read only the record.
         verified_backups.record_verified(tmp_path / name, created)
         assert verified_backups.newest(tmp_path) == (NEW_MS, None)
     assert (tmp_path / verified_backups.RECORD_NAME).stat().st_mode & 0o004
@@ -45,7 +47,7 @@ def test_the_newest_verified_backup_is_known_while_it_is_there(tmp_path: Path) -
 
 
 def test_a_node_tells_it_without_waiting(tmp_path: Path) -> None:
-    """Planted bug: the event loop looks at a directory that may hang."""
+    """Planted bug: the event loop itself reads the directory, which may hang."""
     (tmp_path / "new").mkdir()
     verified_backups.record_verified(tmp_path / "new", NEW)
     known = {"dir": str(tmp_path), "created_ms": NEW_MS, "age_max_ms": BackupSettings().age_max_ms, "fault": None}
@@ -55,7 +57,7 @@ def test_a_node_tells_it_without_waiting(tmp_path: Path) -> None:
 
 
 def test_a_node_tells_that_it_may_not_look(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: the error ends the look, and nothing is ever told."""
+    """Planted bug: the error aborts the search, and nothing is ever reported."""
 
     def refuse(path: Path, *_: object, **__: object) -> None:
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))

@@ -1,4 +1,4 @@
-"""A slow link on loopback: a TCP relay that lets bytes pass at a given rate, in one direction."""
+"""A slow link on loopback: a TCP relay that limits the bandwidth in one direction."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from vaultdb.limits import KIB
 from vaultdb.runtime.clock import sleep_ms
 
 _BUFFER_BYTES = 16 * KIB
-"""Of the kernel, so that what is on its way is not there at once."""
+"""The size of the kernel's receive buffer. It is small, so that the sender cannot hand over all its data at once."""
 _CHUNKS_PER_S = 20
 
 
 class SlowLink:
-    """Accepts connections and passes them on to `target_port`. `slow_down`: what the target sends is slow; otherwise
-    what is sent to it. The other direction is fast.
+    """Accepts connections and relays them to `target_port`. If `slow_down` is set, data from the target is throttled.
+    Otherwise, data to the target is throttled.
     """
 
     def __init__(self, target_port: int, bytes_per_s: int, *, slow_down: bool) -> None:
@@ -53,7 +53,7 @@ class SlowLink:
                 self._start(self._pass, server, client, self._slow_down)
 
     def _pass(self, source: socket.socket, sink: socket.socket, is_slow: bool) -> None:
-        """Until one of them is closed; then both are."""
+        """Copy from `source` to `sink` until either is closed, and then shut down both."""
         with contextlib.suppress(OSError):
             while found := source.recv(self._bytes_per_s // _CHUNKS_PER_S if is_slow else _BUFFER_BYTES):
                 sink.sendall(found)

@@ -90,7 +90,7 @@ class Node:
             self.hits += 1
 
     def interrupt_storage(self) -> None:
-        """The api reads after any instruction of storage, which may be its last."""
+        """Run a step of storage. After any of its instructions, the api may read, and storage may be killed."""
 
         def between() -> None:
             chance = self.rng.random()
@@ -110,7 +110,7 @@ class Node:
                 return
 
     def interrupt_api(self) -> None:
-        """Storage does a little, or goes round the ring, while the api is paused."""
+        """Run a lookup. While it is paused, storage may take one step, or enough steps to wrap around the ring."""
 
         def between() -> None:
             if self.rng.random() < 0.01:

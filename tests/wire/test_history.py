@@ -1,4 +1,4 @@
-"""Each meaning of a history reply has its fixed form in the message, and is decoded under its own name."""
+"""Each kind of history reply has a fixed encoding, and is decoded into the right named field."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""On a slow link what is sent arrives, and a connection is given up only when nothing does (row 29)."""
+"""Messages arrive over a slow link, and a connection is closed only if nothing arrives."""
 
 from __future__ import annotations
 
@@ -39,7 +39,9 @@ def port() -> int:
 
 
 def test_a_message_that_takes_longer_than_a_stopped_peer_is_waited_for(context: zmq.Context[Socket], port: int) -> None:
-    """Planted bug: a ROUTER as impatient as the DEALERs: it breaks the connection in the middle, for ever."""
+    """Planted bug: the ROUTER has the DEALER's short heartbeat timeout, so it disconnects in the middle of the message
+    on every attempt.
+    """
     router = sockets.bind_router(context, f"tcp://{HOST}:{port}")
     link = SlowLink(port, 64 * KIB, slow_down=False)
     dealer = sockets.connect_dealer(context, f"tcp://{HOST}:{link.port}")
@@ -52,7 +54,7 @@ def test_a_message_that_takes_longer_than_a_stopped_peer_is_waited_for(context: 
 
 @pytest.mark.long
 def test_pieces_of_a_snapshot_arrive_at_32_kb_per_s(context: zmq.Context[Socket], port: int) -> None:
-    """Planted bug: pieces of 256 KiB. No whole one ever comes."""
+    """Planted bug: the pieces are 256 KiB, so none arrives completely before the heartbeat timeout."""
     content = os.urandom(150 * KIB)
     router = sockets.bind_router(context, f"tcp://{HOST}:{port}")
     is_done = threading.Event()
@@ -81,7 +83,7 @@ def test_pieces_of_a_snapshot_arrive_at_32_kb_per_s(context: zmq.Context[Socket]
     try:
         with BulkConnection(context, source, stop_fd) as bulk:
             assert b"".join(piece.data for piece in bulk.pieces(0, 0, len(content))) == content
-        assert link.connections_total <= 2  # on a busy machine a piece may take longer than the DEALER's patience, once
+        assert link.connections_total <= 2  # On a busy machine, one piece may exceed the DEALER's heartbeat timeout.
     finally:
         out_of_patience.cancel()
         is_done.set()
@@ -91,8 +93,8 @@ def test_pieces_of_a_snapshot_arrive_at_32_kb_per_s(context: zmq.Context[Socket]
 
 
 def test_a_peer_that_says_nothing_any_more_is_noticed_soon(context: zmq.Context[Socket], port: int) -> None:
-    """By who speaks to it: what relies on connections looks at the DEALERs. Planted bug: DEALERs as patient as the
-    ROUTER.
+    """The sender's DEALER must detect the silent peer, because the connection state is taken from the DEALERs. Planted
+    bug: DEALERs have the ROUTER's long heartbeat timeout.
     """
     router = sockets.bind_router(context, f"tcp://{HOST}:{port}")
     with Partitions({0: port, 1: port}) as partitions:

@@ -35,7 +35,7 @@ def endpoint() -> Iterator[str]:
 
 
 def pair(context: zmq.Context[Socket], endpoint: str) -> tuple[Socket, Socket]:
-    """A ROUTER and a connected DEALER, each having heard of the other."""
+    """Return a ROUTER and a DEALER that are connected and have exchanged a message."""
     router = bind_router(context, endpoint)
     dealer = connect_dealer(context, endpoint, b"dealer")
     assert dealer.poll(PATIENCE_MS, zmq.POLLOUT)
@@ -58,13 +58,13 @@ def test_a_message_that_waits_is_reported_and_then_not(context: zmq.Context[Sock
 def test_a_send_may_swallow_the_edge_and_the_message_is_reported_all_the_same(
     context: zmq.Context[Socket], endpoint: str
 ) -> None:
-    """Planted bug: not looking at two-way sockets again before blocking."""
+    """Planted bug: two-way sockets are not checked again before blocking."""
     router, dealer = pair(context, endpoint)
     waiter = SocketPoller(two_way=[router])
     assert waiter.wait(AT_ONCE_MS) == set()
     for number in range(200):
         assert try_send(dealer, b"%d" % number)
-        while not sockets.has_message(router):  # as a send on it does: takes the edge, leaves the message
+        while not sockets.has_message(router):  # Like a send, this consumes the edge and leaves the message.
             pass
         assert waiter.wait(AT_ONCE_MS) == {router}, f"message {number} lies there without a wake-up"
         assert len(list(drain(router))) == 1
@@ -72,7 +72,7 @@ def test_a_send_may_swallow_the_edge_and_the_message_is_reported_all_the_same(
 
 
 def test_what_one_turn_left_is_reported_to_the_next(context: zmq.Context[Socket], endpoint: str) -> None:
-    """Planted bug: not looking again at a receiving socket whose drain was cut off."""
+    """Planted bug: a receiving socket is not checked again after it was only partly drained."""
     router, dealer = pair(context, endpoint)
     waiter = SocketPoller(receiving=[router])
     total = limits.DRAIN_MESSAGES_MAX + 100
@@ -98,7 +98,9 @@ def test_descriptors_and_sockets_are_waited_for_together(context: zmq.Context[So
 
 
 def test_a_socket_that_comes_later_is_waited_for_until_it_goes(context: zmq.Context[Socket], endpoint: str) -> None:
-    """What had arrived before it was added has no edge any more. Planted bug: not looking at it once."""
+    """A message that arrived before the socket was added triggers no edge. Planted bug: a new socket is not checked
+    once.
+    """
     router, dealer = pair(context, endpoint)
     waiter = SocketPoller()
     assert try_send(dealer, b"1")
@@ -117,7 +119,7 @@ def test_a_send_to_nobody_is_refused(context: zmq.Context[Socket], endpoint: str
 
 
 def test_a_send_into_a_full_queue_is_refused(context: zmq.Context[Socket], endpoint: str) -> None:
-    """The receiver does not read: bounded memory on both sides."""
+    """Memory is bounded on both sides if the receiver does not read."""
     _, dealer = pair(context, endpoint)
     sent = 0
     while try_send(dealer, b"x" * 1000):
@@ -134,7 +136,7 @@ def test_a_taken_address_is_told_with_its_name(context: zmq.Context[Socket]) -> 
 
 
 def test_an_address_that_is_not_here_is_not_called_taken(context: zmq.Context[Socket]) -> None:
-    """It may come back: the process is restarted until then."""
+    """The address may become available later, so the process is restarted until it does."""
     with pytest.raises(IoFailed, match=r"192\.0\.2\.1"):
         bind_router(context, "tcp://192.0.2.1:1")
 

@@ -93,7 +93,7 @@ def test_every_key_that_a_command_names_is_checked(command: Command) -> None:
 
 
 def test_who_may_only_write_is_told_nothing() -> None:
-    """Promise: whatever tells that a key was there needs the right to read it."""
+    """Promise: any command whose result reveals whether a key existed requires the right to read that key."""
     writer = Rights(write=(b"",))
     writer.check_command(commands.put([(b"a", b"")]))
     for command in (commands.delete([b"a"]), commands.increment(b"a", 1), commands.delete_range(b"a", b"b")):
@@ -132,7 +132,9 @@ def test_the_right_to_purge_is_for_chosen_prefixes() -> None:
 
 
 class AuthNode(StoreKeys):
-    """A door over the real state machine; `applied` is what storage would mark."""
+    """An authenticator over the real state machine. `applied` is the table in which storage would record token
+    changes.
+    """
 
     def __init__(self, *, has_marks: bool = True) -> None:
         super().__init__()
@@ -166,7 +168,7 @@ class AuthNode(StoreKeys):
         super().propose(commands, marked, idempotency_keys, queued=queued, by=by)
 
     def probe(self) -> asyncio.Future[Any]:
-        """As api/gateway/readiness.py; here no leader is heard."""
+        """Return a probe that is already finished, and that does not confirm a leader. See `Readiness.probe`."""
         done: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         done.set_result(None)
         return done
@@ -215,7 +217,7 @@ def test_the_right_to_purge_needs_the_upgrade(monkeypatch: pytest.MonkeyPatch) -
 
 @pytest.mark.parametrize("has_marks", [True, False])
 def test_a_revoked_token_is_refused_at_once(has_marks: bool) -> None:
-    """Promise: on a node that has applied the revocation, with or without shared memory."""
+    """Promise: once a node has applied a revocation, it rejects the token, with or without shared memory."""
 
     async def story(stage: AuthNode) -> None:
         token = await stage.make()
@@ -257,7 +259,7 @@ def test_nobody_is_asked_while_the_tokens_are_the_same() -> None:
 
 
 def test_a_node_that_is_cut_off_takes_no_token_after_a_while() -> None:
-    """Promise: whoever was revoked elsewhere gets in here for `cut_off_ms` at most."""
+    """Promise: a partitioned node accepts a token that was revoked elsewhere for at most `cut_off_ms`."""
 
     async def story(stage: AuthNode) -> None:
         assert await stage.enter(ROOT) == "root"
@@ -298,7 +300,7 @@ def test_a_token_expires_by_the_clock_on_the_wall(monkeypatch: pytest.MonkeyPatc
 
 
 def test_an_address_that_is_refused_often_must_wait() -> None:
-    """Promise: 429 for guesses, while valid tokens from there are still taken."""
+    """Promise: repeated guesses get 429, while valid tokens from the same address are still accepted."""
 
     async def story(stage: AuthNode) -> None:
         for _ in range(BURST):
@@ -344,8 +346,8 @@ def test_what_no_token_can_be(body: bytes, said: str) -> None:
 
 
 def test_a_token_has_the_rights_that_its_role_has_now() -> None:
-    """Promise: a change of the role counts for all its tokens at once. Planted bug: they keep those they were made
-    with.
+    """Promise: a change to a role applies to all its tokens immediately. Planted bug: tokens keep the rights that they
+    were created with.
     """
 
     async def story(stage: AuthNode) -> None:
@@ -371,7 +373,7 @@ def test_a_token_has_the_rights_that_its_role_has_now() -> None:
 
 
 def test_a_connection_stays_when_the_role_of_its_token_changes() -> None:
-    """Promise: clients of Redis' protocol need not log in again. Caught: they got NOAUTH with a valid token."""
+    """Promise: Redis clients need not log in again. Catches: clients with a valid token got NOAUTH."""
 
     async def story(stage: AuthNode) -> None:
         await stage.order(token_requests.SET_ROLE, "trader", b'{"read": ["a/"]}')
@@ -392,7 +394,7 @@ def test_a_connection_stays_when_the_role_of_its_token_changes() -> None:
 
 
 def test_only_a_token_that_may_write_everything_learns_the_lease_of_a_key() -> None:
-    """Promise: others cannot end leases, and with them keys, of which they have read one."""
+    """Promise: other tokens cannot revoke a lease, and so delete its keys, just because they have read one of them."""
 
     async def story(stage: AuthNode) -> None:
         granted = [commands.lease_grant(7, 60_000), commands.put([(b"a/1", b"v")], lease=7)]
@@ -412,7 +414,7 @@ def test_only_a_token_that_may_write_everything_learns_the_lease_of_a_key() -> N
 
 
 def test_a_role_gives_nothing_that_who_sets_it_lacks() -> None:
-    """Nor does a token that is made with one."""
+    """A caller cannot grant rights that it lacks, either by setting a role or by creating a token with that role."""
 
     async def story(stage: AuthNode) -> None:
         await stage.order(token_requests.SET_ROLE, "all", b'{"read": [""]}')

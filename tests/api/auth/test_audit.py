@@ -34,7 +34,9 @@ def _all_levels(_quiet_logs: None) -> None:
     ],
 )
 def test_an_order_is_said_to_be_done_only_if_it_is(status: int, event: str) -> None:
-    """Promise: who looks for "token made" finds the tokens that there are. Planted bug: refused ones are among them."""
+    """Promise: "token made" is logged only for tokens that were created. Planted bug: it is also logged for rejected
+    requests.
+    """
     with capture_logs() as lines, AdminAudit(CREATE, b"/auth/tokens", b"{}", b"r1", None, "10.0.0.1") as order:
         order.status = status
     (line,) = lines
@@ -43,7 +45,7 @@ def test_an_order_is_said_to_be_done_only_if_it_is(status: int, event: str) -> N
 
 
 def test_the_audit_log_is_written_at_every_level(capfd: pytest.CaptureFixture[str]) -> None:
-    """Caught: a node with `logging.level = "warning"` left no trace of who made tokens."""
+    """Catches: a node with `logging.level = "warning"` did not record who created tokens."""
     logs.configure(LoggingSettings(level="error"))
     logs.logger("api").warning("nothing of this level")
     with AdminAudit(CREATE, b"/auth/tokens", b"{}", b"r1", None, "::1") as order:
@@ -86,7 +88,7 @@ TXN = commands.txn(
 def test_writes_of_chosen_prefixes_are_named(
     command: commands.Command, outcome: WriteOutcome, told: dict[str, Any] | None
 ) -> None:
-    """Promise: who looks for a key finds what has changed it, and nothing that has not."""
+    """Promise: searching the audit log for a key finds the writes that changed it, and no others."""
     ended: list[WriteOutcome] = []
     with capture_logs() as lines:
         WriteAudit(["users/"]).wrap_callback([command], "ada", ended.extend)([outcome])

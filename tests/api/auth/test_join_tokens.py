@@ -21,7 +21,7 @@ TOKEN = AccessToken("node5", "ab" * 32, Rights(may=frozenset({JOIN})), 1, 0)
 
 
 class Node:
-    """Remembers what was asked of it."""
+    """A fake node that records its admin requests."""
 
     def __init__(self) -> None:
         self.asked: list[AdminRequest] = []
@@ -32,7 +32,7 @@ class Node:
 
 
 def test_it_adds_one_node_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: the node is added first, so two that come at once both get in."""
+    """Planted bug: the node is added before the token is consumed, so two concurrent requests both succeed."""
     valid, node = TokenTable([TOKEN]), Node()
 
     async def change(_: object, made: Any) -> int:

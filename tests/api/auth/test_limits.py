@@ -22,7 +22,7 @@ PUT_AND_GETS = {"operations": [{"put": "new", "value": "1"}, {"get": "a"}, {"get
 
 @pytest.fixture(autouse=True)
 def now_s(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """The clock of the buckets, which stands still unless the test sets it."""
+    """The clock of the rate limiters, which advances only when the test sets it."""
     now = [0.0]
     monkeypatch.setattr(rate_limits, "monotonic_ns", lambda: int(now[0] * NS_PER_S))
     return now
@@ -119,8 +119,9 @@ def test_the_last_number_of_a_tape_is_a_read() -> None:
 
 
 def test_a_request_is_refused_as_a_whole_or_not_at_all(now_s: list[float]) -> None:
-    """Promise: clients, released ones too, resend a batch of which one operation is refused, and report at last that
-    it did not happen. Planted bugs: the gets are refused after the put; the second part of a large read is refused.
+    """Promise: a request is never partly rejected. Clients, including released versions, resend a whole batch if one
+    operation is rejected, and finally report that it was not executed. Planted bugs: the gets are rejected after the
+    put has run; the second part of a large read is rejected.
     """
 
     async def story(ports: Ports) -> None:
@@ -190,7 +191,7 @@ def test_connections_of_both_protocols_share_one_limit() -> None:
 
 
 def test_a_token_has_the_limits_of_its_role_unless_it_has_its_own() -> None:
-    """Promise: a change of limits keeps the principal, whose watches would otherwise end."""
+    """Promise: changing a token's limits keeps its principal valid. Otherwise its watches would end."""
 
     async def story(ports: Ports) -> None:
         await ports.order(token_requests.SET_ROLE, "trader", b'{"write": [""]}')
@@ -212,7 +213,9 @@ def test_a_token_has_the_limits_of_its_role_unless_it_has_its_own() -> None:
 
 
 def test_limits_are_checked_and_wait_for_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: a released node would ignore limits, and drop them, so none are stored while it may be a member."""
+    """Promise: no limits are stored until the cluster is upgraded, because a node of an earlier release would ignore
+    and discard them.
+    """
 
     async def story(ports: Ports) -> None:
         await ports.create("desk")

@@ -1,4 +1,4 @@
-"""Requests about the members between the gateway and a scripted consensus process."""
+"""Membership requests from the gateway to a scripted consensus process."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ async def test_a_request_is_one_message_and_its_document_the_answer(node: Script
 
 @scripted
 async def test_a_refusal_keeps_its_class(node: ScriptedNode) -> None:
-    """Promise: 409, 503 and 504 of the leader stay apart on the way to who asked."""
+    """Promise: the leader's 409, 503 and 504 errors reach the client as distinct errors."""
     for code, kind in (
         ("change_refused", ChangeRefused),
         ("not_leader", Unavailable),
@@ -48,7 +48,7 @@ async def test_a_refusal_keeps_its_class(node: ScriptedNode) -> None:
 
 @scripted
 async def test_past_its_deadline_an_order_is_unknown_and_a_question_unavailable(node: ScriptedNode) -> None:
-    """Promise: what was sent and may have happened is never told as a no."""
+    """Promise: a request that was sent, and may have taken effect, is never reported as rejected."""
     for request, kind in ((CHANGE, Unknown), (TRANSFER, Unknown), (QUESTION, Unavailable)):
         asked = asyncio.ensure_future(node.gateway.admin(request))
         await turn()
@@ -70,7 +70,9 @@ async def test_an_order_that_was_not_sent_is_unavailable(node: ScriptedNode) -> 
 
 @scripted
 async def test_an_order_is_never_sent_twice_and_a_question_is_asked_again(node: ScriptedNode) -> None:
-    """Promise: consensus restarts amid a change: nobody repeats it. Planted bug: a change with a resend_after_ns."""
+    """Promise: a change is not resent if consensus restarts while it is in flight. Planted bug: the change has a
+    `resend_after_ns`.
+    """
     order = asyncio.ensure_future(node.gateway.admin(CHANGE))
     question = asyncio.ensure_future(node.gateway.admin(QUESTION))
     await turn()

@@ -38,7 +38,7 @@ from vaultdb.wire.codec import pack, unpack
 
 @scripted
 async def test_writes_of_one_turn_are_one_message(node: ScriptedNode) -> None:
-    """Promise: what is done once per message is not done once per request."""
+    """Promise: the writes of one loop iteration share a message, so its cost is not paid for each request."""
     futures = [node.write(b"k%d" % i) for i in range(50)]
     await turn()
     number, deadline_ns, queued, payload = node.consensus.take(ipc.PROPOSE)
@@ -79,7 +79,7 @@ async def test_queued_writes_travel_apart(node: ScriptedNode) -> None:
 
 @scripted
 async def test_a_full_queue_waits_for_the_commit(node: ScriptedNode) -> None:
-    """Promise: QUEUED with accepted false leaves the answer to the commit."""
+    """Promise: if the QUEUED reply says that the write was not accepted, the result comes from the commit."""
     future = node.write(queued=True)
     await turn()
     number, _, _, payload = node.consensus.take(ipc.PROPOSE)
@@ -91,7 +91,7 @@ async def test_a_full_queue_waits_for_the_commit(node: ScriptedNode) -> None:
 
 @scripted
 async def test_large_writes_are_split_below_the_message_limit(node: ScriptedNode) -> None:
-    """Promise: no PROPOSE carries more than BATCH_BYTES_MAX, and none is lost at the cuts."""
+    """Promise: no PROPOSE message exceeds BATCH_BYTES_MAX, and no write is lost when a batch is split."""
     pairs = [(b"k%d" % i, b"x" * limits.VALUE_BYTES_MAX) for i in range(11)]
     futures = [write(node.gateway, commands.put(pairs[i : i + 2])) for i in range(0, 11, 2)]
     await turn()
@@ -105,8 +105,8 @@ async def test_large_writes_are_split_below_the_message_limit(node: ScriptedNode
 
 @scripted
 async def test_writes_that_belong_together_are_not_cut_apart(node: ScriptedNode) -> None:
-    """Promise: they are carried out in their order, or none of them: one message has them all. Planted bug: counting
-    each by its own size.
+    """Promise: writes that are submitted together share one message, so either all are executed in order or none is.
+    Planted bug: each write is placed in a message by its own size.
     """
     half = limits.VALUE_BYTES_MAX // 2
     others = [node.write(value=b"x" * half) for _ in range(8)]
@@ -123,7 +123,7 @@ async def test_writes_that_belong_together_are_not_cut_apart(node: ScriptedNode)
 
 @scripted
 async def test_writes_that_no_message_has_room_for_are_cut_apart(node: ScriptedNode) -> None:
-    """Promise: a batch of any size is carried out in its order, and told as a whole."""
+    """Promise: a batch of any size is executed in order, and its outcomes are returned together."""
     value = b"x" * limits.VALUE_BYTES_MAX
     together = write_all(node.gateway, [commands.put([(b"%d" % i, value)]) for i in range(9)])
     await turn()
@@ -145,7 +145,7 @@ async def test_writes_that_no_message_has_room_for_are_cut_apart(node: ScriptedN
 
 @scripted
 async def test_the_log_time_is_asked_for(node: ScriptedNode) -> None:
-    """Promise: a command that needs it waits as long as any other request."""
+    """Promise: a request for the log time has the same timeout as any other request."""
     asked = asyncio.ensure_future(node.gateway.log_time_ms())
     await turn()
     [number] = node.consensus.take(ipc.STATUS)
@@ -156,7 +156,9 @@ async def test_the_log_time_is_asked_for(node: ScriptedNode) -> None:
 
 @scripted
 async def test_reads_of_one_turn_ask_once(node: ScriptedNode) -> None:
-    """Promise: one READ_INDEX and one READ for all reads of a turn, and another for what had no room in the answer."""
+    """Promise: all reads of one loop iteration share one READ_INDEX and one READ. Keys that did not fit into the reply
+    are requested in another READ.
+    """
     count = 20
     futures = [node.read(b"k%d" % i) for i in range(count)]
     await turn()
@@ -176,7 +178,7 @@ async def test_reads_of_one_turn_ask_once(node: ScriptedNode) -> None:
 
 @scripted
 async def test_a_read_never_uses_an_index_asked_for_before_it_came(node: ScriptedNode) -> None:
-    """Promise: linearizable. Catches: a later read joining the batch whose question is already on its way."""
+    """Promise: reads are linearizable. Catches: a later read joins a batch whose READ_INDEX is already in flight."""
     early = node.read(b"a")
     await turn()
     first, *_ = node.consensus.take(ipc.READ_INDEX)
@@ -198,7 +200,7 @@ async def test_a_read_never_uses_an_index_asked_for_before_it_came(node: Scripte
 
 @scripted
 async def test_stale_reads_ask_storage_alone(node: ScriptedNode) -> None:
-    """Promise: stale reads go on without consensus."""
+    """Promise: stale reads work while the consensus process is down."""
     node.consensus.there = False
     futures = [node.read(b"k", STALE) for _ in range(3)]
     await turn()
@@ -210,7 +212,9 @@ async def test_stale_reads_ask_storage_alone(node: ScriptedNode) -> None:
 
 @scripted
 async def test_a_rejection_keeps_its_class_sentence_and_retry_after(node: ScriptedNode) -> None:
-    """Promise: rejected is told as raised on the other side; an unknown code counts as unavailable."""
+    """Promise: a rejection is raised as the same error as in the other process. An unknown code becomes
+    `Unavailable`.
+    """
     for code, kind in (("busy", Busy), ("not_leader", NotLeader), ("too_new", Unavailable)):
         write, read = node.write(), node.read(b"k")
         await turn()
@@ -239,7 +243,7 @@ async def test_a_command_that_the_state_machine_refuses_advises_the_upgrade(node
 
 @scripted
 async def test_sent_and_unanswered_is_unknown(node: ScriptedNode) -> None:
-    """Promise: after PROPOSE went out, a deadline never claims that nothing happened."""
+    """Promise: once PROPOSE has been sent, a timeout is never reported as a rejection."""
     future = node.write()
     await turn()
     payload = node.consensus.take(ipc.PROPOSE)[3]
@@ -253,7 +257,7 @@ async def test_sent_and_unanswered_is_unknown(node: ScriptedNode) -> None:
 
 @scripted
 async def test_never_sent_is_unavailable(node: ScriptedNode) -> None:
-    """Promise: a write that did not leave this process is rejected, and does not leave it later."""
+    """Promise: a write that times out before it is sent is rejected, and is not sent later."""
     node.consensus.there = False
     future = node.write()
     await turn()
@@ -265,7 +269,7 @@ async def test_never_sent_is_unavailable(node: ScriptedNode) -> None:
 
 @scripted
 async def test_what_waited_goes_out_in_order_when_the_process_is_back(node: ScriptedNode) -> None:
-    """Promise: requests wait for a restarting process within their deadline."""
+    """Promise: requests wait for a restarting process until their deadline."""
     node.consensus.there = False
     futures = []
     for i in range(3):
@@ -280,7 +284,9 @@ async def test_what_waited_goes_out_in_order_when_the_process_is_back(node: Scri
 
 @scripted
 async def test_a_proposal_is_never_sent_twice(node: ScriptedNode) -> None:
-    """Promise: no write is applied twice by us. Catches: resending every open batch when the process is lost."""
+    """Promise: the gateway never causes a write to be applied twice. Catches: resending every pending batch when the
+    connection to consensus is lost.
+    """
     future = node.write()
     await turn()
     node.consensus.take(ipc.PROPOSE)
@@ -294,7 +300,7 @@ async def test_a_proposal_is_never_sent_twice(node: ScriptedNode) -> None:
 
 @scripted
 async def test_what_died_with_consensus_is_unknown_soon(node: ScriptedNode) -> None:
-    """Promise: a client need not wait for the whole time-out to send it again under its name."""
+    """Promise: a client need not wait for the full timeout before it retries with the same idempotency key."""
     future = node.write()
     await turn()
     node.consensus.take(ipc.PROPOSE)
@@ -307,7 +313,7 @@ async def test_what_died_with_consensus_is_unknown_soon(node: ScriptedNode) -> N
 
 @scripted
 async def test_results_may_come_after_consensus_died(node: ScriptedNode) -> None:
-    """Promise: a committed write is done, whatever became of the process that proposed it."""
+    """Promise: a committed write succeeds, even if the consensus process that proposed it has died."""
     future = node.write()
     await turn()
     payload = node.consensus.take(ipc.PROPOSE)[3]
@@ -318,7 +324,7 @@ async def test_results_may_come_after_consensus_died(node: ScriptedNode) -> None
 
 @scripted
 async def test_a_read_survives_the_restart_of_storage(node: ScriptedNode) -> None:
-    """Promise: reads sent to a storage process that died are asked again, under a fresh number, at the same index."""
+    """Promise: if storage dies, its pending reads are resent with a new request number and the same read index."""
     future = node.read(b"k")
     await turn()
     node.consensus.say(ipc.READ_STATE, node.consensus.take(ipc.READ_INDEX)[0], 10)
@@ -338,7 +344,7 @@ async def test_a_read_survives_the_restart_of_storage(node: ScriptedNode) -> Non
 
 @scripted
 async def test_a_question_is_asked_afresh_when_consensus_restarts(node: ScriptedNode) -> None:
-    """Promise: as above for READ_INDEX, and an answer to the lost question is not used."""
+    """Promise: if consensus dies, READ_INDEX is resent, and a late reply to the first request is ignored."""
     future = node.read(b"k")
     await turn()
     first, *_ = node.consensus.take(ipc.READ_INDEX)
@@ -356,7 +362,7 @@ async def test_a_question_is_asked_afresh_when_consensus_restarts(node: Scripted
 
 @scripted
 async def test_silence_is_asked_again(node: ScriptedNode) -> None:
-    """Promise: a lost answer costs a second, not the request."""
+    """Promise: a lost reply delays the read by a second, but does not make it fail."""
     future = node.read(b"k", STALE)
     await turn()
     node.storage.take(ipc.READ)
@@ -370,7 +376,9 @@ async def test_silence_is_asked_again(node: ScriptedNode) -> None:
 
 @scripted
 async def test_a_read_that_waits_for_a_revision_is_asked_once(node: ScriptedNode) -> None:
-    """Promise: storage keeps one question of it. Planted bug: asked again every second; storage keeps every copy."""
+    """Promise: storage holds only one request for a waiting read. Planted bug: the read is resent every second, and
+    storage keeps every copy.
+    """
     future = node.read(b"k", ConsistencyLevel("session", min_revision=9))
     await turn()
     node.storage.take(ipc.READ)
@@ -385,7 +393,7 @@ async def test_a_read_that_waits_for_a_revision_is_asked_once(node: ScriptedNode
 
 @scripted
 async def test_reads_that_time_out_are_unavailable(node: ScriptedNode) -> None:
-    """Promise: a failed read is 503 whichever process was silent."""
+    """Promise: a read that times out gets 503, whichever process failed to reply."""
     linearizable, stale = node.read(b"k"), node.read(b"k", STALE)
     node.storage.there = False
     await turn()
@@ -396,7 +404,9 @@ async def test_reads_that_time_out_are_unavailable(node: ScriptedNode) -> None:
 
 @scripted
 async def test_answers_to_a_former_instance_are_ignored(node: ScriptedNode) -> None:
-    """Promise: request numbers start anew with each process; what belongs to a predecessor is recognised."""
+    """Promise: replies addressed to an earlier api process are ignored, although each process reuses the same request
+    numbers.
+    """
     write, read = node.write(), node.read(b"k", STALE)
     await turn()
     payload = node.consensus.take(ipc.PROPOSE)[3]
@@ -416,7 +426,7 @@ async def test_answers_to_a_former_instance_are_ignored(node: ScriptedNode) -> N
     "frame", [b"", b"\xc1", pack(7), pack([]), pack([999, ME]), pack([ipc.VALUES]), pack({"a": 1})]
 )
 def test_nonsense_from_a_sibling_is_a_broken_invariant(frame: bytes) -> None:
-    """Promise: our own processes speak our own protocol; otherwise it is a bug, and bugs crash with their numbers."""
+    """Promise: a malformed message from another process of the node is a bug, so it raises `BrokenInvariant`."""
 
     async def run() -> None:
         node = ScriptedNode()
@@ -427,7 +437,7 @@ def test_nonsense_from_a_sibling_is_a_broken_invariant(frame: bytes) -> None:
 
 
 def test_operations_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: one over API_REQUESTS_MAX is refused as busy; the others are not disturbed."""
+    """Promise: a request beyond API_REQUESTS_MAX is rejected as busy, without affecting the others."""
     monkeypatch.setattr(limits, "API_REQUESTS_MAX", 4)
 
     @scripted
@@ -448,8 +458,9 @@ def test_operations_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.sources
 def test_a_queue_that_is_not_worked_off_in_time_is_cut(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: a write is refused at once rather than after seconds, when so many wait before it; but not because there
-    is no leader for a while. Planted bug: a bound by number alone, which a slow machine needs minutes for.
+    """Promise: behind a long, slow backlog, a write is rejected immediately instead of after seconds. A short period
+    without a leader does not cause this. Planted bug: the queue is limited only by its length, and a slow machine needs
+    minutes to work through it.
     """
     monkeypatch.setattr(limits, "API_ADMITTED_REQUESTS_MIN", 3)
 
@@ -482,7 +493,7 @@ def test_a_queue_that_is_not_worked_off_in_time_is_cut(monkeypatch: pytest.Monke
 
 @scripted
 async def test_several_keys_are_one_operation(node: ScriptedNode) -> None:
-    """Promise: who reads them is not refused because they are many."""
+    """Promise: a read is not rejected as busy just because it has many keys."""
     asked = read(node.gateway, [b"k"] * (limits.API_REQUESTS_MAX + 1), STALE)
     assert node.gateway.operations == 1
     node.gateway.close()
@@ -490,7 +501,9 @@ async def test_several_keys_are_one_operation(node: ScriptedNode) -> None:
 
 
 def test_bytes_of_writes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: what waits for consensus is bounded in bytes, sent or not, and the room comes back."""
+    """Promise: the total size of pending writes is limited, whether or not they were sent. Completed writes free their
+    share.
+    """
     monkeypatch.setattr(limits, "API_OUTBOX_BYTES_MAX", 10_000)
 
     @scripted
@@ -524,7 +537,7 @@ async def test_status_says_null_for_who_is_silent(node: ScriptedNode) -> None:
 
 @scripted
 async def test_digest_and_its_bound(node: ScriptedNode) -> None:
-    """Promise: at most DIGESTS_MAX scans at once, and one that dies with storage is asked again."""
+    """Promise: at most DIGESTS_MAX digests run at once, and they are requested again if storage dies."""
     digests = [asyncio.ensure_future(node.gateway.digest()) for _ in range(DIGESTS_MAX)]
     await turn()
     assert isinstance(await failure_of(node.gateway.digest()), Busy)
@@ -548,16 +561,17 @@ async def test_ready_is_a_linearizable_read(node: ScriptedNode) -> None:
     unready = asyncio.ensure_future(node.gateway.ready())
     await turn()
     _, refuse_at_ns, _ = node.consensus.take(ipc.READ_INDEX)
-    assert node.gave(800, refuse_at_ns)  # consensus knows why, so it is to refuse before the second is over
+    # Consensus knows the reason, so it must reject the read before the one-second timeout.
+    assert node.gave(800, refuse_at_ns)
     node.later(1_001)
     assert isinstance(await failure_of(unready), Unavailable)
 
 
 @scripted
 async def test_a_stale_read_of_a_node_without_any_state_is_refused(node: ScriptedNode) -> None:
-    """Promise: "no such key" is said by a node that has keys only, and the reason is that of /health/ready.
+    """Promise: a node without any state never reports a key as missing. It gives the same reason as /health/ready.
 
-    Catches: a node that waits to be taken in, and has applied nothing, answers 404.
+    Catches: a node that is waiting to be added to the cluster, and has applied nothing, responds with 404.
     """
     ready = asyncio.ensure_future(node.gateway.ready())
     await turn()
@@ -575,7 +589,7 @@ async def test_a_stale_read_of_a_node_without_any_state_is_refused(node: Scripte
 
 @scripted
 async def test_close_ends_everything(node: ScriptedNode) -> None:
-    """Promise: a stopping node leaves nobody waiting, and tells unknown from rejected."""
+    """Promise: a stopping node fails all pending requests, and distinguishes unknown outcomes from rejections."""
     sent = node.write()
     await turn()
     node.consensus.there = False
@@ -596,7 +610,7 @@ async def test_close_ends_everything(node: ScriptedNode) -> None:
 
 @scripted
 async def test_a_client_that_gave_up_disturbs_nobody(node: ScriptedNode) -> None:
-    """Promise: a cancelled request leaves the others of its batch alone."""
+    """Promise: cancelling a request does not affect the others in its batch."""
     gone, stays = node.write(), node.write()
     read_gone, read_stays = node.read(b"a"), node.read(b"b")
     await turn()
@@ -611,14 +625,16 @@ async def test_a_client_that_gave_up_disturbs_nobody(node: ScriptedNode) -> None
 
 
 def test_every_rejection_code_is_known() -> None:
-    """Promise: what consensus raises arrives as what it was."""
+    """Promise: the errors that consensus raises are all rejections, so they reach the api with their own class."""
     for error in (BadRequest, Busy, Unavailable, NotLeader):
         assert issubclass(error, Rejected)
 
 
 @scripted
 async def test_named_writes_travel_with_their_name(node: ScriptedNode) -> None:
-    """Promise: the name and the fingerprint of the command stand beside it; another value, another fingerprint."""
+    """Promise: a command is sent with its idempotency key and its fingerprint, and the fingerprint depends on the
+    value.
+    """
     key, session = IdempotencyKey(key=b"order-1"), IdempotencyKey(session=b"\xab", sequence=7, lowest=5)
     given = [(b"v", key), (b"w", key), (b"v", session)]
     futures = [write(node.gateway, commands.put([(b"k", value)]), once) for value, once in given]
@@ -636,7 +652,7 @@ async def test_named_writes_travel_with_their_name(node: ScriptedNode) -> None:
 
 @scripted
 async def test_a_failure_keeps_all_that_was_said_of_it(node: ScriptedNode) -> None:
-    """Promise: what the state machine answers instead of a change arrives as an error of its own class."""
+    """Promise: each failure of the state machine is raised as its own error class, with all its details."""
     futures = [node.write() for _ in FAILURES]
     await turn()
     requests = node.requests_of(node.consensus.take(ipc.PROPOSE)[3])
@@ -653,14 +669,16 @@ async def test_a_failure_keeps_all_that_was_said_of_it(node: ScriptedNode) -> No
 
 
 def test_every_failure_of_the_state_machine_is_known() -> None:
-    """Promise: a code that the state machine can answer has its class, and its status."""
+    """Promise: every failure code of the state machine has an error class and an HTTP status."""
     assert set(FAILURES) == set(MESSAGES)
     assert {error.http_status for error in FAILURES.values()} == {404, 409, 410, 413, 422, 429, 503}
 
 
 @scripted
 async def test_no_write_is_larger_than_it_was_charged_for(node: ScriptedNode) -> None:
-    """Promise: the limits on messages and on what waits hold for every kind of command, named or not."""
+    """Promise: the size limits on messages and pending writes hold for every kind of command, with or without an
+    idempotency key.
+    """
     key, once = b"k", IdempotencyKey(key=b"i" * 255)
     made = [
         commands.put([(b"%d" % i, b"") for i in range(3_000)]),
@@ -689,7 +707,9 @@ async def test_no_write_is_larger_than_it_was_charged_for(node: ScriptedNode) ->
 
 @scripted
 async def test_a_burst_leaves_in_one_message(node: ScriptedNode) -> None:
-    """Promise: as long as each turn brings more, up to a bound; and what comes alone leaves after one look."""
+    """Promise: a batch grows, up to a limit, while each loop iteration adds writes. A single write is sent after one
+    iteration that adds none.
+    """
 
     def begin(count: int) -> None:
         for _ in range(count):
@@ -704,7 +724,7 @@ async def test_a_burst_leaves_in_one_message(node: ScriptedNode) -> None:
     await turn()
     assert proposed() == 1
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(batcher, "GATHER_NS", NS_PER_S * 1_000)  # however long this test is held up
+        patch.setattr(batcher, "GATHER_NS", NS_PER_S * 1_000)  # The batch must not time out, even if the test stalls.
         for _ in range(3):
             begin(2)
             await asyncio.sleep(0)
@@ -718,8 +738,8 @@ async def test_a_burst_leaves_in_one_message(node: ScriptedNode) -> None:
 
 @scripted
 async def test_a_burst_does_not_wait_for_long_turns(node: ScriptedNode) -> None:
-    """Promise: who came first waits for company for a moment, however slowly that comes. Planted bug: for
-    BATCH_CALLS_MAX turns of some milliseconds, each of which brings one more.
+    """Promise: the first write of a batch waits only briefly for others, however slowly they arrive. Planted bug: it
+    waits for BATCH_CALLS_MAX iterations, each of which takes milliseconds and adds one write.
     """
     writes = []
     with pytest.MonkeyPatch.context() as patch:
@@ -734,7 +754,7 @@ async def test_a_burst_does_not_wait_for_long_turns(node: ScriptedNode) -> None:
 
 @pytest.fixture
 def _slow_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    """For reads, time passes only when they look at the clock, so that a busy machine ends no wait."""
+    """Advance the clock of the reads only when they query it, so that no wait expires on a busy machine."""
     monkeypatch.setattr("vaultdb.api.gateway.reads.monotonic_ns", itertools.count(monotonic_ns(), 50_000).__next__)
     monkeypatch.setattr("vaultdb.api.gateway.ipc.batcher.GATHER_NS", 0)
 
@@ -742,7 +762,9 @@ def _slow_clock(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("_slow_clock")
 @scripted
 async def test_reads_wait_for_the_question_under_way(node: ScriptedNode) -> None:
-    """Promise: one question for all that came meanwhile. Where its answer takes long, they are not held up by it."""
+    """Promise: reads that arrive while a READ_INDEX is in flight share the next one. They do not wait long for a slow
+    reply.
+    """
     found: list[tuple[str, Any]] = []
 
     def ask(name: str) -> None:
@@ -766,7 +788,7 @@ async def test_reads_wait_for_the_question_under_way(node: ScriptedNode) -> None
     assert found == [("a", [b"1", 5])]
     (second, _, _) = node.consensus.take(ipc.READ_INDEX)
     ask("d")
-    while not node.consensus.sent:  # but not for long
+    while not node.consensus.sent:  # The read waits only briefly.
         await asyncio.sleep(INDEX_QUERY_WAIT_NS / 10**9)
     (third, _, _) = node.consensus.take(ipc.READ_INDEX)
     node.consensus.say(ipc.REJECTED, second, "unavailable", "no leader", 1)
@@ -791,7 +813,9 @@ async def test_who_asks_for_all_about_a_key_gets_it_from_storage_or_learns_why_n
 
 @scripted
 async def test_reads_that_are_refused_are_counted(node: ScriptedNode) -> None:
-    """Promise: with each of their keys. They are the slowest ones, and those that a histogram is looked at for."""
+    """Promise: each key of a rejected read is counted. These reads are the slowest, so they matter most in the latency
+    histogram.
+    """
     asked = [read(node.gateway, keys, LINEARIZABLE) for keys in ([b"k"], [b"k", b"l"])]
     await turn()
     while node.consensus.sent:
@@ -802,7 +826,9 @@ async def test_reads_that_are_refused_are_counted(node: ScriptedNode) -> None:
 
 
 def test_storage_is_asked_only_for_reads_with_a_key_that_is_not_cached() -> None:
-    """Promise: all values are of one state. Planted bug: what was cached is put beside the values of a later state."""
+    """Promise: all values of a read come from one state. Planted bug: cached values are combined with values from a
+    later state.
+    """
 
     async def scenario() -> None:
         memory = mmap.mmap(-1, 1 << 20)
@@ -867,7 +893,7 @@ async def test_several_keys_end_with_what_had_room_or_with_an_error(node: Script
 
 @scripted
 async def test_several_keys_of_a_node_without_a_state_are_refused(node: ScriptedNode) -> None:
-    """Planted bug: none of them is there."""
+    """Planted bug: all the keys are reported as missing."""
     asked = read(node.gateway, [b"a", b"b"], STALE)
     await turn()
     number, *_ = node.storage.take(ipc.READ)
@@ -876,7 +902,9 @@ async def test_several_keys_of_a_node_without_a_state_are_refused(node: Scripted
 
 
 def test_consensus_can_see_that_clients_read_here() -> None:
-    """And writes and health checks are no reads: a node that has only these need not be woken for each commit."""
+    """Writes and health checks do not count as reads, so a node that has only those need not be woken for each
+    commit.
+    """
 
     async def scenario() -> None:
         applied = AppliedTable(mmap.mmap(-1, SHARED_BYTES))
@@ -923,8 +951,8 @@ def test_a_count_for_monitoring_is_no_client_read(is_monitoring: bool) -> None:
 
 @scripted
 async def test_a_caller_that_fails_costs_the_others_nothing(node: ScriptedNode) -> None:
-    """Promise: all others that read or write in the same turn get their answers, and then the loop hears of the fault.
-    Planted bug: the callbacks in a plain loop.
+    """Promise: if one callback raises, the other reads and writes of the batch still get their results, and the
+    exception then reaches the event loop. Planted bug: the callbacks run in a loop without error handling.
     """
     heard: list[object] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: heard.append(type(context["exception"])))
@@ -947,7 +975,9 @@ async def test_a_caller_that_fails_costs_the_others_nothing(node: ScriptedNode) 
 
 
 def test_a_read_that_waits_for_a_slow_disk_says_so() -> None:
-    """Storage gets entries only once they are on the disk. Catches: blaming the storage process."""
+    """Storage receives entries only after they are synced to disk. Catches: an error that blames the storage
+    process.
+    """
 
     async def scenario() -> None:
         applied = AppliedTable(mmap.mmap(-1, SHARED_BYTES))

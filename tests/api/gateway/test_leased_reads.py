@@ -29,7 +29,7 @@ LONG_US = 1 << 50
 
 
 class Leader:
-    """A gateway whose consensus process leads, and whose storage is at index 5; it has read KEY there."""
+    """A gateway on the leader, with storage at index 5. After `begin`, KEY is cached."""
 
     def __init__(self, patches: pytest.MonkeyPatch) -> None:
         self.now_ns = 1_000_000_000
@@ -50,7 +50,7 @@ class Leader:
         )
 
     async def begin(self) -> None:
-        """The first read asks consensus and storage."""
+        """Do a first read, which goes through consensus and storage, and caches KEY."""
         asked = read_one(self.gateway, KEY)
         await turn()
         self.confirm(5)
@@ -105,7 +105,7 @@ def test_reads_ask_nobody_while_the_lease_lasts(at_leader: Any) -> None:
 
 
 def test_a_commit_that_storage_has_not_applied_is_waited_for(at_leader: Any) -> None:
-    """Planted bug: the index of the lease is not looked at."""
+    """Planted bug: the lease's index is ignored."""
 
     async def scenario(leader: Leader) -> None:
         gateway = leader.gateway
@@ -123,7 +123,7 @@ def test_a_commit_that_storage_has_not_applied_is_waited_for(at_leader: Any) -> 
 
 
 def test_a_bounded_read_does_not_wait_for_the_newest_commit(at_leader: Any) -> None:
-    """Caught: it got the index of the lease, which storage had not reached, where an older one would do."""
+    """Catches: a bounded read waited for storage to reach the lease's index, although an older index was sufficient."""
 
     async def scenario(leader: Leader) -> None:
         leader.publish(LONG_US, 6)
@@ -179,7 +179,9 @@ def test_a_read_that_waits_for_an_uncommitted_entry_fails_when_the_node_stops(at
 
 
 def test_a_caller_that_fails_on_a_known_value_keeps_nobody_from_the_others(at_leader: Any) -> None:
-    """Promise: reads whose values are not known are still asked for. Planted bug: the fault comes before that."""
+    """Promise: reads that miss the cache are still sent to storage. Planted bug: the callback's exception propagates
+    before they are sent.
+    """
 
     async def test(leader: Leader) -> None:
         faults: list[object] = []
@@ -202,8 +204,8 @@ def test_a_caller_that_fails_on_a_known_value_keeps_nobody_from_the_others(at_le
 
 
 def test_a_caller_that_asks_for_more_while_the_node_stops_is_refused(at_leader: Any) -> None:
-    """Promise: a stopping node leaves nobody waiting. Planted bug: what is proposed while the last reads are answered
-    is neither sent nor refused.
+    """Promise: a stopping node leaves no request pending. Planted bug: a write that is proposed from the callback of
+    one of the last reads is neither sent nor rejected.
     """
 
     async def test(leader: Leader) -> None:

@@ -19,7 +19,7 @@ TIMEOUT_S = 30
 
 
 class Harness:
-    """A link in a loop, and the router it connects to, driven by the same test."""
+    """A link in an event loop, and the ROUTER socket that it connects to. The test drives both."""
 
     def __init__(self, directory: str) -> None:
         self.endpoint = f"ipc://{directory}/s"
@@ -81,7 +81,9 @@ def received(router: zmq.Socket[bytes]) -> list[bytes]:
 
 
 def test_nothing_is_sent_to_nobody_and_writable_is_told(directory: str) -> None:
-    """Promise: a message for a process that is not there stays with its owner until the process is."""
+    """Promise: while the other process is absent, a send fails and the caller keeps the message. The caller is notified
+    when it can send.
+    """
 
     async def test(harness: Harness) -> None:
         assert not harness.link.try_send(b"early")
@@ -94,7 +96,9 @@ def test_nothing_is_sent_to_nobody_and_writable_is_told(directory: str) -> None:
 
 
 def test_a_burst_beyond_one_turn_arrives_whole(directory: str) -> None:
-    """Promise: no message waits for the next edge. Catches: draining up to a bound without looking at EVENTS again."""
+    """Promise: no message has to wait for the next edge. Catches: draining up to the limit without checking EVENTS
+    again.
+    """
 
     async def test(harness: Harness) -> None:
         router = harness.bind()
@@ -111,7 +115,7 @@ def test_a_burst_beyond_one_turn_arrives_whole(directory: str) -> None:
 
 
 def test_answers_come_while_sending(directory: str) -> None:
-    """Promise: a send may swallow the edge of an answer; it is seen all the same."""
+    """Promise: a reply is received even if a send has consumed the edge that signalled it."""
 
     async def test(harness: Harness) -> None:
         router = harness.bind()
@@ -129,9 +133,9 @@ def test_answers_come_while_sending(directory: str) -> None:
 
 
 def test_a_lost_process_is_noticed_and_its_successor_found(directory: str) -> None:
-    """Promise: every loss is told once, nothing is sent until the successor is there, and then it arrives.
+    """Promise: each disconnection is reported once. Sends fail until the new process is connected, and then arrive.
 
-    Catches: waiting for the monitor's first edge without having looked at it.
+    Catches: waiting for the monitor socket's first edge without polling it first.
     """
 
     async def test(harness: Harness) -> None:

@@ -16,7 +16,7 @@ WELL = ProcessStatuses({"role": "follower", "leader": 1}, {"applied_index": 7})
 
 
 class Reads:
-    """The reads that were asked for; the test ends them."""
+    """Records the probe reads that were started. The test completes them with `end`."""
 
     def __init__(self) -> None:
         self.asked: list[asyncio.Future[Any]] = []
@@ -65,11 +65,11 @@ async def test_it_serves_once_a_read_has_succeeded(reads: Reads) -> None:
 
 @scripted
 async def test_a_node_that_is_cut_off_finds_out_by_itself(reads: Reads) -> None:
-    """Promise: /status tells, whoever asks it and whatever the node believes of its leader."""
+    """Promise: /status shows that the node is not ready, even if the node still believes that it has a leader."""
     reads.readiness.probe()
     await reads.end()
     reads.in_seconds(1)
-    assert len(reads.asked) == 1  # seldom: each makes the leader ask for promises
+    assert len(reads.asked) == 1  # Probes are rare, because each makes the leader renew its lease.
     reads.in_seconds(60)
     await reads.end("no leader confirmed the read in time")
     assert reads.reason() == "no leader confirmed the read in time"
@@ -91,7 +91,7 @@ async def test_a_client_whose_read_fails_is_a_reason_to_look(reads: Reads) -> No
 
 @scripted
 async def test_the_time_counts_from_the_first_failure(reads: Reads) -> None:
-    """Promise: since when. Catches: a time that begins anew with each read that fails."""
+    """Promise: the node reports how long it has not been ready. Catches: the time is reset by each failed probe."""
     reads.readiness.probe()
     await reads.end("first")
     since_ns = reads.readiness._since_ns

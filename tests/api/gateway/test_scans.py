@@ -45,7 +45,7 @@ async def following(world: RangeNode, cursor: str, limit: int = 10) -> dict[str,
 
 @in_world
 async def test_the_same_page_can_be_read_again(world: RangeNode) -> None:
-    """Promise: a client whose answer was lost asks again, also while another request uses the view."""
+    """Promise: a client can retry a page whose response was lost, even while another request uses the view."""
     fill(world, 50)
     first = await page(world, ScanSpec(limit=10))
     one, two = await asyncio.gather(following(world, first["cursor"]), following(world, first["cursor"]))
@@ -56,7 +56,7 @@ async def test_the_same_page_can_be_read_again(world: RangeNode) -> None:
 
 @in_world
 async def test_cursors_are_bounded_and_the_one_idle_longest_goes(world: RangeNode) -> None:
-    """Promise: clients that take only the first page do not keep others from reading."""
+    """Promise: clients that fetch only the first page do not prevent others from scanning."""
     fill(world, 50)
     pages = [await page(world, ScanSpec(limit=10)) for _ in range(views.CURSORS_MAX)]
     await following(world, pages[0]["cursor"])
@@ -70,7 +70,9 @@ async def test_cursors_are_bounded_and_the_one_idle_longest_goes(world: RangeNod
 
 @in_world
 async def test_a_view_of_another_life_of_storage_is_not_taken_for_ours(world: RangeNode) -> None:
-    """Promise: one state over all pages. Planted bug that this catches: a view known by its number alone."""
+    """Promise: all pages show the same state. Planted bug: a view is identified only by its number, which a restarted
+    storage process reuses.
+    """
     fill(world, 50)
     first = await page(world, ScanSpec(limit=10))
     decode = world.gateway.scans.cursors.decode
@@ -85,7 +87,7 @@ async def test_a_view_of_another_life_of_storage_is_not_taken_for_ours(world: Ra
 
 @in_world
 async def test_a_page_outlives_a_restart_of_storage(world: RangeNode) -> None:
-    """Promise: a question that was on its way is asked again; nothing of it was seen yet."""
+    """Promise: a request in flight is resent. This is safe because the client has not seen any of the page yet."""
     fill(world, 50)
     world.storage.held = True
     asked = asyncio.ensure_future(page(world, ScanSpec(limit=10, level=STALE)))
@@ -97,7 +99,7 @@ async def test_a_page_outlives_a_restart_of_storage(world: RangeNode) -> None:
 
 @in_world
 async def test_a_view_that_comes_for_nobody_is_given_back(world: RangeNode) -> None:
-    """Promise: a client that gave up leaves no view behind."""
+    """Promise: a cancelled request does not leak its view."""
     fill(world, 50)
     world.storage.held = True
     asked = asyncio.ensure_future(page(world, ScanSpec(limit=10, level=STALE)))
@@ -113,7 +115,7 @@ async def test_a_view_that_comes_for_nobody_is_given_back(world: RangeNode) -> N
 
 @in_world
 async def test_the_rest_is_never_read_from_another_state(world: RangeNode) -> None:
-    """Planted bug: a page with more and without a view; the next one takes a new view, and shows another state."""
+    """Planted bug: a page has more rows but no view, so the next page opens a new view and shows a different state."""
     world.storage.held = True
     asked = asyncio.ensure_future(page(world, ScanSpec(limit=10, level=STALE)))
     await settle()
@@ -136,13 +138,13 @@ async def test_streams_and_counts_are_bounded(world: RangeNode) -> None:
         stream.close()
     await settle()
     assert (await page(world, ScanPlan(ScanSpec(), counted=True)))["count"] == 5_000
-    assert world.storage.views == 1  # the cursor's
+    assert world.storage.views == 1  # Only the cursor's view remains.
 
 
 @in_world
 async def test_a_count_that_nobody_waits_for_holds_its_slot(world: RangeNode) -> None:
-    """Promise: so many counts, and no more, keep storage busy. Planted bug: the slot of a client that went away is free
-    while storage goes on counting.
+    """Promise: storage never runs more than STREAMS_MAX counts. Planted bug: a slot is freed when its client
+    disconnects, although storage is still counting.
     """
     world.storage.held = True
     plan = ScanPlan(ScanSpec(level=STALE), counted=True)
@@ -163,7 +165,9 @@ async def test_a_count_that_nobody_waits_for_holds_its_slot(world: RangeNode) ->
 
 @in_world
 async def test_a_page_has_one_deadline_over_all_its_questions(world: RangeNode) -> None:
-    """Promise: a page comes, or is refused, within request_timeout_ms. Planted bug: a deadline for each question."""
+    """Promise: a page is returned or rejected within `request_timeout_ms`. Planted bug: each request to storage gets a
+    new deadline.
+    """
     fill(world, 500)
     assert len((await page(world, ScanSpec(limit=450, level=STALE)))["keys"]) == 450
     questions = [message for message in world.storage.sent if message[0] == ipc.SCAN]
@@ -172,8 +176,8 @@ async def test_a_page_has_one_deadline_over_all_its_questions(world: RangeNode) 
 
 
 def test_rare_rows_come_in_pages_that_may_be_empty(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: a page comes in time though storage has found nothing yet, and the cursor goes on from there. Planted
-    bug: the cursor begins behind the last row, so the same keys are looked at again for ever.
+    """Promise: a page is returned in time even if storage has found no match yet, and the cursor resumes where the
+    search stopped. Planted bug: the cursor resumes after the last row, so the same keys are scanned forever.
     """
     monkeypatch.setattr(scanner, "ms_until", lambda _: 0)
 
@@ -216,7 +220,7 @@ async def test_pages_under_way_are_bounded(world: RangeNode) -> None:
 
 @in_world
 async def test_a_slow_client_has_one_page_read_ahead_and_no_more(world: RangeNode) -> None:
-    """Promise: memory of a stream is flat. Planted bug that this catches: pages that are read as fast as they come."""
+    """Promise: a stream uses constant memory. Planted bug: pages are read as fast as storage returns them."""
     fill(world, 5_000)
     world.storage.sent.clear()
     stream = await respond(world, ScanPlan(ScanSpec(level=STALE), streamed=True))
@@ -248,7 +252,8 @@ async def test_a_stop_ends_a_stream_and_says_so(world: RangeNode) -> None:
 @in_world
 async def test_too_many_views_is_busy(world: RangeNode) -> None:
     fill(world, 500)
-    for number in range(limits.VIEWS_MAX):  # for another api process, so that this one does not release them
+    # These views belong to another api process, so this one does not release them.
+    for number in range(limits.VIEWS_MAX):
         world.storage.answer([ipc.SCAN, ME + 1, number, 0, 0, 1, 0, b"", b"", 10, ipc.KEEP, 0])
     with pytest.raises(Busy):
         await page(world, ScanSpec(limit=10))
@@ -256,8 +261,8 @@ async def test_too_many_views_is_busy(world: RangeNode) -> None:
 
 @in_world
 async def test_reads_of_one_turn_wait_for_no_more_than_their_own_level(world: RangeNode) -> None:
-    """Promise: a read of a revision that is far away does not hold up the others. Planted bug that this catches: one
-    question to storage for all levels.
+    """Promise: a read that waits for a future revision does not delay other reads. Planted bug: reads of all levels
+    share one request to storage.
     """
     fill(world, 3)
     far = read_one(world.gateway, b"k00000", ConsistencyLevel("session", min_revision=9))
@@ -274,7 +279,9 @@ async def test_reads_of_one_turn_wait_for_no_more_than_their_own_level(world: Ra
 
 @in_world
 async def test_a_cursor_that_another_made_is_not_ours(world: RangeNode) -> None:
-    """Promise: no client names a view or flags that no page gave it. Planted bug: a digest without a secret."""
+    """Promise: a client cannot forge a cursor's view or flags. Planted bug: the cursor's digest is computed without a
+    secret.
+    """
     fill(world, 50)
     first = await page(world, ScanSpec(limit=10))
     cursor = world.gateway.scans.cursors.decode(first["cursor"])

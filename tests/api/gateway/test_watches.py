@@ -49,7 +49,9 @@ def polls_from(world: RangeNode, revision: int) -> bool:
 
 
 def check_chain(watcher: Watcher, position: int) -> None:
-    """Ordered, unique, each with the change before it; no mark of progress ahead of a change."""
+    """Check that changes are ordered and unique, that each refers to the previous one, and that no progress event
+    overtakes a change.
+    """
     previous = reached = position
     for event in watcher.events:
         if event.kind == "change":
@@ -67,10 +69,10 @@ def check_chain(watcher: Watcher, position: int) -> None:
 
 @pytest.mark.parametrize("back", [0, 1, 499, 500, 501, 3_000])
 def test_every_watch_sees_all_that_matches_wherever_it_begins(monkeypatch: pytest.MonkeyPatch, back: int) -> None:
-    """Promise: nothing missing, double or out of order, on the way from pages of the past over the ring to being in
-    step, while writes go on. Planted bugs that this catches: a watch that joins without what came while it read its
-    last page; one that takes a page from its position instead of behind it; a position that runs ahead of what did not
-    fit a chunk.
+    """Promise: no change is missing, duplicated or out of order while a watch moves from history pages to the ring and
+    then to live events, with concurrent writes. Planted bugs: a watch misses the changes that arrived while it read its
+    last page; it reads a page from its position instead of after it; its position advances past changes that did not
+    fit into a chunk.
     """
     monkeypatch.setattr(watches, "BEGIN_BACK", 500)
     monkeypatch.setattr(watch_history, "PAGE_BYTES", 4_000)
@@ -106,8 +108,8 @@ def test_every_watch_sees_all_that_matches_wherever_it_begins(monkeypatch: pytes
 
 @in_world
 async def test_one_question_and_one_serialisation_serve_all(world: RangeNode) -> None:
-    """Promise: what is done once per range is not done once per watch. Planted bug that this catches: a text that is
-    made and not kept.
+    """Promise: a change is fetched and encoded once for each range, not once for each watch. Planted bug: the encoded
+    event is not cached.
     """
     watchers = [await watch(world, WatchSpec(ALL)) for _ in range(50)]
     await settle()
@@ -116,7 +118,7 @@ async def test_one_question_and_one_serialisation_serve_all(world: RangeNode) ->
     for watcher in watchers:
         await watcher.until(has(watcher, 1))
     await settle()
-    assert len(world.storage.sent) == 1  # for what comes next
+    assert len(world.storage.sent) == 1  # This is the poll for the next change.
     (channel,) = world.gateway.watches._channels
     (frame,) = channel.since(channel.first)
     assert frame.encoded is not None
@@ -128,8 +130,8 @@ async def test_one_question_and_one_serialisation_serve_all(world: RangeNode) ->
 
 @in_world
 async def test_progress_is_told_when_nothing_matches_and_is_true(world: RangeNode) -> None:
-    """Promise: a mark R is sent only when everything up to R that matches was sent. Planted bug that this catches: a
-    mark of where the ring is, sent while a change waits for its turn.
+    """Promise: progress to revision R is reported only after all matching changes up to R have been sent. Planted bug:
+    the ring's position is reported while a change is still waiting to be sent.
     """
     watcher = await watch(world, WatchSpec(Range(b"a", b"b")))
     await watcher.until(lambda: watcher.events)
@@ -153,8 +155,8 @@ async def test_progress_is_told_when_nothing_matches_and_is_true(world: RangeNod
 
 
 def test_a_watch_that_matches_little_of_a_long_past_is_told_how_far_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: progress is told, and true, on the way too. Planted bug that this catches: a mark of where the ring is,
-    while the watch is behind it.
+    """Promise: a watch also gets correct progress events while it catches up. Planted bug: the ring's position is
+    reported although the watch is behind it.
     """
     monkeypatch.setattr(watches, "BEGIN_BACK", 100)
     monkeypatch.setattr(watch_stream, "PROGRESS_S", 0)
@@ -174,7 +176,7 @@ def test_a_watch_that_matches_little_of_a_long_past_is_told_how_far_it_is(monkey
 
 @in_world
 async def test_a_revision_is_one_event(world: RangeNode) -> None:
-    """Promise: atomic. Planted bug that this catches: an event for each key."""
+    """Promise: the changes of a revision are delivered atomically. Planted bug: each key gets its own event."""
     watcher = await watch(world, WatchSpec(Range(b"k", b"l")))
     world.write(*((b"k%d" % number, b"v") for number in range(2_000)), (b"z", b"v"))
     await watcher.until(lambda: watcher.changes)
@@ -184,8 +186,8 @@ async def test_a_revision_is_one_event(world: RangeNode) -> None:
 
 @in_world
 async def test_previous_is_of_this_watch(world: RangeNode) -> None:
-    """Promise: a subscriber of one prefix detects a gap. Planted bug that this catches: the revision before, of the
-    store or of another watch of the same range.
+    """Promise: a subscriber to one prefix can detect a gap. Planted bug: `previous` is the previous revision of the
+    store, or of another watch on the same range.
     """
     early = await watch(world, WatchSpec(Range(b"a", b"b")))
     await early.until(lambda: early.events)
@@ -206,8 +208,8 @@ async def test_previous_is_of_this_watch(world: RangeNode) -> None:
 
 @in_world
 async def test_storage_restarts(world: RangeNode) -> None:
-    """Promise: a restart of storage is a delay for a watch, and no more; also when it comes back at an older state and
-    applies the same entries again.
+    """Promise: a restart of storage only delays a watch, even if storage comes back with an older state and reapplies
+    entries.
     """
     watcher = await watch(world, WatchSpec(ALL))
     for _ in range(5):
@@ -226,7 +228,7 @@ async def test_storage_restarts(world: RangeNode) -> None:
 
 @in_world
 async def test_what_was_told_before_is_not_told_again(world: RangeNode) -> None:
-    """Promise: unique. Planted bug that this catches: the ring begun anew at an event of the past."""
+    """Promise: no change is delivered twice. Planted bug: an old event resets the ring."""
     watcher = await watch(world, WatchSpec(ALL))
     world.write((b"k", b"1"))
     await watcher.until(has(watcher, 1))
@@ -242,12 +244,12 @@ async def test_what_was_told_before_is_not_told_again(world: RangeNode) -> None:
 
 @in_world
 async def test_a_gap_ends_the_watches_that_have_it_and_no_other(world: RangeNode) -> None:
-    """Promise: after a snapshot was installed, `compacted`, and never silently the events behind it."""
+    """Promise: after a snapshot is installed, a watch ends with `compacted`. It never skips the gap silently."""
     watcher = await watch(world, WatchSpec(ALL))
     world.write((b"k", b"v"))
     await watcher.until(lambda: watcher.changes)
     world.storage.restart()
-    world.storage.state.revision = 100  # without events, which clears the history
+    world.storage.state.revision = 100  # Advancing the revision without events clears the history.
     world.storage.state.write()
     await watcher.until(lambda: watcher.ended)
     assert [event.kind for event in watcher.events] == ["progress", "change", "compacted"]
@@ -261,7 +263,7 @@ async def test_a_gap_ends_the_watches_that_have_it_and_no_other(world: RangeNode
 
 
 def test_one_that_falls_out_of_the_ring_goes_on_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: a reader slower than the ring gets everything all the same, and the ring is bounded."""
+    """Promise: a reader that falls behind the ring still gets every change, and the ring's size is limited."""
     monkeypatch.setattr(watch_tail, "RING_EVENTS_MAX", 50)
 
     @in_world
@@ -290,7 +292,7 @@ def test_one_that_falls_out_of_the_ring_goes_on_by_itself(monkeypatch: pytest.Mo
 
 @pytest.mark.parametrize("back", [0, 900])
 def test_conflation_gives_a_slow_reader_the_latest_of_each_key(monkeypatch: pytest.MonkeyPatch, back: int) -> None:
-    """Promise: whoever reads one event has the state of its revision, as far as it changed behind the one before."""
+    """Promise: a conflated event has the latest value of each key that changed since the previous event."""
     monkeypatch.setattr(watches, "BEGIN_BACK", 10)
 
     @in_world
@@ -364,7 +366,7 @@ def test_watches_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_frames_are_bounded_over_all_channels(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: thousands of overlapping ranges do not multiply what is kept."""
+    """Promise: thousands of overlapping ranges do not multiply the memory used."""
     monkeypatch.setattr(watch_tail, "MATCHES_MAX", 100)
 
     @in_world
@@ -387,7 +389,7 @@ def test_frames_are_bounded_over_all_channels(monkeypatch: pytest.MonkeyPatch) -
 
 @in_world
 async def test_the_fan_out_leaves_turns_to_others(world: RangeNode) -> None:
-    """Promise: however many watches there are, what else the loop has to do is not held up by all of them at once."""
+    """Promise: watches are woken in slices, so that any number of them does not block the event loop."""
     watchers = [await watch(world, WatchSpec(ALL)) for _ in range(10 * watches.WAKES_PER_SLICE)]
     await watchers[-1].until(lambda: all(watcher.events for watcher in watchers))
     world.write((b"k", b"v"))
@@ -403,8 +405,8 @@ async def test_the_fan_out_leaves_turns_to_others(world: RangeNode) -> None:
 
 
 def test_the_fan_out_does_not_rest_for_long_after_the_process_was_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: watches do not stand still. Planted bug that this catches: a rest of four times what a slice took, when
-    a minute of that was a stop of the whole process.
+    """Promise: watches keep making progress. Planted bug: the fan-out pauses for four times the duration of a slice,
+    even if the process was suspended for a minute during that slice.
     """
     minutes = itertools.count(0, 60 * NS_PER_S)
     monkeypatch.setattr(watches, "monotonic_ns", lambda: next(minutes))
@@ -423,8 +425,8 @@ def test_the_fan_out_does_not_rest_for_long_after_the_process_was_stopped(monkey
 
 
 def test_marks_go_on_behind_a_storage_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: a mark of progress every so often, also of a watch that is behind, and however many wait for a page.
-    Planted bug that this catches: waiting for the page alone.
+    """Promise: progress events are sent periodically, even to a watch that is behind, and however many watches are
+    waiting for a page. Planted bug: the watch waits for its page without a timeout.
     """
     monkeypatch.setattr(watches, "BEGIN_BACK", 10)
     monkeypatch.setattr(watch_stream, "PROGRESS_S", 0.05)
@@ -456,8 +458,8 @@ def test_marks_go_on_behind_a_storage_that_does_not_answer(monkeypatch: pytest.M
 
 @in_world
 async def test_nobody_left_means_that_nobody_reads(world: RangeNode) -> None:
-    """Promise: without a watch, storage is not asked. Planted bug that this catches: looking whether a watch is left
-    only when one leaves, while another is being opened that fails then.
+    """Promise: storage is not polled while there are no watches. Planted bug: this is checked only when a watch closes,
+    which misses the case where another is still opening and then fails.
     """
     hub = world.gateway.watches
     last = await watch(world, WatchSpec(ALL))
@@ -473,8 +475,8 @@ async def test_nobody_left_means_that_nobody_reads(world: RangeNode) -> None:
 
 @in_world
 async def test_an_empty_answer_that_comes_early_is_no_reason_to_hurry(world: RangeNode) -> None:
-    """Promise: whatever storage answers, it is asked a few times a second. Planted bug that this catches: asking again
-    at once after an answer with nothing.
+    """Promise: empty replies cause only a few polls a second, however quickly they arrive. Planted bug: storage is
+    polled again immediately after an empty reply.
     """
     watcher = await watch(world, WatchSpec(ALL))
     await watcher.until(lambda: watcher.events and polls_from(world, 1))
@@ -491,8 +493,8 @@ async def test_an_empty_answer_that_comes_early_is_no_reason_to_hurry(world: Ran
 
 @pytest.mark.parametrize("last", [b"~", None])
 def test_one_event_of_many_keys_and_thousands_of_watches(last: bytes | None) -> None:
-    """Promise: what a write costs is not its keys times the watches. Planted bug that this catches: every key of the
-    event compared with every range, or a copy of the matching part for each (some 10,000,000 here).
+    """Promise: the cost of a write is not proportional to its keys times the watches. Planted bug: every key of the
+    event is compared with every range, or the matching keys are copied for each range (about 10,000,000 here).
     """
     channels = ChannelIndex()
     keys = [b"%05d" % number for number in range(10_000)]
@@ -526,7 +528,7 @@ def test_one_event_of_many_keys_and_thousands_of_watches(last: bytes | None) -> 
 
 @in_world
 async def test_the_changes_of_an_event_are_found_in_whatever_order_they_were_written(world: RangeNode) -> None:
-    """Promise: complete. Planted bug that this catches: looking for a range in keys that are in no order."""
+    """Promise: no change is missed. Planted bug: a range is searched for in unsorted keys."""
     watcher = await watch(world, WatchSpec(Range(b"b", b"d")))
     await watcher.until(lambda: watcher.events)
     world.write((b"c2", b"1"), (b"z", b"2"), (b"b", None), (b"a", b"4"), (b"c1", b"5"))
@@ -553,15 +555,15 @@ async def test_nobody_hears_of_keys_that_the_cluster_keeps_for_itself(world: Ran
 
 
 def text_bytes(hub: watches.WatchHub) -> tuple[int, int]:
-    """The bytes that the frames of the ring really hold, and those that are accounted for."""
+    """Return the bytes that the encoded frames really occupy, and the bytes that are accounted for."""
     frames = {frame for channel in hub._channels for frame in channel.since(channel.first)}
     frames |= {watch._borrowed for watch in hub._watches if watch._borrowed is not None}
     return sum(len(frame.encoded or b"") for frame in frames), hub.encoded.cached_bytes + hub.encoded.borrowed_bytes
 
 
 def test_what_is_serialised_is_bounded_over_all_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: memory does not grow with the ranges that a large value matches. Planted bugs that this catches: every
-    channel keeping its own; an account that is not settled when a frame leaves the ring.
+    """Promise: memory does not grow with the number of ranges that match a large value. Planted bugs: each channel
+    keeps its own encoded copy; the byte count is not reduced when a frame leaves the ring.
     """
     monkeypatch.setattr(limits, "WATCH_TEXT_BYTES_MAX", 500_000)
     monkeypatch.setattr(watch_tail, "RING_EVENTS_MAX", 5)
@@ -590,12 +592,13 @@ def test_what_is_serialised_is_bounded_over_all_ranges(monkeypatch: pytest.Monke
 def test_a_large_change_is_handed_out_in_slices_and_to_a_few_ranges_at_a_time(
     monkeypatch: pytest.MonkeyPatch, conflate: bool
 ) -> None:
-    """Promise: readers that stall do not fill the memory, and nobody waits for them for ever. Planted bugs that this
-    catches: a chunk of any size; a copy for each watch; room that is not given back when a watch goes; one that waits
-    for room and is not woken.
+    """Promise: stalled readers neither exhaust memory nor block others forever. Planted bugs: the chunk size is
+    unlimited; each watch gets its own copy; a closed watch does not release its memory; a watch that waits for memory
+    is never woken.
     """
     monkeypatch.setattr(limits, "WATCH_TEXT_BYTES_MAX", 2_500_000)
-    monkeypatch.setattr(watch_stream, "PROGRESS_S", 3_600)  # on a busy machine, progress would come before the change
+    # On a busy machine, a progress event could precede the change.
+    monkeypatch.setattr(watch_stream, "PROGRESS_S", 3_600)
 
     @in_world
     async def run(world: RangeNode) -> None:
@@ -633,8 +636,8 @@ def test_a_large_change_is_handed_out_in_slices_and_to_a_few_ranges_at_a_time(
 
 @in_world
 async def test_one_that_takes_a_large_change_too_slowly_is_cut_off_when_others_wait(world: RangeNode) -> None:
-    """Promise: an event that a client counts is whole, and room for large ones comes free. Planted bug that this
-    catches: a slow reader that holds the room for as long as it takes a little.
+    """Promise: a client never takes a partial event for a complete one, and memory for large events is eventually
+    freed. Planted bug: a slow reader keeps the memory for as long as it reads anything.
     """
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(limits, "WATCH_TEXT_BYTES_MAX", 1)
@@ -655,8 +658,8 @@ async def test_one_that_takes_a_large_change_too_slowly_is_cut_off_when_others_w
 
 
 def test_a_reader_that_fails_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: no watch stands still for good because of a bug; the process ends, and is started again. Planted bug
-    that this catches: a task whose exception nobody looks at.
+    """Promise: a bug never stalls the watches permanently, because the process exits and is restarted. Planted bug: the
+    task's exception is never retrieved.
     """
 
     def fail(*_: object) -> list[object]:
@@ -680,7 +683,7 @@ def test_a_reader_that_fails_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> N
 
 @in_world
 async def test_a_stop_ends_every_watch_at_once(world: RangeNode) -> None:
-    """Promise: a stopping node is not held up by its watches, also not by those that wait for a page of the past."""
+    """Promise: watches do not delay a node's shutdown, even those that are waiting for a page of history."""
     world.storage.write(*[{b"k": b"v"}] * 3_000)
     live = await watch(world, WatchSpec(ALL))
     await live.until(lambda: live.events)
@@ -699,7 +702,7 @@ async def test_a_stop_ends_every_watch_at_once(world: RangeNode) -> None:
 
 
 async def watch_at(world: RangeNode, position: int) -> Watcher:
-    """Without asking storage for the present revision."""
+    """Open a watch at `position` without asking storage for the current revision."""
     hub = world.gateway.watches
     stream = watch_stream.WatchStream(
         hub, WatchFilter(ALL, False, sse.change_body), position, conflates=False, encoder=sse
@@ -710,7 +713,7 @@ async def watch_at(world: RangeNode, position: int) -> Watcher:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_channels_are_found_by_the_keys_they_match(seed: int) -> None:
-    """Promise: the index finds exactly what a look at every channel would."""
+    """Promise: the index finds the same channels as a linear search."""
     rng = random.Random(seed)
 
     def key(shortest: int = 0) -> bytes:
@@ -737,7 +740,9 @@ def test_channels_are_found_by_the_keys_they_match(seed: int) -> None:
 
 
 def test_pages_of_the_past_are_forgotten_where_a_purge_may_have_been_missed() -> None:
-    """Storage got a snapshot, so the event of the purge never came. Planted bug: a watch is told the purged value."""
+    """Storage installed a snapshot, so the purge event never arrived. Planted bug: a watch receives the purged
+    value.
+    """
     answers = [(9, 1, [[1, 0, [b"a", b"hunter2"]]]), (90, 80, []), (90, 80, [])]
 
     class Storage:

@@ -13,7 +13,7 @@ from vaultdb import limits
 
 
 def test_an_append_returns_its_key_and_number(frontend: Frontend) -> None:
-    for number, prefix in ((1, "t/"), (2, "t/"), (1, "u/")):  # the second request has a cached plan
+    for number, prefix in ((1, "t/"), (2, "t/"), (1, "u/")):  # The second request uses a cached plan.
         reply = frontend.request("POST", f"/append?prefix={prefix}", body=b"\xff")
         assert (reply.json["key"], reply.json["number"]) == (f"{prefix}{number:020}", number)
         assert frontend.store.data[reply.json["key"].encode()] == (b"\xff", int(reply.headers["etag"].strip('"')))

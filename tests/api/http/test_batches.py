@@ -22,7 +22,7 @@ ROOM_BYTES = limits.MESSAGE_BYTES_MAX - limits.MIB
 
 
 class Node(StoreKeys):
-    """`value_of` tells what is under a key; a message has room for ROOM_BYTES."""
+    """A fake node. `value_of` returns each key's value or error, and one reply holds at most ROOM_BYTES."""
 
     def __init__(self, value_of: Callable[[bytes], bytes | Exception | None]) -> None:
         super().__init__()
@@ -61,7 +61,9 @@ def gets(count: int) -> list[dict[str, Any]]:
 
 
 def test_large_values_that_cannot_be_told_are_not_read() -> None:
-    """Promise: memory of a batch is bounded. Planted bug: all gets begun at once; 1,000 of 1 MiB took 1.4 GB."""
+    """Promise: a batch uses bounded memory. Planted bug: all gets start at once, so 1,000 values of 1 MiB take
+    1.4 GB.
+    """
     node = Node(lambda _: LARGE)
     results = perform(node, *gets(1_000))
     assert [result["status"] for result in results] == [200] * 7 + [413] * 993
@@ -69,7 +71,7 @@ def test_large_values_that_cannot_be_told_are_not_read() -> None:
 
 
 def test_what_has_no_room_in_a_message_is_read_with_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As new as the first values, which the leader has confirmed."""
+    """The later values are at least as recent as the first ones, which were read linearizably."""
     node = Node(lambda key: b"x" * (ROOM_BYTES // 2 - 1) + key if int(key) < 3 else key)
     monkeypatch.setattr(limits, "BATCH_ANSWER_BYTES_MAX", 4 * ROOM_BYTES)
     results = perform(node, *gets(5))
@@ -78,7 +80,9 @@ def test_what_has_no_room_in_a_message_is_read_with_the_next(monkeypatch: pytest
 
 
 def test_writes_do_not_wait_for_gets_nor_need_room() -> None:
-    """Promise: a write that is committed is told as done. Planted bug: the room of the values charged for it too."""
+    """Promise: a committed write is reported as successful. Planted bug: writes also count against the size limit for
+    values.
+    """
     node = Node(lambda _: LARGE)
     operations = [*gets(9), {"put": "a", "value": "1"}, {"increment": "n"}, {"delete": "a"}]
     results = perform(node, *operations)
@@ -88,7 +92,7 @@ def test_writes_do_not_wait_for_gets_nor_need_room() -> None:
 
 @pytest.mark.parametrize(("refusal", "status"), [(Unavailable("no leader"), 503), (Busy("full"), 429)])
 def test_a_node_that_refuses_is_not_asked_on_and_on(refusal: Exception, status: int) -> None:
-    """Promise: a batch ends in time without a leader. Planted bug: each get waits for its own refusal."""
+    """Promise: a batch finishes in time even without a leader. Planted bug: each get waits for its own rejection."""
     node = Node(lambda _: refusal)
     results = perform(node, *gets(999), {"put": "a", "value": "1"})
     assert [(result["status"], result.get("detail")) for result in results[:999]] == [(status, str(refusal))] * 999
@@ -98,7 +102,7 @@ def test_a_node_that_refuses_is_not_asked_on_and_on(refusal: Exception, status: 
 
 
 def test_a_key_that_may_not_be_read_keeps_nobody_from_the_others() -> None:
-    """Planted bug: all gets behind it fail as well, with its name."""
+    """Planted bug: all gets after a forbidden key fail too, with an error that names that key."""
     node = Node(lambda key: Forbidden(key.decode()) if key in (b"0", b"50") else key)
     results = perform(node, *gets(100))
     assert [result.get("value") or result["detail"] for result in results] == [str(number) for number in range(100)]
@@ -106,8 +110,8 @@ def test_a_key_that_may_not_be_read_keeps_nobody_from_the_others() -> None:
 
 
 def test_keys_that_may_not_be_read_give_the_others_no_more_room() -> None:
-    """Promise: memory of a batch is bounded, whatever its token may read. Planted bug: each part between two forbidden
-    keys with the room of a whole answer.
+    """Promise: a batch uses bounded memory, whatever its token may read. Planted bug: the size limit of the response is
+    reset after each forbidden key.
     """
     node = Node(lambda key: Forbidden(key.decode()) if int(key) % 2 else LARGE)
     results = perform(node, *gets(1_000))
@@ -116,7 +120,9 @@ def test_keys_that_may_not_be_read_give_the_others_no_more_room() -> None:
 
 
 def test_gets_that_are_slow_end_the_batch(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: many keys that may not be read, each of which ends a message, do not keep a client for minutes."""
+    """Promise: a batch does not take minutes, even if it has many forbidden keys, each of which forces a separate
+    read.
+    """
     monkeypatch.setattr("vaultdb.api.model.batches.GETS_TIMEOUT_MS", 0)
     results = perform(Node(lambda key: key), *gets(2))
     assert [result["status"] for result in results] == [503] * 2
@@ -153,7 +159,7 @@ BODIES = [
 
 @pytest.mark.parametrize("body", BODIES, ids=range(len(BODIES)))
 def test_a_plain_batch_is_what_it_is_without_the_short_way(body: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its operations, or the sentence that refuses it."""
+    """The fast parser returns the same operations, or raises the same error, as the general one."""
 
     def said() -> object:
         try:
@@ -167,7 +173,7 @@ def test_a_plain_batch_is_what_it_is_without_the_short_way(body: bytes, monkeypa
 
 
 def test_the_short_way_of_plain_batches_tells_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of values, missing keys, bytes that are no text, refusals, and writes."""
+    """This covers values, missing keys, binary values, rejections and writes."""
     values: dict[bytes, bytes | Exception | None] = {b"none": None, b"raw": b"\xff", b"bad": Forbidden("not yours")}
 
     def told() -> list[list[dict[str, Any]]]:

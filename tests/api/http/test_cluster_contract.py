@@ -1,4 +1,4 @@
-"""Promises to those who change members: each test runs against Flask, a node's own HTTP, and a real process."""
+"""Contract tests of the membership API. They run against Flask, the node's own HTTP server, and a real process."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def body(value: Any) -> bytes:
 def test_requests_become_operations(
     frontend: Frontend, method: str, target: str, value: Any, asked: tuple[str, Any]
 ) -> None:
-    """Promise: each request is passed on as one operation, and its document is the answer."""
+    """Promise: each request becomes one admin operation, whose result is the response body."""
     reply = frontend.request(method, target, body=b"" if value is None else body(value))
     assert (reply.status, reply.json["asked"]) == (200, asked[0])
     assert reply.headers["content-type"] == "application/json"
@@ -95,7 +95,7 @@ def test_requests_become_operations(
     ],
 )
 def test_bad_changes_are_refused_by_field(frontend: Frontend, sent: bytes, phrase: str) -> None:
-    """Promise: what is not a change never reaches the cluster; the sentence names the field."""
+    """Promise: an invalid change never reaches the cluster, and the error message names the field."""
     assert phrase in problem(frontend.request("POST", "/cluster/members", body=sent), 400, "bad_request")
     assert frontend.store.administered == []
 
@@ -133,7 +133,9 @@ def test_bad_requests_are_refused(frontend: Frontend, method: str, target: str, 
 
 
 def test_limits_of_a_change(frontend: Frontend) -> None:
-    """Promise: at the limit it passes, one more is 413 with the limit named, and nothing was asked of the cluster."""
+    """Promise: a request at the limit succeeds. One above it gets a 413 that names the limit, and never reaches the
+    cluster.
+    """
     one = body({"change": "promote", "id": 5})
     assert frontend.request("POST", "/cluster/members", body=one.ljust(limits.ADMIN_BODY_BYTES_MAX)).status == 200
     over = frontend.request("POST", "/cluster/members", body=one.ljust(limits.ADMIN_BODY_BYTES_MAX + 1))
@@ -155,7 +157,7 @@ def test_limits_of_a_change(frontend: Frontend) -> None:
     ],
 )
 def test_methods(frontend: Frontend, target: str, allowed: str, wrong: str) -> None:
-    """Promise: a wrong method is 405 with the right ones; OPTIONS tells them."""
+    """Promise: an unsupported method gets 405 with the allowed methods, which OPTIONS also lists."""
     for method in (wrong, "PUT", "PATCH"):
         reply = frontend.request(method, target)
         problem(reply, 405, "method_not_allowed")
@@ -183,7 +185,7 @@ def test_other_paths_are_404(frontend: Frontend, method: str, target: str) -> No
 def test_pages_of_other_sites_cannot_change_members(
     frontend: Frontend, method: str, target: str, headers: dict[str, str]
 ) -> None:
-    """Promise: as for other writes, what a browser sends for another site's page changes nothing."""
+    """Promise: as with other writes, a cross-site request from a browser changes nothing."""
     sent = body(NEW) if target == "/cluster/members" else b""
     reply = frontend.request(method, target, {"Host": "localhost:11000", **headers}, sent)
     assert "another site" in problem(reply, 403, "forbidden")
@@ -199,7 +201,7 @@ def test_pages_of_other_sites_cannot_change_members(
     ],
 )
 def test_refusals_come_through(frontend: Frontend, failure: VaultError, status: int, code: str, outcome: str) -> None:
-    """Promise: the leader's reason and its status reach who asked."""
+    """Promise: the leader's error message and status reach the client."""
     frontend.store.failure = failure
     for method, target in (("GET", "/cluster/members"), ("DELETE", "/cluster/members/1"), ("POST", "/cluster/leader")):
         assert problem(frontend.request(method, target), status, code, outcome) == str(failure)
@@ -207,7 +209,7 @@ def test_refusals_come_through(frontend: Frontend, failure: VaultError, status: 
 
 @pytest.mark.system
 def test_past_the_deadline_a_change_is_unknown_and_a_question_is_not() -> None:
-    """Promise: without an answer in time a change is 504 (it may have happened), a question 503."""
+    """Promise: on a timeout, a change gets 504 because it may have taken effect, and a query gets 503."""
     with closing(ApiServer(request_timeout_ms=500)) as server:
         server.wait_until_up()
         assert server.siblings is not None
@@ -219,9 +221,7 @@ def test_past_the_deadline_a_change_is_unknown_and_a_question_is_not() -> None:
 
 @pytest.mark.system
 def test_a_body_in_chunks_is_taken_whole(server: ApiServer) -> None:
-    """Promise: a client that does not know its body's length can change members; what comes after is another
-    request.
-    """
+    """Promise: a membership change may use chunked encoding, and the bytes after it are parsed as the next request."""
     assert server.siblings is not None
     server.siblings.store.reset()
     with server.connect() as client:
@@ -235,7 +235,7 @@ def test_a_body_in_chunks_is_taken_whole(server: ApiServer) -> None:
 
 
 def test_a_truncated_body_changes_nothing() -> None:
-    """Promise: a sender that goes away amid its body has asked for nothing, and holds no thread meanwhile."""
+    """Promise: if a client disconnects in the middle of the body, nothing is executed. No thread waits for the body."""
     frontend = HttpFrontend()
     head = b"POST /cluster/members HTTP/1.1\r\nHost: x\r\nContent-Length: 40\r\n\r\n"
     assert frontend.send_part(head + b'{"change": "promote", "id": 5}') == b""

@@ -1,4 +1,4 @@
-"""One HTTP connection: the bytes of its answers, their order, and how it ends."""
+"""One HTTP connection: the format and order of its responses, and how it is closed."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ OK = HttpResponse(200, [(b"content-length", b"2")], b"ok")
 
 
 class Asked:
-    """Notes the requests, and answers those whose turn has come when it is told to."""
+    """A handler that records its requests. `answer` responds to the oldest one."""
 
     def __init__(self) -> None:
         self.requests: list[HttpRequest] = []
@@ -48,7 +48,7 @@ class Asked:
 
 
 class HalfClosed(MemoryTransport):
-    """It notes the end of the answers apart from the end of the connection."""
+    """A transport that distinguishes a half-close (`has_all`) from a full close."""
 
     has_all = False
 
@@ -80,7 +80,7 @@ def test_an_answer_has_the_status_the_date_and_its_own_headers(request_: bytes, 
 
 
 def test_a_client_that_takes_nothing_gets_no_more_to_take() -> None:
-    """Promise: what is written and not taken is bounded, and no request is lost."""
+    """Promise: the amount of unread output is limited, and no request is lost."""
 
     async def story() -> None:
         asked = Asked()
@@ -97,7 +97,7 @@ def test_a_client_that_takes_nothing_gets_no_more_to_take() -> None:
 
 @pytest.mark.parametrize("behind", [b"", b"nonsense\r\n\r\n"])
 def test_the_connection_ends_with_a_stream_if_nothing_can_follow(behind: bytes) -> None:
-    """Catches: connections that are never closed, because their client hung up or was refused during a stream."""
+    """Catches: a connection is never closed if its client disconnects or sends an invalid request during a stream."""
 
     async def story() -> None:
         asked = Asked()
@@ -143,12 +143,12 @@ def bytes_held_for_a_chunked_body() -> int:
 
 
 def test_a_body_takes_no_more_memory_than_it_has_bytes(fresh_process: Executor) -> None:
-    """Catches: an object for each chunk, and trailers that nobody asks for."""
+    """Catches: keeping an object for each chunk, or storing trailers, which are never used."""
     assert fresh_process.submit(bytes_held_for_a_chunked_body).result() < 4 * 100_000
 
 
 def test_a_client_that_sent_ahead_of_the_last_answer_gets_it() -> None:
-    """Catches: a close with unread requests, which the kernel makes a reset that overtakes the answers."""
+    """Catches: closing with unread requests, so that the kernel sends a reset and the client loses the responses."""
 
     async def story() -> None:
         asked = Asked()
@@ -208,7 +208,9 @@ def test_only_the_newest_request_of_a_stopping_server_is_the_last() -> None:
 
 
 def test_a_client_that_sends_ahead_is_read_no_further() -> None:
-    """Promise: requests wait in the client and not in the node. Planted bug: reading that is never resumed."""
+    """Promise: pipelined requests wait in the client, not in the node's memory. Planted bug: reading is never
+    resumed.
+    """
 
     async def story() -> None:
         asked = Asked()
@@ -227,7 +229,7 @@ def test_a_client_that_sends_ahead_is_read_no_further() -> None:
 
 @pytest.mark.parametrize("replies", ["by returning", "within the call", "later"])
 def test_pipelined_requests_are_parsed_in_bounded_batches(replies: str) -> None:
-    """Each batch has its own turn of the event loop, and the socket is not read before the last one."""
+    """Each batch gets its own loop iteration, and the socket is not read again until the last batch."""
     bodies = [b"%04d" % number for number in range(2_000)]
     handled: list[bytes] = []
 
@@ -276,7 +278,9 @@ def test_no_pipelined_request_is_executed_after_the_last_answer() -> None:
 
 
 def test_a_body_is_read_once_the_handler_wants_it() -> None:
-    """Promise: so it is when a token has to be looked up first. Planted bug: reading that stays paused."""
+    """Promise: the body is read even if the handler asks for it late, as it does after a token lookup. Planted bug:
+    reading stays paused.
+    """
 
     async def story() -> None:
         asked = Asked()
@@ -295,7 +299,7 @@ def test_a_body_is_read_once_the_handler_wants_it() -> None:
 
 
 class Keys(StoreKeys):
-    """A node with one key, whose answers wait."""
+    """A fake node with one key. It holds back its replies until the test calls `answer`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -332,7 +336,7 @@ def test_a_request_behind_a_pending_one_is_answered_behind_it() -> None:
 
 
 def test_an_answer_that_is_known_leaves_at_once() -> None:
-    """Promise: no task, and no turn of the loop, for what this process knows by itself."""
+    """Promise: a cache hit is answered immediately, without a task or another loop iteration."""
 
     async def story() -> None:
         node, counters = Keys(), ApiCounters()
@@ -409,7 +413,7 @@ def test_a_request_like_an_earlier_one_is_answered_as_if_it_were_the_first(reque
 
 
 def test_a_node_without_memory_does_not_blame_the_request(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: 400, "this is not HTTP/1.1", which no client tries at another node."""
+    """Planted bug: the response is 400, "this is not HTTP/1.1", which clients do not retry on another node."""
 
     def no_memory(*_: object) -> None:
         raise MemoryError

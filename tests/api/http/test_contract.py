@@ -1,4 +1,4 @@
-"""Promises to every client: each test runs against Flask, the node's own HTTP, and a real process."""
+"""Contract tests of the basic HTTP API. They run against Flask, the node's own HTTP server, and a real process."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ RAW = {"Accept": "application/octet-stream"}
 
 
 def problem(reply: Reply, status: int, code: str, outcome: str = "rejected") -> str:
-    """Check that it is a problem of that kind; its sentence."""
+    """Check that the reply is a problem document of the given kind, and return its error message."""
     assert reply.status == status, reply
     assert reply.headers["content-type"] == "application/problem+json"
     fields = reply.json
@@ -31,7 +31,7 @@ def problem(reply: Reply, status: int, code: str, outcome: str = "rejected") -> 
 
 class TestWrites:
     def test_post_sets_all_keys_as_one_command(self, frontend: Frontend) -> None:
-        """Promise: POST /key is atomic, one revision for all its keys, and the answer names it."""
+        """Promise: POST /key is atomic. All its keys get the same revision, which the response reports."""
         reply = frontend.request("POST", "/key", body=b'{"a": "1", "b": "2"}')
         assert (reply.status, reply.body) == (200, b'{"revision": 1}')
         assert reply.headers["etag"] == '"1"'
@@ -39,14 +39,14 @@ class TestWrites:
         assert frontend.store.data == {b"a": (b"1", 1), b"b": (b"2", 1)}
 
     def test_post_takes_what_curl_sends(self, frontend: Frontend) -> None:
-        """Promise: curl -d works as it is, whatever Content-Type it makes up."""
+        """Promise: `curl -d` works without options, despite the Content-Type that it sets."""
         headers = {"Content-Type": "application/x-www-form-urlencoded"}
         assert frontend.request("POST", "/key", headers, b'{"price": "100.50"}').status == 200
         assert frontend.request("GET", "/key/price").body == b'{"price": "100.50"}'
 
     @pytest.mark.parametrize("value", [b"v", b"", b"\x00\xff\x80", b"x" * limits.VALUE_BYTES_MAX])
     def test_put_keeps_every_byte(self, frontend: Frontend, value: bytes) -> None:
-        """Promise: a value is any bytes, none included, up to the limit."""
+        """Promise: a value may be any byte string up to the size limit, including an empty one."""
         reply = frontend.request("PUT", "/key/k", body=value)
         assert (reply.status, reply.body, reply.headers["etag"]) == (200, b'{"revision": 1}', '"1"')
         read = frontend.request("GET", "/key/k", RAW)
@@ -54,21 +54,23 @@ class TestWrites:
         assert read.headers["content-type"] == "application/octet-stream"
 
     def test_delete_tells_whether_there_was_a_key(self, frontend: Frontend) -> None:
-        """Promise: DELETE is 200 either way, and says how many keys went."""
+        """Promise: DELETE returns 200 whether or not the key existed, and reports how many keys it deleted."""
         frontend.request("PUT", "/key/k", body=b"v")
         assert frontend.request("DELETE", "/key/k").body == b'{"revision": 2, "deleted": 1}'
         reply = frontend.request("DELETE", "/key/k")
         assert (reply.status, reply.body) == (200, b'{"revision": 2, "deleted": 0}')
 
     def test_queued_is_202_without_a_revision(self, frontend: Frontend) -> None:
-        """Promise: ack=queued is told apart from done."""
+        """Promise: a client can distinguish a queued write from a committed one."""
         for method, target in (("POST", "/key"), ("PUT", "/key/k"), ("DELETE", "/key/k")):
             reply = frontend.request(method, target + "?ack=queued", body=b'{"a": "1"}' if method != "DELETE" else b"")
             assert (reply.status, reply.body) == (202, b'{"ack": "queued"}')
             assert reply.headers["vaultdb-ack"] == "queued"
 
     def test_a_full_queue_falls_back_to_the_commit_and_says_so(self, frontend: Frontend) -> None:
-        """Promise: with the queue full, ack=queued waits for the commit, and body and header say committed."""
+        """Promise: if the queue is full, `ack=queued` waits for the commit, and both body and header say
+        "committed".
+        """
         frontend.store.queue_is_full = True
         reply = frontend.request("POST", "/key?ack=queued", body=b'{"a": "1"}')
         assert (reply.status, reply.body) == (200, b'{"revision": 1, "ack": "committed"}')
@@ -103,12 +105,12 @@ class TestWrites:
         ],
     )
     def test_a_bad_body_is_400_and_changes_nothing(self, frontend: Frontend, body: bytes, phrase: str) -> None:
-        """Promise: what is not an object of strings is refused with a sentence that says why."""
+        """Promise: a body that is not a JSON object of strings is rejected with a message that explains why."""
         assert phrase in problem(frontend.request("POST", "/key", body=body), 400, "bad_request")
         assert frontend.store.data == {}
 
     def test_limits_of_a_write(self, frontend: Frontend) -> None:
-        """Promise: over a limit is 413 with the limit named, at the door."""
+        """Promise: the api rejects a write that exceeds a limit with a 413 that names the limit."""
         reply = frontend.request("PUT", "/key/k", body=b"x" * (limits.VALUE_BYTES_MAX + 1))
         assert str(limits.VALUE_BYTES_MAX) in problem(reply, 413, "too_large")
         at_limit = json.dumps({"k" * limits.KEY_BYTES_MAX: "x" * limits.VALUE_BYTES_MAX}).encode()
@@ -142,7 +144,7 @@ class TestWrites:
     def test_conditions_that_are_not_heeded_are_refused(
         self, frontend: Frontend, method: str, target: str, name: str
     ) -> None:
-        """Promise: a write whose condition is not supported does not happen."""
+        """Promise: a write with an unsupported condition is not executed."""
         body = b"" if method == "DELETE" else b'{"a": "1"}'
         assert name in problem(frontend.request(method, target, {name: '"1"'}, body), 501, "not_implemented")
         assert frontend.store.data == {}
@@ -154,7 +156,9 @@ class TestWrites:
     def test_what_compares_dates_or_asks_for_parts_is_ignored(
         self, frontend: Frontend, method: str, target: str, body: bytes, name: str
     ) -> None:
-        """Promise: RFC 9110 wants dates ignored where a server has none (13.1.3, 13.1.4), and lets it ignore ranges."""
+        """Promise: RFC 9110 is followed. A server without modification dates must ignore date conditions (13.1.3,
+        13.1.4), and may ignore ranges.
+        """
         frontend.request("PUT", "/key/k", body=b"v")
         value = "bytes=0-0" if name == "Range" else "Thu, 01 Jan 2026 00:00:00 GMT"
         reply = frontend.request(method, target, {name: value}, body)
@@ -182,8 +186,8 @@ class TestWrites:
     def test_pages_of_other_sites_cannot_write(
         self, frontend: Frontend, method: str, target: str, headers: dict[str, str]
     ) -> None:
-        """Promise: what a browser sends for a page that is not this node's changes nothing (cross-site request
-        forgery): a POST of text/plain needs no preflight.
+        """Promise: a browser request from another site's page changes nothing. This prevents cross-site request
+        forgery, since a text/plain POST needs no preflight.
         """
         body = b"" if method == "DELETE" else b'{"a": "1"}'
         headers = {"Host": "localhost:11000", "Content-Type": "text/plain", **headers}
@@ -202,14 +206,16 @@ class TestWrites:
         ],
     )
     def test_own_pages_and_programs_can_write(self, frontend: Frontend, headers: dict[str, str]) -> None:
-        """Promise: a page from the same host and port may write, as may every client that is no browser."""
+        """Promise: a page from the same host and port may write, and so may any client that is not a browser."""
         assert frontend.request("PUT", "/key/k", headers, b"v").status == 200
         assert frontend.request("GET", "/key/k", {"Origin": "http://elsewhere.example"}).status == 200
 
 
 class TestReads:
     def test_json_is_exact_and_keeps_unicode(self, frontend: Frontend) -> None:
-        """Promise: {"key": "value"}, UTF-8 as it is; revision of the value, of the store, and the applied index."""
+        """Promise: the body is {"key": "value"} in unescaped UTF-8. The headers have the value's revision, the store's
+        revision and the applied index.
+        """
         frontend.request("PUT", "/key/%C3%A9", body='h\u00e9 "q"\n'.encode())
         frontend.request("PUT", "/key/other", body=b"")
         reply = frontend.request("GET", "/key/%C3%A9")
@@ -229,7 +235,7 @@ class TestReads:
     def test_consistency_is_linearizable_unless_stale_is_asked(
         self, frontend: Frontend, query: str, linearizable: int
     ) -> None:
-        """Promise: only a reader who asks for stale gets it."""
+        """Promise: a read is stale only if the client asks for that."""
         frontend.request("PUT", "/key/k", body=b"v")
         assert frontend.request("GET", "/key/k" + query).status == 200
         assert frontend.store.linearizable_reads == linearizable
@@ -238,7 +244,9 @@ class TestReads:
     def test_what_json_cannot_hold_is_406_for_clients_that_take_nothing_else(
         self, frontend: Frontend, accept: str
     ) -> None:
-        """Promise: bytes are never bent to fit JSON; the sentence tells the way out."""
+        """Promise: a binary value is never altered to fit into JSON. The error message says which Accept header
+        to use.
+        """
         frontend.request("PUT", "/key/k", body=b"\xff")
         reply = frontend.request("GET", "/key/k", {"Accept": accept})
         assert "Accept: application/octet-stream" in problem(reply, 406, "not_acceptable")
@@ -252,7 +260,9 @@ class TestReads:
         assert (reply.headers["content-type"], reply.headers["etag"]) == ("application/octet-stream", '"1"')
 
     def test_no_form_of_a_value_is_stored(self, frontend: Frontend) -> None:
-        """Promise: a browser never shows the JSON for the bytes, or the reverse: both have the same entity tag."""
+        """Promise: responses are not cached. The JSON and raw forms have the same entity tag, so a browser could
+        confuse them.
+        """
         frontend.request("PUT", "/key/k", body=b"v")
         for headers in ({}, {"Accept": "application/octet-stream"}, {"If-None-Match": '"1"'}):
             assert frontend.request("GET", "/key/k", headers).headers["cache-control"] == "no-store"
@@ -261,7 +271,7 @@ class TestReads:
         ("tag", "status"), [('"1"', 200), ('"7", "1"', 200), ("*", 200), ('"2"', 412), ('"2", W/"1"', 412), ("1", 400)]
     )
     def test_if_match(self, frontend: Frontend, tag: str, status: int) -> None:
-        """Promise: a read with a condition answers with that revision or not at all."""
+        """Promise: a read with If-Match returns a matching revision or fails."""
         frontend.request("PUT", "/key/k", body=b"v")
         reply = frontend.request("GET", "/key/k", {"If-Match": tag})
         assert reply.status == status
@@ -334,7 +344,7 @@ class TestReads:
             assert (head.status, head.body, head.stable_headers) == (get.status, b"", get.stable_headers), target
 
     def test_a_read_has_no_body(self, frontend: Frontend) -> None:
-        """Promise: nothing that a client sends is silently dropped."""
+        """Promise: an unexpected body is rejected, not silently ignored."""
         for method in ("GET", "DELETE"):
             assert "no body" in problem(frontend.request(method, "/key/k", body=b"x"), 400, "bad_request")
         for target in ("/status", "/health/live", "/health/ready", "/digest"):
@@ -367,9 +377,10 @@ class TestKeys:
         ],
     )
     def test_a_key_is_the_decoded_rest_of_the_path(self, frontend: Frontend, path: str, key: bytes) -> None:
-        """Promise: no slash is merged, no dot resolved, no redirect; a key can be any UTF-8.
+        """Promise: a key may be any UTF-8 string. Slashes are not merged, dots are not resolved, and there is no
+        redirect.
 
-        Catches: a route whose pattern stops at a newline.
+        Catches: a route pattern that stops at a newline.
         """
         assert frontend.request("PUT", f"/key/{path}", body=b"v").status == 200
         assert frontend.store.data == {key: (b"v", 1)}
@@ -411,7 +422,7 @@ class TestRoutes:
         ],
     )
     def test_methods(self, frontend: Frontend, target: str, allowed: str) -> None:
-        """Promise: a wrong method is 405 with the right ones; OPTIONS tells them."""
+        """Promise: an unsupported method gets 405 with the allowed methods, which OPTIONS also lists."""
         for method in ("PATCH", "POST" if target != "/key" else "GET"):
             reply = frontend.request(method, target)
             problem(reply, 405, "method_not_allowed")
@@ -438,7 +449,7 @@ class TestRoutes:
         ],
     )
     def test_unknown_parameters_are_named(self, frontend: Frontend, method: str, target: str, phrase: str) -> None:
-        """Promise: a misspelt option is refused, never silently the default."""
+        """Promise: a misspelt parameter is rejected, instead of silently leaving the default in effect."""
         assert phrase in problem(frontend.request(method, target), 400, "bad_request")
 
     def test_index_and_health(self, frontend: Frontend) -> None:
@@ -472,7 +483,7 @@ class TestOutcomes:
     def test_rejected_says_that_nothing_happened(
         self, frontend: Frontend, failure: VaultError, status: int, code: str
     ) -> None:
-        """Promise: code, sentence, Retry-After and outcome come through from where the request was refused."""
+        """Promise: the code, message, Retry-After and outcome of a rejection reach the client unchanged."""
         frontend.store.failure = failure
         for method, target in (("PUT", "/key/k"), ("GET", "/key/k")):
             reply = frontend.request(method, target)
@@ -481,14 +492,14 @@ class TestOutcomes:
             assert reply.headers.get("retry-after") == expected
 
     def test_unknown_is_told_apart(self, fake_frontend: Frontend) -> None:
-        """Promise: a write that may have happened is 504 with outcome unknown, never an error that looks like a no.
-        test_cluster_contract.py checks that with a real process and its deadline.
+        """Promise: a write that may have taken effect gets 504 with the outcome "unknown", never a rejection.
+        test_cluster_contract.py checks this with a real process and its deadline.
         """
         fake_frontend.store.failure = Unknown("no answer")
         problem(fake_frontend.request("PUT", "/key/k", body=b"v"), 504, "unknown_outcome", "unknown")
 
     def test_a_bug_is_500_without_a_traceback(self, fake_frontend: Frontend) -> None:
-        """Promise: an unexpected exception leaks nothing, and leaves the outcome open."""
+        """Promise: an unexpected exception leaks no details, and the outcome is reported as unknown."""
         fake_frontend.store.failure = ZeroDivisionError("secret")  # type: ignore[assignment]
         with capture_logs() as logged:
             reply = fake_frontend.request("PUT", "/key/k", body=b"v")
@@ -504,13 +515,15 @@ def test_options_takes_any_body(frontend: Frontend, target: str) -> None:
 
 @pytest.mark.parametrize("target", ["/", "/docs", "/status"])
 def test_a_get_may_have_a_type_but_no_body(frontend: Frontend, target: str) -> None:
-    """Planted: werkzeug's client makes the request for Flask. It drops a body, and makes one for this type."""
+    """Planted bug: the request for Flask is built with Werkzeug's test client, which drops the body and generates one
+    for this content type.
+    """
     assert frontend.request("GET", target, {"Content-Type": "multipart/form-data"}).status == 200
     assert "no body" in problem(frontend.request("GET", target, body=b"x"), 400, "bad_request")
 
 
 def test_an_order_that_met_a_fault_is_noted_as_answered() -> None:
-    """Catches: the audit log said that nobody waited for the answer."""
+    """Catches: the audit log recorded that the client had not waited for the response."""
     frontend = HttpFrontend()
     frontend.store.failure = ZeroDivisionError("secret")  # type: ignore[assignment]
     with capture_logs() as logged:
@@ -519,7 +532,7 @@ def test_an_order_that_met_a_fault_is_noted_as_answered() -> None:
 
 
 def test_a_fault_of_the_one_who_lets_in_is_an_internal_error() -> None:
-    """Also where Flask has no such route."""
+    """An exception in the authentication hook gives 500, even for a path that has no Flask route."""
 
     def enter(*_: object) -> Any:
         raise ZeroDivisionError("secret")

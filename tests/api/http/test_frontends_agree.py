@@ -11,7 +11,7 @@ from tests.api.server import ApiServer
 from vaultdb import limits
 
 Script = list[tuple[str, str, dict[str, str], bytes]]
-"""Requests in their order: method, target, headers, body."""
+"""A sequence of requests, each with its method, target, headers and body."""
 
 KEYS: Script = [
     ("POST", "/key", {}, b'{"a": "1", "b": "2"}'),
@@ -127,7 +127,7 @@ CLUSTER: Script = [
 @pytest.mark.system
 @pytest.mark.parametrize("script", [KEYS, WRITES, CLUSTER], ids=["keys", "writes", "cluster"])
 def test_the_frontends_answer_alike_to_the_byte(server: ApiServer, script: Script) -> None:
-    """Promise: status, headers and body do not tell which frontend answered."""
+    """Promise: the status, headers and body are the same on every front end."""
     assert server.siblings is not None
     server.siblings.store.reset()
     flask, http = FlaskFrontend(), HttpFrontend()

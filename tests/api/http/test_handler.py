@@ -24,7 +24,7 @@ from vaultdb.errors import Busy
 
 
 class SlowService(FakeLoopService):
-    """Its status, ready and digest take until `go_on`."""
+    """A service whose `status`, `ready` and `digest` block until `go_on` is set."""
 
     def __init__(self) -> None:
         super().__init__(FakeService(MachineStore()))
@@ -48,7 +48,7 @@ def handler_of(service: FakeLoopService) -> HttpHandler:
 
 
 async def get(handler: HttpHandler, path: str, method: str = "GET") -> int:
-    """The status of the answer."""
+    """Send a request, and return the status of the response."""
     with MemoryConnection(handler.handle) as conversation:
         conversation.say(f"{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
         await asyncio.wait_for(conversation.client.ended.wait(), PATIENCE_S)
@@ -58,8 +58,8 @@ async def get(handler: HttpHandler, path: str, method: str = "GET") -> int:
 
 @pytest.mark.parametrize("path", ["/status", "/health/ready", "/digest"])
 def test_inquiries_under_way_are_bounded(path: str) -> None:
-    """Promise: questions to the other processes are bounded by path, which holds up no other, and the room comes
-    back.
+    """Promise: each path has its own limit on concurrent queries to the other processes, so it cannot block another
+    path. Finished queries free their slots.
     """
 
     async def main() -> None:
@@ -79,8 +79,8 @@ def test_inquiries_under_way_are_bounded(path: str) -> None:
 
 
 def test_a_refused_write_does_not_stay_in_memory() -> None:
-    """Planted bug: the refusal is raised, so it refers to the request, whose value stays until the garbage collector
-    comes round. Under overload, a gigabyte came together in three seconds.
+    """Planted bug: the rejection is raised, so its traceback keeps the request and its value alive until the next
+    garbage collection. Under overload, this accumulated a gigabyte in three seconds.
     """
     requests: list[weakref.ref[HttpRequest]] = []
 
@@ -109,7 +109,7 @@ def test_a_refused_write_does_not_stay_in_memory() -> None:
 
 
 def test_a_preflight_of_a_browser_leaves_nothing_behind() -> None:
-    """Catches: every path that was asked for with OPTIONS, which needs no token, stayed in memory."""
+    """Catches: the path of every OPTIONS request, which needs no token, stayed in memory."""
 
     async def main() -> None:
         handler = handler_of(SlowService())

@@ -1,5 +1,5 @@
-"""GET /key/<key>?revision=, /history and /diff, as a client sees them: each test runs against Flask and a node's own
-HTTP, over the real history of a storage process.
+"""GET /key/<key>?revision=, /history and /diff, as a client sees them. The tests run against Flask and the node's own
+HTTP server, over the real history of a storage process.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def test_a_key_is_read_as_it_was(stage: HistoryFrontend) -> None:
 
 
 def test_a_read_of_the_past_waits_as_every_other_one(stage: HistoryFrontend) -> None:
-    """Planted bug: storage is asked without an index, and tells a node's own past."""
+    """Planted bug: storage is queried without a read index, so a lagging node returns an incomplete history."""
     stage.commit({b"a": b"1"})
     for _ in range(3):
         stage.write((b"b", b"1"))
@@ -122,7 +122,7 @@ def test_the_history_of_a_key(stage: HistoryFrontend) -> None:
 
 
 def test_a_time_of_day_takes_the_place_of_a_revision(stage: HistoryFrontend) -> None:
-    """1767225600 is the new year of 2026; log time is 1000 ms and the revision here."""
+    """1767225600 is the start of 2026 in Unix time. In these tests, the log time is 1000 ms plus the revision."""
     stage.commit({b"a": b"0"})
     assert "knows no times" in stage.get("/key/a?at=2026-01-01T00:00:02Z").json["detail"]
     stage.switch_times(1_767_225_600_000)
@@ -163,7 +163,9 @@ def test_the_differences_of_a_range_page_by_page(stage: HistoryFrontend) -> None
 
 
 def test_a_range_as_it_was_comes_in_pages_which_any_node_continues(stage: HistoryFrontend) -> None:
-    """Planted bugs: the rest of a page that storage gave at once is lost; the next page is of the current state."""
+    """Planted bugs: rows that storage returned beyond the page limit are lost; the next page shows the current
+    state.
+    """
     stage.commit({b"r/a": b"1", b"r/b": b"1", b"r/\xff": b"1", b"s": b"1"})
     stage.commit({b"r/a": b"2", b"r/b": None, b"r/c": b"new"})
     found, page = [], stage.get("/keys?prefix=r/&at_revision=1&limit=1").json
@@ -200,7 +202,7 @@ def test_a_range_is_refused_if_one_key_is_not_known(stage: HistoryFrontend) -> N
 
 
 def test_a_cursor_that_somebody_made_up_is_refused() -> None:
-    """Anybody can compute the checksum of a cursor without a view. Planted bug: its fields are taken as they are."""
+    """Any client can compute the checksum of a cursor without a view. Planted bug: its fields are not validated."""
     cursors, cursor = CursorCodec(), ScanCursor(0, 5, 7, b"a", b"b", ipc.KEYS_ONLY, 0, "linearizable")
     assert cursors.decode(CursorCodec().encode(cursor)) == cursor
     for forged in (
@@ -285,7 +287,7 @@ async def _admits(_: Principal) -> bool:
     ],
 )
 def test_the_past_takes_the_rights_of_the_present(target: str, may: bool) -> None:
-    """Planted bug: a question about the past that is not checked."""
+    """Planted bug: a history query is not checked against the token's rights."""
     asked = []
 
     class Inner:
@@ -306,7 +308,7 @@ def test_the_past_takes_the_rights_of_the_present(target: str, may: bool) -> Non
 
 
 def test_a_revoked_token_gets_no_further_page_of_changes() -> None:
-    """A CSV file is one request, but many queries."""
+    """A CSV export is a single request but needs many queries, so the token is checked for each one."""
 
     async def is_valid(_: Principal) -> bool:
         return False

@@ -36,7 +36,7 @@ pytestmark = [pytest.mark.system, pytest.mark.usefixtures("store")]
     ],
 )
 def test_a_truncated_request_changes_nothing(server: ApiServer, store: MachineStore, request_: bytes) -> None:
-    """Promise: a request that did not arrive whole did not happen. Catches: taking what came for the whole body."""
+    """Promise: an incomplete request is not executed. Catches: treating the received bytes as the whole body."""
     exchange(server, request_)
     assert server.request("GET", "/key/k").status == 404
     assert (store.data, store.applied) == ({}, 0)
@@ -72,7 +72,9 @@ def test_a_truncated_body_changes_nothing_in_either_frontend() -> None:
     ],
 )
 def test_contradictory_framing_is_400(server: ApiServer, store: MachineStore, headers: str) -> None:
-    """Promise: where two readers could disagree about a request's end, it is refused and the connection closed."""
+    """Promise: if two parsers could disagree about where a request ends, it is rejected and the connection is
+    closed.
+    """
     received = exchange(server, put("k", headers, b"zz"), then_close=False)
     assert statuses(received) == [400]
     assert b"connection: close" in received
@@ -81,16 +83,18 @@ def test_contradictory_framing_is_400(server: ApiServer, store: MachineStore, he
 
 
 def test_bytes_behind_the_body_are_the_next_request(server: ApiServer, store: MachineStore) -> None:
-    """Promise: too short a Content-Length sets just that; the rest is no HTTP and ends the connection unanswered."""
+    """Promise: only Content-Length bytes are stored. The rest is not valid HTTP, so the connection is closed without a
+    second response.
+    """
     received = exchange(server, put("k", "Content-Length: 2\r\n", b"valuable"))
     assert statuses(received) == [200]
     assert store.data == {b"k": (b"va", 1)}
 
 
 def test_garbage_never_replaces_the_answer_to_a_write(server: ApiServer, store: MachineStore) -> None:
-    """Promise: an applied write is not answered with an error that belongs to what follows it.
+    """Promise: an applied write never gets the error response that belongs to the bytes after it.
 
-    Catches: writing the 400 at once, in front of the pending answer.
+    Catches: sending the 400 immediately, ahead of the pending response.
     """
     for garbage in (
         b"\x00\x01garbage",
@@ -106,7 +110,7 @@ def test_garbage_never_replaces_the_answer_to_a_write(server: ApiServer, store: 
 
 
 def test_oversize_by_length_is_413_before_the_body(server: ApiServer, store: MachineStore) -> None:
-    """Promise: an announced size over the limit is refused at once, without reading the body."""
+    """Promise: a Content-Length above the limit is rejected immediately, without reading the body."""
     with closing(server.connect()) as client:
         client.sendall(put("k", f"Content-Length: {limits.VALUE_BYTES_MAX + 1}\r\n", b""))
         assert statuses(client.recv(65536)) == [413]
@@ -114,7 +118,9 @@ def test_oversize_by_length_is_413_before_the_body(server: ApiServer, store: Mac
 
 
 def test_oversize_is_still_413_while_the_body_comes(server: ApiServer, store: MachineStore) -> None:
-    """Promise: a client that sends without listening gets its 413, not a reset. Catches: closing with unread input."""
+    """Promise: a client that sends the whole body before reading gets its 413, not a reset. Catches: closing with
+    unread input.
+    """
     for size in (limits.VALUE_BYTES_MAX + 1, 2 * limits.VALUE_BYTES_MAX):
         received = exchange(server, put("k", f"Content-Length: {size}\r\n", b"x" * size), then_close=False)
         assert statuses(received) == [413]
@@ -122,7 +128,9 @@ def test_oversize_is_still_413_while_the_body_comes(server: ApiServer, store: Ma
 
 
 def test_expect_continue_is_not_encouraged_when_too_large(server: ApiServer, store: MachineStore) -> None:
-    """Promise: a polite client is told before it sends; one within the limit is asked to go on."""
+    """Promise: with `Expect: 100-continue`, an oversized body is rejected before it is sent, and a valid one gets
+    100.
+    """
     with closing(server.connect()) as client:
         headers = f"Content-Length: {limits.VALUE_BYTES_MAX + 1}\r\nExpect: 100-continue\r\n"
         client.sendall(put("k", headers, b""))
@@ -136,7 +144,7 @@ def test_expect_continue_is_not_encouraged_when_too_large(server: ApiServer, sto
 
 
 def test_oversize_chunked_is_413_when_the_limit_passes(server: ApiServer, store: MachineStore) -> None:
-    """Promise: without a length the limit still holds, as soon as it is passed."""
+    """Promise: the limit also applies without a Content-Length, and is enforced as soon as it is exceeded."""
     chunk = b"10000\r\n" + b"x" * 65536 + b"\r\n"
     body = chunk * (limits.VALUE_BYTES_MAX // 65536 + 1)
     received = exchange(server, put("k", "Transfer-Encoding: chunked\r\n", body), then_close=False)
@@ -145,7 +153,7 @@ def test_oversize_chunked_is_413_when_the_limit_passes(server: ApiServer, store:
 
 
 def test_the_last_piece_of_a_body_counts_too(server: ApiServer, store: MachineStore) -> None:
-    """Promise: the limit of a route holds when the end of the body comes with what exceeds it."""
+    """Promise: a route's limit is enforced even if the excess bytes arrive together with the end of the body."""
     with closing(server.connect()) as client:
         client.sendall(b"POST /key/k/increment HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n \r\n")
         assert server.request("GET", "/health/live").status == 200
@@ -167,7 +175,7 @@ def test_chunked_at_the_limit_is_taken_and_trailers_are_no_headers(server: ApiSe
 
 
 def test_framing_without_end_is_bounded(server: ApiServer, store: MachineStore) -> None:
-    """Promise: tiny chunks with long extensions, or endless trailers, do not get around the limits."""
+    """Promise: tiny chunks with long extensions, or endless trailers, cannot bypass the limits."""
     with closing(server.connect()) as client:
         client.sendall(put("k", "Transfer-Encoding: chunked\r\n", b""))
         piece = b"1;" + b"x" * 60_000 + b"\r\nv\r\n"
@@ -178,7 +186,7 @@ def test_framing_without_end_is_bounded(server: ApiServer, store: MachineStore) 
 
 @pytest.mark.parametrize("in_one_piece", [True, False])
 def test_headers_over_the_limit_are_431(server: ApiServer, in_one_piece: bool) -> None:
-    """Promise: HTTP_HEADER_BYTES_MAX holds however the bytes arrive; at the limit a request passes."""
+    """Promise: HTTP_HEADER_BYTES_MAX applies however the bytes are split, and a request just below it succeeds."""
     over = limits.HTTP_HEADER_BYTES_MAX
     for head in (
         b"GET /key/k HTTP/1.1\r\nHost: x\r\nX: " + b"x" * over + b"\r\n\r\n",
@@ -200,7 +208,7 @@ def test_headers_over_the_limit_are_431(server: ApiServer, in_one_piece: bool) -
 
 @pytest.fixture(scope="module")
 def impatient() -> Iterator[ApiServer]:
-    """A process that slow clients time out on."""
+    """An api process with a short body timeout."""
     with closing(ApiServer(body_timeout_ms=4_000)) as server:
         yield server.wait_until_up()
 
@@ -211,7 +219,7 @@ def stored_keys(server: ApiServer) -> set[bytes]:
 
 
 def test_slow_senders_get_408_and_block_nobody(impatient: ApiServer) -> None:
-    """Promise: however many clients dawdle over headers or body, others are served, and the dawdlers end with 408."""
+    """Promise: clients that stall in their headers or body do not block others, and eventually get 408."""
     slow = []
     for i in range(60):
         client = impatient.connect()
@@ -231,7 +239,9 @@ def test_slow_senders_get_408_and_block_nobody(impatient: ApiServer) -> None:
 
 
 def test_a_trickle_does_not_extend_the_deadline(impatient: ApiServer) -> None:
-    """Promise: the deadline is for the part, not for the next byte. Catches: a deadline renewed by every byte."""
+    """Promise: the deadline applies to the whole body, not to the next byte. Catches: every byte renews the
+    deadline.
+    """
     with closing(impatient.connect()) as client:
         client.sendall(put("k", "Content-Length: 100000\r\n", b""))
         client.settimeout(0.02)
@@ -247,14 +257,16 @@ def test_a_trickle_does_not_extend_the_deadline(impatient: ApiServer) -> None:
 
 
 def test_a_silent_connection_is_closed(impatient: ApiServer) -> None:
-    """Promise: a connection that never asks anything does not stay."""
+    """Promise: a connection that never sends a request is closed."""
     with closing(impatient.connect()) as client:
         assert rest_of(client) == b""
     assert b"k" not in stored_keys(impatient)
 
 
 def test_connections_over_the_maximum_are_told_and_room_comes_back(server: ApiServer, store: MachineStore) -> None:
-    """Promise: connections_max holds; the one over it gets 503 with a sentence, not silence; those inside go on."""
+    """Promise: a connection beyond `connections_max` gets 503 with an error message, and existing connections keep
+    working.
+    """
     clients = [server.connect() for _ in range(200)]
     try:
         first = b"GET /health/live HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -273,7 +285,7 @@ def test_connections_over_the_maximum_are_told_and_room_comes_back(server: ApiSe
 
 @pytest.mark.parametrize("seed", range(4))
 def test_garbage_bytes(server: ApiServer, seed: int) -> None:
-    """Promise: random and mutated bytes crash nothing and change nothing but what they spell."""
+    """Promise: random and mutated requests never crash the server or cause an internal error."""
     rng = random.Random(seed)
     good = put("k", "Content-Length: 5\r\nAccept: */*\r\n", b"value")
     for _ in range(60):
@@ -310,8 +322,8 @@ def test_garbage_bytes(server: ApiServer, seed: int) -> None:
 def test_a_wrong_head_is_refused_with_its_reason(
     server: ApiServer, store: MachineStore, request_: bytes, status: int, phrase: str
 ) -> None:
-    """Promise: no request without exactly one Host, of another version, or with an unknown method is carried out, and
-    the answer says which of these it was (RFC 9112, 3.2; RFC 9110, 9.1).
+    """Promise: a request is not executed if it lacks exactly one Host header, or has an unsupported version or an
+    unknown method. The response gives the reason (RFC 9112, 3.2; RFC 9110, 9.1).
     """
     received = exchange(server, request_, then_close=False)
     assert statuses(received) == [status]
@@ -328,7 +340,7 @@ def test_a_right_host_is_taken(server: ApiServer, host: str) -> None:
 
 
 def test_tls_and_http2_prefaces_are_400(server: ApiServer, store: MachineStore) -> None:
-    """Promise: the wrong protocol is answered, not left hanging."""
+    """Promise: a client that uses the wrong protocol gets a response instead of hanging."""
     for preface in (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"):
         assert statuses(exchange(server, preface, then_close=False)) == [400]
     assert store.data == {}
@@ -336,14 +348,14 @@ def test_tls_and_http2_prefaces_are_400(server: ApiServer, store: MachineStore) 
 
 @pytest.mark.parametrize("command", [b"*2\r\n$3\r\nGET\r\n$5\r\nprice\r\n", b"*1\r\n$4\r\nPING\r\n"])
 def test_a_client_of_redis_is_told_that_it_has_the_wrong_port(server: ApiServer, command: bytes) -> None:
-    """Planted: an answer in HTTP. A client says of it `Protocol error, got "H" as reply type byte`."""
+    """Planted bug: the reply is in HTTP, so a Redis client reports `Protocol error, got "H" as reply type byte`."""
     told = exchange(server, command, then_close=False)
     assert told.startswith(b"-ERR this port speaks HTTP; Redis' protocol has a port of its own")
     assert told.endswith(b"\r\n")
 
 
 def test_pipelined_requests_are_answered_in_order(server: ApiServer, store: MachineStore) -> None:
-    """Promise: requests sent ahead are answered one by one, in order, slow and fast frontend mixed."""
+    """Promise: pipelined requests are answered in order, even when slow and fast routes are mixed."""
     requests = b"".join(
         put(f"k{i}", "Content-Length: 1\r\n", b"v")
         + b"GET /digest HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -375,14 +387,14 @@ def test_whitespace_around_a_header_value_is_not_part_of_it(server: ApiServer, s
 
 
 def test_half_closed_client_gets_its_answer(server: ApiServer, store: MachineStore) -> None:
-    """Promise: a client that has sent all and closed its side still learns the outcome."""
+    """Promise: a client that half-closes the connection after its request still gets the response."""
     for _ in range(20):
         assert statuses(exchange(server, put("k", "Content-Length: 1\r\n", b"v"))) == [200]
     assert store.revision == 20
 
 
 def test_rejections_do_not_close_good_connections(server: ApiServer, store: MachineStore) -> None:
-    """Promise: an error is an answer; the connection goes on when the request had arrived whole."""
+    """Promise: the connection stays open after an error response, provided that the whole request was received."""
     store.failure = Unavailable("no quorum")
     with closing(server.connect()) as client:
         for _ in range(3):
@@ -391,7 +403,7 @@ def test_rejections_do_not_close_good_connections(server: ApiServer, store: Mach
 
 
 def test_a_body_in_pieces_keeps_the_connection(server: ApiServer, store: MachineStore) -> None:
-    """Promise: a request that took its time is answered like any other, and the connection goes on."""
+    """Promise: a request whose body arrives in pieces is answered normally, and the connection stays open."""
     with closing(server.connect()) as client:
         for i in range(3):
             client.sendall(put(f"k{i}", "Content-Length: 200000\r\n", b"a" * 50_000))
@@ -406,8 +418,8 @@ def test_a_body_in_pieces_keeps_the_connection(server: ApiServer, store: Machine
 
 @pytest.mark.parametrize("piece_bytes", [50_000, 150_000])
 def test_bodies_under_way_are_bounded_in_sum(monkeypatch: pytest.MonkeyPatch, piece_bytes: int) -> None:
-    """Promise: what unfinished bodies hold is bounded, whether they are many or large, and it is given back. Catches: a
-    size below which bodies are not counted, and a charge that is not released.
+    """Promise: the total memory of incomplete bodies is limited, whether they are many or large, and is released
+    afterwards. Catches: small bodies are not counted; the memory is never released.
     """
     monkeypatch.setattr(limits, "API_OUTBOX_BYTES_MAX", 300_000)
     piece = b"%x\r\n%b\r\n" % (piece_bytes, b"x" * piece_bytes)

@@ -14,12 +14,12 @@ from tests.api.siblings import MachineStore
 from vaultdb import limits
 
 OFFER = "Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABk\r\n"
-"""Java's HttpClient sends these with each request unless it is told not to."""
+"""The headers that Java's HttpClient adds to each request by default."""
 CHUNKED = b"3\r\nval\r\n2;x=y\r\nue\r\n0\r\nUpgrade: h2c\r\n\r\n"
 
 
 class TestUpgrades:
-    """RFC 9110, 7.8: a server may ignore an offer, and then answers as if there was none."""
+    """A server may ignore an Upgrade header, and then responds as if it were absent (RFC 9110, 7.8)."""
 
     @pytest.mark.system
     @pytest.mark.parametrize("piece_bytes", [1, 7, 1 << 20])
@@ -31,7 +31,9 @@ class TestUpgrades:
     def test_a_body_behind_an_offer_is_read(
         self, server: ApiServer, store: MachineStore, piece_bytes: int, framing: str, body: bytes
     ) -> None:
-        """Promise: the write is done, whole, and the connection goes on. Planted bug: an empty value in its place."""
+        """Promise: the whole value is written, and the connection stays open. Planted bug: an empty value is
+        written.
+        """
         data = put("k", f"{OFFER}{framing}\r\n", body) * 2
         data += f"GET /key/k HTTP/1.1\r\nHost: x\r\n{OFFER}Accept: application/octet-stream\r\n\r\n".encode()
         with closing(server.connect()) as client:
@@ -61,7 +63,9 @@ class TestUpgrades:
 
     @pytest.mark.system
     def test_bounds_hold_behind_an_offer(self, server: ApiServer, store: MachineStore) -> None:
-        """Promise: an offer gets no request around a check. Planted bug: a head that is not looked at again."""
+        """Promise: an Upgrade header cannot bypass any check. Planted bug: the headers of such a request are not
+        validated again.
+        """
         for request, expected in (
             (put("k", OFFER + "Content-Length: 1\r\nContent-Length: 2\r\n", b"vv"), [400]),
             (put("k", OFFER + "Host: y\r\nContent-Length: 1\r\n", b"v"), [400]),
@@ -76,7 +80,7 @@ class TestUpgrades:
 class TestCodings:
     @pytest.mark.parametrize("coding", ["gzip, chunked", "GZIP , Chunked", "deflate,gzip,chunked"])
     def test_a_body_compressed_on_its_way_is_501(self, frontend: Frontend, coding: str) -> None:
-        """Promise: what was compressed for the way is not taken for the value (RFC 9112, 6.1)."""
+        """Promise: a body with a compressing transfer coding is not stored as the value (RFC 9112, 6.1)."""
         reply = frontend.request("PUT", "/key/k", {"Transfer-Encoding": coding}, b"1\r\nv\r\n0\r\n\r\n")
         assert (reply.status, reply.json["code"]) == (501, "not_implemented")
         assert coding in reply.json["detail"]
@@ -84,14 +88,16 @@ class TestCodings:
 
     @pytest.mark.parametrize("coding", ["gzip", "identity", "chunked, gzip"])
     def test_a_body_without_an_end_is_400(self, frontend: Frontend, coding: str) -> None:
-        """Promise: where `chunked` does not come last, nobody knows where the body ends (RFC 9112, 6.3)."""
+        """Promise: the request is rejected unless `chunked` is the last coding, since its end is unknown (RFC 9112,
+        6.3).
+        """
         reply = frontend.request("PUT", "/key/k", {"Transfer-Encoding": coding}, b"1\r\nv\r\n0\r\n\r\n")
         assert (reply.status, reply.json["code"]) == (400, "bad_request")
         assert frontend.store.data == {}
 
     @pytest.mark.parametrize("coding", ["gzip", "identity, BR"])
     def test_a_compressed_body_is_415(self, frontend: Frontend, coding: str) -> None:
-        """Promise: on no route a body that is compressed is taken for what it holds."""
+        """Promise: no route treats a compressed body as if it were uncompressed."""
         for method, target in (
             ("PUT", "/key/k"),
             ("PUT", "/key/k?ack=queued"),
@@ -111,7 +117,9 @@ class TestCodings:
 
 @pytest.mark.system
 class TestVersion10:
-    """Its clients know neither chunks nor `100 Continue` (RFC 9112, 6.1; RFC 9110, 10.1.1). Streams: tests/clients."""
+    """HTTP/1.0 clients support neither chunks nor `100 Continue` (RFC 9112, 6.1; RFC 9110, 10.1.1). Streams are tested
+    in tests/clients.
+    """
 
     def test_no_100_continue(self, server: ApiServer, store: MachineStore) -> None:
         for version, expected in ((b"1.0", [200]), (b"1.1", [100, 200])):
@@ -124,7 +132,7 @@ class TestVersion10:
         assert store.data == {b"k": (b"v", 2)}
 
     def test_the_connection_ends_with_the_answer(self, server: ApiServer, store: MachineStore) -> None:
-        """Promise: a client that asked to keep it is told that it is not kept."""
+        """Promise: a client that asks for keep-alive gets `Connection: close`."""
         received = exchange(server, b"GET /health/live HTTP/1.0\r\nConnection: keep-alive\r\n\r\n", then_close=False)
         assert statuses(received) == [200]
         assert b"connection: close" in received
@@ -133,8 +141,8 @@ class TestVersion10:
 
 @pytest.mark.system
 def test_a_refusal_comes_in_place_of_100_continue(server: ApiServer, store: MachineStore) -> None:
-    """Promise: a client that waits before it sends a large body need not send it; the connection does not go on, as
-    nobody could tell whether the body comes.
+    """Promise: a client that waits for `100 Continue` need not send an oversized body. The connection is closed,
+    because the server cannot know whether the body will follow.
     """
     too_large = f"Expect: 100-continue\r\nContent-Length: {limits.VALUE_BYTES_MAX + 1}\r\n"
     received = exchange(server, put("k", too_large, b""), then_close=False)
@@ -159,7 +167,7 @@ class TestTargets:
     def test_one_that_would_be_misread_is_refused(
         self, server: ApiServer, store: MachineStore, target: str, status: int, phrase: str
     ) -> None:
-        """Promise: no key is cut off at a # that its sender took for a part of it."""
+        """Promise: a key is never truncated at a "#" that the client meant as part of it."""
         request = f"PUT {target} HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nConnection: close\r\n\r\nv".encode()
         received = exchange(server, request, then_close=False)
         assert statuses(received) == [status]
@@ -177,13 +185,17 @@ class TestTargets:
         ],
     )
     def test_clients_encode_differently(self, server: ApiServer, store: MachineStore, target: str, key: bytes) -> None:
-        """Promise: a key is the same however much of it is percent-encoded, and with a proxy in front."""
+        """Promise: the key is the same however much of it is percent-encoded, and in the absolute form that proxies
+        use.
+        """
         request = f"PUT {target} HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nv".encode()
         assert statuses(exchange(server, request)) == [200]
         assert store.data == {key: (b"v", 1)}
 
     def test_one_with_a_host(self, server: ApiServer, store: MachineStore) -> None:
-        """Promise: its host counts, and not the Host header (RFC 9112, 3.2.2); without a path it asks for /."""
+        """Promise: the host in an absolute target overrides the Host header (RFC 9112, 3.2.2). An empty path
+        means "/".
+        """
         request = b"PUT http://a:1/key/k HTTP/1.1\r\nHost: %b\r\nOrigin: http://%b\r\nContent-Length: 1\r\n\r\nv"
         assert statuses(exchange(server, request % (b"b:1", b"a:1"))) == [200]
         assert statuses(exchange(server, request % (b"b:1", b"b:1"))) == [403]

@@ -1,4 +1,4 @@
-"""Bodies that are no JSON: what shells, forms, editors and libraries send instead, to every route that takes JSON."""
+"""Invalid JSON bodies, as shells, forms, editors and libraries produce them, sent to every route that takes JSON."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ROUTES = {
     "/cluster/members": ('{"change": "remove", "id": 3}', 'a JSON object such as {"change": "promote", "id": 5}'),
     "/cluster/leader": ('{"id": 2}', "a JSON object whose fields are id"),
 }
-"""A body that each takes, and what it says that it wants."""
+"""For each route, a valid body and the description of the expected body in its error messages."""
 CHANGE = cluster.AdminPlan(RequestKind.POST, admin.CHANGE)
 
 OTHERS = {
@@ -54,14 +54,14 @@ WITH_OTHER_QUOTES = {
 
 @pytest.mark.parametrize("target", ROUTES)
 def test_every_route_says_what_came_and_what_to_send(frontend: Frontend, target: str) -> None:
-    """Promise: whoever sent no JSON at all reads what it was, and what the route takes."""
+    """Promise: if the body is not JSON at all, the error says what it is and what the route expects."""
     detail = problem(frontend.request("POST", target, body=b"a=b"), 400, "bad_request")
     assert detail == f"the body is not JSON: it is a form; send {ROUTES[target][1]}"
     assert (frontend.store.applied, frontend.store.administered) == (0, [])
 
 
 def refused(body: bytes) -> str:
-    """The sentence, which is the same for each of the readers but for what they want."""
+    """Return the error message, without the part about the expected body. All parsers must give the same one."""
     details = []
     for read in (parse_pairs, transactions.parse_transaction, lambda sent: cluster.parse_request(CHANGE, sent)):
         with pytest.raises(BadRequest) as raised:
@@ -79,7 +79,7 @@ def test_what_came_is_named(kind: str) -> None:
 
 @pytest.mark.parametrize("kind", WITH_OTHER_QUOTES)
 def test_quotes_that_a_shell_has_changed(kind: str) -> None:
-    """Promise: on Windows, the answer to what works elsewhere says how to write it there."""
+    """Promise: if a Windows shell has changed the quotes, the error explains how to write the body there."""
     body, position = WITH_OTHER_QUOTES[kind]
     detail = refused(body)
     assert detail.startswith(f"the body is not JSON: a double quote is missing at character {position}, where ")
@@ -139,7 +139,7 @@ def test_within_json_the_place_and_what_stands_there_are_named(body: bytes, phra
     ],
 )
 def test_programs_are_told_which_one_it_is(frontend: Frontend, target: str, body: bytes, about: dict[str, Any]) -> None:
-    """Promise: the one item among many that is refused stands beside the sentence, so that nobody has to parse that."""
+    """Promise: the error has fields that identify the rejected item, so that programs need not parse the message."""
     reply = frontend.request("POST", target, body=body)
     problem(reply, *((413, "too_large") if len(body) > limits.KEY_BYTES_MAX else (400, "bad_request")))
     known = ("type", "title", "status", "detail", "code", "outcome")
@@ -147,8 +147,8 @@ def test_programs_are_told_which_one_it_is(frontend: Frontend, target: str, body
 
 
 def test_a_long_number_before_an_error_is_no_bug_of_the_node() -> None:
-    """Planted bug: bad JSON is expected when a body is read first, and not when it is read again for numbers with
-    thousands of digits.
+    """Planted bug: invalid JSON is handled when a body is first parsed, but not when it is parsed again because a
+    number has thousands of digits.
     """
     with pytest.raises(BadRequest):
         parse_members(b'{"id": ' + b"7" * 5_000 + b' "change": 1}', "a JSON object")

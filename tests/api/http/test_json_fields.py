@@ -1,4 +1,4 @@
-"""The reader of all JSON bodies: fuzzed against the standard library's, and against hostile bodies."""
+"""The parser for all JSON bodies is fuzzed against the standard library's, and tested with hostile input."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def parsed(text: str) -> dict[str, Any]:
 
 
 def spaced(value: Any, draw: Callable[[], str]) -> str:
-    """JSON with whitespace wherever it may stand."""
+    """Return `value` as JSON, with random whitespace wherever it is allowed."""
     if isinstance(value, dict):
         members = (f"{draw()}{json.dumps(k)}{draw()}:{draw()}{spaced(v, draw)}{draw()}" for k, v in value.items())
         return "{" + (",".join(members) or draw()) + "}"
@@ -49,7 +49,7 @@ def spaced(value: Any, draw: Callable[[], str]) -> str:
 
 @given(fields, st.lists(fields, max_size=5), st.data())
 def test_it_reads_what_the_standard_library_reads(plain: dict[str, Any], items: Any, data: st.DataObject) -> None:
-    """Promise: every document of known fields is read as json.loads reads it, however it is spaced."""
+    """Promise: every document with known fields is parsed as `json.loads` parses it, whatever its whitespace."""
     document = {**plain, "a": items}
     text = spaced(document, lambda: data.draw(SPACES))
     expected = json.loads(text)
@@ -61,7 +61,9 @@ def test_it_reads_what_the_standard_library_reads(plain: dict[str, Any], items: 
 
 @given(fields, st.data())
 def test_what_the_standard_library_refuses_is_refused(document: dict[str, Any], data: st.DataObject) -> None:
-    """Promise: one character changed, dropped or added: either both read the same, or this one refuses."""
+    """Promise: after one character is changed, removed or added, the parser accepts the text only if `json.loads`
+    does.
+    """
     text = json.dumps({**document, "a": [document]})
     at = data.draw(st.integers(0, len(text)))
     mutated = text[:at] + data.draw(st.sampled_from(list('{}[]",:\\ 0x-.'))) + text[at + data.draw(st.integers(0, 1)) :]
@@ -94,7 +96,7 @@ def test_base64_is_strict(text: str) -> None:
 
 
 def test_items_of_all_arrays_are_counted_together() -> None:
-    """Promise: three arrays of 10,000 items are 30,000, and over the limit. Catches: a limit for each array."""
+    """Promise: the limit applies to the items of all arrays together. Catches: a separate limit for each array."""
     assert len(parsed('{"a": [{}, {}], "c": [{}, {}, {}]}')) == 2
     with pytest.raises(TooLarge, match="more than 5"):
         parsed('{"a": [{}, {}, {}], "c": [{}, {}, {}]}')
@@ -116,8 +118,8 @@ tokens = st.lists(
 @example('{"a": "\t"}')
 @example("{ }")
 def test_keys_and_values_are_those_that_json_has(text: str) -> None:
-    """Promise: a body that is a JSON object of different strings is read as any JSON parser reads it; nothing else is
-    taken.
+    """Promise: a JSON object with unique keys and string values is parsed as any JSON parser would parse it. Everything
+    else is rejected.
     """
     try:
         members = json.loads(text, object_pairs_hook=tuple)
@@ -158,8 +160,8 @@ LARGEST = {
 def test_a_body_of_far_too_much_is_not_read(
     monkeypatch: pytest.MonkeyPatch, target: str, head: bytes, item: bytes
 ) -> None:
-    """Promise: a body of 8 MB of too much stalls the loop no longer than the largest legal one. Counted in strings that
-    were read. Catches: parsing all of it before its items are counted.
+    """Promise: an 8 MB body with too many items blocks the event loop no longer than the largest valid body. The cost
+    is measured in strings scanned. Catches: parsing the whole body before counting its items.
     """
     read, operations_max = LARGEST[target]
     scanned = 0
@@ -185,7 +187,7 @@ def test_a_body_that_is_far_too_deep_is_refused(item: bytes, size_bytes: int) ->
 
 
 def test_the_largest_legal_bodies_are_read() -> None:
-    """Catches: a legal body whose parts are too many for the count."""
+    """Catches: the preliminary count of items rejects a valid body."""
     put = {"put": "k" * 20, "value": 'a "quoted", value' * 20, "lease": "1f"}
     body = json.dumps({"then": [put] * limits.COMMAND_OPERATIONS_MAX}).encode()
     assert len(body) > json_body.UNCOUNTED_CHARACTERS_MAX

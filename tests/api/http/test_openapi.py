@@ -40,14 +40,14 @@ SCHEMA = schemathesis.openapi.from_dict(DOCUMENT)
 CHECKS = (status_code_conformance, content_type_conformance, response_schema_conformance)
 ENDLESS = "/watch"
 INVENTED = ("/status", "/cluster/")
-"""The stand-ins of `server` make up these documents. test_a_real_node_answers_as_described checks the real ones."""
+"""The fake siblings of `server` invent these documents. test_a_real_node_answers_as_described checks the real ones."""
 OPERATIONS = [
     (path, method.lower()) for path, operations in DOCUMENT["paths"].items() for method in operations if path != ENDLESS
 ]
 
 
 def test_every_route_is_described() -> None:
-    """Promise: a route is in the description, on the page for people and on the index page as soon as it is there."""
+    """Promise: every route automatically appears in /openapi.json, and on the /docs page with a link in its index."""
     frontend = FlaskFrontend()
     paths = frontend.request("GET", "/openapi.json").json["paths"]
     page = frontend.request("GET", "/docs").body.decode()
@@ -93,7 +93,7 @@ def test_every_field_that_the_server_parses_is_described() -> None:
         "Comparison": {*transactions._COMPARE_FIELDS},
         "Operation": {*transactions.OPERATION_FIELDS},
         "Batch": {*batches._FIELDS},
-        "BatchOperation": {*batches._OPERATION_FIELDS} - {"last"},  # it is parsed only to be refused clearly
+        "BatchOperation": {*batches._OPERATION_FIELDS} - {"last"},  # "last" is parsed only to give a clear error.
         "MemberChange": cluster_requests._TYPES.keys() - {"level"},
         "NewToken": {field.name for field in dataclasses.fields(TokenSpec)},
         "NewRole": {field.name for field in dataclasses.fields(RoleSpec)},

@@ -1,4 +1,4 @@
-"""GET /keys and GET /watch, as a client sees them: each test runs against Flask and a node's own HTTP."""
+"""GET /keys and GET /watch, as a client sees them. Each test runs against Flask and the node's own HTTP server."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ class TestPages:
         assert (len(page["keys"]), page["more"]) == (420, True)
 
     def test_a_page_has_fewer_keys_rather_than_more_bytes(self, frontend: RangeFrontend) -> None:
-        """Promise: an answer is bounded, whatever the values are."""
+        """Promise: the size of a response is limited, however large the values are."""
         frontend.write(*((b"k%03d" % number, b"x" * 20_000) for number in range(300)))
         page = frontend.request("GET", "/keys?limit=300").json
         assert page["more"]
@@ -181,7 +181,9 @@ class TestPages:
         problem(frontend.request("GET", f"/keys?cursor={cursor}"), 410, "cursor_expired")
 
     def test_pages_behind_a_cursor_tell_the_level_of_the_first(self, frontend: RangeFrontend) -> None:
-        """Promise: every page says what it is; its age nobody knows any more."""
+        """Promise: every page reports its consistency level. Later pages omit the staleness, which is unknown by
+        then.
+        """
         fill(frontend, 3)
         for query, level in (("", "linearizable"), ("&consistency=stale", "stale")):
             cursor = frontend.request("GET", f"/keys?limit=1{query}").json["cursor"]
@@ -195,7 +197,9 @@ class TestPages:
     def test_rare_rows_are_found_however_far_apart(
         self, frontend: RangeFrontend, headers: dict[str, str], reverse: bool
     ) -> None:
-        """Promise: whatever storage finds at once, nothing is left out. Planted bug: a page without rows is the end."""
+        """Promise: no match is missed, however few each storage request finds. Planted bug: an empty page ends the
+        scan.
+        """
         fill(frontend, 950)
         frontend.write((b"k0350", b"new"), (b"k0949", b"new"))
         query = f"revision_at_least=951&reverse={str(reverse).lower()}"
@@ -252,8 +256,8 @@ class TestStreams:
         ]
 
     def test_a_view_that_is_lost_ends_the_stream_with_an_error(self, frontend: RangeFrontend) -> None:
-        """Promise: a stream without its last line is not whole, and says why. Planted bug that this catches: a stream
-        that goes on in a new view.
+        """Promise: an incomplete stream ends with an error instead of its summary line. Planted bug: the stream
+        continues in a new view.
         """
         fill(frontend, 1_000)
         with frontend.open("GET", "/keys", NDJSON) as (_, _, chunks):
@@ -328,7 +332,9 @@ class TestWatches:
         return found
 
     def test_a_watch_from_a_revision_shows_what_followed_and_goes_on(self, frontend: RangeFrontend) -> None:
-        """Promise: one event per revision, with all its keys that match, in order, each with the one before it."""
+        """Promise: each revision is one event with all its matching keys. Events are in order, and each refers to the
+        previous one.
+        """
         frontend.write((b"a", b"1"))
         frontend.write((b"a", b"2"), (b"b", b"2"), (b"z", b"2"))
         frontend.write((b"z", b"3"))
@@ -356,7 +362,7 @@ class TestWatches:
             assert self.read(chunks, 1)[0].data["changes"] == [{"key": "b", "value": "2"}]
 
     def test_last_event_id_wins_and_resumes_behind_it(self, frontend: RangeFrontend) -> None:
-        """Planted bug that this catches: resuming at the id instead of behind it."""
+        """Planted bug: the watch resumes at the id instead of after it."""
         for number in range(5):
             frontend.write((b"a", b"%d" % number))
         with frontend.open("GET", "/watch?from_revision=1", {"Last-Event-ID": "3"}) as (_, _, chunks):
@@ -385,8 +391,8 @@ class TestWatches:
             assert [event.id for event in self.read(chunks, 6)] == [4, 5, 6, 7, 8, 9]
 
     def test_only_who_comes_back_with_the_id_of_compacted_is_told_to_stop(self, frontend: RangeFrontend) -> None:
-        """Promise: 204 ends an EventSource, which would ask for what is gone for ever; a program that resumes behind a
-        revision is told `compacted` each time.
+        """Promise: 204 stops an EventSource, which would otherwise request the compacted revisions forever. A program
+        that resumes after a revision gets `compacted` every time.
         """
         frontend.write((b"a", b"1"))
         frontend.call(frontend.storage.keep_history, 1)

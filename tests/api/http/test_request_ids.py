@@ -48,7 +48,7 @@ def named(request: bytes, name: bytes) -> bytes:
 
 
 def ids(answers: bytes) -> list[bytes]:
-    """Those of the answers in their order, empty for one without."""
+    """Return the request id of each response in order, or empty bytes for a response without one."""
     heads = answers.split(b"HTTP/1.1 ")[1:]
     return [b",".join(re.findall(rb"\r\nx-request-id: ([^\r]*)\r\n", head)) for head in heads]
 
@@ -57,8 +57,8 @@ def ids(answers: bytes) -> list[bytes]:
     "request_", [GET, STALE, PUT, GET.replace(b"/key/a", b"/nothing"), GET.replace(b"GET", b"PATCH")]
 )
 def test_an_answer_has_the_id_of_its_own_request(request_: bytes) -> None:
-    """Promise: also if the same request came before, with another id or without. Planted bugs: a request is known by
-    its id; an answer without a task has none.
+    """Promise: the id is correct even if the same request arrived before with another id or none. Planted bugs: the id
+    is cached with the request; a response that is sent without a task has no id.
     """
 
     async def story() -> None:
@@ -133,7 +133,7 @@ def slow_ones(lines: list[Any]) -> list[dict[str, Any]]:
 
 @pytest.mark.sources
 def test_a_slow_write_is_logged_with_its_stages_and_without_its_data(clock: Clock) -> None:
-    """Planted bugs: the time of one stage counts for another; the key or the value is in the log."""
+    """Planted bugs: time is attributed to the wrong stage; the key or the value appears in the log."""
 
     @scripted
     async def story(node: ScriptedNode) -> None:
@@ -162,7 +162,7 @@ def test_a_slow_write_is_logged_with_its_stages_and_without_its_data(clock: Cloc
 @pytest.mark.sources
 @pytest.mark.parametrize("path", ["/key/a", "/keys?prefix=a"])
 def test_a_slow_read_is_logged_with_its_stages(clock: Clock, path: str) -> None:
-    """Promise: so are requests that are answered by a task."""
+    """Promise: slow reads are logged with their stages, including those that are handled in a task."""
 
     @scripted
     async def story(node: ScriptedNode) -> None:

@@ -1,6 +1,6 @@
-"""Promises to clients that write with conditions, names, transactions, batches, leases and sessions.
+"""Contract tests of conditional writes, idempotency keys, transactions, batches, leases and sessions.
 
-Every test runs against Flask, a node's own HTTP, and a real process, each over the real state machine.
+The tests run against Flask, the node's own HTTP server and a real process, each over the real state machine.
 """
 
 from __future__ import annotations
@@ -31,7 +31,9 @@ def transact(frontend: Frontend, **fields: Any) -> Any:
 
 class TestConditions:
     def test_if_match_writes_over_that_revision_only(self, frontend: Frontend) -> None:
-        """Promise: compare-and-set. A stale revision changes nothing, and the answer names the present one."""
+        """Promise: If-Match is a compare-and-set. With an outdated revision, nothing changes and the response reports
+        the current one.
+        """
         frontend.request("PUT", "/key/k", body=b"1")
         reply = frontend.request("PUT", "/key/k", {"If-Match": '"1"'}, b"2")
         assert (reply.status, reply.body, reply.headers["etag"]) == (200, b'{"revision": 2}', '"2"')
@@ -81,7 +83,7 @@ class TestConditions:
             assert (frontend.store.data, reply.json["deleted"]) == ({}, int(there))
 
     def test_a_list_of_revisions_is_exactly_once(self, frontend: Frontend) -> None:
-        """Promise: a retry gets the first answer, though the key has another revision by then."""
+        """Promise: a retry gets the original response, although the key's revision has changed by then."""
         frontend.request("PUT", "/key/k", body=b"1")
         headers = {"If-Match": '"7", "1"', "Idempotency-Key": "a"}
         first = frontend.request("PUT", "/key/k", headers, b"2")
@@ -113,7 +115,7 @@ class TestConditions:
     def test_conditions_that_can_never_hold_are_400(
         self, frontend: Frontend, name: str, value: str, phrase: str
     ) -> None:
-        """Promise: a client that sends no entity tag of ours learns it, instead of being told 412 for ever."""
+        """Promise: a client that sends an invalid entity tag gets 400, instead of 412 forever."""
         assert phrase in problem(frontend.request("PUT", "/key/k", {name: value}, b"v"), 400, "bad_request")
         assert frontend.store.data == {}
 
@@ -127,8 +129,8 @@ class TestConditions:
         assert frontend.store.data == {b"k": (b"v", 1, 1001, 0)}
 
     def test_the_state_machine_compares_not_the_api(self, frontend: Frontend) -> None:
-        """Promise: the condition is decided where the write is ordered. Catches: a read in the api that compares and
-        then writes, between which anybody may write too.
+        """Promise: the state machine evaluates the condition atomically with the write. Catches: the api reads,
+        compares and then writes, so another write can intervene.
         """
         frontend.request("PUT", "/key/k", body=b"v")
         frontend.request("PUT", "/key/k", {"If-Match": '"1"'}, b"w")
@@ -139,7 +141,9 @@ class TestConditions:
 
 class TestTimeToLive:
     def test_ttl_and_lease_of_plain_writes(self, frontend: Frontend) -> None:
-        """Promise: ttl_ms counts in log time from the write; a lease binds; a put without them frees the key."""
+        """Promise: `ttl_ms` is measured in log time from the write, and `lease` attaches the key to a lease. A put with
+        neither makes the key permanent.
+        """
         lease = post(frontend, "/lease", {"ttl_ms": 5000}).json["lease"]
         frontend.request("PUT", "/key/a?ttl_ms=1000", body=b"v")
         frontend.request("PUT", f"/key/b?lease={lease}", body=b"v")
@@ -187,7 +191,9 @@ class TestTimeToLive:
 
 class TestTransactions:
     def test_then_or_else_as_one_revision(self, frontend: Frontend) -> None:
-        """Promise: one step over many keys; each operation sees those before it; one result for each."""
+        """Promise: a transaction is atomic across keys. Each operation sees the earlier ones, and has its own
+        result.
+        """
         frontend.request("PUT", "/key/cash", body=b"100")
         done = transact(
             frontend,
@@ -247,7 +253,7 @@ class TestTransactions:
         assert transact(frontend, compare=[{"key": "k", **compare}], then=[{"get": "k"}])["succeeded"] is holds
 
     def test_values_of_any_bytes(self, frontend: Frontend) -> None:
-        """Promise: what is no text comes and goes in base64."""
+        """Promise: binary values are sent and returned in base64."""
         encoded = base64.b64encode(b"\x00\xff").decode()
         done = transact(frontend, then=[{"put": "k", "value_base64": encoded}, {"get": "k"}])
         assert frontend.store.data == {b"k": (b"\x00\xff", 1)}
@@ -299,7 +305,9 @@ class TestTransactions:
     def test_the_failure_names_the_operation(
         self, frontend: Frontend, document: Any, code: str, sentence: str, about: dict[str, Any]
     ) -> None:
-        """Promise: a position limit is told from missing cash, by people and by programs. A retry is told the code."""
+        """Promise: both people and programs can see which operation failed, such as a position limit or a cash check. A
+        retry gets the same code.
+        """
         post(frontend, "/key", {"cash": "40", "position": "200", "name": "ten"})
         named = {"Idempotency-Key": "order-1"}
         reply = post(frontend, "/txn", document, named)
@@ -348,7 +356,7 @@ class TestTransactions:
         ],
     )
     def test_refusals_name_field_and_position(self, frontend: Frontend, document: Any, phrases: list[str]) -> None:
-        """Promise: whoever reads the sentence knows which field of which element is wrong."""
+        """Promise: the error message says which field of which element is wrong."""
         detail = problem(post(frontend, "/txn", document), 400, "bad_request")
         assert all(phrase in detail for phrase in phrases), detail
         assert frontend.store.applied == 0
@@ -394,7 +402,7 @@ class TestTransactions:
 
 class TestIncrement:
     def test_it_counts(self, frontend: Frontend) -> None:
-        """Promise: by one without a body; the answer holds the new value and its revision."""
+        """Promise: without a body, the key is incremented by one. The response has the new value and its revision."""
         reply = post(frontend, "/key/n/increment")
         assert (reply.status, reply.json, reply.headers["etag"]) == (200, {"revision": 1, "value": 1}, '"1"')
         assert post(frontend, "/key/n/increment", {"by": -5}).json == {"revision": 2, "value": -4}
@@ -471,7 +479,7 @@ class TestRanges:
         assert reply.json == {"revision": 2, "deleted": 6 - len(left), "more": False}
 
     def test_limit_and_more(self, frontend: Frontend) -> None:
-        """Promise: a large range goes in steps, in key order, and the answer says whether more is there."""
+        """Promise: a large range is deleted in steps, in key order, and the response says whether keys remain."""
         self.fill(frontend)
         assert frontend.request("DELETE", "/keys?prefix=&limit=2").json == {"revision": 2, "deleted": 2, "more": True}
         assert frontend.request("DELETE", "/keys?prefix=b&limit=2").json == {"revision": 3, "deleted": 2, "more": False}
@@ -493,7 +501,7 @@ class TestRanges:
         ],
     )
     def test_refusals(self, frontend: Frontend, query: str, phrase: str) -> None:
-        """Promise: no typing error deletes everything."""
+        """Promise: a typo never deletes all keys."""
         self.fill(frontend)
         assert phrase in problem(frontend.request("DELETE", f"/keys?{query}"), 400, "bad_request")
         assert len(frontend.store.data) == 6
@@ -501,7 +509,9 @@ class TestRanges:
 
 class TestBatches:
     def test_each_operation_has_its_own_result(self, frontend: Frontend) -> None:
-        """Promise: independent operations, each with its own revision and outcome. Catches: one revision for all."""
+        """Promise: the operations are independent, each with its own revision and outcome. Catches: they share one
+        revision.
+        """
         frontend.request("PUT", "/key/bytes", body=b"\xff")
         operations = [
             {"put": "a", "value": "1"},
@@ -549,7 +559,9 @@ class TestBatches:
         ],
     )
     def test_failures_are_results(self, fake_frontend: Frontend, failure: Exception, status: int, outcome: str) -> None:
-        """Promise: the batch is 200; a write that may have happened says so in its result."""
+        """Promise: the batch returns 200. A write that may have taken effect has the outcome "unknown" in its
+        result.
+        """
         fake_frontend.store.failure = failure  # type: ignore[assignment]
         reply = post(fake_frontend, "/batch", {"operations": [{"put": "a", "value": "1"}, {"get": "a"}]})
         assert reply.status == 200
@@ -582,15 +594,15 @@ class TestBatches:
         )
 
     def test_the_answer_is_bounded(self, frontend: Frontend) -> None:
-        """Promise: gets beyond BATCH_ANSWER_BYTES_MAX are told so, and the others answered."""
+        """Promise: gets beyond BATCH_ANSWER_BYTES_MAX fail with 413, and the other operations succeed."""
         frontend.request("PUT", "/key/k", body=b"x" * limits.VALUE_BYTES_MAX)
         operations = [{"get": "k"}] * 9 + [{"put": "other", "value": ""}]
         results = post(frontend, "/batch", {"operations": operations}).json["results"]
         assert [result["status"] for result in results] == [200] * 7 + [413] * 2 + [200]
 
     def test_a_write_is_told_as_done_when_gets_have_used_up_the_answer(self, frontend: Frontend) -> None:
-        """Promise: what is committed is not told as rejected. Planted bug: the room of the gets' values charged for
-        results of writes too; put and increment are done, and told as 413.
+        """Promise: a committed write is never reported as rejected. Planted bug: write results count against the size
+        limit for values, so the put and the increment are executed but reported as 413.
         """
         rest = limits.BATCH_ANSWER_BYTES_MAX - 7 * (limits.VALUE_BYTES_MAX + 256) - 256 - 100
         frontend.request("PUT", "/key/k", body=b"x" * limits.VALUE_BYTES_MAX)
@@ -628,7 +640,9 @@ class TestExactlyOnce:
     def test_a_retry_gets_the_first_answer(
         self, frontend: Frontend, method: str, target: str, headers: dict[str, str], body: bytes, name: str
     ) -> None:
-        """Promise: the same answer as the first time and nothing done again, and the header says so."""
+        """Promise: a retry is not executed again. It gets the original response, with a header that marks it as
+        replayed.
+        """
         frontend.request("PUT", "/key/k", body=b"before")
         value = "order-1" if name == "Idempotency-Key" else f"{opened(frontend)}; seq=1; lowest=1"
         named = {**headers, name: value}
@@ -646,7 +660,7 @@ class TestExactlyOnce:
             assert (again.status, again.stable_headers, again.body) == (first.status, first.stable_headers, first.body)
 
     def test_a_refusal_is_replayed_too(self, frontend: Frontend) -> None:
-        """Promise: a compare-and-set that failed the first time fails the second, even if it would succeed now."""
+        """Promise: a compare-and-set that failed also fails when it is retried, even if it would succeed now."""
         frontend.request("PUT", "/key/k", body=b"1")
         named = {"If-Match": '"2"', "Idempotency-Key": "cas"}
         problem(frontend.request("PUT", "/key/k", named, b"2"), 412, "precondition_failed")
@@ -661,7 +675,7 @@ class TestExactlyOnce:
         assert again.headers["idempotent-replayed"] == "true"
 
     def test_a_failed_condition_over_a_large_value_is_412(self, frontend: Frontend) -> None:
-        """Promise: the size of the value that stands in the way is no matter. Catches: an answer that holds it."""
+        """Promise: the size of the existing value does not matter. Catches: a result that includes that value."""
         frontend.request("PUT", "/key/k", body=b"x" * limits.VALUE_BYTES_MAX)
         reply = frontend.request("PUT", "/key/k", {"If-None-Match": "*", "Idempotency-Key": "a"}, b"")
         problem(reply, 412, "precondition_failed")
@@ -681,8 +695,8 @@ class TestExactlyOnce:
     def test_the_same_name_for_another_write_is_422(
         self, frontend: Frontend, method: str, target: str, headers: dict[str, str], body: bytes, name: str
     ) -> None:
-        """Promise: a name belongs to one command, value, conditions and ttl included. Catches: a fingerprint that
-        leaves the value out.
+        """Promise: an idempotency key identifies one command, including its value, conditions and TTL. Catches: a
+        fingerprint that omits the value.
         """
         value = "order-1" if name == "Idempotency-Key" else f"{opened(frontend)}; seq=1; lowest=1"
         frontend.request("PUT", "/key/k", {name: value}, b"v")
@@ -691,7 +705,9 @@ class TestExactlyOnce:
         assert frontend.store.data == before
 
     def test_names_drawn_for_a_retry_are_the_same(self, frontend: Frontend) -> None:
-        """Promise: POST /lease with another ttl under the same key is 422; without a key every lease is another."""
+        """Promise: a retry of POST /lease gets the same lease id, or 422 if its TTL differs. Without an idempotency
+        key, each request creates a new lease.
+        """
         named = {"Idempotency-Key": "lease-1"}
         lease = post(frontend, "/lease", {"ttl_ms": 5000}, named).json["lease"]
         assert post(frontend, "/lease", {"ttl_ms": 5000}, named).json["lease"] == lease
@@ -700,7 +716,9 @@ class TestExactlyOnce:
         assert len(others | {lease}) == 6
 
     def test_a_batch_names_its_operations(self, frontend: Frontend) -> None:
-        """Promise: each operation of a batch is done once, under the key and its position, or seq and position."""
+        """Promise: each operation of a batch is executed once. It is identified by its position, together with the
+        idempotency key or the sequence number.
+        """
         operations = [{"increment": "n"}, {"get": "n"}, {"increment": "n"}]
         for named in ({"Idempotency-Key": "b"}, {"Vaultdb-Session": f"{opened(frontend)}; seq=5; lowest=5"}):
             before = len(frontend.store.data) and int(frontend.store.data[b"n"][0])
@@ -713,8 +731,8 @@ class TestExactlyOnce:
         assert [result["status"] for result in results] == [422, 200, 200]
 
     def test_no_other_request_has_the_name_of_a_batch_s_operation(self, frontend: Frontend) -> None:
-        """Promise: a write under a name of its own is done. Planted bug: an operation named by the key, a slash and its
-        position: a client whose keys look like that is told an old answer, and its write never happens.
+        """Promise: a write with its own idempotency key is executed. Planted bug: a batch operation is identified as
+        "<key>/<position>", so a client that uses such a key gets an old response and its write is lost.
         """
         batch = {"operations": [{"get": "n"}, {"increment": "n"}]}
         assert post(frontend, "/batch", batch, {"Idempotency-Key": "o"}).json["results"][1]["value"] == 1
@@ -761,7 +779,9 @@ class TestExactlyOnce:
     @pytest.mark.system
     @pytest.mark.parametrize("target", ["PUT /key/k", "POST /batch"])
     def test_a_header_line_sent_twice_is_400(self, server: ApiServer, target: str) -> None:
-        """Promise: a proxy that adds a name of its own is noticed. Planted bug: both lines as one name, a,b."""
+        """Promise: a proxy that adds its own idempotency key is detected. Planted bug: both lines are joined into one
+        key, "a,b".
+        """
         lines = [f"{target} HTTP/1.1", "Host: x", "Content-Length: 1", "Connection: close"]
         with server.connect() as connection:
             connection.sendall("\r\n".join([*lines, "Idempotency-Key: a", "Idempotency-Key: b", "", "v"]).encode())
@@ -770,7 +790,9 @@ class TestExactlyOnce:
         assert b"Idempotency-Key" in answer
 
     def test_sessions_refuse_what_is_not_open(self, frontend: Frontend) -> None:
-        """Promise: a number below lowest, or more than the window above it, and a session that is gone are refused."""
+        """Promise: a write is rejected if its sequence number is below `lowest` or beyond the window, or if its session
+        is closed.
+        """
         session = opened(frontend)
         write = ("PUT", "/key/k")
         assert frontend.request(*write, {"Vaultdb-Session": f"{session}; seq=3; lowest=3"}, b"v").status == 200
@@ -786,8 +808,8 @@ class TestExactlyOnce:
 
 class TestTooMuchAtOnce:
     def test_it_is_to_be_sent_again(self, frontend: Frontend, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Promise: a write that came among others which do much is refused for now, like one that finds no leader; the
-        retry under the same name is done. Catches: 400, or a stored answer.
+        """Promise: a write that exceeds the work limit of its log entry gets a temporary error, as it would without a
+        leader. A retry with the same idempotency key is executed. Catches: a 400, or storing the error as the result.
         """
         frontend.request("PUT", "/key/k", body=b"v")
         name = {"Idempotency-Key": "a"}
@@ -803,7 +825,9 @@ class TestTooMuchAtOnce:
 
 class TestLeasesAndSessions:
     def test_life_of_a_lease(self, frontend: Frontend) -> None:
-        """Promise: granted, kept alive, revoked with its keys; and gone by itself when nobody keeps it."""
+        """Promise: a lease can be granted, kept alive, and revoked together with its keys. After that it is not
+        found.
+        """
         reply = post(frontend, "/lease", {"ttl_ms": 5000})
         lease = reply.json["lease"]
         assert (reply.status, reply.json) == (201, {"lease": lease, "ttl_ms": 5000, "revision": 0})
@@ -878,7 +902,7 @@ class TestRoutes:
         ],
     )
     def test_methods(self, frontend: Frontend, target: str, allowed: str) -> None:
-        """Promise: a wrong method is 405 with the right ones; OPTIONS tells them."""
+        """Promise: an unsupported method gets 405 with the allowed methods, which OPTIONS also lists."""
         for method in {"PATCH", "HEAD", "GET", "DELETE", "POST", "PUT"} - set(allowed.split(", ")):
             reply = frontend.request(method, target)
             assert (reply.status, reply.headers["allow"]) == (405, allowed), method
@@ -893,7 +917,7 @@ class TestRoutes:
             problem(frontend.request(method, target), 404, "not_found")
 
     def test_the_index_lists_every_route(self, fake_frontend: Frontend) -> None:
-        """Promise: what the index page lists is what OPTIONS tells."""
+        """Promise: the index page and OPTIONS list the same methods."""
         listed = {route["path"]: route["methods"] for route in fake_frontend.request("GET", "/").json["routes"]}
         assert listed == {route.path: route.methods.split(", ") for route in ROUTES}
         for path, methods in listed.items():

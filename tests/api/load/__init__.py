@@ -1,1 +1,1 @@
-"""Tests of authentication, rights and the audit log."""
+"""Tests of the load report: busy clients, hot keys and slow requests."""

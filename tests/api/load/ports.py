@@ -86,7 +86,7 @@ class Ports(AuthNode, FakeNode, AwaitableKeys):
         return client
 
     def last_second(self) -> dict[str | None, dict[str, Any]]:
-        """End a second, and return the counts of the kept seconds by token or name."""
+        """Advance by one second, and return the counts of the current window by token or client name."""
         self._now_ns += NS_PER_S
         self.counters.load.sweep(self._now_ns)
         rows = self.counters.load.clients.busiest(1)

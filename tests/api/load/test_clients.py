@@ -49,7 +49,7 @@ def test_both_protocols_count_alike(error: VaultError | None) -> None:
 
 
 def test_a_token_is_one_client_on_all_its_connections() -> None:
-    """Promise: also the bytes that arrive before the token is known, and those of connections that have closed."""
+    """Promise: a token's counts include bytes that arrive before it is known, and connections that have closed."""
 
     async def story(ports: Ports) -> None:
         await ports.create("desk")
@@ -84,7 +84,9 @@ def test_a_failure_counts_after_the_client_has_given_up() -> None:
 
 
 def test_clients_and_labels_are_bounded() -> None:
-    """Promise: no request is lost, and a flood on an open connection is still named."""
+    """Promise: every request is counted, and a client that floods an open connection is listed even if the table is
+    full.
+    """
     table = ClientTable()
     for number in range(limits.LOAD_CLIENTS_MAX + 500):
         table.connect(f"address{number}").received_bytes = 1
@@ -114,7 +116,9 @@ def test_clients_and_labels_are_bounded() -> None:
 
 @pytest.mark.sources
 def test_slow_requests_name_keys_only_to_those_who_may_read_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bugs: a key in the log; a key for a token that may not read it; another token's requests in SLOWLOG."""
+    """Planted bugs: a key appears in the log; a token sees a key that it may not read; SLOWLOG shows another token's
+    requests.
+    """
     now_ns = [0]
     for module in (handler, stages, dispatcher):
         monkeypatch.setattr(module, "monotonic_ns", lambda: now_ns[0])
@@ -125,7 +129,7 @@ def test_slow_requests_name_keys_only_to_those_who_may_read_them(monkeypatch: py
         await ports.create("watcher", read=["open/"], may=["metrics"])
         http, redis, reader = ports.http("desk"), await ports.redis("desk"), await ports.redis("desk")
         await redis.ask(("SET", "quick", 1))
-        await redis.ask(("PING",))  # The fake node has the tokens read again after every write.
+        await redis.ask(("PING",))  # The fake node makes the tokens reload after every write.
         ports.is_slow = True
         with capture_logs() as lines:
             await http.ask("PUT", "/key/open/%C3%A4", "secret")

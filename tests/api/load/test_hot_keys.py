@@ -1,4 +1,4 @@
-"""The sample of keys, and the report of a whole cluster."""
+"""The sampling of hot keys, and the load report of a whole cluster."""
 
 from __future__ import annotations
 

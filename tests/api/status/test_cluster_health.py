@@ -29,7 +29,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeCluster]:
 
 
 def examined(cluster: FakeCluster, *, token: str = "") -> Fields:
-    """By node 1."""
+    """Return the result of a health check by node 1."""
     config = configuration(cluster.http_ports)
     return asyncio.run(cluster_health.check_cluster(NodeConfig(config, config.nodes[1]), status(1), token))
 
@@ -52,7 +52,7 @@ def test_the_route_passes_the_token_on(shown: bytes | None, token: str) -> None:
 
 
 def test_it_needs_no_leader(cluster: FakeCluster) -> None:
-    """Nor is the node that is asked believed, if it has not noticed yet that its leader stepped down."""
+    """The check also ignores the observer's own view, if it has not yet noticed that its leader has stepped down."""
     cluster.elect(None, 4)
     told = examined(cluster)
     assert (told["serves"], told["leader"]) == (False, None)
@@ -60,7 +60,7 @@ def test_it_needs_no_leader(cluster: FakeCluster) -> None:
 
 
 def test_the_others_are_asked_with_the_token_of_the_client(cluster: FakeCluster) -> None:
-    """Planted: a client with a certificate and no token reads that four nodes do not report their state."""
+    """Planted bug: a client with a certificate but no token gets findings that four nodes do not report their state."""
     for node in cluster.nodes:
         node.token = "vault_a"
     assert examined(cluster, token="vault_a")["findings"] == []

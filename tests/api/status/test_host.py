@@ -11,7 +11,7 @@ from vaultdb.runtime.histograms import Histogram
 
 
 def test_the_slowest_hundredth_of_the_writes() -> None:
-    """Only those of the last minute count, and only if there were enough."""
+    """The 99th percentile covers only the last minute, and requires a minimum number of writes."""
     writes, times = SlowWriteDetector(), Histogram()
 
     def observed(now_ms: int) -> tuple[float | None, int | None]:
@@ -29,27 +29,27 @@ def test_the_slowest_hundredth_of_the_writes() -> None:
 
 
 def full_in_s(trend: DiskTrend, free: list[int]) -> float | None:
-    """After looks every 10 s."""
+    """Feed `trend` the samples in `free` at intervals of 10 s, and return its forecast."""
     for at, free_bytes in enumerate(free):
         trend.observe(free_bytes, 10 * at * NS_PER_S)
     return trend.full_in_s
 
 
 def test_a_disk_that_fills() -> None:
-    """92 MiB were left, and nobody said anything until they were gone."""
+    """Catches: a disk with 92 MiB left filled up without any warning."""
     told = full_in_s(DiskTrend(64 * MIB), [(192 - at) * MIB for at in range(101)])
     assert told == pytest.approx(10 * (92 - 64))
 
 
 def test_a_minute_says_nothing_about_tomorrow() -> None:
-    """The disk lasts for 7 hours; that is told after 20 minutes and more."""
+    """The disk will be full in 7 hours. Ten minutes of samples are too few to predict that, but an hour is enough."""
     free = [25 * GIB - at * 10 * MIB for at in range(360)]
     assert full_in_s(DiskTrend(64 * MIB), free[:60]) is None
     assert full_in_s(DiskTrend(64 * MIB), free) == pytest.approx(22_000, rel=0.02)
 
 
 def test_a_forecast_ends_when_somebody_makes_room() -> None:
-    """Planted: half an hour in which the disk still seems to be filling."""
+    """Planted bug: the disk still appears to be filling for half an hour after space was freed."""
     filling = [(1_000 - at) * MIB for at in range(100)]
     assert full_in_s(DiskTrend(64 * MIB), filling) is not None
     assert full_in_s(DiskTrend(64 * MIB), [*filling, 990 * MIB]) is None

@@ -1,4 +1,4 @@
-"""GET /metrics: figures that Prometheus' own parser reads, under names that alert rules can rely on."""
+"""GET /metrics returns text that Prometheus' own parser accepts, with names that alert rules can rely on."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_buckets_hold_all_that_was_quicker() -> None:
 
 
 def test_findings_that_take_time_are_told() -> None:
-    """Planted: judged at the time 0, a node has no slow writes, however long they last."""
+    """Planted bug: findings are evaluated at time 0, so slow writes are never reported, however long they last."""
     writes = {"p99_ms": 2_500, "since_ms": NOW_MS - 600_000}
     status = answer(1, machine={"writes": writes})
     for row in status["consensus"]["membership"]["members"]:
@@ -112,7 +112,7 @@ RARE = {
     "vaultdb_finding",
     "vaultdb_unready_seconds",
 }
-"""A node that is well, speaks no TLS and knows of no backups may lack these."""
+"""Metrics that may be absent on a healthy node without TLS or backups."""
 
 
 @pytest.fixture(scope="module")
@@ -122,7 +122,7 @@ def node() -> Iterator[LocalCluster]:
 
 
 def scrape(node: LocalCluster) -> Samples:
-    """Return the figures of all processes. The page leaves out those of a process that is slow to reply."""
+    """Return the metrics of all processes. This retries, because /metrics omits a process that is slow to reply."""
     read: Samples = {}
 
     def is_complete() -> bool:
@@ -138,7 +138,7 @@ def scrape(node: LocalCluster) -> Samples:
 
 @pytest.mark.system
 def test_a_real_node_tells_every_figure(node: LocalCluster) -> None:
-    """Catches: a field of the status page that was renamed, and is silently missing here."""
+    """Catches: a field of the status page is renamed, and its metric silently disappears."""
     names = {name for name, _ in scrape(node)}
     assert {figure.name for figure in METRIC_FIELDS} - names <= RARE
     assert {f"vaultdb_{name}_seconds_count" for name in HISTOGRAMS} <= names

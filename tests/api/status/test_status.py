@@ -1,4 +1,4 @@
-"""The status page: who belongs to the cluster, by the log or, before that is known, by the configuration."""
+"""The status page takes the members from the log or, until the log has them, from the configuration."""
 
 from __future__ import annotations
 
@@ -33,7 +33,9 @@ def compose(**consensus: Any) -> dict[str, Any]:
 
 
 def test_the_log_says_who_belongs() -> None:
-    """Promise: a joined leader has its address in /status, a removed node is no follower any more."""
+    """Promise: /status has the address of a leader that joined later, and does not list a removed node as a
+    follower.
+    """
     shown = compose(leader=7, membership={"members": [row(0, "node0"), row(7, "new", "10.0.0.7"), row(2, "node2")]})
     assert shown["leader"] == {"id": "new", "address": "10.0.0.7:12007", "http": "http://10.0.0.7:11007"}
     assert [follower["id"] for follower in shown["followers"]] == ["node0", "node2"]
@@ -52,7 +54,9 @@ def test_before_the_log_says_it_the_configuration_does() -> None:
 
 
 def test_of_a_cluster_that_is_being_formed_the_configuration_knows_the_addresses() -> None:
-    """Promise: the first leader has not written yet who is where; a member that nobody knows is left out."""
+    """Promise: until the first leader has written the roster, addresses come from the configuration. A member that is
+    not configured is omitted.
+    """
     unknown = dict.fromkeys(("name", "host", "http_port", "peer_port", "native_port"))
     shown = compose(leader=1, membership={"members": [{"id": i, **unknown} for i in (0, 1, 9)]})
     assert shown["leader"]["http"] == "http://127.0.0.1:11001"
@@ -65,7 +69,7 @@ def test_a_leader_that_is_no_member_known_here_is_null() -> None:
 
 
 def test_a_node_that_has_lost_data_says_so_and_nothing_else(tmp_path: Path) -> None:
-    """Planted: "the consensus process does not answer", which is true and helps nobody."""
+    """Planted bug: the reason is "the consensus process does not answer", which is true but unhelpful."""
     record = tmp_path / "supervisor.json"
     readiness = Readiness(asyncio.Future, lambda: 0)
     readiness.rebuild = partial(report.rebuild_state, record)
