@@ -20,7 +20,7 @@ START_MS = 1_700_000_000_000
 
 
 class ArchivedCluster:
-    """Writes a timeline in which each entry is a segment of its own, and a second later than the one before it."""
+    """Writes a timeline with one entry per segment. The entries are one second apart."""
 
     def __init__(self, archive: Path, start_ms: int = START_MS) -> None:
         self.timeline = TimelineWriter(open_store(str(archive)), new_timeline_name(start_ms))

@@ -1,7 +1,7 @@
-"""A small checkout with the real launcher.py, environment.py and Makefile, whose only package is `needle`.
+"""A small checkout with the real launcher.py, environment.py and Makefile, whose only dependency is `needle`.
 
-`needle` comes from a directory instead of the network, and no other interpreter has it. The program is a substitute
-that tells how it was started, as JSON.
+`needle` is installed from a local directory, and no other interpreter has it. The program is a stub that prints a JSON
+report of how it was started.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Checkout:
         for name in ("launcher.py", "environment.py", "Makefile"):
             shutil.copy(PROJECT / name, directory)
         (directory / "vaultdb").mkdir()
-        (directory / "vaultdb" / "__init__.py").touch()  # else the one that this Python knows would count
+        (directory / "vaultdb" / "__init__.py").touch()  # otherwise Python imports the installed vaultdb
         (directory / "vaultdb" / "cli.py").write_text(PROGRAM)
         (directory / "pyproject.toml").write_text('[project]\ndependencies = ["needle>=1.0,<3"]\n')
         self.lock("1.0")
@@ -48,7 +48,7 @@ class Checkout:
         return self.directory / ".venv"
 
     def lock(self, version: str) -> None:
-        """Release a version of `needle`, and have requirements.lock name it."""
+        """Build a wheel of this version of `needle`, and pin it in requirements.lock."""
         path = self.wheels / f"needle-{version}-py3-none-any.whl"
         about = f"needle-{version}.dist-info"
         files = {
@@ -59,12 +59,12 @@ class Checkout:
         }
         with zipfile.ZipFile(path, "w") as wheel:
             for name, text in files.items():
-                wheel.writestr(zipfile.ZipInfo(name), text)  # without the time, so that its digest is always the same
+                wheel.writestr(zipfile.ZipInfo(name), text)  # no timestamp, so the hash is reproducible
         digest = hashlib.sha256(path.read_bytes()).hexdigest()
         (self.directory / "requirements.lock").write_text(f"needle=={version} --hash=sha256:{digest}\n")
 
     def variables(self, **changes: str) -> dict[str, str]:
-        """Of the process environment, with the directory of wheels as the only package index."""
+        """Return environment variables that make the wheel directory pip's only package source."""
         kept = {name: value for name, value in os.environ.items() if not name.startswith(("PIP_", "PYTHON", "MAKE"))}
         return {
             **kept,
@@ -75,7 +75,7 @@ class Checkout:
         }
 
     def launch(self, *arguments: str, python: Path | str = sys.executable, **variables: str) -> subprocess.Popen[str]:
-        """Begin `python launcher.py ARGUMENTS` as the leader of a process group, as a shell does."""
+        """Start `python launcher.py ARGUMENTS` as the leader of a new process group, as a shell does."""
         return subprocess.Popen(
             [python, "launcher.py", *arguments],
             cwd=self.directory, env=self.variables(**variables), text=True,
@@ -85,7 +85,7 @@ class Checkout:
     def start(
         self, *arguments: str, python: Path | str = sys.executable, **variables: str
     ) -> tuple[dict[str, Any], str]:
-        """What the program told, and what was said on standard error before."""
+        """Run the launcher to completion, and return the program's report and the standard error output."""
         launcher = self.launch(*arguments, python=python, **variables)
         output, errors = finish(launcher)
         assert launcher.returncode == EXIT_STATUS, errors
@@ -95,7 +95,7 @@ class Checkout:
         return told, errors
 
     def refuse(self, *, python: Path | str = sys.executable, **variables: str) -> str:
-        """The one sentence with which a start ends that is not possible, after those that say what was done."""
+        """Run a start that must fail with a single error message, and return it. Progress lines may precede it."""
         launcher = self.launch(python=python, **variables)
         output, errors = finish(launcher)
         assert (launcher.returncode, output) == (1, ""), errors
@@ -106,11 +106,11 @@ class Checkout:
 
 
 def finish(launcher: subprocess.Popen[str], number: signal.Signals | None = None) -> tuple[str, str]:
-    """Its output and errors once it has ended, after `number` was sent to its process group."""
+    """Send the signal `number`, if any, to the launcher's process group, and return its final stdout and stderr."""
     try:
         if number is not None:
             os.killpg(launcher.pid, number)
         return launcher.communicate()
-    except BaseException:  # the test's time is over
+    except BaseException:  # the test timed out
         os.killpg(launcher.pid, signal.SIGKILL)
         raise

@@ -1,8 +1,8 @@
-"""The real command line over substitute processes: `python -m tests.launcher.cli_under_test DIRECTORY ARGUMENTS...`.
+"""Runs the real command line with stub processes: `python -m tests.launcher.cli_under_test DIRECTORY ARGUMENTS...`.
 
-DIRECTORY holds config.toml; behaviours.json there may say how a process behaves ("node1 storage": "corrupt"), as in
-tests/supervisor/processes_under_test.py. The substitute api serves /status: node0 leads, all others follow, but for
-a node with a behaviour, which has no role.
+DIRECTORY contains config.toml. An optional behaviours.json there assigns behaviours from
+tests/supervisor/processes_under_test.py to processes, as in {"node1 storage": "corrupt"}. The stub api serves /status,
+in which node0 is the leader and the others are followers. A node with an assigned behaviour has no role.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def serve_status(node: NodeConfig, supervision: SupervisorLink, healthy: bool) -
             self.wfile.write(body)
 
         def log_message(self, *_: object) -> None:
-            """Quiet."""
+            """Suppress the request log."""
 
     try:
         server = HTTPServer((node.me.host, node.me.http_port), Handler)
@@ -58,7 +58,8 @@ def parts(directory: Path) -> EntryPoints:
         def main(node: NodeConfig, supervision: SupervisorLink) -> int:
             path = directory / "behaviours.json"
             behaviours = json.loads(path.read_text()) if path.exists() else {}
-            note(directory, node.name, name, "started", os.getpid(), os.getppid())  # from now on, the file may change
+            # after this, the test may change the file
+            note(directory, node.name, name, "started", os.getpid(), os.getppid())
             behaviour = behaviours.get(f"{node.name} {name}")
             if behaviour is not None:
                 return BEHAVIOURS[behaviour](directory, name, node, supervision)

@@ -40,7 +40,7 @@ def free_ports(count: int) -> list[int]:
 
 
 class LaunchedCluster:
-    """Runs commands of the launcher over substitute processes. `close` kills whatever they started."""
+    """Runs launcher commands with stub processes. `close` kills everything that they started."""
 
     def __init__(self, nodes: int, supervisor: dict[str, int]) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="vdb"))
@@ -56,7 +56,7 @@ class LaunchedCluster:
         (self.directory / "behaviours.json").write_text(json.dumps(behaviours))
 
     def launch(self, *arguments: str, temporary: Path | None = None) -> subprocess.Popen[str]:
-        """Begin a command, its output as text in pipes. `temporary`: its TMPDIR, if not that of all others."""
+        """Start a command with its output piped as text. `temporary` overrides the TMPDIR that all commands share."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("VAULTDB_")}
         process = subprocess.Popen(
             [sys.executable, "-m", "tests.launcher.cli_under_test", self.directory, *arguments],
@@ -75,14 +75,14 @@ class LaunchedCluster:
         return process
 
     def command(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """Run a command to its end."""
+        """Run a command and wait for it to exit."""
         process = self.launch(*arguments)
         output, errors = process.communicate(timeout=4 * PATIENCE_S)
         assert "Traceback" not in errors
         return subprocess.CompletedProcess(arguments, process.returncode, output, errors)
 
     def start(self, *arguments: str) -> subprocess.Popen[str]:
-        """Start in the foreground, and wait until the launcher has announced the cluster and all of it runs."""
+        """Start the cluster in the foreground, and wait until the launcher has announced it and all processes run."""
         return self.announced(self.launch("start", *arguments))
 
     def announced(self, launcher: subprocess.Popen[str]) -> subprocess.Popen[str]:
@@ -94,8 +94,8 @@ class LaunchedCluster:
         pytest.fail(f"the launcher ended: {launcher.communicate()[1]}")
 
     def wait_until_started(self) -> None:
-        """Wait until the monitor and all processes of the running nodes have noted their start, and the supervisors
-        have written their status. `start` and `restart` only wait for the substitute api, which needs none of that.
+        """Wait until the monitor and all processes of the running nodes have recorded their start, and the supervisors
+        have written their status files. `start` and `restart` wait only for the stub api, which may be ready sooner.
         """
 
         def is_started() -> bool:
@@ -108,14 +108,14 @@ class LaunchedCluster:
         wait_until(is_started, "all processes have started")
 
     def restart(self, node: str, *options: str) -> subprocess.CompletedProcess[str]:
-        """Run `restart`, which must succeed, and wait until all of the node runs."""
+        """Run `restart`, which must succeed, and wait until all processes of the node run."""
         restarted = self.command("restart", node, *options)
         assert restarted.returncode == 0, restarted.stderr
         self.wait_until_started()
         return restarted
 
     def finish(self, launcher: subprocess.Popen[str], *numbers: signal.Signals) -> tuple[int, str]:
-        """Send signals to a launcher in the foreground; its exit status, and what it still said."""
+        """Send signals to a foreground launcher, wait for it, and return its exit status and remaining output."""
         for number in numbers:
             launcher.send_signal(number)
         output, errors = launcher.communicate(timeout=4 * PATIENCE_S)
@@ -130,11 +130,11 @@ class LaunchedCluster:
         return [int(event[3]) for event in self.events if event[:3] == [node, process, "started"]]
 
     def supervisor_of(self, node: str) -> int:
-        """The parent of the node's last consensus process."""
+        """Return the pid of the parent of the node's most recent consensus process."""
         return next(int(event[4]) for event in reversed(self.events) if event[:2] == [node, "consensus"])
 
     def living(self) -> list[psutil.Process]:
-        """Every process of the cluster that still runs, its launcher included."""
+        """Return all processes of the cluster that are still running, including the launcher."""
         pids = {int(pid) for event in self.events if event[2:3] == ["started"] for pid in event[3:]}
         alive = []
         for pid in pids:
@@ -171,7 +171,9 @@ ClusterFactory = Callable[..., LaunchedCluster]
 
 @pytest.fixture
 def make_cluster() -> Iterator[ClusterFactory]:
-    """`make_cluster(nodes=3, stop_deadline_ms=500)`, with settings of the supervisor; nothing is started yet."""
+    """A factory for clusters that are not started yet. Keywords other than `nodes` are supervisor settings, as in
+    `make_cluster(nodes=3, stop_deadline_ms=500)`.
+    """
     clusters: list[LaunchedCluster] = []
 
     def make(nodes: int = 3, **supervisor: int) -> LaunchedCluster:

@@ -1,4 +1,4 @@
-"""A running cluster that is only its members document: in memory, and over HTTP."""
+"""A fake cluster that consists only of its member list, available in memory and over HTTP."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Document = dict[str, Any]
 
 
 def row(member_id: int, name: str, port: int, *, role: str = "voter", incarnation: str = "00ff") -> Document:
-    """One member; peer and native port follow `port`."""
+    """Return the record of one member. Its peer and native ports are the two ports after `port`."""
     ports = {"http_port": port, "peer_port": port + 1, "native_port": port + 2}
     told = {"connected": True, "match_index": 7, "state": "replicate", "caught_up": True}
     return {
@@ -28,7 +28,11 @@ def row(member_id: int, name: str, port: int, *, role: str = "voter", incarnatio
 
 
 class FakeMembers:
-    """`joining.Cluster`. `failure` ends the next request, `failure_after` the next change that was carried out."""
+    """A fake `joining.Cluster`.
+
+    The next request raises `failure`, if it is set. The next change is applied and then raises `failure_after`, if it
+    is set.
+    """
 
     def __init__(self, *rows: Document) -> None:
         self.rows = list(rows)
@@ -94,7 +98,7 @@ class FakeMembers:
 
 
 class FakeApi:
-    """FakeMembers over HTTP, as a node answers it."""
+    """Serves a FakeMembers over HTTP, with the same responses as a real node."""
 
     def __init__(self, members: FakeMembers, port: int = 0) -> None:
         class Handler(BaseHTTPRequestHandler):
@@ -128,7 +132,7 @@ class FakeApi:
                 self.wfile.write(body)
 
             def log_message(self, *_: object) -> None:
-                """Quiet."""
+                """Suppress the request log."""
 
         self._server = ThreadingHTTPServer(("127.0.0.1", port), Handler)
         self.port = self._server.server_address[1]

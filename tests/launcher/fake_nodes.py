@@ -1,4 +1,4 @@
-"""Nodes that are only their /status and /health/ready, over HTTP in this process."""
+"""Fake nodes that serve only /status and /health/ready, over HTTP from the test process."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Document = dict[str, Any]
 
 
 def membership(members: Sequence[NodeAddress], *, index: int = 9, cluster_id: str = "ab" * 16) -> Document:
-    """As a node that knows `members` has it in its /status."""
+    """Return the membership section of /status for a node that knows `members`."""
     rows = [
         {
             "id": one.id, "name": one.name, "host": one.host, "http_port": one.http_port, "peer_port": one.peer_port,
@@ -29,7 +29,10 @@ def membership(members: Sequence[NodeAddress], *, index: int = 9, cluster_id: st
 
 
 class FakeNode:
-    """Follows node 0, or leads as node 0. `status` may be changed; `refusal` is why it is not ready."""
+    """A fake node. Node 0 is the leader, and the others follow it.
+
+    Tests may modify `status`. If `refusal` is set, /health/ready fails with that reason.
+    """
 
     def __init__(self, me: NodeAddress, known: Document) -> None:
         role = "leader" if me.id == 0 else "follower"
@@ -56,7 +59,7 @@ class FakeNode:
                 self.wfile.write(body)
 
             def log_message(self, *_: object) -> None:
-                """Quiet."""
+                """Suppress the request log."""
 
         self._server = ThreadingHTTPServer((me.host, me.http_port), Handler)
         threading.Thread(target=self._server.serve_forever, kwargs={"poll_interval": 0.02}, daemon=True).start()
@@ -67,7 +70,7 @@ class FakeNode:
 
 
 def run_here(config: Config, node_id: int) -> None:
-    """Let this process pass for the supervisor of a node, which therefore runs on this machine."""
+    """Register the test process as the node's supervisor, so that the node appears to run on this machine."""
     node = config.node(node_id)
     node.runtime_dir.mkdir(mode=0o700, parents=True)
     node.data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""Data directories of a cluster of five, as its nodes leave them: a log, and a database that is behind it."""
+"""Builds the data directories of surviving nodes: each has a log, and a database that may lag behind it."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ from vaultdb.wire.codec import pack
 CLUSTER_ID = "ab" * 16
 _CLOCK_MS = 1_790_000_000_000
 _SEGMENT_BYTES = 2_000
-"""Several of them, as a log has that went on for a while."""
+"""The segments are small, so the log has several, like that of a node that has run for a while."""
 _ENTRIES_AT_ONCE = 10
-"""In one write, which may replace what was written before."""
+"""The number of entries per log write. A write may overwrite earlier entries."""
 FINGERPRINT = b"f" * 16
 
 
 def entry(index: int, term: int = 2) -> Entry:
-    """Puts the key `index`, under an Idempotency-Key of that name."""
+    """Return an entry that puts the key `index`, with the idempotency key `once-<index>`."""
     request = [index, put([(b"%d" % index, b"of term %d" % term)]), [0, b"once-%d" % index, FINGERPRINT]]
     proposal = [0, 7, 1, pack([request])]
     return Entry(term, index, EntryKind.COMMAND, pack([_CLOCK_MS + index, [proposal]]))
 
 
 def values_in(database: Path) -> dict[bytes, tuple[Any, ...]]:
-    """By key, value and revision."""
+    """Return the value and revision of each key in the database."""
     engine = Engine(database, StorageSettings())
     try:
         keys = engine.keys_in(b"", b"", 100_000)
@@ -57,7 +57,9 @@ def leave(
     commit: int | None = None,
     cluster_id: str = CLUSTER_ID,
 ) -> Path:
-    """The data directory of `node`, whose log has these entries, and whose database those up to `applied`."""
+    """Create and return the data directory of `node`, with `entries` in its log and the first `applied` in its
+    database.
+    """
     mine = config.node(node)
     create_log(mine.log_dir, config.cluster.name, node, config.nodes, cluster_id, 0)
     log = WriteAheadLog(mine.log_dir, config.cluster.name, node, NOBODY_YET)

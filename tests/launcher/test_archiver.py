@@ -1,4 +1,4 @@
-"""The archiver against a cluster in memory, and the archive's store and format."""
+"""Tests of the archiver against an in-memory cluster, and of the archive's store and format."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class RecordingStore(DirectoryStore):
 
 
 class Cluster:
-    """Implements ClusterSource with a real state machine, and a clock that the test moves."""
+    """Implements ClusterSource with a real state machine and a clock that the test controls."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -125,7 +125,7 @@ class SteppedArchiver(Archiver):
         pass
 
     def work(self) -> dict[str, Any]:
-        """Do all that is due, and return the report."""
+        """Run all work that is due, and return the archiver's report."""
         for _ in range(6):
             self.step()
             if self.activity is not None:

@@ -1,4 +1,4 @@
-"""When a node may be rebuilt without an operator, and that the steps lead to the same as the command."""
+"""Tests of when a node may be rebuilt automatically, and that the result is the same as with `rebuild`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ __all__ = ["cluster", "config", "short_patience"]
 
 
 def replace(config: Config, cluster: Members) -> None:
-    """As a process of the node does, whose supervisor holds the data."""
+    """Call `auto_rebuild.replace` with the data lock held, as the supervisor holds it in a real node."""
     lock = DataLock.acquire(config.node(2).lock_path)
     try:
         auto_rebuild.replace(config.node(2), cluster, lambda _: None)
@@ -47,13 +47,13 @@ def assert_refused(config: Config, cluster: Members, why: str) -> None:
 
 
 def test_the_others_must_all_be_well(config: Config, cluster: Members) -> None:
-    """Planted: a quorum that is enough, as for the command."""
+    """Planted bug: a quorum of the other nodes is considered enough, as it is for the `rebuild` command."""
     cluster.rows.append(dict(cluster.rows[1]) | {"id": 3, "name": "node3", "role": "learner", "caught_up": False})
     assert_refused(config, cluster, "node3 must be up and caught up first")
 
 
 def test_it_happens_once_a_day(config: Config, cluster: Members) -> None:
-    """Planted: a disk that damages everything that is copied to it."""
+    """Planted bug: a node whose disk corrupts every new copy of the data is rebuilt over and over."""
     now_s = clock.wall_ms() // 1000
     (config.data_path / f"node2.damaged-{now_s - 3600}").mkdir()
     assert_refused(config, cluster, "within the last 24 hours")
@@ -63,7 +63,7 @@ def test_it_happens_once_a_day(config: Config, cluster: Members) -> None:
 
 
 def test_there_must_be_room_for_both(config: Config, cluster: Members, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted: new data that fills the disk, since the damaged data is still there."""
+    """Planted bug: the new data fills the disk, because the damaged data is kept."""
     free = config.disk.reserve_bytes + 1_000_000
 
     def free_bytes(_path: Path) -> int:

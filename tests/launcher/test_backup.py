@@ -1,4 +1,4 @@
-"""Backups on disk: received whole or not at all, verified, and restored as a whole or not at all."""
+"""Tests of receiving, verifying and restoring backups. Receiving and restoring are all-or-nothing operations."""
 
 from __future__ import annotations
 
@@ -76,12 +76,12 @@ POSITION = AppliedPosition(applied_index=40, revision=39, clock_ms=1_790_000_000
 
 
 def ignore(_more: int) -> None:
-    """Nobody looks at the progress."""
+    """A progress callback that does nothing."""
 
 
 @pytest.fixture(scope="module")
 def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A backup of a small database, as a node would have sent it. Not to be changed."""
+    """A backup of a small database, as a node would send it. Tests must not modify it."""
     directory = tmp_path_factory.mktemp("original")
     engine = Engine(directory / "db", StorageSettings())
     for number in range(KEYS):
@@ -123,7 +123,9 @@ def tables_of(directory: Path) -> list[Path]:
 
 
 def test_what_is_received_is_what_was_sent(original: Path, tmp_path: Path) -> None:
-    """Promise: the directory appears whole, under its own name only, and the progress adds up."""
+    """Promise: the complete directory appears with no temporary one left, and the progress adds up to the total
+    size.
+    """
     data = tar_of(original)
     told: list[int] = []
     manifest = backup.receive(io.BytesIO(data), len(data), tmp_path / "new" / "b", told.append)
@@ -155,7 +157,7 @@ def existing(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest
 
 
 def test_an_existing_directory_is_filled_in_place(original: Path, existing: Path, config: Config) -> None:
-    """The backup can then be verified and restored, and that of a stopped node can be made there too."""
+    """The backup can then be verified and restored. `backup --local` can also write to such a directory."""
     inode, before = existing.stat().st_ino, set(os.listdir(existing))
     manifest = received(tar_of(original), existing)
     assert set(os.listdir(existing)) - before == set(os.listdir(original))
@@ -279,9 +281,9 @@ def assert_nothing_is_left(target: Path) -> None:
 
 
 def test_a_truncated_stream_leaves_nothing(original: Path, tmp_path: Path) -> None:
-    """Also where only zeros are missing: who knows what else would have come.
+    """This holds even if only the trailing zeros are missing, because the receiver cannot know what else was to follow.
 
-    Planted bug that this catches: tarfile's streaming mode, for which a tar may end behind any member.
+    Planted bug: tarfile's streaming mode is used, which accepts a tar that ends after any member.
     """
     data = tar_of(original)
     for size_bytes in {
@@ -329,7 +331,7 @@ def test_ctrl_c_leaves_nothing(original: Path, tmp_path: Path) -> None:
 
 
 def test_a_flipped_byte_is_noticed_or_does_not_matter(original: Path, tmp_path: Path) -> None:
-    """Promise: what is received without an error has the files of the original."""
+    """Promise: if a backup is received without an error, its files equal the original ones."""
     data = tar_of(original)
     noticed = 0
     positions = range(0, len(data), 211)
@@ -358,7 +360,7 @@ def test_a_damaged_file_is_named(source: Path, tmp_path: Path) -> None:
 
 
 def made_tar(*members: tuple[str, bytes], kind: bytes = tarfile.REGTYPE) -> bytes:
-    """An ordinary tar of those; all but the first of `kind`."""
+    """Return a tar of `members`. The first is a regular file, and the others have the type `kind`."""
     output = io.BytesIO()
     with tarfile.open(fileobj=output, mode="w", format=tarfile.GNU_FORMAT) as tar:
         for number, (name, content) in enumerate(members):
@@ -370,7 +372,7 @@ def made_tar(*members: tuple[str, bytes], kind: bytes = tarfile.REGTYPE) -> byte
 
 
 def tar_header(name: str, size_bytes: int) -> bytes:
-    """Planted bug that this catches: a size below zero, of which so much is read until nothing is left: for ever."""
+    """Return a tar header with any size. Planted bug: a negative size makes the receiver read forever."""
     info = tarfile.TarInfo(name)
     info.size = size_bytes
     return info.tobuf(tarfile.GNU_FORMAT)
@@ -454,7 +456,7 @@ def largest_table(directory: Path) -> Path:
 
 
 def damaged_before(original: Path, directory: Path) -> Path:
-    """As a backup comes from a disk that has changed a byte of a table: every checksum of a file is right."""
+    """Return a backup from a node whose disk had corrupted a table, so that all checksums in the manifest match."""
     shutil.copytree(original, directory)
     flip(largest_table(directory), 3_000)  # the first block is read when the database is opened
     checkpoint.seal(directory, checkpoint.load(directory))
@@ -468,7 +470,7 @@ def checked(directory: Path) -> inspection.DatabaseSummary:
 
 
 def test_verifying_reads_everything_and_changes_nothing(source: Path) -> None:
-    """Planted bug that this catches: opening the backup itself, in which RocksDB's binding writes its configuration."""
+    """Planted bug: the backup is opened in place, and the RocksDB binding writes its configuration file into it."""
     before = {path.name: (path.read_bytes(), path.stat().st_mtime_ns) for path in source.iterdir()}
     source.chmod(0o500)
     try:
@@ -498,7 +500,7 @@ def damage_every_file(directory: Path) -> Iterator[tuple[str, Callable[[Path], N
 
 
 def test_every_damaged_file_is_named_by_verify_and_by_restore(original: Path, tmp_path: Path, config: Config) -> None:
-    """Promise: a damaged backup is never restored, and nothing of it is left."""
+    """Promise: a damaged backup is never restored, and the attempt leaves no files behind."""
     for number, (name, damage) in enumerate(damage_every_file(original)):
         copy = tmp_path / str(number)
         shutil.copytree(original, copy)
@@ -540,7 +542,7 @@ def test_what_is_no_backup_at_all(tmp_path: Path) -> None:
 
 @pytest.fixture
 def config(monkeypatch: pytest.MonkeyPatch) -> Iterator[Config]:
-    """Three nodes on free ports, whose data directory is not there yet."""
+    """The configuration of three nodes on free ports. The data directory does not exist yet."""
     directory = Path(tempfile.mkdtemp(prefix="vdb"))
     monkeypatch.setattr(tempfile, "tempdir", str(directory))
     ports = free_ports(10)
@@ -558,7 +560,7 @@ def assert_no_node_has_data(config: Config) -> None:
 
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_every_node_gets_the_same_state_and_a_log_that_begins_there(original: Path, config: Config, nodes: int) -> None:
-    """Promise: what the nodes are started on is what a cut log and its database would be, in a cluster of its own."""
+    """Promise: the nodes form a new cluster, and each has a database and a log that looks truncated at the backup."""
     config = dataclasses.replace(config, nodes=config.nodes[:nodes])
     told: list[int] = []
     manifest = verify.load(original)
@@ -596,7 +598,7 @@ def test_every_node_gets_the_same_state_and_a_log_that_begins_there(original: Pa
 def test_a_restored_cluster_uses_the_formats_that_its_data_needs(
     source: Path, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted bug: an old program is let into the new cluster, and reads what it does not understand."""
+    """Planted bug: an older release is admitted to the new cluster, and reads data that it does not understand."""
     monkeypatch.setattr(versions, "NEWEST", NEWER)
     engine = Engine(source, StorageSettings())
     engine.write({}, POSITION, {FORMAT_KEY: formats(NEWER)})
@@ -612,7 +614,7 @@ def test_a_restored_cluster_uses_the_formats_that_its_data_needs(
 
 
 def test_a_restored_cluster_has_none_of_the_tokens(source: Path, config: Config) -> None:
-    """Promise: a token that was revoked since the backup does not come back. Planted bug: restoring them."""
+    """Promise: a token revoked after the backup does not become valid again. Planted bug: tokens are restored."""
     engine = Engine(source, StorageSettings())
     engine.write({limits.TOKENS_KEY: (b'{"tokens": []}', 39)}, POSITION)
     engine.flush()
@@ -629,9 +631,10 @@ def test_a_restored_cluster_has_none_of_the_tokens(source: Path, config: Config)
 
 @pytest.mark.usefixtures("_quiet_logs")
 def test_what_happened_after_the_backup_is_not_told(config: Config, tmp_path: Path) -> None:
-    """Promise: although a rule of retention keeps all changes, a restored cluster does not know those that were lost.
+    """Promise: a restored cluster reports the history after the backup as unknown, even if a retention rule keeps all
+    changes.
 
-    Planted bug: it answers with the state of the backup for revisions and times at which clients saw another one.
+    Planted bug: it returns the backup's state for revisions and times at which clients saw a different state.
     """
     node = Node(tmp_path)
     node.rule(PrefixRule(b"risk/"))
@@ -676,7 +679,9 @@ def test_a_node_logs_once_who_restored_its_data(
 
 
 def test_the_cluster_id_follows_from_what_is_restored_and_how(original: Path, config: Config) -> None:
-    """Promise: machines that restore the same for the same nodes form one cluster; anything else is another one."""
+    """Promise: machines that restore the same backup with the same nodes and revision bump get the same cluster id. Any
+    difference gives another id.
+    """
     manifest = verify.load(original)
     fewer = dataclasses.replace(config, nodes=config.nodes[:2])
     later = dataclasses.replace(manifest, created="2026-01-02T03:04:06Z")
@@ -691,7 +696,7 @@ def test_the_cluster_id_follows_from_what_is_restored_and_how(original: Path, co
 @pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 def test_what_root_restores_belongs_to_the_owner_of_the_data(original: Path, config: Config) -> None:
-    """Promise: the service's user can start on it. Planted bug: leaving all of it to root, mode 0700."""
+    """Promise: the service user can start a node on the data. Planted bug: root owns all of it, with mode 0700."""
     config.data_path.mkdir()
     os.chown(config.data_path, 4711, 4712)
     restore.restore(config, original, verify.load(original), 10, ignore)
@@ -728,10 +733,10 @@ def test_too_little_room_is_known_before_anything_is_made(original: Path, config
 
 @pytest.mark.parametrize("point", ["restore.begun", "restore.made", "restore.placed"])
 def test_a_killed_restore_is_refused_by_whoever_meets_it(original: Path, config: Config, point: str) -> None:
-    """Promise: no node starts on part of a restored cluster: some would have the data, and the others, empty, might
-    elect a leader without it.
+    """Promise: no node starts on a partly restored cluster. Otherwise, the empty nodes could elect a leader that lacks
+    the data.
 
-    Planted bug that this catches: node directories that are made one after the other in their places.
+    Planted bug: the node directories are built one after another in their final locations.
     """
     token = config.data_path.parent / "token"
     token.write_text("")
@@ -757,7 +762,7 @@ def test_a_killed_restore_is_refused_by_whoever_meets_it(original: Path, config:
 
 
 def test_a_single_node_does_not_start_on_half_a_restore(config: Config) -> None:
-    """Not even by the `node` command, which looks at nothing but its own directory."""
+    """This also holds for the `node` command, which otherwise checks only the node's own directory."""
     restoring_dir(config.data_path).mkdir(parents=True)
 
     def never(_node: NodeConfig, _supervision: SupervisorLink) -> int:
@@ -777,7 +782,7 @@ def test_what_a_peer_brings_is_private_too(tmp_path: Path) -> None:
     assert mode_of(tmp_path / "received") == mode_of(partial) == 0o700, "everybody can read all data"
 
 
-# What is told meanwhile.
+# Progress reports.
 
 
 def test_progress_is_a_line_now_and_then_where_there_is_no_terminal() -> None:
@@ -827,7 +832,9 @@ def test_verify_prints_the_state_and_its_exit_status(source: Path, config: Confi
 
 
 def test_a_verified_backup_is_noted_for_the_nodes(source: Path, config: Config) -> None:
-    """Planted bugs: a damaged backup counts; files are left beside backups that no node looks at."""
+    """Planted bugs: a damaged backup is recorded as verified; record files are written in directories that no node
+    monitors.
+    """
     kept = ("--set", f"backup.target_dir={source.parent}")
     assert command(config, "backup", "verify", str(source)).exit_code == 0
     assert verified_backups.newest(source.parent) == (0, None)
@@ -851,7 +858,7 @@ def test_restore_tells_what_to_do_next(original: Path, config: Config) -> None:
 def test_restore_refuses_what_was_damaged_before_it_was_backed_up(
     original: Path, config: Config, tmp_path: Path
 ) -> None:
-    """Caught: only checksums of files were compared; the restored nodes all ended when they read the damaged block."""
+    """Regression: only file checksums were compared, and all restored nodes exited when they read the damaged block."""
     source = damaged_before(original, tmp_path / "source")
     refused = command(config, "restore", str(source))
     assert refused.exit_code == 1
@@ -860,7 +867,7 @@ def test_restore_refuses_what_was_damaged_before_it_was_backed_up(
 
 
 class Answer(io.BytesIO):
-    """The response that brings a backup."""
+    """A fake HTTP response whose body is a backup."""
 
     @property
     def length(self) -> int:
@@ -870,7 +877,7 @@ class Answer(io.BytesIO):
 def test_a_backup_that_was_damaged_before_it_was_made_is_not_kept(
     original: Path, config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Caught: it was told to be complete, and found to be useless on the day of the restore."""
+    """Regression: the backup was reported as complete, and the damage was found only when it was restored."""
     source = damaged_before(original, tmp_path / "source")
     monkeypatch.setattr(ClusterAdmin, "backup", lambda _: Answer(tar_of(source)))
     failed = command(config, "backup", "create", str(tmp_path / "b"))
@@ -887,7 +894,7 @@ def test_a_backup_that_was_damaged_before_it_was_made_is_not_kept(
 def test_a_backup_that_was_damaged_here_is_not_blamed_on_its_node(
     original: Path, config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Caught: a healthy node was to be rebuilt because the disk with the backup could not give it back."""
+    """Regression: a read error on the backup's disk led to the advice to rebuild a healthy node."""
     receive = backup.receive
 
     def onto_a_bad_disk(stream: Any, size_bytes: int, directory: Path, advance: Any) -> Manifest:
@@ -905,12 +912,14 @@ def test_a_backup_that_was_damaged_here_is_not_blamed_on_its_node(
 
 
 def test_verify_reads_the_history_too(tmp_path: Path) -> None:
-    """Caught: damage in it passed, and ended the restored nodes when they verified their data."""
+    """Regression: damage in the history passed verification, and the restored nodes exited when they checked their
+    data.
+    """
     engine = Engine(tmp_path / "db", StorageSettings())
     engine.write({b"k": (b"v", 1)}, AppliedPosition(1, 1, 1))
     engine.flush()
     tables = set(tables_of(tmp_path / "db"))
-    for revision in (2, 3):  # the first row lies in the block that is read when the database is opened
+    for revision in (2, 3):  # the first row is in the block that is read when the database is opened
         value = random.Random(revision).randbytes(10_000)
         engine.write({}, AppliedPosition(revision, revision, 1), events=[(revision, 1, [b"k", value])])
     engine.flush()
@@ -923,7 +932,9 @@ def test_verify_reads_the_history_too(tmp_path: Path) -> None:
 
 
 def test_each_machine_restores_its_own_node(original: Path, config: Config) -> None:
-    """Promise: nodes that are restored apart are those that are restored together, but for their incarnations."""
+    """Promise: restoring nodes separately gives the same result as restoring them together, except for their log
+    ids.
+    """
     one = command(config, "restore", str(original), "--node", "node1", "--node", "1")
     assert one.exit_code == 0, one.output
     assert [path.name for path in config.data_path.iterdir() if path.is_dir()] == ["node1"]
@@ -982,7 +993,7 @@ def test_any_fault_of_the_system_is_one_sentence(capsys: pytest.CaptureFixture[s
 def test_a_whole_backup_is_a_success_whatever_the_look_into_it_says(
     original: Path, config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Promise: the exit status tells about the backup; a full /tmp says nothing of that."""
+    """Promise: the exit status depends only on the backup. A full /tmp that prevents inspecting it is not a failure."""
 
     def no_room(_directory: Path) -> int:
         raise OSError(28, "No space left on device")
@@ -995,7 +1006,7 @@ def test_a_whole_backup_is_a_success_whatever_the_look_into_it_says(
     assert "keys not read" in done.output
 
 
-# Which node.
+# The choice of the node that makes the backup.
 
 
 @pytest.mark.parametrize(
@@ -1011,7 +1022,9 @@ def test_a_whole_backup_is_a_success_whatever_the_look_into_it_says(
 def test_a_follower_that_has_caught_up_is_asked_first(
     monkeypatch: pytest.MonkeyPatch, leader: int | None, caught_up: tuple[bool, ...], order: list[int]
 ) -> None:
-    """Promise: the leader, on which every write waits, reads its disk for a backup only when nobody else can."""
+    """Promise: the leader makes a backup only if no caught-up follower can, because every write depends on the
+    leader.
+    """
     rows = [row(i, f"node{i}", 100 + i) | {"caught_up": is_there} for i, is_there in enumerate(caught_up)]
     asked: list[int] = []
 
@@ -1030,7 +1043,7 @@ def test_a_follower_that_has_caught_up_is_asked_first(
 
 
 def test_a_token_that_is_refused_is_said_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: the same sentence of each node, behind "no node makes a backup now"."""
+    """Planted bug: the same error is repeated for each node, after "no node makes a backup now"."""
 
     def refuse(*_: object) -> dict[str, Any]:
         raise Forbidden("no right")

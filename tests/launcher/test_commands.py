@@ -1,4 +1,6 @@
-"""Commands that start nothing, called in this process: usage, bad configuration, and looking where nothing runs."""
+"""In-process tests of commands that start nothing: usage errors, bad configurations, and a cluster that is not
+running.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +33,7 @@ Run = Callable[..., Result]
 
 @pytest.fixture
 def run(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> Run:
-    """Calls one command on `cluster`, of which nothing runs."""
+    """A function that runs one command against `cluster`, which is not running."""
     monkeypatch.setattr(tempfile, "tempdir", str(cluster.directory))
     setting = Setting(cluster.directory / "config.toml", lambda: parts(cluster.directory))
 
@@ -50,7 +52,7 @@ def test_status_without_a_cluster_fails(run: Run) -> None:
 
 
 def test_the_data_directory_is_taken_as_it_is_written(cluster: LaunchedCluster, run: Run) -> None:
-    """Planted bug: a path with an emoji became another one, below the current directory."""
+    """Planted bug: a path with an emoji is turned into a different path under the current directory."""
     data = cluster.directory / "\N{GRINNING FACE}"
     assert f"Nothing is running on {data} on" in run("status", "--data", str(data)).stdout
 
@@ -68,7 +70,7 @@ def test_the_data_directory_is_taken_as_it_is_written(cluster: LaunchedCluster, 
 def test_the_command_that_stops_a_cluster_can_be_pasted(
     given: str, typed: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted: the name of the file. Then a shell says "launcher.py: command not found"."""
+    """Planted bug: only the file name is printed, so the shell reports "launcher.py: command not found"."""
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(sys, "argv", [given.replace("{on the path}", str(tmp_path))])
     options = ["--config", "my cluster.toml", "--data", "it's"]
@@ -76,7 +78,7 @@ def test_the_command_that_stops_a_cluster_can_be_pasted(
 
 
 def looked_at(cluster: LaunchedCluster, members: list[dict[str, Any]], *serving: int) -> view.ClusterView:
-    """Node0 leads and knows of `members`; of the configuration only `serving` answer."""
+    """Return a view in which node0 leads `members`. Of the configured nodes, only those in `serving` respond."""
     loaded = config.load(cluster.directory / "config.toml", environment={})
     peers = [
         {"id": one["id"], "connected": one["id"] in serving or (one["id"] > 2 and one["connected"])} for one in members
@@ -104,13 +106,13 @@ def looked_at(cluster: LaunchedCluster, members: list[dict[str, Any]], *serving:
 def test_a_quorum_is_one_of_the_voters(
     cluster: LaunchedCluster, members: list[dict[str, Any]], serving: tuple[int, ...], serves: bool, serves_fully: bool
 ) -> None:
-    """Promise: `status` counts who has a vote: joined nodes too, removed ones and learners not."""
+    """Promise: `status` counts all voters, including nodes that joined later, but not removed nodes or learners."""
     seen = looked_at(cluster, members, *serving)
     assert (seen.serves, seen.all_serve_except()) == (serves, serves_fully)
 
 
 def test_a_node_that_joined_may_lead(cluster: LaunchedCluster) -> None:
-    """Promise: the cluster serves although no node of the configuration leads it; without a leader it does not."""
+    """Promise: a cluster whose leader is not in the configuration counts as serving. One without a leader does not."""
     loaded = config.load(cluster.directory / "config.toml", environment={})
     rows = [*(row(i, f"node{i}", 1) for i in range(3)), row(5, "extra", 1)]
     answer = {"role": "follower", "term": 4, "leader_id": 5, "leader": {"id": "extra"}}
@@ -124,7 +126,7 @@ def test_a_node_that_joined_may_lead(cluster: LaunchedCluster) -> None:
 
 
 def test_a_leader_that_has_not_named_itself_yet_leads(cluster: LaunchedCluster) -> None:
-    """Planted bug: `start` ends with a traceback, because nobody follows the leader that it sees."""
+    """Planted bug: `start` crashes with a traceback, because no node yet names the leader in its status."""
     loaded = config.load(cluster.directory / "config.toml", environment={})
     answer = {"role": "leader", "term": 2, "consensus": {"membership": {"members": [row(0, "node0", 1)]}}}
     seen = view.ClusterView([view.ProbedNode(loaded.node(0), answer, None)])
@@ -132,7 +134,7 @@ def test_a_leader_that_has_not_named_itself_yet_leads(cluster: LaunchedCluster) 
 
 
 def test_voters_are_missing_only_when_no_node_starts_any_more(cluster: LaunchedCluster) -> None:
-    """Planted bug: `start` gives up after three seconds on a node that reads a long log."""
+    """Planted bug: `start` gives up after three seconds on a node that is still reading a long log."""
     loaded = config.load(cluster.directory / "config.toml", environment={})
     membership = {"index": 1, "members": [row(i, f"node{i}", 1) for i in range(3)]}
     first = view.ProbedNode(loaded.node(0), {"role": "follower", "consensus": {"membership": membership}}, None)
@@ -143,7 +145,7 @@ def test_voters_are_missing_only_when_no_node_starts_any_more(cluster: LaunchedC
 
 
 def test_addresses_of_ipv6_are_shown_whole(cluster: LaunchedCluster) -> None:
-    """Planted bug: giving them to rich as its markup, in which [fd00::a:b:5] is a style and :b: a picture."""
+    """Planted bug: rich parses the addresses as markup, in which [fd00::a:b:5] is a style and :b: is an emoji."""
     loaded = config.load(cluster.directory / "config.toml", environment={})
     nodes = [dataclasses.replace(address, host="fd00::a:b:5") for address in loaded.nodes]
     changed = config.with_nodes(loaded, nodes, "here")
@@ -174,9 +176,7 @@ def test_status_shows_how_much_of_a_snapshot_a_node_has(cluster: LaunchedCluster
 
 
 def test_addresses_can_be_copied_from_a_terminal_of_80_columns(cluster: LaunchedCluster) -> None:
-    """Planted: the role has its place first. Without a quorum it is long, and each address then went on in a second
-    line.
-    """
+    """Planted bug: the role column gets its width first. Without a quorum the role is long, so every address wraps."""
     loaded = config.load(cluster.directory / "config.toml", environment={})
     answer = {"role": "pre-candidate", "term": 12, "commit_index": 1234567, "applied_index": 7}
     console = Console(width=80, file=io.StringIO())
@@ -190,7 +190,7 @@ def test_addresses_can_be_copied_from_a_terminal_of_80_columns(cluster: Launched
 
 @pytest.mark.parametrize("command", ["start", "start --detach", "status", "stop", "logs", "kill node0", "node --id 0"])
 def test_a_bad_configuration_is_refused_with_all_its_faults(cluster: LaunchedCluster, run: Run, command: str) -> None:
-    """Exit status 2 and one line that holds every fault, whatever the command; nothing is started."""
+    """Every command exits with status 2, prints one line that lists all errors, and starts nothing."""
     path = cluster.directory / "config.toml"
     path.write_text(path.read_text().replace("id = 1", 'id = "1"') + '\n[raft]\ntick_ms = "10"\n')
     refused = run(*command.split())
@@ -253,7 +253,7 @@ def test_a_start_without_room_is_one_sentence(
     [(0, "0s"), (59.9, "59s"), (60, "1m00s"), (205, "3m25s"), (7_500, "2h05m"), (86_400 * 12 + 7 * 3600, "12d07h")],
 )
 def test_the_process_table_fits_80_columns(cluster: LaunchedCluster, seconds: float, shown: str) -> None:
-    """Every process is one line with its whole name, also with a long uptime and much memory."""
+    """Each process takes one line and its name is not truncated, even with a long uptime and high memory use."""
     node = config.load(cluster.directory / "config.toml", environment={}).node(0)
     numbers = {"pid": 4_194_304, "uptime_s": seconds, "restarts": 1234, "rss_bytes": 9_999 << 20, "cpu_percent": 100.0}
     entry = {"name": "supervisor", "state": "starting", **numbers}
@@ -292,7 +292,7 @@ def test_logs_of_one_node_and_of_all(cluster: LaunchedCluster, run: Run) -> None
 
 
 def test_a_terminal_shows_logs_for_people(cluster: LaunchedCluster, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted: JSON, in which the sentence stands somewhere in the middle. In a pipe it must stay."""
+    """Planted bug: a terminal shows raw JSON, with the message buried in the middle. Piped output must remain JSON."""
     path = logfiles.paths(config.load(cluster.directory / "config.toml", environment={}))["node1"]
     path.parent.mkdir(parents=True)
     fields = {"component": "api", "peer": 2, "why": "\x1b[2J", "event": "it burns", "level": "error", "node": "node1"}
@@ -306,7 +306,7 @@ def test_a_terminal_shows_logs_for_people(cluster: LaunchedCluster, run: Run, mo
 
 
 def test_a_large_log_is_rotated_once_at_a_start(cluster: LaunchedCluster) -> None:
-    """Exactly ROTATE_BYTES stay, one more byte moves the file aside; an older one is replaced, never added."""
+    """A file of exactly ROTATE_BYTES is kept, and a larger one is rotated. Only one rotated file is kept."""
     path = cluster.directory / "logs" / "node0.log"
     assert logfiles.prepare(path) == 0
     with open(path, "wb") as file:
@@ -320,8 +320,8 @@ def test_a_large_log_is_rotated_once_at_a_start(cluster: LaunchedCluster) -> Non
 
 
 def test_the_last_error_prefers_the_process_to_its_supervisor(cluster: LaunchedCluster) -> None:
-    """The supervisor can only say that a process failed; the process said why. Errors of earlier starts do not
-    count.
+    """The supervisor knows only that a process failed, while the process logs the cause. Errors from earlier starts are
+    ignored.
     """
     path = cluster.directory / "node0.log"
     path.write_text('{"level": "error", "process": "storage", "error": "long ago"}\n')
@@ -334,7 +334,7 @@ def test_the_last_error_prefers_the_process_to_its_supervisor(cluster: LaunchedC
 
 
 def test_a_follower_goes_over_a_rotation(cluster: LaunchedCluster) -> None:
-    """Half a line waits for its end; a file that became shorter is read from its start."""
+    """A partial line is held back until it is complete. A file that has shrunk is read again from the start."""
     path = cluster.directory / "node0.log"
     path.write_text("old\n")
     follower = logfiles.LogFollower(path)

@@ -27,7 +27,7 @@ def home(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def run(home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
-    """Calls `vaultdb` in an empty folder, as a user with a home directory."""
+    """A function that runs `vaultdb` in an empty folder, as a user with a home directory."""
     home.mkdir()
     (tmp_path / "empty").mkdir()
     monkeypatch.chdir(tmp_path / "empty")
@@ -43,7 +43,7 @@ def run(home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
 
 
 def data_told(shown: Result) -> str:
-    """Where `status` has looked for a cluster."""
+    """Return the data directory in which `status` looked for a cluster."""
     assert shown.exit_code == 1, shown.stderr
     first, _how_to_start = shown.stdout.splitlines()
     return first.removeprefix("Nothing is running on ").removesuffix(" on this machine.")
@@ -52,7 +52,7 @@ def data_told(shown: Result) -> str:
 def test_without_a_configuration_the_data_is_in_the_users_folder(
     run: Run, home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Promise: every command finds the same place, from every folder, and each way to name another one wins."""
+    """Promise: the default data directory does not depend on the working directory, and every override takes effect."""
     assert data_told(run("status")) == f"{home}/.local/share/vaultdb"
     assert data_told(run("status", "--data", "here")) == f"{tmp_path}/empty/here"
     assert data_told(run("status", "--set", "data_dir=/srv/a")) == "/srv/a"
@@ -77,7 +77,7 @@ def test_a_configuration_in_the_folder_is_used(run: Run, tmp_path: Path) -> None
 
 
 def test_a_user_without_a_home_is_told_what_to_do(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Such as one that services run as."""
+    """Service accounts often have no home directory."""
     monkeypatch.setenv("HOME", "/nonexistent")
     for refused in (run("start", "--detach"), run("status"), run("config", "init", "a.toml")):
         assert refused.exit_code == 2
@@ -90,7 +90,7 @@ def test_a_user_without_a_home_is_told_what_to_do(run: Run, monkeypatch: pytest.
 
 
 def test_config_init_writes_what_a_start_without_it_uses(run: Run, home: Path) -> None:
-    """Promise: who writes the file later finds the data again, and loses none of the comments."""
+    """Promise: the written file points to the same data as the default configuration, and keeps all its comments."""
     written = run("config", "init")
     assert written.exit_code == 0, written.stderr
     assert written.stdout.endswith("To start them: vaultdb start\n")
@@ -109,7 +109,7 @@ def test_config_init_writes_any_path(run: Run, monkeypatch: pytest.MonkeyPatch) 
 
 @pytest.mark.parametrize("hosts", [[], ["--hosts", "a,b,c"]], ids=["here", "hosts"])
 def test_config_init_overwrites_nothing_unless_told_to(run: Run, hosts: list[str]) -> None:
-    """A file, a link to nowhere, or a directory."""
+    """This applies to a file, a dangling symlink and a directory."""
     path = Path("my cluster.toml")
     path.write_text("mine")
     refused = run("config", "init", str(path), *hosts)
@@ -144,7 +144,7 @@ def test_config_init_for_hosts_has_productions_settings(run: Run) -> None:
 
 
 def test_config_init_makes_a_secure_cluster_and_says_what_to_copy_where(run: Run) -> None:
-    """Promise: each secret is for its own host, and for its owner alone."""
+    """Promise: the instructions copy each private key only to its own host, and only the owner can read the keys."""
     written = run("config", "init", "--hosts", "vault0,10.0.0.7", "--secure")
     assert written.exit_code == 0, written.stderr
     assert written.stdout.splitlines()[3:] == [
@@ -189,7 +189,7 @@ def test_config_keys_refuses_what_it_cannot_do(run: Run) -> None:
 
 
 def test_another_authority_is_believed_beside_the_first(run: Run) -> None:
-    """Certificates of both are good while one takes the other's place."""
+    """Certificates from both authorities are valid during the changeover."""
     assert run("config", "init", "--secure").exit_code == 0
     ca_file, before = Path("config/keys/ca.crt"), Path("config/keys/node0.crt").read_text()
     assert run("config", "keys", "--new-authority").exit_code == 0

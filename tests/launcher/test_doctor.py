@@ -1,4 +1,4 @@
-"""`doctor`: what a machine lacks is found before a node serves there."""
+"""Tests of `doctor`, which finds problems on a machine before a node runs there."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def config(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> Config:
 
 @pytest.fixture
 def examine(cluster: LaunchedCluster, config: Config) -> Examine:
-    """The exit status, and the checks by name."""
+    """A function that runs `doctor`, and returns the exit status and the checks by name."""
     assert config.nodes
     setting = Setting(cluster.directory / "config.toml", lambda: parts(cluster.directory))
 
@@ -57,7 +57,7 @@ def examine(cluster: LaunchedCluster, config: Config) -> Examine:
 
 @contextmanager
 def closed(cluster: LaunchedCluster, path: Path) -> Iterator[None]:
-    """This process may not look into `path`, as if it were that of another user."""
+    """Deny this process access to `path`, as if it belonged to another user."""
     mode = path.stat().st_mode
     path.chmod(0o000)
     cluster.directory.chmod(0o755)
@@ -71,7 +71,7 @@ def closed(cluster: LaunchedCluster, path: Path) -> Iterator[None]:
 
 
 def test_a_machine_with_everything_passes(cluster: LaunchedCluster, config: Config) -> None:
-    """Promise: one line each, and nothing is left behind."""
+    """Promise: each check prints one line, and no files are left behind."""
     assert config.nodes
     before = sorted(cluster.directory.rglob("*"))
     setting = Setting(cluster.directory / "config.toml", lambda: parts(cluster.directory))
@@ -84,7 +84,7 @@ def test_a_machine_with_everything_passes(cluster: LaunchedCluster, config: Conf
 
 
 def test_a_sync_is_measured_and_leaves_nothing(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bugs: writes that are not synced; a file that stays if the command is killed."""
+    """Planted bugs: the writes are not synced; the test file is left behind if the command is killed."""
     synced: list[list[str]] = []
     fdatasync = os.fdatasync
 
@@ -150,7 +150,7 @@ def test_clocks_and_releases_are_compared_with_the_other_nodes(config: Config, e
 def test_a_node_of_another_user_is_not_taken_for_stopped(
     cluster: LaunchedCluster, config: Config, examine: Examine
 ) -> None:
-    """Planted bug: its own ports are reported as taken."""
+    """Planted bug: the node's own ports are reported as taken."""
     node = config.node(1)
     lock = DataLock.acquire(node.lock_path)
     try:
@@ -167,7 +167,7 @@ def test_a_node_of_another_user_is_not_taken_for_stopped(
 def test_a_closed_data_directory_is_one_of_the_checks(
     cluster: LaunchedCluster, config: Config, examine: Examine
 ) -> None:
-    """Planted bug: the whole command ends with the error."""
+    """Planted bug: the permission error aborts the whole command."""
     config.data_path.mkdir()
     with closed(cluster, config.data_path):
         status, checks = examine()
@@ -198,7 +198,7 @@ def test_a_missing_directory_of_backups_is_reported(cluster: LaunchedCluster, ex
 
 
 def test_a_closed_directory_of_backups_is_reported(cluster: LaunchedCluster, config: Config, examine: Examine) -> None:
-    """Planted bug: only this user's rights count, not those of a running node."""
+    """Planted bug: only this user's permissions are checked, and the error that a running node reports is ignored."""
     directory = cluster.directory / "kept" / "backups"
     directory.mkdir(parents=True)
     setting = ("--set", f"backup.target_dir={directory}")

@@ -1,4 +1,4 @@
-"""`python launcher.py` with any Python: it finds, makes, updates and repairs the project's virtual environment."""
+"""Tests that `python launcher.py` finds, creates, updates and repairs the virtual environment, under any Python."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ pytestmark = [pytest.mark.system, pytest.mark.timeout(600)]
 
 @pytest.fixture
 def fresh(tmp_path: Path) -> Checkout:
-    """Nothing was ever started in it."""
+    """A checkout in which the launcher has never run."""
     return Checkout(tmp_path / "checkout")
 
 
 @pytest.fixture(scope="module")
 def _made(tmp_path_factory: pytest.TempPathFactory) -> Checkout:
-    """By a first start that was broken off, and a second one, which trusts nothing of what is there."""
+    """A checkout whose environment was created by a start that had to discard the remains of an interrupted one."""
     checkout = Checkout(tmp_path_factory.mktemp("made") / "checkout")
     leftover = checkout.environment / "bin" / "python"
     leftover.parent.mkdir(parents=True)
@@ -47,7 +47,7 @@ def _made(tmp_path_factory: pytest.TempPathFactory) -> Checkout:
 
 @pytest.fixture
 def made(_made: Checkout, tmp_path: Path) -> Checkout:
-    """It was started before, and its environment is whole."""
+    """A checkout in which the launcher has run before, with a complete environment."""
     checkout = Checkout(tmp_path / "checkout")
     shutil.copytree(_made.environment, checkout.environment, symlinks=True)
     shutil.copy2(_made.directory / "requirements.lock", checkout.directory)
@@ -56,19 +56,21 @@ def made(_made: Checkout, tmp_path: Path) -> Checkout:
 
 @pytest.mark.long
 def test_an_environment_that_is_there_is_used_and_not_talked_about(made: Checkout) -> None:
-    """Promise: the same process goes on in it, with the same arguments, and its exit status is the program's."""
+    """Promise: the launcher re-executes itself there with the same pid and arguments, and exits with the program's
+    status.
+    """
     told, said = made.start("logs", "node 0", "-f")
     assert (told["prefix"], told["needle"], said) == (str(made.environment), "1.0", "")
 
 
 @pytest.mark.long
 def test_the_environment_knows_the_project(made: Checkout, tmp_path: Path) -> None:
-    """Promise: with `.venv/bin` on the PATH, `vaultdb` is the launcher, and `import vaultdb` works, in any directory.
+    """Promise: with `.venv/bin` on the PATH, the `vaultdb` command and `import vaultdb` work in any directory.
 
-    Planted: none of it. Then the commands of the documentation are not found, and a first program that lies beside the
-    checkout ends with "No module named 'vaultdb'".
+    Planted bug: neither is set up. The commands in the documentation are then not found, and a program outside the
+    checkout fails with "No module named 'vaultdb'".
     """
-    made.start()  # an environment that an earlier release has made gets both
+    made.start()  # this adds both to an environment that an earlier release created
     elsewhere = tmp_path / "a program's place"
     elsewhere.mkdir()
     variables = made.variables(PATH=f"{made.environment / 'bin'}:{os.environ['PATH']}")
@@ -88,7 +90,7 @@ def test_the_environment_knows_the_project(made: Checkout, tmp_path: Path) -> No
 @pytest.mark.long
 @pytest.mark.skipif(shutil.which("make") is None, reason="make is missing")
 def test_make_and_the_launcher_do_not_do_each_others_work_again(made: Checkout) -> None:
-    """Planted bug that this catches: a stamp that make takes for old."""
+    """Planted bug: the launcher writes a stamp file that make considers out of date."""
 
     def make(*arguments: str) -> int:
         return subprocess.run(["make", *arguments], cwd=made.directory, env=made.variables()).returncode
@@ -104,7 +106,7 @@ def test_make_and_the_launcher_do_not_do_each_others_work_again(made: Checkout) 
 @pytest.mark.long
 @pytest.mark.parametrize("python", ["another", "its own"])
 def test_changed_requirements_are_installed(made: Checkout, python: str) -> None:
-    """Once, also where the clock was ahead when the file was written."""
+    """They are installed only once, even if the lock file's modification time is in the future."""
     made.lock("2.0")
     ahead_ns = (made.directory / "requirements.lock").stat().st_mtime_ns + 10**13
     os.utime(made.directory / "requirements.lock", ns=(ahead_ns, ahead_ns))
@@ -116,7 +118,9 @@ def test_changed_requirements_are_installed(made: Checkout, python: str) -> None
 
 
 def test_a_python_that_has_the_packages_is_kept(fresh: Checkout, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: who installed them elsewhere, in versions that fit, gets no second environment."""
+    """Promise: no virtual environment is created if the running Python already has suitable versions of the
+    packages.
+    """
     monkeypatch.setattr(environment, "PROJECT", fresh.directory)
     for dependencies, fits in [
         (["pytest>=8"], True),
@@ -137,7 +141,7 @@ def test_a_python_that_has_the_packages_is_kept(fresh: Checkout, monkeypatch: py
 
 
 def is_made_anew(checkout: Checkout) -> bool:
-    """Whether a start begins with that. It is not waited for."""
+    """Return whether a start begins by recreating the environment. The launcher is killed before it finishes."""
     launcher = checkout.launch()
     assert launcher.stderr is not None
     sentences = (line for line in launcher.stderr if not line.startswith("Waiting"))
@@ -161,7 +165,7 @@ def test_an_environment_that_does_not_work_is_made_anew(made: Checkout, damage: 
 
 @pytest.mark.long
 def test_a_link_to_the_environment_of_another_checkout_changes_nothing_there(made: Checkout, tmp_path: Path) -> None:
-    """Promise: it is used as it is, also when it is older than this checkout, and is never emptied."""
+    """Promise: a linked environment is used unchanged, even if it is out of date, and is never emptied."""
     elsewhere = tmp_path / "elsewhere"
     made.environment.rename(elsewhere)
     made.environment.symlink_to(elsewhere)
@@ -174,7 +178,7 @@ def test_a_link_to_the_environment_of_another_checkout_changes_nothing_there(mad
 
 
 def break_off(checkout: Checkout) -> None:
-    """Ctrl-C while packages are fetched. It ends at once and without a traceback."""
+    """Press Ctrl-C while packages are being downloaded, and check that the launcher exits without a traceback."""
     with socket.create_server(("127.0.0.1", 0)) as silent_index:
         url = f"http://127.0.0.1:{silent_index.getsockname()[1]}/"
         launcher = checkout.launch(PIP_NO_INDEX="0", PIP_FIND_LINKS="", PIP_INDEX_URL=url)
@@ -188,7 +192,7 @@ def break_off(checkout: Checkout) -> None:
 
 @pytest.mark.long
 def test_what_ctrl_c_leaves_is_repaired(made: Checkout) -> None:
-    """Promise: packages of which one is half removed, as pip begins, are trusted no more."""
+    """Promise: an environment in which an interrupted pip has half removed a package is recreated."""
     made.lock("2.0")
     break_off(made)
     (packages,) = made.environment.glob("lib/python*/site-packages")
@@ -198,7 +202,7 @@ def test_what_ctrl_c_leaves_is_repaired(made: Checkout) -> None:
 
 @pytest.fixture
 def no_network() -> Iterator[dict[str, str]]:
-    """Variables with a package index at which nobody listens."""
+    """Environment variables that point pip to a package index that refuses connections."""
     with socket.socket() as nobody_listens:
         nobody_listens.bind(("127.0.0.1", 0))
         url = f"http://127.0.0.1:{nobody_listens.getsockname()[1]}/"
@@ -208,8 +212,8 @@ def no_network() -> Iterator[dict[str, str]]:
 @pytest.mark.long
 @pytest.mark.parametrize("python", ["another", "its own"])
 def test_without_network_packages_that_fit_will_do(made: Checkout, no_network: dict[str, str], python: str) -> None:
-    """Promise: a changed requirements.lock stops nobody whose packages can run the program. It is said once, and they
-    are brought up to date when the network is there.
+    """Promise: a changed requirements.lock does not prevent an offline start if the installed packages are suitable.
+    The launcher prints one notice, and updates them once the network is back.
     """
     made.lock("2.0")
     program = made.environment / "bin" / "python" if python == "its own" else sys.executable
@@ -227,7 +231,9 @@ def test_without_network_packages_that_fit_will_do(made: Checkout, no_network: d
 
 @pytest.mark.long
 def test_ctrl_c_while_packages_are_fetched_changes_nothing(made: Checkout, no_network: dict[str, str]) -> None:
-    """Promise: what worked before still does, without a network too. Planted bug: all of it is made anew."""
+    """Promise: an environment that worked before still works, even offline. Planted bug: it is recreated from
+    scratch.
+    """
     made.lock("2.0")
     break_off(made)
     told, said = made.start(**no_network)
@@ -240,7 +246,7 @@ def test_ctrl_c_while_packages_are_fetched_changes_nothing(made: Checkout, no_ne
 
 @pytest.mark.long
 def test_without_network_it_is_told_which_packages_are_missing(made: Checkout, no_network: dict[str, str]) -> None:
-    """Promise: one sentence, and nothing is harmed."""
+    """Promise: the launcher prints one error message, and leaves the environment intact."""
     made.lock("2.0")
     (made.directory / "pyproject.toml").write_text('[project]\ndependencies = ["needle>=2"]\n')
     said = made.refuse(**no_network)
@@ -251,7 +257,7 @@ def test_without_network_it_is_told_which_packages_are_missing(made: Checkout, n
 
 @pytest.mark.long
 def test_what_pip_refuses_is_told(made: Checkout) -> None:
-    """Such as a package that is not the one that was locked."""
+    """Here, pip rejects a package whose hash differs from the one in the lock file."""
     made.lock("2.0")
     lock = made.directory / "requirements.lock"
     lock.write_text(lock.read_text().replace("sha256:", "sha256:0")[:-2] + "\n")
@@ -259,7 +265,9 @@ def test_what_pip_refuses_is_told(made: Checkout) -> None:
 
 
 def start_changed(checkout: Checkout, change: str) -> tuple[int, str]:
-    """Exit status and errors of a start in a Python to which `change` was done before."""
+    """Run the statement `change` and then the launcher in one interpreter. Return the exit status and standard
+    error.
+    """
     run = "sys.argv = ['launcher.py']; runpy.run_path('launcher.py', run_name='__main__')"
     done = subprocess.run(
         [sys.executable, "-c", f"import runpy, sys; {change}; {run}"],
@@ -270,7 +278,7 @@ def start_changed(checkout: Checkout, change: str) -> tuple[int, str]:
 
 @pytest.mark.parametrize("module", ["venv", "ensurepip"])
 def test_a_python_without_venv_is_told_its_cure(fresh: Checkout, module: str) -> None:
-    """Debian has them in a package of their own."""
+    """Debian ships these modules in a separate package."""
     code, said = start_changed(fresh, f"sys.modules[{module!r}] = None")
     assert (code, said.count("\n")) == (1, 1)
     assert "cannot make virtual environments: apt install python3-venv" in said
@@ -287,7 +295,9 @@ def test_an_old_python_is_named(fresh: Checkout, version: tuple[int, ...]) -> No
 
 @pytest.mark.long
 def test_an_old_python_goes_on_in_an_environment_that_is_there(made: Checkout) -> None:
-    """Promise: who made it with `make run PYTHON=python3.12` may use the system's Python from then on."""
+    """Promise: once the environment exists (see `make run PYTHON=...`), the launcher also works with an old system
+    Python.
+    """
     assert start_changed(made, old((3, 6, 15))) == (EXIT_STATUS, "")
 
 
@@ -296,7 +306,9 @@ def old(version: tuple[int, ...]) -> str:
 
 
 def test_old_pythons_can_read_what_tells_them() -> None:
-    """Python 3.7 is the oldest that this check knows. For Python 2, launcher.py has no annotations and f-strings."""
+    """Python 3.7 is the oldest syntax checked here. launcher.py avoids annotations and f-strings so that Python 2 can
+    parse it.
+    """
     ast.parse((PROJECT / "environment.py").read_text(), feature_version=(3, 7))
     launcher = ast.walk(ast.parse((PROJECT / "launcher.py").read_text()))
     assert not [node for node in launcher if isinstance(node, ast.FunctionDef | ast.AnnAssign | ast.JoinedStr)]

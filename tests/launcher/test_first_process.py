@@ -1,4 +1,4 @@
-"""A node as the first process of a container, which has no other init."""
+"""Tests of a node that runs as PID 1 in a container without an init process."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ START_S = 120.0
 @pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("unshare"), reason="NOT TESTED: only root makes namespaces")
 def test_a_node_reaps_orphans_and_stops_when_its_container_does(tmp_path: Path) -> None:
-    """Planted: only its own processes are reaped. Then every health check of a container may leave a zombie."""
+    """Planted bug: the node reaps only its own children, so each container health check may leave a zombie."""
     ports = free_ports(3)
     configuration = tmp_path / "cluster.toml"
     configuration.write_text(NODE.format(id=0, ports=ports))
@@ -55,7 +55,7 @@ def names_below(process: psutil.Process) -> list[str]:
 
 
 def is_ready(port: int) -> bool:
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=5)  # the caller asks again
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=5)  # the caller retries
     try:
         connection.request("GET", "/health/ready")
         return connection.getresponse().status == 200

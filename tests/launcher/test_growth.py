@@ -1,4 +1,4 @@
-"""Nodes without data are taken into the cluster that is there, step by step, by what /status tells."""
+"""Tests that nodes without data are added to an existing cluster step by step, based on their /status."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ NODES = tuple(
 
 
 def growth_in(directory: Path, cluster: FakeMembers, say: Callable[[str], None] = print) -> ClusterExpansion:
-    """All nodes have run in `directory`."""
+    """Return a ClusterExpansion for nodes that all have a data directory in `directory`."""
     config = Config(nodes=NODES, data_dir=str(directory))
     for node in NODES:
         config.node(node.id).data_dir.mkdir(exist_ok=True)
@@ -32,7 +32,7 @@ def growth_in(directory: Path, cluster: FakeMembers, say: Callable[[str], None] 
 
 
 def seen(cluster: FakeMembers, waiting: list[int]) -> ClusterView:
-    """Node 0 leads; `waiting` have no data."""
+    """Return a view in which node 0 leads and the nodes in `waiting` have no data."""
     config = Config(nodes=NODES)
     nodes = []
     for node in NODES:
@@ -46,7 +46,7 @@ def seen(cluster: FakeMembers, waiting: list[int]) -> ClusterView:
 
 
 def test_they_are_added_and_promoted_once_they_have_caught_up(tmp_path: Path) -> None:
-    """Planted bugs: a vote before there is any data; a member that is added again."""
+    """Planted bugs: a node is promoted before it has any data; an existing member is added again."""
     cluster, said = FakeMembers(row(0, "node0", 100)), list[str]()
     growth = growth_in(tmp_path, cluster, said.append)
     for _ in range(2):
@@ -79,7 +79,7 @@ def test_what_is_refused_is_tried_again_and_told_if_it_stays_so(tmp_path: Path) 
 
 
 def test_one_that_is_refused_does_not_hold_up_the_others(tmp_path: Path) -> None:
-    """Planted bug: the first is tried again and again, as its address is another member's."""
+    """Planted bug: the first node, whose address belongs to another member, is retried forever and blocks the rest."""
     cluster = FakeMembers(row(0, "node0", 100))
     growth = growth_in(tmp_path, cluster)
     looked = seen(cluster, [1, 2])
@@ -90,7 +90,7 @@ def test_one_that_is_refused_does_not_hold_up_the_others(tmp_path: Path) -> None
 
 
 def test_one_that_was_added_before_a_stop_gets_its_vote_after_it(tmp_path: Path) -> None:
-    """Planted bug: the launcher forgets whom it has added, and they never get a vote."""
+    """Planted bug: a restarted launcher forgets which nodes it has added, so they are never promoted."""
     cluster = FakeMembers(row(0, "node0", 100))
     growth_in(tmp_path, cluster).step(seen(cluster, [1]))
     cluster.rows[1] |= {"caught_up": True, "incarnation": "00ff"}
@@ -103,7 +103,7 @@ def test_one_that_was_added_before_a_stop_gets_its_vote_after_it(tmp_path: Path)
 
 
 def test_a_node_that_is_just_starting_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: it does not wait yet, so it is told that it does not run."""
+    """Planted bug: a node that is not yet waiting to be added is reported as not running."""
     cluster = FakeMembers(row(0, "node0", 100))
     looks = iter([seen(cluster, []), seen(cluster, [])])
 
@@ -121,7 +121,7 @@ def test_a_node_that_is_just_starting_is_waited_for(tmp_path: Path, monkeypatch:
 def test_a_node_that_has_not_heard_of_the_cluster_yet_is_waited_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted bug: its first words, that the others are silent, are taken for the last."""
+    """Planted bug: the node's initial notice that its peers are silent is treated as final."""
     cluster = FakeMembers(row(0, "node0", 100))
     leader, waiting, _ = seen(cluster, [1]).nodes
     deaf = replace(waiting, answer={"role": "waiting", "consensus": {"notice": "silent: node0"}})
@@ -139,7 +139,7 @@ def test_a_node_that_has_not_heard_of_the_cluster_yet_is_waited_for(
 
 
 def test_a_learner_that_was_there_before_stays_one(tmp_path: Path) -> None:
-    """An operator may have wanted it so."""
+    """An operator may have made it a learner on purpose."""
     cluster = FakeMembers(row(0, "node0", 100), row(1, "node1", 101, role="learner"))
     growth = growth_in(tmp_path, cluster)
     growth.step(seen(cluster, []))

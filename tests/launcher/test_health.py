@@ -1,4 +1,4 @@
-"""Which members the commands find, whether they are well, and what is said of those that are not."""
+"""Tests of how the commands discover members, assess their health, and report problems."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Run = Callable[..., Result]
 
 @pytest.fixture
 def config(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> Config:
-    """Three nodes on free ports; what is remembered and what runs has its place in the test's directory."""
+    """The configuration of three nodes on free ports, with the cache and runtime files in the test's directory."""
     monkeypatch.setattr(tempfile, "tempdir", str(cluster.directory))
     monkeypatch.setenv("XDG_CACHE_HOME", str(cluster.directory / "cache"))
     monkeypatch.setattr(view, "PARALLEL_TIMEOUT_S", 30.0)
@@ -35,7 +35,7 @@ def config(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> Config:
 
 @pytest.fixture
 def start() -> Iterator[Nodes]:
-    """`start(address, membership)`: a node that answers."""
+    """A function `start(address, membership)` that starts a fake node."""
     nodes: list[FakeNode] = []
 
     def begin(*arguments: object) -> FakeNode:
@@ -59,20 +59,21 @@ def run(cluster: LaunchedCluster, config: Config) -> Run:
 
 
 def others(*ids: int) -> list[NodeAddress]:
-    """Members that are in no configuration."""
+    """Return the addresses of members that are not in the configuration."""
     ports = iter(free_ports(3 * len(ids)))
     return [NodeAddress(one, f"node{one}", "127.0.0.1", next(ports), next(ports), next(ports)) for one in ids]
 
 
 def names(config: Config) -> dict[str, bool]:
-    """Who is found, and whether it answers."""
+    """Return the names of the discovered nodes, and whether each one responds."""
     return {one.node.name: one.answer is not None for one in discovery.discover(config).nodes}
 
 
 def test_members_are_found_from_any_node(config: Config, start: Nodes) -> None:
-    """Promise: who joined is seen, who was removed and is gone is not, and one node that answers is enough.
+    """Promise: one responding node is enough to discover the members. Nodes that joined are listed, and nodes that were
+    removed and stopped are not.
 
-    Planted bug: looking at the nodes of the file.
+    Planted bug: only the nodes in the configuration file are probed.
     """
     run_here(config, 1)
     (joined,) = others(5)
@@ -83,9 +84,9 @@ def test_members_are_found_from_any_node(config: Config, start: Nodes) -> None:
 
 
 def test_members_are_remembered_when_all_first_nodes_are_gone(config: Config, start: Nodes) -> None:
-    """Promise: the commands go on working; a node that meanwhile belongs to another cluster is not asked.
+    """Promise: the commands keep working, but ignore a node that now belongs to another cluster.
 
-    Planted bugs: remembering nothing; believing whoever answers at a remembered address.
+    Planted bugs: the members are not cached; any node that responds at a cached address is trusted.
     """
     run_here(config, 1)
     joined = others(5, 6)
@@ -103,7 +104,7 @@ def test_members_are_remembered_when_all_first_nodes_are_gone(config: Config, st
 
 
 def test_a_node_that_joined_here_belongs_to_this_machine(config: Config, start: Nodes, run: Run) -> None:
-    """Promise: on a host that joined, where no node of the file is, `health` and `status` see its node."""
+    """Promise: `health` and `status` find a joined node on a host that runs none of the configured nodes."""
     (joined,) = others(5)
     JoinedIdentity(config.cluster.name, "ab" * 16, joined, (joined,)).write(
         config.data_path / "node5" / "identity.json"
@@ -116,7 +117,7 @@ def test_a_node_that_joined_here_belongs_to_this_machine(config: Config, start: 
 
 
 def test_another_nodes_answer_does_not_count(config: Config, start: Nodes) -> None:
-    """The file gives node0 an address that is another's."""
+    """A different node responds at the address that the configuration gives for node0."""
     run_here(config, 1)
     wrong = replace(config.nodes[0], id=7, name="other")
     start(wrong, membership([wrong]))
@@ -142,7 +143,9 @@ def test_another_nodes_answer_does_not_count(config: Config, start: Nodes) -> No
 def test_health_says_what_a_node_lacks(
     config: Config, start: Nodes, run: Run, change: dict[str, object], sentence: str
 ) -> None:
-    """Promise: exit status 1 although a leader and a quorum serve. Without --all only this machine's node counts."""
+    """Promise: the exit status is 1 even if a leader and a quorum serve. Without --all, only local nodes are
+    checked.
+    """
     run_here(config, 0)
     nodes = [start(one, membership(config.nodes)) for one in config.nodes]
     assert run("health").stdout == "Up, admitted and caught up: node0.\n"
@@ -156,7 +159,7 @@ def test_health_says_what_a_node_lacks(
 
 
 def test_a_node_that_cannot_serve_is_not_well(config: Config, start: Nodes, run: Run) -> None:
-    """Promise: its own word about readiness counts, and how far it is behind is told."""
+    """Promise: the node's own readiness check counts, and the report shows how far the node is behind."""
     run_here(config, 1)
     nodes = [start(one, membership(config.nodes)) for one in config.nodes]
     nodes[1].refusal = "storage did not answer"
@@ -176,8 +179,9 @@ def test_a_node_that_cannot_serve_is_not_well(config: Config, start: Nodes, run:
 
 
 def test_nodes_that_do_not_serve_are_no_quorum(config: Config, start: Nodes, run: Run) -> None:
-    """Promise: `status` counts whoever serves, as /health/ready of each node has it. Catches: counting those that
-    answer and know a leader.
+    """Promise: `status` counts only the nodes whose /health/ready succeeds.
+
+    Planted bug: it counts every node that responds and knows a leader.
     """
     run_here(config, 0)
     nodes = [start(one, membership(config.nodes)) for one in config.nodes]
@@ -188,7 +192,7 @@ def test_nodes_that_do_not_serve_are_no_quorum(config: Config, start: Nodes, run
 
 
 def test_why_and_since_when_a_node_is_down(config: Config, start: Nodes, run: Run) -> None:
-    """Promise: `status` and `health` tell both, as the leader knows it."""
+    """Promise: `status` and `health` report the cause, and the duration as measured by the leader."""
     run_here(config, 0)
     nodes = [start(one, membership(config.nodes)) for one in config.nodes[:2]]
     for node, ms in zip(nodes, (205_000, 999_000), strict=True):
@@ -221,7 +225,7 @@ def test_nodes_of_other_machines_are_asked_in_any_case(config: Config) -> None:
 
 
 def test_what_needs_attention_is_shown_and_does_not_make_a_node_unwell(config: Config, start: Nodes, run: Run) -> None:
-    """Promise: scripts that wait for healthy members between two restarts are not held up by a warning."""
+    """Promise: a warning does not block scripts that wait for healthy members between restarts."""
     run_here(config, 1)
     nodes = [start(one, membership(config.nodes)) for one in config.nodes]
     nodes[1].status["consensus"]["sync"] = {"typical_ms": 300, "since_ms": 1}

@@ -1,4 +1,6 @@
-"""The package as a user installs it: built, put into a fresh virtual environment, and run in an empty folder."""
+"""Tests of the package as a user gets it: built, installed in a fresh virtual environment, and run in an empty
+folder.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +25,8 @@ PATIENT = {"VAULTDB_API__LEADER_WAIT_MS": "15000", "VAULTDB_API__REQUEST_TIMEOUT
 
 
 def with_free_ports(packages: Path) -> list[int]:
-    """Let the installed configuration have other ports than a cluster that runs on this machine. Returns those for
-    HTTP, the monitor's last.
+    """Give the installed configuration free ports, so that it does not collide with a cluster on this machine. Return
+    the nodes' HTTP ports, followed by the monitor's port.
     """
     path = packages / "vaultdb" / "configurations" / "local.toml"
     assert path.read_bytes() == (PROJECT / "config" / "local.toml").read_bytes()
@@ -37,7 +39,7 @@ def with_free_ports(packages: Path) -> list[int]:
 
 @pytest.fixture(params=["wheel", "git"])
 def installed(request: pytest.FixtureRequest, tmp_path: Path) -> Environment:
-    """From a wheel file, or from the URL of a repository."""
+    """An environment with the package installed from a wheel or from a Git URL."""
     environment = Environment(tmp_path / "fresh")
     source = copy_of_source(tmp_path / "source")
     url = repository_of(source)
@@ -71,10 +73,10 @@ def get(url: str) -> str:
 def test_an_installed_package_does_the_main_job(
     vaultdb: Callable[..., str], installed: Environment, tmp_path: Path
 ) -> None:
-    """Promise: `vaultdb start` without a checkout or a configuration: a write on one node, a read on another, the page;
-    and the program of the README does what it says.
+    """Promise: `vaultdb start` works without a checkout or a configuration. A write on one node can be read on another,
+    the monitor serves its page, and the README's program prints what the README shows.
 
-    Planted bugs that this catches: a package without its configuration, or without the files of the page.
+    Planted bugs: the package lacks its configuration, or the files of the monitor's page.
     """
     for name in ("vaultdb", "monitor"):
         for path in (PROJECT / name).rglob("*"):

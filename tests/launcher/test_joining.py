@@ -1,4 +1,4 @@
-"""A node that joins a running cluster: what it asks, what it keeps, and when it refuses."""
+"""Tests of a node that joins a running cluster: its requests, its stored identity, and the cases that are refused."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from vaultdb.errors import (
 
 @pytest.fixture
 def config(monkeypatch: pytest.MonkeyPatch) -> Iterator[Config]:
-    """Three nodes in the configuration, on free ports; the highest of each kind has a free one above it."""
+    """The configuration of three nodes on free ports."""
     directory = Path(tempfile.mkdtemp(prefix="vdb"))
     monkeypatch.setattr(tempfile, "tempdir", str(directory))
     ports = sorted(free_ports(9))
@@ -48,7 +48,7 @@ def config(monkeypatch: pytest.MonkeyPatch) -> Iterator[Config]:
 
 @pytest.fixture
 def cluster(config: Config) -> FakeMembers:
-    """Runs with exactly the nodes of the configuration."""
+    """A fake cluster whose members are exactly the configured nodes."""
     return FakeMembers(*(as_row(address) for address in config.nodes))
 
 
@@ -62,7 +62,9 @@ def wanted_ports() -> dict[str, int]:
 
 
 def test_a_new_node_is_added_and_remembers_it(config: Config, cluster: FakeMembers) -> None:
-    """Promise: one change is asked for, the id that the cluster gives is kept on disk, the node knows all members."""
+    """Promise: the node requests one membership change, stores the id that the cluster assigns, and learns all
+    members.
+    """
     ports = wanted_ports()
     node = joining.join(config, "extra", ports, cluster)
     me = {"name": "extra", "host": "127.0.0.1", **ports}
@@ -80,7 +82,9 @@ def test_nodes_of_the_configuration_do_not_join(config: Config) -> None:
 
 
 def test_started_again_it_asks_for_nothing(config: Config, cluster: FakeMembers) -> None:
-    """Promise: the same command is a restart. Planted bug: adding without looking for an identity."""
+    """Promise: repeating the command restarts the node. Planted bug: it is added without checking for a stored
+    identity.
+    """
     ports = wanted_ports()
     joining.join(config, "extra", ports, cluster)
     cluster.rows.append(row(6, "later", 40_000))
@@ -94,7 +98,9 @@ def test_started_again_it_asks_for_nothing(config: Config, cluster: FakeMembers)
 
 @needs_ipv6
 def test_a_host_may_be_written_as_in_a_url(config: Config, cluster: FakeMembers) -> None:
-    """`--host [::1]`, at the first start and at the next. Planted bug: comparing what was typed."""
+    """`--host [::1]` works on the first start and on later ones. Planted bug: the host is compared with its
+    brackets.
+    """
     wanted = {"host": "[::1]", **wanted_ports()}
     assert joining.join(config, "extra", wanted, cluster).http_url.startswith("http://[::1]:")
     assert cluster.asked[0]["host"] == "::1"
@@ -102,8 +108,8 @@ def test_a_host_may_be_written_as_in_a_url(config: Config, cluster: FakeMembers)
 
 
 def test_where_it_listens_is_remembered(config: Config, cluster: FakeMembers) -> None:
-    """Promise: --listen is said once, is nobody else's business, and may be changed at any start. A later program of
-    the first release reads the same identity.
+    """Promise: --listen is needed only once, is not sent to the cluster, and can be changed on any start. The identity
+    file remains readable by the first release.
     """
     ports = wanted_ports()
     first = joining.join(config, "extra", ports, cluster, "0.0.0.0")
@@ -134,7 +140,7 @@ def test_an_identity_that_was_edited_elsewhere_is_read(config: Config, cluster: 
 
 @pytest.mark.parametrize("failure", [Unavailable("nobody answers"), Unavailable("no leader"), Unknown("silence")])
 def test_started_again_it_needs_no_cluster(config: Config, cluster: FakeMembers, failure: VaultError) -> None:
-    """Promise: after a power cut of everything no node waits for another one to answer HTTP."""
+    """Promise: after the whole cluster loses power, no node needs another node's HTTP port in order to start."""
     first = joining.join(config, "extra", wanted_ports(), cluster)
     cluster.failure = failure
     again = joining.join(config, "extra", {}, cluster)
@@ -142,7 +148,7 @@ def test_started_again_it_needs_no_cluster(config: Config, cluster: FakeMembers,
 
 
 def test_ports_are_above_all_others_by_default(config: Config, cluster: FakeMembers) -> None:
-    """Promise: two nodes that join without a word on ports do not want the same ones."""
+    """Promise: two nodes that join without specifying ports get different ones."""
     highest = {"http_port": 62_000, "peer_port": 62_100, "native_port": 62_200}
     cluster.rows.append(row(4, "node4", 1) | highest)
     asked = {"host": "127.0.0.1", **{port: number + 1 for port, number in highest.items()}}
@@ -154,7 +160,7 @@ def test_ports_are_above_all_others_by_default(config: Config, cluster: FakeMemb
 
 
 def test_ports_of_the_configuration_are_refused(config: Config, cluster: FakeMembers) -> None:
-    """Promise: also those of a node that is no member just now: it may be started again."""
+    """Promise: this includes the ports of a configured node that is not a member now, since it may be started again."""
     cluster.rows.pop()
     taken = config.nodes[2]
     with pytest.raises(ConfigInvalid) as error:
@@ -187,7 +193,7 @@ def test_what_is_no_address_is_refused(
 
 
 def test_a_name_that_another_member_has_is_refused(config: Config, cluster: FakeMembers) -> None:
-    """Promise: nobody takes the place of a member, running or not."""
+    """Promise: a new node never replaces a member, whether or not that member is running."""
     cluster.rows.append(row(6, "extra", 40_000))
     with pytest.raises(ChangeRefused, match=r"extra is already a member \(id 6, 127.0.0.1:40000\); remove it first"):
         joining.join(config, "extra", wanted_ports(), cluster)
@@ -198,7 +204,7 @@ def test_a_name_that_another_member_has_is_refused(config: Config, cluster: Fake
 
 
 def test_a_join_that_broke_off_is_finished(config: Config, cluster: FakeMembers) -> None:
-    """Promise: added, but the answer was lost: the same command finds itself and is not added twice."""
+    """Promise: if the node was added but the reply was lost, repeating the command does not add it twice."""
     ports = wanted_ports()
     cluster.failure_after = Unknown("no answer came in time")
     with pytest.raises(Unknown, match="run the same command again to find out"):
@@ -210,7 +216,9 @@ def test_a_join_that_broke_off_is_finished(config: Config, cluster: FakeMembers)
 
 
 def test_a_wiped_node_of_the_configuration_joins_under_its_id_and_address(config: Config, cluster: FakeMembers) -> None:
-    """Promise: removed and joined again it is what the configuration says, so that it can be started by it later."""
+    """Promise: a node that is removed and rejoins matches its configuration entry, so it can later be started from
+    that.
+    """
     cluster.rows = [one for one in cluster.rows if one["name"] != "node1"]
     node = joining.join(config, "node1", {}, cluster)
     assert node.me == config.nodes[1]
@@ -218,7 +226,7 @@ def test_a_wiped_node_of_the_configuration_joins_under_its_id_and_address(config
 
 
 def test_a_log_without_an_identity_is_refused(config: Config, cluster: FakeMembers) -> None:
-    """Promise: the log of another life is never taken for the new node's."""
+    """Promise: a new node never adopts a log that an earlier node left in its directory."""
     (config.data_path / "extra" / "log").mkdir(parents=True)
     with pytest.raises(WrongIdentity, match="has the log of a node that did not join; empty it first"):
         joining.join(config, "extra", wanted_ports(), cluster)
@@ -226,7 +234,7 @@ def test_a_log_without_an_identity_is_refused(config: Config, cluster: FakeMembe
 
 
 def test_a_cluster_that_is_being_formed_is_refused(config: Config, cluster: FakeMembers) -> None:
-    """Promise: without the cluster's id nobody could tell later that it is the same cluster."""
+    """Promise: a node joins only once the cluster has an id, which it needs to recognize the cluster later."""
     cluster.cluster_id = ""
     with pytest.raises(Unavailable, match="being formed"):
         joining.join(config, "extra", {}, cluster)
@@ -266,7 +274,7 @@ def test_an_identity_of_another_cluster_name_is_refused(config: Config, cluster:
 
 @pytest.mark.system
 def test_a_joined_node_runs_in_the_foreground_and_starts_again(make_cluster: object) -> None:
-    """Promise: one command, first to join and then to start: the processes run, SIGTERM ends them with 0."""
+    """Promise: the same command joins the cluster and later restarts the node. On SIGTERM, it exits with status 0."""
     launched = make_cluster()  # type: ignore[operator]
     assert isinstance(launched, LaunchedCluster)
     members = FakeMembers(*(row(i, f"node{i}", port) for i, port in enumerate(free_ports(9)[::3])))

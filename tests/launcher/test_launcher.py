@@ -1,4 +1,4 @@
-"""The launcher and its commands with real processes: start, look, stop, refuse, and leave nothing behind."""
+"""Tests of the launcher with real processes: starting, inspecting and stopping a cluster, errors, and cleanup."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ pytestmark = pytest.mark.system
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_a_cluster_in_the_foreground_comes_and_goes(cluster: LaunchedCluster, number: signal.Signals) -> None:
-    """`start` announces a serving cluster; Ctrl-C, SIGTERM or a closed terminal ends it with status 0 and nothing
-    left.
+    """`start` announces a serving cluster. After Ctrl-C, SIGTERM or a closed terminal, it exits with status 0 and
+    leaves no processes or runtime files.
     """
     launcher = cluster.start()
     wait_until(lambda: len(cluster.living()) == 3 * 4 + 2, "the nodes, the launcher and the monitor run")
@@ -53,7 +53,7 @@ def test_without_a_command_it_starts(cluster: LaunchedCluster) -> None:
 
 
 def test_every_process_has_a_name(cluster: LaunchedCluster) -> None:
-    """What `ps` shows: launcher, monitor, and four per node."""
+    """`ps` shows titles for the launcher, the monitor, and the four processes of each node."""
     cluster.start()
     titles = sorted(" ".join(process.cmdline()).strip() for process in cluster.living())
     expected = [f"vaultdb node{i} {name}" for i in range(3) for name in ("api", "consensus", "storage", "supervisor")]
@@ -61,7 +61,7 @@ def test_every_process_has_a_name(cluster: LaunchedCluster) -> None:
 
 
 def test_fewer_nodes_and_the_other_commands_know_it(cluster: LaunchedCluster) -> None:
-    """With --nodes 2 `status` and `stop` work on the cluster that runs, not on the one that the file describes."""
+    """After --nodes 2, `status` and `stop` act on the running nodes, not on all nodes in the configuration file."""
     launcher = cluster.start("--nodes", "2")
     record = cluster.status()
     assert [node["node"] for node in record["nodes"]] == ["node0", "node1"]
@@ -75,8 +75,8 @@ def test_fewer_nodes_and_the_other_commands_know_it(cluster: LaunchedCluster) ->
 
 
 def test_status_tells_nodes_and_processes(cluster: LaunchedCluster) -> None:
-    """The table has role, term, commit, applied, and pid, uptime, restarts, memory; the exit status says whether it
-    serves.
+    """The tables show role, term, commit index, applied index, pid, uptime, restarts and memory. The exit status shows
+    whether the cluster serves.
     """
     cluster.start()
     shown = cluster.command("status")
@@ -87,7 +87,7 @@ def test_status_tells_nodes_and_processes(cluster: LaunchedCluster) -> None:
 
 
 def test_detached_start_returns_when_the_cluster_serves(cluster: LaunchedCluster) -> None:
-    """The command ends, the cluster goes on without a terminal, `stop` ends it."""
+    """The command returns, and the cluster keeps running without a terminal until `stop`."""
     started = cluster.command("start", "--detach")
     assert started.returncode == 0, started.stderr
     assert re.search(r"To stop it: python3 \S+\.py stop", started.stdout)
@@ -103,10 +103,10 @@ def test_detached_start_returns_when_the_cluster_serves(cluster: LaunchedCluster
 
 
 def test_forked_processes_keep_nothing_of_the_launcher(cluster: LaunchedCluster) -> None:
-    """A supervisor has its signal pipe and three heartbeats, the monitor its own heartbeat, and neither has a socket.
+    """A supervisor holds only its signal pipe and three heartbeat pipes, and the monitor only its own heartbeat pipe.
+    Neither holds a socket.
 
-    Planted bugs that this catches: a child that keeps the control socket, the monitor's pipe or the detached start's
-    pipe.
+    Planted bugs: a child keeps the control socket, the monitor's pipe, or the pipe of the detached start.
     """
     assert cluster.command("start", "--detach").returncode == 0
     cluster.wait_until_started()
@@ -136,7 +136,9 @@ def test_detached_start_tells_why_it_failed(cluster: LaunchedCluster) -> None:
 
 
 def test_a_second_start_is_refused(cluster: LaunchedCluster) -> None:
-    """Two launchers on the same data: one sentence with the owner's pid, and the first cluster does not notice."""
+    """A second launcher on the same data fails with the owner's pid in its message, and the first cluster is
+    unaffected.
+    """
     launcher = cluster.start()
     second = cluster.command("start")
     assert second.returncode == 1
@@ -161,7 +163,9 @@ def test_a_single_node_and_a_cluster_do_not_share_data(cluster: LaunchedCluster)
 
 
 def test_a_stale_record_with_a_live_stranger(cluster: LaunchedCluster) -> None:
-    """After a crash the pids of the old record may belong to others: `stop` and `kill` leave them alone."""
+    """After a crash, the recorded pids may have been reused by other processes. `stop` and `kill` do not signal
+    those.
+    """
     launcher = cluster.start()
     wait_until(lambda: sum(path.suffix == ".json" for path in cluster.runtime_files) == 4, "every status file")
     files = {path: path.read_text() for path in cluster.runtime_files if path.suffix == ".json"}
@@ -186,7 +190,7 @@ def test_a_stale_record_with_a_live_stranger(cluster: LaunchedCluster) -> None:
 
 @pytest.mark.parametrize("how", [[], ["--detach"]])
 def test_taken_ports_are_all_named_and_nothing_starts(cluster: LaunchedCluster, how: list[str]) -> None:
-    """One sentence in the system's words, and no directory, lock or log is left behind."""
+    """One message gives the operating system's error for each port, and no directory, lock or log is left behind."""
     with socket.create_server(("127.0.0.1", cluster.ports[0])), socket.create_server(("127.0.0.1", cluster.ports[7])):
         started = cluster.command("start", *how)
     assert started.returncode == 1
@@ -200,9 +204,7 @@ def test_taken_ports_are_all_named_and_nothing_starts(cluster: LaunchedCluster, 
 
 
 def test_a_node_that_fails_at_once_stops_the_start(cluster: LaunchedCluster) -> None:
-    """Nothing half-started: the reasons from the failed processes' own logs, a non-zero exit, and the other nodes are
-    gone.
-    """
+    """The launcher reports why the processes failed, stops the other nodes, and exits with a non-zero status."""
     cluster.behave({"node1 storage": "corrupt", "node2 storage": "corrupt"})
     started = cluster.command("start")
     assert started.returncode == 1
@@ -214,9 +216,10 @@ def test_a_node_that_fails_at_once_stops_the_start(cluster: LaunchedCluster) -> 
 
 
 def test_a_node_with_damaged_data_does_not_keep_the_others_down(cluster: LaunchedCluster) -> None:
-    """After a power cut with one damaged disk the majority serves, and the operator reads what to do.
+    """If one disk is damaged, for example by a power cut, the majority serves and the output says how to repair the
+    node.
 
-    Planted bug: ending the start with whatever node ends.
+    Planted bug: the start is aborted as soon as any node exits.
     """
     cluster.behave({"node1 storage": "corrupt"})
     started = cluster.launch("start")
@@ -233,7 +236,7 @@ def test_a_node_with_damaged_data_does_not_keep_the_others_down(cluster: Launche
 
 
 def test_the_reason_of_a_failed_start_needs_no_log(cluster: LaunchedCluster) -> None:
-    """A full disk takes no log line, and the reason is told all the same. Planted bug: reading it from the log."""
+    """The reason is reported even if a full disk prevents logging. Planted bug: the reason is read from the log."""
     cluster.behave({"node1 storage": "corrupt", "node2 storage": "corrupt"})
     for node in ("node1", "node2"):
         log = cluster.data / node / f"{node}.log"
@@ -245,7 +248,9 @@ def test_the_reason_of_a_failed_start_needs_no_log(cluster: LaunchedCluster) -> 
 
 
 def test_status_does_not_take_a_stranger_for_its_cluster(cluster: LaunchedCluster, tmp_path: Path) -> None:
-    """Another data directory with the same ports: nothing of it runs, whoever answers there."""
+    """For another data directory with the same ports, `status` reports nothing running, although nodes respond
+    there.
+    """
     cluster.start()
     assert cluster.status()["launcher"]["pid"] == psutil.Process(cluster.supervisor_of("node0")).ppid()
     other = cluster.command("status", "--data", str(tmp_path))
@@ -257,8 +262,9 @@ def test_status_does_not_take_a_stranger_for_its_cluster(cluster: LaunchedCluste
 
 
 def test_kill_lists_every_process_of_the_node(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Children die with their supervisor, before they are signalled themselves; they are killed processes all the
-    same. Planted bug: listing only those that took the signal.
+    """Children may die with their supervisor before they are signalled, but they still count as killed.
+
+    Planted bug: only the processes that received the signal are listed.
     """
     cluster.start()
     monkeypatch.setattr(tempfile, "tempdir", str(cluster.directory))
@@ -280,7 +286,7 @@ def test_kill_lists_every_process_of_the_node(cluster: LaunchedCluster, monkeypa
 def test_the_cluster_is_found_after_the_clock_was_set(
     cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted bug: "Nothing is running here." while it serves."""
+    """Planted bug: after a clock change, the commands print "Nothing is running here." although the cluster serves."""
     launcher = cluster.start()
     monkeypatch.setattr(tempfile, "tempdir", str(cluster.directory))
     monkeypatch.setattr(view, "PARALLEL_TIMEOUT_S", PATIENCE_S)
@@ -301,7 +307,9 @@ def test_the_cluster_is_found_after_the_clock_was_set(
 @pytest.mark.long
 @pytest.mark.parametrize("imported", ["vaultdb.errors", "vaultdb.cli", "rocksdict", "vaultdb.supervisor.entry_points"])
 def test_ctrl_c_during_the_imports_leaves_no_traceback(cluster: LaunchedCluster, imported: str) -> None:
-    """From the launcher's first line on: exit status 130, or a clean stop once nodes are being started."""
+    """At any point during startup, the launcher exits with status 130, or stops cleanly if it is already starting
+    nodes.
+    """
     command = [sys.executable, "-X", "importtime", str(PROJECT / "launcher.py"), "start", "--config", "config.toml"]
     environment = {**os.environ, "TMPDIR": str(cluster.directory)}
     with (
@@ -326,7 +334,9 @@ def test_ctrl_c_during_the_imports_leaves_no_traceback(cluster: LaunchedCluster,
 
 
 def test_a_killed_node_stays_down_until_restarted(cluster: LaunchedCluster) -> None:
-    """kill -9 of a whole node, seen by launcher and status; `restart` brings it back and tells its role."""
+    """The launcher and `status` report a node that was killed with `kill`. `restart` starts it again and prints its
+    role.
+    """
     launcher = cluster.start()
     before = cluster.supervisor_of("node2")
     killed = cluster.command("kill", "2")
@@ -348,7 +358,7 @@ def test_a_killed_node_stays_down_until_restarted(cluster: LaunchedCluster) -> N
 
 
 def test_a_node_that_dies_is_started_again(cluster: LaunchedCluster) -> None:
-    """Planted bug: it stays down until an operator looks, and the next one that dies costs the quorum."""
+    """Planted bug: the node stays down until an operator notices, so further failures cost the quorum."""
     launcher = cluster.start()
     before = cluster.supervisor_of("node2")
     os.kill(before, signal.SIGKILL)
@@ -360,7 +370,9 @@ def test_a_node_that_dies_is_started_again(cluster: LaunchedCluster) -> None:
 
 
 def test_a_killed_node_whose_processes_die_slowly_is_tried_again(cluster: LaunchedCluster) -> None:
-    """Planted bug: the data is still in use when the node is started again, which is taken for its own decision."""
+    """Planted bug: the restart fails because the old processes still lock the data, and the launcher treats that as
+    final.
+    """
     member = LaunchedNode(config.load(cluster.directory / "config.toml", environment={}).node(1), {})
     ends = []
     for exit_code in (-signal.SIGKILL, ExitCode.ALREADY_OWNED, ExitCode.CORRUPT_DATA):
@@ -442,7 +454,7 @@ def test_a_launcher_with_another_runtime_directory_is_found(cluster: LaunchedClu
 
 
 def test_one_process_of_a_node_is_killed(cluster: LaunchedCluster) -> None:
-    """Its supervisor restarts it; the rest of the node goes on."""
+    """The supervisor restarts that process, and the node's other processes keep running."""
     cluster.start()
     killed = cluster.command("kill", "node1", "storage")
     assert killed.returncode == 0
@@ -452,7 +464,7 @@ def test_one_process_of_a_node_is_killed(cluster: LaunchedCluster) -> None:
 
 
 def test_a_killed_launcher_leaves_nothing_running(cluster: LaunchedCluster) -> None:
-    """kill -9 of the launcher: the nodes stop cleanly by themselves, and the next start works."""
+    """After kill -9 of the launcher, the nodes stop cleanly by themselves, and the next start works."""
     launcher = cluster.start()
     cluster.finish(launcher, signal.SIGKILL)
     cluster.wait_until_gone()
@@ -464,7 +476,7 @@ def test_a_killed_launcher_leaves_nothing_running(cluster: LaunchedCluster) -> N
 
 
 def test_a_second_ctrl_c_kills_hard(make_cluster: ClusterFactory) -> None:
-    """Who does not want to wait for a hanging process need not."""
+    """The user does not have to wait for a process that hangs during shutdown."""
     cluster = make_cluster(stop_deadline_ms=3_600_000)
     launcher = cluster.start()
     cluster.behave({"node1 storage": "stubborn"})
@@ -488,7 +500,7 @@ def test_the_monitor_is_restarted(cluster: LaunchedCluster) -> None:
 
 
 def test_the_launcher_ends_when_no_node_is_left(make_cluster: ClusterFactory) -> None:
-    """A cluster of one whose node gives up is over; a launcher that waits for nothing would hide it."""
+    """When the only node gives up, the launcher exits. If it kept running, it would hide the failure."""
     cluster = make_cluster(nodes=1, crash_loop_restarts=2, backoff_min_ms=1)
     launcher = cluster.start()
     cluster.behave({"node0 storage": "fails_orphaned"})
@@ -511,7 +523,9 @@ def test_logs_follow_what_is_appended(cluster: LaunchedCluster) -> None:
 
 
 def test_a_single_node_runs_in_the_foreground(cluster: LaunchedCluster) -> None:
-    """For systemd: the supervisor is the process itself, logs go to standard error, SIGTERM ends it with 0."""
+    """As systemd expects, the command's process is the supervisor, logs go to standard error, and SIGTERM gives status
+    0.
+    """
     node = cluster.launch("node", "--id", "0")
     wait_until(lambda: cluster.starts("node0", "api") and cluster.starts("node0", "consensus"), "the node runs")
     assert cluster.supervisor_of("node0") == node.pid

@@ -1,4 +1,4 @@
-"""Commands that look at the members and change them, over HTTP to whichever node answers."""
+"""Tests of the commands that list and change the members, using HTTP to any node that responds."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ Run = Callable[..., Result]
 
 @pytest.fixture
 def members() -> FakeMembers:
-    """Three voters and a learner that is in no configuration."""
+    """A fake cluster with three voters, and a learner that is not in the configuration."""
     learner = row(5, "extra", 20_051, role="learner") | {"connected": False, "caught_up": False, "state": "probe"}
     return FakeMembers(row(0, "node0", 20_001), row(1, "node1", 20_011), row(2, "node2", 20_021), learner)
 
 
 @pytest.fixture
 def run(cluster: LaunchedCluster, members: FakeMembers, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
-    """Calls one command; of the configuration's nodes only node1 answers."""
+    """A function that runs one command. Of the configured nodes, only node1 responds."""
     monkeypatch.setattr(tempfile, "tempdir", str(cluster.directory))
     setting = Setting(cluster.directory / "config.toml", lambda: parts(cluster.directory))
 
@@ -42,7 +42,7 @@ def run(cluster: LaunchedCluster, members: FakeMembers, monkeypatch: pytest.Monk
 
 
 def test_members_are_shown(run: Run) -> None:
-    """Promise: everybody with id, address and role, also who joined; a node that is down hides nothing."""
+    """Promise: all members are listed with id, address and role, including those that joined later or are down."""
     shown = run("members")
     assert shown.exit_code == 0, shown.output
     lines = [line.replace("│", " ").split() for line in shown.stdout.splitlines()]
@@ -58,7 +58,7 @@ def test_members_as_json(run: Run, members: FakeMembers) -> None:
 
 
 def test_the_log_level_is_set_at_each_node(run: Run) -> None:
-    """Promise: a node that cannot be told is named, and the exit status says so."""
+    """Promise: a node that cannot be reached is named in the error, and the exit status is 1."""
     done = run("log-level", "debug", "node1")
     assert (done.exit_code, done.stdout) == (0, "node1 logs at level debug; info is configured.\n")
     partly = run("log-level", "debug")
@@ -149,7 +149,7 @@ def test_without_a_cluster_it_is_one_sentence(
 
 
 class TestAsking:
-    """Which node is asked, and when the next one is."""
+    """Tests of when ClusterAdmin retries a request on the next node."""
 
     @pytest.fixture
     def pair(self) -> Iterator[tuple[ClusterAdmin, FakeMembers, FakeMembers]]:
@@ -172,7 +172,7 @@ class TestAsking:
     def test_where_it_may_have_happened_or_was_refused_nobody_else_is(
         self, pair: tuple[ClusterAdmin, FakeMembers, FakeMembers], failure: VaultError
     ) -> None:
-        """Promise: no change is ordered twice. Planted bug: going on after an unknown outcome."""
+        """Promise: no change is requested twice. Planted bug: the next node is tried after an unknown outcome."""
         admin, first, second = pair
         first.failure_after = failure
         with pytest.raises(type(failure), match=str(failure)):
@@ -180,7 +180,7 @@ class TestAsking:
         assert (len(first.asked), len(second.asked)) == (1, 0)
 
     def test_the_reason_of_who_answered_is_told(self, pair: tuple[ClusterAdmin, FakeMembers, FakeMembers]) -> None:
-        """Promise: "no leader" of a node says more than that another one cannot be reached."""
+        """Promise: one node's "no leader" error is reported in preference to another node's connection error."""
         admin, first, second = pair
         (port,) = free_ports(1)
         alone = ClusterAdmin([*admin._addresses[:1], ("127.0.0.1", port)], timeout_s=PATIENCE_S)

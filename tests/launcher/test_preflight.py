@@ -1,4 +1,4 @@
-"""Before a start: are the ports free that are listened on, as the server will take them, and whose data is there?"""
+"""Tests of the checks before a start: whether the servers can bind their ports, and which nodes have data."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ def unused_port() -> int:
 
 @pytest.fixture
 def config(tmp_path: Path) -> Config:
-    """One node on free ports."""
+    """The configuration of one node on free ports."""
     http, peer, native, monitor = (unused_port() for _ in range(4))
     me = NodeAddress(id=0, name="node0", host="127.0.0.1", http_port=http, peer_port=peer, native_port=native)
     return Config(nodes=(me,), data_dir=str(tmp_path), monitor=MonitorSettings(port=monitor))
 
 
 def leave_in_time_wait(port: int, *, reuses: bool) -> None:
-    """A connection from `port`, closed there first, so that the system keeps it for a while."""
+    """Open a connection from `port` and close that end first, which leaves the port in TIME-WAIT."""
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as client:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, reuses)
         client.bind(("127.0.0.1", port))
@@ -57,7 +57,7 @@ def leave_in_time_wait(port: int, *, reuses: bool) -> None:
 
 
 def test_a_node_can_do_without_its_native_port(config: Config) -> None:
-    """Planted bug: looking at the native port."""
+    """Planted bug: the check also requires the native port to be free."""
     with socket.create_server(("127.0.0.1", config.nodes[0].native_port)):
         preflight.check_ports_free(config)
         preflight.check_node(config.node(0))
@@ -76,14 +76,14 @@ def test_who_has_a_port_that_is_needed_is_named(config: Config) -> None:
 
 
 def test_connections_of_a_server_that_has_ended_do_not_hold_up_the_next(config: Config) -> None:
-    """Planted bug: binding without SO_REUSEADDR, which every server of ours sets."""
+    """Planted bug: the check binds without SO_REUSEADDR, which all VaultDB servers set."""
     for port in (config.nodes[0].http_port, config.nodes[0].peer_port, config.monitor.port):
         leave_in_time_wait(port, reuses=True)
     preflight.check_ports_free(config)
 
 
 def test_a_connection_of_another_program_that_has_ended_is_told(config: Config) -> None:
-    """The servers could not listen there either, and it passes."""
+    """The servers could not bind this port either, but the condition is temporary."""
     port = config.nodes[0].http_port
     leave_in_time_wait(port, reuses=False)
     with pytest.raises(AddressTaken, match="in use by a closed connection; it will be free within a minute"):
@@ -97,7 +97,7 @@ def test_a_host_of_another_machine_is_told(config: Config) -> None:
 
 
 def test_a_node_that_has_only_waited_has_no_data(config: Config) -> None:
-    """Planted bug: it is started without those that have some, and founds a second cluster."""
+    """Planted bug: the node is started without the nodes that have data, and founds a second cluster."""
     waited = WriteAheadLog(config.node(0).log_dir, "local", 0, NOBODY_YET)
     waited.close()
     preflight.check_data_complete(config)

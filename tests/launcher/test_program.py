@@ -1,4 +1,4 @@
-"""`vaultdb` itself: its list of commands, and how it remembers the way to a cluster."""
+"""Tests of the `vaultdb` program's command list and its cache of cluster endpoints."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_the_list_of_commands_says_what_each_says_itself() -> None:
 
 
 def test_no_command_is_missing_from_the_list() -> None:
-    """Planted: a module whose commands nobody can call."""
+    """Planted bug: a module defines commands that are not listed, so they cannot be run."""
     package = Path(endpoint_cache.__file__).parent
     files = [path for path in package.rglob("*.py") if "\nCOMMANDS = " in path.read_text()]
     modules = [".".join(path.relative_to(package).with_suffix("").parts) for path in files]
@@ -74,7 +74,7 @@ def way(nodes: list[str]) -> ClusterEndpoints:
 def test_the_way_to_a_node_of_this_machine_is_known_while_its_supervisor_runs(
     supervisor: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted: the address alone. Another cluster that then got the port would be written to."""
+    """Planted bug: only the address is cached, so writes go to another cluster that later takes over the port."""
     place = DiscoveredNode(URL, "127.0.0.1", ProcessIdentity.of(supervisor.pid))
     assert endpoint_cache.load(OPTIONS, None) is None
     endpoint_cache.save([place], way([URL]), OPTIONS, None)
@@ -84,7 +84,7 @@ def test_the_way_to_a_node_of_this_machine_is_known_while_its_supervisor_runs(
         changed.setenv("VAULTDB_DATA_DIR", "elsewhere")
         assert endpoint_cache.load(OPTIONS, None) is None
     supervisor.kill()
-    os.waitid(os.P_PID, supervisor.pid, os.WEXITED | os.WNOWAIT)  # a zombie runs nothing either
+    os.waitid(os.P_PID, supervisor.pid, os.WEXITED | os.WNOWAIT)  # a zombie counts as not running
     assert endpoint_cache.load(OPTIONS, None) is None
 
 

@@ -1,4 +1,4 @@
-"""Rebuilding a node: when it is refused, what is done, and that a repetition goes on wherever it was broken off."""
+"""Tests of rebuilding a node: the steps, the cases that are refused, and resuming after any interruption."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ PROMOTED = {"change": "promote", "id": 2}
 
 
 class Members(FakeMembers):
-    """A learner is heard of, with a disk of its own, as soon as it is added."""
+    """A fake cluster in which a new learner gets a new log id as soon as it is added, as if it had connected."""
 
     def __init__(self, *rows: Document) -> None:
         super().__init__(*rows)
         self.rows[2]["connected"] = False  # its disk is damaged
         self.requests = 0
         self.fails_at: int | None = None
-        """The number of the request that ends without an answer."""
+        """The number of the request that gets no reply."""
 
     def _apply(self, change: Document) -> None:
         super()._apply(change)
@@ -56,7 +56,7 @@ class Members(FakeMembers):
 
 @pytest.fixture
 def config(monkeypatch: pytest.MonkeyPatch) -> Iterator[Config]:
-    """Three nodes in the configuration; node2 has data."""
+    """The configuration of three nodes, of which node2 has damaged data."""
     directory = Path(tempfile.mkdtemp(prefix="vdb"))
     monkeypatch.setattr(tempfile, "tempdir", str(directory))
     ports = free_ports(9)
@@ -117,7 +117,7 @@ def assert_rebuilt(config: Config, cluster: Members) -> None:
 
 
 def test_the_steps_in_their_order(config: Config, cluster: Members) -> None:
-    """Promise: the damaged data is kept, the node comes back under its id and addresses, and votes again."""
+    """Promise: the damaged data is kept, and the node becomes a voter again with the same id and addresses."""
     said = run(config, cluster)
     added = {"change": "add", "id": 2, **{k: v for k, v in as_row(config.nodes[2]).items() if k in ADDED_FIELDS}}
     assert cluster.asked == [REMOVED, added, PROMOTED]
@@ -152,9 +152,9 @@ ADDED_FIELDS = ("name", "host", "http_port", "peer_port", "native_port")
 
 
 def test_a_rebuilt_node_waits_to_be_told_its_members(config: Config, cluster: Members) -> None:
-    """Promise: started from the configuration as before, it does not believe to be a voter of an empty log.
+    """Promise: when the node is started from the configuration, it does not consider itself a voter with an empty log.
 
-    Planted bug that this catches: `joins` that only `node --join` sets.
+    Planted bug: `joins` is set only by `node --join`.
     """
     assert first_membership(config.node(2)) != NOBODY_YET
     run(config, cluster)
@@ -165,7 +165,7 @@ def test_a_rebuilt_node_waits_to_be_told_its_members(config: Config, cluster: Me
 @pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 def test_what_root_rebuilds_belongs_to_the_owner_of_the_data(config: Config, cluster: Members) -> None:
-    """Promise: the service's user can open what a new disk is given, and delete what was moved aside."""
+    """Promise: the service user can open the new data directory, and delete the data that was moved aside."""
     os.chown(config.data_path, 4711, 4712)
     run(config, cluster)
     found = [path for path in config.data_path.rglob("*") if "node2" in str(path) and path.suffix != ".lock"]
@@ -206,7 +206,7 @@ def test_a_node_that_joined_gets_the_id_that_the_cluster_gives(config: Config, c
 
 @pytest.mark.skipif(not os.path.isdir("/dev/shm"), reason="there is no second file system to write to")
 def test_data_that_cannot_be_moved_aside_is_no_reason_to_remove_the_node(config: Config, cluster: Members) -> None:
-    """Planted bug: it shows only when the node is no member any more, and then nobody adds it again."""
+    """Planted bug: the problem is found only after the node has been removed, and the node is never added again."""
     with tempfile.TemporaryDirectory(dir="/dev/shm") as disk:
         if os.stat(disk).st_dev == os.stat(config.data_path).st_dev:
             pytest.skip("both are one file system")
@@ -243,7 +243,7 @@ def test_the_others_must_be_a_quorum(connected: tuple[bool, ...], roles: str, is
 
 
 class Process:
-    """A process of the node, until it is told to stop."""
+    """A fake process of the node, which runs until it receives a signal."""
 
     def __init__(self, row: Document) -> None:
         self.row = row
@@ -291,7 +291,7 @@ def test_who_is_no_member_is_not_rebuilt(config: Config, cluster: Members, name:
 def test_data_that_somebody_holds_is_not_moved(
     config: Config, cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Such as a node that systemd has just started again."""
+    """For example, systemd may have just restarted the node."""
     monkeypatch.setattr(rebuild, "_STOP_GRACE_MS", 50)
     lock = DataLock.acquire(config.node(2).lock_path)
     try:
@@ -349,7 +349,7 @@ def test_a_plan_names_no_place_elsewhere(config: Config, cluster: Members) -> No
 
 
 def a_plan(config: Config, **fields: Any) -> dict[str, Any]:
-    """Of a rebuild that began long ago."""
+    """Return the plan of a rebuild that began long ago."""
     known = {"aside": "node2.damaged-1", "votes": True, "incarnation": "00ff", "moved": True}
     return {"me": as_plan(config.nodes[2])} | known | fields
 
@@ -364,7 +364,7 @@ def as_plan(address: NodeAddress) -> dict[str, Any]:
 
 
 class _Killed(BaseException):
-    """Nothing of the command runs any more."""
+    """Simulates a kill. It is a BaseException, so the command's error handlers do not catch it."""
 
 
 POINTS = ["planned", "removed", "emptied", "moved", "added", "identified", "caught_up"]
@@ -372,9 +372,9 @@ POINTS = ["planned", "removed", "emptied", "moved", "added", "identified", "caug
 
 @pytest.mark.parametrize("point", POINTS)
 def test_the_command_given_again_goes_on(config: Config, cluster: Members, point: str) -> None:
-    """Promise: wherever it was killed, the next one ends with the same, and never moves good data away.
+    """Promise: after a kill at any point, repeating the command completes the rebuild, and never moves good data aside.
 
-    Planted bugs that this catches: a plan that is not written before the first step; data that is moved aside twice.
+    Planted bugs: the plan is not written before the first step; the data is moved aside twice.
     """
 
     def die() -> None:
@@ -395,7 +395,7 @@ def test_the_command_given_again_goes_on(config: Config, cluster: Members, point
 
 
 def test_an_answer_that_is_lost_anywhere_does_no_harm(config: Config) -> None:
-    """Each request in turn ends without an answer; the command is given again until it succeeds."""
+    """Each request in turn gets no reply, and the command is repeated until it succeeds."""
     for number in range(1, 12):
         for path in config.data_path.iterdir():
             shutil.rmtree(path) if path.is_dir() else path.unlink()
@@ -417,9 +417,9 @@ def test_an_answer_that_is_lost_anywhere_does_no_harm(config: Config) -> None:
 def test_a_node_that_runs_elsewhere_is_not_removed(
     config: Config, cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Promise: given on another machine, the command changes nothing, here or in the cluster.
+    """Promise: on the wrong machine, the command changes nothing, either locally or in the cluster.
 
-    Planted bug that this catches: a removal of whatever is not found running here.
+    Planted bug: any node that is not running locally is removed.
     """
     monkeypatch.setattr(rebuild, "_STOP_GRACE_MS", 50)
     shutil.rmtree(config.node(2).data_dir)
@@ -434,7 +434,7 @@ def test_a_node_that_runs_elsewhere_is_not_removed(
 def test_what_was_stopped_is_removed_once_the_others_have_noticed(
     config: Config, cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The same with a node that runs here, and another one of its name elsewhere."""
+    """The local node is stopped, but it is not removed while a node with the same name is connected from elsewhere."""
     monkeypatch.setattr(rebuild, "_STOP_GRACE_MS", 50)
     cluster.rows[2]["connected"] = True
     here = dict(cluster.rows[2])
@@ -447,7 +447,7 @@ def test_what_was_stopped_is_removed_once_the_others_have_noticed(
 
 
 def test_the_quorum_is_counted_again_before_the_removal(config: Config, cluster: Members) -> None:
-    """Planted bug that this catches: a resumed plan, or one whose node took long to stop, that removes at once."""
+    """Planted bug: the quorum is not checked again after resuming a plan, or after waiting for the node to stop."""
     cluster.rows.append(as_row(NodeAddress(3, "node3", "127.0.0.1", *free_ports(3))))
 
     def lose_one() -> None:
@@ -474,10 +474,10 @@ def leave_plan(config: Config, **fields: Any) -> None:
 
 @pytest.mark.parametrize("moved", [True, False])
 def test_a_plan_of_an_earlier_damage_is_made_anew(config: Config, cluster: Members, moved: bool) -> None:
-    """Promise: a rebuild that gave up, and whose node was promoted by hand, does not stop the next one from removing
-    the node and moving its data.
+    """Promise: if a rebuild gave up and its node was promoted manually, the next rebuild still removes the node and
+    moves its data aside.
 
-    Planted bug that this catches: a plan that is resumed whatever became of its node.
+    Planted bug: an old plan is resumed regardless of what has happened to its node since.
     """
     leave_plan(config, incarnation="00ee", moved=moved)
     said = run(config, cluster)
@@ -488,7 +488,7 @@ def test_a_plan_of_an_earlier_damage_is_made_anew(config: Config, cluster: Membe
 
 
 def test_a_plan_whose_node_is_well_is_only_ended(config: Config, cluster: Members) -> None:
-    """Killed between the promotion and the end. Promise: good data is not moved."""
+    """The previous command was killed after promoting the node. Promise: good data is not moved aside."""
     leave_plan(config, incarnation="00ee")
     cluster.rows[2]["connected"] = True
     run(config, cluster)
@@ -497,13 +497,13 @@ def test_a_plan_whose_node_is_well_is_only_ended(config: Config, cluster: Member
     assert not (config.data_path / "node2.rebuild.json").exists()
 
 
-# The end.
+# Cleanup.
 
 
 def test_discard_ends_the_plan_before_it_deletes(config: Config, cluster: Members) -> None:
-    """Promise: killed in between, nothing is left that could take the new data for the damaged.
+    """Promise: a kill between these two steps leaves no plan that could mistake the new data for the damaged data.
 
-    Planted bug that this catches: a plan that outlives what it moved aside.
+    Planted bug: the plan is deleted after the data that it moved aside.
     """
 
     def die() -> None:
@@ -521,7 +521,7 @@ def test_discard_ends_the_plan_before_it_deletes(config: Config, cluster: Member
 
 
 def test_damaged_data_that_was_deleted_by_hand_is_not_moved_again(config: Config, cluster: Members) -> None:
-    """While the command stalls, for want of room, say."""
+    """An operator may delete it to free disk space while the rebuild is stalled."""
 
     def stall() -> None:
         raise _Killed
@@ -552,15 +552,16 @@ def test_what_cannot_be_deleted_is_one_sentence(
             run(config, cluster, discard=True)
 
 
-# Whoever starts the node in the middle of it.
+# Starting the node during a rebuild.
 
 
 @pytest.mark.parametrize("point", ["removed", "emptied", "moved", "added"])
 def test_nobody_else_begins_on_the_data_meanwhile(config: Config, cluster: Members, point: str) -> None:
-    """Promise: a supervisor that systemd starts again is refused while the command runs, and where the command was
-    killed finds its damaged data or an identity: never an empty directory, in which it would found a cluster.
+    """Promise: a supervisor that systemd restarts is refused while the command runs. If the command is killed, the
+    supervisor finds the damaged data or an identity file, but never an empty directory in which it would found a
+    cluster.
 
-    Planted bug that this catches: a data directory that is renamed, with its lock, before the new one has an identity.
+    Planted bug: the data directory is renamed along with its lock before the new one has an identity file.
     """
     seen: list[bool] = []
 

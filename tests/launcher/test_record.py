@@ -1,4 +1,4 @@
-"""The record by which commands of other shells know a running cluster."""
+"""Tests of the record file that lets commands in other shells find a running cluster."""
 
 from __future__ import annotations
 

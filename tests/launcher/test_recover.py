@@ -1,4 +1,4 @@
-"""Recovery from a lost majority: from which survivor, what is kept, and what a killed command leaves."""
+"""Tests of recovery from a lost majority: the choice of survivor, the data that is kept, and interrupted recoveries."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ BUMP = 1_000_000_000
 
 @pytest.fixture
 def config(tmp_path: Path) -> Config:
-    """Five nodes, of which no data is there yet."""
+    """The configuration of five nodes, none of which has data yet."""
     ports = free_ports(16)
     text = 'data_dir = "data"\n' + "".join(NODE.format(id=i, ports=ports[3 * i : 3 * i + 3]) for i in range(5))
     (tmp_path / "c.toml").write_text(f"{text}\n[monitor]\nport = {ports[15]}\n")
@@ -75,10 +75,10 @@ def asides(config: Config) -> list[Path]:
 
 
 def test_a_survivor_becomes_a_new_cluster_with_all_that_it_had(config: Config) -> None:
-    """Promise: every entry of its log is kept, also those of which it never heard that they were committed; revisions
-    go on above the old ones; the old data is still there.
+    """Promise: all entries in the survivor's log are kept, even those not known to be committed. New revisions are
+    higher than the old ones, and the old data is preserved.
 
-    Planted bug that this catches: replaying up to the commit index only.
+    Planted bug: the log is replayed only up to the commit index.
     """
     source = leave(config, 3, LOG, applied=40, commit=45)
     before = content_of(source)
@@ -105,7 +105,7 @@ def test_a_survivor_becomes_a_new_cluster_with_all_that_it_had(config: Config) -
 
 
 def test_a_retry_of_a_write_of_the_old_cluster_is_answered_and_not_executed(config: Config) -> None:
-    """Promise: the first answer comes again, with the revision that it had, also for a write from the log's end."""
+    """Promise: the retry gets the original result and revision, even if the write was the last entry in the log."""
     source = leave(config, 3, LOG, applied=40)
     assert recover(config, source).exit_code == 0
     engine = Engine(source / "db", StorageSettings())
@@ -121,7 +121,9 @@ def test_a_retry_of_a_write_of_the_old_cluster_is_answered_and_not_executed(conf
 
 
 def test_the_worse_survivor_is_refused(config: Config) -> None:
-    """By term first, then by index: a longer log of an older term may hold what was never committed."""
+    """Logs are compared by term and then by index, because a longer log with an older term may hold uncommitted
+    entries.
+    """
     longer = leave(config, 3, LOG, applied=60)
     newer = leave(config, 4, [*LOG[:49], entry(50, term=3)], applied=20)
     before = content_of(config.data_path)
@@ -136,7 +138,7 @@ def test_the_worse_survivor_is_refused(config: Config) -> None:
 
 
 def test_a_survivor_in_another_place_is_compared_too(config: Config, tmp_path: Path) -> None:
-    """As a copy of its data, which came from its machine."""
+    """The other survivor's data is a copy that was fetched from its machine."""
     shorter = leave(config, 3, LOG[:50], applied=20)
     copy = leave(config, 4, LOG, applied=20).rename(tmp_path / "from-node4")
     refused = recover(config, shorter, "--other", str(copy))
@@ -150,7 +152,7 @@ def test_a_survivor_in_another_place_is_compared_too(config: Config, tmp_path: P
 
 
 def test_a_majority_that_is_left_is_not_given_up(config: Config) -> None:
-    """Planted bug that this catches: a cluster that was only stopped is made a smaller one."""
+    """Planted bug: a cluster that was merely stopped is recovered as a smaller one."""
     for node in range(3):
         source = leave(config, node, LOG, applied=60)
     refused = recover(config, source, "--yes")
@@ -159,7 +161,7 @@ def test_a_majority_that_is_left_is_not_given_up(config: Config) -> None:
 
 
 def test_a_second_cluster_is_not_recovered_beside_the_first(config: Config) -> None:
-    """From the old data that the first recovery moved aside, say."""
+    """Here, the second recovery uses the old data that the first one moved aside."""
     leave(config, 3, LOG, applied=60)
     leave(config, 4, LOG, applied=60)
     assert recover(config, config.node(4).data_dir).exit_code == 0
@@ -183,9 +185,9 @@ def test_nothing_happens_without_the_words(config: Config, typed: str) -> None:
 
 
 def test_empty_nodes_that_were_started_in_place_of_the_lost_ones_do_not_count(config: Config) -> None:
-    """Promise: they are in nobody's way, and nothing is recovered from them.
+    """Promise: empty nodes do not block a recovery, and cannot be its source.
 
-    Planted bug that this catches: an empty cluster, made of the wrong directory on a machine of its own.
+    Planted bug: choosing the wrong directory on a machine with no other data creates an empty cluster.
     """
     for node in range(3):
         empty = config.node(node)
@@ -246,8 +248,8 @@ def seen(config: Config, node: int, **consensus: Any) -> ProbedNode:
 
 
 def test_survivors_that_run_are_asked(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: a cluster that serves is no lost one, whoever belongs to it; and the better log may be on a machine
-    whose node still runs.
+    """Promise: recovery is refused if a cluster of this name is serving, whatever its members, or if a running node has
+    a more up-to-date log.
     """
     source = leave(config, 3, LOG, applied=40)
     views: list[ProbedNode] = []
@@ -273,7 +275,7 @@ def test_survivors_that_run_are_asked(config: Config, monkeypatch: pytest.Monkey
 
 
 def assert_recovered(config: Config, source: Path, before: dict[str, bytes]) -> None:
-    """The same command brought it to its end, and nothing is left of the first one."""
+    """Check that repeating the command completes the recovery, and leaves nothing of the interrupted attempt."""
     done = recover(config, source, "--yes")
     assert done.exit_code == 0, done.output
     assert f"the next revision is {BUMP + 61}" in done.output
@@ -285,7 +287,7 @@ def assert_recovered(config: Config, source: Path, before: dict[str, bytes]) -> 
 
 
 def test_a_recovery_that_was_killed_begins_anew(config: Config, tmp_path: Path) -> None:
-    """Promise: until all is made, the old data is where it was, and its node may be started."""
+    """Promise: until the new data is complete, the old data stays in place and its node can be started."""
     source = leave(config, 3, LOG, applied=40)
     before = content_of(source)
     token = tmp_path / "token"
@@ -304,16 +306,16 @@ def test_a_recovery_that_was_killed_begins_anew(config: Config, tmp_path: Path) 
 
 
 class Killed(BaseException):
-    """Nothing catches it."""
+    """Simulates a kill. It is a BaseException, so no error handler catches it."""
 
 
 @pytest.mark.parametrize("point", ["recover.planned", "recover.moved", "recover.placed"])
 def test_a_recovery_that_was_killed_at_its_end_goes_on(
     config: Config, monkeypatch: pytest.MonkeyPatch, point: str
 ) -> None:
-    """Promise: no node starts before the same command was given again.
+    """Promise: no node starts until the command has been run again.
 
-    Planted bug that this catches: a node that finds its place empty, and founds a cluster.
+    Planted bug: a node finds its directory empty, and founds a new cluster.
     """
 
     def die() -> None:
@@ -333,7 +335,7 @@ def test_a_recovery_that_was_killed_at_its_end_goes_on(
 @pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 def test_what_root_recovers_belongs_to_the_owner_of_the_data(config: Config) -> None:
-    """Promise: the service's user can start on it."""
+    """Promise: the service user can start a node on the recovered data."""
     source = leave(config, 3, LOG, applied=40)
     os.chown(config.data_path, 4711, 4712)
     assert recover(config, source).exit_code == 0
@@ -343,10 +345,10 @@ def test_what_root_recovers_belongs_to_the_owner_of_the_data(config: Config) -> 
 
 
 def test_a_snapshot_that_was_about_to_be_installed_counts(config: Config) -> None:
-    """Promise: killed between the two, a node has a log that begins after a received state, and an older database. That
-    state is what its new data begins with.
+    """Promise: recovery starts from a received snapshot if the node was killed before installing it. In that case, the
+    log begins after the snapshot and the database is older.
 
-    Planted bug that this catches: looking for everything in `db`.
+    Planted bug: only `db` is used as the starting state.
     """
     sender = leave(config, 4, LOG[:40], applied=40)
     source = leave(config, 3, LOG[:9], applied=9)
@@ -371,7 +373,7 @@ def test_a_snapshot_that_was_about_to_be_installed_counts(config: Config) -> Non
 
 @pytest.mark.parametrize("is_listed", [False, True])
 def test_a_node_that_joined_is_recovered_as_one(config: Config, is_listed: bool) -> None:
-    """Promise: it is started by the command that joined it, so it needs to know who it is; in the new cluster."""
+    """Promise: the node gets an identity file for the new cluster, because it is still started with `node --join`."""
     joined = config.nodes[4] if is_listed else NodeAddress(7, "node7", "127.0.0.1", *free_ports(3))
     grown = config if is_listed else configuration.with_nodes(config, (*config.nodes, joined), "test")
     source = leave(grown, joined.id, LOG, applied=40)
@@ -387,7 +389,7 @@ def test_a_node_that_joined_is_recovered_as_one(config: Config, is_listed: bool)
 
 @pytest.mark.parametrize("release", RELEASES, ids=NAMES)
 def test_data_of_a_release_is_recovered(config: Config, release: Path, tmp_path: Path) -> None:
-    """Its nodes were killed, so the newest writes are in the log only."""
+    """The nodes of that release were killed, so the newest writes are only in the log."""
     expected = state.expected(release)
     node = state.unpack(release, "killed", tmp_path) / "node1"
     done = recover(config, node)
@@ -398,7 +400,7 @@ def test_data_of_a_release_is_recovered(config: Config, release: Path, tmp_path:
 
 
 def test_what_was_overwritten_is_not_kept(config: Config) -> None:
-    """A conflict in the log: only the entries that replaced the others count."""
+    """After a log conflict, only the entries that replaced the conflicting ones are replayed."""
     replaced: list[Entry] = [*LOG[:30], *[entry(index, term=3) for index in range(25, 41)]]
     source = leave(config, 3, replaced, applied=20)
     done = recover(config, source)
@@ -408,7 +410,7 @@ def test_what_was_overwritten_is_not_kept(config: Config) -> None:
     assert len(found) == 40
 
 
-# The backup of one node.
+# Local backups of a single node.
 
 
 def back_up(config: Config, *arguments: str) -> Result:
@@ -417,9 +419,10 @@ def back_up(config: Config, *arguments: str) -> Result:
 
 
 def test_a_stopped_node_is_backed_up_without_the_others(config: Config, tmp_path: Path) -> None:
-    """Promise: all that the best of this machine's nodes has, in plain files, while its data stays as it is.
+    """Promise: the backup holds all data of the most up-to-date local node in regular files, and the node's data is
+    unchanged.
 
-    Planted bug that this catches: links to the node's tables, of which nothing is left when its disk is.
+    Planted bug: the backup contains links to the node's tables, which break when its disk is lost.
     """
     leave(config, 3, LOG[:50], applied=50)
     source = leave(config, 4, LOG, applied=40, commit=45)
@@ -470,7 +473,7 @@ def test_a_local_backup_that_cannot_be_made_leaves_nothing(config: Config, tmp_p
 def test_a_running_node_is_asked_for_what_it_has(
     config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Promise: without a leader; and it is told that the log may go on behind it."""
+    """Promise: this works without a leader, and the output says that the node's log may have later entries."""
     made = tmp_path / "made"
     source = leave(config, 3, LOG, applied=60)
     assert back_up(config, str(made)).exit_code == 0

@@ -1,4 +1,4 @@
-"""`restore` of a moment in an archive, `archive list` and `archive delete`."""
+"""Tests of point-in-time `restore` from an archive, `archive list` and `archive delete`."""
 
 from __future__ import annotations
 
@@ -33,7 +33,9 @@ from vaultdb.wire.codec import pack
 
 @pytest.fixture(scope="module")
 def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Revision r sets k to r. Second s has the revisions up to 2 * s, and there are bases at 0 and 4."""
+    """An archive in which revision r sets k to r, and second s ends at revision 2 * s. It has bases at revisions 0 and
+    4.
+    """
     archive = tmp_path_factory.mktemp("original") / "archive"
     with ArchivedCluster.writing(archive) as cluster:
         for last in (2, 4, 6, 8):
@@ -161,7 +163,7 @@ def test_only_an_abandoned_timeline_is_deleted(archive: Path, monkeypatch: pytes
         new.write(commands.put([(b"k", b"100")]))
     before = sorted(archive.rglob("*"))
     with monkeypatch.context() as earlier:
-        earlier.setattr(clock, "wall_ms", lambda: START_MS + 302_000)  # its last segment is of the fourth second
+        earlier.setattr(clock, "wall_ms", lambda: START_MS + 302_000)  # its last segment is from second 4
         assert "may be in use" in str(delete(archive, old.name, "--yes").exception)
     assert "ends last" in str(delete(archive, new.timeline.name, "--yes").exception)
     assert "has no timeline" in str(delete(archive, "..", "--yes").exception)

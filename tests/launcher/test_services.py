@@ -1,4 +1,4 @@
-"""Nodes and the monitor as a service manager runs them: one by one, in the foreground, without a launcher."""
+"""Tests of nodes and the monitor as a service manager runs them: separately, in the foreground, without a launcher."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from vaultdb.runtime.service import SystemdUnit, unit_of
 
 @pytest.fixture
 def service(cluster: LaunchedCluster) -> Iterator[subprocess.Popen[str]]:
-    """node1 alone, with a TMPDIR that the commands do not know, as a unit gives it one."""
-    temporary = cluster.directory / "run"  # short: sockets have their paths below it
+    """Runs node1 alone with a private TMPDIR, as a systemd unit does. The commands do not know that directory."""
+    temporary = cluster.directory / "run"  # the name is short, because socket paths have a length limit
     temporary.mkdir()
     process = cluster.launch("node", "--id", "1", temporary=temporary)
     wait_until(lambda: cluster.starts("node1", "api"), "the node runs")
@@ -32,9 +32,9 @@ def service(cluster: LaunchedCluster) -> Iterator[subprocess.Popen[str]]:
 def test_a_node_with_another_runtime_directory_is_found(
     cluster: LaunchedCluster, service: subprocess.Popen[str]
 ) -> None:
-    """Promise: root, and who does not know the unit's TMPDIR, see the node that runs here, and can stop it.
+    """Promise: root and other users who do not know the unit's TMPDIR can see the node and kill its processes.
 
-    Planted bug: looking for its status file only where this command would put it.
+    Planted bug: the command looks for the status file only in its own runtime directory.
     """
     (seen,) = [node for node in cluster.status()["nodes"] if node["processes"]]
     assert (seen["node"], seen["processes"][0]["pid"]) == ("node1", service.pid)
@@ -42,7 +42,7 @@ def test_a_node_with_another_runtime_directory_is_found(
 
 
 def test_stop_names_what_it_stopped(cluster: LaunchedCluster, service: subprocess.Popen[str]) -> None:
-    """Promise: on one of several machines nobody reads that the cluster is stopped."""
+    """Promise: `stop` does not claim that the cluster is stopped when it has stopped only this machine's nodes."""
     stopped = cluster.command("stop")
     assert (stopped.returncode, stopped.stdout) == (0, "Stopped on this machine: node1.\n")
     assert service.wait(PATIENCE_S) == 0
@@ -50,7 +50,7 @@ def test_stop_names_what_it_stopped(cluster: LaunchedCluster, service: subproces
 
 
 def test_logs_that_are_elsewhere_are_named(cluster: LaunchedCluster, service: subprocess.Popen[str]) -> None:
-    """Promise: no silence with exit status 0."""
+    """Promise: if there is no log file, `logs` fails and explains why, instead of printing nothing with status 0."""
     assert service.poll() is None
     refused = cluster.command("logs", "node1")
     assert refused.returncode == 1
@@ -63,7 +63,9 @@ def test_logs_that_are_elsewhere_are_named(cluster: LaunchedCluster, service: su
 
 @pytest.mark.long
 def test_health_and_wait_follow_a_node(cluster: LaunchedCluster) -> None:
-    """Promise: while one of three nodes is down `status` ends with 0, and `health` and `status --wait` do not."""
+    """Promise: while one of three nodes is down, `status` succeeds, `health` fails, and `status --wait` keeps
+    waiting.
+    """
     launcher = cluster.start()
     assert cluster.command("status", "--wait", "30").returncode == 0
     assert cluster.command("health").returncode == 0
@@ -82,8 +84,8 @@ def test_health_and_wait_follow_a_node(cluster: LaunchedCluster) -> None:
 
 
 def test_the_monitor_runs_in_the_foreground(cluster: LaunchedCluster) -> None:
-    """Promise: `vaultdb monitor` serves the page until SIGTERM, and ends with 0; a port that is taken is an exit code
-    that a unit knows.
+    """Promise: `vaultdb monitor` serves until SIGTERM and then exits with status 0. If its port is taken, it exits with
+    a specific status that a systemd unit can act on.
     """
     monitor = cluster.launch("monitor")
 
@@ -116,7 +118,7 @@ def test_the_monitor_runs_in_the_foreground(cluster: LaunchedCluster) -> None:
     ],
 )
 def test_the_unit_of_a_process(tmp_path: Path, cgroup: str, parent: str, unit: SystemdUnit | None) -> None:
-    """Promise: only what systemd itself started belongs to its unit."""
+    """Promise: a process belongs to a unit only if systemd started it directly."""
     for pid in ("1", "42"):
         (tmp_path / pid).mkdir()
     (tmp_path / "42" / "cgroup").write_text(cgroup)

@@ -1,4 +1,4 @@
-"""A URL is never taken for a local path, and its password is never printed."""
+"""Tests that a URL is never mistaken for a local path, and that its password is never printed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How the files of a node and its answer are combined."""
+"""Tests of how a node's status files are combined with its HTTP response."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from vaultdb.supervisor import status
 
 @pytest.fixture
 def directory(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """The temporary directory of the test. Its path is short enough for sockets, which that of `tmp_path` is not."""
+    """A temporary directory whose path, unlike `tmp_path`, is short enough for Unix sockets."""
     with tempfile.TemporaryDirectory(prefix="vdb") as path:
         monkeypatch.setattr(tempfile, "tempdir", path)
         yield Path(path)

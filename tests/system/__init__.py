@@ -1,1 +1,1 @@
-"""Real clusters, as users run them. Many tests are short runs of the programs in `bench`."""
+"""Tests of real clusters, run as users run them. Many are short runs of the programs in `bench`."""

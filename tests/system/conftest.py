@@ -13,20 +13,20 @@ __all__ = ["browser", "cluster", "fresh_cluster", "is_secure", "watched_page"]
 
 
 REQUEST_TIMEOUT_MS = 600_000
-"""No test waits for this: what ends a request is something else."""
+"""This is so long that requests never time out. A request that fails must do so for another reason."""
 
 
 @pytest.fixture(
     scope="module", params=[pytest.param(False, id="plain"), pytest.param(True, id="secure", marks=pytest.mark.long)]
 )
 def is_secure(request: pytest.FixtureRequest) -> bool:
-    """Runs an operator's story twice: on a plain cluster, and in the long tests on one with encryption and tokens."""
+    """Runs a test twice: on a plain cluster and, as a long test, on a cluster with encryption and tokens."""
     return bool(request.param)
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    """Five healthy nodes, shared by the tests of a module: each leaves them healthy."""
+    """Five healthy nodes, shared by the tests of a module. Each test must leave them healthy."""
     with LocalCluster(5, settings={"api.request_timeout_ms": str(REQUEST_TIMEOUT_MS)}) as running:
         yield running
     assert running.processes() == [], "processes outlived the stop of the cluster"

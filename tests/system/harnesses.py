@@ -18,13 +18,15 @@ from tests.processes import PATIENCE_S
 
 
 def run_harness(name: str, *arguments: str) -> str:
-    """Its output, once it ended with 0. Skips loudly when this machine lacks what it needs."""
+    """Run a harness, check that it succeeds, and return its output. Skip the test if the machine lacks a
+    requirement.
+    """
     command = [sys.executable, "-m", "bench", name, *arguments]
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         try:
             output, _ = process.communicate()
         except BaseException:
-            process.terminate()  # it cleans up
+            process.terminate()  # SIGTERM lets it clean up
             with contextlib.suppress(subprocess.TimeoutExpired):
                 process.wait(PATIENCE_S)
             process.kill()
@@ -36,7 +38,7 @@ def run_harness(name: str, *arguments: str) -> str:
 
 
 def measure(name: str, *arguments: str) -> CampaignResult:
-    """What it found, once it ended with 0: without a fault."""
+    """Run a harness, check that it found no fault, and return its results."""
     with tempfile.TemporaryDirectory(prefix="vdb") as directory:
         file = Path(directory) / "result.json"
         run_harness(name, *arguments, "--json", str(file))

@@ -1,4 +1,4 @@
-"""The commands that findings advise are run as they are printed, from another directory, and cure the finding."""
+"""Tests that the command suggested by each health finding fixes the problem when run as printed, from any directory."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Site(EncryptedCluster):
     def __init__(self, *, is_secure: bool) -> None:
         super().__init__(3, TLS | CURVE if is_secure else {})
         self.token = ""
-        """The token of the observers."""
+        """The token that the test uses to query the nodes."""
         self.backups = self.directory / "my backups"
         self.settings.extend(["--set", f"backup.target_dir={self.backups}"])
         if is_secure:
@@ -51,7 +51,7 @@ class Site(EncryptedCluster):
         return tokens.headers(self.token)
 
     def spawn(self, command: str | list[str], **options: Any) -> subprocess.Popen[str]:
-        """Start a command in a process group that `close` ends."""
+        """Start a command in a new process group, which `close` kills."""
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         environment = os.environ | {"PATH": path, "XDG_CACHE_HOME": str(self.directory / "cache")}
         options.setdefault("stdout", subprocess.DEVNULL)
@@ -70,7 +70,7 @@ class Site(EncryptedCluster):
         return output
 
     def findings(self, asked: int | None) -> list[dict[str, Any]]:
-        """Return the findings of a node, or with None those of the command line."""
+        """Return the findings reported by the node `asked`, or by `status` if it is None."""
         if asked is None:
             return list(json.loads(self.launch("status", "--json", is_checked=False).stdout)["findings"])
         with contextlib.suppress(Unavailable, Unknown):
@@ -109,7 +109,7 @@ def sites(*, is_secure: bool) -> Iterator[Site]:
 
 @pytest.fixture(params=["plain", pytest.param("secure", marks=pytest.mark.long)])
 def site(request: pytest.FixtureRequest) -> Iterator[Site]:
-    """Nothing is started yet."""
+    """A site that has not been started yet."""
     yield from sites(is_secure=request.param == "secure")
 
 
@@ -121,7 +121,7 @@ def secure_site() -> Iterator[Site]:
 @pytest.mark.long
 def test_a_wiped_node_is_rebuilt(site: Site) -> None:
     site.start()
-    if site.token:  # as a monitor's, which a node without data cannot check
+    if site.token:  # use a token like a monitor's, which a node without data cannot verify
         site.token = site.launch("token", "create", "monitor", "--may", "metrics").stdout.strip()
     site.kill(2)
     restart = site.advice("node_down")

@@ -1,4 +1,4 @@
-"""The archiver with real nodes: in a directory under the launcher, and in an S3 server while everything is killed."""
+"""Tests of the archiver with real nodes: archiving to a directory, and to an S3 server while processes are killed."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def wait_for_report(cluster: LocalCluster, field: str, at_least: int = 1) -> Non
 
 
 def wait_for_metric(cluster: LocalCluster, text: bytes) -> None:
-    """A node omits the metrics of a process that is slow to answer."""
+    """Poll the metrics until they contain `text`. A node omits the metrics of a process that is slow to respond."""
     wait_until(lambda: text in cluster.request(0, "GET", "/metrics").body, f"the metrics contain {text!r}", poll_ms=200)
 
 

@@ -1,4 +1,4 @@
-"""Nodes whose data is damaged or lost are rebuilt by themselves, if the configuration says so."""
+"""Tests that nodes with damaged or lost data rebuild themselves if `cluster.auto_rebuild` is set."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def follower_of(cluster: LocalCluster) -> int:
 
 
 def damage(cluster: LocalCluster, node: int, part: str) -> None:
-    """Of a node that does not run."""
+    """Corrupt the files in one directory of a stopped node, or delete all its data if `part` is "all"."""
     if part == "all":
         shutil.rmtree(cluster.directory / f"node{node}")
         return
@@ -42,7 +42,7 @@ def damage(cluster: LocalCluster, node: int, part: str) -> None:
 
 
 def findings_of(cluster: LocalCluster, node: int, seen_by: int) -> list[dict[str, Any]]:
-    """Returns the finding about this node that another one reports."""
+    """Return the findings about `node` that the node `seen_by` reports."""
     try:
         found = cluster.request(seen_by, "GET", "/cluster/health").json["findings"]
     except (Unavailable, Unknown):
@@ -60,8 +60,8 @@ def is_voter_again(cluster: LocalCluster, node: int, seen_by: int) -> bool:
 
 @pytest.mark.parametrize("part", ["log", "db", "all"])
 def test_a_follower_gets_its_data_anew(cluster: LocalCluster, part: str) -> None:
-    """Promise: damaged or wiped, it is a voter with all data again without a command. Its old data is kept, and no
-    acknowledged write is lost.
+    """Promise: a damaged or wiped follower becomes a voter with all data again, without an operator. Its old data is
+    kept, and no acknowledged write is lost.
     """
     writer = Writer(cluster, RATE)
     with running(writer):
@@ -90,8 +90,8 @@ def test_a_follower_gets_its_data_anew(cluster: LocalCluster, part: str) -> None
 
 
 def test_none_is_rebuilt_while_another_is_down(is_secure: bool) -> None:
-    """Promise: although the others are a quorum. Reason and command are told, nothing is moved, and the node is rebuilt
-    once the other one is back.
+    """Promise: the rebuild is refused even though the remaining nodes are a quorum. A finding gives the reason and the
+    manual command, no data is moved, and the node is rebuilt once the other one is back.
     """
     with LocalCluster(5, settings=SETTINGS, is_secure=is_secure) as cluster:
         leader = cluster.leader()

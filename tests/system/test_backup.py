@@ -1,4 +1,4 @@
-"""Backups of a real cluster under load, clusters that are restored from them, and nodes that are rebuilt."""
+"""Tests of backing up a real cluster under load, restoring clusters from backups, and rebuilding nodes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def cluster(is_secure: bool) -> Iterator[LocalCluster]:
 
 @pytest.fixture
 def other(is_secure: bool) -> Iterator[LocalCluster]:
-    """Another place with other ports; nothing is started there yet."""
+    """A second cluster with its own directory and ports, not started yet."""
     prepared = LocalCluster(NODES, is_secure=is_secure)
     yield prepared
     prepared.close()
@@ -44,7 +44,7 @@ def cluster_id_of(cluster: LocalCluster, node: int = 0) -> str:
 
 
 def backed_up_under_load(cluster: LocalCluster, writer: Writer, directory: Path, *options: str) -> dict[str, str]:
-    """What was acknowledged before the backup began; writes went on until after it had ended."""
+    """Make a backup while `writer` keeps writing. Return the writes that were acknowledged before the backup began."""
     with running(writer):
         wait_until(lambda: len(writer.acknowledged) > 200, "two hundred writes")
         before = dict(writer.acknowledged)
@@ -61,13 +61,13 @@ def backed_up_under_load(cluster: LocalCluster, writer: Writer, directory: Path,
 def test_a_restored_cluster_is_a_new_one_with_every_write_and_higher_revisions(
     cluster: LocalCluster, other: LocalCluster, tmp_path: Path
 ) -> None:
-    """Catalogue row 34: back up, write more, restore. The restored cluster has every write that was acknowledged before
-    the backup began, a cluster id of its own, and only revisions that the old one never gave out, so that nobody takes
-    a new value for an old one. Its nodes agree, and get over the loss of one. A watch that resumes where it stood in
-    the old cluster is told of the gap.
+    """Catalogue row 34: a cluster is backed up, written to, and restored from the backup.
 
-    Planted bugs that this catches: a revision that is not bumped; a log that begins at 0 beside a database that does
-    not.
+    The restored cluster has a new cluster id and every write acknowledged before the backup began. It issues only
+    revisions that the old cluster never used, so clients cannot mistake a new value for an old one. Its nodes agree,
+    and it survives the loss of one. A watch that resumes from a revision of the old cluster is notified of the gap.
+
+    Planted bugs: the revision is not bumped; the log starts at index 0 although the database does not.
     """
     directory = tmp_path / "backup"
     writer = Writer(cluster, RATE)
@@ -123,7 +123,7 @@ def test_a_restored_cluster_may_have_one_node(cluster: LocalCluster, tmp_path: P
 
 
 def restored_in_part(cluster: LocalCluster, tmp_path: Path, forgotten: Sequence[int]) -> None:
-    """Back up, write more, change the leader, stop; restore in the same place, but `forgotten` keep what they had."""
+    """Back up, write more, change the leader, stop, and restore in place. The `forgotten` nodes keep their old data."""
     with running(writer := Writer(cluster, RATE)):
         wait_until(lambda: len(writer.acknowledged) > 50, "fifty writes")
         cluster.launch("backup", str(tmp_path / "backup"))
@@ -137,13 +137,13 @@ def restored_in_part(cluster: LocalCluster, tmp_path: Path, forgotten: Sequence[
     for node in forgotten:
         shutil.rmtree(cluster.directory / f"node{node}")
         (tmp_path / f"node{node}").rename(cluster.directory / f"node{node}")
-    cluster.launch("start", "--detach", is_checked=False)  # waits in vain for all nodes to serve
+    cluster.launch("start", "--detach", is_checked=False)  # fails, because not all nodes can serve
 
 
 @pytest.mark.long
 def test_a_node_of_the_old_cluster_is_not_listened_to(cluster: LocalCluster, tmp_path: Path) -> None:
-    """It was forgotten: it has the ports, the id and the cluster's name of a restored node, a longer log and a higher
-    term. It neither leads nor votes, and is rebuilt like a damaged one.
+    """The node that was not restored has the same ports, id and cluster name as a restored one, but a longer log and a
+    higher term. It neither leads nor votes, and can be rebuilt like a damaged node.
     """
     restored_in_part(cluster, tmp_path, forgotten=[2])
     cluster.leader(among=[0, 1])
@@ -158,10 +158,10 @@ def test_a_node_of_the_old_cluster_is_not_listened_to(cluster: LocalCluster, tmp
 def test_an_old_cluster_that_still_runs_does_not_take_a_restored_node(
     cluster: LocalCluster, tmp_path: Path, is_secure: bool
 ) -> None:
-    """The other way round: two of three were forgotten, and are a quorum of the old cluster. It goes on; the restored
-    node follows nobody, and keeps what was restored.
+    """Two of three nodes were not restored, so they are a quorum of the old cluster, which keeps serving. The restored
+    node follows no leader and keeps its data.
 
-    Planted bug that this catches: a restored node without a cluster id, which listens to whoever speaks first.
+    Planted bug: a restored node has no cluster id, and accepts the first peer that contacts it.
     """
     restored_in_part(cluster, tmp_path, forgotten=[1, 2])
     cluster.leader(among=[1, 2])
@@ -174,8 +174,8 @@ def test_an_old_cluster_that_still_runs_does_not_take_a_restored_node(
 @pytest.mark.long
 @pytest.mark.parametrize("damaged", ["log", "db"])
 def test_a_node_with_a_damaged_disk_is_rebuilt_by_one_command(cluster: LocalCluster, damaged: str) -> None:
-    """Catalogue row 32: its log, or its database, is destroyed. The cluster serves on; the command gives the node its
-    data anew, and it is a voter again; no acknowledged write is lost.
+    """Catalogue row 32: a node's log or database is destroyed. The cluster keeps serving, `rebuild` copies the data to
+    the node and makes it a voter again, and no acknowledged write is lost.
     """
     writer = Writer(cluster, RATE)
     with running(writer):
@@ -186,7 +186,7 @@ def test_a_node_with_a_damaged_disk_is_rebuilt_by_one_command(cluster: LocalClus
         cluster.kill(victim)
         for path in (cluster.directory / f"node{victim}" / damaged).iterdir():
             path.write_bytes(b"\x5a" * 4_096)
-        cluster.launch("restart", f"node{victim}", is_checked=False)  # it fails, loudly or after a while
+        cluster.launch("restart", f"node{victim}", is_checked=False)  # the node fails now or a little later
         said = cluster.launch("rebuild", f"node{victim}").stdout
         assert f"node{victim} is rebuilt" in said
         again = cluster.launch("rebuild", "node9", is_checked=False)
@@ -222,7 +222,7 @@ def test_the_leader_is_rebuilt_only_by_force_and_nobody_without_a_quorum(cluster
 def test_a_wiped_node_of_a_restored_cluster_is_rebuilt(
     cluster: LocalCluster, other: LocalCluster, tmp_path: Path
 ) -> None:
-    """Its log begins at the backup, so it gets a snapshot."""
+    """The restored cluster's log begins at the backup, so the node needs a snapshot."""
     assert cluster.put(0, "k", "v").status == 200
     cluster.launch("backup", str(tmp_path / "backup"))
     cluster.stop()
@@ -239,7 +239,7 @@ def test_a_wiped_node_of_a_restored_cluster_is_rebuilt(
 
 @pytest.mark.long
 def test_a_node_without_a_launcher_is_rebuilt_too(tmp_path: Path, is_secure: bool) -> None:
-    """As in production: the command stops it, and tells who keeps it to start it again, by the same command as ever."""
+    """Without a launcher, `rebuild` stops the node and asks the operator to start it again with its usual command."""
     with StandaloneCluster(NODES, is_secure=is_secure) as cluster:
         assert cluster.put(0, "k", "v").status == 200
         victim = next(node for node in range(NODES) if node != cluster.leader())

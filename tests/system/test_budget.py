@@ -1,4 +1,4 @@
-"""What one request costs, counted in wake-ups of processes: times differ from machine to machine."""
+"""Tests of the cost of a request, counted in process wake-ups because timings vary between machines."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.system
 
 @pytest.mark.skipif(not is_supported(), reason="this machine shares no memory in order")
 def test_a_read_of_a_value_that_was_read_before_wakes_the_api_alone() -> None:
-    """Planted bug: a cache that is always a miss."""
+    """Planted bug: every cache lookup misses."""
     with PatientCluster(3) as cluster:
         works = RequestCostMeter(cluster).measure("get stale", 300)
     assert works["asked: storage"].switches < 0.5
@@ -29,7 +29,9 @@ def test_a_read_of_a_value_that_was_read_before_wakes_the_api_alone() -> None:
 
 @pytest.mark.skipif(not is_supported(), reason="this machine shares no memory in order")
 def test_the_api_reads_what_was_just_written_without_storage() -> None:
-    """Planted bugs: storage does not write through; its successor writes to other memory than the api reads."""
+    """Planted bugs: storage does not write through to the cache; a restarted storage process writes to different shared
+    memory than the api reads.
+    """
     with LocalCluster(1) as cluster:
         for value in ("first", "second"):
             wait_until(partial(is_written, cluster, value), "a write succeeds")
@@ -48,10 +50,10 @@ def is_written(cluster: LocalCluster, value: str) -> bool:
 
 
 def test_a_put_wakes_no_api_but_that_of_the_node_that_was_asked() -> None:
-    """How often a put wakes the other processes depends on the disk, since each commit that is told late has a time
-    limit; tests/consensus counts those messages on a simulated clock.
+    """How often a put wakes the other processes depends on the disk, because delayed commit notifications are sent
+    after a timeout. tests/consensus counts those messages on a simulated clock.
 
-    Planted bug: storage tells the api of every step.
+    Planted bug: storage notifies the api every time it applies entries.
     """
     with PatientCluster(3) as cluster:
         works = RequestCostMeter(cluster).measure("put", 300)
@@ -61,7 +63,7 @@ def test_a_put_wakes_no_api_but_that_of_the_node_that_was_asked() -> None:
 
 @pytest.mark.parametrize("operation", ["GET, pipelined", "SET, pipelined"])
 def test_requests_that_come_together_share_their_wake_ups(operation: str) -> None:
-    """Planted bug: each of them is a message of its own to the node's other processes."""
+    """Planted bug: each request is sent to the node's other processes in a separate message."""
     with PatientCluster(3) as cluster:
         works = RequestCostMeter(cluster).measure(operation, 480)
     assert works["asked: api"].switches < 1

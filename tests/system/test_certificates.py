@@ -1,4 +1,4 @@
-"""A client certificate stands for the token of its name, on a real node."""
+"""Tests on a real node that a client certificate has the rights of the token with the same name."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def cluster() -> Iterator[EncryptedCluster]:
 
 
 def status(cluster: EncryptedCluster, path: str, *, shows: bool = True, **headers: str) -> int:
-    """Of a request by who has the certificate `client`, and shows it or not."""
+    """Return the HTTP status of a GET request. If `shows` is true, the client presents the certificate `client`."""
     keys = cluster.directory / "keys"
     shown = [str(keys / name) for name in ("client.crt", "client.key") if shows]
     asked = connection(cluster.host, cluster.base_port, Trust(str(keys / "ca.crt"), *shown), PATIENCE_S)
@@ -40,7 +40,10 @@ def status(cluster: EncryptedCluster, path: str, *, shows: bool = True, **header
 
 
 def test_it_may_do_what_the_token_of_its_name_may(cluster: EncryptedCluster) -> None:
-    """Through all lanes, until that is revoked. Planted bug: a header that a client can write itself."""
+    """This holds for HTTP and the Redis protocol, until the token is revoked.
+
+    Planted bug: the identity is taken from a header that a client can forge.
+    """
     assert status(cluster, "/key/own/a") == 401, "nobody has made that token"
     cluster.launch("token", "create", "client", "--read", "own/")
     allowed = {"/key/own/a": 200, "/key/own/a?consistency=stale": 200, "/auth/self": 200, "/key/b": 403, "/digest": 403}

@@ -1,4 +1,4 @@
-"""The Python client over three real nodes, while replies are lost and the leader is killed."""
+"""Tests of the Python client against three real nodes, while replies are lost and the leader is killed."""
 
 from __future__ import annotations
 
@@ -27,8 +27,11 @@ ELSEWHERE = "127.0.0.2"
 
 @contextlib.contextmanager
 def losing(cluster: LocalCluster, way: str, share: float) -> Iterator[tuple[list[str], list[LossyProxy]]]:
-    """Addresses behind which replies get lost, with those that lose them. For "native", the nodes' ports stand at
-    another address of this machine too, and HTTP loses nothing there.
+    """Run proxies that drop the fraction `share` of the replies. Yield the addresses for the client, and the lossy
+    proxies.
+
+    For "native", the proxies listen on the nodes' port numbers at another loopback address, and only the Redis protocol
+    loses replies.
     """
     if way == "http":
         with lossy(cluster, share) as droppers:
@@ -43,7 +46,9 @@ def losing(cluster: LocalCluster, way: str, share: float) -> Iterator[tuple[list
 
 @pytest.mark.parametrize("way", ["http", "native"])
 def test_increments_are_exact_without_a_line_of_retry_code(cluster: LocalCluster, way: str) -> None:
-    """Planted in vaultdb/client/_core/executor.py: another name for each try, and the sum is too high."""
+    """Planted bug in vaultdb/client/_core/executor.py: each retry uses a new idempotency key, so the sum is too
+    high.
+    """
     with (
         losing(cluster, way, 0.3) as (nodes, droppers),
         leader_killed(cluster) as over,

@@ -1,4 +1,4 @@
-"""`vaultdb compact` on real nodes, judged by the bytes in their files."""
+"""Tests of `vaultdb compact` on real nodes, which check the bytes in the nodes' files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Three real nodes: transactions, increments, exactly once, leases and conditions hold across nodes and retries."""
+"""Tests of transactions, increments, exactly-once writes, leases and conditional writes on three real nodes."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def post(cluster: LocalCluster, node: int, path: str, document: Any = None, **he
 
 
 def in_parallel(count: int, call: Callable[[int], Any]) -> list[Any]:
-    """The results of call(0) … call(count - 1), begun at the same time."""
+    """Run call(0) … call(count - 1) concurrently, starting at the same time, and return their results."""
     together = threading.Barrier(count)
 
     def run(number: int) -> Any:
@@ -51,7 +51,7 @@ def in_parallel(count: int, call: Callable[[int], Any]) -> list[Any]:
 
 
 def until_gone(cluster: LocalCluster, key: str) -> int:
-    """The monotonic nanosecond at which a linearizable read first missed `key`."""
+    """Wait until a linearizable read no longer finds `key`, and return the monotonic time in nanoseconds."""
     deadline_ns = deadline_after_ms(PATIENCE_S * 1000)
     while ms_until(deadline_ns) > 0:
         if cluster.get(0, key) is None:
@@ -61,8 +61,9 @@ def until_gone(cluster: LocalCluster, key: str) -> int:
 
 
 def test_one_of_fifty_writers_with_the_same_if_match_wins(three: LocalCluster) -> None:
-    """Promise: compare-and-set over all nodes, round after round. Catches: a condition that the api compares by a read
-    before it writes, instead of the state machine.
+    """Promise: compare-and-set has exactly one winner across all nodes, in every round.
+
+    Planted bug: the api checks the condition with a read before the write, instead of leaving it to the state machine.
     """
     revision = three.put(0, "race", "0").json["revision"]
     for round_ in range(5):
@@ -80,7 +81,9 @@ def test_one_of_fifty_writers_with_the_same_if_match_wins(three: LocalCluster) -
 
 
 def test_transfers_are_atomic(three: LocalCluster) -> None:
-    """Promise: money moves or does not; the sum is the same at every moment, on every node, and nobody overdraws."""
+    """Promise: a transfer happens completely or not at all. The total is constant on every node, and no account is
+    overdrawn.
+    """
     accounts = [f"account{i}" for i in range(4)]
     three.request(0, "POST", "/key", json.dumps(dict.fromkeys(accounts, "100")).encode())
     refused = []
@@ -107,7 +110,9 @@ def test_transfers_are_atomic(three: LocalCluster) -> None:
 
 
 def test_a_transaction_decides_between_rivals(three: LocalCluster) -> None:
-    """Promise: of many that claim the same order, one executes it; the others read in the same step who did."""
+    """Promise: of many clients that claim an order, one executes it. The others read the winner in the same
+    transaction.
+    """
 
     def claim(number: int) -> Any:
         owner = f"worker{number}"
@@ -126,7 +131,9 @@ def test_a_transaction_decides_between_rivals(three: LocalCluster) -> None:
 
 
 def test_increments_from_many_clients_are_exact(three: LocalCluster) -> None:
-    """Promise: no increment is lost or done twice; every client sees its own sums grow, and no sum comes twice."""
+    """Promise: no increment is lost or applied twice. Each client sees increasing values, and no value is returned
+    twice.
+    """
 
     def count(client: int) -> list[int]:
         sums = []
@@ -149,7 +156,9 @@ def test_increments_from_many_clients_are_exact(three: LocalCluster) -> None:
 
 
 def test_a_retry_at_another_node_gets_the_first_answer(three: LocalCluster) -> None:
-    """Promise: exactly once over nodes: the same answer byte for byte, and the header says that it is stored."""
+    """Promise: a write is executed once, and a retry on any node gets an identical body and a header that marks the
+    replay.
+    """
     for method, path, body in (
         ("POST", "/key/once/increment", b'{"by": 5}'),
         ("PUT", "/key/once-value", b"v"),
@@ -171,8 +180,8 @@ def test_a_retry_at_another_node_gets_the_first_answer(three: LocalCluster) -> N
 
 
 def test_a_session_survives_the_death_of_the_leader(three: LocalCluster) -> None:
-    """Promise: increments under session numbers, some answers dropped and retried at other nodes through kill -9 of
-    the leader's consensus process, are counted once each. The answers of the open window stay the same.
+    """Promise: increments with session sequence numbers are counted once each, although some are retried on other nodes
+    and the leader's consensus process is killed. Retries within the session's open window get the original result.
     """
     session = post(three, 0, "/session", {"ttl_ms": 600_000}).json["session"]
     values: dict[int, int] = {}
@@ -193,7 +202,7 @@ def test_a_session_survives_the_death_of_the_leader(three: LocalCluster) -> None
                     break
                 values[sequence] = reply.json["value"]
                 if sequence % 3:
-                    break  # else: the answer is "lost", and asked for once more
+                    break  # otherwise, pretend that the reply was lost, and retry
             else:
                 assert reply.status in (503, 504, 429), reply
                 threading.Event().wait(0.1)
@@ -207,7 +216,9 @@ def test_a_session_survives_the_death_of_the_leader(three: LocalCluster) -> None
 
 
 def test_ttl_is_never_early(three: LocalCluster) -> None:
-    """Promise: a key with ttl_ms is there for that long, counted from its answer back, and gone soon after."""
+    """Promise: a key with ttl_ms lives at least that long, measured from when the request was sent, and then
+    expires.
+    """
     begun_ns = monotonic_ns()
     assert three.request(0, "PUT", "/key/brief?ttl_ms=1200", b"v").status == 200
     assert three.request(1, "PUT", "/key/freed?ttl_ms=1200", b"v").status == 200
@@ -219,7 +230,7 @@ def test_ttl_is_never_early(three: LocalCluster) -> None:
 
 
 def test_keys_go_with_their_lease(three: LocalCluster) -> None:
-    """Promise: kept alive at any node, a lease lives on; left alone, it goes with all its keys at once."""
+    """Promise: a keepalive on any node extends a lease. Without keepalives, it expires together with all its keys."""
     lease = post(three, 0, "/lease", {"ttl_ms": LEASE_MS}).json["lease"]
     reply = three.request(1, "POST", f"/key?lease={lease}", b'{"member/a": "1", "member/b": "2"}')
     assert reply.status == 200, reply
@@ -249,15 +260,15 @@ def test_a_range_is_deleted_in_steps(three: LocalCluster) -> None:
 
 
 def test_the_replicas_agree(three: LocalCluster) -> None:
-    """Promise: after all of that, data and bookkeeping are the same everywhere."""
+    """Promise: after the preceding tests, all nodes have the same data and metadata."""
     three.put(0, "last", "write")
     three.digests()
 
 
 @pytest.mark.long
 def test_the_largest_writes_that_are_accepted_survive_a_restart() -> None:
-    """Catalogue row 40, etcd #14098: what passes the door is no burden for the log, its replay or the database. A byte
-    or an operation more is refused, and nothing of it happens.
+    """Catalogue row 40, etcd #14098: the log, its replay and the database can handle any write that the api accepts. A
+    write with one more byte or operation is rejected and has no effect.
     """
     heavy = {f"k{number}": random.Random(number).randbytes(limits.MIB // 2 - 1).hex() for number in range(4)}
     assert sum(len(key) + len(value) for key, value in heavy.items()) == limits.COMMAND_BYTES_MAX

@@ -1,4 +1,4 @@
-"""The demo as a user runs it, on a cluster of its own and on fewer days."""
+"""Runs the demo as a user would, on a fresh cluster and with fewer trading days."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_demo_on_a_running_cluster_exits_zero_and_says_what_it_verified(fresh_cl
 
 @pytest.mark.long
 def test_demo_notices_a_wrong_price(fresh_cluster: LocalCluster) -> None:
-    """The verification can fail: here the data set has one price that was never written, and no trade is booked."""
+    """The demo's verification must fail here, because one expected price was never written and no trades are booked."""
     script = (
         "import sys; from vaultdb import cli; from vaultdb.demo.scenario import Demo; whole = Demo._verify\n"
         "def verify(self):\n"

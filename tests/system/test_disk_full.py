@@ -1,4 +1,4 @@
-"""A full disk under a real cluster: writes are refused, the node stays up, and it recovers unaided."""
+"""Tests of a full disk under a real cluster: writes are refused, and the node stays up and recovers by itself."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ SETTINGS = {
     "storage.flush_interval_ms": "300",
     "supervisor.crash_loop_restarts": "2",
 }
-"""Flushed often: whatever cannot bear a full disk would show itself."""
+"""Frequent flushes expose any code that cannot handle a full disk."""
 
 
 class SmallDisk:
-    """A tmpfs of its own, with a ballast file that makes room when it is removed."""
+    """A dedicated tmpfs, with a ballast file that can be deleted to free space."""
 
     def __init__(self, path: Path, ballast_bytes: int = BALLAST_BYTES) -> None:
-        """Raises RuntimeError, leaving nothing, where that is not allowed."""
+        """Mount the tmpfs. If that is not permitted, remove the directory and raise RuntimeError."""
         self.path = path
         self._ballast = path / "ballast"
         self._filler = path / "filler"
@@ -54,7 +54,7 @@ class SmallDisk:
         self._ballast.write_bytes(b"\1" * ballast_bytes)
 
     def fill(self) -> None:
-        """Take every block that is left."""
+        """Use up all remaining blocks."""
         with open(self._filler, "wb", buffering=0) as file:
             try:
                 while file.write(b"\1" * limits.KIB):
@@ -90,7 +90,7 @@ def value_of(number: int) -> str:
 
 
 def write_until_refused(cluster: LocalCluster) -> dict[str, int]:
-    """Through all nodes, until one has no room; returns what was acknowledged."""
+    """Write to the nodes in turn until one reports a full disk, and return the acknowledged writes."""
     acknowledged: dict[str, int] = {}
     for number in range(WRITES_MAX):
         reply = cluster.put(number % cluster.nodes, f"fill/{number}", value_of(number))
@@ -108,25 +108,26 @@ def all_pids(cluster: LocalCluster) -> list[dict[str, int]]:
 
 
 def without_storage(pids: list[dict[str, int]]) -> list[dict[str, int]]:
-    """A flush that was in progress when the last block went fails; once there is room storage opens its database
-    anew.
+    """Omit the storage pids, which may change: a flush that is running when the disk fills up fails, and storage must
+    then reopen its database once there is space.
     """
     return [{name: pid for name, pid in node.items() if name != "storage"} for node in pids]
 
 
 def test_a_full_disk_is_survived(disk: SmallDisk) -> None:
-    """Three nodes on one disk that their own writes, and then somebody else's, fill to the last block. Writes are
-    refused with 507, linearizable and stale reads go on, no process ends; with room again writes succeed without
-    anyone's hand; nothing acknowledged is lost and the copies are equal.
+    """Three nodes share a disk that is filled completely, first by their own writes and then by another program.
 
-    Planted bugs that this catches: a log sink that raises; a flush that is tried without room (storage ends).
+    Writes are refused with 507, linearizable and stale reads continue, and no process exits. Once space is freed,
+    writes succeed again without an operator. No acknowledged write is lost, and the replicas are equal.
+
+    Planted bugs: the log sink raises an exception; a flush is attempted without free space, so storage exits.
     """
     with LocalCluster(3, settings=SETTINGS, directory=disk.path / "cluster") as cluster:
         before = all_pids(cluster)
         acknowledged = write_until_refused(cluster)
         assert len(acknowledged) > 50, f"only {len(acknowledged)} writes were acknowledged: the run is void"
         refused = [507] * 3
-        # Each node looks for itself: what one that has not looked yet takes in could never be written.
+        # Each node checks the free space on its own. One that has not checked yet could accept a write that never fits.
         wait_until(
             lambda: [cluster.put(node, "full", "1").status for node in range(3)] == refused, "refusals", WITHIN_MS
         )
@@ -149,10 +150,10 @@ def test_a_full_disk_is_survived(disk: SmallDisk) -> None:
 
 
 def test_leadership_leaves_a_full_disk() -> None:
-    """Three nodes on disks of their own; the leader's fills up. Another one leads, and writes through the others
-    succeed all the time; with room again the node catches up and takes writes by itself.
+    """Each of three nodes has its own disk, and the leader's fills up. Another node takes over, and all writes through
+    the other nodes succeed. Once space is freed, the node catches up and accepts writes again by itself.
 
-    Planted bug that this catches: a full node that tells nobody, so that leadership goes round.
+    Planted bug: a node does not report its full disk to its peers, so leadership keeps rotating.
     """
     directory = Path(tempfile.mkdtemp(prefix="vdb"))
     with contextlib.ExitStack() as stack:

@@ -1,4 +1,4 @@
-"""Retries through lost replies and killed leaders: short runs of bench/faults/exactly_once.py."""
+"""Retries after lost replies and killed leaders: short runs of bench/faults/exactly_once.py."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 def test_every_increment_and_every_order_happens_once() -> None:
-    """Catalogue row 35: of every tenth request the reply is lost after it was done, and leaders are killed; what is
-    sent again under the same key or number of a session is answered, and not done again.
+    """Catalogue row 35: one reply in ten is lost after the request was executed, and leaders are killed. A retry with
+    the same idempotency key or session sequence number gets a reply, but is not executed again.
     """
     arguments = ("--increments", "3000", "--orders", "100", "--seed", "5")
     assert measure("exactly-once", *arguments).figures["increments_counted"] == 3_000
 
 
 def test_without_keys_the_harness_sees_what_is_done_twice() -> None:
-    """Its control, without which the test above would show nothing."""
+    """This is the control for the test above: it shows that the harness can detect duplicate execution."""
     found = measure("exactly-once", "--control", "--increments", "300", "--seed", "5").figures
     assert found["increments_counted"] > found["increments"]

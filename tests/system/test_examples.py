@@ -1,4 +1,4 @@
-"""The programs of examples/ over three real nodes: what docs/developing/recipes.md promises of each."""
+"""Runs the programs in examples/ against three real nodes, and checks what docs/developing/recipes.md promises."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ pytestmark = pytest.mark.system
 
 NODES = 3
 TTL_MS = 5_000
-"""For leases that should expire, but not just because a busy machine stalls."""
+"""The TTL of leases that are meant to expire. It is long enough to survive a stall on a busy machine."""
 IDLE_S = 30.0
-"""`leader_killed` waits this long for writes, since they may all have ended already."""
+"""The longest time that `leader_killed` waits for writes. The test may already have finished writing."""
 HISTORY_REVISIONS = 20_000
 UNDER_WAY_REVISIONS = 60
 VOID = "too few replies were lost: the run is void"
@@ -49,7 +49,7 @@ def cluster() -> Iterator[LocalCluster]:
 
 
 def addresses(cluster: LocalCluster, first: int = 0) -> list[str]:
-    """All nodes, `first` the first one asked."""
+    """Return the addresses of all nodes, starting with the node `first`."""
     return [f"127.0.0.1:{cluster.base_port + (first + n) % NODES}" for n in range(NODES)]
 
 
@@ -59,8 +59,9 @@ def client(nodes: list[str]) -> Client[str]:
 
 @contextlib.contextmanager
 def leader_killed(cluster: LocalCluster) -> Iterator[threading.Event]:
-    """The leader is killed once the work is in progress. The event: another one leads. At the end the dead one is
-    started again.
+    """Kill the leader once writes are in progress, and restart it on exit.
+
+    Yields an event that is set when another node has become the leader.
     """
     over = threading.Event()
     leader = cluster.leader()
@@ -87,7 +88,7 @@ def leader_killed(cluster: LocalCluster) -> Iterator[threading.Event]:
 
 
 def until(over: threading.Event, at_least: int) -> Iterator[int]:
-    """Numbers for as long as something goes on, and some more behind it."""
+    """Yield consecutive numbers until `over` is set, and then `at_least` more."""
     left = at_least
     for number in itertools.count():
         left -= over.is_set()
@@ -98,14 +99,14 @@ def until(over: threading.Event, at_least: int) -> Iterator[int]:
 
 @contextlib.contextmanager
 def lossy(cluster: LocalCluster, share: float = 0.3) -> Iterator[list[LossyProxy]]:
-    """Before each node one that drops this share of the replies."""
+    """Run a proxy in front of each node that drops the fraction `share` of the replies."""
     droppers = [LossyProxy(cluster.base_port + node, share, random.Random(node)) for node in range(NODES)]
     with served(droppers):
         yield droppers
 
 
 class Program:
-    """An example as a user runs it; its lines are read as they come."""
+    """Runs an example program as a subprocess, and reads its output line by line."""
 
     def __init__(self, cluster: LocalCluster, module: str, *arguments: str) -> None:
         command = [sys.executable, "-m", f"examples.{module}", "--nodes", ",".join(addresses(cluster)), *arguments]
@@ -127,7 +128,7 @@ class Program:
         self._process.stdout.close()
 
     def line(self, word: str) -> str:
-        """The next line that has this word."""
+        """Return the next output line that contains `word`."""
         seen: list[str] = []
         while True:
             try:
@@ -155,7 +156,9 @@ def token_of(line: str) -> int:
 
 @pytest.mark.long
 def test_a_paused_holder_is_followed_by_a_greater_token_and_its_late_write_is_refused(cluster: LocalCluster) -> None:
-    """The pause that no lock alone survives: the first holder wakes up and goes on as if nothing had happened."""
+    """A lock alone cannot protect against this: the paused holder resumes and continues as if it still held the
+    lock.
+    """
     hold = ("locks", "paused", "--ttl-ms", str(TTL_MS))
     with Program(cluster, *hold[:2], "ann", *hold[2:]) as ann:
         first = token_of(ann.line("holds token"))
@@ -166,7 +169,7 @@ def test_a_paused_holder_is_followed_by_a_greater_token_and_its_late_write_is_re
             vault = Vault(addresses(cluster))
             wait_until(lambda: (one := vault.get("lock/paused/work")) and "bob" in one.text, "bob works")
             ann.signal(signal.SIGCONT)
-            assert token_of(ann.line("lost token")) == first  # and gives up what she has not got: bob keeps it
+            assert token_of(ann.line("lost token")) == first  # she releases the lock that she lost, and bob keeps it
             work = vault.get("lock/paused/work")
             assert work is not None
             assert work.text.startswith("bob")
@@ -178,9 +181,9 @@ def test_a_paused_holder_is_followed_by_a_greater_token_and_its_late_write_is_re
 
 
 def test_a_resource_outside_refuses_an_older_token(cluster: LocalCluster) -> None:
-    """A holder that stops keeping its lease alive, and does not know that time went by.
+    """The holder stops renewing its lease, and does not notice that it has expired.
 
-    Planted in examples/vault_locks.py: a put without the compare lets the late write through, and the test fails.
+    Planted bug in examples/vault_locks.py: a put without the comparison lets the late write through.
     """
     ann = Lock(Vault(addresses(cluster)), "outside", "ann", ttl_ms=TTL_MS)
     bob = Lock(Vault(addresses(cluster, 1)), "outside", "bob", ttl_ms=600_000)
@@ -206,7 +209,9 @@ def test_a_resource_outside_refuses_an_older_token(cluster: LocalCluster) -> Non
 
 @pytest.mark.long
 def test_a_lock_is_held_by_one_at_a_time_while_the_leader_is_killed(cluster: LocalCluster) -> None:
-    """Six owners on three nodes count up a value that only the lock protects: nothing is lost, tokens only grow."""
+    """Six owners on three nodes increment a value that only the lock protects. No update is lost, and the fencing
+    tokens strictly increase.
+    """
     tokens: list[int] = []
 
     with leader_killed(cluster) as over, ThreadPoolExecutor(6) as pool:
@@ -235,7 +240,7 @@ def test_an_election_is_watched_by_everybody(cluster: LocalCluster) -> None:
     assert next(seen)[0] is None
     first = ann.lock.acquire()
     assert next(seen) == ("ann", first)
-    second = bob.lock.acquire(within_s=PATIENCE_S)  # ann says nothing more
+    second = bob.lock.acquire(within_s=PATIENCE_S)  # ann does not renew her lease
     assert next(seen)[0] is None
     assert next(seen) == ("bob", second)
     leader = ann.leader()
@@ -250,10 +255,10 @@ def test_an_election_is_watched_by_everybody(cluster: LocalCluster) -> None:
 
 @pytest.mark.long
 def test_no_order_is_executed_twice_though_replies_are_lost(cluster: LocalCluster) -> None:
-    """Three workers race for the same orders, a third of all replies is lost, the leader dies. Every order is executed,
-    by one worker, once; every fill is counted once though the exchange reports each twice.
+    """Three workers race for the same orders, while 30% of the replies are lost and the leader is killed. Every order
+    is executed once, by one worker. Every fill is counted once, although the exchange reports it twice.
 
-    Planted in the client: another name for each try of a write, and some orders are never executed.
+    Planted bug in the client: each retry of a write uses a new idempotency key, so some orders are never executed.
     """
     exchange, placed = Exchange(), set[str]()
     with lossy(cluster) as droppers, leader_killed(cluster) as over, ThreadPoolExecutor(NODES) as pool:
@@ -281,12 +286,12 @@ def test_no_order_is_executed_twice_though_replies_are_lost(cluster: LocalCluste
 
 
 def test_without_a_name_a_lost_reply_loses_the_order(cluster: LocalCluster) -> None:
-    """Why compare-and-set alone is not enough: what was won looks lost when it is asked for again. (Were the sender to
-    take that for a success, two senders would execute the order.)
+    """Compare-and-set alone is not enough, because the retry of a successful write fails its condition. If senders
+    treated that failure as a success, two of them could execute the same order.
     """
     path, body = "/key/order/naive", b"SENT"
     first = cluster.request(0, "PUT", path, body, {"If-None-Match": "*"})
-    assert first.status == 200  # and suppose that nobody hears it
+    assert first.status == 200  # suppose that this reply is lost
     assert cluster.request(1, "PUT", path, body, {"If-None-Match": "*"}).status == 412
     named = {"If-None-Match": "*", "Idempotency-Key": "naive/1"}
     first = cluster.request(0, "PUT", f"{path}/named", body, named)
@@ -302,7 +307,7 @@ def test_the_state_machine_of_an_order(cluster: LocalCluster) -> None:
     with pytest.raises(NotPossible):
         book.place(Order(id="machine", symbol="JPM", quantity=11))
     with pytest.raises(NotPossible):
-        book.fill("machine", "1", 4)  # it was not sent
+        book.fill("machine", "1", 4)  # the order has not been sent yet
     assert book.claim("machine", "ann")
     assert not book.claim("machine", "bob")
     assert book.fill("machine", "1", 4).state is State.PARTLY_FILLED
@@ -321,14 +326,16 @@ def test_the_state_machine_of_an_order(cluster: LocalCluster) -> None:
 
 @pytest.mark.long
 def test_positions_agree_with_their_fills_and_never_pass_the_limit(cluster: LocalCluster) -> None:
-    """Three book the same fills over a network that loses replies, and the leader dies; audits go on meanwhile."""
+    """Three clients book the same fills while replies are lost, the leader is killed, and an auditor checks the
+    totals.
+    """
     limit = 250
     auditor = Positions(client(addresses(cluster, 1)), "desk", limit=limit)
     with lossy(cluster) as droppers, leader_killed(cluster) as over, ThreadPoolExecutor(NODES) as pool:
         names = [f"127.0.0.1:{dropper.port}" for dropper in droppers]
 
         def booker(number: int) -> int:
-            """The number of fills that were refused."""
+            """Book fills, and return how many were refused."""
             positions = Positions(client(names[number:] + names[:number]), "desk", limit=limit)
             refused = 0
             for one in until(over, 40):
@@ -371,8 +378,8 @@ def test_a_fill_over_the_limit_leaves_nothing_behind(cluster: LocalCluster) -> N
 
 @pytest.mark.long
 def test_every_reader_sees_whole_changes_only_and_all_of_them(cluster: LocalCluster) -> None:
-    """Two readers on each node, while two writers race and the leader dies: each state that a reader sees was written
-    as a whole, versions follow each other without a gap, and all end at the same.
+    """Two readers follow each node while two writers race and the leader is killed. No reader sees a partial change or
+    skips a version, and all end with the same state.
     """
     names = ("threshold", "window", "venue", "size")
     seen: dict[int, list[Config]] = {number: [] for number in range(2 * NODES)}
@@ -462,7 +469,9 @@ def test_the_programs_run_as_their_first_lines_say(cluster: LocalCluster) -> Non
 
 @pytest.mark.long
 def test_a_slow_display_skips_states_and_ends_at_the_last(cluster: LocalCluster) -> None:
-    """Quotes of one tick are never seen apart when the display keeps up, and what it shows last is the truth."""
+    """A display that keeps up sees all quotes of a tick together. One that falls behind still ends with the latest
+    quotes.
+    """
     publisher, ticks = client(addresses(cluster)), market_data.walk(seed=5)
     boards = market_data.boards(client(addresses(cluster, 1)))
     before = next(boards).revision
@@ -478,11 +487,11 @@ def test_a_slow_display_skips_states_and_ends_at_the_last(cluster: LocalCluster)
     assert next(late).quotes == board.quotes
 
 
-# Programs of the first release.
+# Compatibility with programs written for the first release.
 
 
 def test_a_vault_is_taken_for_a_client(cluster: LocalCluster) -> None:
-    """As the examples took it before there was a client; and its errors are those that such programs catch."""
+    """The examples accept a Vault in place of a Client, and raise the errors that programs using a Vault catch."""
     vault: Any = Vault(addresses(cluster))
     book = OrderBook(vault)
     book.place(Order(id="old", symbol="XOM", quantity=1))
@@ -516,8 +525,8 @@ def test_a_refusal_says_its_code_and_a_name_given_twice_is_refused(cluster: Loca
 @pytest.mark.long
 @pytest.mark.parametrize("client", [Vault, SessionVault])
 def test_every_increment_counts_once_though_replies_are_lost(cluster: LocalCluster, client: type[Vault]) -> None:
-    """Three clients at once, a third of all replies lost, the leader killed: every answer is that of the one time that
-    it happened.
+    """Three clients increment concurrently while 30% of the replies are lost and the leader is killed. Each increment
+    is executed once, and its reply is the result of that execution.
     """
     path = f"/key/count-{client.__name__}/increment"
     with lossy(cluster) as droppers, leader_killed(cluster) as over, ThreadPoolExecutor(NODES) as pool:

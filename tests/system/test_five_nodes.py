@@ -1,4 +1,4 @@
-"""Five real nodes: what the README promises a first user, and what survives which loss."""
+"""Tests of five real nodes: the README's promises to a new user, and the failures that the cluster survives."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ pytestmark = pytest.mark.system
 
 
 PAUSE_S = 0.01
-"""Between writes: what matters is that there are some at every moment, and each is read again in the end."""
+"""The pause between writes. Writes must be continuous, but not too many, because each is read back at the end."""
 
 
 class Load(threading.Thread):
-    """Writes numbered keys to one node after another until it is stopped, and remembers which were acknowledged."""
+    """Writes numbered keys to the nodes in turn until it is stopped, and records which writes were acknowledged."""
 
     def __init__(self, cluster: LocalCluster, nodes: list[int] | None = None) -> None:
         super().__init__(daemon=True)
@@ -46,7 +46,9 @@ class Load(threading.Thread):
         assert not self.is_alive(), "a write did not end within 30 s"
 
     def assert_nothing_lost(self, nodes: list[int]) -> None:
-        """Every acknowledged write is there on each of `nodes`, read linearizably on one and locally on the others."""
+        """Check every acknowledged write on each of `nodes`, with linearizable reads on the first and stale reads on
+        the rest.
+        """
         assert len(self.acknowledged) > 20, f"only {len(self.acknowledged)} writes: the run is void"
         for node in nodes:
             level = "linearizable" if node == nodes[0] else "stale"
@@ -76,7 +78,7 @@ def wait_until(condition: Callable[[], bool], what: str, within_ms: float = PATI
 
 
 def test_quick_start_of_the_readme(cluster: LocalCluster) -> None:
-    """The three curl commands, answer for answer."""
+    """The README's three curl commands get the documented responses."""
     assert cluster.request(0, "POST", "/key", b'{"price": "100.50"}').status == 200
     assert cluster.request(1, "GET", "/key/price").body == b'{"price": "100.50"}'
     status = cluster.full_status(2)
@@ -86,8 +88,10 @@ def test_quick_start_of_the_readme(cluster: LocalCluster) -> None:
 
 
 def test_a_write_is_seen_at_once_by_a_linearizable_read_on_every_node(cluster: LocalCluster) -> None:
-    """On real processes the race is too short to catch a node that skips the quorum round (planted: it passes); the
-    core's own tests do (`test_c10_…`, `test_c11_…` in tests/raft/test_failures.py). This shows that all parts join.
+    """This checks that the components work together.
+
+    It does not catch the planted bug of a node that skips the quorum round, because the race is too short with real
+    processes. `test_c10_…` and `test_c11_…` in tests/raft/test_failures.py catch that.
     """
     for number in range(60):
         assert cluster.put(number % 5, "counter", str(number)).status == 200
@@ -96,7 +100,7 @@ def test_a_write_is_seen_at_once_by_a_linearizable_read_on_every_node(cluster: L
 
 
 def test_a_multi_key_post_is_atomic_on_every_node(cluster: LocalCluster) -> None:
-    """All keys of one command carry one revision."""
+    """All keys written by one command have the same revision."""
     assert cluster.request(3, "POST", "/key", b'{"a": "1", "b": "2", "c": "3"}').status == 200
     for node in range(5):
         tags = {cluster.request(node, "GET", f"/key/{key}").headers["etag"] for key in "abc"}
@@ -111,7 +115,7 @@ def test_queued_writes_arrive(cluster: LocalCluster) -> None:
 
 
 def test_the_leader_is_killed_under_load(cluster: LocalCluster) -> None:
-    """Nothing acknowledged is lost, the others go on, and the dead node catches up when it is back."""
+    """No acknowledged write is lost, the other nodes keep serving, and the killed node catches up after its restart."""
     leader = cluster.leader()
     others = [node for node in range(5) if node != leader]
     with load(cluster, others) as running:
@@ -148,7 +152,9 @@ def test_a_follower_is_killed_under_load(cluster: LocalCluster) -> None:
     ],
 )
 def test_one_process_is_killed_under_load(cluster: LocalCluster, role: str, process: str) -> None:
-    """Its supervisor restarts it; requests meanwhile wait or get 503, and nothing acknowledged is lost."""
+    """The supervisor restarts the process. Requests wait or get 503 in the meantime, and no acknowledged write is
+    lost.
+    """
     leader = cluster.leader()
     node = leader if role == "leader" else (leader + 1) % 5
     with load(cluster) as running:
@@ -163,7 +169,7 @@ def test_one_process_is_killed_under_load(cluster: LocalCluster, role: str, proc
 
 
 def test_all_nodes_are_killed_at_once_and_restarted(cluster: LocalCluster) -> None:
-    """kill -9 of all twenty processes; RocksDB's unflushed part comes back from the log."""
+    """After kill -9 of all twenty processes, the data that RocksDB had not flushed is recovered from the log."""
     with load(cluster) as running:
         wait_until(lambda: len(running.acknowledged) > 200, "200 writes")
         pids = [cluster.pids(node) for node in range(5)]
@@ -184,7 +190,9 @@ def test_a_clean_stop_and_start_keeps_everything(cluster: LocalCluster) -> None:
 
 
 def test_two_dead_all_works_three_dead_only_stale_reads(cluster: LocalCluster) -> None:
-    """Graceful degradation, and the way back. 503 comes with Retry-After, and long before a request's time is over."""
+    """The cluster degrades gracefully and recovers. A 503 has a Retry-After header, and arrives long before the
+    timeout.
+    """
     assert cluster.put(0, "k", "before").status == 200
     leader = cluster.leader()
     dead = [leader, (leader + 1) % 5]
@@ -224,10 +232,11 @@ def test_two_dead_all_works_three_dead_only_stale_reads(cluster: LocalCluster) -
 
 
 def test_a_paused_leader_serves_no_stale_read_when_it_goes_on(cluster: LocalCluster) -> None:
-    """Catalogue rows 11 and 18: SIGSTOP for several election timeouts, with reads waiting at the old leader.
+    """Catalogue rows 11 and 18: the leader is stopped with SIGSTOP until another is elected, while reads wait on it.
 
-    A leader that skips its quorum round passes here nevertheless (planted): when it goes on, what its peers sent comes
-    before the reads. tests/raft/test_failures.py catches it; this is the same story on real processes.
+    This does not catch the planted bug of a leader that skips its quorum round, because the resumed leader handles its
+    peers' messages before the reads. tests/raft/test_failures.py catches it, and this test runs the same scenario with
+    real processes.
     """
     assert cluster.put(0, "k", "old").status == 200
     leader = cluster.leader()

@@ -1,4 +1,4 @@
-"""One configuration, one cluster: whatever number of its nodes is started, in whatever order."""
+"""Tests that one configuration yields one cluster, however many of its nodes are started and in whatever order."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.system
 
 @pytest.fixture
 def five(is_secure: bool) -> Iterator[LocalCluster]:
-    """Places for five nodes, none of which was ever started."""
+    """A cluster of five nodes that has never been started."""
     cluster = LocalCluster(5, is_secure=is_secure)
     yield cluster
     cluster.close()
@@ -30,7 +30,7 @@ def start(cluster: LocalCluster, nodes: int, *, exit_code: int = 0) -> str:
 
 
 def wait_for_voters(cluster: LocalCluster, *nodes: int) -> None:
-    """On a busy machine `start` returns before the last one has a vote."""
+    """Wait until exactly `nodes` are voters. On a busy machine, `start` may return before the last one is promoted."""
 
     def are_all() -> bool:
         members = cluster.request(nodes[0], "GET", "/cluster/members").json.get("members", ())
@@ -40,7 +40,7 @@ def wait_for_voters(cluster: LocalCluster, *nodes: int) -> None:
 
 
 def test_started_with_more_nodes_each_time_it_stays_one_cluster(five: LocalCluster, is_secure: bool) -> None:
-    """Every key is found on every node. Planted bug: nodes without data found a cluster of their own."""
+    """Every key can be read on every node. Planted bug: nodes without data found a separate cluster."""
     for nodes in (1, 3, 5):
         start(five, nodes)
         wait_for_voters(five, *range(nodes))
@@ -51,7 +51,7 @@ def test_started_with_more_nodes_each_time_it_stays_one_cluster(five: LocalClust
         five.stop()
 
     assert "only 2 of 5 voters are up, and 3 are needed" in start(five, 2, exit_code=1)
-    if is_secure:  # keys are not readable without a leader, since the node cannot know which tokens were revoked
+    if is_secure:  # without a leader, the node cannot know which tokens were revoked, so it refuses reads
         assert five.request(0, "GET", "/key/written/5?consistency=stale").status == 503
     else:
         assert five.get(0, "written/5", "stale") == "here"
@@ -59,7 +59,10 @@ def test_started_with_more_nodes_each_time_it_stays_one_cluster(five: LocalClust
 
 @pytest.mark.long
 def test_two_clusters_of_one_name_are_told_and_can_be_made_one(five: LocalCluster) -> None:
-    """As a version that founded one for every start left them. Planted bug: `status` finds a leader and a quorum."""
+    """A version that founded a new cluster on every start could leave data in this state.
+
+    Planted bug: `status` reports a leader and a quorum.
+    """
     start(five, 1)
     five.put(0, "which", "first")
     five.stop()
@@ -83,7 +86,7 @@ def test_two_clusters_of_one_name_are_told_and_can_be_made_one(five: LocalCluste
 
 
 def test_other_nodes_than_those_with_the_data_are_not_started_alone(five: LocalCluster) -> None:
-    """The order of the file decides who the first one is. And a cluster in which nothing was written is one, too."""
+    """The configuration's order decides which node is first. A cluster without keys still counts as a cluster."""
     start(five, 1)
     five.stop()
     five.config_path.write_text(five.config_text([1, 0]), encoding="utf-8")
@@ -95,13 +98,13 @@ def test_other_nodes_than_those_with_the_data_are_not_started_alone(five: LocalC
 
 @pytest.mark.long
 def test_on_machines_of_their_own_nodes_wait_to_be_added(is_secure: bool) -> None:
-    """The one that has data serves, the others say what to do, and a majority of empty ones founds nothing."""
+    """Nodes with data serve. An empty node founds no cluster, but waits and reports the command that adds it."""
     cluster = StandaloneCluster(3, settings={"cluster.founding_timeout_ms": "500"}, is_secure=is_secure)
     try:
         cluster.run(0, "--config", str(cluster.config_path), "--id", "0")
         cluster.run(1, "--config", str(cluster.config_path), "--id", "1")
         cluster.wait_until_up([0, 1])
-        cluster.leader(among=[0, 1])  # a majority founds it, after it has waited for the third
+        cluster.leader(among=[0, 1])  # a majority founds the cluster after waiting for the third node
         assert cluster.put(1, "k", "v").status == 200
         cluster.run(2)
         cluster.wait_until_up([2])

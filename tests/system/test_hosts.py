@@ -1,4 +1,4 @@
-"""Nodes on hosts of their own, as far as one machine can have them: packets are lost, names are not found."""
+"""Tests of nodes on separate hosts, simulated on one machine, with packet loss and DNS failures."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from vaultdb.runtime.clock import sleep_ms
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
 OUTAGE_MS = 24_000
-"""Left to itself the kernel would try to connect again some 10 s later."""
+"""After an outage of this length, the kernel's own backoff would delay the next connection attempt by about 10 s."""
 SOON_MS = 6_000
 LONG_MS = 120_000
 WRITES = 50
 BETWEEN_WRITES_MS = 200
-"""So they last as long as a look-up does."""
+"""This spreads the writes over the duration of a DNS lookup that gets no reply."""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -33,7 +33,7 @@ def _needs_network() -> None:
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[HostCluster]:
-    """Three hosts; each test leaves them healthy."""
+    """A cluster on three hosts. Each test must leave it healthy."""
     with HostCluster(3) as cluster:
         yield cluster
     assert cluster.processes() == [], "processes outlived the stop of the cluster"
@@ -44,7 +44,7 @@ def is_written(cluster: HostCluster, node: int) -> bool:
 
 
 def test_nodes_serve_soon_after_their_packets_were_lost_for_long(shared: HostCluster) -> None:
-    """Planted bug: leaving it to the kernel when a lost connection is tried again."""
+    """Planted bug: the timing of reconnection attempts is left to the kernel."""
     shared.network.cut()
     sleep_ms(OUTAGE_MS)
     shared.network.heal()
@@ -53,7 +53,7 @@ def test_nodes_serve_soon_after_their_packets_were_lost_for_long(shared: HostClu
 
 
 def test_a_dead_node_and_a_silent_dns_server_hold_up_no_write(shared: HostCluster) -> None:
-    """Planted bug: giving names to ZeroMQ, which looks them up where heartbeats wait."""
+    """Planted bug: host names are passed to ZeroMQ, whose blocking DNS lookups delay the heartbeats."""
     dead = shared.leader()
     alive = [node for node in range(shared.nodes) if node != dead]
     shared.clear_etc_hosts()
@@ -70,7 +70,10 @@ def test_a_dead_node_and_a_silent_dns_server_hold_up_no_write(shared: HostCluste
 
 
 def test_a_wrong_address_in_the_leaders_file_cuts_nobody_off(shared: HostCluster) -> None:
-    """There another node listens, and takes the connection. Planted bug: being content with that."""
+    """Another node listens at the wrong address and accepts the connection.
+
+    Planted bug: the leader treats that connection as working, and tries no other address.
+    """
     right = shared.config_of(0).read_text(encoding="utf-8")
     wrong = shared.config_text(range(shared.nodes), {2: shared.ports(1)["peer"]})
     elsewhere = wrong.replace(f'host = "{shared.host_of(2)}"', f'host = "{shared.network.address(1)}"')
@@ -87,7 +90,7 @@ def test_a_wrong_address_in_the_leaders_file_cuts_nobody_off(shared: HostCluster
 
 
 def test_hosts_that_boot_before_their_dns_server_answers_wait_for_it() -> None:
-    """Planted bug: ending as if the port were taken, which nobody restarts."""
+    """Planted bug: the node exits as if its port were taken, and is therefore not restarted."""
     with HostCluster(3) as cluster:
         cluster.stop()
         cluster.clear_etc_hosts()
@@ -102,7 +105,10 @@ def test_hosts_that_boot_before_their_dns_server_answers_wait_for_it() -> None:
 
 
 def test_a_host_that_takes_its_own_name_for_loopback_is_told_to_listen_elsewhere() -> None:
-    """As Debian's /etc/hosts has it. Planted bug: listening where nobody can reach the node, and saying "serving"."""
+    """Debian's /etc/hosts maps the host's own name to 127.0.1.1.
+
+    Planted bug: the node listens on an address that no peer can reach, and reports that it is serving.
+    """
     with HostCluster(3) as cluster:
         cluster.terminate(0)
         cluster.write_etc_hosts(0, vault0="127.0.1.1")
@@ -116,7 +122,7 @@ def test_a_host_that_takes_its_own_name_for_loopback_is_told_to_listen_elsewhere
 
 
 def leads(cluster: HostCluster, node: int) -> bool:
-    """Asks for it, too."""
+    """Request a leadership transfer to `node`, and return whether it is the leader."""
     cluster.request(node, "POST", "/cluster/leader", json.dumps({"id": node}).encode())
     return bool(cluster.status(node)["role"] == "leader")
 

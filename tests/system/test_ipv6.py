@@ -1,4 +1,4 @@
-"""Three nodes that know no address but ::1."""
+"""Tests of three nodes whose only address is ::1."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_a_write_on_one_node_is_read_on_another_though_the_leader_is_killed(clus
 
 
 def test_addresses_are_told_as_urls_need_them(cluster: LocalCluster) -> None:
-    """By a node's /status, by the command line and by the monitor, whose page makes links of them."""
+    """This covers a node's /status, the command line, and the monitor, whose page turns the addresses into links."""
     url = f"http://[::1]:{cluster.base_port + 1}"
     status = cluster.status(1)
     assert status["me"] == {"id": "node1", "address": f"[::1]:{cluster.ports(1)['peer']}", "http": url}
@@ -74,7 +74,7 @@ def test_the_monitors_page_links_to_the_nodes(cluster: LocalCluster, watched_pag
 
 
 def test_a_page_that_a_node_serves_may_write_there_and_no_other(cluster: LocalCluster) -> None:
-    """Origin and Host are compared with their brackets."""
+    """The comparison of the Origin and Host headers handles the brackets of an IPv6 address."""
     own, foreign = f"http://[::1]:{cluster.base_port}", f"http://[::1]:{cluster.monitor_port}"
     assert cluster.request(0, "PUT", "/key/page", b"1", {"Origin": own}).status == 200
     assert cluster.request(0, "PUT", "/key/page", b"2", {"Origin": foreign}).status == 403

@@ -1,4 +1,4 @@
-"""A secure cluster takes a node in and removes it, and no file is copied to the other hosts for that."""
+"""Tests that a node can join and leave a secure cluster without copying any file to the other hosts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NEW = 3
 
 @pytest.fixture
 def cluster() -> Iterator[SecureHostCluster]:
-    """Three nodes, and a host for another."""
+    """A cluster of three nodes, with a spare host for a fourth."""
     if reason := network.missing_requirement():
         pytest.skip(f"NOT TESTED: {reason}")
     with SecureHostCluster(4, founders=3) as running:
@@ -52,7 +52,10 @@ def test_a_node_joins_with_a_token_for_one_time_and_is_out_once_removed(cluster:
 
 
 def test_a_node_that_was_away_lets_in_a_leader_that_joined_meanwhile(cluster: SecureHostCluster) -> None:
-    """Its own log and file know nothing of that node: the others tell. Planted bug: they do not."""
+    """The new leader's key is in neither the returning node's log nor its key file, so its peers must send it.
+
+    Planted bug: they do not.
+    """
     cluster.terminate(2)
     _join(cluster)
     for path, body in (("members", {"change": "promote", "id": NEW}), ("leader", {"id": NEW})):
@@ -70,7 +73,7 @@ def test_a_node_that_was_away_lets_in_a_leader_that_joined_meanwhile(cluster: Se
 
 
 def _join(cluster: SecureHostCluster) -> str:
-    """As docs/operating/security.md has it. Return the token once the new node has the data."""
+    """Join a node as described in docs/operating/security.md. Return the join token once the node has the data."""
     host = cluster.network.address(NEW)
     cluster.copy_keys(cluster.administer("config", "keys", "node3", "--host", host, "--config", "production.toml"), NEW)
     with cluster.on_client_host():
@@ -93,5 +96,5 @@ def _log(cluster: SecureHostCluster, node: int) -> str:
 
 
 def _is_ready(cluster: SecureHostCluster, node: int) -> bool:
-    """Also when nobody answers yet."""
+    """Return whether the node is ready. A node that is not listening yet counts as not ready."""
     return cluster._is_up(node) and cluster.request(node, "GET", "/health/ready").status == 200

@@ -1,4 +1,4 @@
-"""What clients see when something happens to the leader: short runs of bench/faults/leader_faults.py."""
+"""Leader failures as clients see them: short runs of bench/faults/leader_faults.py."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
     "faults", [("kill", "consensus"), ("pause", "stall"), ("blackhole", "deaf", "mute")], ids=" ".join
 )
 def test_writes_and_reads_go_on(faults: tuple[str, ...]) -> None:
-    """Catalogue rows 11, 12, 15 and 18, each twice: while the fault lasts another node takes over; nothing acknowledged
-    is lost, and every node, those that come back and lag behind too, answers reads with what was acknowledged before
-    them.
+    """Catalogue rows 11, 12, 15 and 18: each fault is injected twice, and another node takes over while it lasts. No
+    acknowledged write is lost. Reads on every node, including one that has returned and lags, see all writes
+    acknowledged before the read.
     """
     arguments = ("--faults", *faults, "--rounds", "2", "--reads", "100")
     found = measure("leader-faults", *arguments).figures

@@ -1,4 +1,4 @@
-"""`vaultdb top` and the limits of tokens, on a real node with the Python client."""
+"""Tests of `vaultdb top` and of token limits, using a real node and the Python client."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def load_of(cluster: LocalCluster) -> dict[str, Any]:
 
 
 def test_a_client_without_a_token_is_known_by_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: its requests over HTTP and over the Redis protocol are those of one client."""
+    """Promise: its HTTP and Redis protocol requests are attributed to the same client."""
     monkeypatch.setenv("VAULTDB_CLIENT_NAME", "price feed")
     with PatientCluster(1) as cluster, Client(f"127.0.0.1:{cluster.ports(0)['http']}") as client:
 

@@ -1,4 +1,4 @@
-"""Members of a real cluster come and go under load, the leadership moves, and disks are lost or put back."""
+"""Tests of membership changes and leadership transfers under load, and of disks that are wiped or rolled back."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ELECTION_TIMEOUT_MS = 600
 
 @pytest.fixture
 def three(is_secure: bool) -> Iterator[Administrator]:
-    """Three nodes, with places for two more, and a writer that the test runs."""
+    """Three running nodes with room for two more, and a writer that the test must start."""
     with StandaloneCluster(NODES, founders=FOUNDERS, is_secure=is_secure) as cluster:
         yield Administrator(cluster, Writer(cluster, RATE, cluster.founders))
     assert cluster.processes() == [], "processes outlived the stop of the cluster"
@@ -39,8 +39,8 @@ def assert_nothing_lost(admin: Administrator) -> None:
 
 
 def test_three_nodes_grow_to_five_and_shrink_to_three_under_load(three: Administrator) -> None:
-    """Learners first, promoted together in a joint change; the leader is one of the two that are removed. No write is
-    lost, nothing stays joint, and the removed nodes, still running, cost nobody leadership or term.
+    """The new nodes join as learners and are promoted together in a joint change. The leader is one of the two removed
+    nodes. No write is lost, the joint configuration ends, and the removed nodes keep running without causing elections.
     """
     admin = three
     with running(admin.writer):
@@ -57,7 +57,9 @@ def test_three_nodes_grow_to_five_and_shrink_to_three_under_load(three: Administ
 
 
 def test_a_learner_without_a_process_is_not_promoted(three: Administrator) -> None:
-    """Catalogue row 21: nobody has heard of it, let alone of its having caught up: the answer is 409 and a sentence."""
+    """Catalogue row 21: the learner has never connected, so it has not caught up. The response is 409 with an
+    explanation.
+    """
     admin = three
     ports = {f"{kind}_port": port for kind, port in admin.cluster.ports(3).items()}
     admin.change([{"change": "add", "name": "node3", "host": "127.0.0.1", **ports}])
@@ -70,7 +72,7 @@ def test_a_learner_without_a_process_is_not_promoted(three: Administrator) -> No
 
 
 def test_the_leadership_is_handed_to_each_node_under_load(three: Administrator) -> None:
-    """On request, and no write fails: those that arrive meanwhile wait."""
+    """No write fails, because writes that arrive during a transfer wait for it to finish."""
     admin = three
     with running(admin.writer):
         hand_over(admin, transfers=2 * FOUNDERS)
@@ -87,8 +89,8 @@ def test_a_leader_that_is_stopped_cleanly_hands_over_first(three: Administrator)
 
 
 def is_calm(admin: Administrator) -> bool:
-    """Whether nobody is elected for some election timeouts. A busy machine may cause an election, but not one after
-    another.
+    """Return whether the leader and term stay the same for several election timeouts. A busy machine may cause one
+    election, but not a series.
     """
     before = admin.leader(), admin.term()
     sleep_ms(5 * ELECTION_TIMEOUT_MS)
@@ -96,13 +98,15 @@ def is_calm(admin: Administrator) -> bool:
 
 
 def is_admitted(cluster: StandaloneCluster, node: int) -> bool | None:
-    """None while its consensus process does not answer."""
+    """Return whether the node is admitted, or None if its consensus process does not respond."""
     admitted: bool | None = (cluster.status(node)["consensus"] or {}).get("admitted")
     return admitted
 
 
 def assert_it_does_not_vote(admin: Administrator, node: int) -> None:
-    """`node` has lost what it promised: it says so, and with it alone the third node elects nobody."""
+    """Check that `node`, which has lost acknowledged data, reports this and does not help the third node win an
+    election.
+    """
     cluster = admin.cluster
     wait_until(lambda: is_admitted(cluster, node) is False, f"node{node}'s insight")
     assert cluster.full_status(node)["consensus"]["notice"], "the node does not say why"
@@ -121,10 +125,10 @@ def assert_it_does_not_vote(admin: Administrator, node: int) -> None:
 
 
 def test_a_wiped_node_does_not_vote_until_it_is_let_in_again(three: Administrator) -> None:
-    """Catalogue row 23: its data directory is deleted and it is started under the same id. What was acknowledged with
-    its help must not depend on its vote; removed, and joined anew, it is a voter like any other.
+    """Catalogue row 23: a node's data directory is deleted, and the node is started with the same id. It must not vote,
+    because it has lost writes that it acknowledged. After it is removed and rejoins, it is a normal voter.
 
-    Planted bugs that this catches: an incarnation that nobody compares; votes that count although it was compared.
+    Planted bugs: log ids are not compared; the node's votes count although its log id differs.
     """
     admin = three
     cluster = admin.cluster
@@ -148,10 +152,11 @@ def test_a_wiped_node_does_not_vote_until_it_is_let_in_again(three: Administrato
 
 
 def test_an_old_copy_of_a_disk_does_not_vote(three: Administrator) -> None:
-    """Catalogue row 24: a copy of the data directory is put back after the node has acknowledged more. It is noticed,
-    does not vote, and does not crash in a loop.
+    """Catalogue row 24: an old copy of the data directory is put back after the node has acknowledged more writes. The
+    rollback is detected, and the node neither votes nor crashes in a loop.
 
-    Planted bug that this catches: a start below the promise that nobody compares (not noticed, and the vote counts).
+    Planted bug: the log is not compared with what the node had acknowledged, so the rollback goes unnoticed and its
+    vote counts.
     """
     admin = three
     cluster = admin.cluster

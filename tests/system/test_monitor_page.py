@@ -1,4 +1,4 @@
-"""The monitor's page on a real cluster: the leader is killed, and an operator sees the new one."""
+"""Tests that the monitor's page shows the new leader of a real cluster after the old one is killed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 def test_the_page_shows_the_new_leader_after_a_kill(fresh_cluster: LocalCluster, watched_page: WatchedPage) -> None:
-    """And says that the old one is down."""
+    """The page also shows that the old leader is down."""
     cluster = fresh_cluster
 
     def shown_leader(but: int | None = None) -> int:

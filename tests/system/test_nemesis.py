@@ -1,4 +1,4 @@
-"""Faults on real nodes: each one bites, and nothing of it is left once it is undone."""
+"""Tests of the chaos faults on real nodes: each fault takes effect, and leaves no trace once it is undone."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def shared() -> Iterator[OperatedCluster]:
 
 @pytest.fixture
 def cluster(shared: OperatedCluster) -> Iterator[OperatedCluster]:
-    """All members are well, before each test and after it."""
+    """The shared cluster, whose members are all healthy before and after each test."""
     nemesis = ChaosNemesis(shared, SEED)
     yield shared
     nemesis.heal()
@@ -47,7 +47,7 @@ def cluster(shared: OperatedCluster) -> Iterator[OperatedCluster]:
 
 
 def hit(cluster: OperatedCluster, name: str, *nodes: int, seed: int = SEED) -> AbstractContextManager[str]:
-    """One fault, on chosen nodes."""
+    """Return a context manager that injects the fault `name` on the given nodes."""
     return FAULTS[name].inject(FaultScope(cluster, list(nodes), random.Random(seed)))
 
 
@@ -61,7 +61,7 @@ def tended(cluster: OperatedCluster, condition: Callable[[], object], what: str)
 
 
 def roles(cluster: OperatedCluster) -> dict[int, str]:
-    """As the leader knows them."""
+    """Return the role of each member, according to the leader."""
     leader = cluster.leader_now()
     seen = None if leader is None else cluster.probe(leader)
     membership = ((seen or {}).get("consensus") or {}).get("membership", {"members": []})
@@ -77,7 +77,7 @@ def states(cluster: OperatedCluster, node: int) -> set[str]:
 
 
 def connected(cluster: OperatedCluster, node: int) -> set[int]:
-    """The peers that the node hears."""
+    """Return the peers to which the node is connected."""
     return {peer["id"] for peer in consensus_of(cluster, node)["peers"] if peer["connected"]}
 
 
@@ -86,7 +86,7 @@ def test_every_fault_has_a_test() -> None:
 
 
 def test_a_healed_cluster_converges(cluster: OperatedCluster) -> None:
-    """After many faults of all kinds at once."""
+    """The cluster is healed after many overlapping faults of all kinds."""
     nemesis = ChaosNemesis(cluster, SEED, every_s=2.0)
     cluster.put(0, "before", "1")
     nemesis.run(60.0)
@@ -99,7 +99,7 @@ def test_a_healed_cluster_converges(cluster: OperatedCluster) -> None:
 
 
 def test_killed_process(cluster: OperatedCluster) -> None:
-    """One of the children, with this seed."""
+    """With this seed, the fault kills one of the supervisor's children."""
     before = cluster.pids(1)
     with hit(cluster, "killed-process", 1, seed=2):
         wait_until(
@@ -151,7 +151,7 @@ def test_cut_off(cluster: OperatedCluster) -> None:
 
 
 def test_one_way(cluster: OperatedCluster) -> None:
-    """What a link carries shows in the packets that arrive, since no connection lives with one direction."""
+    """The direction is checked in the packet loss rules, because no TCP connection survives with only one direction."""
     with hit(cluster, "one-way", 1):
         wait_until(lambda: connected(cluster, 1) == set(), "node1 is alone", PATIENCE_S)
         links = {link for link, _ in cluster.network.losses}
@@ -170,7 +170,7 @@ def test_bridge(cluster: OperatedCluster) -> None:
 
 
 def test_lost_packets(cluster: OperatedCluster) -> None:
-    """That a share of the packets is lost is shown in tests/bench/harness/test_network.py."""
+    """tests/bench/harness/test_network.py checks that the packets are really dropped."""
     with hit(cluster, "lost-packets", 1):
         assert {link for link, percent in cluster.network.losses if percent < 100} == {
             link for other in (0, 2, 3, 4) for link in ((1, other), (other, 1))
@@ -183,7 +183,9 @@ def test_lost_packets(cluster: OperatedCluster) -> None:
 
 
 def test_slow_disk(cluster: OperatedCluster) -> None:
-    """Those who write are held up. That this makes a call late is shown in tests/bench/harness/test_strace.py."""
+    """The processes that write to disk are traced. tests/bench/harness/test_strace.py checks that this delays their
+    calls.
+    """
 
     def is_held_up(process: str) -> bool:
         return "\nTracerPid:\t0\n" not in Path(f"/proc/{cluster.pids(1)[process]}/status").read_text(encoding="utf-8")
@@ -195,7 +197,7 @@ def test_slow_disk(cluster: OperatedCluster) -> None:
 
 
 def test_failing_disk(cluster: OperatedCluster) -> None:
-    """The process ends with IO_FAILED, and another one takes its place."""
+    """The process exits with IO_FAILED and is restarted."""
 
     def failed() -> bool:
         cluster.put(1, "failing", "1")
@@ -207,14 +209,16 @@ def test_failing_disk(cluster: OperatedCluster) -> None:
 
 
 def test_full_disk(cluster: OperatedCluster) -> None:
-    """A write that finds no room at all ends the consensus process, and then it is 503 until there is some."""
+    """A write to a completely full disk makes the consensus process exit. The node then responds 503 until space is
+    freed.
+    """
     with hit(cluster, "full-disk", 1):
         wait_until(lambda: cluster.put(1, "full", "1").status in (503, 507), "the node refuses writes", PATIENCE_S)
     wait_until(lambda: cluster.put(1, "full", "1").status == 200, "the node takes writes", PATIENCE_S)
 
 
 def test_power_cut(cluster: OperatedCluster) -> None:
-    """What was not synced is gone, and the rest is there."""
+    """Synced data survives, and unsynced data is lost."""
     disk = cluster.disk_of(1)
     with (disk / "kept").open("wb", buffering=0) as file:
         file.write(b"synced")
@@ -231,7 +235,7 @@ def test_power_cut(cluster: OperatedCluster) -> None:
 
 
 def test_jumping_clock(cluster: OperatedCluster) -> None:
-    """The node's wall clock goes elsewhere while it runs, and comes back."""
+    """The running node's wall clock jumps, and is correct again after the fault."""
 
     def ahead_s() -> float:
         seen = cluster.probe(1)
@@ -272,7 +276,7 @@ def test_grown_cluster(cluster: OperatedCluster) -> None:
     wait_until(lambda: [*roles(cluster)] == [*range(MEMBERS)], "the leader lists the old members", PATIENCE_S)
 
 
-# Releases, and nodes that were away.
+# Other releases, and nodes that have fallen behind.
 
 
 def test_other_release(cluster: OperatedCluster) -> None:
@@ -299,8 +303,8 @@ def test_compaction(cluster: OperatedCluster) -> None:
 
 
 def test_changed_retention(cluster: OperatedCluster) -> None:
-    """A cluster that can go back to the released version has no rules, and a new one does. With this seed the
-    fault sets one.
+    """A cluster that can still be downgraded to the released version does not support retention rules, but a new
+    cluster does. With this seed, the fault sets a rule.
     """
     with pytest.raises(Unavailable, match="no rules"), hit(cluster, "changed-retention", 0):
         pass
@@ -316,7 +320,7 @@ def test_changed_retention(cluster: OperatedCluster) -> None:
 
 
 def consensus_of(cluster: OperatedCluster, node: int) -> dict[str, Any]:
-    """Returns the status of the node's consensus process. A busy machine may have to be asked several times."""
+    """Return the status of the node's consensus process. On a busy machine, this may take several requests."""
     found: dict[str, Any] = {}
 
     def answers() -> bool:
@@ -328,7 +332,7 @@ def consensus_of(cluster: OperatedCluster, node: int) -> dict[str, Any]:
 
 
 def test_left_behind(cluster: OperatedCluster) -> None:
-    """The node stays down until the logs are cut. One that returns sooner catches up without a snapshot."""
+    """The node stays down until the other logs are truncated. If it returned sooner, it would not need a snapshot."""
     node = (cluster.leader() + 1) % MEMBERS
     others = cluster.members - {node}
     cluster.kill(node)

@@ -1,4 +1,4 @@
-"""Things go wrong on five hosts, and the operator is told: a short run of bench/faults/alerting."""
+"""Faults on five hosts must alert the operator: a short run of bench/faults/alerting."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.timeout(1_800)]
 
 SITUATIONS = ("slow-disk", "no-token", "frozen-node", "certificate-ended")
 WITHIN_S = 600
-"""`vaultdb health` gives a node less than a second to answer. On a busy machine, it may take many runs until the node
-with the slow disk does.
+"""`vaultdb health` gives a node less than a second to respond. On a busy machine, it may take many runs before the node
+with the slow disk responds in time.
 """
 
 

@@ -1,4 +1,4 @@
-"""An operator's work on five hosts under load: a short run of bench/faults/operations.py."""
+"""Maintenance operations on five hosts under load: a short run of bench/faults/operations.py."""
 
 from __future__ import annotations
 

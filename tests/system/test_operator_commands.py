@@ -1,6 +1,6 @@
-"""An operator's everyday commands, on a plain and on a secure cluster.
+"""Tests of an operator's everyday commands, on a plain and on a secure cluster.
 
-The stories about founding, members, backups, rebuilds and recovery have their own files, and run on both kinds too.
+The tests of founding, membership, backups, rebuilds and recovery are in separate files, and also use both kinds.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ NODES = 3
 
 @pytest.fixture(scope="module")
 def cluster(is_secure: bool) -> Iterator[LocalCluster]:
-    """Each test leaves all nodes running."""
+    """A cluster shared by the module. Each test must leave all nodes running."""
     with LocalCluster(NODES, is_secure=is_secure) as running:
         yield running
     assert running.processes() == [], "processes outlived the stop of the cluster"
@@ -59,7 +59,7 @@ def test_keys_are_exported_and_imported(cluster: LocalCluster, tmp_path: Path) -
 
 @pytest.mark.long
 def test_nodes_are_killed_restarted_and_stopped(cluster: LocalCluster, tmp_path: Path) -> None:
-    """The last node is restarted without a quorum, so it has not heard of a leader when it is inspected."""
+    """The last node's api process restarts without a quorum, so it knows no leader when it is inspected."""
     cluster.launch("put", "kept", "yes")
     cluster.launch("transfer", "node0")
     cluster.kill(1, "storage")
@@ -84,7 +84,7 @@ def test_nodes_are_killed_restarted_and_stopped(cluster: LocalCluster, tmp_path:
 
 @pytest.mark.long
 def test_a_node_joins_is_promoted_and_is_removed(cluster: LocalCluster, tmp_path: Path, is_secure: bool) -> None:
-    """It has a data directory of its own, so `stop` cannot stop it, and must say so."""
+    """The joined node uses a separate data directory, so `stop` cannot stop it and must report that."""
     if is_secure:
         cluster.launch("config", "keys", "node3", "--host", cluster.host)
     seed = f"{'https' if is_secure else 'http'}://{cluster.host}:{cluster.base_port}"
@@ -107,8 +107,8 @@ def test_a_node_joins_is_promoted_and_is_removed(cluster: LocalCluster, tmp_path
 def test_new_machines_are_added_while_the_old_one_keeps_running(
     is_secure: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The old machine has neither the new file nor the new keys, and the operator's token is not the root token. The
-    two new nodes are a majority of their file, and still must not found a cluster.
+    """The old machine has neither the new configuration nor the new keys, and the operator's token is not the root
+    token. The two new nodes are a majority of their configuration, but must not found a cluster.
     """
     cluster = StandaloneCluster(
         NODES, founders=1, settings={"cluster.founding_timeout_ms": "5000"}, is_secure=is_secure

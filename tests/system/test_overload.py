@@ -1,4 +1,4 @@
-"""More than a cluster can take, and writes that nobody can decide: clients are told, and no memory fills."""
+"""Tests of overload and of writes that cannot be committed: clients get errors, and memory use stays bounded."""
 
 from __future__ import annotations
 
@@ -30,7 +30,9 @@ def three() -> Iterator[LocalCluster]:
 
 
 def offered(cluster: LocalCluster, stopped: list[int], value: str, rate: float, connections: int) -> LoadStats:
-    """What became of writes of this value, while these nodes were stopped. No process may grow without a bound."""
+    """Send writes of `value` while the `stopped` nodes are paused, and return the outcomes. Check that memory stays
+    bounded.
+    """
     requests = [http_request("PUT", f"/key/{number}", value) for number in range(100)]
     ports = [cluster.ports(node)["http"] for node in range(NODES) if node not in stopped]
     with PacedClients(ports, connections, paced.classify_http) as clients:
@@ -43,8 +45,8 @@ def offered(cluster: LocalCluster, stopped: list[int], value: str, rate: float, 
 
 
 def test_a_flood_is_served_or_refused(three: LocalCluster) -> None:
-    """Catalogue rows 14 and 38: more writes than the nodes can take, one of which is stopped. Each is done, or refused
-    with 429 or 503 and the time to come again.
+    """Catalogue rows 14 and 38: one node is paused, and the others get more writes than they can handle. Each write
+    succeeds, or is refused with 429 or 503 and a Retry-After header.
     """
     leader = three.leader()
     found = offered(three, [(leader + 1) % NODES], "x" * 100, 20_000, 1_000).counts()
@@ -53,8 +55,8 @@ def test_a_flood_is_served_or_refused(three: LocalCluster) -> None:
 
 
 def test_large_values_for_a_silent_follower_fill_no_memory(three: LocalCluster) -> None:
-    """Catalogue row 39, CockroachDB #90314: what is sent to one follower is bounded in bytes. A disk
-    that takes longer than a request may is no fault of the nodes.
+    """Catalogue row 39, CockroachDB #90314: the data in flight to one follower is limited in bytes. A 504 is allowed,
+    because a slow disk may exceed the request timeout.
     """
     leader = three.leader()
     found = offered(three, [(leader + 1) % NODES], "x" * limits.VALUE_BYTES_MAX, 200, 50).counts()
@@ -63,7 +65,9 @@ def test_large_values_for_a_silent_follower_fill_no_memory(three: LocalCluster) 
 
 
 def test_writes_without_a_quorum_fill_no_memory(three: LocalCluster) -> None:
-    """Catalogue row 39: the leader goes on alone. Some may have happened, and their clients are told so."""
+    """Catalogue row 39: the leader loses both followers. Every write is refused, or gets 504 if its outcome is
+    unknown.
+    """
     leader = three.leader()
     others = [node for node in range(NODES) if node != leader]
     found = offered(three, others, "x" * limits.VALUE_BYTES_MAX, 200, 50).counts()

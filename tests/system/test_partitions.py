@@ -1,4 +1,4 @@
-"""Real nodes whose links are cut, in one direction or in both: no stale read, no livelock, no disturbance after."""
+"""Tests of one-way and two-way partitions between real nodes: no stale reads, no livelock, no disruption on healing."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns, ms_until
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
 ELECTION_TIMEOUT_MS = 600
-"""The longest one of the default configuration."""
+"""The maximum election timeout in the default configuration."""
 CALM_TIMEOUTS = 5
 RETURNS_MAX = 5
 PATIENT = {"raft.heartbeat_ms": "300", "raft.election_timeout_min_ms": "1500", "raft.election_timeout_max_ms": "3000"}
-"""A leader that was cut off believes in itself for 1.5 to 3 s."""
+"""With these settings, an isolated leader keeps its role for 1.5 to 3 s."""
 READERS = 3
 
 
 @pytest.fixture(scope="module")
 def relayed() -> Iterator[StandaloneCluster]:
-    """Five nodes behind relays; each test leaves them healed and healthy."""
+    """Five nodes connected through relays. Each test must leave them connected and healthy."""
     with StandaloneCluster(5, is_relayed=True) as cluster:
         yield cluster
     assert cluster.processes() == [], "processes outlived the stop of the cluster"
@@ -39,7 +39,7 @@ def relayed() -> Iterator[StandaloneCluster]:
 
 @pytest.fixture
 def healed(relayed: StandaloneCluster) -> Iterator[StandaloneCluster]:
-    """As `relayed`, for tests that cut links: heals them, and then every node must hold the same."""
+    """The `relayed` cluster. After the test, all links are healed, and all replicas must be equal."""
     yield relayed
     relayed.partitions.heal()
     relayed.leader()
@@ -47,14 +47,14 @@ def healed(relayed: StandaloneCluster) -> Iterator[StandaloneCluster]:
 
 
 class ReadersAt:
-    """Threads that read one key from one node, linearizably, again and again; remembers what each read saw."""
+    """Threads that repeatedly read one key from one node with linearizable reads, and record the results."""
 
     def __init__(self, cluster: StandaloneCluster, node: int, key: str) -> None:
         self._cluster, self._node, self._key = cluster, node, key
         self._done = threading.Event()
         self._threads = [threading.Thread(target=self._read, daemon=True) for _ in range(READERS)]
         self.seen: list[tuple[int, str | None]] = []
-        """(begun, value) of the reads that were answered; begun in monotonic nanoseconds."""
+        """The start time, in monotonic nanoseconds, and the value of each successful read."""
         self.refused = 0
 
     def __enter__(self) -> ReadersAt:
@@ -86,7 +86,7 @@ def others_than(cluster: StandaloneCluster, node: int) -> list[int]:
 
 
 def write_through(cluster: StandaloneCluster, node: int, key: str, value: str) -> None:
-    """Until it is acknowledged. A failure tells the last answer, and how the nodes see the cluster."""
+    """Retry a write until it is acknowledged. On a timeout, report the last response and the status of each node."""
     last = ""
 
     def is_written() -> bool:
@@ -110,7 +110,7 @@ def write_through(cluster: StandaloneCluster, node: int, key: str, value: str) -
 
 
 def is_calm(cluster: StandaloneCluster, quorum: list[int]) -> bool:
-    """Whether its members take all writes, in one term, for some election timeouts."""
+    """Return whether the nodes in `quorum` accept every write, in one term, for several election timeouts."""
     term = cluster.status(cluster.leader(among=quorum))["term"]
     end_ns = deadline_after_ms(CALM_TIMEOUTS * ELECTION_TIMEOUT_MS)
     while ms_until(end_ns) > 0:
@@ -121,11 +121,13 @@ def is_calm(cluster: StandaloneCluster, quorum: list[int]) -> bool:
 
 @pytest.mark.long
 def test_a_deposed_leader_that_does_not_know_it_serves_no_stale_read() -> None:
-    """Catalogue rows 11 and 14. The leader is cut off in both directions; the others notice at once, because their
-    connections to it break, elect another and commit a write. The old one believes in itself for another second, and a
-    linearizable read that begins there then must be refused, or wait, but not answer with the old value.
+    """Catalogue rows 11 and 14: the leader is cut off in both directions.
 
-    Planted bug that this catches: read rounds that are confirmed without asking anybody (the old value comes back).
+    The others notice at once because their connections to it are reset, so they elect a new leader and commit a write.
+    The old leader keeps its role for about another second. A linearizable read that it receives then must fail or wait,
+    and must not return the old value.
+
+    Planted bug: reads are confirmed without contacting a quorum, so the old value is returned.
     """
     with StandaloneCluster(3, settings={**PATIENT, "raft.leases": "false"}, is_relayed=True) as cluster:
         for _ in range(10):
@@ -139,7 +141,7 @@ def test_a_deposed_leader_that_does_not_know_it_serves_no_stale_read() -> None:
             write_through(cluster, new, "k", "new")
             if cluster.status(old)["role"] == "leader":
                 break
-            cluster.partitions.heal()  # on a busy machine the old one may know already: that shows nothing
+            cluster.partitions.heal()  # on a busy machine, the old leader may have stepped down already, so try again
         else:
             pytest.fail("the old leader knew already each time")
         with contextlib.suppress(Unavailable):
@@ -151,11 +153,12 @@ def test_a_deposed_leader_that_does_not_know_it_serves_no_stale_read() -> None:
 
 @pytest.mark.long
 def test_a_lease_ends_before_the_others_elect() -> None:
-    """Catalogue row 12, with reads that keep the lease alive until the leader is cut off. Followers have promised to
-    hold to it, so breaking their connections does not hurry them; when another leads, the lease is over.
+    """Catalogue row 12: reads keep the leader's lease alive until the leader is cut off. The followers have promised to
+    respect the lease, so resetting their connections does not bring the election forward. The lease has expired by the
+    time another node leads.
 
-    Planted bugs that this catches: a lease that never ends; a follower that forgets its promise when its connection
-    breaks; reads that are confirmed without asking anybody.
+    Planted bugs: the lease never expires; a follower forgets its promise when its connection breaks; reads are
+    confirmed without contacting a quorum.
     """
     with StandaloneCluster(3, settings=PATIENT, is_relayed=True) as cluster:
         old = cluster.leader()
@@ -176,7 +179,9 @@ def test_a_lease_ends_before_the_others_elect() -> None:
 
 @pytest.mark.parametrize("direction", ["to the leader", pytest.param("from the leader", marks=pytest.mark.long)])
 def test_a_one_sided_partition_makes_no_stale_read(healed: StandaloneCluster, direction: str) -> None:
-    """Reads run at the old leader all the time. One that hears nobody steps down; one that nobody hears is told."""
+    """Clients keep reading from the old leader. If it cannot receive, it steps down. If it cannot send, it learns of
+    the new leader.
+    """
     cluster = healed
     old = cluster.leader()
     others = others_than(cluster, old)
@@ -194,7 +199,7 @@ def test_a_one_sided_partition_makes_no_stale_read(healed: StandaloneCluster, di
 
 
 def addresses_tried(cluster: StandaloneCluster, node: int, peer: int) -> list[str]:
-    """The addresses at which `node` has missed `peer` by its log; none as long as it has not."""
+    """Return the addresses at which `node` has failed to reach `peer` so far, according to its log."""
     for line in (cluster.directory / f"node{node}.err").read_text(encoding="utf-8").split("\n")[:-1]:
         if "a member cannot be reached" in line and (told := json.loads(line))["peer"] == peer:
             return [*told["addresses"]]
@@ -202,10 +207,10 @@ def addresses_tried(cluster: StandaloneCluster, node: int, peer: int) -> list[st
 
 
 def test_a_node_knows_no_way_round_a_cut_link(healed: StandaloneCluster) -> None:
-    """One that looks for a peer tries every address that it was told. A link that only seems to be cut leaves another
-    partition than the test means, perhaps one in which a node cannot have a leader.
+    """A node tries every address that it knows for a peer. If one of them bypassed the cut link, the tests would run
+    with a different partition than intended, possibly one in which a node cannot have a leader.
 
-    Planted bug: files that name the relays, while the nodes tell each other where they listen.
+    Planted bug: the configuration files name the relays, but the nodes advertise their real addresses to each other.
     """
     healed.partitions.cut((0, 1))
     wait_until(lambda: addresses_tried(healed, 0, 1) != [], "node0 misses node1")
@@ -237,7 +242,7 @@ def two_halves_and_a_bridge(leader: int, others: list[int]) -> tuple[list[Link],
 
 
 def one_follower_and_the_leader_lost_each_other(leader: int, others: list[int]) -> tuple[list[Link], list[int]]:
-    """What took Cloudflare's control plane down for six hours in 2020."""
+    """This is the partition that took Cloudflare's control plane down for six hours in 2020."""
     lonely, *rest = others
     return [(leader, lonely), (lonely, leader)], [leader, *rest]
 
@@ -256,7 +261,7 @@ SHAPES: list[Callable[[int, list[int]], tuple[list[Link], list[int]]]] = [
     one_follower_and_the_leader_lost_each_other,
     a_follower_hears_nobody,
 ]
-"""Each gives the links to cut, and a quorum whose members all hear each other."""
+"""Each function returns the links to cut, and a quorum whose members remain fully connected."""
 
 
 @pytest.mark.parametrize(
@@ -267,10 +272,10 @@ SHAPES: list[Callable[[int, list[int]], tuple[list[Link], list[int]]]] = [
 def test_a_connected_quorum_goes_on(
     healed: StandaloneCluster, shape: Callable[[int, list[int]], tuple[list[Link], list[int]]]
 ) -> None:
-    """Catalogue row 15: every member of the quorum takes writes again, and then the term does not move any more,
-    however long the partition lasts. A busy machine may cause an election, but not one after another.
+    """Catalogue row 15: every member of the quorum accepts writes again, and the term then stays the same while the
+    partition lasts. A busy machine may cause one election, but not a series.
 
-    Planted bug that this catches: a leader that does not step down when it hears no quorum (`leader_hears_nobody`).
+    Planted bug: a leader that receives nothing from a quorum does not step down (`leader_hears_nobody`).
     """
     cluster = healed
     leader = cluster.leader()
@@ -283,11 +288,11 @@ def test_a_connected_quorum_goes_on(
 
 @pytest.mark.long
 def test_a_follower_that_was_away_comes_back_quietly() -> None:
-    """Catalogue row 17: cut off for some election timeouts under load, then healed: leader and term are the same. It is
-    tried again when they are not, for a busy machine may cause an election too; `python -m bench prevote` takes longer
-    absences, and measures.
+    """Catalogue row 17: a follower is cut off for several election timeouts under load. After it returns, the leader
+    and term are unchanged. The test makes several attempts, because a busy machine may also cause an election.
+    `python -m bench prevote` measures longer absences.
 
-    Planted bug that this catches: PreVote switched off (`raft.pre_vote`), with which every return costs a leader.
+    Planted bug: PreVote (`raft.pre_vote`) is disabled, so every return deposes the leader.
     """
     election_ms = 150
     with StandaloneCluster(3, settings=timings(election_ms), is_relayed=True) as cluster:

@@ -26,21 +26,21 @@ SEED = "7"
 
 
 def test_nothing_acknowledged_is_lost_in_power_cuts() -> None:
-    """Catalogue rows 2, 3, 24, 30: under load and while starting, all nodes lose their power at once; every
-    acknowledged write is there, no node needs a hand, all nodes have the same state.
+    """Catalogue rows 2, 3, 24, 30: all nodes lose power at once, under load and during startup. Every acknowledged
+    write survives, no node needs manual repair, and all nodes have the same state.
 
-    Planted bugs that the harness caught: a log that is not synced; a log that is cut above what RocksDB has flushed.
+    Planted bugs: the log is not synced; the log is truncated beyond what RocksDB has flushed.
     """
     assert measure("power-cut", "--cycles", "4", "--nodes", "3", "--seed", SEED).figures["cuts"] >= 4
 
 
 def test_the_harness_notices_what_is_lost_when_nothing_is_synced() -> None:
-    """The control: when the syncs of all logs are faked, acknowledged writes are lost, and the harness says so."""
+    """This is the control: if all log syncs are faked, acknowledged writes are lost, and the harness reports it."""
     assert measure("power-cut", "--control", "--nodes", "3", "--seed", SEED).figures["writes_lost"] > 0
 
 
 def test_broken_off_it_leaves_nothing_behind() -> None:
-    """Neither processes nor mounts nor loop devices nor files, when it is ended in the middle of a cycle."""
+    """A harness that is terminated in the middle of a cycle leaves no processes, mounts, loop devices or files."""
     process = subprocess.Popen(
         [sys.executable, "-m", "bench", "power-cut", "--nodes", "3", "--seed", SEED],
         cwd=ROOT, stdout=subprocess.PIPE, text=True,
@@ -52,7 +52,7 @@ def test_broken_off_it_leaves_nothing_behind() -> None:
         if first.startswith("SKIPPED"):
             pytest.skip(first.strip())
         where = process.stdout.readline().removeprefix("data in ").strip()
-        process.stdout.readline()  # the first cycle, so that everything runs
+        process.stdout.readline()  # wait for the first cycle, so that everything is running
         process.send_signal(signal.SIGTERM)
         process.communicate(timeout=60)
     assert process.returncode not in (0, 1, SKIPPED)
@@ -64,7 +64,7 @@ def test_broken_off_it_leaves_nothing_behind() -> None:
 
 
 def _mentions(directory: Path) -> list[str]:
-    """Command lines, mounts and loop devices in which the directory occurs."""
+    """Return the command lines, mounts and loop devices that mention the directory."""
     lines = Path("/proc/self/mounts").read_text(encoding="utf-8").splitlines()
     lines += [backing.read_text(encoding="utf-8") for backing in Path("/sys/block").glob("loop*/loop/backing_file")]
     for process in Path("/proc").glob("[0-9]*/cmdline"):
@@ -85,7 +85,7 @@ def disk() -> Iterator[LoopDisk]:
 
 
 def test_a_cut_drops_what_was_not_synced_and_nothing_else(disk: LoopDisk) -> None:
-    """The ground on which the harness stands."""
+    """The power cut harness relies on this behaviour of LoopDisk."""
     for name in ("synced", "unsynced"):
         (disk.path / name).write_bytes(name.encode())
         if name == "synced":

@@ -1,4 +1,4 @@
-"""Killed processes under load, and what supervisors must not do: short runs of bench/faults/process_kills.py."""
+"""Process kills under load, and the safety of supervisors: short runs of bench/faults/process_kills.py."""
 
 from __future__ import annotations
 
@@ -10,19 +10,20 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 def test_killed_storage_applies_each_entry_once() -> None:
-    """Catalogue row 30: after kill -9 the entries that RocksDB lost are applied again, and none twice: revision and
-    state are what the acknowledged writes make them, on all nodes.
+    """Catalogue row 30: after kill -9, the entries that RocksDB lost are applied again, and none is applied twice. On
+    all nodes, the revision and the state match the acknowledged writes.
 
-    Planted bug that this caught: storage that comes up one entry ahead of its data.
+    Planted bug: storage restarts with an applied index one entry ahead of its data.
     """
     arguments = ("--kills", "8", "--processes", "storage", "--nodes", "3", "--seed", "3")
     assert measure("process-kills", *arguments).figures["kills"] == 8
 
 
 def test_supervisors_touch_no_strangers_and_give_up_on_a_crash_loop() -> None:
-    """Catalogue row 42, as a user meets it: stale files name living strangers, and a process dies whenever it comes up.
+    """Catalogue row 42, end to end: stale status files contain the pids of unrelated live processes, and a process
+    crashes on every start.
 
-    Planted bug that this catches: a process is known by its pid alone.
+    Planted bug: a process is identified by its pid alone.
     """
     found = measure("process-kills", "--kills", "3", "--nodes", "3", "--seed", "4").figures
     assert found["strangers_killed"] == 0

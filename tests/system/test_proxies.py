@@ -50,7 +50,7 @@ APACHE_MODULES = (
     *("proxy", "proxy_http", "proxy_balancer", "lbmethod_byrequests"),
 )
 KEYS = {"h//a": "h//a", "/config/a": "%2Fconfig/a", "a/../b": "a/../b", "a b+c%": "a%20b+c%25"}
-"""Keys, and how a client may send them."""
+"""Maps each key to a form in which a client may send it in a URL path."""
 
 
 @pytest.fixture(scope="module")
@@ -60,7 +60,7 @@ def cluster() -> Iterator[LocalCluster]:
 
 
 def example(language: str, cluster: LocalCluster, directory: Path, port: int) -> str:
-    """The configuration on the page, for this cluster, port and directory."""
+    """Return the manual's example configuration, adapted to this cluster, port and directory."""
     found = re.search(rf"```{language}\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL)
     assert found is not None
     text = found[1].replace("/etc/ssl/", f"{directory}/")
@@ -96,7 +96,7 @@ def started(name: str, cluster: LocalCluster, directory: Path, port: int) -> sub
 
 @pytest.mark.parametrize("name", ["nginx", "haproxy", "apache2"])
 def test_requests_pass_the_proxy_unchanged(cluster: LocalCluster, tmp_path: Path, name: str) -> None:
-    """Keys arrive as they were sent, a watch is told of a change while it is open, and connections are kept."""
+    """Keys arrive unchanged, watch events are delivered without buffering, and connections to the nodes are reused."""
     port = free_ports(1)
     proxy = started(name, cluster, tmp_path, port)
     context = Trust(str(tmp_path / "keys" / "ca.crt")).context()

@@ -1,4 +1,4 @@
-"""Most or all voters are lost for good, and the best survivor becomes a new cluster."""
+"""Tests of turning the most up-to-date survivor into a new cluster after most or all voters are permanently lost."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def write_once(cluster: LocalCluster, node: int) -> HttpReply:
 
 
 def last_entry(data: Path) -> tuple[int, int]:
-    """Term and index, as an operator compares them."""
+    """Return the term and index of the last log entry, as `log verify` shows them to an operator."""
     command = [sys.executable, str(ROOT / "launcher.py"), "log", "verify", str(data)]
     said = subprocess.run(command, capture_output=True, text=True, check=True).stdout
     found = re.search(r"The last entry has term (\d+) and index (\d+)\.", said)
@@ -38,7 +38,7 @@ def last_entry(data: Path) -> tuple[int, int]:
 
 
 def kill_for_good(cluster: LocalCluster, lost: list[int], writer: Writer) -> None:
-    """All at once, while it writes."""
+    """Kill all `lost` nodes at once while `writer` is writing."""
     pids = [cluster.pids(node) for node in lost]
     with running(writer):
         wait_until(lambda: len(writer.acknowledged) > 200, "two hundred writes")
@@ -55,8 +55,8 @@ def cluster(is_secure: bool) -> Iterator[LocalCluster]:
 
 @pytest.mark.long
 def test_a_cluster_that_lost_its_majority_goes_on_from_the_best_survivor(cluster: LocalCluster, tmp_path: Path) -> None:
-    """Promise: what any survivor had is there, with higher revisions from then on; a retry is not executed again; the
-    other survivor joins again without its old data, and so do new nodes in place of the lost ones.
+    """Promise: all data of any survivor is kept, new revisions are higher, and a retried write is not executed again.
+    The other survivor rejoins without its old data, and new nodes replace the lost ones.
     """
     leader = cluster.leader()
     lost = [leader, *[node for node in range(5) if node != leader][:2]]
@@ -101,7 +101,9 @@ def test_a_cluster_that_lost_its_majority_goes_on_from_the_best_survivor(cluster
 
 @pytest.mark.long
 def test_a_learner_at_another_site_becomes_the_cluster() -> None:
-    """The steps of docs/operating/disasters.md. The learner has joined, so the configuration lists only lost nodes."""
+    """This follows docs/operating/disasters.md. The learner joined later, so the configuration lists only lost
+    nodes.
+    """
     voter, learner, new = range(3)
     with StandaloneCluster(3, founders=1) as cluster:
         cluster.join(learner, via=voter)
@@ -112,7 +114,7 @@ def test_a_learner_at_another_site_becomes_the_cluster() -> None:
 
         cluster.terminate(learner)
         cluster.launch("recover", "--yes", "--from", str(cluster.data_of(learner)))
-        cluster.join(learner, via=voter)  # its usual command, although that node is gone
+        cluster.join(learner, via=voter)  # its usual command works, although the voter is gone
         wait_until(lambda: cluster.put(learner, "after", "1").status == 200, "the learner leads")
         assert cluster.get(learner, "position") == "5"
 

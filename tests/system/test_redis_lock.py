@@ -1,4 +1,4 @@
-"""A lock of redis-py through killed leaders: a short run of bench/faults/redis_lock.py."""
+"""A redis-py lock while leaders are killed: a short run of bench/faults/redis_lock.py."""
 
 from __future__ import annotations
 

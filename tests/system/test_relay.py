@@ -1,4 +1,4 @@
-"""The relay that partition tests stand on: what it does to bytes and connections."""
+"""Tests of how the relay used by the partition tests handles data and connections."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ pytestmark = pytest.mark.system
 
 SILENCE_S = 0.2
 HELD_BYTES_MAX = 16 * MIB
-"""By the buffers of both sockets of a connection and of the relay, with room."""
+"""A generous upper bound on the data that the socket buffers and the relay can hold for one connection."""
 
 
 @pytest.fixture
 def listeners() -> Iterator[dict[int, socket.socket]]:
-    """What nodes 0 and 1 would listen on."""
+    """Listening sockets that take the place of nodes 0 and 1."""
     found = {node: socket.create_server(("127.0.0.1", 0)) for node in (0, 1)}
     for one in found.values():
         one.settimeout(PATIENCE_S)
@@ -79,7 +79,7 @@ def test_bytes_pass_in_both_directions_and_an_end_reaches_the_other(
 def test_a_cut_stalls_one_direction_of_use_and_healing_delivers_what_waited(
     partitions: Partitions, listeners: dict[int, socket.socket]
 ) -> None:
-    """Nothing is lost, reordered or closed, and the link the other way is not touched."""
+    """Nothing is lost, reordered or closed, and the link in the opposite direction is unaffected."""
     with connect(partitions, 0, 1) as forth, connect(partitions, 1, 0) as back:
         server, _ = listeners[1].accept()
         other, _ = listeners[0].accept()
@@ -113,7 +113,7 @@ def test_a_connection_made_through_a_cut_link_goes_on_when_it_is_healed(
 
 
 def test_what_a_cut_link_holds_is_bounded(partitions: Partitions) -> None:
-    """The sender is stopped by its own full buffer, as on a real network."""
+    """The sender blocks when its buffer is full, as on a real network."""
     with connect(partitions, 0, 1) as client:
         partitions.cut((0, 1))
         client.settimeout(SILENCE_S)
@@ -145,7 +145,7 @@ def test_a_reset_closes_both_ends_and_leaves_the_link_as_it_was(
 def test_a_refused_connection_ends_the_one_that_asked(
     partitions: Partitions, listeners: dict[int, socket.socket]
 ) -> None:
-    """A node that is down looks down through its relay."""
+    """A node that is down also appears to be down through its relay."""
     listeners[1].close()
     with connect(partitions, 0, 1) as client:
         assert client.recv(1) == b""

@@ -1,4 +1,6 @@
-"""Scans and watches over real nodes: one state, every write once and in order, gaps told."""
+"""Tests on real nodes that scans are consistent, and that watches deliver each write once, in order, or report a
+gap.
+"""
 
 from __future__ import annotations
 
@@ -27,12 +29,12 @@ NDJSON = {"Accept": "application/x-ndjson"}
 LOOPBACK = "127.0.0.1"
 HISTORY_REVISIONS = 2_000
 PAUSE_S = 0.005
-"""Between writes."""
+"""The pause between writes."""
 
 
 @pytest.fixture(scope="module")
 def three() -> Iterator[LocalCluster]:
-    """Three nodes that keep little history, and have little patience with slow readers."""
+    """Three nodes with a short history and a short timeout for slow readers."""
     settings = {
         "storage.history_revisions": str(HISTORY_REVISIONS),
         "api.body_timeout_ms": "4000",
@@ -43,7 +45,7 @@ def three() -> Iterator[LocalCluster]:
 
 
 def put(cluster: LocalCluster, node: int, values: dict[str, str]) -> int | None:
-    """The revision of the write; None when it was not acknowledged."""
+    """Write `values` and return the revision, or None if the write was not acknowledged."""
     try:
         reply = cluster.request(node, "POST", "/key", json.dumps(values).encode())
     except (Unavailable, Unknown):
@@ -56,7 +58,9 @@ def port(cluster: LocalCluster, node: int) -> int:
 
 
 class Writer:
-    """Writes in a thread until it is stopped; `acknowledged` has the revision and keys of each write that was."""
+    """Writes in a thread until it is stopped. `acknowledged` maps the revision of each successful write to its
+    values.
+    """
 
     def __init__(self, cluster: LocalCluster, nodes: list[int], write: Any) -> None:
         self.acknowledged: dict[int, Any] = {}
@@ -94,7 +98,9 @@ def changes_of(event: SseEvent) -> dict[str, str | None]:
 
 
 def check_chain(events: list[SseEvent], position: int) -> None:
-    """Ordered, unique, each with the change before it, no mark of progress ahead of a change."""
+    """Check that the events are ordered and unique, that each names the previous change, and that no progress event
+    overtakes a change.
+    """
     previous = reached = position
     for event in events:
         if event.kind == "change":
@@ -110,14 +116,16 @@ def check_chain(events: list[SseEvent], position: int) -> None:
 
 
 def wait_for_a_write_after(writer: Writer, revision: int) -> int:
-    """The revision of an acknowledged write that came after `revision`."""
+    """Wait for an acknowledged write later than `revision`, and return its revision."""
     wait_until(lambda: max(writer.acknowledged, default=0) > revision, f"a write after {revision}")
     return max(writer.acknowledged)
 
 
 def test_a_scan_under_writes_is_one_state(three: LocalCluster) -> None:
-    """Promise: transfers between accounts keep their sum in every scan, on every node, paged or streamed. Planted bug
-    that this catches: a page of a newer state.
+    """Promise: during transfers between accounts, every scan sees the same total, on every node, whether paged or
+    streamed.
+
+    Planted bug: a later page is read from a newer state.
     """
     accounts = [f"account/{number:04}" for number in range(600)]
     balance = dict.fromkeys(accounts, 100)
@@ -155,7 +163,9 @@ def test_a_scan_under_writes_is_one_state(three: LocalCluster) -> None:
 
 @pytest.mark.long
 def test_every_write_once_and_in_order_through_leader_kills(three: LocalCluster) -> None:
-    """Promise: a watch that resumes on another node with its last id has everything, once, with no gap in its chain."""
+    """Promise: a watch that resumes on another node from its last event id gets every change exactly once, without
+    gaps.
+    """
     cluster = three
     begin = put(cluster, 0, {"w/begin": "begin"})
     assert begin is not None
@@ -175,7 +185,7 @@ def test_every_write_once_and_in_order_through_leader_kills(three: LocalCluster)
                 await asyncio.sleep(0.05)
                 continue
             resumed += 1
-            previous = position  # where it begins again
+            previous = position  # the revision from which the watch resumes
             async for event in watch.events():
                 assert event.kind in ("change", "progress"), event
                 assert event.id is not None
@@ -223,8 +233,8 @@ def test_every_write_once_and_in_order_through_leader_kills(three: LocalCluster)
 
 @pytest.mark.long
 def test_what_was_trimmed_is_compacted(three: LocalCluster) -> None:
-    """Promise: a gap is always explicit, with the oldest revision that can be watched."""
-    # While there is a watch, its node remembers more than the history has.
+    """Promise: a gap is always reported, along with the oldest revision that can be watched."""
+    # While a watch is open, its node keeps events in memory that the history may have dropped.
     wait_until(lambda: three.status(1)["api"]["watches"] == 0, "the watches of other tests have ended")
     revision = put(three, 0, {"t": "0"})
     assert revision is not None
@@ -253,8 +263,8 @@ def test_what_was_trimmed_is_compacted(three: LocalCluster) -> None:
 
 @pytest.mark.long
 def test_a_slow_reader_is_cut_off_or_conflated_and_the_others_go_on(three: LocalCluster) -> None:
-    """Promise: one that takes nothing is closed; one that is slow and conflates has the latest of every key; one that
-    reads has everything; writers notice nothing.
+    """Promise: a watcher that reads nothing is disconnected, a slow one with conflation gets the latest value of every
+    key, and one that keeps up gets every event. Writers are unaffected.
     """
     stuck = socket.create_connection((LOOPBACK, port(three, 0)))
     stuck.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4_096)
@@ -281,7 +291,7 @@ def test_a_slow_reader_is_cut_off_or_conflated_and_the_others_go_on(three: Local
     with ThreadPoolExecutor(1) as pool:
         following = pool.submit(lambda: asyncio.run(asyncio.wait_for(both(), 90)))
         wait_until(lambda: good and conflated, "both watch")
-        number = 120  # more than the ring holds, and less than the history: a watch that is behind finds all of it
+        number = 120  # more than the ring buffer holds, but less than the history, so a lagging watch can catch up
         for written in range(1, number + 1):
             assert put(three, 0, {f"slow/{written % 5}": f"{written} {value}"})
         wait_until(lambda: three.status(0)["api"]["watches"] == 2, "the stuck one is cut off", 60)
@@ -331,7 +341,9 @@ def test_snapshot_and_tail_reproduce_the_store(three: LocalCluster) -> None:
 
 
 def test_a_stop_is_not_held_up_by_watches(three: LocalCluster) -> None:
-    """Promise: a node with open watches stops like one without; its watches end with a reason, and resume elsewhere."""
+    """Promise: open watches do not delay a node's shutdown. Each ends with a `dropped` event, so it can resume
+    elsewhere.
+    """
     cluster = three
     put(cluster, 0, {"k": "v"})
 

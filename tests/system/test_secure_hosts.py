@@ -1,5 +1,5 @@
-"""A cluster on hosts that `config init --secure` has made, as an operator copies it: what the wire shows, who is turned
-away, and how every key gives way to a new one under load.
+"""Tests of a multi-host cluster that was set up with `config init --secure`, with the files copied as an operator
+would. They cover encryption on the wire, rejected peers, and key rotation under load.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def _needs_network() -> None:
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[SecureHostCluster]:
-    """Each test leaves it healthy."""
+    """A cluster shared by the module. Each test must leave it healthy."""
     with SecureHostCluster(NODES) as cluster:
         yield cluster
     assert cluster.processes() == [], "processes outlived the stop of the cluster"
@@ -43,7 +43,9 @@ def shared() -> Iterator[SecureHostCluster]:
 
 @pytest.mark.skipif(shutil.which("tcpdump") is None, reason="NOT TESTED: tcpdump not found")
 def test_the_wire_shows_neither_keys_nor_values(shared: SecureHostCluster, tmp_path: Path) -> None:
-    """On any host, of clients, peers or Redis' protocol. What is sent plainly is found, so the search works."""
+    """All traffic of every host is captured. A plaintext request is found in each capture, which shows that the search
+    works.
+    """
     captures = [tmp_path / f"host{node}" for node in range(NODES)]
     with ExitStack() as capturing:
         for node, capture in enumerate(captures):
@@ -60,7 +62,7 @@ def test_the_wire_shows_neither_keys_nor_values(shared: SecureHostCluster, tmp_p
 
 
 def _captured(cluster: SecureHostCluster, node: int, file: Path) -> ExitStack:
-    """Writes all packets of a host until it is left."""
+    """Capture all packets of a host to `file` until the returned context exits."""
     command = ["tcpdump", "-i", "eth0", "-U", "--immediate-mode", "-s", "0", "-Z", "root", "-w", str(file)]
     with cluster.network.inside(node):
         process = subprocess.Popen(command, stderr=subprocess.DEVNULL)
@@ -84,7 +86,7 @@ def _asked_plainly(cluster: SecureHostCluster, node: int) -> HttpReply:
 
 
 def test_a_node_with_a_key_of_its_own_making_gets_nowhere(shared: SecureHostCluster, tmp_path: Path) -> None:
-    """It runs on a member's host and on its data, and knows the public keys of all. The others' logs say who tried."""
+    """The node has a member's host and data, and knows all public keys. The other nodes log its key and address."""
     shared.administer("config", "init", "forged.toml", "--hosts", "10.0.0.5", "--secure", at=tmp_path)
     forged, line = tmp_path / "keys", (tmp_path / "keys/peers").read_text(encoding="utf-8").splitlines()[-1]
     keys, right = shared.host_directory(4) / "keys", shared.host_directory(4) / "right"
@@ -114,7 +116,9 @@ def _turned_away(cluster: SecureHostCluster, node: int, key: str) -> bool:
 
 
 def test_all_keys_are_replaced_under_load_and_no_request_fails(shared: SecureHostCluster) -> None:
-    """One node after the other, as docs/operating/security.md has it; nothing is copied to the others."""
+    """The keys are replaced one node at a time, as in docs/operating/security.md. Nothing is copied to the other
+    hosts.
+    """
     nodes = [f"{shared.network.address(node)}:11000" for node in range(NODES)]
     failures: list[VaultError] = []
     written = 0

@@ -1,4 +1,4 @@
-"""A cluster with TLS and CURVE on one machine, as its user meets it: commands, monitor, imports, a node that joins."""
+"""Tests of a local cluster with TLS and CURVE: the commands, the monitor, imports, and a joining node."""
 
 from __future__ import annotations
 
@@ -60,13 +60,13 @@ def test_a_restart_refuses_security_settings_that_all_nodes_share(cluster: Encry
 
 @pytest.fixture
 def own_cluster() -> Iterator[EncryptedCluster]:
-    """For a test that changes the members."""
+    """A separate cluster for a test that changes the membership."""
     with EncryptedCluster(3, TLS | CURVE) as running:
         yield running
 
 
 def test_a_node_joins_with_keys_of_its_own(own_cluster: EncryptedCluster) -> None:
-    """Planted bug: adding it before it is known whether it has keys."""
+    """Planted bug: the node is added to the cluster before its keys are checked."""
     cluster = own_cluster
     join = cluster.command("node", "--join", f"https://127.0.0.1:{cluster.base_port}", "--name", "node3")
     refused = subprocess.run(join, capture_output=True, text=True, timeout=90)
@@ -87,8 +87,9 @@ def test_a_node_joins_with_keys_of_its_own(own_cluster: EncryptedCluster) -> Non
 
 
 def test_a_cluster_that_runs_becomes_secure_by_a_short_stop() -> None:
-    """As docs/operating/security.md has it, and back again. Planted bug: data that knows whether it was made with
-    keys.
+    """Security is enabled as described in docs/operating/security.md, and then disabled again.
+
+    Planted bug: the stored data depends on whether the cluster was created with keys.
     """
     with EncryptedCluster(3, {}) as cluster:
         plain, secure = list(cluster.settings), cluster.settings_with(TLS | CURVE)

@@ -1,4 +1,4 @@
-"""Real nodes that need what the others' logs no longer have: they are brought a snapshot, whatever dies meanwhile."""
+"""Tests that real nodes get a snapshot when the entries they need have been truncated, even if processes are killed."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SETTINGS = PATIENT_SETTINGS | {
     "log.retain_bytes": "65536",
     "storage.flush_interval_ms": "100",
 }
-"""A log that is cut soon."""
+"""With these settings, the log is truncated early."""
 VALUE = "v" * 8_192
 BINARY = "application/octet-stream"
 PATIENCE_MS = 120_000
@@ -45,7 +45,7 @@ def figures(cluster: StandaloneCluster, node: int) -> dict[str, Any]:
 
 
 def fill(cluster: StandaloneCluster, prefix: str, *, requests: int = 12) -> None:
-    """Some 4 MiB, and the leader's log does not reach back to what was there before."""
+    """Write about 4 MiB by default, and wait until the leader has truncated all earlier entries from its log."""
     leader = cluster.leader(among=cluster.founders)
     last = figures(cluster, leader)["last_index"]
     for number in range(requests):
@@ -56,14 +56,14 @@ def fill(cluster: StandaloneCluster, prefix: str, *, requests: int = 12) -> None
 
 
 def write_block(cluster: StandaloneCluster, node: int, number: int) -> None:
-    """128 KiB that cannot be compressed."""
+    """Write 128 KiB of incompressible data."""
     body = random.Random(number).randbytes(128 * limits.KIB)
     reply = cluster.request(node, "PUT", f"/key/block/{number}", body, {"Content-Type": BINARY})
     assert reply.status == 200, reply
 
 
 def left_behind(cluster: StandaloneCluster) -> int:
-    """A follower that is down, and lacks what the others' logs no longer have."""
+    """Stop a follower, write until the leader has truncated entries that it needs, and return its id."""
     cluster.put(0, "first", "1")
     follower = next(node for node in cluster.founders if node != cluster.leader(among=cluster.founders))
     cluster.digests(among=cluster.founders)
@@ -82,7 +82,7 @@ def most_offers(cluster: StandaloneCluster, follower: int) -> int:
 
 
 def assert_no_leftovers(cluster: StandaloneCluster) -> None:
-    """Once it is over nothing of it is left on any node."""
+    """Check that the files of finished snapshot transfers are deleted on all nodes."""
 
     def leftovers() -> list[str]:
         paths = [cluster.data_of(node) for node in cluster.founders]
@@ -97,7 +97,7 @@ def assert_no_leftovers(cluster: StandaloneCluster) -> None:
 
 
 def test_a_follower_that_lacks_what_was_cut_gets_a_snapshot_and_follows(cluster: StandaloneCluster) -> None:
-    """Under a load of writes; the same state everywhere in the end, and one snapshot is enough."""
+    """Writes continue during the transfer. One snapshot is enough, and all nodes end with the same state."""
     follower = left_behind(cluster)
     writer = Writer(cluster, 50.0, others(cluster, follower))
     with running(writer):
@@ -128,15 +128,15 @@ POINTS = [
     "install.deleted",
     "install.confirmed",
 ]
-"""On the node that receives; consensus's and storage's."""
+"""The failpoints in the receiving node's consensus and storage processes."""
 
 
 @pytest.mark.long
 def test_killed_at_any_step_it_has_the_old_state_or_the_new_one_whole(
     cluster: StandaloneCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Catalogue row 28, with kill -9 of the process that reaches the step: it comes back without a hand, catches up,
-    and leaves nothing behind.
+    """Catalogue row 28: the process that reaches each failpoint is killed with SIGKILL. The node recovers by itself,
+    catches up, and leaves no files behind.
     """
     for number, point in enumerate(POINTS):
         token = tmp_path / str(number)
@@ -157,7 +157,7 @@ def test_killed_at_any_step_it_has_the_old_state_or_the_new_one_whole(
 def test_killed_while_a_snapshot_is_made_another_one_is(
     point: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On the leader, in storage and consensus."""
+    """The failpoints are in the leader's storage and consensus processes."""
     token = tmp_path / "token"
     monkeypatch.setenv(ENVIRONMENT, f"{point}:{token}")
     with PatientNodes(3, settings=SETTINGS) as cluster:
@@ -171,7 +171,7 @@ def test_killed_while_a_snapshot_is_made_another_one_is(
 
 @pytest.mark.long
 def test_a_new_node_joins_although_the_logs_were_cut(cluster: StandaloneCluster) -> None:
-    """As a learner that gets a snapshot; then it is promoted."""
+    """The node joins as a learner, receives a snapshot, and is then promoted."""
     admin = Administrator(cluster, Writer(cluster, 50.0, cluster.founders))
     for number in range(3):
         fill(cluster, f"before-{number}")
@@ -186,8 +186,8 @@ def test_a_new_node_joins_although_the_logs_were_cut(cluster: StandaloneCluster)
 
 @pytest.mark.long
 def test_the_leadership_moves_and_a_node_stops_while_a_snapshot_is_on_its_way() -> None:
-    """Nothing of a transfer holds them up: the threads end at once, the new leader brings a state of its own, and the
-    node that was stopped is brought one when it is back.
+    """A snapshot transfer delays neither a leadership change nor a shutdown, because its threads stop at once. The new
+    leader sends its own snapshot, and the stopped node gets one after its restart.
     """
     slow = {"snapshots.bytes_per_s": "524288"}
     with PatientNodes(3, settings=SETTINGS | slow) as cluster:
@@ -214,7 +214,7 @@ def test_the_leadership_moves_and_a_node_stops_while_a_snapshot_is_on_its_way() 
         cluster.terminate(leader)
         cluster.restart(leader)
         cluster.digests(among=cluster.founders)
-        # What a former leader made goes when nobody has asked for it for a minute, or with its next start.
+        # A former leader deletes its checkpoint after a minute without requests, or on its next start.
         cluster.terminate(other)
         cluster.restart(other)
         assert_no_leftovers(cluster)
@@ -222,8 +222,9 @@ def test_the_leadership_moves_and_a_node_stops_while_a_snapshot_is_on_its_way() 
 
 @pytest.mark.long
 def test_a_slow_transfer_does_not_make_the_log_grow_and_ends_once_writes_pause() -> None:
-    """Catalogue row 29: 512 KiB/s to a follower, while more is written than may be kept for it. What it was offered is
-    replaced again and again, the leader's log stays within `log.disk_bytes_max`; in a pause it catches up.
+    """Catalogue row 29: a snapshot is sent at 512 KiB/s, while more is written than the log may retain for the
+    follower. The snapshot is replaced repeatedly, and the leader's log stays near `log.disk_bytes_max`. The follower
+    catches up when writes pause.
     """
     disk_bytes_max = limits.MIB
     slow = {"snapshots.bytes_per_s": "524288", "log.disk_bytes_max": str(disk_bytes_max)}

@@ -1,6 +1,6 @@
-"""The rights of each kind of caller: every route and every command of the fast port, on a real node.
+"""Tests on a real node of the rights required by every HTTP route and every Redis command.
 
-A route or command that is new needs a line in ROUTES or COMMANDS here, or the first test fails.
+A new route or command needs an entry in ROUTES or FAST, or the first test fails.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ ROOT_TOKEN = tokens.generate()
 ALL_KEYS = "all keys"
 
 LACKING = {KEYS: "other", WRITE: "reader", ALL_KEYS: "desk"}
-"""By the right, a token that has much else, but not that. Those of the cluster's rights are named after them."""
+"""Maps a right to a token that has many other rights but lacks this one. For cluster rights, see `names_of`."""
 HAVING = {ANY_TOKEN: "reader", KEYS: "desk", WRITE: "desk", ALL_KEYS: "root"}
 
 
@@ -164,7 +164,7 @@ FAST: dict[str, str] = {
         KEYS,
     ),
 }  # fmt: skip
-"""The right that each needs, by the command as somebody types it."""
+"""Maps an example of each Redis command to the right that it requires."""
 
 
 def rights() -> Iterator[tuple[str, str]]:
@@ -174,13 +174,13 @@ def rights() -> Iterator[tuple[str, str]]:
 
 
 def test_every_route_and_command_has_its_line() -> None:
-    """Promise: nothing can be asked of a node for which nobody has said who may. The documentation agrees."""
+    """Promise: every route and command has a declared right. For routes, it matches the API documentation."""
     assert {name: line.right for name, line in ROUTES.items()} == dict(rights())
     assert {typed.split()[0] for typed in FAST} == {name.decode() for name in COMMANDS}
 
 
 class Guarded:
-    """A node that takes requests with a token only, and the tokens by name."""
+    """A node that requires tokens, and the test's tokens by name."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self.cluster = cluster
@@ -210,7 +210,10 @@ class Guarded:
         return self.cluster.request(0, method, target, body or None, login)
 
     def status(self, name: str | None, method: str, target: str, body: bytes = b"") -> int:
-        """Of an answer whose body may never end. Each caller has an address of its own: refusals are counted by it."""
+        """Return the status of a request without reading the body, which may be endless.
+
+        Each request uses a different source address, because the node counts failed logins per address.
+        """
         source = f"127.1.{next(self._callers) // 250}.{next(self._callers) % 250 + 1}"
         port = self.cluster.ports(0)["http"]
         connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S, source_address=(source, 0))
@@ -239,7 +242,7 @@ def node() -> Iterator[Guarded]:
 
 
 def names_of(right: str) -> tuple[str, str | None]:
-    """A token that has the right and one that lacks it."""
+    """Return the names of a token that has the right and of one that lacks it."""
     if right in ("members", "backup", "tokens", "metrics", "archive"):
         return right, f"not-{right}"
     return HAVING[right], LACKING.get(right)
@@ -247,7 +250,7 @@ def names_of(right: str) -> tuple[str, str | None]:
 
 @pytest.mark.parametrize("name", ROUTES)
 def test_route_is_for_whoever_may(node: Guarded, name: str) -> None:
-    """Promise: 401 without a valid token, 403 without the right, and the answer of always with it."""
+    """Promise: the response is 401 without a valid token, 403 without the right, and the normal one otherwise."""
     right, target, body = ROUTES[name]
     method = name.partition(" ")[0]
     for method_ in (method, "HEAD") if method == "GET" else (method,):
@@ -266,7 +269,7 @@ def test_route_is_for_whoever_may(node: Guarded, name: str) -> None:
 
 @pytest.mark.parametrize("typed", FAST)
 def test_command_is_for_whoever_may(node: Guarded, typed: str) -> None:
-    """Promise: the fast port is no way round the rules."""
+    """Promise: the Redis port enforces the same rights as HTTP."""
     right = FAST[typed]
     words: list[Any] = typed.split()
     if words[-1] == "CURSOR":
@@ -289,14 +292,14 @@ def test_command_is_for_whoever_may(node: Guarded, typed: str) -> None:
 
 
 def is_refused(answer: object, word: str) -> bool:
-    """Or a part of it was, as in a batch."""
+    """Return whether the reply, or any part of a batch reply, is an error that starts with `word`."""
     if isinstance(answer, list):
         return any(is_refused(part, word) for part in answer)
     return isinstance(answer, hiredis.ReplyError) and str(answer).startswith(word)
 
 
 def test_clients_see_nothing_of_the_tokens(node: Guarded) -> None:
-    """Promise: no scan, count, watch or removal of every key reaches what the cluster keeps for itself."""
+    """Promise: scanning, counting, watching or deleting all keys never touches the cluster's internal keys."""
     node.ask("root", "DELETE", "/keys?prefix=")
     watch = node.cluster._connect(0, 30)
     watch.request("GET", "/watch", headers=tokens.headers(ROOT_TOKEN))
@@ -320,7 +323,7 @@ def test_clients_see_nothing_of_the_tokens(node: Guarded) -> None:
 
 
 def test_a_watch_ends_with_its_token(node: Guarded) -> None:
-    """Promise: nothing that is written after the revocation is shown."""
+    """Promise: the watch receives nothing that is written after the revocation."""
     node.make("watcher", read=["own/"])
     watch = node.cluster._connect(0, 30)
     watch.request("GET", "/watch?prefix=own/", headers=tokens.headers(node.tokens["watcher"]))
@@ -348,7 +351,7 @@ def test_a_subscriber_hears_nothing_after_its_token(node: Guarded) -> None:
 
 
 def test_what_one_token_subscribed_ends_with_it(node: Guarded) -> None:
-    """Promise: another token, shown on the same connection since, keeps nothing alive that the first one allowed."""
+    """Promise: authenticating again with another token does not keep the revoked token's subscriptions alive."""
     node.make("first", read=["own/"])
     with node.fast("first") as client, node.fast("root") as publisher:
         client.execute("HELLO", 3)
@@ -380,7 +383,7 @@ def test_a_writer_and_a_consumer_of_a_tape_need_only_the_documented_rights(node:
 
 
 def test_idempotency_keys_are_each_token_s_own(node: Guarded) -> None:
-    """Promise: nobody gets the answer of somebody else's write, or is refused because of it."""
+    """Promise: a client never gets the result of another token's write, and is never refused because of it."""
     for name in ("idem1", "idem2"):
         node.make(name, read=["own/"], write=["own/"])
     replies = []
@@ -391,7 +394,7 @@ def test_idempotency_keys_are_each_token_s_own(node: Guarded) -> None:
 
 
 def test_the_name_of_a_lease_is_for_those_who_may_write_everything(node: Guarded) -> None:
-    """Promise: who may read a key cannot end the lease that it is bound to."""
+    """Promise: the right to read a key does not reveal its lease id, which would let the reader revoke the lease."""
     lease = node.ask("root", "POST", "/lease", b'{"ttl_ms": 600000}').json["lease"]
     assert node.ask("root", "PUT", f"/key/own/leased?lease={lease}", b"1").status == 200
     for query in ("", "?consistency=stale", "?consistency=stale"):
@@ -400,7 +403,7 @@ def test_the_name_of_a_lease_is_for_those_who_may_write_everything(node: Guarded
 
 
 def test_no_token_is_told_by_logs_status_or_processes(node: Guarded) -> None:
-    """Promise: secrets appear nowhere but where they were asked for."""
+    """Promise: a token appears only in the response that creates it, and never in files, /status or command lines."""
     files = [path for path in node.cluster.directory.rglob("*") if path.is_file() and path.name != "root.token"]
     told = [node.ask("root", "GET", "/status").body]
     for path in files:
@@ -415,7 +418,7 @@ def test_no_token_is_told_by_logs_status_or_processes(node: Guarded) -> None:
 
 
 def test_the_commands_of_the_documentation(node: Guarded, tmp_path: Path) -> None:
-    """Promise: docs/operating/security.md tells how tokens are made, shown and revoked."""
+    """Promise: the commands in docs/operating/security.md for creating, listing and revoking tokens work."""
     (block,) = [block for block in blocks("docs/operating/security.md") if "token create desk7" in block.text]
     told = []
     for line in block.text.replace(" --config production.toml", "").splitlines():
@@ -474,7 +477,7 @@ def test_the_right_to_purge_is_given_on_the_command_line(node: Guarded) -> None:
 
 
 def test_commands_say_what_their_token_lacks(node: Guarded, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: a cluster that does not tell how it is is said not to serve."""
+    """Planted bug: a cluster that refuses to show its status is reported as not serving."""
     monkeypatch.setenv("VAULTDB_TOKEN", node.tokens["desk"])
     status = node.cluster.launch("status", is_checked=False)
     assert 'This command has no valid token: this token lacks the right "metrics"' in status.stdout
@@ -487,7 +490,9 @@ def test_commands_say_what_their_token_lacks(node: Guarded, monkeypatch: pytest.
 
 
 def test_the_page_asks_for_a_token(node: Guarded, watched_page: WatchedPage) -> None:
-    """Promise: the monitor's page shows nothing before, keeps no token, and can be left."""
+    """Promise: the monitor's page requires a token with the metrics right, does not keep it in the page, and allows
+    logout.
+    """
     page = watched_page.page
     page.goto(f"http://127.0.0.1:{node.cluster.monitor_port}")
     page.fill("#login-token", node.tokens["desk"])

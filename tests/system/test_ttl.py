@@ -1,4 +1,4 @@
-"""A ttl on real nodes: neither reset nor shortened by changes of leader, and late by little."""
+"""Tests on real nodes that keys expire, and that leader changes neither reset nor shorten a TTL."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _POLL_MS = 20
 
 
 def put_with_ttl(cluster: LocalCluster, ttl_ms: int) -> tuple[int, int]:
-    """When it was sent, and when it was acknowledged."""
+    """Write a key with a TTL, and return the times at which the request was sent and acknowledged."""
     sent_ns = monotonic_ns()
     reply = cluster.request(0, "PUT", f"/key/mortal?ttl_ms={ttl_ms}", b"1")
     assert reply.status == 200, reply
@@ -27,7 +27,9 @@ def put_with_ttl(cluster: LocalCluster, ttl_ms: int) -> tuple[int, int]:
 
 
 def lived_ms(cluster: LocalCluster, sent_ns: int, acknowledged_ns: int) -> tuple[float, float]:
-    """How long it was there, counted from either: at most, and at least."""
+    """Wait for the key to expire. Return upper and lower bounds on its lifetime, measured from the send time and the
+    acknowledgement time respectively.
+    """
     seen_ns, asked_ns = acknowledged_ns, monotonic_ns()
     while cluster.get(0, "mortal", "stale") is not None:
         sleep_ms(_POLL_MS)
@@ -36,7 +38,7 @@ def lived_ms(cluster: LocalCluster, sent_ns: int, acknowledged_ns: int) -> tuple
 
 
 def test_three_killed_leaders_neither_reset_nor_shorten_a_ttl() -> None:
-    """Catalogue row 36. Planted bug: counting a deadline from each leader's start."""
+    """Catalogue row 36. Planted bug: each new leader restarts the TTL."""
     with LocalCluster(5) as cluster:
         writer = Writer(cluster, 20.0)
         with running(writer):
@@ -47,7 +49,7 @@ def test_three_killed_leaders_neither_reset_nor_shorten_a_ttl() -> None:
                 term = cluster.full_status(leader)["term"]
                 kill_now(cluster.pids(leader), "consensus")
                 killed_ms = (monotonic_ns() - acknowledged_ns) / NS_PER_MS
-                # It is soon back, and may be elected again.
+                # The killed process restarts quickly, and its node may be elected again.
                 wait_until(partial(_leads_in_another_term, cluster, term), "a leader of another term")
             longest_ms, shortest_ms = lived_ms(cluster, sent_ns, acknowledged_ns)
         assert longest_ms >= TTL_MS

@@ -1,5 +1,5 @@
-"""WATCH and MULTI through killed leaders: a short run of bench/faults/redis_transactions.py, and what it would
-notice.
+"""WATCH and MULTI while leaders are killed: a short run of bench/faults/redis_transactions.py, and a test of its
+checker.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""Names, rules of retention and purges on a cluster that requires tokens: every node tells the same, and only to those
-who may know.
+"""Tests of writer identities, retention rules and purges on a cluster that requires tokens. All nodes give the same
+answers, and only to authorized clients.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ HISTORY = 100
 
 
 class GuardedNodes(StandaloneCluster):
-    """Requires tokens, and has a short log and a short history. Node 3 can join."""
+    """A cluster that requires tokens, and has a short log and a short history. Node 3 can join later."""
 
     def __init__(self) -> None:
         security = {"security.tokens": "true", "security.root_token_sha256": tokens.digest_of(ROOT_TOKEN)}
@@ -50,7 +50,7 @@ class GuardedNodes(StandaloneCluster):
         return self.request(node, method, target, body, tokens.headers(self._tokens[name]))
 
     def audited(self, event: str) -> list[dict[str, Any]]:
-        """These events of all nodes' audit logs."""
+        """Return the events named `event` from the audit logs of the founding nodes."""
         logs = [(self.directory / f"node{node}.err").read_text(encoding="utf-8") for node in range(FOUNDERS)]
         lines = [line for log in logs for line in log.splitlines() if '"component": "audit"' in line]
         return [one for one in map(json.loads, lines) if one["event"] == event]
@@ -67,7 +67,7 @@ def cluster() -> Iterator[GuardedNodes]:
 
 
 def test_every_node_names_who_wrote(cluster: GuardedNodes) -> None:
-    """In the history, in watches and in the audit log; also over Redis' protocol."""
+    """The writer's name appears in the history, in watch events and in the audit log."""
     since = cluster.ask("ada", 0, "PUT", "/key/limits/a", b"1").json["revision"]
     cluster.ask("bob", 1, "PUT", "/key/limits/a", b"2")
     lease = cluster.ask("ada", 2, "POST", "/lease", b'{"ttl_ms": 600000}').json["lease"]
@@ -99,7 +99,7 @@ def test_every_node_names_who_wrote(cluster: GuardedNodes) -> None:
 
 
 class Told:
-    """What the keys with a prefix were at each revision that this object wrote."""
+    """Writes keys under a prefix, and records their expected state at each revision that it writes."""
 
     def __init__(self, cluster: GuardedNodes, prefix: str) -> None:
         self._cluster = cluster
@@ -120,7 +120,7 @@ class Told:
         return revision
 
     def check(self, cluster: StandaloneCluster, nodes: range, since: int) -> None:
-        """Each of the nodes tells this, or that it does not know, which is no answer from `since` on."""
+        """Check that each node returns the recorded states. A 410 is allowed only for revisions before `since`."""
         for node in nodes:
             for revision, state in self.states.items():
                 reply = cluster.request(node, "GET", f"/keys?prefix={self._prefix}&at_revision={revision}")
@@ -131,7 +131,7 @@ class Told:
 
 
 def be_loud(cluster: GuardedNodes) -> None:
-    """So many changes of other keys that the shared history has nothing else."""
+    """Write so many changes to another key that they displace everything else from the event history."""
     operations = [{"put": "prices/A", "value": str(number)} for number in range(HISTORY + 1)]
     assert cluster.request(0, "POST", "/batch", json.dumps({"operations": operations}).encode()).status == 200
 
@@ -192,7 +192,9 @@ def test_a_past_that_a_rule_keeps_outlasts_snapshots_crashes_and_restores(
 
 
 def test_only_those_who_may_see_a_key_see_its_past(cluster: GuardedNodes) -> None:
-    """A purge is none of their business either, and rules are for those with the right that they need."""
+    """The right to read or write a key does not allow purging it or managing retention rules. The "members" right
+    does.
+    """
     cluster.ask("ada", 0, "PUT", "/key/limits/secret", b"hunter2")
     since = cluster.ask("ada", 0, "PUT", "/key/limits/secret", b"right").json["revision"]
     for node in range(FOUNDERS):
