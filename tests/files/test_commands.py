@@ -25,7 +25,7 @@ def cluster() -> Iterator[LocalCluster]:
 
 
 class Commands:
-    """Run as in a shell, in a directory of their own."""
+    """Runs `vaultdb` commands as subprocesses in a separate working directory."""
 
     def __init__(self, cluster: LocalCluster, place: Path) -> None:
         self.cluster, self.place = cluster, place
@@ -72,7 +72,9 @@ def test_a_spreadsheet_comes_in_and_goes_out(commands: Commands) -> None:
 def test_a_machine_without_a_configuration_names_the_nodes(
     commands: Commands, way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted: the configuration alone counts. Then `put` and `import` of the same shell go to different clusters."""
+    """Planted bug: only the configuration file is used, so `put` and `import` in the same shell reach different
+    clusters.
+    """
     address = f"127.0.0.1:{commands.cluster.ports(0)['http']}"
     if way == "variable":
         monkeypatch.setenv("VAULTDB_NODES", address)

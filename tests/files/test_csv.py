@@ -1,4 +1,4 @@
-"""CSV as people and spreadsheets save it: what it is taken for, what comes out, and what is refused."""
+"""CSV as people and spreadsheets save it: how its layout is detected, which records it yields, and what is refused."""
 
 from __future__ import annotations
 
@@ -201,7 +201,7 @@ def test_a_column_may_be_named_in_another_letter_case(path: Path) -> None:
     "again", ["key,value\n", "\ufeffkey,value\n", "Key, Value\n", '\ufeff"key","value"\n', "key,value,\n"]
 )
 def test_the_header_of_a_joined_file_is_no_row(path: Path, again: str) -> None:
-    """`cat mon.csv tue.csv`."""
+    """Such a file results from `cat mon.csv tue.csv`."""
     first, fault, last = read(path, f"key,value\nAAPL,187.5\n{again}MSFT,415.1\n")
     assert str(fault) == "line 3: the header is repeated, as in files that were joined"
     assert pairs([first, last]) == {"AAPL": "187.5", "MSFT": "415.1"}

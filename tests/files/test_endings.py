@@ -1,4 +1,4 @@
-"""How import and export end when something is in the way, on a cluster that does as a test says."""
+"""How import and export end when they fail or are interrupted, tested on a fake cluster."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ from vaultdb.runtime import clock
 
 
 class Cluster:
-    """Takes every write, and has two keys. `on_row` runs between them, `on_put` before a write."""
+    """A fake cluster that accepts every write and has two keys. `on_row` runs between the keys of a scan, and `on_put`
+    before each write.
+    """
 
     def __init__(self) -> None:
         self.total: int | None = 2
@@ -62,7 +64,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Cluster:
 
 @pytest.fixture
 def heard() -> Iterator[list[int]]:
-    """Signals that nobody but the test took: they end nothing."""
+    """Install handlers that record SIGTERM and SIGHUP instead of ending the process, and yield the recorded signals."""
     found: list[int] = []
     numbers = (signal.SIGTERM, signal.SIGHUP)
     previous = [signal.signal(number, lambda number, _frame: found.append(number)) for number in numbers]

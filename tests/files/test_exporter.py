@@ -1,4 +1,4 @@
-"""An exported file takes its place when it is whole."""
+"""An exported file appears at its target path only when it is complete."""
 
 from __future__ import annotations
 

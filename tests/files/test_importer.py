@@ -1,4 +1,4 @@
-"""An import checks everything first, and one that is broken off goes on without writing twice."""
+"""An import validates the whole file first, and an interrupted import resumes without writing anything twice."""
 
 from __future__ import annotations
 
@@ -21,7 +21,9 @@ ROWS = 3 * GROUP_RECORDS + 10
 
 
 class Cluster:
-    """Executes each name once. `breaks_before` and `breaks_after` the group of this number, the answer is lost."""
+    """A fake cluster that executes each idempotency key once. A write fails before the group numbered `breaks_before`,
+    and loses its reply after the group numbered `breaks_after`.
+    """
 
     def __init__(self, breaks_before: int = -1, breaks_after: int = -1) -> None:
         self.breaks_before, self.breaks_after = breaks_before, breaks_after
@@ -100,7 +102,7 @@ def test_a_key_that_comes_twice_is_a_fault_with_both_lines(tmp_path: Path) -> No
     ],
 )
 def test_keys_that_are_hardly_meant_are_told(tmp_path: Path, key: str, note: str) -> None:
-    """Nobody sees the space in a sheet, and a program that asks for the key without it finds nothing."""
+    """A space is invisible in a spreadsheet, and a program that looks up the key without it finds nothing."""
     checked = importer.check(source(tmp_path / "rows.csv", f"key,value\nBMW,1\n{key},2\nVW,3\n"))
     assert checked.notes == () if not note else checked.notes[0].startswith(note)
     assert checked.records == 3

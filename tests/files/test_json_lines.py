@@ -1,4 +1,4 @@
-"""JSON Lines: own ones and those of others, text by text."""
+"""Importing JSON Lines from VaultDB and from other programs, with the text of each value preserved."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The progress of work whose end nobody knows."""
+"""The progress display for work whose total is unknown."""
 
 from __future__ import annotations
 

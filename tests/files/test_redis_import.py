@@ -1,4 +1,4 @@
-"""What a Redis answers in rare moments, and what becomes of the keys."""
+"""How an import from Redis handles unusual replies."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ from vaultdb.files.redis_import import CopyProgress, ImportTarget
 
 
 class Source:
-    """Has one key `a`, and answers as told; by default as for a string without an end."""
+    """A fake Redis server with one key, `a`, and configurable replies. By default, the key is a string without a
+    TTL.
+    """
 
     address = "cache:6379"
 

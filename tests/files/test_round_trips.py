@@ -1,4 +1,4 @@
-"""Every export comes back as it was, from every format."""
+"""Importing an export restores the original data, in every format."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def test_no_cell_begins_like_a_formula(text: str) -> None:
     cell = escape(text)
     assert unescape(cell) == text
     if cell[:1] in tuple("=+-@\t\r"):
-        float(cell.replace(",", "."))  # a number with a sign
+        float(cell.replace(",", "."))  # Only a signed number may begin with such a character.
 
 
 def test_columns_of_json_objects() -> None:

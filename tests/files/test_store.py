@@ -1,4 +1,4 @@
-"""The cluster over HTTP, as an export asks it."""
+"""The HTTP requests that an export sends to the cluster."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from vaultdb.files.store import TransferStore
 
 
 class Node(ThreadingHTTPServer):
-    """Has one key, and no time to count."""
+    """A fake node that has one key, and answers count requests with a timeout."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Answer)

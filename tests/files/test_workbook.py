@@ -1,4 +1,4 @@
-"""Excel sheets: what people see in a cell comes in, with exact numbers."""
+"""Importing Excel sheets: each cell becomes the text that a user sees in it, but with exact numbers."""
 
 from __future__ import annotations
 

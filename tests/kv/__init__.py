@@ -1,1 +1,1 @@
-"""The state machine: single modules, and the whole of it against a model over plain dictionaries (test_model.py)."""
+"""Tests of the state machine: of its modules, and of the whole against a dictionary-based model (test_model.py)."""

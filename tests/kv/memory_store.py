@@ -1,4 +1,4 @@
-"""The in-memory twin of the storage engine."""
+"""An in-memory replacement for the storage engine."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Value = TypeVar("Value")
 
 
 class MemoryStore:
-    """A Store that is a few attributes. Keeps all history."""
+    """A Store that keeps its state in dictionaries, and never trims its history."""
 
     def __init__(self, in_use: Versions = FIRST) -> None:
         self.data: dict[bytes, Versioned] = {}
@@ -54,7 +54,7 @@ class MemoryStore:
         self.at = position
 
     def copy(self) -> MemoryStore:
-        """What a snapshot makes of it: the state without the history."""
+        """Return a copy of the state without the event history."""
         twin = MemoryStore()
         twin.data, twin.bookkeeping, twin.at = dict(self.data), dict(self.bookkeeping), self.at
         return twin

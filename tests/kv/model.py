@@ -1,6 +1,6 @@
 """A reference model of docs/developing/data-model.md on plain dictionaries, without batching, storage or indexes.
 
-It is slow and knows no bound on expiries: it is here to be obviously right.
+It is meant to be obviously correct, so it is slow and does not limit the number of expiries per entry.
 """
 
 from __future__ import annotations
@@ -59,18 +59,18 @@ class State:
 
 
 def _weight(kept: tuple[int, bytes, list[Any]]) -> int:
-    """What a kept answer counts for, by its size as it is stored."""
+    """Return the weight of a stored result towards IDEMPOTENCY_KEYS_MAX, which depends on its size."""
     deadline, fingerprint, answer = kept
     return 1 + len(rows.pack_answer(fingerprint, answer, deadline)) // deduplication.WEIGHT_BYTES
 
 
 class Model:
     def __init__(self, version: int = 2) -> None:
-        """`version`: of the commands."""
+        """`version` is the command format version in use."""
         self.version = version
         self.state = State()
         self.keys: dict[bytes, tuple[int, bytes, list[Any]]] = {}
-        """Idempotency keys: (deadline, fingerprint, answer)."""
+        """The (deadline, fingerprint, result) of each idempotency key."""
         self.clock = 0
         self.revision = 0
         self.events: list[tuple[Any, ...]] = []
@@ -96,7 +96,7 @@ class Model:
             del self.keys[name_]
 
     def next_due(self) -> int:
-        """The lowest deadline of what is there; 0 for none."""
+        """Return the earliest deadline, or 0 if there is none."""
         state = self.state
         deadlines = [item.deadline for item in state.data.values() if item.deadline]
         deadlines += [lease.deadline for lease in state.leases.values()]
@@ -105,14 +105,14 @@ class Model:
         return min(deadlines, default=0)
 
     def deadlines(self) -> set[tuple[bytes, bytes, int]]:
-        """Of idempotency keys, leases and sessions: (letter, name, deadline)."""
+        """Return (letter, name, deadline) for every idempotency key, lease and session."""
         state = self.state
         found = {(b"k", name, deadline) for name, (deadline, *_) in self.keys.items()}
         found |= {(b"l", name.to_bytes(8, "big"), lease.deadline) for name, lease in state.leases.items()}
         return found | {(b"s", name, session.deadline) for name, session in state.sessions.items()}
 
     def apply(self, command: Any, once: Any, *, is_whole: bool) -> list[Any]:
-        """What stands behind the request in its result."""
+        """Execute a request, and return its result without the leading request number."""
         if not is_whole:
             return [REFUSED, self.revision, 0]
         if once is None:
@@ -162,7 +162,7 @@ class Model:
         return None if kept is None else kept[1]
 
     def _execute(self, command: Any) -> list[Any]:
-        """[outcome, revision, count, body]"""
+        """Execute a command atomically, and return [outcome, revision, count, body]."""
         before = copy.deepcopy(self.state)
         self.state.touched = {}
         try:
@@ -281,7 +281,9 @@ class Model:
         return 1 if kind == c.DELETE else None
 
     def _last_number(self, prefix: bytes) -> int:
-        """Entries that were not appended count only on a new tape, or if one has the next number."""
+        """Return the tape's last number. Entries that were put directly count only on a new tape, or if one has the
+        next number.
+        """
         found = [int(key[-20:]) for key in self.state.data if re.fullmatch(prefix + rb"\d{20}", key)]
         last = self.state.tapes.get(prefix, 0)
         return max(found, default=0) if not last or last + 1 in found else last

@@ -30,14 +30,14 @@ class Node:
         self.machine = StateMachine(self.store)
 
     def do(self, command: Any, *, once: Any = None, at: int = 0) -> list[Any]:
-        """[outcome, revision, count, ...] of a command that is an entry of its own at the log time `at`."""
+        """Apply a command as a separate entry at log time `at`, and return [outcome, revision, count, ...]."""
         request = [7, command] if once is None else [7, command, once]
         (result,) = self.entry(request, at=at)
         assert result[0] == 7
         return result[1:]
 
     def code(self, command: Any, *, once: Any = None, at: int = 0) -> str:
-        """Of a command that must fail, changing neither data nor history."""
+        """Apply a command that must fail without changing the data or the history, and return its error code."""
         before = dict(self.store.data), list(self.store.events)
         outcome, revision, count, body, _ = self.do(command, once=once, at=at)
         assert (outcome, revision, count) == (FAILED, self.machine.revision, 0)

@@ -1,4 +1,4 @@
-"""The history names the token or the cause behind each revision."""
+"""The history records the token or the cause that is responsible for each revision."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def put(key: bytes, **bound: int) -> commands.Command:
 
 
 def makers(node: Node) -> list[object]:
-    """Of each revision; None: it says nothing."""
+    """Return the author or cause of each revision, or None where the event records neither."""
     return [event[3] if len(event) == 4 else None for event in node.store.events]
 
 
@@ -41,7 +41,7 @@ def test_a_name_stands_for_the_requests_behind_it(node: Node) -> None:
 
 
 def test_it_ends_with_its_proposal(node: Node) -> None:
-    """Planted bug: what the next client of the same entry writes has the name of the one before."""
+    """Planted bug: the next client's writes in the same entry are attributed to the previous client."""
     machine = node.machine
     machine.begin(1, 0)
     machine.apply(as_decoded(["ada", [1, put(b"a")]]))

@@ -16,7 +16,7 @@ FEW_ROWS = 30
 
 
 class CountingStore(MemoryStore):
-    """Counts the bookkeeping rows that it is asked for, and those that it finds in ranges."""
+    """A store that counts the bookkeeping rows that are looked up or returned by range reads."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -37,7 +37,7 @@ def name(number: int) -> bytes:
 
 
 def fill(node: Node) -> None:
-    """Put what is not there."""
+    """Put those of the KEYS keys that do not exist yet."""
     node.do(commands.put([(name(number), b"v") for number in range(KEYS) if name(number) not in node.store.data]))
 
 
@@ -73,7 +73,7 @@ def deleted(node: Node) -> None:
 
 
 def named(node: Node) -> None:
-    """Answers are kept for both."""
+    """Store one result for a session and one for an idempotency key."""
     node.do(commands.session_open(b"S", 60_000))
     node.do(commands.put([(b"z", b"v")]), once=by_session(b"S", 1))
     node.do(commands.put([(b"z", b"v")]), once=by_key(b"order-1"))
@@ -86,8 +86,9 @@ def a_few_are_bound(node: Node) -> None:
 
 @pytest.mark.parametrize("before", [revoked, expired_with_its_lease, freed, expired, deleted, a_few_are_bound])
 def test_a_range_costs_what_is_bound_and_not_what_is_removed(before: Callable[[Node], None]) -> None:
-    """Promise: many keys are removed without a look-up for each, also where a lease or ttl is in use or once was.
-    Planted bugs: a flag that is set for ever by the first lease; a row looked up for each key.
+    """Promise: deleting many keys needs no lookup for each key, even if a lease or TTL is or was in use.
+
+    Planted bugs: the first lease sets a flag that is never cleared; a row is looked up for each key.
     """
     assert rows_seen_by(before, commands.delete_range(b"k", b"l")) <= FEW_ROWS
 
@@ -102,7 +103,9 @@ def test_a_range_costs_what_is_bound_and_not_what_is_removed(before: Callable[[N
     ids=["delete", "transaction"],
 )
 def test_what_is_gone_costs_nothing(before: Callable[[Node], None], command: commands.Command) -> None:
-    """Promise: after the last lease and ttl, commands cost what they did before the first; names cost nobody else."""
+    """Promise: once the last lease and TTL are gone, commands cost as little as before the first. Sessions and
+    idempotency keys add no cost to other commands.
+    """
     assert rows_seen_by(before, command) == 0
 
 
@@ -122,7 +125,7 @@ def rows_seen_by(before: Callable[[Node], None], command: commands.Command) -> i
 @pytest.mark.parametrize("bound", [range(100), range(0, 100, 9), range(90, 100), range(1), range(0)], ids=repr)
 @pytest.mark.parametrize("removed", [range(100), range(40, 60), range(99, 100), range(0)], ids=repr)
 def test_bindings_are_found_however_they_lie(removed: range, bound: range, is_written: bool) -> None:
-    """Promise: rows are left for the keys that are left, and for no others."""
+    """Promise: exactly the remaining bound keys still have bookkeeping rows."""
     node = Node()
     node.do(commands.lease_grant(1, 5_000))
     requests = [[1, commands.put([(name(number), b"v") for number in range(100)])]]

@@ -16,7 +16,7 @@ from vaultdb.versions import FIRST, NEWEST
 
 
 class CountingStore(MemoryStore):
-    """Counts what it is asked for."""
+    """A store that counts its reads."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -53,8 +53,8 @@ def codes(results: list[list[Any]]) -> list[str]:
 def test_ranges_of_one_entry_remove_so_many_keys_and_the_rest_comes_again(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted bugs: no bound, so that an entry of many small commands stops a replica for minutes; one that is not
-    reset, so that nothing is removed ever again.
+    """Planted bugs: there is no limit, so an entry of many small commands blocks a replica for minutes; the budget is
+    never reset, so nothing is ever deleted again.
     """
     monkeypatch.setattr(limits, "ENTRY_REMOVALS_MAX", 300)
     fill(node, 120)
@@ -67,7 +67,7 @@ def test_ranges_of_one_entry_remove_so_many_keys_and_the_rest_comes_again(
 
 
 def test_a_range_that_is_over_costs_no_work(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: looking for the keys first; the bound then bounds nothing."""
+    """Planted bug: the keys are looked up before the budget is checked, so the budget does not limit the work."""
     monkeypatch.setattr(limits, "ENTRY_REMOVALS_MAX", 1_000)
     assert isinstance(node.store, CountingStore)
     results = node.entry(*[[1, commands.delete_range(b"", b"", 50)] for _ in range(1_000)])
@@ -76,8 +76,8 @@ def test_a_range_that_is_over_costs_no_work(node: Node, monkeypatch: pytest.Monk
 
 
 def test_whatever_is_bound_ranges_are_removed_and_keys_put_without_reading_values(node: Node) -> None:
-    """Planted bug: with one ttl anywhere, removing a range of 10,000 large values reads them all. That takes longer
-    than a process may be silent, and every replica is killed over it again and again.
+    """Planted bug: if any key has a TTL, deleting a range of 10,000 large values reads them all. That exceeds the
+    heartbeat timeout, so every replica is killed again and again.
     """
     assert isinstance(node.store, CountingStore)
     fill(node, 50)
@@ -99,7 +99,7 @@ READS: dict[str, Callable[[bytes], commands.Command]] = {
 
 @pytest.mark.parametrize("kind", READS)
 def test_commands_of_one_entry_read_so_much(node: Node, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: counting what is answered only. A look answers a number, and reads a MiB."""
+    """Planted bug: only the returned bytes are counted. GET_REVISION returns just a number, but may read 1 MiB."""
     monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 250)
     assert isinstance(node.store, CountingStore)
     fill(node, 100, b"1".zfill(100))
@@ -111,7 +111,7 @@ def test_commands_of_one_entry_read_so_much(node: Node, kind: str, monkeypatch: 
 
 
 def test_only_the_origin_executes_gets_and_all_replicas_still_agree(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: charging them to the entry's budget, so that the delete fails on the origin alone."""
+    """Planted bug: the gets are charged to the entry's budget, so the delete fails only on the origin."""
     monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 250)
     get, malformed = READS["get"](b"000"), [commands.TXN, [], [[commands.GET, 5]], []]
     requests = as_decoded([[1, get], [2, get], [3, malformed], [4, READS["delete"](b"000")]])
@@ -127,7 +127,7 @@ def test_only_the_origin_executes_gets_and_all_replicas_still_agree(monkeypatch:
 
 
 def test_what_is_too_much_for_an_entry_of_its_own_says_so(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: telling the client to send again what can never succeed."""
+    """Planted bug: the client is asked to retry a command that can never succeed."""
     monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 250)
     fill(node, 9, b"v" * 100)
     looks = commands.txn([], [commands.op_get_revision(b"%03d" % number) for number in range(9)], [])
@@ -140,7 +140,7 @@ def test_what_is_too_much_for_an_entry_of_its_own_says_so(node: Node, monkeypatc
 
 @pytest.mark.parametrize("once", [by_key(b"order-1"), by_session(b"S", 1)], ids=["key", "session"])
 def test_it_is_not_kept_for_a_retry(node: Node, once: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: storing the answer; the retry, which it asks for, then fails for ever."""
+    """Planted bug: the error is stored as the result, so the retry that it asks for always fails."""
     monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 150)
     node.do(commands.session_open(b"S", 60_000))
     node.do(commands.put([(b"n", b"1".zfill(20)), (b"m", b"1".zfill(140))]))
@@ -152,7 +152,7 @@ def test_it_is_not_kept_for_a_retry(node: Node, once: Any, monkeypatch: pytest.M
 
 
 def test_replays_of_large_answers_count(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: an entry of retries, 64 KiB each, in memory at once."""
+    """Planted bug: all replayed results of an entry, up to 64 KiB each, are held in memory at once."""
     fill(node, 1, b"v" * 100)
     get = [1, READS["get"](b"000"), by_key(b"k")]
     node.entry(get)
@@ -177,7 +177,7 @@ def test_revoking_leases_counts(node: Node, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_it_is_the_same_however_entries_are_grouped(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: not counting what is unwritten and costs nothing to read."""
+    """Planted bug: values in the write buffer are not counted, because reading them is free."""
     monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 250)
     lazy = StateMachine(MemoryStore())
     fill(node, 9, b"v" * 100)
@@ -191,7 +191,7 @@ def test_it_is_the_same_however_entries_are_grouped(node: Node, monkeypatch: pyt
 
 
 def test_values_of_a_large_delete_are_not_in_memory_at_once(node: Node) -> None:
-    """Planted bug: asking for all 10,000 keys, of a MiB each, at once."""
+    """Planted bug: all 10,000 keys, with up to 1 MiB each, are looked up at once."""
     assert isinstance(node.store, CountingStore)
     fill(node, 100)
     assert node.do(commands.delete([b"%03d" % number for number in range(120)]))[2] == 100
@@ -199,7 +199,9 @@ def test_values_of_a_large_delete_are_not_in_memory_at_once(node: Node) -> None:
 
 
 def test_comparisons_that_are_never_reached_are_read_within_bounds(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They are read together with the first one. That must neither fail a command, nor go on without a limit."""
+    """Their keys are prefetched with the first comparison. Prefetching must be limited, and must never make a command
+    fail.
+    """
     monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 20_000)
     fill(node, 15, bytes(1_000))
     never_reached = [commands.compare_exists(b"%03d" % number) for number in range(15)]

@@ -27,7 +27,10 @@ def test_twice_sent_is_once_done(node: Node) -> None:
 
 
 def test_the_answer_is_in_the_write_of_its_effect() -> None:
-    """A crash between the two would execute the retry. Planted bug: the rows of a write handed over in the next."""
+    """If they were written separately, a crash in between would let the retry execute again.
+
+    Planted bug: the bookkeeping rows of one write are stored with the next write.
+    """
     node = Node()
     node.machine.begin(1, 0)
     node.machine.apply(as_decoded([[1, ADD, by_key(b"order-1")]]))
@@ -60,7 +63,7 @@ def test_keys_live_a_day_of_log_time(node: Node) -> None:
 
 
 def test_when_there_are_too_many_the_oldest_goes(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: the newest goes, or none."""
+    """Planted bug: the newest key is evicted, or none is."""
     monkeypatch.setattr(limits, "IDEMPOTENCY_KEYS_MAX", 3)
     for number, key in enumerate([b"z", b"y", b"x", b"w", b"v"]):
         node.do(ADD, once=by_key(key), at=1_000 + number)
@@ -72,7 +75,7 @@ def test_when_there_are_too_many_the_oldest_goes(node: Node, monkeypatch: pytest
 
 
 def test_large_answers_count_for_more(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: a million keys, each with an answer of 64 KiB."""
+    """Planted bug: a million idempotency keys can each store a result of 64 KiB."""
     monkeypatch.setattr(limits, "IDEMPOTENCY_KEYS_MAX", 10)
     node.do(commands.put([(b"large", b"x" * 4_000)]))
     get = commands.txn([], [commands.op_get(b"large")])
@@ -85,7 +88,7 @@ def test_large_answers_count_for_more(node: Node, monkeypatch: pytest.MonkeyPatc
 
 
 def test_a_refusal_that_asks_for_another_try_is_not_kept(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: a client that does as it is told, and is told the same for a day."""
+    """Planted bug: a client that retries as instructed gets the same stored error for a day."""
     monkeypatch.setattr(limits, "LEASES_MAX", 1)
     node.do(commands.lease_grant(1, 5_000))
     grant = commands.lease_grant(2, 5_000)
@@ -143,7 +146,7 @@ def test_a_malformed_command_is_refused_and_not_kept(node: Node) -> None:
 
 
 def test_an_answer_that_is_kept_has_a_limit(node: Node) -> None:
-    """What is kept for retries is bounded. At the limit and one above."""
+    """The size of a stored result is limited. This tests the limit and one byte more."""
     size = limits.ANSWER_BYTES_MAX
     node.do(commands.put([(b"a", bytes(size)), (b"b", bytes(size + 1))]))
     assert node.do(commands.txn([], [commands.op_get(b"a")]), once=by_key(b"1"))[0] == DONE
@@ -153,7 +156,7 @@ def test_an_answer_that_is_kept_has_a_limit(node: Node) -> None:
 
 
 def test_of_a_failure_the_code_is_kept_and_the_sentence_looked_up(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: keeping the sentence, so that two versions of the program write different bytes."""
+    """Planted bug: the error message is stored, so two versions of the program write different bytes."""
     bounded = commands.increment(b"n", 1, None, 0)
     first = node.do(bounded, once=by_key(b"order-1"))
     packed = node.store.bookkeeping[rows.idempotency_key(b"order-1")]

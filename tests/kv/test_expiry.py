@@ -1,4 +1,6 @@
-"""Keys with a time to live: never early, exactly at the deadline of log time, and bounded per entry."""
+"""Keys with a TTL expire exactly at their deadline in log time, never earlier, and each entry expires a limited
+number.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,9 @@ def node() -> Node:
 
 
 def test_a_key_lives_until_its_deadline_and_not_longer(node: Node) -> None:
-    """Planted bugs: `<` for `<=` in what is due (it lives on at its deadline); a deadline one ms early."""
+    """Planted bugs: the deadline is compared with `<` instead of `<=`, so the key outlives it; the deadline is 1 ms
+    early.
+    """
     node.do(put(b"k", 500), at=1_000)
     assert node.store.data[b"k"] == (b"v", 1, 1_500, 0)
     node.entry(at=1_499)
@@ -41,7 +45,7 @@ def test_what_is_due_is_gone_before_the_commands_of_its_entry(node: Node) -> Non
 
 
 def test_time_that_goes_back_neither_expires_nor_extends(node: Node) -> None:
-    """A new leader's clock may be behind: log time stands still until it has caught up."""
+    """A new leader's clock may be behind. Log time then stands still until that clock has caught up."""
     node.do(put(b"a", 500), at=1_000)
     node.do(put(b"b", 500), at=200)
     assert [node.store.data[key][2:] for key in (b"a", b"b")] == [(1_500, 0), (1_500, 0)]
@@ -52,7 +56,7 @@ def test_time_that_goes_back_neither_expires_nor_extends(node: Node) -> None:
 
 
 def test_a_plain_put_clears_the_ttl_and_the_stale_index_does_no_harm(node: Node) -> None:
-    """Planted bug: expiring by the index alone; the key that was put anew is then deleted."""
+    """Planted bug: expiry relies on the index alone, and so deletes the overwritten key."""
     node.do(put(b"k", 500), at=1_000)
     node.do(put(b"k", value=b"new"), at=1_001)
     assert node.store.data[b"k"] == (b"new", 2)
@@ -84,7 +88,7 @@ def test_a_stale_deadline_before_the_real_one_spares_the_key(node: Node) -> None
 
 
 def test_both_deadlines_of_a_key_in_one_entry_remove_it_once(node: Node) -> None:
-    """Planted bug: an event that lists a key twice."""
+    """Planted bug: the event lists the key twice."""
     node.do(put(b"k", 500), at=1_000)
     node.do(put(b"k"))
     node.do(put(b"k", 900), at=1_000)
@@ -108,7 +112,9 @@ def test_a_delete_forgets_the_deadline(node: Node) -> None:
 
 
 def test_expiry_is_bounded_for_each_entry_and_goes_on(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: next_due_ms from before the expiry; the rest is then never asked for, or what is gone is."""
+    """Planted bug: next_due_ms keeps its value from before the expiry. The remaining keys then never trigger an expiry,
+    or keys that are already gone do.
+    """
     monkeypatch.setattr(limits, "EXPIRIES_PER_ENTRY", 3)
     keys = [b"%d" % number for number in range(8)]
     for number, key in enumerate(keys):
@@ -158,7 +164,7 @@ def test_what_was_not_written_and_taken_back_leaves_no_deadline(node: Node) -> N
 
 
 def test_the_longest_ttl_fits_behind_the_latest_log_time(node: Node) -> None:
-    """Planted bug: numbers of 63 bits; the machine would stop on every replica."""
+    """Planted bug: deadlines are limited to 63 bits, so the state machine would crash on every replica."""
     latest = 2**63 - 1
     node.entry(at=latest)
     node.do([commands.PUT, [b"k", b"v"], 2**62, 0])
@@ -179,8 +185,9 @@ class CountingStore(MemoryStore):
 
 
 def test_replaying_a_mass_expiry_in_one_write_takes_linear_time() -> None:
-    """After a crash, many entries that expired much come at once. Planted bug: looking for the next deadline past all
-    that is removed and not written, row by row.
+    """After a crash, many entries that expired many keys are replayed at once.
+
+    Planted bug: each search for the next deadline steps through all rows whose deletion is still in the write buffer.
     """
     store = CountingStore()
     node = Node(store)
@@ -197,7 +204,9 @@ def test_replaying_a_mass_expiry_in_one_write_takes_linear_time() -> None:
 
 
 def test_one_entry_reads_so_much_of_what_expires(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bugs: a thousand values of a MiB read in one entry; a unit larger than the limit that never goes."""
+    """Planted bugs: one entry reads a thousand values of 1 MiB; a key or lease that exceeds the limit by itself never
+    expires.
+    """
     monkeypatch.setattr(limits, "EXPIRED_BYTES_PER_ENTRY", 250)
     for number in range(5):
         node.do(put(b"%d" % number, 1_000, b"v" * 100))

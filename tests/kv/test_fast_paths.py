@@ -15,7 +15,9 @@ SESSIONS = (b"S", b"S", b"T")
 
 
 class Client:
-    """Numbers its writes, sends them in batches, some again or late, and acknowledges some time later."""
+    """A client that numbers its writes, sends them in batches, repeats or delays some, and acknowledges results
+    later.
+    """
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
@@ -57,8 +59,8 @@ class Client:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_what_is_remembered_of_sessions_changes_nothing(seed: int) -> None:
-    """Planted bugs: a window that does not move; a number taken for new after a later one; a use that is not written;
-    answers that are left when many are acknowledged; what was remembered kept when writes are taken back.
+    """Planted bugs: the window does not advance; a sequence number is treated as new after a higher one; a use of the
+    session is not stored; results remain when many are acknowledged at once; the cache survives a revert.
     """
     client, time_ms = Client(seed), 0
     remembers, forgets = Node(), Node()

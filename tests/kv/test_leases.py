@@ -20,7 +20,7 @@ def put(*keys: bytes, lease: int = 0) -> commands.Command:
 
 
 def rows_left(node: Node) -> dict[bytes, bytes]:
-    """Without the counts, which stay at 0."""
+    """Return the bookkeeping rows, except for counters that are 0."""
     return {key: row for key, row in node.store.bookkeeping.items() if int.from_bytes(row, "big") or key[1:2] != b"c"}
 
 
@@ -47,7 +47,7 @@ def test_a_lease_expires_at_its_deadline_with_all_its_keys(node: Node) -> None:
 
 
 def test_plain_puts_leave_one_stale_row_at_most(node: Node) -> None:
-    """Planted bug: one row for each put with a ttl, until the last of them would have ended."""
+    """Planted bug: every put with a TTL leaves a row behind until that TTL would have expired."""
     node.do(commands.lease_grant(1, 5_000))
     for number in range(50):
         node.do(commands.put([(b"k", b"v")], ttl_ms=10**9 + number), at=number)
@@ -58,7 +58,7 @@ def test_plain_puts_leave_one_stale_row_at_most(node: Node) -> None:
 
 
 def test_keeping_moves_the_deadline_of_this_lease_only(node: Node) -> None:
-    """Planted bug: a keep-alive that moves the deadline of another lease."""
+    """Planted bug: a keep-alive extends the deadline of another lease."""
     node.do(commands.lease_grant(1, 500), at=1_000)
     node.do(commands.lease_grant(2, 500), at=1_000)
     node.do(put(b"a", lease=1))
@@ -105,7 +105,7 @@ def test_a_name_is_granted_once_and_again_after_its_end(node: Node) -> None:
 
 @pytest.mark.parametrize("otherwise", [put(b"a"), commands.delete([b"a"]), put(b"a", lease=2)], ids=repr)
 def test_a_key_that_left_the_lease_survives_it(node: Node, otherwise: commands.Command) -> None:
-    """Planted bug: revoking by the member rows alone."""
+    """Planted bug: a revoke relies on the member rows alone."""
     node.do(commands.lease_grant(1, 5_000))
     node.do(commands.lease_grant(2, 5_000))
     node.do(put(b"a", b"b", lease=1))
@@ -141,7 +141,7 @@ def test_a_full_lease_takes_no_more_keys_but_its_own(node: Node, monkeypatch: py
 
 
 def test_what_plain_puts_freed_does_not_keep_a_lease_full(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: counting the rows that a plain put leaves behind for ever."""
+    """Planted bug: the stale member rows that plain puts leave behind count towards the limit forever."""
     monkeypatch.setattr(limits, "LEASE_KEYS_MAX", 3)
     node.do(commands.lease_grant(1, 5_000))
     node.do(put(b"a", b"b", b"c", lease=1))
@@ -169,7 +169,9 @@ def test_there_is_a_limit_on_leases(node: Node, monkeypatch: pytest.MonkeyPatch)
 
 
 def test_leases_go_on_after_a_restart(node: Node) -> None:
-    """Planted bug: not looking for members when a machine is made; the deletes then leave rows behind."""
+    """Planted bug: a new state machine does not check for existing lease members, so deletes leave their rows
+    behind.
+    """
     node.do(commands.lease_grant(1, 5_000))
     node.do(put(b"a", b"b", lease=1))
     node.restart()
@@ -179,8 +181,10 @@ def test_leases_go_on_after_a_restart(node: Node) -> None:
 
 
 def test_the_values_of_a_lease_have_a_limit(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They are read when it ends. Planted bugs: no limit; counting a key again whenever it is put; never letting go of
-    what left, or of what plain puts have freed.
+    """The values are read when the lease ends, so their total size is limited.
+
+    Planted bugs: there is no limit; a key is counted again on every put; keys that were deleted, or detached by a plain
+    put, still count.
     """
     monkeypatch.setattr(limits, "LEASE_VALUE_BYTES_MAX", 100)
     node.do(commands.lease_grant(1, 5_000))
@@ -198,7 +202,7 @@ def test_the_values_of_a_lease_have_a_limit(node: Node, monkeypatch: pytest.Monk
 
 
 def test_the_sum_over_a_lease_is_that_of_its_members(node: Node) -> None:
-    """Planted bug: not writing the sizes when only these change, and their sum does not."""
+    """Planted bug: the members' sizes are not written if their sum is unchanged."""
     node.do(commands.lease_grant(1, 5_000))
     for sizes in ((3, 5), (5, 3), (1, 1)):
         pairs = [(b"a", b"v" * sizes[0]), (b"b", b"v" * sizes[1])]

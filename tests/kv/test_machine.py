@@ -1,4 +1,4 @@
-"""The state machine: what commands do, and that every replica agrees about it."""
+"""Tests of the effects of commands, and that all replicas agree on them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from vaultdb.wire import ipc
 
 
 def apply_one(replica: StateMachine, *pairs: Any, stamp_ms: int = 0) -> list[list[int]]:
-    """One entry with one proposal, applied and written."""
+    """Apply and write one entry with one proposal, and return its results."""
     replica.begin(replica.applied_index + 1, stamp_ms)
     results = replica.apply(as_decoded(list(pairs)))
     replica.write()
@@ -62,7 +62,7 @@ def test_delete_counts_each_existing_key_once() -> None:
 
 
 def test_commands_of_one_write_see_each_other() -> None:
-    """Planted bug: asking the store alone, without the changes not yet written. The counts below are then wrong."""
+    """Planted bug: commands read only the store and ignore the unwritten changes. The counts below are then wrong."""
     replica = StateMachine(MemoryStore())
     results = apply_one(
         replica,
@@ -75,7 +75,7 @@ def test_commands_of_one_write_see_each_other() -> None:
 
 
 def test_log_time_is_the_highest_stamp_seen() -> None:
-    """A new leader's clock may be behind: time never goes back."""
+    """A new leader's clock may be behind, but log time never goes back."""
     store = MemoryStore()
     replica = StateMachine(store)
     seen = []
@@ -103,7 +103,7 @@ def test_a_new_machine_goes_on_where_the_store_stands() -> None:
 
 
 def test_nothing_is_stored_before_write() -> None:
-    """Answers leave after `write`; a crash before it must leave the store as it was."""
+    """Results are sent after `write`, and a crash before it must leave the store unchanged."""
     store = MemoryStore()
     replica = StateMachine(store)
     replica.begin(1, 1)
@@ -112,7 +112,7 @@ def test_nothing_is_stored_before_write() -> None:
 
 
 def test_what_was_not_written_can_be_taken_back() -> None:
-    """As if it had never been applied: it comes again, and must not count twice."""
+    """A reverted entry is applied again later, and must not take effect twice."""
     store = MemoryStore()
     replica = StateMachine(store)
     apply_one(replica, [1, commands.put([(b"a", b"1")])], stamp_ms=8)
@@ -162,9 +162,9 @@ MALFORMED: list[Any] = [
 
 @pytest.mark.parametrize("command", MALFORMED, ids=repr)
 def test_an_unknown_or_malformed_command_is_refused_and_changes_nothing(command: Any) -> None:
-    """It is committed everywhere, so it must neither stop a replica nor be applied in part.
+    """The command is committed on all replicas, so it must neither crash them nor be partly applied.
 
-    Planted bug: mutating while validating; the commands whose first operands are good then leave a trace.
+    Planted bug: the state is changed during validation, so commands whose first operands are valid have an effect.
     """
     store = MemoryStore()
     replica = StateMachine(store)
@@ -193,7 +193,7 @@ def test_a_refused_command_does_not_stop_those_after_it() -> None:
 
 
 def test_limits_are_the_doors_business() -> None:
-    """A replica of an older version must apply what a newer one, with higher limits, let in."""
+    """A replica of an older version must apply commands that a newer version with higher limits has accepted."""
     store = MemoryStore()
     key, value = b"k" * (limits.KEY_BYTES_MAX + 1), b"v" * (limits.VALUE_BYTES_MAX + 1)
     assert apply_one(StateMachine(store), [1, [commands.PUT, [key, value]]]) == [[1, DONE, 1, 1]]
@@ -217,11 +217,11 @@ COMMANDS = st.one_of(
     st.sampled_from(MALFORMED),
 )
 ENTRIES = st.lists(st.tuples(st.integers(0, 50), st.lists(COMMANDS, max_size=4)), max_size=12)
-"""(stamp, commands) each."""
+"""Each entry is a pair (stamp, commands)."""
 
 
 class Model:
-    """What the documentation says, over a plain dictionary, one command at a time."""
+    """A model of the documented behaviour, which executes one command at a time on a dictionary."""
 
     def __init__(self) -> None:
         self.data: dict[bytes, tuple[bytes, int]] = {}
@@ -247,7 +247,9 @@ class Model:
 @given(ENTRIES, st.lists(st.booleans(), min_size=12, max_size=12))
 @example([(1, [commands.put([(b"a", b"")]), commands.delete([b"a"])]), (0, [commands.delete([b"a"])])], [False] * 12)
 def test_two_replicas_and_the_model_agree(entries: list[tuple[int, list[Any]]], writes_after: list[bool]) -> None:
-    """Same entries, same results and state, however the entries are grouped into writes; revisions have no gap."""
+    """The same entries give the same results and state, however they are grouped into writes. Revisions have no
+    gaps.
+    """
     model = Model()
     stores = [MemoryStore(), MemoryStore()]
     eager, lazy = map(StateMachine, stores)

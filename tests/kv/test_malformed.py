@@ -84,7 +84,7 @@ MALFORMED: list[Any] = [
 
 
 def a_node() -> Node:
-    """With something of every kind that a command might damage."""
+    """Return a node with every kind of state that a command might damage."""
     node = Node()
     node.do(c.put([(b"old", b"1"), (b"n", b"1")]))
     node.do(c.lease_grant(1, 5_000))
@@ -100,7 +100,7 @@ def image(node: Node) -> Any:
 
 @pytest.mark.parametrize("command", MALFORMED, ids=repr)
 def test_a_malformed_command_changes_nothing(command: Any) -> None:
-    """Planted bug: checking op by op while they run."""
+    """Planted bug: each operation is validated only when it is executed."""
     node = a_node()
     before = image(node)
     assert node.do(command) == [REFUSED, 3, 0]
@@ -154,7 +154,7 @@ WHOLE: list[Any] = [
 
 
 def paths(item: Any) -> list[tuple[int, ...]]:
-    """To every place in nested lists."""
+    """Return the index path of every element in nested lists."""
     if type(item) is not list:
         return [()]
     return [()] + [(place, *rest) for place, inner in enumerate(item) for rest in paths(inner)]
@@ -173,7 +173,7 @@ def replaced(item: Any, path: tuple[int, ...], value: Any, removes: bool) -> Any
 
 @st.composite
 def nearly_whole(draw: st.DrawFn) -> Any:
-    """A good request with something else, or nothing, in one place."""
+    """Draw a valid request in which one element is replaced or removed."""
     request = draw(st.sampled_from(WHOLE))
     return replaced(request, draw(st.sampled_from(paths(request))), draw(VALUES), draw(st.booleans()))
 
@@ -181,12 +181,12 @@ def nearly_whole(draw: st.DrawFn) -> Any:
 @given(st.one_of(nearly_whole(), nearly_whole(), st.lists(VALUES, max_size=4), VALUES))
 @example([7, [c.TXN, [[b"old", c.VALUE, c.LESS, b""]], [], []]])
 def test_nothing_that_can_be_decoded_stops_a_replica_or_is_half_done(request: Any) -> None:
-    """Planted bugs: an unchecked relation, a bool for a ttl, a number of 65 bits in a row: each raised here."""
+    """Planted bugs: an unchecked relation; a bool as a TTL; a 65-bit number in a row. Each raised an exception here."""
     check(request)
 
 
 def check(request: Any) -> None:
-    """Apply it to two replicas."""
+    """Apply the request to two replicas, and check that they agree and that it is not partly applied."""
     node = a_node()
     before = image(node)
     results = node.entry(request)

@@ -1,14 +1,30 @@
-"""The state machine against a model of its documentation, and replicas against each other.
+"""Compares the state machine with a model of its documentation, and replicas with each other.
 
-Bugs that were planted, and that these tests caught: rows written one write later than their effect; `<` for `<=` at a
-deadline; a keep-alive that moves the deadlines of other leases; an index row trusted without looking at the data;
-next_due_ms not looked up anew after an expiry; sequence numbers below the lowest open one executed again; a lowest that
-never moves; a replay that executes; failures not kept; a transaction applied op by op; an event that lists a key twice;
-an event whose order depends on what is written already; one revision for each expired key; the members of a lease
-taken from rows alone; members not looked for after a restart; deadlines kept when writes are taken back; ranges that
-see only what is written; the newest idempotency key evicted; an increment that drops the ttl; a session without slack;
-answers of a closed session left behind; a malformed command that counts as a use of its session; and, by the slow
-expiry only, an order of expiries that depends on what is written already.
+Planted bugs that these tests caught:
+
+- Bookkeeping rows are stored one write later than their effect.
+- A deadline is compared with `<` instead of `<=`.
+- A keep-alive extends the deadlines of other leases.
+- An index row is trusted without checking the data.
+- next_due_ms is not recomputed after an expiry.
+- Sequence numbers below the lowest open one are executed again.
+- The lowest open sequence number never advances.
+- A retry is executed instead of replayed.
+- Failures are not stored for retries.
+- A transaction is applied one operation at a time.
+- An event lists a key twice.
+- The order within an event depends on what has been written.
+- Each expired key gets its own revision.
+- The members of a lease are determined from the bookkeeping rows alone.
+- Lease members are not checked for after a restart.
+- Deadlines survive a revert.
+- Ranges ignore unwritten changes.
+- The newest idempotency key is evicted.
+- An increment drops the TTL.
+- A session has no grace period.
+- The results of a closed session are left behind.
+- A malformed command counts as a use of its session.
+- The order of expiries depends on what has been written (caught only by SlowExpiry).
 """
 
 from __future__ import annotations
@@ -99,18 +115,18 @@ SMALL_LIMITS = {
     "LEASES_MAX": 3,
     "LEASE_KEYS_MAX": 2,
 }
-"""Small enough that a run of fifty steps meets all of them."""
+"""These limits are small enough that a run of fifty steps reaches all of them."""
 
 
 class Replica:
-    """Applies the log, writes when it is told to, and loses what it has not written when it crashes."""
+    """A replica that applies the log, writes only on request, and loses its unwritten changes when it crashes."""
 
     def __init__(self, store: MemoryStore) -> None:
         self.store = store
         self.machine = StateMachine(store)
 
     def follow(self, log: list[tuple[int, list[Any]]], results: list[list[Any]]) -> None:
-        """Apply what is missing: the answers must be those that were given before."""
+        """Apply the missing entries, and check that their results equal the recorded ones."""
         for index in range(self.machine.applied_index + 1, len(log) + 1):
             stamp, requests = log[index - 1]
             self.machine.begin(index, stamp)
@@ -121,7 +137,9 @@ class Replica:
 
 
 class Replicas(RuleBasedStateMachine):
-    """`eager` writes every entry; `lazy` now and then, crashes, and takes back; `late` begins with a snapshot."""
+    """Three replicas of one log. `eager` writes after every entry. `lazy` writes occasionally, crashes, and reverts
+    unwritten changes. `late` starts from a snapshot.
+    """
 
     expires_at_once = True
     in_use = FIRST
@@ -131,7 +149,7 @@ class Replicas(RuleBasedStateMachine):
         self.log: list[tuple[int, list[Any]]] = []
         self.results: list[list[Any]] = []
         self.sent: list[tuple[Any, Any]] = []
-        """Commands that may be tried again."""
+        """The commands that may be retried."""
         self.clock = 0
         self.model = Model(self.in_use.commands)
         self.eager, self.lazy, self.late = (Replica(MemoryStore(self.in_use)) for _ in range(3))
@@ -149,7 +167,7 @@ class Replicas(RuleBasedStateMachine):
 
     @rule(back=st.integers(0, 9), elapsed=st.sampled_from([0, 1, 30]))
     def retry(self, back: int, elapsed: int) -> None:
-        """A client that heard nothing sends the same again."""
+        """A client that got no reply resends its request."""
         if self.sent:
             self.entry(elapsed, [self.sent[-1 - back % len(self.sent)]])
 
@@ -193,7 +211,7 @@ class Replicas(RuleBasedStateMachine):
         assert self.deadlines() == self.model.deadlines()
 
     def deadlines(self) -> set[tuple[bytes, bytes, int]]:
-        """Of idempotency keys, leases and sessions: (letter, name, deadline) as the index has them."""
+        """Return (letter, name, deadline) from the expiry index for every idempotency key, lease and session."""
         index = [row for row in self.eager.store.bookkeeping if row[:1] == b"\x03" and row[1:2] != b"d"]
         return {(row[1:2], row[10:], int.from_bytes(row[2:10], "big")) for row in index}
 
@@ -207,7 +225,7 @@ class Replicas(RuleBasedStateMachine):
         elif what == "take back":
             self.lazy.machine.revert()
         elif what == "install":
-            # The log goes on from what the lazy one has written.
+            # The late replica continues from the state that the lazy one has written.
             self.late = Replica(self.lazy.store.copy())
             self.snapshot_revision = self.late.store.at.revision
         else:
@@ -227,7 +245,7 @@ class Replicas(RuleBasedStateMachine):
 
     @invariant()
     def what_is_due_is_known(self) -> None:
-        """next_due_ms is the lowest deadline in the index, and nothing that lives has an earlier one."""
+        """next_due_ms is the earliest deadline in the index, and no live object has an earlier one."""
         due_ms = self.eager.machine.next_due_ms
         index = [int.from_bytes(row[2:10], "big") for row in self.eager.store.bookkeeping if row[:1] == b"\x03"]
         assert due_ms == min(index, default=0)
@@ -238,7 +256,7 @@ class Replicas(RuleBasedStateMachine):
 
     @invariant()
     def history_is_whole(self) -> None:
-        """Contiguous revisions, growing time, each key once in an event, and no event without a key."""
+        """Revisions are contiguous, time never goes back, and each event has at least one key and no duplicates."""
         events = self.eager.store.events
         assert [revision for revision, *_ in events[-9:]] == list(range(max(1, len(events) - 8), len(events) + 1))
         times = [time_ms for _, time_ms, *_ in events[-9:]]
@@ -250,7 +268,7 @@ class Replicas(RuleBasedStateMachine):
 
     @invariant()
     def rows_are_in_step(self) -> None:
-        """What the counts say is there, and nothing is left of what has ended."""
+        """The counters match the rows, and nothing that has ended leaves rows behind."""
         rows = self.eager.store.bookkeeping
         for letter in (b"k", b"l", b"s"):
             there = sum(row.startswith(b"\x02" + letter) for row in rows)
@@ -272,7 +290,7 @@ class Replicas(RuleBasedStateMachine):
                 assert b"\x02s" + row[3 : 3 + row[2]] in rows, "an answer of a session that is gone"
 
     def teardown(self) -> None:
-        """Everything that is bound has its row, and goes when its time has come."""
+        """Check that every key with a TTL or lease has its bookkeeping row, and expires at its deadline."""
         if not hasattr(self, "log"):
             return
         self.lazy.machine.write()
@@ -293,13 +311,13 @@ class Replicas(RuleBasedStateMachine):
 
 
 class WithNewestCommands(Replicas):
-    """A ttl is renewed without a change, and events say why keys went."""
+    """With the newest commands, renewing a TTL is not a change, and events record why keys were deleted."""
 
     in_use = NEWEST
 
 
 class SlowExpiry(Replicas):
-    """So few are expired by one entry that much waits: replicas must agree about what goes first."""
+    """Each entry expires so little that a backlog builds up. The replicas must agree on what expires first."""
 
     expires_at_once = False
 
@@ -337,7 +355,7 @@ def test_replicas_agree_while_expiry_is_behind(monkeypatch: pytest.MonkeyPatch, 
 
 
 def test_a_key_that_is_renewed_and_then_written_has_the_place_of_its_renewal() -> None:
-    """In the event of its transaction. Random commands seldom get there."""
+    """This concerns the order of keys in the transaction's event. Random commands rarely produce this case."""
     replicas = WithNewestCommands()
     replicas.start()
     renew_and_write = [[c.EXPIRE, b"n", 1], [c.PUT, b"a", b""], [c.PUT, b"n", b""]]

@@ -64,6 +64,6 @@ def test_other_text_is_neither_operand_nor_value(text: bytes) -> None:
 
 
 def test_it_is_refused_until_the_cluster_is_upgraded() -> None:
-    """Nodes of the release before refuse it, so all must."""
+    """Nodes of the previous release refuse the comparison, so all nodes must."""
     node = Node(in_use=NEWEST._replace(commands=COMMANDS_WITH_NUMBERS - 1))
     assert node.do(order_if(c.NOT_EQUAL, b"1")) == [REFUSED, 0, 0]

@@ -19,7 +19,9 @@ WHOLE = [7, PUT, by_session(b"S", 5)]
 
 
 def changed(item: Any, path: tuple[int, ...], part: Any) -> Any:
-    """The same with another part at a place; without a path, the part."""
+    """Return a copy of `item` in which the element at `path` is replaced by `part`. An empty path replaces all of
+    it.
+    """
     if not path:
         return part
     return [changed(old, path[1:], part) if at == path[0] else old for at, old in enumerate(item)]
@@ -56,7 +58,9 @@ def test_a_run_ends_where_anything_else_begins() -> None:
 
 @pytest.mark.parametrize("path", PATHS)
 def test_one_among_many_is_judged_as_if_it_came_alone(path: tuple[int, ...]) -> None:
-    """Planted bugs: a fingerprint of any length; True taken for 1; a lowest of 0, or a number above 64 bits, taken."""
+    """Planted bugs: a fingerprint of any length is accepted; True is treated as 1; a lowest sequence number of 0, or a
+    number beyond 64 bits, is accepted.
+    """
     for part in PARTS:
         for at in (0, 2):
             requests = [[number, PUT, by_session(b"S", number)] for number in (3, 4, 5, 6, 7)]
@@ -70,7 +74,7 @@ def check_together(requests: list[Any]) -> None:
     for node in (together, alone):
         node.do(commands.session_open(b"S", 80_000))
     told = together.entry(*requests)
-    alone.restart()  # a machine that does not know the session looks at each number
+    alone.restart()  # Without the cached session, the machine looks up each sequence number.
     alone.machine.begin(alone.machine.applied_index + 1, 0)
     assert [result for request in requests for result in alone.machine.apply(as_decoded([request]))] == told
     alone.machine.write()
@@ -96,7 +100,11 @@ def test_a_number_has_64_bits() -> None:
 
 
 def test_puts_behind_too_many_reads_are_to_be_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As every named command of that entry: they look for an earlier answer. Planted bug: only runs do not."""
+    """Like every deduplicated command in the entry, they must read an earlier result, which the exhausted budget
+    forbids.
+
+    Planted bug: runs of puts skip this check.
+    """
     monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 50)
     node = Node()
     node.do(commands.session_open(b"S", 80_000))

@@ -1,4 +1,4 @@
-"""Recorded time: every revision has the leader's time of day, which never goes back."""
+"""Every revision records the leader's wall-clock time, and the recorded time never goes back."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from vaultdb.kv.machine import StateMachine
 
 
 class Node:
-    """A replica, and the entries that it was given."""
+    """A replica that applies entries with given timestamps and clock offsets."""
 
     def __init__(self) -> None:
         self.store = MemoryStore()
@@ -24,7 +24,7 @@ class Node:
             self.machine.apply(as_decoded([[1, commands.put([(b"k%d" % self.machine.revision, b"")], ttl_ms=ttl_ms)]]))
 
     def times(self) -> list[int]:
-        """Of all revisions; 0: not recorded."""
+        """Return the recorded time of every revision, or 0 where none was recorded."""
         self.machine.write()
         kept = sorted(
             (int.from_bytes(key[rows.TIME_REVISION_AT :], "big"), rows.parse_time(value))
@@ -48,7 +48,7 @@ def test_a_revision_has_the_time_of_its_entry() -> None:
 
 
 def test_it_stands_still_where_a_clock_was_set_back() -> None:
-    """Planted bug: the new leader's slower clock makes later revisions earlier ones."""
+    """Planted bug: a new leader whose clock is behind gives later revisions earlier times."""
     node = Node()
     node.entry(100, 1_000)
     node.entry(200, 500)
@@ -59,7 +59,7 @@ def test_it_stands_still_where_a_clock_was_set_back() -> None:
 
 
 def test_what_expires_at_the_first_entry_after_a_stop_has_the_new_time() -> None:
-    """Planted bug: the time is told after the expiry, which then seems to be of before the stop."""
+    """Planted bug: the new clock offset is recorded after the expiry, which then appears to predate the downtime."""
     node = Node()
     node.entry(100, 0, ttl_ms=50)
     node.entry(200, 86_400_000, writes=False)

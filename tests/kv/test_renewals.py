@@ -55,7 +55,7 @@ def test_what_is_written_with_it_is_a_change(node: Node) -> None:
 
 
 def test_a_comparison_tells_that_the_ttl_is_another(node: Node) -> None:
-    """Planted bug: who computes from a ttl that was renewed meanwhile puts the old one back."""
+    """Planted bug: a transaction that read the TTL before a concurrent renewal writes the old TTL back."""
     command = [c.TXN, [[b"k", c.STATE, c.EQUAL, [1, 1_100, 0]]], [c.op_get(b"k")], []]
     assert node.do(command)[3][0]
     node.do(expire(100), at=1_010)

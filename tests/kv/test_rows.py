@@ -1,4 +1,4 @@
-"""The formats of the bookkeeping rows, in golden bytes, and that they sort as the machine needs it."""
+"""Golden bytes for the formats of the bookkeeping rows, and tests that the rows sort as the state machine requires."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ F = b"0123456789abcdef"
 
 
 def test_golden_bytes() -> None:
-    """A change of any of these is a new format of the database."""
+    """Changing any of these bytes requires a new database format version."""
     assert rows.count(b"k").hex() == "02636b"
     assert rows.idempotency_key(b"order-1").hex() == "026b6f726465722d31"
     assert rows.lease(258).hex() == "026c0000000000000102"
@@ -69,7 +69,9 @@ def test_rows_of_a_wrong_size_are_corrupt_data() -> None:
 
 @given(st.binary(min_size=1, max_size=64), st.binary(min_size=1, max_size=64), st.integers(0, 2**64 - 1))
 def test_no_row_of_a_session_lies_among_another_ones_answers(one: bytes, other: bytes, sequence: int) -> None:
-    """Names may begin with one another. Planted bug: answers without the length in front of the name."""
+    """One session name may be a prefix of another. Planted bug: the keys of stored results lack the name's length
+    prefix.
+    """
     inside = rows.answer(one, 0) <= rows.answer(other, sequence) <= rows.answer(one, 2**64 - 1)
     assert inside == (one == other)
 

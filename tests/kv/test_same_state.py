@@ -1,8 +1,8 @@
 """Every release builds the same state from the same log, because old and new programs run together during an upgrade.
 
-Random commands of all kinds were executed by the first release, commit `ac90281`, and their answers, events and the
-whole state were summed up. A change of any sum is a change of the replicated state, which needs a new version of a
-format (vaultdb/versions.py), never a new sum here.
+The first release (commit `ac90281`) executed random commands of all kinds, and SUMS holds the checksums of its results,
+events and final state. A different checksum means that the replicated state has changed. That requires a new format
+version (vaultdb/versions.py). Never update the checksums here.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ SUMS = {
     4: "7f298251c23599ea92732441b22bd3bbb690049d8ee860d5ecebae1cfdaf7dd6",
     5: "19c73301b24b0ccaa55d10251a205e7096ae9337b93b7e0b999f7b2d407be07e",
 }
-"""By the seed of the log."""
+"""The expected checksum for each seed."""
 
 PUT, DELETE, TXN, INCREMENT, DELETE_RANGE, GRANT, KEEP, REVOKE, OPEN, KEEP_SESSION, CLOSE, GET = range(1, 13)
 SESSIONS = (b"S", b"S", b"S", b"T", b"U")
 
 
 class Log:
-    """Draws commands that clients might send, and some that they should not."""
+    """Generates random commands, both valid and malformed."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
@@ -58,7 +58,7 @@ class Log:
         return requests
 
     def _burst(self) -> list[Any]:
-        """Of one session: most of them plain puts under numbers in their order."""
+        """Return a burst of requests from one session, mostly plain puts with consecutive sequence numbers."""
         draw = self.random
         session, usual = draw.choice(SESSIONS), draw.random() < 0.7
         first = max(1, self._next[session] + (0 if usual else draw.choice([-40, -2, 3, 2_000])))
@@ -108,7 +108,7 @@ class Log:
 
 
 def told(result: list[Any]) -> list[Any]:
-    """Without the words of a failure, which may change."""
+    """Return the result with only the code of a failure, because its message may change between releases."""
     return [*result[:4], result[4][0], *result[5:]] if result[1] == FAILED else result
 
 

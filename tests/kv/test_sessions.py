@@ -30,7 +30,9 @@ def is_open(node: Node, session: bytes = b"S") -> bool:
 
 
 def test_a_second_try_gets_the_first_answer(node: Node) -> None:
-    """Planted bugs: executing anew; keeping the answer outside of the write of its effect (lost at the restart)."""
+    """Planted bugs: the retry is executed again; the result is not stored in the same write as its effect, and so is
+    lost at the restart.
+    """
     once = by_session(b"S", 1)
     add = commands.increment(b"n", 5)
     assert node.do(add, once=once) == [DONE, 1, 1, 5, False]
@@ -59,7 +61,7 @@ def test_sequence_numbers_may_come_in_any_order(node: Node) -> None:
 
 
 def test_what_was_acknowledged_is_forgotten_and_not_executed_again(node: Node) -> None:
-    """A packet that was late must not count. Planted bug: executing a sequence number below the lowest open one."""
+    """A delayed request must have no effect. Planted bug: a sequence number below the lowest open one is executed."""
     add = commands.increment(b"n", 1)
     for sequence in (1, 2, 3):
         node.do(add, once=by_session(b"S", sequence))
@@ -77,7 +79,7 @@ def test_a_lowest_above_the_number_itself_is_not_open(node: Node) -> None:
 
 
 def test_the_window_is_bounded(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """At the limit and one above."""
+    """This tests the last sequence number in the window and the first one beyond it."""
     monkeypatch.setattr(limits, "SESSION_WINDOW", 10)
     assert node.do(PUT, once=by_session(b"S", 10))[0] == DONE
     assert node.code(PUT, once=by_session(b"S", 11)) == "sequence_not_open"
@@ -89,8 +91,8 @@ def test_the_window_is_bounded(node: Node, monkeypatch: pytest.MonkeyPatch) -> N
 
 @pytest.mark.parametrize("restarts", [True, False])
 def test_a_jump_costs_what_was_kept(node: Node, monkeypatch: pytest.MonkeyPatch, restarts: bool) -> None:
-    """Planted bugs: numbers that are times, and a thousand deletions for each write; a look that begins at 0, and
-    passes over everything that was ever deleted.
+    """Planted bugs: if timestamps are used as sequence numbers, each write causes a thousand deletions; the range read
+    begins at 0, and so steps over everything that was ever deleted.
     """
     looks: list[bytes] = []
     rows_in = node.store.rows_in
@@ -103,7 +105,7 @@ def test_a_jump_costs_what_was_kept(node: Node, monkeypatch: pytest.MonkeyPatch,
     node.do(PUT, once=by_session(b"S", 1))
     for number in range(1, 20):
         at = number * 1_000_000
-        if restarts:  # then it does not know how much is kept
+        if restarts:  # A restarted machine does not know how many results are stored.
             node.restart()
         node.machine.begin(node.machine.applied_index + 1, 0)
         node.machine.apply(as_decoded([[1, PUT, by_session(b"S", at, lowest=at)]]))
@@ -131,7 +133,9 @@ def test_another_command_under_a_number_is_a_mismatch(node: Node) -> None:
     ids=repr,
 )
 def test_a_failure_is_an_answer_that_is_kept(node: Node, command: commands.Command, code: str) -> None:
-    """Even when it would succeed by now. Planted bug: storing only what was done."""
+    """The failure is replayed even if the command would now succeed. Planted bug: only successful results are
+    stored.
+    """
     node.do(commands.put([(b"text", b"text")]))
     once = by_session(b"S", 1)
     assert node.code(command, once=once) == code
@@ -142,7 +146,7 @@ def test_a_failure_is_an_answer_that_is_kept(node: Node, command: commands.Comma
 
 
 def test_a_failed_comparison_is_an_answer_that_is_kept(node: Node) -> None:
-    """A retry of a compare-and-set that lost must not win later."""
+    """The retry of a failed compare-and-set must not succeed later."""
     take = commands.txn([commands.compare_exists(b"lock", False)], [commands.op_put(b"lock", b"me")])
     node.do(commands.put([(b"lock", b"other")]))
     assert node.do(take, once=by_session(b"S", 1)) == [DONE, 1, 0, [False, []], False]
@@ -169,7 +173,9 @@ def test_a_session_without_use_expires_never_early_and_at_most_an_eighth_late(no
 
 @pytest.mark.parametrize("idle_ms", [0, SLACK_MS, SLACK_MS + 1, TTL_MS])
 def test_every_use_lets_it_live_for_its_whole_ttl_again(node: Node, idle_ms: int) -> None:
-    """The last use is not always written. Planted bug: no slack; the session ends early if the last use was not."""
+    """The time of the last use is not always stored. Planted bug: there is no grace period, so the session expires
+    early if its last use was not stored.
+    """
     for use in range(1, 5):
         last_ms = 1_000 + use * idle_ms
         outcome, *_ = node.do(PUT, once=by_session(b"S", use), at=last_ms)
@@ -207,7 +213,7 @@ def test_keeping_and_closing(node: Node) -> None:
 
 
 def test_a_session_that_its_own_command_closed_keeps_no_answer(node: Node) -> None:
-    """Planted bug: an answer stored for a session that is gone is never removed."""
+    """Planted bug: a result is stored for the closed session, and is never removed."""
     assert node.do(commands.session_close(b"S"), once=by_session(b"S", 1)) == [DONE, 0, 0]
     assert rows_left(node) == {}
     assert node.code(commands.session_close(b"S"), once=by_session(b"S", 1)) == "session_not_found"

@@ -85,7 +85,7 @@ def test_an_append_never_overwrites_a_key(node: Node) -> None:
 
 
 def test_a_busy_tape_notices_keys_that_are_put_in_its_way(node: Node) -> None:
-    """Planted bugs: the known end of a tape is not raised by a write, or unwritten keys are not checked."""
+    """Planted bugs: a write does not advance the known end of a tape; unwritten keys are not checked."""
     assert [append(node), append(node), append(node)] == [1, 2, 3]
     put_entries(node, 4)
     assert [append(node), append(node)] == [5, 6]
@@ -150,7 +150,7 @@ def test_a_run_of_appends_has_the_effect_of_single_ones(
     for node in (together, alone):
         node.entry([1, commands.session_open(b"S", 80_000)], [2, ONE], [3, commands.append(b"u/", b"")])
     requests = [[n, odd if n == 3 else ONE, by_session(b"S", n)][: 2 + (n in in_session)] for n in range(1, 7)]
-    for _ in range(2):  # the second time, those in a session are retries
+    for _ in range(2):  # In the second round, the requests in a session are retries.
         with monkeypatch.context() as patch:
             patch.setattr(machine, "group_put_runs", iter)
             wanted = alone.entry(*requests)

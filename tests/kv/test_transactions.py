@@ -1,4 +1,4 @@
-"""Transactions, increments and deleted ranges: atomic steps that read before they write."""
+"""Transactions, increments and range deletes: atomic commands that read before they write."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from vaultdb.kv.machine import DONE, FAILED, StateMachine
 
 @pytest.fixture
 def node() -> Node:
-    """a=1 under revision 1, b=2 under revision 2."""
+    """A node with a=1 at revision 1, and b=2 at revision 2."""
     node = Node()
     node.do(commands.put([(b"a", b"1")]))
     node.do(commands.put([(b"b", b"2")]))
@@ -64,7 +64,7 @@ def test_all_comparisons_must_hold(node: Node) -> None:
 
 
 def test_a_transaction_sees_its_own_writes_and_is_one_revision(node: Node) -> None:
-    """Planted bug: reading the state from before the transaction."""
+    """Planted bug: operations read the state from before the transaction."""
     command = commands.txn(
         [],
         [
@@ -96,7 +96,7 @@ def test_a_transaction_sees_its_own_writes_and_is_one_revision(node: Node) -> No
 def test_a_failing_op_fails_the_whole_transaction(
     node: Node, failing: commands.Op, code: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted bug: writing op by op; what stands before the failing one is then done."""
+    """Planted bug: each operation is written separately, so those before the failing one take effect."""
     monkeypatch.setattr(limits, "TXN_READ_BYTES_MAX", 9)
     node.do(commands.put([(b"text", b"text"), (b"large", b"0123456789")]))
     rows = dict(node.store.bookkeeping)
@@ -115,7 +115,7 @@ def test_reads_and_lost_comparisons_take_no_revision(node: Node) -> None:
 
 
 def test_what_a_transaction_wrote_and_took_back_is_a_revision(node: Node) -> None:
-    """Its reads named that revision, so it must not become another command's."""
+    """The transaction's reads have returned that revision, so no other command may reuse it."""
     ops = [commands.op_put(b"x", b""), commands.op_get(b"x"), commands.op_delete(b"x")]
     assert node.do(commands.txn([], ops)) == [DONE, 3, 1, [True, [None, [b"", 3], 1]], False]
     assert node.store.events[-1] == (3, 0, [b"x", None])
@@ -203,7 +203,7 @@ def test_a_range_of_exactly_the_limit_leaves_no_more(node: Node) -> None:
 
 
 def test_a_range_covers_what_is_not_written_yet(node: Node) -> None:
-    """Planted bug: asking the store alone."""
+    """Planted bug: the range is read only from the store."""
     results = node.entry(
         [1, commands.put([(b"aa", b""), (b"c", b"")])],
         [2, commands.delete([b"a"])],
@@ -236,7 +236,7 @@ def test_an_empty_range_deletes_nothing(node: Node) -> None:
 
 
 def test_reads_of_one_transaction_have_a_limit(node: Node) -> None:
-    """Whatever is answered fits in a message. At the limit and one above."""
+    """Every result must fit in a message. This tests the limit and one byte more."""
     node.do(commands.put([(b"large", bytes(limits.VALUE_BYTES_MAX))]))
     reads = [commands.op_get(b"large")] * (limits.TXN_READ_BYTES_MAX // limits.VALUE_BYTES_MAX)
     assert node.do(commands.txn([], reads))[0] == DONE
@@ -244,8 +244,10 @@ def test_reads_of_one_transaction_have_a_limit(node: Node) -> None:
 
 
 def test_a_look_tells_the_revision_without_the_value(node: Node) -> None:
-    """Promise: what stands in the way of a conditional write is named, however large its value is, also in an answer
-    that is kept. Catches: a look that returns the value.
+    """Promise: the revision that makes a conditional write fail is reported however large its value is, even in a
+    result that is stored for retries.
+
+    Planted bug: GET_REVISION returns the value.
     """
     node.do(commands.put([(b"large", bytes(limits.VALUE_BYTES_MAX))]))
     ops = [
@@ -263,7 +265,7 @@ def test_a_look_tells_the_revision_without_the_value(node: Node) -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_many_puts_have_a_short_way_that_does_the_same(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    """Promise: replicas of releases that have it and of those that do not agree, to the rows and the history."""
+    """Promise: replicas with and without the fast path agree, including their bookkeeping rows and their history."""
     rng = random.Random(seed)
 
     def puts() -> Any:

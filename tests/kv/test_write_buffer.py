@@ -21,8 +21,8 @@ STEPS = st.lists(
 def test_ranges_are_those_of_the_sum(
     stored: dict[bytes, int], steps: list[tuple[dict[bytes, int | None], bytes, bytes, int]]
 ) -> None:
-    """Planted bugs: taking one page of the stored only (removals then hide what is behind them); keys that came after
-    the first question missing in the second; skipping what was found covered by changes, and its other end.
+    """Planted bugs: only one page of stored keys is read, so deletions hide the keys after them; keys added after the
+    first query are missing from the second; skipping a range that is covered by changes also skips its end.
     """
 
     def pages(start: bytes, end: bytes, limit: int) -> list[tuple[bytes, int]]:
@@ -43,8 +43,9 @@ def test_ranges_are_those_of_the_sum(
 
 
 def test_what_is_removed_and_not_written_is_passed_over_once() -> None:
-    """Planted bugs: every question walks over all that was removed before; many small deletes of one range, applied in
-    one write, then take quadratic time. Asking for one pair more at a time, once some are not there any more.
+    """Planted bugs: every query steps over all earlier deletions, so many small deletes of one range take quadratic
+    time when applied in one write; once some stored pairs turn out to be deleted, further pairs are fetched one at a
+    time.
     """
     stored = [(b"%06d" % number, number) for number in range(20_000)]
     listed = questions = 0
@@ -68,7 +69,7 @@ def test_what_is_removed_and_not_written_is_passed_over_once() -> None:
 
 
 def test_between_two_ranges_that_were_walked_over_there_may_be_keys() -> None:
-    """Planted bug: taking both ranges, and what lies between them, for one."""
+    """Planted bug: the two ranges and the keys between them are treated as one covered range."""
     stored = [(b"%02d" % number, number) for number in range(100)]
 
     def pages(start: bytes, end: bytes, limit: int) -> list[tuple[bytes, int]]:

@@ -1,4 +1,4 @@
-"""With the marks from `write_set`, a lease never accepts a value that an entry has changed."""
+"""Once the keys from `write_set` are marked, a read lease never accepts a value that an entry has changed."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The readers that stay connected. After each write, they must receive exactly what the model has added since.
+"""The readers that stay connected. After each write, they must receive exactly what was added to the model.
 
-An event that should not have been sent is found when the next right one is due, so a run ends with a write that every
-follower receives.
+A spurious event is detected only when the next expected event is due, so a run ends with a write that every follower
+receives.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from vaultdb.errors import Compacted, TooStale
 
 
 class Watch:
-    """A watch that is replaced from time to time by one of another range, which starts at an earlier revision."""
+    """A watch that is occasionally replaced by one on another range, which starts at an earlier revision."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -61,7 +61,7 @@ class Watch:
 
 
 class Mirror:
-    """A mirror is equal to the model at the mirror's own revision, and reaches the last change of its range."""
+    """A mirror must equal the model at the mirror's own revision, and must reach the last change in its range."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -82,7 +82,7 @@ class Mirror:
 
 
 class Subscriber:
-    """A subscriber of all channels receives every message once, in the order in which it was published."""
+    """A subscriber to all channels, which must receive every message once, in the order of publication."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -97,7 +97,7 @@ class Subscriber:
 
 
 class Keyspace:
-    """A subscriber of keyspace notifications. The keys of one revision may come in any order."""
+    """A subscriber to keyspace notifications. The keys of one revision may arrive in any order."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -131,7 +131,7 @@ class LimitedClient:
         self._headers = {"Authorization": f"Bearer {world.node.token('limited')}", "Accept": "application/octet-stream"}
         world.node.limit("limited", reads=self._RATE, writes=self._RATE)
         self._thousandths = 1_000 * self._RATE
-        """The allowance of reads, and equally of writes."""
+        """The remaining allowance in thousandths of a request, which is the same for reads and writes."""
         self._filled_ms = world.model.now_ms
 
     def __call__(self) -> None:

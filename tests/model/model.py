@@ -1,7 +1,7 @@
-"""The model: the keys, every revision that there has been, and which of them the node must still know.
+"""The model: the keys, all past revisions, and which of them the node must still know.
 
-The model forgets nothing, so it has the right answer to every read. The node may refuse a read of the past, but only
-where `must_know` is false. These rules are those of docs/developing/history.md.
+The model forgets nothing, so it has the correct result for every read. The node may refuse a read of the past only
+where `must_know` is false. The rules are those of docs/developing/history.md.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import NamedTuple
 from vaultdb.client import Entry, RetentionRule
 
 KEYS = ("a", "a/1", "a/2", "a/b/1", "a/b/2", "b/1", "b/é")
-"""There are so few that all operations meet on the same keys."""
+"""There are so few keys that operations often affect the same ones."""
 PREFIXES = ("", "a/", "a/b/", "b/")
 TAPE = "a/t"
 ENTRIES = tuple(f"{TAPE}{number:020}" for number in range(1, 11))
@@ -125,9 +125,9 @@ class Model:
         self._changed: dict[str, list[int]] = {name: [] for name in _NAMES}
         self._history_revisions = history_revisions
         self._steps = [1]
-        """The first revision of each step in the shared history, and of the next step. Steps are trimmed whole."""
+        """The first revision of each step in the event history, and of the next step. Steps are trimmed whole."""
         self._retained: dict[str, int] = {}
-        """For each name under a rule, the revision from which on the rule must know it."""
+        """For each name that a rule covers, the first revision that the rule must retain."""
 
     # Writing.
 
@@ -149,7 +149,7 @@ class Model:
         return deleted
 
     def skip_to(self, revision: int) -> None:
-        """Add revisions that change no key. How many of them an operation takes is left to the node."""
+        """Add revisions that change no key. The node decides how many of them an operation uses."""
         self.log += [Revision(self.now_ms, {})] * (revision - self.revision)
 
     def advance(self, duration_ms: int) -> None:
@@ -162,7 +162,9 @@ class Model:
         return self.delete([key for key, item in self.keys.items() if item.lease in names], cause)
 
     def remove_rule(self, prefix: str) -> None:
-        """Its keys fall under the next shorter rule, which need not know them for longer than its other keys."""
+        """Remove a rule. Its keys fall under the rule with the next shorter prefix, which need not retain them for
+        longer than its other keys.
+        """
         names = [name for name in _NAMES if self._rule_of(name) == self.rules[prefix]]
         del self.rules[prefix]
         for name in names:
@@ -171,12 +173,12 @@ class Model:
                 self._retained[name] = max(since, self._retained[rule.prefix])
 
     def purge(self, key: str) -> None:
-        """Record the purge that has taken the last revision. Deletions and the present value stay."""
+        """Record a purge at the latest revision. Deletions and the current value are not erased."""
         self.purges.append((key, self.revision))
         self.erased |= {(key, one) for one in self._changed[key][:-1] if self.log[one].changes[key] is not None}
 
     def end_step(self) -> None:
-        """Apply the limits of the shared history and of the rules."""
+        """Apply the limits of the event history and of the retention rules."""
         if self._steps[-1] <= self.revision:
             self._steps.append(self.revision + 1)
         while len(self._steps) > 2 and self.revision - self._steps[0] >= self._history_revisions:
@@ -191,7 +193,7 @@ class Model:
         prefixes = [prefix for prefix in self.rules if key.startswith(prefix)]
         return self.rules[max(prefixes, key=len)] if prefixes else None
 
-    # The right answers.
+    # The expected results.
 
     @property
     def revision(self) -> int:
@@ -201,7 +203,7 @@ class Model:
         return max(number for number, revision in enumerate(self.log) if revision.time_ms <= time_ms)
 
     def changes(self, key: str, until: int) -> list[int]:
-        """The revisions that changed the key, the last one first."""
+        """Return the revisions up to `until` that changed the key, newest first."""
         return [revision for revision in reversed(self._changed[key]) if revision <= until]
 
     def last_change(self, key: str, until: int) -> int:
@@ -220,7 +222,7 @@ class Model:
 
     @property
     def oldest(self) -> int:
-        """The first revision that must be in the shared history."""
+        """The first revision that must be in the event history."""
         return self._steps[0]
 
     def is_retained(self, key: str, revision: int) -> bool:

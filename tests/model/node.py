@@ -17,7 +17,7 @@ HOST = "127.0.0.1"
 
 class ListeningNode(MemoryNode):
     def __init__(self, *, history_revisions: int, start_ms: int, announces_native_port: bool) -> None:
-        """Unless the node announces its native port, the Python client uses only HTTP."""
+        """The Python client uses only HTTP unless `announces_native_port` is set."""
         super().__init__(history_revisions=history_revisions)
         self._consensus.clock_ms = start_ms
         self._listeners = [socket.create_server((HOST, 0)) for _ in range(2)]

@@ -125,7 +125,7 @@ def scan_at(world: World) -> None:
 
 @reader
 def future(world: World) -> None:
-    """A revision or a time that has not come yet is an error, not another name for the present."""
+    """Reading at a future revision or time is an error, and does not return the current state."""
     tomorrow = max(datetime.now(UTC), time_of(world.model.now_ms)) + timedelta(days=1)
     moments: list[int | datetime] = [world.model.revision + 1, tomorrow]
     with pytest.raises(BadRequest):
@@ -134,7 +134,7 @@ def future(world: World) -> None:
 
 @reader
 def history(world: World) -> None:
-    """The history has the last changes without a gap. It may end before the first one that need not be known."""
+    """The history lists the latest changes without a gap. It may omit older changes that the node need not know."""
     model, key, limit = world.model, world.key(), world.pick(_LIMITS)
     world.note("history", key, limit)
     found = world.client.history(key, limit=limit)
@@ -153,7 +153,9 @@ def history(world: World) -> None:
 
 @reader
 def changes(world: World) -> None:
-    """Changes may be missing only before the revision that the list names, and only those that need not be known."""
+    """Changes may be missing only before the list's `missing_before` revision, and only if the node need not know
+    them.
+    """
     model, span, limit = world.model, world.span(), world.pick(_LIMITS)
     now = Moment(model.revision, model.revision)
     begin, end = sorted((world.moment(), world.pick((now, world.moment()))), key=lambda one: (one.revision, str(one)))

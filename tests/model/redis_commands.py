@@ -134,8 +134,8 @@ def hdel(world: World, key: str) -> tuple[Request, Effect]:
 @command
 @command
 def publish(world: World, key: str) -> tuple[Request, Effect]:
-    """It is three times as likely as the others, so that transactions often have several messages. A channel has the
-    name of a key.
+    """PUBLISH is registered three times, so that transactions often have several messages. Channels are named after
+    keys.
     """
     message = world.value()
 

@@ -1,4 +1,4 @@
-"""One run: random writes, each followed by all readers. The seed decides everything that the model compares."""
+"""One run of random writes, each followed by all readers. The seed determines everything that is compared."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ NAMES = [one.__name__ for one in (*WRITES, *READERS, *FOLLOWERS)]
 
 
 class Failure(AssertionError):
-    """A run has failed. The message has all its writes, the failing read, and the command that repeats it."""
+    """A failed run. The message lists all its writes, the failing read, and the command that reproduces it."""
 
     def __init__(self, name: str, message: str) -> None:
         super().__init__(message)

@@ -55,7 +55,7 @@ class Bug(NamedTuple):
     function: Callable[..., Any]
     right: str
     wrong: str
-    """It replaces `right` in the source of the function."""
+    """The text that replaces `right` in the function's source."""
 
 
 BUGS = {
@@ -138,7 +138,7 @@ def test_a_node_that_refuses_all_reads_of_the_past_fails(monkeypatch: pytest.Mon
 
 @pytest.mark.parametrize("name", BUGS)
 def test_a_bug_can_still_be_planted(name: str) -> None:
-    """This notices a changed function without the long test."""
+    """This detects a change to the function without running the long test."""
     bug = BUGS[name]
     assert inspect.getsource(bug.function).count(bug.right) == 1
     assert bug.reader in {one.__name__ for one in (*READERS, *FOLLOWERS, *WRITES)}

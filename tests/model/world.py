@@ -26,8 +26,8 @@ T = TypeVar("T")
 _START_MS = 1_700_000_000_000
 _SPANS = (*map(Span, PREFIXES), Span(start="a/2", end="a/b/2"), Span(start="a/b/2"), Span(start="a/1", end="b/2"))
 DURATIONS_MS = (1, 40, 400, 999, 1_000, 3_000, 61_000)
-"""Times to live and steps of the clock are the same, so that the clock often stops exactly at a deadline. A minute lets
-the node remove what its rules no longer keep.
+"""TTLs and clock steps use the same durations, so that the clock often stops exactly at a deadline. A step of a minute
+lets the node remove changes that its rules no longer retain.
 """
 
 
@@ -84,7 +84,7 @@ class World:
         return wire
 
     def command_line(self, name: str, *arguments: str) -> str:
-        """Run a command of `vaultdb` and return its output. Its error is raised, not printed."""
+        """Run a `vaultdb` command and return its output. Errors are raised, not printed."""
         self.note("vaultdb", name, *arguments)
         command = cli.get_command(click.Context(cli), name)
         assert command is not None
@@ -126,7 +126,9 @@ class World:
         return self.random.choice(list(choices))
 
     def key(self) -> str:
-        """One key is more frequent than the others, so that it reaches the limits of rules and has a past to purge."""
+        """Pick a key. One key is picked more often, so that it reaches the limits of rules and has a history to
+        purge.
+        """
         if self.model.last_number and self.chance(0.05):
             return ENTRIES[self.model.last_number - 1]
         return self._hot_key if self.chance(0.35) else self.pick(KEYS)
@@ -141,7 +143,7 @@ class World:
         return self.pick((b"", b"text", b"\xff\x00", b"1.5", b'{"f":"7"}'))
 
     def revision(self) -> int:
-        """Half of them are close to the beginning of the shared history, or after it."""
+        """Pick a revision. Half of the picks are limited to the event history and the three revisions before it."""
         model = self.model
         return self.random.randint(max(0, model.oldest - 3) if self.chance(0.5) else 0, model.revision)
 

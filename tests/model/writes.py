@@ -57,7 +57,7 @@ def write(frequency: int) -> Callable[[Write], Write]:
 
 
 def _binding(world: World, value: bytes) -> tuple[dict[str, Any], Item]:
-    """The options of a put, which may give the key a ttl or a lease, and the resulting item."""
+    """Return random options for a put, which may give the key a TTL or a lease, and the resulting item."""
     if world.chance(0.2):
         ttl_ms = world.pick(DURATIONS_MS)
         return {"ttl_s": ttl_ms / 1000}, Item(value, deadline_ms=world.model.now_ms + ttl_ms)
@@ -95,7 +95,7 @@ def put_many(world: World) -> None:
 
 @write(3)
 def batch(world: World) -> None:
-    """Its operations have separate revisions, but share one entry of the log and one row of the history."""
+    """The operations of a batch have separate revisions, but share one log entry and one history row."""
     with world.client.batch() as operations:
         for _ in range(3):
             key, value, draft = world.key(), world.value(), world.model.draft()
@@ -112,7 +112,7 @@ def batch(world: World) -> None:
 
 @write(2)
 def concurrent_writes(world: World) -> None:
-    """Four writes of one key start at once. The second and third share a request, and so an entry of the log."""
+    """Four writes to one key start at once. The second and third share a request, and therefore a log entry."""
     key, first, second, model = world.key(), world.value(), world.value(), world.model
     world.note("without waiting: put", key, first, "delete, put", second, "txn with DECIMAL 1.50")
 
@@ -304,7 +304,7 @@ def _redis(world: World, count: int, send: Callable[[list[Request]], Any]) -> No
     requests, draft = [request for request, _ in calls], world.model.draft()
     wanted = [_reply_of(effect, draft) for _, effect in calls]
     if any(key not in draft.keys and key not in world.model.keys for key in draft.changes):
-        return  # Whether it is a change to create a key and delete it again depends on the other commands.
+        return  # Whether creating and then deleting a key counts as a change depends on the other commands.
     world.note(*requests)
     replies = send(requests)
     if not isinstance(replies, list):

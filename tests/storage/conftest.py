@@ -1,4 +1,4 @@
-"""Set-up of the storage tests."""
+"""Fixtures for all storage tests."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from vaultdb.storage.history import change_search
 
 @pytest.fixture(autouse=True)
 def _untimed_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A stall must not end a batch of entries or a page of changes early."""
+    """Disable the time limits, so that a stall on a busy machine cannot end a batch of entries or a page of changes
+    early.
+    """
     monkeypatch.setattr(change_search, "_PAGE_MS", 3_600_000)
     monkeypatch.setattr(applier, "monotonic_ns", lambda: 1)

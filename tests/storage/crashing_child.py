@@ -1,9 +1,9 @@
-"""Run by test_crash: applies a fixed, endless series of entries until it is killed.
+"""The child process of test_crash.py, which applies a fixed, endless series of entries until it is killed.
 
     python -m tests.storage.crashing_child DIRECTORY [split]
 
-Prints the applied index after every write. With `split` it has the bug that the test must catch: position and data in
-two batches.
+It prints the applied index and the flushed index after every write. With `split`, it has the bug that the test must
+catch: the position and the data are written in separate batches.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from vaultdb.wire.codec import pack, unpack
 
 
 def requests_of(index: int) -> list[list[Any]]:
-    """The commands of the entry at `index`: few keys, much overwriting, some deletes."""
+    """Return the commands of the entry at `index`. They use few keys, overwrite them often, and delete some."""
     source = random.Random(index)
     requests: list[list[Any]] = []
     for number in range(source.randint(0, 4)):
@@ -38,13 +38,13 @@ def requests_of(index: int) -> list[list[Any]]:
 
 
 class SplittingEngine(Engine):
-    """The planted bug."""
+    """An engine with the planted bug: it writes the position and the data in separate batches."""
 
     def write(self, changes: Changes, position: AppliedPosition, *_unused: Any) -> None:
         before = self.position()
         super().write({}, position)
         if position.applied_index % 5 == 0:
-            self.flush()  # as RocksDB does by itself whenever a memtable is full
+            self.flush()  # RocksDB does this itself whenever a memtable is full.
         self._position = before
         for key, versioned in changes.items():
             batch_of_one: Changes = {key: versioned}

@@ -1,4 +1,4 @@
-"""Small databases for tests, and entries as consensus would send them."""
+"""Small databases for tests, and log entries in the form that the consensus process sends."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def open_engine(path: Path) -> Engine:
 
 
 class FullDisk(DiskSpace):
-    """It says that it is full until the test says otherwise."""
+    """A fake disk that reports no free space until the test sets `free`."""
 
     free = 0
 
@@ -38,7 +38,9 @@ def plenty_of_room(directory: Path) -> DiskSpace:
 
 
 def apply_all(applier: Applier, first_index: int, entries: list[bytes]) -> None:
-    """And write it: an applier leaves a rest when its turn has taken some time, as on a busy machine."""
+    """Apply and write all entries, including the backlog that the applier leaves when it reaches its time limit on a
+    busy machine.
+    """
     assert applier.apply(first_index, entries)
     applier.write()
     while applier.has_backlog:
@@ -47,7 +49,7 @@ def apply_all(applier: Applier, first_index: int, entries: list[bytes]) -> None:
 
 
 def received_state(directory: Path, entries: list[bytes], *, scratch: Path) -> Manifest:
-    """The state after `entries`, sealed in `directory`, as if it had come from a peer."""
+    """Create a sealed snapshot of the state after `entries` in `directory`, as if it had been received from a peer."""
     engine = open_engine(scratch)
     apply_all(Applier(StateMachine(engine), 0, StorageCounters()), 1, entries)
     directory.parent.mkdir(parents=True, exist_ok=True)
@@ -69,6 +71,6 @@ def flip_byte(file: Path, offset: int) -> None:
 
 
 def entry(*commands: Any, stamp_ms: int = 1, origin: int = 0, instance_id: int = 1, request: int = 1) -> bytes:
-    """An ENTRY with one proposal; its requests are numbered from `request`."""
+    """Return a log entry with one proposal, whose requests are numbered from `request`."""
     requests = [[request + number, command] for number, command in enumerate(commands)]
     return pack([stamp_ms, [[origin, instance_id, 1, pack(requests)]]])

@@ -15,7 +15,7 @@ from vaultdb import limits
 
 @contextmanager
 def mounted(size_bytes: int) -> Iterator[Path]:
-    """Skips the test where that is not allowed."""
+    """Mount a tmpfs of the given size, or skip the test if mounting is not permitted."""
     path = Path(tempfile.mkdtemp(prefix="vdb"))
     outcome = subprocess.run(
         ["mount", "-t", "tmpfs", "-o", f"size={size_bytes}", "tmpfs", str(path)], capture_output=True, text=True
@@ -31,7 +31,7 @@ def mounted(size_bytes: int) -> Iterator[Path]:
 
 
 def fill(disk: Path, leave_bytes: int) -> None:
-    """Take what is left of the disk but for some bytes."""
+    """Fill the disk with a file named `ballast`, leaving `leave_bytes` free."""
     with (disk / "ballast").open("wb", buffering=0) as file:
         try:
             while file.write(bytes(16 * limits.KIB)):

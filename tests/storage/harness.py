@@ -1,4 +1,4 @@
-"""A real storage process, with a fake consensus and a fake api that the test controls."""
+"""A real storage process, with fake consensus and api processes that the test controls."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class ProcessHandle:
         return self.process is not None and self.process.poll() is not None
 
     def ended(self) -> tuple[int, str]:
-        """Wait until it has ended: (exit code, what it wrote)."""
+        """Wait for the process to exit, and return its exit code and its stderr output."""
         assert self.process is not None
         _, written = self.process.communicate(timeout=PATIENCE_MS / 1000)
         return self.process.returncode, written
@@ -75,7 +75,7 @@ class ProcessHandle:
 
 
 def receive(socket: zmq.Socket[bytes], what: str, life: ProcessHandle) -> list[bytes]:
-    """The next message, which may be the last of a process that has ended. Fails as soon as none can come."""
+    """Return the next message, even if its sender has since exited. Fail as soon as no message can arrive any more."""
     deadline_ns = in_ms(PATIENCE_MS)
     while not socket.poll(_LOOK_MS):
         if life.has_ended() and not socket.poll(_LOOK_MS):
@@ -86,7 +86,7 @@ def receive(socket: zmq.Socket[bytes], what: str, life: ProcessHandle) -> list[b
 
 
 class FakeConsensus:
-    """The ROUTER that storage subscribes at."""
+    """A fake consensus process: the ROUTER socket to which storage subscribes."""
 
     def __init__(self, context: zmq.Context[zmq.Socket[bytes]], endpoint: str, life: ProcessHandle) -> None:
         self.socket = bind_router(context, endpoint)
@@ -96,7 +96,7 @@ class FakeConsensus:
         self._life = life
 
     def expect(self, kind: int) -> list[int]:
-        """The next message, which must be of this kind: what follows its kind and the instance."""
+        """Receive the next message, which must be of this kind, and return its [applied_index, flushed_index]."""
         sender, payload = receive(self.socket, f"message {kind} to consensus", self._life)
         assert sender == ipc.STORAGE
         received, instance_id, *rest = unpack(payload)
@@ -107,13 +107,13 @@ class FakeConsensus:
         return self._position(rest)
 
     def _position(self, reported: list[int]) -> list[int]:
-        """[applied_index, flushed_index] of a SUBSCRIBE or APPLIED."""
+        """Return [applied_index, flushed_index] from a SUBSCRIBE or APPLIED message, and store its times."""
         *position, clock_ms, next_due_ms = reported
         self.times = [clock_ms, next_due_ms]
         return position
 
     def expect_applied(self, index: int) -> int:
-        """Reports up to the one that says `index`. Returns its flushed index."""
+        """Receive APPLIED messages until one reports `index`, and return its flushed index."""
         while True:
             applied, flushed = self.expect(ipc.APPLIED)
             assert applied <= index
@@ -124,7 +124,9 @@ class FakeConsensus:
         self.raw(pack([kind, *arguments]))
 
     def checkpoint_made(self) -> list[Any]:
-        """What follows the kind, instance_id and batch of the next CHECKPOINT_REPLY; reports are passed over."""
+        """Return the fields after kind, instance_id and batch of the next CHECKPOINT_REPLY. Other messages are
+        skipped.
+        """
         while True:
             _, payload = receive(self.socket, "the answer to a checkpoint", self._life)
             kind, _, _, *rest = unpack(payload)
@@ -132,7 +134,9 @@ class FakeConsensus:
                 return list(rest)
 
     def expect_subscription(self) -> list[int]:
-        """The next subscription; reports of the life that ended are passed over."""
+        """Return the position in the next SUBSCRIBE message. Reports from the previous instance of storage are
+        skipped.
+        """
         while True:
             _, payload = receive(self.socket, "a subscription", self._life)
             kind, instance_id, *rest = unpack(payload)
@@ -141,7 +145,7 @@ class FakeConsensus:
                 return self._position(rest)
 
     def forget(self) -> None:
-        """Throw away what has arrived."""
+        """Discard all messages that have arrived."""
         while self.socket.poll(0):
             self.socket.recv_multipart()
 
@@ -154,7 +158,7 @@ class FakeConsensus:
 
 
 class FakeApi:
-    """The DEALER that asks."""
+    """A fake api process: the DEALER socket that sends requests to storage."""
 
     def __init__(self, context: zmq.Context[zmq.Socket[bytes]], endpoint: str, life: ProcessHandle) -> None:
         self.socket = connect_dealer(context, endpoint, ipc.API)
@@ -162,7 +166,7 @@ class FakeApi:
         self._life = life
 
     def raw(self, *frames: bytes) -> None:
-        """Waits for the connection if it must."""
+        """Send the frames, waiting for the connection if necessary."""
         assert self.socket.poll(PATIENCE_MS, zmq.POLLOUT), "storage does not answer its socket"
         assert try_send(self.socket, *frames)
 
@@ -175,19 +179,21 @@ class FakeApi:
         return self.ask(ipc.READ, min_index, min_revision, deadline_ns or in_ms(PATIENCE_MS), list(keys))
 
     def expect(self, kind: int) -> list[Any]:
-        """The next message, which must be of this kind: what follows its kind and the instance."""
+        """Receive the next message, which must be of this kind, and return the fields after its kind and instance
+        id.
+        """
         (payload,) = receive(self.socket, f"message {kind} to the api", self._life)
         received, instance_id, *rest = unpack(payload)
         assert (received, instance_id) == (kind, API_INSTANCE), f"{kind} was expected: {received, instance_id, rest}"
         return list(rest)
 
     def results(self) -> list[Any]:
-        """Of the next RESULTS."""
+        """Return the results in the next RESULTS message."""
         results, _ = self.expect(ipc.RESULTS)
         return list(results)
 
     def values(self, batch: int) -> list[Any]:
-        """[applied_index, revision, values] of the read `batch`."""
+        """Return [applied_index, revision, values] from the reply to the read `batch`."""
         answered, *rest = self.expect(ipc.VALUES)
         assert answered == batch
         return list(rest)
@@ -200,7 +206,7 @@ class FakeApi:
         return status
 
     def digest(self) -> list[Any]:
-        """[applied_index, revision, keys, hexdigest]."""
+        """Request a digest, and return [applied_index, revision, keys, hexdigest]."""
         batch = self.ask(ipc.DIGEST)
         answered, *rest = self.expect(ipc.DIGEST_REPLY)
         assert answered == batch
@@ -238,15 +244,15 @@ class StorageNode:
         return self.life.process
 
     def start(self, dies_at: str | None = None) -> list[int]:
-        """Start storage. Returns what it subscribed with: [applied_index, flushed_index].
+        """Start storage, and return [applied_index, flushed_index] from its subscription.
 
-        `dies_at`: it kills itself when it reaches this fail point.
+        With `dies_at`, the process kills itself when it reaches that fail point.
         """
         self.launch(dies_at)
         return self.consensus.expect(ipc.SUBSCRIBE)
 
     def launch(self, dies_at: str | None = None) -> None:
-        """Start storage, and wait for nothing."""
+        """Start storage without waiting for its subscription."""
         environment = dict(os.environ)
         if dies_at is not None:
             token = self.directory / "fail-point"
@@ -257,7 +263,9 @@ class StorageNode:
 
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
-        """Storage gets the messages that are sent in the block together, however slowly the test runs."""
+        """Suspend storage during the block, so that it receives the block's messages together however slowly the test
+        runs.
+        """
         assert self.child is not None
         process = psutil.Process(self.child.pid)
         process.suspend()
@@ -272,11 +280,11 @@ class StorageNode:
         self.child.communicate()
 
     def ended(self) -> tuple[int, str]:
-        """Wait until storage has ended by itself or by SIGTERM: (exit code, what it wrote)."""
+        """Wait for storage to exit, on its own or after SIGTERM, and return its exit code and its stderr output."""
         return self.life.ended()
 
     def replace_consensus(self) -> None:
-        """As if the consensus process had crashed and come back."""
+        """Simulate a crash and restart of the consensus process."""
         self.consensus.socket.close(0)
         self.consensus = FakeConsensus(self.context, self.node.consensus_endpoint, self.life)
 

@@ -1,4 +1,4 @@
-"""The storage process alone, as the supervisor would run it: python -m tests.storage.storage_child CONFIG."""
+"""Runs only the storage process, as the supervisor would: python -m tests.storage.storage_child CONFIG."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from vaultdb.storage.apply import applier
 
 
 def main() -> int:
-    applier.monotonic_ns = lambda: 1  # a stall must not divide the results of one message
+    applier.monotonic_ns = lambda: 1  # A stall must not split the results of one message.
     node = config.load(sys.argv[1], environment={}).node(0)
     supervision = SupervisorLink(os.open(os.devnull, os.O_WRONLY), os.getppid())
     supervision.install_signal_handlers()

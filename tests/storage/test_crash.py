@@ -1,4 +1,4 @@
-"""Killed at any moment, the database comes back as some state that it really had, and says which (failures, row 30)."""
+"""After a kill at any moment, the database recovers to a state that it really had, and reports that state's index."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ KEYS = [b"key%03d" % number for number in range(300)]
 
 
 def run_until_killed(directory: Path, entries: int, *arguments: str) -> tuple[int, int]:
-    """Let a child apply `entries` more, kill it with -9. Returns what it last said: (applied, flushed)."""
+    """Let a child process apply `entries` more entries, then kill it with SIGKILL. Return its last reported (applied,
+    flushed).
+    """
     child = subprocess.Popen(
         [sys.executable, "-m", "tests.storage.crashing_child", str(directory), *arguments],
         cwd=PROJECT,
@@ -45,7 +47,9 @@ def run_until_killed(directory: Path, entries: int, *arguments: str) -> tuple[in
 
 
 def inconsistency(directory: Path, model: tuple[StateMachine, MemoryStore]) -> str | None:
-    """Open what the crash left, bring the model to the index that it names, and say what differs; None if nothing."""
+    """Open the database after a crash, advance the model to its index, and describe the difference. Return None if
+    there is none.
+    """
     machine, store = model
     engine = open_engine(directory)
     try:
@@ -79,9 +83,10 @@ def new_model() -> tuple[StateMachine, MemoryStore]:
 
 @pytest.mark.system
 def test_after_kill_9_data_index_and_revision_are_of_one_state(tmp_path: Path) -> None:
-    """Eight crashes of one database, each going on from where the last one came back.
+    """One database crashes eight times, and each run continues from the recovered state.
 
-    Flushes run all the time, by interval, by size and by RocksDB itself. Nothing called flushed is lost.
+    Flushes happen constantly, triggered by time, by size and by RocksDB itself. Nothing that was reported as flushed is
+    lost.
     """
     source = random.Random(30)
     model = new_model()
@@ -101,7 +106,7 @@ def test_after_kill_9_data_index_and_revision_are_of_one_state(tmp_path: Path) -
 @pytest.mark.system
 @pytest.mark.sources
 def test_the_check_catches_a_position_that_is_not_in_the_batch_of_its_data(tmp_path: Path) -> None:
-    """The checker's control: with the bug planted, one of some crashes must show it."""
+    """This is the control for the check: with the bug planted, at least one of ten crashes must reveal it."""
     found = None
     for crash in range(10):
         directory = tmp_path / str(crash)

@@ -34,7 +34,7 @@ VALUE_BYTES = 50_000
 
 
 class FailingEngine(Engine):
-    """As after a flush or compaction that failed, or while RocksDB holds back writes."""
+    """An engine that can simulate a failed flush or compaction, and RocksDB stalling or throttling writes."""
 
     failed = False
     holds_back = False
@@ -72,7 +72,9 @@ def test_entries_wait_while_rocksdb_would_freeze_or_fail(tmp_path: Path) -> None
 
 
 def test_entries_are_taken_in_small_bites_while_rocksdb_slows_writes_down(tmp_path: Path) -> None:
-    """Planted bug: taking none, until the compaction has ended; what was committed meanwhile is answered with 504."""
+    """Planted bug: no entries are applied until the compaction ends, so writes that are committed meanwhile get status
+    504.
+    """
     engine = FailingEngine(tmp_path / "db", SMALL)
     health = WriteThrottle(engine, plenty_of_room(tmp_path))
     health.update(0)
@@ -91,14 +93,16 @@ def test_entries_are_taken_in_small_bites_while_rocksdb_slows_writes_down(tmp_pa
 
 
 def test_damage_that_a_compaction_meets_is_named(tmp_path: Path) -> None:
-    """No restart cures it. Planted bug: any failure in the background is an IoFailed, and so a restart for ever."""
+    """A restart cannot repair damage. Planted bug: every background failure raises IoFailed, so the process is
+    restarted forever.
+    """
     engine = open_engine(tmp_path / "db")
     source = random.Random(14)
     for index in range(1, 14):
         if index == 10:
             damaged = sst_files(tmp_path / "db")[5]
             flip_byte(damaged, damaged.stat().st_size // 2)
-        with contextlib.suppress(CorruptData):  # a compaction may have met it already
+        with contextlib.suppress(CorruptData):  # A compaction may have hit the damage already.
             engine.write(
                 {b"%d" % number: (source.randbytes(100), index) for number in range(500)}, AppliedPosition(index, 1, 1)
             )
@@ -123,8 +127,10 @@ def test_a_healthy_database_takes_writes(tmp_path: Path) -> None:
 
 
 def test_entries_that_came_meanwhile_are_applied_in_order_once_rocksdb_takes_writes() -> None:
-    """And orders behind them are carried out at once. Caught: nothing from consensus was read, so a received state that
-    would have been the cure was never installed.
+    """Requests that arrive after the waiting entries are handled immediately.
+
+    This guards against a bug in which storage stopped reading from consensus, and so never installed the snapshot that
+    would have resolved the stall.
     """
     node = StorageNode(flush_interval_ms=3_600_000)
     engine = FailingEngine(node.node.database_dir, node.node.config.storage)
@@ -143,7 +149,7 @@ def test_entries_that_came_meanwhile_are_applied_in_order_once_rocksdb_takes_wri
         engine.holds_back = True
         for index in (1, 2, 3):
             node.consensus.stream(index, entries(index, 1))
-        node.consensus.order(ipc.CHECKPOINT, 7, 1, "a.b")  # no name of a checkpoint: answered without one
+        node.consensus.order(ipc.CHECKPOINT, 7, 1, "a.b")  # The name is invalid, so the reply needs no checkpoint.
         turn_until(lambda: node.consensus.socket.poll(0), "an answer")
         assert node.consensus.checkpoint_made()[0] is False
         assert engine.position().applied_index == 0
@@ -157,7 +163,7 @@ def test_entries_that_came_meanwhile_are_applied_in_order_once_rocksdb_takes_wri
 
 
 class RefusingEngine(Engine):
-    """It takes no write: a flush has failed since anybody looked."""
+    """An engine that can refuse all writes, as if a flush had failed since the last health check."""
 
     refuses = False
 
@@ -168,7 +174,7 @@ class RefusingEngine(Engine):
 
 
 def test_what_a_full_disk_refuses_is_applied_later_and_answered_once(tmp_path: Path) -> None:
-    """Planted bug: results that are kept; the command is answered for the write that failed, and for the other."""
+    """Planted bug: the results of the failed write are kept, so the command is answered twice."""
     engine = RefusingEngine(tmp_path / "db", SMALL)
     machine = StateMachine(engine)
     applier = Applier(machine, 0, StorageCounters())
@@ -210,7 +216,7 @@ def is_at_rest(node: StorageNode, index: int) -> bool:
 
 
 def entries(first: int, count: int) -> list[bytes]:
-    """They do not compress, and take a memtable each twenty."""
+    """Return incompressible entries, of which about twenty fill a memtable."""
     return [
         entry(commands.put([(b"%d" % number, random.Random(number).randbytes(VALUE_BYTES))]), origin=1)
         for number in range(first, first + count)
@@ -218,7 +224,7 @@ def entries(first: int, count: int) -> list[bytes]:
 
 
 class SilentlyFailingEngine(Engine):
-    """A flush fails right after everybody has looked."""
+    """An engine that hides background failures, as if a flush always failed just after the health check."""
 
     refused = 0
 
@@ -237,9 +243,11 @@ class SilentlyFailingEngine(Engine):
 @pytest.mark.long
 @pytest.mark.system
 def test_a_write_that_meets_the_failed_flush_first_is_taken_back(node: StorageNode, disk: Path) -> None:
-    """Nothing of it is there, reported or answered; reads go on; and it is no reason to end before there is room.
+    """No part of the write is stored, reported or answered. Reads continue, and the process does not exit until there
+    is space.
 
-    Planted bugs: ending, as for any failed write; a machine that goes on from what it could not write.
+    Planted bugs: the process exits, as for any other failed write; the state machine continues from the state that it
+    could not write.
     """
     engine = SilentlyFailingEngine(node.node.database_dir, node.node.config.storage)
     storage = StorageProcess(node.node, engine, node.context)
@@ -275,16 +283,17 @@ def test_a_write_that_meets_the_failed_flush_first_is_taken_back(node: StorageNo
             stream(last)
     finally:
         storage.close()
-        with contextlib.suppress(IoFailed):  # RocksDB says again what failed
+        with contextlib.suppress(IoFailed):  # RocksDB raises the earlier error again.
             engine.close()
 
 
 @pytest.mark.long
 @pytest.mark.system
 def test_below_the_reserve_nothing_is_flushed_and_reads_go_on(node: StorageNode, disk: Path) -> None:
-    """The process stays, checkpoints are refused with a sentence, and once there is room what waited is flushed.
+    """The process keeps running, checkpoints are refused with an error message, and pending data is flushed once there
+    is space.
 
-    Planted bug: a flusher that does not look at the room; it flushes at 3 MiB left, and the disk is full next.
+    Planted bug: the flusher ignores the free space. It flushes with 3 MiB left, and soon fills the disk.
     """
     node.start()
     node.consensus.stream(1, entries(1, 5))
@@ -308,8 +317,9 @@ def test_below_the_reserve_nothing_is_flushed_and_reads_go_on(node: StorageNode,
 @pytest.mark.long
 @pytest.mark.system
 def test_a_disk_that_fills_up_under_rocksdb_is_survived_until_there_is_room(node: StorageNode, disk: Path) -> None:
-    """The room goes away faster than anybody looks, and entries keep coming: RocksDB's own flush fails. Reads are
-    served and no more entries are taken; with room again the process ends, and its successor replays.
+    """The disk fills up between two checks while entries keep arriving, so RocksDB's own flush fails. Reads are still
+    served, but no more entries are applied. Once there is space, the process exits, and replays the log after its
+    restart.
     """
     node.start()
     node.consensus.stream(1, entries(1, 5))

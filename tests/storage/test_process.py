@@ -28,7 +28,7 @@ SOON_MS = 100
 
 @pytest.fixture
 def node(request: pytest.FixtureRequest) -> Iterator[StorageNode]:
-    """Flushes only when it stops, unless the test says otherwise."""
+    """A storage node that flushes only on shutdown, unless the test passes a flush interval."""
     storage = StorageNode(flush_interval_ms=getattr(request, "param", NEVER_MS))
     yield storage
     storage.close()
@@ -39,7 +39,7 @@ def put(key: bytes, value: bytes) -> commands.Command:
 
 
 def own(*of: commands.Command | list[Any], request: int = 1) -> bytes:
-    """An entry whose commands came in through this node and this api."""
+    """Return an entry whose commands were received by this node's current api process."""
     return entry(*of, origin=0, instance_id=API_INSTANCE, request=request)
 
 
@@ -48,7 +48,7 @@ def of_another_node(*of: commands.Command) -> bytes:
 
 
 def greet(api: FakeApi) -> None:
-    """Storage can send to the api only once it has heard it."""
+    """Send a request, because storage can send to the api only after it has received a message from it."""
     api.status()
 
 
@@ -62,7 +62,9 @@ def test_a_write_is_applied_answered_reported_and_readable(node: StorageNode) ->
 
 
 def test_only_this_nodes_commands_are_answered_and_each_instance_apart(node: StorageNode) -> None:
-    """What another node's api asked is answered there; a predecessor's results must not be taken for the api's own."""
+    """Each node answers only its own clients. Results for a previous api process must not be mistaken for those of the
+    current one.
+    """
     node.start()
     greet(node.api)
     predecessors = entry(put(b"c", b"3"), origin=0, instance_id=41, request=5)
@@ -80,7 +82,7 @@ def test_refused_commands_are_answered_and_the_process_lives(node: StorageNode) 
 
 
 def test_a_read_waits_for_its_index_and_no_longer(node: StorageNode) -> None:
-    """ReadIndex: planted bug: answering at once. The value then is the old one."""
+    """This implements ReadIndex. Planted bug: the read is answered immediately, with the old value."""
     node.start()
     later = node.api.read(b"a", min_index=3)
     sooner = node.api.read(b"a", min_index=2)
@@ -148,7 +150,7 @@ def test_a_stream_for_a_predecessor_is_ignored(node: StorageNode) -> None:
 
 
 def test_every_new_connection_is_subscribed_on(node: StorageNode) -> None:
-    """A consensus process that came back knows nothing of its subscriber."""
+    """A restarted consensus process does not know its subscriber."""
     node.start()
     for index in range(1, 6):
         node.consensus.stream(index, [b""])
@@ -158,9 +160,9 @@ def test_every_new_connection_is_subscribed_on(node: StorageNode) -> None:
 
 
 def test_after_kill_9_the_replay_gives_the_same_state(node: StorageNode) -> None:
-    """The log is replayed over whatever was flushed.
+    """The log is replayed on top of whatever was flushed.
 
-    Planted bug: the position also goes into RocksDB's own log, which is on for that batch alone. It then survives
+    Planted bug: the position is written in a separate batch with RocksDB's write-ahead log enabled. It then survives
     without its data, and nothing is replayed.
     """
     entries = [
@@ -169,13 +171,13 @@ def test_after_kill_9_the_replay_gives_the_same_state(node: StorageNode) -> None
     ]
 
     def apply(begin: int, end: int) -> int:
-        """Returns the flushed index."""
+        """Apply the entries, and return the flushed index."""
         for first in range(begin, end, 500):
             node.consensus.stream(first + 1, entries[first : min(first + 500, end)])
         return node.consensus.expect_applied(end) if begin < end else end
 
     def kill_and_replay(begin: int, end: int) -> int:
-        """Returns the index that has survived."""
+        """Return the applied index that survived the crash."""
         flushed = apply(begin, end)
         before = node.api.digest()
         assert before[0] == end
@@ -187,7 +189,7 @@ def test_after_kill_9_the_replay_gives_the_same_state(node: StorageNode) -> None
         return applied
 
     node.start()
-    kill_and_replay(0, 19_500)  # several memtables, of which the last may just have been flushed
+    kill_and_replay(0, 19_500)  # This fills several memtables. The last may just have been flushed.
     assert node.child is not None
     node.child.terminate()
     node.child.communicate()
@@ -208,7 +210,7 @@ def test_a_clean_stop_leaves_nothing_to_replay(node: StorageNode) -> None:
 
 @pytest.mark.parametrize("node", [SOON_MS], indirect=True)
 def test_a_flush_is_reported_without_further_traffic(node: StorageNode) -> None:
-    """The log can be cut, and the window is credited, though nothing more is written."""
+    """The report lets consensus truncate the log and free its flow-control window, even if nothing more is written."""
     node.start()
     node.consensus.stream(1, [of_another_node(put(b"a", b"1"))])
     assert node.consensus.expect(ipc.APPLIED) == [1, 0]
@@ -277,7 +279,7 @@ def test_a_proposal_that_cannot_be_read_changes_nothing(node: StorageNode) -> No
 
 
 def test_an_entry_that_cannot_be_read_ends_the_process_with_its_index(node: StorageNode) -> None:
-    """A restart cannot cure it, and the exit code says so."""
+    """A restart cannot fix this, and the exit code says so."""
     node.start()
     node.consensus.stream(1, [of_another_node(put(b"a", b"1")), b"\xc1"])
     code, written = node.ended()
@@ -286,9 +288,10 @@ def test_an_entry_that_cannot_be_read_ends_the_process_with_its_index(node: Stor
 
 
 def test_a_disk_that_takes_no_more_ends_the_process_and_a_restart_replays(node: StorageNode) -> None:
-    """A file size limit stands in for the full disk: RocksDB's write fails alike. Nothing is retried in place.
+    """A file size limit simulates a full disk, because RocksDB's write fails in the same way. The process does not
+    retry.
 
-    If the error of the flush were swallowed the process would never end.
+    If the flush error were swallowed, the process would never exit.
     """
     node.start()
     assert node.child is not None
@@ -309,8 +312,8 @@ def test_a_disk_that_takes_no_more_ends_the_process_and_a_restart_replays(node: 
 
 
 def test_results_wait_for_an_api_that_connects_late(node: StorageNode) -> None:
-    """After a restart of storage, its api connects again while the log is replayed. If the results of that time were
-    dropped, the clients of these writes would wait until their request expires.
+    """After storage restarts, the api reconnects while the log is being replayed. If the results from that period were
+    dropped, the clients of those writes would wait until their requests time out.
     """
     node.api.socket.close(0)
     node.start()
@@ -323,7 +326,7 @@ def test_results_wait_for_an_api_that_connects_late(node: StorageNode) -> None:
 
 
 def test_values_that_have_no_room_in_a_message_are_left_out(node: StorageNode) -> None:
-    """One message over the limit would cost the connection, and everything queued on it."""
+    """An oversized message would close the connection, and lose everything queued on it."""
     node.start()
     keys = [b"large%02d" % number for number in range(40)]
     value = bytes(limits.VALUE_BYTES_MAX)
@@ -375,9 +378,10 @@ def test_status_names_what_it_promises(node: StorageNode) -> None:
 
 
 def test_the_first_connection_is_never_missed(node: StorageNode) -> None:
-    """A monitor made after the connect can be too late: the handshake is over within a tenth of a millisecond.
+    """A monitor that is created after the connect can miss the handshake, which takes less than 0.1 ms.
 
-    With `get_monitor_socket` after `connect_dealer` storage now and then never subscribes: a race seen under stress.
+    If `get_monitor_socket` is first called after `connect_dealer`, storage occasionally never subscribes. This race was
+    seen under load.
     """
     dealer = connect_dealer(
         node.context, node.node.consensus_endpoint, b"early", monitor_events=zmq.EVENT_HANDSHAKE_SUCCEEDED

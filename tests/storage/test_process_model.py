@@ -43,7 +43,7 @@ def put(key: bytes, value: bytes, **bound: int) -> commands.Command:
 
 
 def others(*of: commands.Command, stamp_ms: int = 1) -> bytes:
-    """An entry of another node."""
+    """Return an entry that originated on another node."""
     return entry(*of, origin=1, stamp_ms=stamp_ms)
 
 
@@ -57,7 +57,7 @@ def scan(node: StorageNode, start: bytes, end: bytes, *, view: int = 0, flags: i
 
 
 def page(node: StorageNode, batch: int) -> list[Any]:
-    """[applied_index, revision, view, rows, more, count]."""
+    """Return the reply to a scan: [applied_index, revision, view, rows, more, count, next]."""
     answered, *rest = node.api.expect(ipc.PAGE)
     assert answered == batch
     return rest
@@ -68,7 +68,7 @@ def history(node: StorageNode, first: int, deadline_ns: int | None = None, bytes
 
 
 def changes(node: StorageNode, batch: int) -> list[Any]:
-    """[revision, oldest, events]."""
+    """Return the reply to a poll: [revision, oldest, events]."""
     answered, *rest = node.api.expect(ipc.CHANGES)
     assert answered == batch
     return rest
@@ -76,7 +76,7 @@ def changes(node: StorageNode, batch: int) -> list[Any]:
 
 @pytest.mark.system
 def test_a_read_waits_for_the_revision_that_its_session_has_seen(node: StorageNode) -> None:
-    """Planted bug: asking for the index only; the session reads a state from before its own write."""
+    """Planted bug: the read waits only for the index, so the session reads a state from before its own write."""
     node.start()
     later = node.api.read(b"a", min_revision=2)
     sooner = node.api.read(b"a", min_revision=1)
@@ -144,9 +144,9 @@ def test_who_follows_is_answered_as_soon_as_something_is_applied_or_at_the_deadl
 
 @pytest.mark.system
 def test_history_survives_a_kill_and_ends_where_the_state_does(node: StorageNode) -> None:
-    """After the replay it is the same, though the entries came in other portions.
+    """The history is the same after the replay, although the entries arrive in different batches.
 
-    Planted bug: what is known of it is not loaded at the start; every watch is told `compacted` after a restart.
+    Planted bug: the history's extent is not loaded at startup, so every watch gets `compacted` after a restart.
     """
     entries: list[bytes] = []
     node.start()
@@ -160,7 +160,7 @@ def test_history_survives_a_kill_and_ends_where_the_state_does(node: StorageNode
     before = all_events(node)
     node.kill()
     node.launch()
-    applied, _ = node.consensus.expect_subscription()  # the last flush of the first life may be reported before
+    applied, _ = node.consensus.expect_subscription()  # The killed process may still have reported a flush.
     assert 0 < applied < len(entries)
     revision, oldest, _ = changes(node, history(node, 1))
     assert (oldest, all_events(node)) == (1, before[:revision])
@@ -171,7 +171,9 @@ def test_history_survives_a_kill_and_ends_where_the_state_does(node: StorageNode
 
 
 def has_flushed_a_part(node: StorageNode) -> bool:
-    """And not the rest, nor soon: a memtable may have 1 MiB."""
+    """Return whether some entries are flushed, while the rest is not and is well below the memtable's limit of 1
+    MiB.
+    """
     status = node.api.status()
     applied, flushed = int(status["applied_index"]), int(status["flushed_index"])
     assert applied < 50_000, "nothing is ever flushed"
@@ -192,7 +194,7 @@ def all_events(node: StorageNode) -> list[Any]:
 
 @pytest.mark.system
 def test_an_installed_state_brings_its_history(node: StorageNode) -> None:
-    """A watch that was at revision 2 goes on at 3, though this node never applied the entry."""
+    """A watch that was at revision 2 continues at 3, although this node never applied that entry."""
     entries = [others(put(b"a", b"%d" % number)) for number in range(1, 9)]
     node.start()
     apply(node, 1, *entries[:2])
@@ -208,8 +210,10 @@ def test_an_installed_state_brings_its_history(node: StorageNode) -> None:
 
 @pytest.mark.system
 def test_results_larger_than_a_message_come_in_several(node: StorageNode) -> None:
-    """The entries, which arrive in one message, take several turns. Planted bugs: one message for all; the socket of
-    the api closes on it, and nobody is answered. Waiting for another message before the rest of one is applied.
+    """The entries arrive in one message, but take several loop iterations to apply.
+
+    Planted bugs: all results are sent in one oversized message, so the api's socket closes and no client gets a reply;
+    the remaining entries are applied only when another message arrives.
     """
     node.start()
     node.api.status()
@@ -232,9 +236,10 @@ def test_results_larger_than_a_message_come_in_several(node: StorageNode) -> Non
 def test_consensus_is_told_at_once_when_something_is_due_sooner(
     node: StorageNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Reports by time or bytes are off here.
+    """Reports triggered by time or by bytes are disabled here.
 
-    Planted bug: telling it with the next report only; a key with a short life is there for 100 ms too long.
+    Planted bug: the new deadline is sent only with the next regular report, so a key with a short TTL lives 100 ms too
+    long.
     """
     monkeypatch.setattr(process_module, "_REPORT_INTERVAL_NS", 1 << 60)
     engine = Engine(node.node.database_dir, node.node.config.storage)
@@ -278,7 +283,7 @@ def test_consensus_is_told_at_once_when_something_is_due_sooner(
 
 
 def grouped(path: Path, entries: list[bytes], sizes: Callable[[], int]) -> Engine:
-    """A replica that has written after so many entries each time."""
+    """Return a replica that has applied the entries in batches whose sizes are given by `sizes`."""
     engine = open_engine(path)
     machine = StateMachine(engine)
     applier = Applier(machine, 0, StorageCounters())
@@ -291,7 +296,9 @@ def grouped(path: Path, entries: list[bytes], sizes: Callable[[], int]) -> Engin
 
 
 def some_entries(count: int) -> list[bytes]:
-    """Sessions, leases, deadlines, counters and transactions, all of which expire or end now and then."""
+    """Return entries with counters, transactions, and sessions, leases and TTLs that expire or end from time to
+    time.
+    """
     source = random.Random(12)
     made, clock_ms = [], 1_000
     for number in range(count):
@@ -328,8 +335,9 @@ def some_entries(count: int) -> list[bytes]:
 
 
 def test_replicas_that_write_in_other_portions_are_equal_with_sessions_and_leases(tmp_path: Path) -> None:
-    """State, bookkeeping and events. Planted bug: a digest of the data alone; replicas whose leases differ look equal
-    until one expires.
+    """This compares the data, the bookkeeping rows and the events.
+
+    Planted bug: the digest covers only the data, so replicas with different leases look equal until one expires.
     """
     entries = some_entries(1_500)
     source = random.Random(1)

@@ -1,4 +1,4 @@
-"""Entries are applied in writes of bounded size, and their results leave in messages of bounded size."""
+"""Entries are applied in writes of bounded size, and their results are sent in messages of bounded size."""
 
 from __future__ import annotations
 
@@ -42,8 +42,9 @@ def puts(count: int, keys: int) -> list[bytes]:
 
 
 def test_one_message_of_entries_becomes_several_writes_of_whole_entries(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: one write for a message whose entries change far more than their bytes say: the process, which then
-    serves nobody and does not beat, is killed, and begins with the same message again.
+    """Planted bug: a message is applied in a single write, even if its entries change far more data than their size
+    suggests. The process then serves no requests and sends no heartbeats, is killed, and restarts with the same
+    message.
     """
     monkeypatch.setattr(applier_module, "_UNWRITTEN_MAX", 25)
     store = RecordingStore()
@@ -60,7 +61,7 @@ def test_one_message_of_entries_becomes_several_writes_of_whole_entries(monkeypa
 
 
 def test_what_transactions_read_fills_it_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: results of 4 MiB each for all entries of a turn in memory."""
+    """Planted bug: the results of all entries in one loop iteration, up to 4 MiB each, are held in memory together."""
     monkeypatch.setattr(applier_module, "_READ_BYTES_MAX", 100)
     applier = Applier(StateMachine(RecordingStore()), 0, StorageCounters())
     get = commands.txn([], [commands.op_get(b"k")], [])
@@ -73,8 +74,8 @@ def test_what_transactions_read_fills_it_too(monkeypatch: pytest.MonkeyPatch) ->
 
 @pytest.mark.sources
 def test_time_fills_it_too_and_the_process_beats(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bugs: small commands that cost much, and reads that wait for all of them; silence for as long as an entry
-    takes: the process is killed, and begins with the same entry again, for ever.
+    """Planted bugs: reads wait until a long series of small but expensive commands has been applied; no heartbeat is
+    sent during an entry, so the process is killed and restarts with the same entry forever.
     """
     now_ns = beats = 0
 
@@ -106,7 +107,7 @@ def test_time_fills_it_too_and_the_process_beats(monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.parametrize("size_bytes", [100, 300 * limits.KIB, limits.TXN_READ_BYTES_MAX])
 def test_results_are_cut_by_their_size(size_bytes: int) -> None:
-    """Planted bug: packing all of them first, to see that they are too many."""
+    """Planted bug: all results are serialized together first, only to find that they exceed the size limit."""
     value = b"v" * size_bytes
     results: list[Result] = [
         [number, 0, 1, 1] if number % 2 else [number, 0, 1, 0, [True, [[value, 1], None, 0]], False]
@@ -120,7 +121,9 @@ def test_results_are_cut_by_their_size(size_bytes: int) -> None:
 
 
 def test_what_failures_name_counts_too() -> None:
-    """Planted bug: only the sentence counted. Thousands of failures that name a long key are more than a message."""
+    """Planted bug: only the error message counts towards the size. Thousands of failures that each include a long key
+    then exceed the size limit of a message.
+    """
     about = {"operation": "then[0]", "key": b"k" * limits.KEY_BYTES_MAX}
     results: list[Result] = [[number, 2, 1, 0, ["code", "sentence", about], False] for number in range(4_000)]
     parts = list(split_into_messages(results))
@@ -138,7 +141,7 @@ class FullStore(RecordingStore):
 
 
 def test_after_a_failed_write_the_rest_comes_again_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: entries that wait behind those that were taken back, and are applied with a gap before them."""
+    """Planted bug: entries that are queued behind reverted ones stay in the queue, and are applied after a gap."""
     monkeypatch.setattr(applier_module, "_UNWRITTEN_MAX", 25)
     store = FullStore()
     applier = Applier(StateMachine(store), 0, StorageCounters())

@@ -18,7 +18,7 @@ def test_an_entry_yields_its_stamp_and_proposals() -> None:
 
 
 def test_golden_bytes() -> None:
-    """The format stands in the log of every node: it must be readable for ever."""
+    """This format is stored in the log of every node, so it must always remain readable."""
     payload = bytes.fromhex("924d919403cd04d209c40c919201920192c4016bc40176")
     assert decode_entry(1, payload) == (77, [(3, 1234, [[1, [1, [b"k", b"v"]]]])], None)
 
@@ -56,7 +56,7 @@ def test_an_empty_payload_is_a_no_op() -> None:
     ids=repr,
 )
 def test_an_entry_that_cannot_be_read_ends_the_process_and_names_its_index(payload: bytes) -> None:
-    """Planted bug: passing it over. This replica would then silently differ from one that can read it."""
+    """Planted bug: the entry is skipped. This replica would then silently diverge from one that can read it."""
     with pytest.raises(CorruptData, match="index 4711"):
         decode_entry(4711, payload)
 

@@ -26,7 +26,7 @@ NEW_COMMAND = entry([NEW_KIND])
 
 @pytest.fixture
 def next_release(monkeypatch: pytest.MonkeyPatch) -> None:
-    """This program has a command of version 4."""
+    """Simulate a newer release that has an additional command, which requires command version 4."""
     monkeypatch.setattr(versions, "NEWEST", NEWER)
     monkeypatch.setitem(validation._VALIDATORS, NEW_KIND, lambda command: len(command) == 1)
     monkeypatch.setitem(validation._MIN_VERSIONS, NEW_KIND, 4)
@@ -43,7 +43,7 @@ def applier_on(store: MemoryStore) -> Applier:
 
 @pytest.mark.usefixtures("next_release")
 def test_a_new_command_is_refused_until_it_is_switched_on() -> None:
-    """Planted bug: replicas of the new release execute what those of the old one refuse."""
+    """Planted bug: replicas of the new release execute a command that replicas of the old release refuse."""
     store = MemoryStore()
     assert outcomes(applier_on(store), 1, PUT, NEW_COMMAND, SWITCH, NEW_COMMAND) == [DONE, REFUSED, DONE]
     assert outcomes(applier_on(store), 5, NEW_COMMAND) == [DONE], "after a restart too"
@@ -64,7 +64,7 @@ def test_what_was_not_written_is_not_in_use() -> None:
 
 
 def test_the_database_refuses_older_programs_from_then_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """So does every copy: a snapshot, a backup."""
+    """The same applies to every copy of the database, such as a snapshot or a backup."""
     with monkeypatch.context() as patched:
         patched.setattr(versions, "NEWEST", NEWER)
         engine = open_engine(tmp_path / "db")

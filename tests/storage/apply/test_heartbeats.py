@@ -18,7 +18,7 @@ NAMES = [b"k%04d" % number for number in range(KEYS)]
 
 
 class SlowDisk(MemoryStore):
-    """In the engine's place. Notes the most keys that were looked for without a beat."""
+    """A fake engine that records the largest number of keys looked up between two heartbeats."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -63,8 +63,10 @@ COMMANDS: dict[str, Callable[[], commands.Command]] = {
 @pytest.mark.sources
 @pytest.mark.parametrize("kind", COMMANDS)
 def test_a_command_of_many_keys_is_no_silence(kind: str) -> None:
-    """Promise: however slow the disk, storage is silent for KEYS_AT_ONCE keys at most. Planted bug: a beat between two
-    commands only: with 10,000 keys that a disk has to look for, every replica is killed over the same one, for ever.
+    """Promise: however slow the disk is, storage looks up at most KEYS_AT_ONCE keys between two heartbeats.
+
+    Planted bug: heartbeats are sent only between commands. A command that looks up 10,000 keys on disk then gets every
+    replica killed, again after each restart.
     """
     disk = SlowDisk()
     store = CachedStore(disk, ValueCache(0), disk.beat)  # type: ignore[arg-type]  # the engine's twin

@@ -15,7 +15,7 @@ _API = 42
 
 
 class _Api:
-    """Takes messages while it is connected."""
+    """A fake api process that accepts messages only while it is connected."""
 
     def __init__(self) -> None:
         self.is_connected = False

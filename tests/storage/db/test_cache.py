@@ -1,6 +1,6 @@
-"""What the cache keeps, how much memory it takes, and that a hit does not touch RocksDB.
+"""Tests of what the cache keeps, how much memory it uses, and that a hit does not access RocksDB.
 
-tests/wire/test_cache.py has the races between storage and the api.
+Races between the storage and api processes are tested in tests/wire/test_cache.py.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ def test_a_lookup_copies_no_more_than_a_message_holds() -> None:
 
 @pytest.mark.parametrize("capacity_bytes", [0, 20_000, 300_000, 4 * limits.MIB])
 def test_a_key_has_its_latest_value_or_none(capacity_bytes: int) -> None:
-    """Long keys that begin alike share buckets here, and some keys and values are too large for the cache."""
+    """Long keys with a common prefix share buckets here, and some keys and values are too large for the cache."""
     rng, cache = Random(capacity_bytes), ValueCache(capacity_bytes)
     cache.begin(START)
     keys = [b"k" * size for size in (1, 254, 255, 256, 4_103, 70_000)] + [b"k" * 255 + b"%d" % n for n in range(100)]
@@ -94,7 +94,7 @@ def test_a_key_has_its_latest_value_or_none(capacity_bytes: int) -> None:
 
 
 def test_keys_that_have_room_are_all_kept_and_the_oldest_go_first() -> None:
-    """A value of 100 bytes takes 155 with its key of 16."""
+    """A 100-byte value with a 16-byte key takes 155 bytes in the cache."""
     cache, api = shared_cache()
     keys = [b"key:%012d" % number for number in range(limits.MIB // 155)]
     cache.write(dict.fromkeys(keys, (b"x" * 100, 1)), START)
@@ -128,7 +128,7 @@ def test_untouched_pages_take_no_memory_even_after_restarts() -> None:
 
 
 class Unreachable:
-    """Stands where RocksDB must not be asked."""
+    """A fake engine that fails the test if it is read."""
 
     def read(self, keys: Sequence[bytes]) -> list[Versioned | None]:
         raise AssertionError(f"RocksDB was asked for {keys}")
@@ -153,7 +153,9 @@ def test_what_was_written_or_read_before_touches_no_rocksdb(tmp_path: Path) -> N
 
 
 def test_the_api_learns_when_the_tokens_may_have_changed(tmp_path: Path) -> None:
-    """Planted bugs: a start from a snapshot is no change; a start at an older position hides a later change."""
+    """Planted bugs: starting from a snapshot does not count as a change; starting at an older position hides a later
+    change.
+    """
     applied = AppliedTable(mmap.mmap(-1, mmap.PAGESIZE))
     engine, older = open_engine(tmp_path / "db"), open_engine(tmp_path / "older")
     engine.write({}, AppliedPosition(5, 0, 0))

@@ -27,7 +27,7 @@ from vaultdb.wire import ipc
 DISK_BYTES = 48 * limits.MIB
 RESERVE_BYTES = 4 * limits.MIB
 FILES = 14
-"""More than are compacted together."""
+"""More level-0 files than are needed to trigger a compaction."""
 INTERVAL_NS = 1_000_000_000
 
 
@@ -43,7 +43,9 @@ def has_merged(engine: Engine) -> bool:
 
 @pytest.mark.sources
 def test_nothing_is_compacted_before_there_is_room(tmp_path: Path) -> None:
-    """Planted bug: compactions that are on when the database is opened; they begin before anybody has looked."""
+    """Planted bug: compactions are enabled when the database is opened, so they start before the free space is
+    checked.
+    """
     engine = Engine(tmp_path / "db", SMALL, auto_compaction=False)
     disk_space = FullDisk(tmp_path, reserve_bytes=1_000)
     flushed_files(engine, 1, FILES)
@@ -71,10 +73,12 @@ def test_nothing_is_compacted_before_there_is_room(tmp_path: Path) -> None:
 
 @pytest.mark.sources
 def test_files_do_not_pile_up_without_end_while_compactions_are_paused(tmp_path: Path) -> None:
-    """RocksDB itself would take writes for ever: it stops them at so many files only if it may compact these."""
+    """RocksDB itself would accept writes forever, because it applies its limit on level-0 files only while compactions
+    are enabled.
+    """
     engine = Engine(tmp_path / "db", SMALL, auto_compaction=False)
     health = WriteThrottle(engine, FullDisk(tmp_path, 1_000))
-    flushed_files(engine, 1, LEVEL0_FILES_STOP - 3)  # RocksDB has one from the start
+    flushed_files(engine, 1, LEVEL0_FILES_STOP - 3)  # A new database already has one file.
     health.update(0)
     assert health.accepts_writes
     flushed_files(engine, LEVEL0_FILES_STOP - 2, 1)
@@ -84,9 +88,11 @@ def test_files_do_not_pile_up_without_end_while_compactions_are_paused(tmp_path:
 
 
 def test_a_file_full_of_deletions_is_merged_away(tmp_path: Path) -> None:
-    """A slice of the scrub or of a digest skips deletions in one go: 500 000 of them took 100 ms of the loop.
+    """A slice of the scrub or of a digest skips consecutive tombstones without yielding. Skipping 500,000 of them
+    blocked the event loop for 100 ms.
 
-    Planted bug: without the collector the deletions stay for as long as nothing else is written.
+    Planted bug: without the collector that marks such files for compaction, the tombstones stay until more data is
+    written.
     """
     engine = Engine(tmp_path / "db", SMALL)
     keys = [b"key%06d" % number for number in range(30_000)]
@@ -114,10 +120,11 @@ def disk() -> Iterator[Path]:
 @pytest.mark.long
 @pytest.mark.system
 def test_a_disk_that_has_no_room_for_a_compaction_only_grows(disk: Path) -> None:
-    """Above the reserve, but below what a compaction needs: writes and reads go on, also after a restart. With room
-    again all is merged.
+    """The free space is above the reserve, but less than a compaction needs. Writes and reads continue, also after a
+    restart, and the files are compacted once there is space again.
 
-    Planted bug: compactions as RocksDB likes. One fills the disk, fails, and storage is restarted; and so on.
+    Planted bug: RocksDB compacts whenever it likes. A compaction fills the disk and fails, storage is restarted, and
+    the cycle repeats.
     """
     node = StorageNode(flush_interval_ms=20, data_dir=disk / "data", reserve_bytes=RESERVE_BYTES)
     try:
@@ -151,7 +158,9 @@ def is_flushed(node: StorageNode, index: int) -> bool:
 
 
 def stream_files(node: StorageNode, first: int, count: int) -> None:
-    """A file each, of about a MiB with its history, since an entry alone fills the memtable."""
+    """Write `count` entries and wait for each flush. Each entry fills the memtable by itself, and so creates one file
+    of about 1 MiB, including its history.
+    """
     for index in range(first, first + count):
         values = [
             (b"%d-%d" % (index, number), random.Random(index * 100 + number).randbytes(25_000)) for number in range(22)
@@ -163,8 +172,10 @@ def stream_files(node: StorageNode, first: int, count: int) -> None:
 @pytest.mark.long
 @pytest.mark.system
 def test_a_received_state_is_installed_although_nothing_can_be_written(disk: Path) -> None:
-    """So many files wait to be merged that RocksDB would stop, and there is no room to merge them. Caught: the order
-    was not heard any more, and the node stayed behind until somebody made room.
+    """There are so many level-0 files that RocksDB would stop writes, and there is no space to compact them.
+
+    This guards against a bug in which storage stopped reading the INSTALL message, so the node lagged until space was
+    freed.
     """
     node = StorageNode(flush_interval_ms=20, data_dir=disk / "data", reserve_bytes=RESERVE_BYTES)
     try:
@@ -174,7 +185,7 @@ def test_a_received_state_is_installed_although_nothing_can_be_written(disk: Pat
         wait_until(lambda: node.api.status()["compaction_paused"], "compactions are paused")
         for index in range(9, LEVEL0_FILES_STOP):
             node.consensus.stream(index, [entry(commands.put([(b"k", b"v")]), origin=1)])
-            node.consensus.order(ipc.CHECKPOINT, 1, index, f"c{index}")  # which wants a flush
+            node.consensus.order(ipc.CHECKPOINT, 1, index, f"c{index}")  # This forces a flush.
             assert node.consensus.checkpoint_made()[0]
         assert not node.api.status()["takes_writes"]
         state = [entry(commands.put([(b"k", b"%d" % number)]), origin=1) for number in range(100)]

@@ -1,6 +1,4 @@
-"""Any damage to any file of a database is reported, or does no harm: never a wrong value, never one missing in silence
-(failures, row 32).
-"""
+"""Damage to any database file is reported or harmless, and never causes a wrong or silently missing value."""
 
 from __future__ import annotations
 
@@ -26,7 +24,7 @@ KEYS = [b"key%05d" % number for number in range(6_000)]
 WRITES = 120
 CUTS = 60
 END_BYTES = 2_000
-"""Where a file keeps what describes it."""
+"""The size of the region at the end of a file that holds its metadata."""
 
 State = dict[bytes, Versioned]
 
@@ -56,7 +54,9 @@ class Specimen:
         self.files = sorted(path for path in directory.iterdir() if path.stat().st_size and path.name[:3] != "LOG")
 
     def copy(self, directory: Path, damaged: Path) -> Path:
-        """Links to all files, and a real copy of those that are changed: here, or by whoever opens the database."""
+        """Copy the database. Table files are hard-linked, except for `damaged`. The other files are copied, because
+        opening the database may change them.
+        """
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir()
         for path in self.files:
@@ -80,9 +80,10 @@ def specimen(tmp_path_factory: pytest.TempPathFactory) -> Specimen:
 
 
 def outcome(directory: Path, specimen: Specimen) -> str:
-    """What becomes of a damaged database: where it is noticed, or that everything is there.
+    """Return how the damage to a database is detected, or that it is harmless.
 
-    One that lost the end of its manifest may come back as it was at an earlier index, which it names, as after a crash.
+    A database that has lost the end of its manifest may reopen at an earlier index, as after a crash, provided that it
+    reports this index.
     """
     try:
         engine = open_engine(directory)
@@ -105,7 +106,9 @@ def outcome(directory: Path, specimen: Specimen) -> str:
 
 
 def wrong_answers(engine: Engine, expected: State) -> int | None:
-    """By single reads, by one read of all and by a scan; None when one of them reports damage."""
+    """Count the wrong results of single reads, of one read of all keys, and of a scan. Return None if any of them
+    reports damage.
+    """
     try:
         singly = [engine.read([key])[0] for key in KEYS]
         together = engine.read(KEYS)
@@ -129,7 +132,7 @@ def scrub(engine: Engine) -> int | None:
 
 
 def place(source: random.Random, file: Path) -> int:
-    """Anywhere; as often as not near the end."""
+    """Return a random offset in the file. At least half of the offsets are near its end."""
     size_bytes = file.stat().st_size
     return (
         source.randrange(size_bytes)
@@ -154,7 +157,7 @@ def check(found: Counter[tuple[str, str]]) -> None:
 
 @pytest.mark.parametrize("flips", [60, pytest.param(250, marks=pytest.mark.long)])
 def test_flipped_bits_are_reported_or_harmless(specimen: Specimen, tmp_path: Path, flips: int) -> None:
-    """Planted bug: a scan that does not ask for the iterator's status."""
+    """Planted bug: a scan does not check the iterator's status."""
     source = random.Random(1)
     found: Counter[tuple[str, str]] = Counter()
     for number in range(flips):
@@ -185,7 +188,7 @@ def test_files_cut_short_are_reported_or_harmless(specimen: Specimen, tmp_path: 
 
 
 def test_every_file_is_needed(specimen: Specimen, tmp_path: Path) -> None:
-    """Each of them missing, one at a time. Those without which nothing is lost are written again."""
+    """Each file is removed in turn. Files that hold no essential data are recreated."""
     missing = {}
     for file in specimen.files:
         directory = specimen.copy(tmp_path / "db", file)
@@ -202,6 +205,6 @@ def test_every_file_is_needed(specimen: Specimen, tmp_path: Path) -> None:
 
 
 def test_the_specimen_itself_is_whole(specimen: Specimen, tmp_path: Path) -> None:
-    """Control: the checks above find nothing where there is nothing."""
+    """This is the control: the checks above report nothing for an undamaged database."""
     assert outcome(specimen.copy(tmp_path / "db", specimen.files[0]), specimen) == "harmless"
     assert SMALL.memtable_bytes < 1 << 20

@@ -1,4 +1,4 @@
-"""The engine refuses foreign databases, reports every error, and does not use RocksDB's own log."""
+"""The engine refuses foreign databases, reports every error, and does not use RocksDB's write-ahead log."""
 
 from __future__ import annotations
 
@@ -52,7 +52,9 @@ def test_a_clean_close_and_open_gives_everything_back(tmp_path: Path) -> None:
 
 
 def test_the_write_ahead_log_of_rocksdb_stays_empty(tmp_path: Path) -> None:
-    """The Raft log is the log. Planted bug: writing without the options; the .log file then holds the batch."""
+    """The Raft log serves as the write-ahead log. Planted bug: a write omits the write options, so the batch ends up in
+    the .log file.
+    """
     engine = open_engine(tmp_path / "db")
     engine.write(random_changes(1_000), AppliedPosition(1, 1, 0))
     logs = list((tmp_path / "db").glob("*.log"))
@@ -63,13 +65,13 @@ def test_the_write_ahead_log_of_rocksdb_stays_empty(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_more_tables_than_files_may_be_open(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where the system allows 1,024, of which some are for the rest of the process. Caught: "Too many open files" with
-    some 1,000 tables.
+    """The system allows 1,024 open files, and the rest of the process needs some of them. This guards against "Too many
+    open files" at about 1,000 tables.
     """
     monkeypatch.setattr(tuning, "_TABLE_BYTES", 4 * limits.KIB)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with mounted(64 * limits.MIB) as disk:  # in memory: each table is synced
-        open_here = len(os.listdir("/proc/self/fd"))  # those of other tests, too
+    with mounted(64 * limits.MIB) as disk:  # This is a tmpfs, because each table is synced.
+        open_here = len(os.listdir("/proc/self/fd"))  # This includes the files of other tests.
         resource.setrlimit(resource.RLIMIT_NOFILE, (1_024 - 64 + open_here, hard))
         try:
             engine = open_engine(disk / "db")
@@ -120,9 +122,9 @@ def run_digest(engine: Engine) -> None:
 
 @pytest.mark.parametrize("touch", [read_one_by_one, read_together, everything, run_digest])
 def test_a_damaged_block_is_reported_and_never_passed_over(tmp_path: Path, touch: Callable[[Engine], object]) -> None:
-    """RocksDB's iterators end at a damaged block as if the data ended there.
+    """RocksDB's iterators stop at a damaged block as if the data ended there.
 
-    Planted bug: a scan that does not ask for the status. It returns a part of the keys, and no error.
+    Planted bug: a scan does not check the iterator's status, so it returns only some of the keys and no error.
     """
     engine = open_engine(tmp_path / "db")
     engine.write(random_changes(2_000), AppliedPosition(1, 1, 0))
@@ -153,7 +155,7 @@ def test_a_format_of_the_future_is_refused_and_named(tmp_path: Path) -> None:
     engine.close()
     with pytest.raises(CorruptData, match="format version 7; this program knows 2"):
         open_engine(tmp_path / "db")
-    with pytest.raises(CorruptData):  # and the refusal gave the lock back
+    with pytest.raises(CorruptData):  # The first failure released the lock.
         open_engine(tmp_path / "db")
 
 
@@ -168,9 +170,10 @@ def test_a_database_of_someone_else_is_refused(tmp_path: Path, raw_mode: bool) -
 
 @pytest.mark.parametrize("content", [b"", b"{}", b'{"raw_m', b"\0" * 40, b"\xff"])
 def test_a_mode_file_that_a_power_cut_spoiled_is_written_again(tmp_path: Path, content: bytes) -> None:
-    """rocksdict writes it at every opening and never syncs it: after a power cut it may be empty or full of zeros.
+    """rocksdict rewrites this file on every open and never syncs it, so it may be empty or full of zeros after a power
+    cut.
 
-    Planted bug: taking that for damage. After a power cut of all nodes none of them starts.
+    Planted bug: this is treated as damage. After a power cut of all nodes, none of them starts.
     """
     engine = open_engine(tmp_path / "db")
     engine.write({b"a": (b"1", 1)}, AppliedPosition(1, 1, 0))
@@ -184,9 +187,9 @@ def test_a_mode_file_that_a_power_cut_spoiled_is_written_again(tmp_path: Path, c
 
 
 def test_a_database_without_its_current_file_is_not_begun_anew(tmp_path: Path) -> None:
-    """RocksDB tells a new database from an old one by that file alone.
+    """RocksDB uses only this file to distinguish a new database from an existing one.
 
-    Planted bug: always allowing it to make a database; it then is empty, and nobody complains.
+    Planted bug: RocksDB is always allowed to create a database, so it silently opens an empty one.
     """
     engine = open_engine(tmp_path / "db")
     engine.write({b"a": (b"1", 1)}, AppliedPosition(1, 1, 0))
@@ -292,7 +295,7 @@ def test_a_scan_stops_at_either_bound(tmp_path: Path) -> None:
 
 
 def test_reads_and_writes_go_on_during_a_flush(tmp_path: Path) -> None:
-    """The flush runs beside the main loop. What it makes durable includes everything written before it began."""
+    """The flush runs concurrently with the main loop, and makes durable at least everything written before it began."""
     engine = open_engine(tmp_path / "db")
     for revision in range(1, 6):
         engine.write(random_changes(2_000, revision), AppliedPosition(revision, revision, 0))
@@ -311,9 +314,10 @@ def test_reads_and_writes_go_on_during_a_flush(tmp_path: Path) -> None:
 
 
 def test_writes_are_held_back_before_one_would_wait(tmp_path: Path) -> None:
-    """A write that waits for a flush freezes the process; if the flush fails on a full disk, for ever.
+    """A write that waits for a flush blocks the process, and does so forever if the flush fails on a full disk.
 
-    Planted bug: asking only whether writes are stopped; the one that replaces the last memtable stops them, and waits.
+    Planted bug: the engine checks only whether writes are already stopped. The write that replaces the last memtable is
+    the one that stops them, and it blocks.
     """
     engine = open_engine(tmp_path / "db")
     value = random.Random(1).randbytes(SMALL.memtable_bytes)

@@ -46,7 +46,7 @@ def event(revision: int, value_bytes: int = 10) -> Event:
 
 
 def write(engine: Engine, revisions: int, value_bytes: int = 10) -> None:
-    """As the machine would: so many revisions more, in one write."""
+    """Add `revisions` more revisions in one write, as the state machine would."""
     index, before, _ = engine.position()
     events = [event(revision, value_bytes) for revision in range(before + 1, before + revisions + 1)]
     changes: Changes = {}
@@ -58,7 +58,7 @@ def write(engine: Engine, revisions: int, value_bytes: int = 10) -> None:
 
 
 def everything(engine: Engine, first: int, bytes_max: int = 1 << 16) -> list[Event]:
-    """From `first` to the revision of the state, as a watch would page through it."""
+    """Return the events from revision `first` to the current one, reading them page by page as a watch would."""
     found: list[Event] = []
     while first + len(found) <= engine.position().revision:
         page = engine.history.read(first + len(found), bytes_max)
@@ -75,7 +75,7 @@ def stored_rows(engine: Engine) -> list[tuple[bytes, bytes]]:
 
 
 def check_extent(engine: Engine) -> None:
-    """What is told of the history is what is there."""
+    """Check that the reported extent of the history matches the stored rows."""
     rows, extent = stored_rows(engine), engine.history.extent
     assert extent.rows == len(rows)
     assert extent.bytes == sum(len(key) + len(row) for key, row in rows)
@@ -101,7 +101,7 @@ def test_a_page_has_its_bytes_at_most_or_one_event(engine: Engine) -> None:
 
 
 def test_a_large_write_is_several_rows(engine: Engine) -> None:
-    """Planted bug: one row whatever comes; a page of it is larger than a message may be."""
+    """Planted bug: a write of any size becomes one row, so a page can exceed the size limit of a message."""
     write(engine, 100, value_bytes=50_000)
     rows = stored_rows(engine)
     assert len(rows) >= 4
@@ -121,7 +121,9 @@ def test_entries_that_change_nothing_leave_it_alone(engine: Engine) -> None:
 
 @pytest.mark.parametrize("per_write", [1, 7, 30])
 def test_it_is_trimmed_to_its_revisions_by_whole_rows(tmp_path: Path, per_write: int) -> None:
-    """Planted bug: trimming past the oldest revision that is announced: who resumes there, gets a gap."""
+    """Planted bug: the history is trimmed past the oldest revision that it reports, so a watch that resumes there
+    misses events.
+    """
     engine = Engine(tmp_path / "db", settings(revisions=100))
     for _ in range(400):
         write(engine, per_write)
@@ -189,10 +191,10 @@ def test_it_survives_a_restart_and_goes_on(tmp_path: Path) -> None:
 
 
 def test_history_and_data_are_of_one_write(tmp_path: Path) -> None:
-    """RocksDB flushes between two batches whenever a memtable is full.
+    """RocksDB may flush between any two batches, whenever a memtable is full.
 
-    Planted bug: history in a batch of its own. Between the two, history tells of what the state does not have, or has
-    a gap.
+    Planted bug: the history is written in a separate batch. Between the two batches, it is either ahead of the state or
+    has a gap.
     """
     engine = Engine(tmp_path / "db", settings())
     batches = []
@@ -214,7 +216,9 @@ def test_history_and_data_are_of_one_write(tmp_path: Path) -> None:
 
 
 def test_a_jump_of_the_revision_drops_it(engine: Engine) -> None:
-    """As a restore does. Planted bug: keeping it; a watch is told that nothing happened in between."""
+    """A restore makes the revision jump. Planted bug: the history is kept, so a watch concludes that nothing happened
+    in between.
+    """
     for _ in range(5):
         write(engine, 30)
     index, revision, clock_ms = engine.position()
@@ -288,7 +292,9 @@ def test_a_failed_write_leaves_it_as_it_was(engine: Engine, monkeypatch: pytest.
 
 
 def database_of_format_1(path: Path) -> None:
-    """As a program of that format wrote it: 8 bytes of revision before every value, and no other kinds."""
+    """Create a database in format 1, which stores an 8-byte revision before every value and has no other kinds of
+    rows.
+    """
     old = rocksdict.Rdict(str(path), rocksdict.Options(raw_mode=True))
     old[b"\x00format"] = (1).to_bytes(4, "big")
     old[b"\x00position"] = b"".join(number.to_bytes(8, "big") for number in (9, 3, 77))
@@ -298,7 +304,9 @@ def database_of_format_1(path: Path) -> None:
 
 
 def test_a_database_of_format_1_becomes_one_of_this_format(tmp_path: Path) -> None:
-    """Planted bug: announcing revisions from 1 on; a watch that resumes at one of them is told of no events at all."""
+    """Planted bug: the history claims to start at revision 1, so a watch that resumes at an old revision gets no
+    events.
+    """
     database_of_format_1(tmp_path / "db")
     engine = open_engine(tmp_path / "db")
     assert engine.position() == AppliedPosition(9, 3, 77)
@@ -315,7 +323,7 @@ def test_a_database_of_format_1_becomes_one_of_this_format(tmp_path: Path) -> No
 
 
 def test_a_database_of_format_1_can_be_read_without_a_change_to_it(tmp_path: Path) -> None:
-    """A backup of an older version is verified as it is."""
+    """A backup from an older version is verified without being converted."""
     database_of_format_1(tmp_path / "db")
     engine = Engine(tmp_path / "db", SMALL, read_only=True)
     assert engine.read([b"a"]) == [(b"first", 2)]

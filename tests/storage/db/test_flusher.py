@@ -24,7 +24,7 @@ INTERVAL_NS = SMALL.flush_interval_ms * NS_PER_MS
 
 
 class GatedEngine(Engine):
-    """Its flush begins, and waits for the test's word to go on."""
+    """An engine whose flush blocks until the test sets `gate`."""
 
     gate: threading.Event
     action: Callable[[], None] | None = None
@@ -66,7 +66,9 @@ def test_nothing_written_nothing_flushed(engine: GatedEngine, disk_space: DiskSp
 
 
 def test_age_does_not_count_while_nothing_is_compacted(engine: GatedEngine, disk_space: DiskSpace) -> None:
-    """Otherwise a small file every few seconds soon makes so many that writes are stopped. A full memtable counts."""
+    """Otherwise, a small file every few seconds would soon reach the file limit that stops writes. A full memtable is
+    still flushed.
+    """
     engine.set_auto_compaction(False)
     flusher = Flusher(engine, SMALL, disk_space)
     write(engine, 1)
@@ -97,7 +99,7 @@ def test_the_interval_counts_from_the_first_unflushed_write(engine: GatedEngine,
 
 
 def test_a_full_memtable_is_flushed_at_once(engine: GatedEngine, disk_space: DiskSpace) -> None:
-    """Full in memory, where every entry takes more than its own bytes."""
+    """The limit applies to memory use, which includes an overhead for every entry."""
     flusher = Flusher(engine, SMALL, disk_space)
     write(engine, 1, SMALL.memtable_bytes // 2)
     flusher.poll(0)
@@ -113,7 +115,9 @@ def test_a_full_memtable_is_flushed_at_once(engine: GatedEngine, disk_space: Dis
 def test_only_what_was_written_before_the_flush_began_is_called_flushed(
     engine: GatedEngine, disk_space: DiskSpace
 ) -> None:
-    """The log is cut below this index. Planted bug: taking the applied index when the flush ends."""
+    """The log is truncated below the flushed index. Planted bug: the flusher uses the applied index at the end of the
+    flush.
+    """
     flusher = Flusher(engine, SMALL, disk_space)
     engine.gate.clear()
     write(engine, 1, SMALL.memtable_bytes)
@@ -147,7 +151,9 @@ def test_a_failed_flush_is_raised_in_the_loop_and_claims_nothing(engine: GatedEn
 def test_what_rocksdb_flushes_by_itself_is_not_counted_on(
     engine: GatedEngine, disk_space: DiskSpace, tmp_path: Path
 ) -> None:
-    """It does when the flusher does not come to it. The claim stays behind what is durable, never ahead."""
+    """RocksDB flushes on its own when the flusher falls behind. The flushed index may lag behind the durable state, but
+    is never ahead of it.
+    """
     flusher = Flusher(engine, SMALL, disk_space)
     for index in range(1, 21):
         write(engine, index, SMALL.memtable_bytes // 4)
@@ -221,7 +227,9 @@ def test_while_the_disk_is_full_nothing_is_flushed_and_afterwards_all_of_it(
 def test_a_flush_that_fails_for_want_of_room_claims_nothing_and_ends_nothing(
     engine: GatedEngine, tmp_path: Path
 ) -> None:
-    """It began while there was room. Reads are served until there is room again (health.py)."""
+    """The flush began while there was still space. The process must keep serving reads until space is freed (see
+    vaultdb/storage/apply/throttle.py).
+    """
     disk_space = FullDisk(tmp_path, reserve_bytes=1_000)
     disk_space.free = 1_000
 

@@ -25,7 +25,7 @@ RESERVE = limits.MIB
 
 
 class Database:
-    """Two megabytes that cannot be compressed, in several files of the bottom level."""
+    """A database with 2 MB of incompressible data in several files of the bottom level."""
 
     def __init__(self, path: Path) -> None:
         settings = StorageSettings()
@@ -68,7 +68,9 @@ class Database:
 
     @property
     def dead_records(self) -> int:
-        """The records in the files that no read returns. Unlike a search for bytes, this sees through compression."""
+        """The number of records in the files that no read returns. Unlike a search for bytes, this also works on
+        compressed files.
+        """
         live, _ = self.engine.take(b"", b"\xff", 1 << 30, 1 << 30)
         return sum(file["num_entries"] for file in self.engine._db.live_files()) - len(live)
 

@@ -22,7 +22,7 @@ def written(*numbers: int) -> Changes:
 
 
 def test_keys_are_counted_once_however_often_they_are_written(tmp_path: Path) -> None:
-    """Planted: RocksDB's estimate, which counts each write until files are merged."""
+    """Planted bug: the count is RocksDB's estimate, which counts every write until the files are compacted."""
     engine = Engine(tmp_path / "db", SMALL)
     for index in range(1, 20):
         engine.write(written(*range(100)), AppliedPosition(index, index, 0))
@@ -33,7 +33,7 @@ def test_keys_are_counted_once_however_often_they_are_written(tmp_path: Path) ->
 
 
 def test_what_was_there_before_is_counted_while_it_changes(tmp_path: Path) -> None:
-    """Planted: keys that are written while the pass is in progress, and counted twice or not at all."""
+    """Planted bug: keys that are written during the scrubber's pass are counted twice or not at all."""
     engine = Engine(tmp_path / "db", SMALL)
     engine.write(written(*range(5_000)), AppliedPosition(1, 1, 0))
     engine.flush()
@@ -66,7 +66,7 @@ def test_a_query_has_the_keys_sampled_although_scrubbing_is_off(tmp_path: Path) 
 
 
 def test_only_keys_of_clients_count(tmp_path: Path) -> None:
-    """Planted: a rule of retention that is counted as a key, by a write or by the pass."""
+    """Planted bug: a write or the scrubber's pass counts the internal key that stores the retention rules."""
     engine = Engine(tmp_path / "db", SMALL)
     engine.write(written(1) | {limits.RETENTION_KEY: (b"[]", 1)}, AppliedPosition(1, 1, 0))
     assert (engine.keys_estimate(), engine.key_count.is_exact) == (1, True)
@@ -85,7 +85,9 @@ def one_pass(engine: Engine, directory: Path) -> None:
 
 
 def test_few_keys_are_counted_exactly_although_there_were_many(tmp_path: Path) -> None:
-    """Planted: a count that goes on with the few hashes that it remembers, and tells of none of the last keys."""
+    """Planted bug: the count keeps its low sampling rate after a mass deletion, and so misses the few remaining
+    keys.
+    """
     engine = Engine(tmp_path / "db", SMALL)
     engine.write(written(*range(200_000)), AppliedPosition(1, 1, 0))
     engine.write(dict.fromkeys(written(*range(5, 200_000))), AppliedPosition(2, 2, 0))
@@ -96,8 +98,8 @@ def test_few_keys_are_counted_exactly_although_there_were_many(tmp_path: Path) -
 
 @pytest.mark.parametrize("keys", [key_count.SAMPLE_MAX, 200_000])
 def test_many_keys_are_estimated(keys: int) -> None:
-    """Promise: up to SAMPLE_MAX the count is exact. Above, it is far from wrong by half; here, by ten standard
-    errors.
+    """Promise: the count is exact up to SAMPLE_MAX keys. Above that, its error is far below 50%. This test allows ten
+    standard errors.
     """
     count = KeyCount(is_complete=True)
     for start in range(0, keys, 1_000):

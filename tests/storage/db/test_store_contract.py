@@ -1,4 +1,6 @@
-"""One contract for every store the machine may stand on: the in-memory twin, RocksDB, and RocksDB with its cache."""
+"""Contract tests for every store that the state machine can use: the in-memory store, RocksDB, and RocksDB with its
+cache.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,7 @@ from vaultdb.storage.db.cache import ValueCache
 from vaultdb.storage.db.cached_store import CachedStore
 
 OpenStore = Callable[[Path], tuple[Store, Callable[[], None]]]
-"""A store and how to close it."""
+"""A function that opens a store, and returns it with a function that closes it."""
 
 
 def memory(_path: Path) -> tuple[Store, Callable[[], None]]:

@@ -1,4 +1,6 @@
-"""The changes of a range are listed in order and completely, or the reply says from where on they are complete."""
+"""The changes in a range are listed in order. The list is complete, or the reply gives the revision from which it
+is.
+"""
 
 from __future__ import annotations
 
@@ -82,7 +84,7 @@ def count_reads(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 def test_changes_are_listed_in_order_across_rules_and_the_history(
     node: Node, monkeypatch: pytest.MonkeyPatch, is_slow: bool
 ) -> None:
-    """Rules come and go inside the outer one, so that a key's changes are in several sections of the index."""
+    """Nested rules are added and removed, so that a key's changes are spread over several sections of the index."""
     if is_slow:
         monkeypatch.setattr(change_search, "_PAGE_MS", 0)
         monkeypatch.setattr(change_search, "_SLICE_WEIGHT", 1_000)
@@ -104,7 +106,7 @@ def test_a_count_leaves_a_gap_only_in_the_ranges_of_its_key(node: Node) -> None:
     since = with_rules(node, PrefixRule(b"b/", count=2))
     quiet = write(node, {b"b/2": b"quiet"})
     push_out_of_history(node)
-    assert listed(node, b"b/") == (quiet, since + 1)  # this caches that there is no gap
+    assert listed(node, b"b/") == (quiet, since + 1)  # This caches the absence of a gap.
     removed = write(node, {b"b/1": b"1"}, {b"b/1": b"2"})
     push_out_of_history(node)
     kept = write(node, {b"b/1": b"3"}, {b"b/1": None})
@@ -215,7 +217,7 @@ def test_the_index_is_rebuilt_after_a_release_without_it(
 
 
 def test_the_work_is_linear_and_done_in_slices(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every key has lost a change to the count, and another rule has as many changes."""
+    """The count limit has removed one change of every key, and a second rule retains as many changes again."""
     keys = 1_500
     with_rules(node, PrefixRule(b"a", count=1), PrefixRule(b"b"))
     for _ in range(2):

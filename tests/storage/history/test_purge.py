@@ -34,12 +34,12 @@ def purge(node: Node, key: bytes = KEY) -> int:
 
 
 def stored(node: Node) -> bytes:
-    """The whole past, in the order of its rows."""
+    """Return all stored history rows, concatenated in key order."""
     return b"".join(packed for _, packed in node.engine.take(b"\x04", KEYSPACE_END, EVERYTHING, EVERYTHING)[0])
 
 
 def told(node: Node) -> list[Any]:
-    """All that those who follow the changes get."""
+    """Return all changes that a watch would receive."""
     engine = node.engine
     return [event[2] for event in engine.history.read(engine.history.extent.oldest, EVERYTHING, engine.purges)]
 
@@ -51,7 +51,9 @@ def fill(node: Node) -> None:
 
 @pytest.mark.parametrize("is_kept", [True, False])
 def test_a_purge_takes_turns_and_nobody_is_told_meanwhile(node: Node, is_kept: bool) -> None:
-    """Promise: neither a question that was asked before the order, nor a watch that resumes, gets an earlier value."""
+    """Promise: no earlier value is returned, either to a query that began before the purge or to a watch that
+    resumes.
+    """
     if is_kept:
         node.rule(PrefixRule(b"b/"))
         node.rest()
@@ -101,7 +103,7 @@ def test_a_purge_goes_on_after_a_restart(node: Node) -> None:
 
 
 def test_after_any_mixture_only_last_changes_are_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Purges stand beside other writes, in one batch or alone, and go on while the history is trimmed."""
+    """Purges are mixed with other writes, in the same batch or alone, and continue while the history is trimmed."""
     monkeypatch.setattr(purge_job, "_SLICE_ROWS", 2)
     for seed in range(15):
         source = random.Random(seed)

@@ -18,7 +18,9 @@ __all__ = ["desk", "filled"]
 
 
 def pages(desk: HistoryHarness, prefix: bytes, revision: int, rows_max: int) -> tuple[list[Any], int | None]:
-    """All rows, or those before a page that was refused, and the revision that this one named."""
+    """Return the rows of all pages and None. If a page is refused, return the rows before it and the revision that the
+    refusal names.
+    """
     found: list[Any] = []
     start, end = prefix, end_of_prefix(prefix)
     while True:
@@ -37,8 +39,8 @@ def pages(desk: HistoryHarness, prefix: bytes, revision: int, rows_max: int) -> 
 def test_a_range_is_what_it_was_at_every_revision_that_is_kept(
     filled: HistoryHarness, monkeypatch: pytest.MonkeyPatch, prefix: bytes, looked_at: int, rows_max: int
 ) -> None:
-    """Planted bugs: a key that was deleted since is missing; one that was created since is there; a page ends before a
-    key that was put back; a key whose value is not kept is left out.
+    """Planted bugs: a key that was deleted later is missing; a key that was created later is included; a page ends
+    before a key that was reconstructed from the history; a key whose value was not kept is silently omitted.
     """
     monkeypatch.setattr(range_search, "_EXAMINED_MAX", looked_at)
     monkeypatch.setattr(range_search, "_SLICE_KEYS", 2)

@@ -37,7 +37,7 @@ def asking(node: Node) -> HistoryHarness:
 
 
 def filled(node: Node) -> tuple[HistoryHarness, int]:
-    """Returns the first revision that the rule keeps, too."""
+    """Write random changes under a rule. Return a harness and the first revision that the rule retains."""
     source = random.Random(5)
     node.write(dict.fromkeys(KEYS, b"0"))
     node.rule(PrefixRule(PREFIX))
@@ -67,7 +67,9 @@ def pages(desk: HistoryHarness, what: int, *revisions: int, rows_max: int) -> li
 def test_under_a_rule_everything_is_told_since_it_began(
     node: Node, monkeypatch: pytest.MonkeyPatch, rows_max: int
 ) -> None:
-    """Planted bugs: the index is not asked for what the history does not have; a page ends without its last key."""
+    """Planted bugs: the index is not consulted for changes that have left the event history; a page omits its
+    last key.
+    """
     monkeypatch.setattr(retained_search, "_SLICE_KEYS", 2)
     desk, since = filled(node)
     current = len(node.states) - 1
@@ -104,7 +106,7 @@ def test_under_a_rule_all_versions_of_a_key_are_told(node: Node, rows_max: int) 
 def test_a_rule_by_count_does_not_hide_what_the_history_still_has(node: Node) -> None:
     node.rule(PrefixRule(PREFIX, count=1))
     node.rest()
-    for _ in range(30):  # the rule is older than the history
+    for _ in range(30):  # This makes the rule older than the event history.
         node.write({b"a": b""})
     first, second, _ = (node.write({b"b/1": value}) for value in (b"1", b"2", b"3"))
     node.rest()
@@ -115,7 +117,7 @@ def test_a_rule_by_count_does_not_hide_what_the_history_still_has(node: Node) ->
 
 
 def test_times_go_back_as_far_as_the_rule(node: Node) -> None:
-    """Planted bug: only the times of the history are searched."""
+    """Planted bug: only the times in the event history are searched."""
     node.write({b"b/1": b"0"})
     node.rule(PrefixRule(PREFIX))
     node.rest()
@@ -175,8 +177,8 @@ def test_messages_are_not_kept_and_those_of_an_earlier_release_go(node: Node) ->
 
 
 def test_what_was_purged_is_never_told(node: Node) -> None:
-    """Planted bugs: the value before the purged one is told in its place; a purged key is told as one that was not
-    there.
+    """Planted bugs: the value before the purged one is returned instead; a purged key is reported as not having
+    existed.
     """
     node.write({b"a": b"older"}, {b"a": b"secret"}, {b"b": b"1"}, {b"a": b"new"})
     desk = asking(node)

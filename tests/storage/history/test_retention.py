@@ -30,7 +30,7 @@ MINUTE_MS = 60_000
 
 
 class Node:
-    """An engine with its upkeep, and every state that it had."""
+    """An engine with its retention worker, and a record of every state that it has had."""
 
     def __init__(self, directory: Path, history_revisions: int = 1_000_000) -> None:
         self._path = directory / "db"
@@ -56,7 +56,7 @@ class Node:
         self.engine.close()
 
     def write(self, *events: dict[bytes, bytes | None]) -> int:
-        """Several revisions in one write."""
+        """Write one revision for each event in a single batch, and return the last revision."""
         index, before, _ = self.engine.position()
         changes: Changes = {}
         told: list[Event] = []
@@ -77,7 +77,7 @@ class Node:
         return self.write({limits.RETENTION_KEY: retention.encode_rules(rules)})
 
     def rest(self, after_slice: Callable[[], None] = lambda: None) -> None:
-        """Let the upkeep do all that there is, a whole pass included."""
+        """Run the retention worker until it is idle, including one complete pass."""
         for _ in range(2):
             self.now_ns += PASS_INTERVAL_NS
             for _ in range(1_000):
@@ -93,7 +93,7 @@ class Node:
         return KeyHistory(self.engine.view_with_history())
 
     def rows(self) -> dict[bytes, list[int]]:
-        """The revisions of the kept changes of each key."""
+        """Return the revisions of each key's retained changes."""
         found: dict[bytes, list[int]] = {}
         for row, _ in self.engine.take(RETAINED, b"\x06", 1 << 30, 1 << 40)[0]:
             key, revision = parse_retained_key(row)
@@ -162,8 +162,8 @@ def test_a_quiet_key_keeps_its_past_beside_a_loud_one(tmp_path: Path) -> None:
 
 @pytest.mark.long
 def test_any_mixture_of_writes_rules_and_restarts_is_told_as_it_was(tmp_path: Path) -> None:
-    """Planted bugs: a removed tombstone before the cutoff is told as unknown; a rule that is removed leaves its prefix
-    to another that takes itself for complete.
+    """Planted bugs: a tombstone that was removed before the cutoff is reported as unknown; when a rule is removed,
+    another rule takes over its prefix and wrongly treats its history as complete.
     """
     for seed in range(12):
         source = random.Random(seed)
@@ -206,7 +206,7 @@ def test_only_the_last_changes_are_kept_by_count(node: Node) -> None:
 
 
 def test_only_recent_changes_are_kept_by_age(node: Node) -> None:
-    """The value at the beginning of that time is older than that; keys that are long gone leave nothing."""
+    """The value that was current at the cutoff is kept, although it is older. Keys deleted long ago leave no rows."""
     node.rule(PrefixRule(b"", age_ms=10 * MINUTE_MS))
     node.rest()
     node.write({b"a": b"gone"})
@@ -230,7 +230,9 @@ def test_only_recent_changes_are_kept_by_age(node: Node) -> None:
 def test_the_past_is_right_in_the_middle_of_a_pass(
     node: Node, monkeypatch: pytest.MonkeyPatch, limit: dict[str, int], slice_rows: int
 ) -> None:
-    """Questions come between two slices, and so do crashes. An old row must not show through where later ones went."""
+    """Queries and crashes can occur between two slices. An old row must not become visible because later ones were
+    removed.
+    """
     monkeypatch.setattr(retention_worker, "_SLICE_ROWS", slice_rows)
     node.rule(PrefixRule(b"", **limit))
     node.rest()
@@ -248,7 +250,9 @@ def test_the_past_is_right_in_the_middle_of_a_pass(
 def test_removal_keeps_up_with_writes_that_leave_it_no_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: dict[str, int]
 ) -> None:
-    """Ten changes of 200 keys are to be kept. No pass is ever due by the clock, and each slice seems to take long."""
+    """The rule keeps ten changes of each of 200 keys. The timer never triggers a pass, and each slice appears to be
+    slow.
+    """
     monkeypatch.setattr(retention_worker, "_SLICE_ROWS", 50)
     monkeypatch.setattr(retention_worker, "_GROWTH_WEIGHT_MIN", 10_000)
     node = Node(tmp_path)
@@ -266,7 +270,7 @@ def test_removal_keeps_up_with_writes_that_leave_it_no_time(
 
 
 def test_frequent_purges_do_not_keep_a_pass_from_the_last_keys(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: each purge makes the pass begin with the first key again, or with the same long history."""
+    """Planted bug: each purge restarts the pass at the first key, or at the start of the same key's long history."""
     monkeypatch.setattr(retention_worker, "_SLICE_ROWS", 10)
     node.rule(PrefixRule(b"", count=1), PrefixRule(b"050 long", count=100))
     node.rest()
@@ -286,7 +290,9 @@ def test_frequent_purges_do_not_keep_a_pass_from_the_last_keys(node: Node, monke
 
 
 def test_small_writes_make_a_pass_read_little_of_large_values(node: Node) -> None:
-    """Planted bug: the pace counts rows, so that a few hundred short ones hold up storage for a second."""
+    """Planted bug: the pass is paced by the number of rows written, so a few hundred short rows block storage for a
+    second.
+    """
     node.rule(PrefixRule(b"a", count=1), PrefixRule(b"b"))
     node.rest()
     node.write({b"a%d" % number: bytes(64 * limits.KIB) for number in range(100)})
@@ -300,7 +306,9 @@ def test_small_writes_make_a_pass_read_little_of_large_values(node: Node) -> Non
 
 @pytest.mark.sources
 def test_a_pass_begins_anew_when_a_full_disk_has_refused_a_slice(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise the old changes go without the note that they are unknown, and the key seems not to have existed."""
+    """Otherwise, old changes would be removed without the marker that says they are unknown, and the key would appear
+    not to have existed.
+    """
 
     def refuse(_rows: object) -> None:
         node.has_room = False
@@ -313,7 +321,7 @@ def test_a_pass_begins_anew_when_a_full_disk_has_refused_a_slice(node: Node, mon
         node.write({b"a": b"%d" % number})
     with monkeypatch.context() as full:
         full.setattr(node.engine, "amend", refuse)
-        for _ in range(3):  # the ranges before that of the key are empty
+        for _ in range(3):  # The ranges before the key's range are empty.
             node.upkeep.advance(node.now_ns + PASS_INTERVAL_NS)
     assert not node.has_room
     node.has_room = True
@@ -345,7 +353,7 @@ def test_the_state_hash_does_not_depend_on_what_was_copied_or_removed_so_far(nod
 
 
 def test_a_copy_that_a_restart_interrupts_begins_anew(node: Node) -> None:
-    """Planted bug: the rule is complete from where the first copy began."""
+    """Planted bug: the rule is considered complete from the revision at which the first copy began."""
     node.write({b"key%05d" % number: bytes(100) for number in range(5_000)})
     node.rule(PrefixRule(b"key"))
     while not node.rows():
@@ -363,7 +371,7 @@ def test_a_copy_that_a_restart_interrupts_begins_anew(node: Node) -> None:
 
 
 def test_a_copy_does_not_bring_back_what_was_purged_meanwhile(node: Node) -> None:
-    """Planted bug: the copy goes on with a view that still has the purged value."""
+    """Planted bug: the copy continues with a view that still contains the purged value."""
     node.write({b"key%05d" % number: b"secret" for number in range(5_000)})
     node.rule(PrefixRule(b"key"))
     while not node.rows():

@@ -38,7 +38,7 @@ class Reply(NamedTuple):
 
 
 class HistoryHarness:
-    """An engine with its past, and every state that it had."""
+    """An engine with its history reader, and a record of every state that it has had."""
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
@@ -53,7 +53,7 @@ class HistoryHarness:
         self.answers.append(Reply(*rest))
 
     def write(self, *changes: dict[bytes, bytes | None]) -> int:
-        """Several revisions in one write."""
+        """Write one revision for each dictionary of changes in a single batch, and return the last revision."""
         index, before, _ = self.engine.position()
         events: list[Event] = []
         data: Changes = {}
@@ -82,7 +82,9 @@ class HistoryHarness:
         return self.answers.pop()
 
     def value(self, key: bytes, revision: int) -> Any:
-        """[value, revision], None, or a number."""
+        """Return [value, revision], or None if the key did not exist. If its state is unknown, return a revision
+        number.
+        """
         rows = self.ask(ipc.VALUE, key, key + b"\x00", revision).rows
         return rows[0][1] if rows else None
 
@@ -119,7 +121,9 @@ def filled(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
 
 
 def check_state(desk: HistoryHarness, key: bytes, revision: int, told: Any) -> None:
-    """It is what the key was, or the history does not have it: then the next change is named."""
+    """Check that `told` is the key's state at `revision` or, if the history lacks that state, the revision of its next
+    change.
+    """
     if isinstance(told, int):
         oldest = desk.engine.history.extent.oldest
         assert oldest > 1
@@ -136,7 +140,9 @@ def _changes(desk: HistoryHarness, key: bytes, revision: int) -> bool:
 
 
 def test_a_value_is_what_it_was_at_every_revision_that_is_kept(filled: HistoryHarness) -> None:
-    """Planted bugs: the first change at or after the revision; a deleted key that is told with its last value."""
+    """Planted bugs: the first change at or after the revision is returned; a deleted key is returned with its last
+    value.
+    """
     oldest, current = filled.engine.history.extent.oldest, len(filled.states) - 1
     known = 0
     for revision in range(oldest - 1, current + 1):
@@ -148,7 +154,9 @@ def test_a_value_is_what_it_was_at_every_revision_that_is_kept(filled: HistoryHa
 
 
 def test_what_is_not_kept_is_refused_with_the_oldest_revision(filled: HistoryHarness) -> None:
-    """Planted bug: the present value for a revision before the history. After a restore it may be another one."""
+    """Planted bug: the current value is returned for a revision before the history. After a restore, that value may be
+    wrong.
+    """
     oldest = filled.engine.history.extent.oldest
     for revision in (*range(oldest - 1), filled.engine.position().revision + 1):
         told = filled.ask(ipc.VALUE, b"a", b"a\x00", revision)
@@ -172,7 +180,9 @@ def test_a_key_whose_value_is_older_than_the_history_is_known_as_long_as_it_stay
 
 
 def test_after_a_restore_only_the_new_past_is_told(desk: HistoryHarness) -> None:
-    """A restore moves the revision and ends the history. The revisions in between were others' in the old cluster."""
+    """A restore advances the revision and discards the history. The old cluster may have used the skipped revisions for
+    other changes.
+    """
     desk.write({b"a": b"1"})
     index, revision, _ = desk.engine.position()
     restored = revision + 1_000
@@ -185,7 +195,7 @@ def test_after_a_restore_only_the_new_past_is_told(desk: HistoryHarness) -> None
 
 @pytest.mark.parametrize("rows_max", [1, 2, 1_000])
 def test_the_versions_of_a_key_come_page_by_page(filled: HistoryHarness, rows_max: int) -> None:
-    """Planted bug: the row that did not fit is missing in the next page."""
+    """Planted bug: the row that did not fit into a page is missing from the next one."""
     oldest = filled.engine.history.extent.oldest
     for key in KEYS:
         found: list[Any] = []
@@ -208,7 +218,7 @@ def test_the_versions_of_a_key_come_page_by_page(filled: HistoryHarness, rows_ma
 @pytest.mark.parametrize("rows_max", [1, 3, 1_000])
 @pytest.mark.parametrize("prefix", [b"", b"b/", b"b", b"c\xff", b"none"])
 def test_the_differences_are_those_of_the_two_states(filled: HistoryHarness, prefix: bytes, rows_max: int) -> None:
-    """Planted bugs: a key that was dropped from a page and never comes; one of another prefix that comes, too."""
+    """Planted bugs: a key that was dropped from a page is never returned; a key with another prefix is included."""
     oldest, current = filled.engine.history.extent.oldest, len(filled.states) - 1
     for begin, until in ((oldest - 1, current), (oldest + 5, oldest + 20), (current - 1, current), (current, current)):
         start, end = prefix, end_of_prefix(prefix)
@@ -236,27 +246,31 @@ def test_the_present_state_tells_what_a_key_is_bound_to(desk: HistoryHarness) ->
 
 
 def test_keys_of_the_cluster_itself_are_never_told(desk: HistoryHarness) -> None:
-    """The hashes of tokens are among them. Planted bug: the range of all keys without its end."""
+    """Internal keys include the token hashes. Planted bug: the range of all keys has no upper bound."""
     desk.write({limits.TOKENS_KEY: b"secret", b"a": b"1"})
     assert [row[0] for row in desk.ask(ipc.DIFFERENCES, b"", b"", 0).rows] == [b"a"]
 
 
 def switch_times(desk: HistoryHarness, behind_ms: int, least_ms: int) -> None:
-    """As kv/recorded_time.py does from the next revision on."""
+    """Record a new clock offset from the next revision on, as kv/recorded_time.py does."""
     index, revision, clock_ms = desk.engine.position()
     row = {rows.time_from(revision + 1): rows.TimeRow(behind_ms, least_ms).packed()}
     desk.engine.write({}, AppliedPosition(index + 1, revision, clock_ms), row)
 
 
 def moment(desk: HistoryHarness, time_ms: int) -> Any:
-    """The revision; or a list, of the first one whose time is known, and that time."""
+    """Return the revision at this time. If the time is too early, return the first revision with a known time, and that
+    time.
+    """
     told = desk.ask(ipc.REVISION_AT_TIME, b"", b"", time_ms)
     return told.rows[0][0] if told.rows else told.next
 
 
 def test_a_time_names_the_last_revision_that_is_not_later(tmp_path: Path) -> None:
-    """Log time is 1000 ms and the revision here. Planted bugs: the first revision that is not sooner; a search that
-    takes the times of another leader's clock.
+    """Here, the log time of a revision is 1000 ms plus its number.
+
+    Planted bugs: the first revision at or after the time is returned; the search uses the clock offset of another
+    leader.
     """
     engine = Engine(tmp_path / "db", settings(revisions=50))
     desk = HistoryHarness(engine)
@@ -287,8 +301,10 @@ def test_a_time_names_the_last_revision_that_is_not_later(tmp_path: Path) -> Non
 
 
 def test_a_time_about_which_the_clocks_of_leaders_disagree_is_refused(desk: HistoryHarness) -> None:
-    """Planted bug: a leader was six hours ahead for a moment, and what was written afterwards has no time of its own
-    until then. So the answer is the state from before.
+    """A leader's clock was briefly six hours ahead, so later writes all get the same recorded time until real time
+    catches up.
+
+    Planted bug: a query for a time within those six hours returns the state from before them.
     """
     six_hours_ms = 21_600_000
     switch_times(desk, 10_000, 0)
@@ -305,8 +321,10 @@ def test_a_time_about_which_the_clocks_of_leaders_disagree_is_refused(desk: Hist
 
 @pytest.mark.sources
 def test_no_search_passes_over_what_was_deleted(desk: HistoryHarness, monkeypatch: pytest.MonkeyPatch) -> None:
-    """RocksDB visits deleted rows one by one. Planted bugs: to look for a deleted key in the view goes on through all
-    that were deleted behind it; a walk back leaves the history, where everything trimmed was.
+    """RocksDB visits tombstones one by one.
+
+    Planted bugs: seeking a deleted key in the view steps through all tombstones after it; a reverse iteration runs past
+    the start of the history, into the tombstones of all trimmed rows.
     """
     for _ in range(3):
         desk.write(dict.fromkeys(KEYS, b"1"))
@@ -344,7 +362,9 @@ def test_large_values_make_small_pages(desk: HistoryHarness) -> None:
 
 
 def test_a_question_is_divided_into_turns_and_keeps_its_state(tmp_path: Path) -> None:
-    """What is written and trimmed meanwhile changes no answer. Planted bug: the whole history in one turn."""
+    """Concurrent writes and trimming do not affect the result. Planted bug: the whole history is searched in one loop
+    iteration.
+    """
     engine = Engine(tmp_path / "db", settings(revisions=5_000))
     desk = HistoryHarness(engine)
     desk.write({b"a": b"old"})

@@ -1,4 +1,4 @@
-"""The state hash: the same for the same state, different for any other."""
+"""The state hash is equal for equal states, and differs for all others."""
 
 from __future__ import annotations
 
@@ -64,9 +64,9 @@ def test_the_way_there_does_not_matter(tmp_path: Path) -> None:
 
 
 def test_a_digest_is_of_the_instant_it_began(tmp_path: Path) -> None:
-    """It takes many turns of the loop, and writes come in between.
+    """A digest takes many loop iterations, with writes in between.
 
-    Planted bug: a new iterator for every slice; the hash is then of a state that never existed.
+    Planted bug: every slice uses a new iterator, so the hash describes a state that never existed.
     """
     engine = open_engine(tmp_path / "db")
     engine.write({b"%05d" % number: (b"v", 1) for number in range(5_000)}, AppliedPosition(1, 1, 0))

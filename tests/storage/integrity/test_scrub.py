@@ -33,7 +33,7 @@ def engine(tmp_path: Path) -> Engine:
 
 
 def run_pass(scrubber: Scrubber, now_ns: int = 0) -> int:
-    """Turn until the next pass ends. Returns the time at which it did."""
+    """Advance the scrubber until its next pass ends, and return the time at which it ended."""
     passes = scrubber.statistics()["passes_total"]
     while scrubber.statistics()["passes_total"] == passes:
         now_ns = max(now_ns, scrubber.next_ns)
@@ -75,12 +75,14 @@ def test_nothing_is_done_before_it_is_time(engine: Engine, tmp_path: Path) -> No
 def test_the_page_cache_is_dropped_file_by_file(
     engine: Engine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each before its keys are read. Caught: damage on the disk under a cached file stayed unseen. Planted bug: all at
-    the beginning, and whatever clients read comes from the disk once an hour.
+    """Each file is evicted from the page cache just before its keys are read. Without this, damage on disk went
+    undetected while the file was cached.
+
+    Planted bug: all files are evicted at the start of the pass, so once an hour all client reads go to the disk.
     """
     assert {table.path for table in engine.tables()} == set(sst_files(tmp_path / "db"))
     tables = [(b"\x01key%06d" % first, tmp_path / f"{first}.sst") for first in range(0, KEYS, 1_000)]
-    for _, path in tables[1:]:  # the first was merged away
+    for _, path in tables[1:]:  # The first file has been removed by a compaction.
         path.touch()
     monkeypatch.setattr(engine, "tables", lambda: tables)
     dropped: list[str] = []
@@ -133,8 +135,8 @@ def test_damage_anywhere_is_reported_with_the_file(engine: Engine, tmp_path: Pat
 
 
 def test_it_neither_fills_the_block_cache_nor_keeps_old_files(engine: Engine, tmp_path: Path) -> None:
-    """Planted bugs: an iterator for the whole pass (compacted files stay on the disk until it ends), and one that fills
-    the cache.
+    """Planted bugs: one iterator is used for the whole pass, so compacted files stay on disk until it ends; the
+    iterator fills the block cache.
     """
     scrubber = Scrubber(engine, RATE, plenty_of_room(tmp_path), 0)
     before = engine.statistics()["block_cache_bytes"]
@@ -151,7 +153,7 @@ def test_it_neither_fills_the_block_cache_nor_keeps_old_files(engine: Engine, tm
 
 @pytest.mark.system
 def test_damage_that_the_scrub_meets_ends_the_process_and_is_named() -> None:
-    """Nobody has asked for the damaged key. The exit code says that no restart cures it."""
+    """No client has read the damaged key. The exit code indicates that a restart will not help."""
     node = StorageNode(flush_interval_ms=3_600_000, scrub=1 << 30)
     try:
         node.start()

@@ -22,11 +22,13 @@ HOUR_MS = 3_600_000
 
 @pytest.mark.parametrize("together", [1, 4, 20])
 def test_the_state_is_hashed_behind_the_first_entry_of_an_hour(tmp_path: Path, together: int) -> None:
-    """Planted: hashing what has been applied by then, which depends on how many entries came in one message."""
+    """Planted bug: the hash covers everything applied so far, which depends on how many entries arrived in one
+    message.
+    """
     engine = open_engine(tmp_path / "db")
     applier = Applier(StateMachine(CachedStore(engine, ValueCache(1 << 20))), 0, StorageCounters())
     hashes = StateHasher(engine, enabled=True)
-    stamps = [HOUR_MS - 7 + index for index in range(1, 21)]  # the seventh is the first of its hour
+    stamps = [HOUR_MS - 7 + index for index in range(1, 21)]  # Entry 7 is the first of its hour.
     payloads = [entry(commands.put([(b"%d" % at, b"v")]), stamp_ms=stamp) for at, stamp in enumerate(stamps)]
     for first in range(0, 20, together):
         applier.apply(first + 1, payloads[first : first + together])
@@ -56,7 +58,7 @@ def test_it_can_be_turned_off_and_takes_turns(tmp_path: Path) -> None:
     hashes.begin(0)
     hashes.advance(0)
     hashes.advance(1)  # too early for the next slice
-    hashes.begin(1)  # one is in progress
+    hashes.begin(1)  # A hash is already in progress.
     assert (off.statistics(), hashes.statistics()) == ([], [])
     for second in range(1, 10):
         hashes.advance(second * NS_PER_S)

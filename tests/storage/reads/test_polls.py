@@ -92,7 +92,9 @@ def test_what_is_there_is_answered_at_once(desk: PollHarness) -> None:
 
 
 def test_what_comes_next_is_answered_when_it_is_applied_and_not_before(desk: PollHarness) -> None:
-    """Planted bug: answering whoever waits whenever anything is applied; it asks again, in vain, for every entry."""
+    """Planted bug: every applied entry wakes all waiting polls, so their senders needlessly poll again after each
+    entry.
+    """
     desk.ask(1, batch=1)
     desk.ask(2, batch=2)
     desk.polls.advance(5)
@@ -120,7 +122,9 @@ def test_at_its_deadline_it_is_answered_with_nothing(desk: PollHarness) -> None:
 
 
 def test_what_was_trimmed_is_told_at_once_and_nothing_is_sent(desk: PollHarness) -> None:
-    """Planted bug: sending from the oldest on what is there; the gap is then for the client to notice."""
+    """Planted bug: the events from the oldest available revision are sent, which leaves it to the client to notice the
+    gap.
+    """
     desk.apply(*(put(b"a", b"%d" % number) for number in range(5)))
     index, revision, clock_ms = desk.engine.position()
     desk.engine.write({}, AppliedPosition(index, revision + 100, clock_ms))
@@ -143,8 +147,9 @@ def test_it_comes_in_pages_of_the_bytes_asked_for_and_never_of_more_than_a_row(d
 
 
 def test_only_a_few_wait_at_a_time(desk: PollHarness) -> None:
-    """Planted bugs: keeping all; whoever asks again and again without waiting fills the memory. Answering the one that
-    is too many: when the others are of watches that ended, the one that lives asks again at once, and again.
+    """Planted bugs: all polls are kept, so a sender that polls repeatedly without waiting exhausts the memory; the
+    newest poll is evicted instead of the oldest, so a live watch polls in a busy loop while the polls of ended watches
+    keep waiting.
     """
     for batch in range(POLLS_MAX + 1):
         desk.ask(1, batch=batch)

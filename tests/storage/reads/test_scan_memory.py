@@ -1,4 +1,4 @@
-"""A range of any size goes through a real storage process in the memory of a few pages."""
+"""A real storage process scans a range of any size using only as much memory as a few pages need."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.system
 KEYS = 30_000
 VALUE_BYTES = 2_000
 GROWTH_BYTES_MAX = 16 * limits.MIB
-"""The range has 60 MB."""
+"""The most that the process may grow while it scans the range of 60 MB."""
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +34,9 @@ def storage() -> Iterator[StorageUnderTest]:
 @pytest.mark.long
 @pytest.mark.parametrize("flags", [0, ipc.REVERSE, ipc.KEYS_ONLY, ipc.COUNT_ONLY])
 def test_all_keys_come_once_in_order_and_memory_stays_flat(storage: StorageUnderTest, flags: int) -> None:
-    """Planted bug: pages without a limit in bytes, or a count that collects; the process grows by the whole range."""
+    """Planted bug: pages have no byte limit, or a count collects its rows. The process then grows by the size of the
+    range.
+    """
     storage.measure(flags, storage.scan(flags))
     done = storage.measure(flags, storage.scan(flags))
     assert done.most_bytes - done.before_bytes < GROWTH_BYTES_MAX, done

@@ -44,7 +44,7 @@ class Page(NamedTuple):
 
 
 class ScanHarness:
-    """Scans over an engine, at a time that the test sets."""
+    """A scan scheduler on an engine, with a clock that the test controls."""
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine
@@ -76,7 +76,7 @@ class ScanHarness:
         self.scans.begin(scan, self.now_ns)
 
     def turns(self) -> int:
-        """Until nothing is in progress; how many it took."""
+        """Advance until no scan is in progress, and return the number of iterations."""
         turns = 0
         while self.scans.busy:
             self.scans.advance(self.now_ns)
@@ -92,7 +92,7 @@ class ScanHarness:
         return page
 
     def pages(self, start: bytes = b"", end: bytes = b"", *, flags: int = 0, **wanted: Any) -> Iterator[Page]:
-        """All pages of the range, from one view."""
+        """Yield all pages of the range from one view."""
         view = 0
         while True:
             page = self.page(start, end, view=view, flags=flags | ipc.KEEP, **wanted)
@@ -132,7 +132,7 @@ def fill(engine: Engine, changes: Changes) -> None:
 
 @pytest.mark.parametrize("flags", [0, ipc.REVERSE])
 def test_a_page_ends_at_its_last_row_and_says_whether_there_are_more(desk: ScanHarness, flags: int) -> None:
-    """Planted bug: `more` whenever the page is full; a client asks once more for nothing."""
+    """Planted bug: `more` is set whenever the page is full, so a client needlessly requests an empty page."""
     fill(desk.engine, number_keys(5))
     keys = sorted(number_keys(5), reverse=bool(flags))
     assert [(page.keys, page.more) for page in desk.pages(keys_max=2, flags=flags)] == [
@@ -152,7 +152,7 @@ def test_an_empty_range_is_one_empty_page(desk: ScanHarness) -> None:
 
 
 def test_a_prefix_ends_where_the_next_one_begins_and_the_last_with_the_data(desk: ScanHarness) -> None:
-    """Keys of any bytes, up to those next to other kinds of rows."""
+    """Keys may contain any bytes, including keys that sort next to other kinds of rows."""
     keys = [b"\0", b"a", b"a/", b"a/1", b"a/\xff", b"a0", b"\xfe", b"\xff", b"\xff\0", b"\xff\xff", b"\xff" * 40]
     desk.engine.write(
         dict.fromkeys(keys, (b"v", 1)),
@@ -170,7 +170,7 @@ def test_a_prefix_ends_where_the_next_one_begins_and_the_last_with_the_data(desk
 
 @pytest.mark.parametrize("flags", [0, ipc.REVERSE])
 def test_a_page_has_its_bytes_at_most_or_one_row(desk: ScanHarness, flags: int) -> None:
-    """Planted bug: counting rows only; a page of large values is larger than a message may be."""
+    """Planted bug: only rows are counted, so a page of large values exceeds the size limit of a message."""
     sizes = [10, PAGE_BYTES - 100, 200, PAGE_BYTES * 3, 1, 1, PAGE_BYTES, 5]
     fill(desk.engine, {b"%d" % number: (bytes(size), 1) for number, size in enumerate(sizes)})
     seen = []
@@ -194,7 +194,7 @@ def test_keys_only_and_deadlines(desk: ScanHarness) -> None:
 
 
 def test_only_what_was_written_since(desk: ScanHarness, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The last page says so, though rows that are not wanted follow."""
+    """The last page has `more` unset, even if rows follow that the filter excludes."""
     monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
     fill(desk.engine, {b"%03d" % number: (b"v", number) for number in range(100)})
     wanted = [b"%03d" % number for number in range(90, 100)]
@@ -209,7 +209,7 @@ def test_only_what_was_written_since(desk: ScanHarness, monkeypatch: pytest.Monk
 
 @pytest.mark.parametrize("flags", [0, ipc.REVERSE, ipc.KEYS_ONLY])
 def test_all_pages_show_one_instant_however_much_is_written(desk: ScanHarness, flags: int) -> None:
-    """Planted bug: pages that are read from the state as it is now. Keys that moved are there twice, or not at all."""
+    """Planted bug: each page is read from the current state, so keys that moved appear twice or not at all."""
     source = random.Random(3)
     before: Changes = {b"%04d" % number: (b"old", 1) for number in range(0, 2_000, 2)}
     fill(desk.engine, before)
@@ -246,7 +246,9 @@ def test_pages_are_what_sorting_gives(
     flags: int,
     at_least: int,
 ) -> None:
-    """Slices, pages and filters in every combination; slices of three keys, so that all borders meet."""
+    """Slices, pages and filters are combined at random. A slice has three keys, so that their boundaries often
+    coincide.
+    """
     monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", 3)
     engine = open_engine(tmp_path_factory.mktemp("db"))
     desk = ScanHarness(engine)
@@ -272,8 +274,8 @@ def test_pages_are_what_sorting_gives(
 def test_rows_that_are_rare_are_looked_for_in_pages_of_a_second(
     desk: ScanHarness, monkeypatch: pytest.MonkeyPatch, flags: int
 ) -> None:
-    """Planted bugs: a page that must have rows: over a large range every question ends at its deadline, without an
-    answer. And a next page that begins behind the last row: the same keys are looked at again for ever.
+    """Planted bugs: a page must contain rows, so every request for a large range times out without a reply; the next
+    page begins after the last returned row, so the same keys are examined forever.
     """
     monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
     fill(desk.engine, number_keys(100))
@@ -305,7 +307,7 @@ def test_rows_that_are_rare_are_looked_for_in_pages_of_a_second(
 def test_a_count_takes_many_turns_and_pages_are_served_in_between(
     desk: ScanHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted bug: counting in one go; nobody else is answered before it has ended."""
+    """Planted bug: the count runs in a single step, so no other request is served until it ends."""
     monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", 50)
     fill(desk.engine, number_keys(1_000))
     desk.begin(flags=ipc.COUNT_ONLY)
@@ -360,7 +362,9 @@ def test_an_idle_view_is_dropped_and_one_in_use_is_not(desk: ScanHarness) -> Non
 
 
 def test_a_view_that_is_always_in_use_is_dropped_when_it_is_old(desk: ScanHarness) -> None:
-    """Planted bug: one page every 29 s keeps all that is deleted or written over on the disk, for ever."""
+    """Planted bug: a client that requests one page every 29 s keeps all deleted and overwritten data on disk
+    forever.
+    """
     fill(desk.engine, number_keys(1_000))
     page = desk.page(keys_max=1, flags=ipc.KEEP)
     for _ in range(scans_module.VIEW_AGE_NS // (29 * NS_PER_S)):
@@ -373,7 +377,7 @@ def test_a_view_that_is_always_in_use_is_dropped_when_it_is_old(desk: ScanHarnes
 
 
 def test_no_view_is_kept_while_the_disk_is_full(desk: ScanHarness) -> None:
-    """Planted bug: what compactions cannot delete for the sake of views keeps the disk full."""
+    """Planted bug: open views prevent compactions from freeing space, so the disk stays full."""
     fill(desk.engine, number_keys(10))
     page = desk.page(keys_max=1, flags=ipc.KEEP)
     desk.room_is_left = False
@@ -383,7 +387,7 @@ def test_no_view_is_kept_while_the_disk_is_full(desk: ScanHarness) -> None:
 
 
 def test_one_view_too_many_takes_the_place_of_the_idlest_or_is_refused(desk: ScanHarness) -> None:
-    """Planted bug: the limit forgotten; views pile up, each with memory of its own."""
+    """Planted bug: the limit is not enforced, so views accumulate, and each of them holds memory."""
     fill(desk.engine, number_keys(10))
     views = []
     for number in range(limits.VIEWS_MAX):
@@ -451,7 +455,7 @@ def test_too_many_scans_at_once_are_refused(desk: ScanHarness, monkeypatch: pyte
 
 @pytest.mark.parametrize("flags", [0, ipc.REVERSE, ipc.COUNT_ONLY, ipc.KEYS_ONLY])
 def test_a_damaged_block_is_no_end(tmp_path: Path, flags: int) -> None:
-    """Planted bug: the iterator's status is not asked. The page then says that nothing is left."""
+    """Planted bug: the iterator's status is not checked, so the page claims to be the last one."""
     engine = open_engine(tmp_path / "db")
     fill(engine, number_keys(2_000, value_bytes=100))
     engine.flush()
@@ -476,7 +480,9 @@ def live_rows(engine: Engine) -> object:
 
 @pytest.mark.parametrize("walk", [live_keys, live_rows])
 def test_a_damaged_block_is_no_end_of_a_quick_walk_either(tmp_path: Path, walk: Callable[[Engine], object]) -> None:
-    """Planted bug: the end that rocksdict's fast iterator tells is believed; a range is deleted in part."""
+    """Planted bug: the end of rocksdict's fast iterator is taken for the end of the data, so a range is only partly
+    deleted.
+    """
     engine = open_engine(tmp_path / "db")
     fill(engine, number_keys(2_000, value_bytes=100))
     engine.flush()

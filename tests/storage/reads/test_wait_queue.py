@@ -34,9 +34,9 @@ def test_a_read_at_its_deadline_is_not_answered() -> None:
 
 
 def test_a_read_waits_for_its_revision_behind_its_index() -> None:
-    """A session that has written on another node reads what it wrote.
+    """A session that has written through another node must read its own writes.
 
-    Planted bug: asking for the index only; the read is answered with a state that its client has seen a later one of.
+    Planted bug: the read waits only for the index, so it returns an older state than its client has already seen.
     """
     waiting = waiting_reads()
     for batch, (min_index, min_revision) in enumerate([(0, 7), (5, 7), (5, 6), (9, 1), (0, 8)]):

@@ -34,7 +34,7 @@ NEVER_MS = 3_600_000
 
 
 class CheckpointHarness:
-    """An engine, its flusher, and checkpoints of it; the test turns the loop."""
+    """An engine with its flusher and checkpoint maker. The test drives the event loop."""
 
     def __init__(self, directory: Path, disk_space: DiskSpace) -> None:
         self.directory = directory
@@ -88,9 +88,9 @@ def test_an_empty_database_has_a_checkpoint_too(bench: CheckpointHarness) -> Non
 
 
 def test_the_position_told_is_exactly_that_of_the_copy(bench: CheckpointHarness) -> None:
-    """Writes come in all the time.
+    """Writes continue throughout.
 
-    Planted bug: telling the position at which the checkpoint was asked for; entries would be applied twice.
+    Planted bug: the reply gives the position at which the checkpoint was requested, so entries would be applied twice.
     """
     index = 0
 
@@ -117,7 +117,9 @@ def test_the_position_told_is_exactly_that_of_the_copy(bench: CheckpointHarness)
 def test_nearly_everything_is_flushed_before_the_loop_stands_still(
     bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted bug: no flush before the checkpoint, which then flushes the whole memtable in the loop."""
+    """Planted bug: there is no flush before the checkpoint, which then blocks the event loop to flush the whole
+    memtable.
+    """
     unflushed: list[int] = []
     make = Engine.checkpoint
 
@@ -136,8 +138,10 @@ def test_nearly_everything_is_flushed_before_the_loop_stands_still(
 def test_while_it_would_have_to_wait_for_compactions_it_is_not_begun(
     bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """RocksDB lets a checkpoint wait until level 0 has room for another file. Planted bug: the process stands still
-    meanwhile, is killed for its silence, and is ordered to make it again.
+    """RocksDB blocks a checkpoint until level 0 has room for another file.
+
+    Planted bug: the process blocks too, is killed for missing its heartbeats, and gets the same request after its
+    restart.
     """
     files = tuning.LEVEL0_FILES_SLOW - 1
     monkeypatch.setattr(Engine, "_property", lambda _self, name: files if name == "num-files-at-level0" else 0)
@@ -227,9 +231,9 @@ def test_a_failure_to_seal_is_answered_and_leaves_nothing(
 
 
 def test_closing_waits_for_no_long_hashing(bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A stop has a deadline. What was given up has no manifest, and goes at the next start.
+    """A shutdown has a deadline. An abandoned checkpoint has no manifest, and is removed at the next start.
 
-    Planted bug: waiting for the sealing to its end.
+    Planted bug: `close` waits until the checkpoint is sealed.
     """
     hashing, go_on = threading.Event(), threading.Event()
 
@@ -271,7 +275,7 @@ def test_without_room_it_is_refused_at_once(tmp_path: Path) -> None:
     made.close()
 
 
-# Over real sockets.
+# Tests of a real storage process, through its sockets.
 
 
 @pytest.fixture

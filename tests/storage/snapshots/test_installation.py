@@ -1,4 +1,4 @@
-"""A received snapshot replaces the database atomically (failures, row 28)."""
+"""A received snapshot replaces the database atomically."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def apply(node: StorageNode, first: int, last: int) -> None:
 
 
 def leftovers(node: StorageNode) -> list[str]:
-    """What lies in the data directory and is not the database."""
+    """Return the names of the files that an installation has left behind in the data directory."""
     found = {path.name for path in node.node.data_dir.iterdir()} - {"db", "received", "log", "lock"}
     received = {path.name for path in node.node.received_dir.iterdir()}
     return sorted(found | received | {name for name in (MANIFEST_NAME,) if (node.node.database_dir / name).exists()})
@@ -57,7 +57,7 @@ def leftovers(node: StorageNode) -> list[str]:
 
 @pytest.fixture(scope="module")
 def reference_digest() -> Iterator[list[object]]:
-    """Of a replica that has applied every entry, and was never given a state."""
+    """The digest of a replica that has applied every entry and never installed a snapshot."""
     storage = StorageNode(flush_interval_ms=NEVER_MS)
     try:
         storage.start()
@@ -71,9 +71,10 @@ def reference_digest() -> Iterator[list[object]]:
 def test_a_replica_that_was_given_a_state_equals_one_that_was_not(
     node: StorageNode, reference_digest: list[object]
 ) -> None:
-    """The process stays, its engine, cache and sockets are new: what it had cached is not served any more.
+    """The process keeps running, but replaces its engine, cache and sockets, so previously cached values are not
+    served.
 
-    Planted bug: keeping the cache; key000 is then answered as it was.
+    Planted bug: the cache is kept, so key080 is returned with its old value.
     """
     node.start()
     apply(node, 1, 100)
@@ -109,8 +110,9 @@ def test_a_state_that_is_not_ahead_changes_nothing(node: StorageNode, index: int
 def test_killed_at_any_step_it_comes_up_with_the_old_state_or_the_new(
     node: StorageNode, step: str, reference_digest: list[object]
 ) -> None:
-    """Whichever it is, it is whole, says so in its subscription, and goes on to the same end. Nothing is left over but
-    the received state, as long as it was not installed: whoever ordered it does so again.
+    """In either case, the state is complete, the subscription reports its index, and the replica reaches the same final
+    state. Only the received snapshot may be left over, if it was not installed. Consensus then requests the
+    installation again.
     """
     node.start(dies_at=step)
     apply(node, 1, 100)
@@ -133,7 +135,7 @@ def test_killed_at_any_step_it_comes_up_with_the_old_state_or_the_new(
 
 @pytest.mark.system
 def test_killed_while_the_old_state_is_put_back(node: StorageNode) -> None:
-    """Two crashes one after the other, the second within the recovery from the first."""
+    """The process crashes twice, the second time while it recovers from the first crash."""
     node.start(dies_at="install.durable")
     apply(node, 1, 100)
     receive_state(node)
@@ -162,7 +164,9 @@ def test_two_states_one_after_the_other(node: StorageNode, reference_digest: lis
 
 @pytest.mark.system
 def test_what_waited_is_asked_again_of_the_new_life(node: StorageNode) -> None:
-    """The api sees its connection break, as when storage was restarted, and asks again: nothing is answered twice."""
+    """The api loses its connection, as in a restart of storage, and resends its request. No request is answered
+    twice.
+    """
     node.start()
     node.api.read(b"key080", min_index=RECEIVED_INDEX)
     assert node.api.status()["counters"]["reads_waiting"] == 1
@@ -202,9 +206,10 @@ def test_a_received_state_that_cannot_be_is_refused_and_the_database_stays(node:
 
 @pytest.mark.system
 def test_a_state_that_is_not_there_any_more_is_asked_for_again(node: StorageNode) -> None:
-    """Consensus had a newer one, or none, by the time that the order came. It decides anew, but not for ever.
+    """By the time the INSTALL message arrived, consensus had replaced or removed the snapshot. Storage subscribes again
+    so that consensus can decide anew, but only a limited number of times.
 
-    Planted bug: taking it for damage, for which the node stays down until somebody rebuilds it.
+    Planted bug: this is treated as damage, so the node stays down until it is rebuilt.
     """
     node.start()
     apply(node, 1, 10)
@@ -221,14 +226,16 @@ def test_a_state_that_is_not_there_any_more_is_asked_for_again(node: StorageNode
 
 
 def test_a_state_that_is_not_what_its_manifest_says_is_noticed(tmp_path: Path) -> None:
-    """Planted bug: no comparison; the entries after the manifest's index would be applied to another state."""
+    """Planted bug: the position is not compared with the manifest, so the entries after the manifest's index would be
+    applied to a different state.
+    """
     received_state(tmp_path / "db", ENTRIES[:5], scratch=tmp_path / "scratch")
     engine = open_engine(tmp_path / "db")
     position = engine.position()
     with pytest.raises(CorruptData, match="its manifest says"):
         installation.confirm(tmp_path / "db", position._replace(applied_index=4))
     installation.confirm(tmp_path / "db", position)
-    installation.confirm(tmp_path / "db", AppliedPosition(9, 9, 9))  # once confirmed, it moves on
+    installation.confirm(tmp_path / "db", AppliedPosition(9, 9, 9))  # Once confirmed, any position is accepted.
     engine.close()
 
 
