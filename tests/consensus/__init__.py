@@ -1,1 +1,1 @@
-"""The driver and its parts, with real cores and real logs over a scripted network."""
+"""Tests of the consensus driver and its parts, with real Raft cores and logs on a scripted network."""

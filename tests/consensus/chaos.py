@@ -1,8 +1,8 @@
-"""Whole drivers under everything that a real machine does to them, from one seed.
+"""Runs complete drivers under random faults that are generated from one seed.
 
-On top of `cluster`: pauses with everything that arrives meanwhile left lying, first-in-first-out links that break on
-one side at a time, slow disks, full send queues, storage that lags, dies and resubscribes, leadership handed over. Run
-by hand over many seeds:
+This module extends `cluster` with process pauses during which input queues up, FIFO links that break in one direction
+at a time, slow disks, full send queues, leadership transfers, and storage processes that lag, crash and resubscribe. To
+run many seeds:
 
     python -m tests.consensus.chaos FIRST LAST
 """
@@ -45,14 +45,14 @@ DISTURBANCES = {
     "storage": 5,
     "transfer": 10,
 }
-"""Per mille of the ticks."""
+"""The probability of each fault, per thousand ticks."""
 DISTURBED_TICKS = 300
 HEALING_TICKS = 250
 ANSWER_TICKS = 60
 
 
 class ChaosMember(Member):
-    """A member whose inputs wait in queues of their own until it gets its turn."""
+    """A member whose inputs are queued until its next loop iteration."""
 
     cluster: ChaosCluster
 
@@ -92,7 +92,7 @@ class ChaosMember(Member):
         self.subscribe_due = True
 
     def storage_turn(self) -> None:
-        """Apply some of what was streamed, report now and then."""
+        """Apply some of the streamed entries, and occasionally report the applied index."""
         if self.subscribe_due:
             self.subscribe_due = False
             self._tell_storage(ipc.SUBSCRIBE)
@@ -151,7 +151,7 @@ class ChaosCluster(Cluster):
         return self.rng.sample(items, len(items))
 
     def set_connection(self, src: NodeId, dst: NodeId, *, is_connected: bool) -> None:
-        """What `src` knows of its connection to `dst`; a break loses what is on the way."""
+        """Set the state of the connection to `dst` as `src` sees it. A disconnect drops the frames in flight."""
         member = self.members[src]
         if not is_connected:
             self.links[src, dst].clear()
@@ -166,7 +166,7 @@ class ChaosCluster(Cluster):
                     self.set_connection(one.node.id, other.node.id, is_connected=True)
 
     def crash(self, member: ChaosMember) -> None:
-        """Its last messages may still arrive or not; each other node notices in its own time."""
+        """Crash a member. Its last messages may or may not arrive, and the other nodes notice at different times."""
         member.is_up = False
         member.tail.close()
         member.log.close()
@@ -188,7 +188,7 @@ class ChaosCluster(Cluster):
 
 
 class Run:
-    """One seed: phases of disturbance, each followed by healing with up to two nodes dead, which must serve."""
+    """The run of one seed. After each phase of faults, the cluster must serve requests with up to two nodes down."""
 
     def __init__(self, seed: int, data_dir: Path) -> None:
         self.rng = random.Random(seed * 7 + 1)
@@ -196,7 +196,7 @@ class Run:
         self.batches = 0
 
     def run(self) -> int:
-        """Returns the number of committed proposals. Raises AssertionError when a promise is broken."""
+        """Return the number of committed proposals. Raise AssertionError if a guarantee is violated."""
         for phase in range(PHASES):
             for member in self.cluster.members:
                 if not member.is_up:
@@ -223,7 +223,7 @@ class Run:
                 self.ask(member, queued=self.rng.random() < 0.2)
 
     def ask(self, member: ChaosMember, *, queued: bool = False) -> int:
-        """A write and a read of the same number; the read's batch is negative."""
+        """Submit a write and a read, and return the write's batch number. The read uses the negated number."""
         self.batches += 1
         now_ns = self.cluster.now_ns
         deadline_ns = now_ns + 5 * NS_PER_S
@@ -268,7 +268,7 @@ class Run:
             cluster.tick()
 
     def assert_serves(self, phase: int) -> None:
-        """Every node that is up commits a write and gets a read index."""
+        """Check that every running node commits a write and gets a read index."""
         asked = [(member, self.ask(member)) for member in self.cluster.up]
         for _ in range(ANSWER_TICKS):
             self.cluster.tick()

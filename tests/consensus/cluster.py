@@ -1,4 +1,4 @@
-"""A whole cluster of real drivers, cores and logs in one thread; the network, the api and storage are lists."""
+"""A single-threaded cluster of real drivers, Raft cores and logs, with a fake network, api and storage."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def config(nodes: int, data_dir: Path) -> Config:
 
 @dataclass
 class Inbox:
-    """The api process: it only remembers."""
+    """A fake api process that records the messages it receives."""
 
     answers: list[list[Any]]
 
@@ -57,7 +57,7 @@ class Inbox:
 
 
 class NoSnapshots(SnapshotSending, SnapshotReceiving):
-    """Nothing can be sent; what is received is not kept."""
+    """A snapshot stub that sends nothing and discards whatever it receives."""
 
     needed_index: int | None = None
     failure: str | None = None
@@ -95,7 +95,7 @@ class NoSnapshots(SnapshotSending, SnapshotReceiving):
 
 @dataclass
 class Member:
-    """One node and everything around its driver."""
+    """One node: a driver and fake implementations of the interfaces that it needs."""
 
     node: NodeConfig
     cluster: Cluster
@@ -104,39 +104,39 @@ class Member:
     log: WriteAheadLog = field(init=False)
     tail: LogTail = field(init=False)
     answers: list[list[Any]] = field(default_factory=list)
-    """What the api was told since the start, over all lives of the process."""
+    """All messages sent to the api, across restarts of the process."""
     entries: dict[int, bytes] = field(default_factory=dict)
-    """What storage was given, by index: never two different payloads."""
+    """The payloads sent to storage, by index. An index must never get two different payloads."""
     is_up: bool = False
     reachable: set[NodeId] = field(default_factory=set)
-    """Whoever is up, as this node's sockets know it."""
+    """The peers that this node's sockets consider to be up."""
     addresses: Mapping[NodeId, PeerAddresses] = field(default_factory=dict)
     writes: deque[LogWrite] = field(default_factory=deque)
     applies: bool = True
     is_read: bool = True
-    """Whether clients read here."""
+    """Whether clients are reading from this node."""
     disk_busy_ms: float = 0.0
     sync_ms: int = 0
-    """How long a sync takes: it ends in the first step after that, with all that was submitted by then."""
+    """The duration of a sync. It completes in the first step after that time, and covers all pending writes."""
     turn_ms: int = 0
-    """How long each turn seems to take."""
+    """The simulated duration of each loop iteration."""
     disk_free_bytes: int = 1 << 40
     link_packets: dict[NodeId, PacketCounts] = field(default_factory=dict)
-    """As the kernel would count them; none: it does not."""
+    """The kernel's packet counts for each peer. A missing peer means that the kernel reports none."""
     recent_starts: int = 0
     syncs: bool = True
     fails_to_send: bool = False
     flushed: int | None = None
-    """What storage reports as durable; None: all that it has applied."""
+    """The index that storage reports as flushed, or None for its applied index."""
     boot_offset_ns: int = 0
-    """What the machine was suspended for."""
+    """The total time for which the machine has been suspended."""
     wall_offset_ms: int = 0
     unsent: dict[NodeId, list[PeerItem]] = field(default_factory=dict)
     shared: bytearray = field(default_factory=lambda: bytearray(4096))
-    """Memory that the api sees too; all lives of the process have the same."""
+    """The memory shared with the api. It survives restarts of the process."""
     lease: SharedLease = field(init=False)
     compared: int = 0
-    """Messages that left while the api saw a lease."""
+    """The number of appends and heartbeats that were checked against the lease in shared memory."""
 
     def start(self) -> None:
         self.log = WriteAheadLog(self.node.log_dir, "local", self.node.id, first_membership(self.node))
@@ -190,7 +190,7 @@ class Member:
         return NoSnapshots()
 
     def kill(self) -> None:
-        """What was not synced is gone; the others see the connection break."""
+        """Kill the process. Unsynced writes are lost, and the other nodes see a disconnect."""
         self.is_up = False
         self.tail.close()
         self.log.close()
@@ -201,7 +201,7 @@ class Member:
                 other.driver.on_connection(self.node.id, connected=False)
 
     def wipe(self) -> None:
-        """Of a node that is down: it begins anew, and its storage too."""
+        """Delete the log and the storage state of a stopped node."""
         shutil.rmtree(self.node.data_dir)
         self.entries.clear()
 
@@ -219,14 +219,14 @@ class Member:
         return self.leads_to(peer) if peer in self.reachable else ()
 
     def leads_to(self, peer: NodeId) -> PeerAddresses:
-        """Those of the peer's addresses at which it listens; nobody listens at others."""
+        """Return those of the peer's known addresses at which it actually listens."""
         if peer not in self.addresses or peer >= len(self.cluster.members):
             return ()
         me = self.cluster.members[peer].node.me
         return tuple(found for found in self.addresses[peer] if found == PeerAddress(me.host, me.peer_port))
 
     def shown_index(self) -> int | None:
-        """The index at which the api may answer reads by the lease in shared memory; None: it sees no lease."""
+        """Return the read index that the api gets from the lease in shared memory, or None if there is no lease."""
         return self.lease.index((self.cluster.now_ns + self.boot_offset_ns) // NS_PER_US)
 
     def packets(self, peer: NodeId) -> PacketCounts | None:
@@ -265,7 +265,7 @@ class Member:
             assert self.entries.setdefault(index, payload) == payload, f"entry {index} was applied with two contents"
         return True
 
-    # What the tests do with it.
+    # Methods that the tests call.
 
     def propose(self, batch: int, *, queued: bool = False, payload: bytes = PAYLOAD) -> None:
         self.driver.on_api([ipc.PROPOSE, 1, batch, FAR_NS, queued, payload], self.cluster.now_ns)
@@ -302,7 +302,7 @@ class Member:
                 self.driver.on_storage([ipc.APPLIED, 1, applied, flushed, *self.clock_and_due()])
 
     def clock_and_due(self) -> tuple[int, int]:
-        """Log time and the next expiry, as storage reports them."""
+        """Return the log time and the time of the next expiry, as storage reports them."""
         return 0, 0
 
     def tell_connections(self) -> None:
@@ -319,16 +319,17 @@ class Member:
         self.driver.on_frame(decode(frame), self.cluster.now_ns)
 
     def forwarded_in(self, network: list[tuple[NodeId, NodeId, bytes]], term: int) -> list[tuple[int, int]]:
-        """The keys of proposals that this node has on the way to the leader of `term`."""
+        """Return the keys of the proposals in flight from this node to the leader of `term`."""
         items = [item for src, _, frame in network if src == self.node.id for item in decode(frame).items]
         forwards = [item for item in items if isinstance(item, Forward) and item.term == term]
         return [(instance_id, batch) for forward in forwards for instance_id, batch, _, _ in forward.proposals]
 
     def committed_batches(self) -> list[tuple[int, int]]:
-        """(origin, batch) of everything that storage was given, in order."""
+        """Return (origin, batch) for every proposal that was sent to storage, in order."""
         found = []
         for _, payload in sorted(self.entries.items()):
-            for proposals in unpack(payload)[1:2] if payload else ():  # none follow where formats are switched on
+            # an entry that enables new formats has no proposals
+            for proposals in unpack(payload)[1:2] if payload else ():
                 found += [(origin, batch) for origin, _, batch, _ in proposals]
         return found
 
@@ -343,12 +344,12 @@ class Cluster:
         member: type[Member] = Member,
         files: Mapping[NodeId, Config] = MappingProxyType({}),
     ) -> None:
-        """`files`: configurations of nodes that have another one than the rest."""
+        """`files` overrides the shared configuration for individual nodes."""
         self.rng = random.Random(seed)
         self.now_ns = 1
         self.network: list[tuple[NodeId, NodeId, bytes]] = []
         self.isolated: set[NodeId] = set()
-        """Nodes that reach nobody and are reached by nobody, without a connection breaking."""
+        """Nodes whose incoming and outgoing frames are all dropped, although their connections stay open."""
         self.members: list[Member] = []
         self.config = config(nodes, data_dir)
         self.members = [member(files.get(n, self.config).node(n), self) for n in range(nodes)]
@@ -356,7 +357,7 @@ class Cluster:
             made.start()
 
     def join(self, n: NodeId, *, knows: int | None = None, member: type[Member] = Member) -> Member:
-        """A node that was added as a member starts, knowing of the first `knows` nodes."""
+        """Start a newly added member whose configuration lists the first `knows` nodes."""
         listed = self.config.nodes[:knows]
         joiner = Config(nodes=(*(node for node in listed if node.id != n), address(n)), data_dir=self.config.data_dir)
         made = member(joiner.node(n, joins=True), self)
@@ -365,7 +366,7 @@ class Cluster:
         return made
 
     def step(self, ms: int = 10, loss: float = 0.0) -> None:
-        """Pass time, deliver what is on the way, sync, and give every node a turn."""
+        """Advance the clock, deliver the frames in flight, complete syncs, and run each node's loop."""
         self.now_ns += ms * NS_PER_MS
         for member in self.members:
             if member.is_up:
@@ -389,7 +390,7 @@ class Cluster:
             self.step()
 
     def elect(self, within_ms: int = 5000) -> Member:
-        """Run until there is a leader that everybody alive follows."""
+        """Run until every live node follows the same leader, and return that leader."""
         for _ in range(within_ms // 10):
             self.step()
             if (leader := self.leader()) is not None:

@@ -1,4 +1,4 @@
-"""Set-up of the tests of the consensus process."""
+"""Fixtures for the tests of the consensus process."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ import pytest
 
 @pytest.fixture(autouse=True)
 def _instant_syncs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Do not wait for the disk in this process. Only a real power cut could show the difference: the simulated ones
-    record the calls, and tests/system has the real ones.
+    """Skip disk syncs in this process.
+
+    Only a real power cut could reveal the difference. The simulated power cuts record the sync calls, and the real ones
+    are in tests/system.
     """
 
     def check_descriptor(descriptor: int) -> None:

@@ -1,4 +1,4 @@
-"""What the tests of the write-ahead log share."""
+"""Helpers for the tests of the write-ahead log."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def change(index: int, membership: Membership, term: int = 1) -> Entry:
 
 
 class Image(NamedTuple):
-    """All that a log says of itself."""
+    """The complete observable state of a log."""
 
     restored: RestoredState
     entries: list[Entry]
@@ -37,13 +37,13 @@ def open_log(directory: Path, first_membership: Membership = VOTERS, log_id: int
 
 
 def image_of(log: WriteAheadLog) -> Image:
-    """Of a log that was just opened: it does not keep its hard state and notes current."""
+    """Return the state of a log. The hard state and notes are current only if the log was just opened."""
     entries = log.entries(log.base_index + 1, log.last_index, 1 << 40) if log.last_index > log.base_index else []
     return Image(log.restored, entries, log.notes)
 
 
 class Harness:
-    """A log and its tail in one thread, reopened at will."""
+    """A log and its tail, which are used from one thread and can be reopened at any time."""
 
     def __init__(self, directory: Path, segment_bytes: int = SMALL_SEGMENT_BYTES) -> None:
         self.directory = directory
@@ -64,13 +64,13 @@ class Harness:
         self.log.written(self.tail.write(hard_state, list(entries), self.segment_bytes, snapshot=snapshot, notes=notes))
 
     def begin_segment(self) -> None:
-        """Append until a segment is begun."""
+        """Append entries until a new segment is created."""
         segments = self.log.segments
         while self.log.segments == segments:
             self.append(entry(self.log.last_index + 1, term=self.log.last_term or 1))
 
     def cut(self, index: int) -> int:
-        """As far as it goes."""
+        """Compact the log as far towards `index` as possible, and return the new base index."""
         before = -1
         while before < (base := self.log.cut(index)):
             before = base

@@ -1,4 +1,4 @@
-"""A directory of which every state is noted that a power cut might leave."""
+"""Records every state in which a power cut could leave a directory."""
 
 from __future__ import annotations
 
@@ -10,15 +10,20 @@ from pathlib import Path
 import pytest
 
 State = dict[str, bytes]
-"""What stands on the disk: file name → content."""
+"""The contents of the disk, by file name."""
 
 
 class PowerCuts:
-    """Between `watch` and the end of the test, notes what the disk may hold at each write, sync and unlink.
+    """Records the possible disk states at each write, sync and unlink, from `watch` until the end of the test.
 
-    What was synced is there. Of what was not: each unlink may have happened or not; new files are all there or all
-    missing; what was written since a file's last sync is there, or either half of it, or nothing; a file that was cut
-    shorter is so, or still has half of what was cut off. Nothing is really synced.
+    Synced data always survives. Unsynced changes are modelled as follows:
+
+    - Each unlink may or may not have happened.
+    - New files are either all present or all missing.
+    - Of the data written since a file's last sync, all, either half or none survives.
+    - A truncated file is either truncated or still has half of the removed data.
+
+    No real sync is performed.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -26,13 +31,13 @@ class PowerCuts:
         self._names: set[str] = set()
         self._synced: State = {}
         self._uncut: State = {}
-        """Of files that were cut shorter since their last sync: what they held before."""
+        """The previous contents of the files that were truncated since their last sync."""
         self._noted: dict[tuple[tuple[str, bytes], ...], bool] = {}
         self.is_acknowledged = False
-        """Set by the test: from now on what was asked for must stand."""
+        """Set by the test once a write is acknowledged. From then on, the write must survive."""
 
     def watch(self, monkeypatch: pytest.MonkeyPatch, *, unsynced: State | None = None) -> None:
-        """All that the directory holds counts as synced, but of the files in `unsynced` only what is said there."""
+        """Start recording. All existing data counts as synced, unless `unsynced` gives a file's synced contents."""
         self._synced = self._contents() | (unsynced or {})
         self._names = set(self._synced)
         pwrite, ftruncate, unlink = os.pwrite, os.ftruncate, Path.unlink
@@ -66,7 +71,7 @@ class PowerCuts:
             self._noted[key] = self._noted.get(key, False) or self.is_acknowledged
 
     def take(self) -> list[tuple[State, bool]]:
-        """What was noted since the last call: each state, and whether it may be left after the acknowledgement."""
+        """Return the states recorded since the last call, each with whether it can occur after the acknowledgement."""
         self.note()
         taken = [(dict(state), is_acknowledged) for state, is_acknowledged in self._noted.items()]
         self._noted.clear()
@@ -87,7 +92,7 @@ class PowerCuts:
         self.note()
 
     def _path_of(self, fd: int) -> Path | None:
-        """None: it is none of this directory."""
+        """Return the path of `fd`, or None if it is neither the directory nor a file in it."""
         path = Path(os.readlink(f"/proc/self/fd/{fd}"))
         return path if self._directory in (path, path.parent) else None
 
@@ -121,7 +126,7 @@ class PowerCuts:
 
 
 def _subsets(names: list[str]) -> Iterator[tuple[str, ...]]:
-    """None, each alone, all but each, all; of a few names, that is every subset."""
+    """Yield the subsets of size 0, 1, n - 1 and n. For up to three names, these are all subsets."""
     for count in {0, 1, len(names) - 1, len(names)}:
         if count >= 0:
             yield from combinations(names, count)

@@ -1,4 +1,4 @@
-"""Nodes of several releases in one scripted cluster; a pretended next one brings newer formats."""
+"""Runs nodes of different releases in one scripted cluster, including a simulated next release with newer formats."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ class Program(NamedTuple):
 
 
 RELEASED = Program(FIRST, introduces_itself=False)
-"""As the first release: it says nothing of itself, drops a frame with anything that it does not know, and takes every
-notice for one about its disk.
+"""Behaves like the first release. It does not announce its versions, drops any frame that has an unknown item, and
+treats every notice as one about its disk.
 """
 SAME = Program(FIRST)
 NEXT = Program(NEWER)
@@ -35,12 +35,12 @@ NEXT = Program(NEWER)
 class Node(Member):
     program: Program = RELEASED
     sent: list[int] = field(default_factory=list)
-    """The version of every frame that is not for every program."""
+    """The version of each frame sent, except for notices and version announcements, which every release can read."""
     ended: Fatal | None = None
 
     @contextmanager
     def runs(self) -> Iterator[None]:
-        """Whatever this node does is done with its own table of formats."""
+        """Use this node's format versions for the duration of the block."""
         before, versions.NEWEST = versions.NEWEST, self.program.newest
         try:
             yield
@@ -48,7 +48,7 @@ class Node(Member):
             versions.NEWEST = before
 
     def start(self) -> None:
-        """Raises Fatal."""
+        """Start the node. Raise Fatal if it cannot start."""
         self.ended = None
         with self.runs():
             super().start()
@@ -88,7 +88,7 @@ class Node(Member):
                 self._end(error)
 
     def becomes(self, program: Program) -> None:
-        """Return once it is up to date and everybody follows a leader."""
+        """Restart the node as `program`, and wait until there is a leader and the node has caught up."""
         if self.is_up:
             self.kill()
         self.program = program
@@ -112,5 +112,5 @@ class NextNode(Node):
 
 
 def in_use(cluster: Cluster) -> list[Versions]:
-    """As each node that is up knows it."""
+    """Return the format versions in use according to each running node."""
     return [member.driver._admission.in_use for member in cluster.members if member.is_up]

@@ -1,5 +1,6 @@
-"""A node that sends snapshots and one that takes them, on real sockets, threads and files; their loops are turned by
-the test, which also plays core and storage.
+"""A snapshot sender and a snapshot receiver that use real sockets, threads and files.
+
+The test runs their event loops, and simulates the Raft core and storage.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ SENDER, RECEIVER = 0, 1
 PATIENCE_MS = 120_000
 TERM = 3
 PEER_HOST = "peer.internal"
-"""Known to the injected resolver only: ZeroMQ must never see it."""
+"""A host name that only the injected resolver knows. It must never be passed to ZeroMQ."""
 
 
 def introduction(node: NodeId, instance_id: int) -> Sender:
@@ -53,7 +54,7 @@ def two_nodes(data_dir: Path) -> Config:
 
 
 class Node:
-    """What both have."""
+    """The base class of the sender and the receiver."""
 
     def __init__(self, config: Config, me: NodeId) -> None:
         self.config = config
@@ -88,7 +89,7 @@ class Node:
 
 
 class SendingNode(Node):
-    """It leads; `raft.progress` is the test's."""
+    """The leader. The test controls `raft.progress`."""
 
     def __init__(self, config: Config, *, bytes_per_s: int = limits.GIB) -> None:
         super().__init__(config, SENDER)
@@ -100,7 +101,7 @@ class SendingNode(Node):
         self.failed: list[NodeId] = []
         self.fetches: list[Fetch] = []
         self.before_piece: Callable[[Fetch], bool] = lambda _fetch: True
-        """Whether a FETCH is heard."""
+        """Called for each FETCH. If it returns False, the request is dropped."""
         self.snapshots = SnapshotSender(
             self.node.checkpoints_dir,
             bytes_per_s,
@@ -131,7 +132,7 @@ class SendingNode(Node):
         self.snapshots.send_pieces()
 
     def answer_checkpoint(self, index: int, files: dict[str, bytes]) -> Path:
-        """Storage makes what it was asked for last."""
+        """Simulate storage by creating the most recently requested checkpoint."""
         _, instance_id, batch, name = next(order for order in reversed(self.to_storage) if order[0] == ipc.CHECKPOINT)
         path: Path = self.node.checkpoints_dir / name
         path.mkdir(parents=True)
@@ -142,7 +143,7 @@ class SendingNode(Node):
         return path
 
     def offer(self, *, term: int = TERM) -> None:
-        """To the receiver, what was made for it last."""
+        """Offer the most recent snapshot to the receiver."""
         peer, index = self.made[-1]
         assert self.snapshots.send(InstallSnapshot(SENDER, peer, term, index, 1, b"{}"))
 
@@ -178,7 +179,7 @@ class ReceivingNode(Node):
         return bool(self.received.transfers())
 
     def names(self) -> list[str]:
-        """Of what lies in `received/`, but for what is being deleted."""
+        """Return the names in `received/`, except for those that are being deleted."""
         return sorted(path.name for path in self.node.received_dir.iterdir() if not path.name.endswith(".gone"))
 
     def close(self) -> None:
@@ -187,7 +188,7 @@ class ReceivingNode(Node):
 
 
 def until(condition: Callable[[], object], *nodes: Node) -> None:
-    """Turn the nodes' loops until it is so."""
+    """Run the nodes' event loops until `condition` is true."""
     deadline_ns = deadline_after_ms(PATIENCE_MS)
     while not condition():
         for node in nodes:

@@ -1,4 +1,4 @@
-"""At which of its addresses a peer answers: asked over real sockets, with a clock that the test moves."""
+"""Tests of probing a peer's addresses, with real sockets and a fake clock."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 
 def test_a_process_that_stood_still_gives_the_peer_time_to_answer(context: sockets.Context, clock: Clock) -> None:
-    """Planted bug: patience counted from the connect, so the question and the end of the wait fall into one turn."""
+    """Planted bug: the timeout starts at the connect, so the probe is sent and times out in the same iteration."""
     place = PeerAddress("127.0.0.1", free_ports(1))
     listener = sockets.bind_router(context, place.endpoint)
     inquiry = AddressProbe(context, ME, 1, [place])
@@ -72,23 +72,23 @@ def test_a_place_where_nobody_answers_is_given_up_for_the_next(context: sockets.
 def test_a_peer_that_lost_the_question_while_it_started_is_asked_there_again(
     context: sockets.Context, clock: Clock
 ) -> None:
-    """A node that is being founded takes frames and answers none. The address in the file would be given up for good
-    because of that, and with it the way that its owner has chosen.
+    """A node that is still founding its cluster receives frames but does not reply. That must not make the probe
+    permanently abandon the address that the operator has configured.
 
-    Planted bug: each place is asked once.
+    Planted bug: each address is probed only once.
     """
     first, second = (PeerAddress("127.0.0.1", free_ports(1)) for _ in range(2))
     listeners = {place: sockets.bind_router(context, place.endpoint) for place in (first, second)}
     inquiry = AddressProbe(context, ME, 1, [first, second])
 
     def question_at(place: PeerAddress) -> bytes:
-        """Returns the way back."""
+        """Wait for a probe at `place`, and return the routing id for the reply."""
         frames: list[list[bytes]] = []
 
         def has_come() -> bool:
             assert not inquiry.poll()
             frames.extend(sockets.drain(listeners[place]))
-            return len(frames) == 2  # it introduces itself first
+            return len(frames) == 2  # a version announcement precedes the probe
 
         wait_until(has_come, f"the question has arrived at {place}")
         return frames[0][0]

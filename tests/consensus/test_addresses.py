@@ -1,4 +1,4 @@
-"""Whom a node is connected to: the members, those it does not know yet, and those that should be told."""
+"""Tests of which peers a node connects to: members, nodes it does not know yet, and nodes that it must notify."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_a_node_that_joined_was_told_addresses_once_and_tries_the_roster_before_
 
 
 def test_a_leader_that_this_log_does_not_know_yet_is_answered_where_it_says_it_listens(tmp_path: Path) -> None:
-    """Planted bug: answering members only. This node could never be brought up to date by it."""
+    """Planted bug: replying only to members. The new leader could then never bring this node up to date."""
     book = AddressBook(config(3, tmp_path).node(0))
     book.membership_changed(Membership((0, 1, 2)), UNFORMED, ())
     book.is_changed = False
@@ -53,7 +53,10 @@ def test_a_leader_that_this_log_does_not_know_yet_is_answered_where_it_says_it_l
 
 
 def test_a_member_is_looked_for_where_it_says_it_listens_too(tmp_path: Path) -> None:
-    """Also when the membership changes. Planted bug: believing what a wiped disk says under its id."""
+    """The announced address survives a membership change.
+
+    Planted bug: trusting the address that a wiped node announces under the member's id.
+    """
     book = AddressBook(config(3, tmp_path).node(0))
     book.membership_changed(Membership((0, 1, 2)), UNFORMED, ())
     book.is_changed = False
@@ -68,7 +71,7 @@ def test_a_member_is_looked_for_where_it_says_it_listens_too(tmp_path: Path) -> 
 
 
 def test_a_node_that_was_rebuilt_reads_its_configuration_file_too(tmp_path: Path) -> None:
-    """Planted bug: taking it for one that joined, so that a corrected file changes nothing."""
+    """Planted bug: treating it as a node that joined, so that correcting its configuration file has no effect."""
     node = config(3, tmp_path).node(0)
     node.data_dir.mkdir()
     node.identity_path.write_text("{}")
@@ -92,7 +95,7 @@ def test_a_wrong_address_is_named_with_the_file_that_has_it(tmp_path: Path) -> N
 
 
 def test_others_are_told_where_a_member_says_it_listens_if_that_is_true(tmp_path: Path) -> None:
-    """Planted bug: publishing a way that only this node has, such as the near end of a tunnel."""
+    """Planted bug: publishing an address that works only from this node, such as the local end of a tunnel."""
     book = AddressBook(config(3, tmp_path).node(0))
     book.membership_changed(Membership((0, 1, 2)), UNFORMED, ())
     listed = book.all[1]
@@ -103,7 +106,7 @@ def test_others_are_told_where_a_member_says_it_listens_if_that_is_true(tmp_path
 
 
 def test_a_removed_node_stays_connected_while_it_lives_and_no_longer(tmp_path: Path) -> None:
-    """It is to hear that it was removed; a dead one would be dialled for ever."""
+    """A live node must learn that it was removed, but a dead one must not be redialled forever."""
     book = AddressBook(config(3, tmp_path).node(0))
     book.membership_changed(Membership((0, 1, 2)), UNFORMED, ())
     book.membership_changed(Membership((0,)), UNFORMED, {1})
@@ -120,7 +123,7 @@ def test_strangers_are_bounded(tmp_path: Path) -> None:
 
 
 def test_a_stranger_is_believed_only_where_it_says_a_host(tmp_path: Path) -> None:
-    """What it says becomes an endpoint of ZeroMQ, which takes a good deal."""
+    """The announced host is validated because it becomes part of a ZeroMQ endpoint, whose syntax is permissive."""
     book = AddressBook(config(1, tmp_path).node(0))
     for host in ("", "*", "[::1]", "h:1", "fe80::1%eth0", "h\n"):
         book.on_hello(4, PeerAddress(host, 9))

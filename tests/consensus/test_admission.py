@@ -1,4 +1,4 @@
-"""Who is listened to, who is told that it is not, and who takes such a notice to heart."""
+"""Tests of which senders a node trusts, which get an exclusion notice, and how a node reacts to such a notice."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ LIFE = 77
 def sender(
     src: int, *, disk: int = 0, instance_id: int = LIFE, start: tuple[int, int] = (5, 50), cluster: str = CLUSTER
 ) -> Sender:
-    """Of node `src`; its disk has the log 100 + src unless another is named."""
+    """Return the sender header of node `src`. Its log id is `disk`, or 100 + src by default."""
     return Sender("local", cluster, src, disk or 100 + src, instance_id, *start)
 
 
@@ -47,7 +47,7 @@ def roster(*, retired: tuple[int, ...] = (), unbound: tuple[int, ...] = ()) -> R
 def admission(
     known: Roster | None = None, membership: Membership = MEMBERS, durable_positions: PositionTable | None = None
 ) -> Admission:
-    """Node 0's."""
+    """Return the Admission of node 0."""
     made = Admission(sender(0, cluster=""), durable_positions or PositionTable())
     made.membership_changed(membership, INDEX, roster() if known is None else known)
     return made
@@ -86,9 +86,10 @@ def test_a_member_with_the_disk_that_it_is_known_by_is_heard_in_everything() -> 
 
 
 def test_a_member_with_another_disk_may_ask_and_lead_but_asserts_nothing() -> None:
-    """It may have been admitted anew by a membership that this node does not know yet, and then it may even lead.
+    """The sender may have been readmitted by a membership that this node has not seen yet, and may even be the leader.
 
-    Planted bug: comparing ids alone; the vote of a wiped disk makes a leader that lacks what the disk had.
+    Planted bug: comparing only node ids. The vote of a wiped node then elects a leader that lacks the entries on the
+    wiped disk.
     """
     made = admission()
     wiped = sender(1, disk=999)
@@ -101,7 +102,7 @@ def test_a_member_with_another_disk_may_ask_and_lead_but_asserts_nothing() -> No
 
 
 def test_nothing_of_an_old_copy_counts_not_even_its_candidacy() -> None:
-    """It may have forgotten a vote, and would count itself for the same term again."""
+    """It may have forgotten a vote, and could then vote for itself in the same term."""
     durable_positions = PositionTable()
     durable_positions.record(101, LIFE, 5, 60)
     made = admission(durable_positions=durable_positions)
@@ -121,7 +122,7 @@ def test_a_removed_disk_is_not_heard_but_answered() -> None:
 
 
 def test_a_node_that_came_later_than_this_log_may_ask_and_lead() -> None:
-    """Catalogue row 22. Planted bug: hearing members only; a follower that lags is lost once a new member leads."""
+    """Catalogue row 22. Planted bug: accepting only members, which strands a lagging follower if a new member leads."""
     made = admission()
     newer = sender(5)
     assert heard(made, newer, ASSERTIONS + REQUESTS) == types(REQUESTS)
@@ -145,7 +146,10 @@ def test_who_has_not_been_told_the_clusters_id_yet_is_judged_by_its_disk() -> No
 
 @pytest.mark.parametrize("known", [UNFORMED, roster()])
 def test_a_stranger_without_a_cluster_may_not_even_ask(known: Roster) -> None:
-    """It cannot lead here, and its log is another one. Planted bug: hearing it; "two leaders" ends this process."""
+    """It cannot be this cluster's leader, and its log is unrelated.
+
+    Planted bug: accepting its messages, which makes this process exit with "two leaders".
+    """
     assert heard(admission(known), sender(7, cluster=""), ASSERTIONS + REQUESTS) == []
 
 
@@ -162,7 +166,7 @@ def test_a_member_that_is_not_bound_yet_is_heard_and_remembered_for_the_binding(
 
 
 def test_a_membership_changes_the_judgement_of_the_same_sender() -> None:
-    """Planted bug: keeping what was judged by the membership before."""
+    """Planted bug: keeping the cached decision from the previous membership."""
     made = admission(roster(unbound=(1,)))
     assert made.trust_of(sender(1, disk=999)) is PeerTrust.MEMBER
     made.membership_changed(MEMBERS, INDEX + 1, roster())
@@ -179,12 +183,13 @@ def test_notices_are_sent_once_a_second_and_not_for_what_may_be_taken_back() -> 
     assert made.notice_for(wiped, 2 * NS_PER_S, is_committed=True) is not None
 
 
-# What a node does that is told so.
+# How a node reacts to a notice.
 
 
 def test_who_is_taken_for_too_old_hears_it_at_once_and_says_again_what_it_understands() -> None:
-    """Something that its predecessor sent came late. Planted bug: waiting for the newest membership to be committed,
-    which may need this very node.
+    """A delayed frame from the sender's previous process makes the sender look too old.
+
+    Planted bug: withholding the notice until the newest membership is committed, which may require this same node.
     """
     made = admission()
     in_use = roster()._replace(versions=versions.NEWEST)
@@ -220,14 +225,14 @@ def test_a_node_that_is_not_listened_to_neither_stands_nor_votes_but_follows() -
 
 
 def test_a_notice_to_a_predecessor_or_of_an_older_membership_says_nothing() -> None:
-    """A follower that lags has not heard that this disk was admitted. Planted bug: believing any notice."""
+    """A lagging follower may not know yet that this disk was admitted. Planted bug: accepting every notice."""
     assert not told(admission(), instance_id=LIFE - 1).is_silenced
     assert not told(admission(), index=INDEX).is_silenced
     assert told(admission(), index=INDEX, reason=ExclusionReason.OLD_COPY).is_silenced
 
 
 def test_a_later_membership_that_knows_the_disk_well_ends_it() -> None:
-    """Planted bug: silenced for ever."""
+    """Planted bug: the node stays silenced forever."""
     made = told(admission())
     made.membership_changed(MEMBERS, INDEX + 5, roster())
     assert made.is_silenced
@@ -244,21 +249,22 @@ def test_an_old_copy_stays_one_while_the_process_lives() -> None:
 
 
 def test_a_node_that_its_own_log_removes_goes_on_until_that_is_said_to_be_committed() -> None:
-    """Before, the others may need its log (thesis §4.2.2). Planted bug: silenced at once; where the entry is truncated
-    it would stay so for ever.
+    """Until the removal is committed, the other nodes may need its log (thesis §4.2.2).
+
+    Planted bug: silencing the node immediately. If the entry is then truncated, it stays silenced forever.
     """
     made = admission()
     without_me = roster()._replace(retired=(log_id_text(100),))
     made.membership_changed(Membership((1, 2)), INDEX + 1, without_me, roster())
     assert not made.is_silenced
-    made.membership_changed(Membership((1, 2)), INDEX + 1, roster(), roster())  # the details follow later
+    made.membership_changed(Membership((1, 2)), INDEX + 1, roster(), roster())  # the roster is updated later
     assert not made.is_silenced
     told(made, index=INDEX + 1, reason=ExclusionReason.REMOVED)
     assert made.is_silenced
 
 
 def test_a_node_that_its_own_committed_log_removes_needs_nobody_to_tell_it() -> None:
-    """After a restart perhaps nobody does. Planted bug: only a notice silences."""
+    """After a restart, it may never receive a notice. Planted bug: only a notice silences a node."""
     made = admission()
     made.membership_changed(Membership((1, 2)), INDEX + 1, roster()._replace(retired=(log_id_text(100),)))
     assert made.is_silenced
@@ -266,7 +272,7 @@ def test_a_node_that_its_own_committed_log_removes_needs_nobody_to_tell_it() -> 
 
 
 def test_an_old_copy_is_unmasked_by_a_promise_that_is_heard_of_later() -> None:
-    """Planted bug: the judgement of its first frame stands."""
+    """Planted bug: the decision made for its first frame is never revised."""
     table = PositionTable()
     made = admission(durable_positions=table)
     old = sender(1)
@@ -286,7 +292,7 @@ def test_a_removal_that_was_taken_back_silences_nobody() -> None:
 
 
 def test_a_node_finds_in_its_own_log_that_its_disk_is_another_one() -> None:
-    """It could count a vote of its own that its former disk has given to somebody else."""
+    """Otherwise, it could vote for itself in a term in which it voted for another node before the disk was replaced."""
     made = admission()
     known = roster()
     other = known.members[0]._replace(log_id=log_id_text(999))

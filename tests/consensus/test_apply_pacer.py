@@ -1,4 +1,4 @@
-"""Steps towards storage: nobody who waits or reads here is kept waiting, and a quiet node is woken seldom."""
+"""Tests of batching entries for storage: waiting clients are never delayed, and an idle node rarely wakes storage."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_who_waits_gets_it_at_once_and_the_next_commit_waits_again() -> None:
 
 
 def test_a_read_index_that_is_not_committed_here_yet_is_sent_when_it_is() -> None:
-    """Planted bug: the hurry is over with the next commit, and the read waits for a step."""
+    """Planted bug: the next commit cancels the expedite request, so the read waits for the batching delay."""
     harness = PacerHarness()
     harness.steps.expedite(13)
     harness.commit(12, at_ns=1)
@@ -73,7 +73,7 @@ def test_where_clients_read_nothing_waits() -> None:
 
 
 def test_what_storage_had_no_room_for_follows_without_another_step() -> None:
-    """Planted bug: a new step for the rest makes a replay after a crash last for minutes."""
+    """Planted bug: the remaining entries are delayed again, so that a replay after a crash takes minutes."""
     harness = PacerHarness(window_bytes=1_000)
     harness.commit(100, at_ns=0)
     harness.commit(100, at_ns=APPLY_DELAY_NS)

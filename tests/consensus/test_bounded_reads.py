@@ -1,4 +1,4 @@
-"""Bounded reads: answered at once and alone while a confirmed read index is young enough, refused when it is not."""
+"""Tests of bounded reads, which are served locally while a confirmed read index is recent enough, or else refused."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from vaultdb.wire import ipc
 
 
 class PartitionedCluster(Cluster):
-    """Nodes of different sides do not reach each other, and no connection breaks."""
+    """A cluster that drops frames between the sides of a partition, without closing any connection."""
 
     sides: tuple[set[NodeId], ...] = ()
 
@@ -32,7 +32,7 @@ def cluster(tmp_path: Path) -> Iterator[PartitionedCluster]:
 
 
 def ask(member: Member, batch: int, max_staleness_ms: int) -> list[list[Any]]:
-    """The answer of this very turn, if there is one."""
+    """Submit a bounded read, run one loop iteration, and return the replies so far."""
     member.ask_read(batch, max_staleness_ms)
     member.turn()
     return member.answers_to(batch)
@@ -54,15 +54,17 @@ def test_the_first_waits_for_a_leader_and_the_next_are_answered_alone(cluster: P
     [[kind, _, _, again, age_ms]] = ask(follower, 3, 500)
     assert (kind, again) == (ipc.READ_STATE, index)
     assert 100 <= age_ms <= 200
-    assert not cluster.network  # young enough: nobody was asked
+    assert not cluster.network  # the index is recent enough, so no message was sent
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_a_node_that_is_cut_off_answers_until_its_last_confirmation_is_too_old(
     cluster: PartitionedCluster, role: str
 ) -> None:
-    """The leader goes on believing in itself for a while. Planted bugs: an age that counts from hearing a heartbeat;
-    a leader whose own commit index is always fresh.
+    """An isolated leader still considers itself the leader for a while.
+
+    Planted bugs: measuring the age from the last heartbeat received; a leader that always treats its own commit index
+    as fresh.
     """
     leader = cluster.elect()
     node = leader if role == "leader" else cluster.follower()
@@ -90,7 +92,7 @@ def test_a_refusal_comes_as_soon_as_an_answer_could_not_help_any_more(cluster: P
     leader = cluster.elect()
     cluster.isolated = {leader.node.id}
     assert ask(leader, 1, 100) == []
-    cluster.run(160)  # and the time that it takes to look for those whose time is up
+    cluster.run(160)  # includes the interval between timeout checks
     [[kind, _, _, code, _, retry_after_s]] = leader.answers_to(1)
     assert (kind, code, retry_after_s) == (ipc.REJECTED, "too_stale", 1)
 
@@ -101,7 +103,7 @@ def test_without_a_known_leader_it_is_refused_at_once(cluster: PartitionedCluste
 
 
 def test_a_suspended_machine_is_not_young(cluster: PartitionedCluster) -> None:
-    """The clock of ticks stood still, the others' did not."""
+    """The node's tick clock stopped during the suspend, while the clocks of the other nodes kept running."""
     cluster.elect()
     follower = cluster.follower()
     ask(follower, 1, 500)
@@ -125,16 +127,18 @@ def test_while_they_come_in_the_index_is_renewed_and_nobody_waits(cluster: Parti
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_no_answer_is_older_than_it_says(tmp_path: Path, seed: int) -> None:
-    """Whatever was committed anywhere, longer ago than the age, lies below the index; with any node as the leader on
-    the wrong side of a partition, with a follower or alone, and frames that stayed on the way.
+    """The read index covers every entry that was committed anywhere longer ago than the reported age.
 
-    Planted bug: the index that a node has heard of, as old as its last word from a leader.
+    The test partitions any leader into a minority, alone or with a follower, and delivers delayed frames.
+
+    Planted bug: returning the commit index that the node knows, with the time since the leader's last message as its
+    age.
     """
     cluster = PartitionedCluster(5, tmp_path, seed)
     cluster.elect()
     rng, batch, answered = cluster.rng, 0, 0
     committed: list[tuple[int, int]] = []
-    """(when, the highest commit index by then)."""
+    """Pairs of a time and the highest commit index at that time."""
     questions: dict[int, Member] = {}
     for _ in range(25):
         kept = list(cluster.network)

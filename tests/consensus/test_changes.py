@@ -1,4 +1,4 @@
-"""Requests about members: what is proposed for them, and what is refused with which sentence."""
+"""Tests of membership change requests: the changes that they produce, and the error messages for invalid ones."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ def plan(*argument: Any) -> changes.PlannedChange:
 
 
 def test_a_node_of_the_leaders_configuration_is_added_as_it_stands_there() -> None:
-    """Else the leader would put it back to its file's address at once, although the change was answered as done.
+    """Otherwise, the leader would report success and then immediately revert to the address in its configuration.
 
-    Planted bug: not looking at the configuration.
+    Planted bug: ignoring the configuration.
     """
     node = 7
     listed = {node: RosterMember("other", "h7", 20_071, 20_072, 20_073)}
@@ -50,7 +50,7 @@ def test_a_new_node_becomes_a_learner_under_an_id_that_was_never_used() -> None:
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "127.9.9.9", "::1", "localhost"])
 def test_a_node_that_only_its_own_machine_reaches_joins_none_of_other_machines(host: str) -> None:
-    """`node --join` without --host. Caught: it became a learner that no leader could ever reach."""
+    """This happens with `node --join` without --host. Caught: the node became a learner that no leader could reach."""
     with pytest.raises(BadRequest, match="--host"):
         plan({**ADD, "host": host})
     local = ROSTER._replace(members={n: member._replace(host="127.0.0.1") for n, member in ROSTER.members.items()})
@@ -78,7 +78,7 @@ def test_several_changes_go_together() -> None:
 
 
 def test_a_removed_members_id_may_be_given_again_and_its_old_disk_is_retired() -> None:
-    """The roster may not have been pruned yet. Planted bug: the former log id stays bound to the new node."""
+    """The roster may not have been pruned yet. Planted bug: the old log id stays bound to the new node."""
     planned = changes.plan([{**ADD, "id": 1}], Membership((0,)), ROSTER)
     assert planned.changes == [Change(ChangeKind.LEARNER, 1)]
     assert planned.roster.members[1].log_id == ""

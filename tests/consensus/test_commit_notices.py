@@ -1,4 +1,4 @@
-"""Who hears of a commit, and when: each message that tells only of a commit wakes two processes."""
+"""Tests of when followers learn of a commit. Each message that carries only a commit index wakes two processes."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 @pytest.fixture
 def asked(cluster: Cluster) -> Member:
-    """A follower whose client has written, and the message about the commit is all that can be on the way."""
+    """Return a follower whose write has just been committed. Only the commit notifications can still be pending."""
     follower = cluster.follower()
     follower.propose(1)
     cluster.step(0)
@@ -34,7 +34,7 @@ def other(cluster: Cluster, asked: Member) -> Member:
 
 
 def test_the_node_whose_client_waits_hears_at_once_and_the_others_within_5_ms(cluster: Cluster, asked: Member) -> None:
-    """Planted bugs: everybody hears at once; the others wait for a heartbeat."""
+    """Planted bugs: all followers are notified immediately; the other followers wait for a heartbeat."""
     leader, patient = cluster.leader(), other(cluster, asked)
     assert leader is not None
     assert asked.committed_batches() == [(asked.node.id, 1)]
@@ -53,7 +53,7 @@ def test_the_next_entries_tell_it_sooner(cluster: Cluster, asked: Member) -> Non
 
 
 def test_a_read_index_brings_the_commit_with_it(cluster: Cluster, asked: Member) -> None:
-    """Planted bug: the read waits for its index until the others are told of the commit."""
+    """Planted bug: the read waits for its index until the delayed commit notification is sent."""
     patient = other(cluster, asked)
     patient.ask_read(2)
     cluster.step(0)

@@ -1,4 +1,4 @@
-"""Two lines for whatever lasts: when it begins, and when it ends."""
+"""Tests that a lasting condition is logged twice: when it begins, and when it ends."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A full disk, here and there: writes are refused with 507, all else goes on, and nobody needs a hand (row 33)."""
+"""Tests of full disks (catalogue row 33).
+
+Writes are refused with status 507, everything else keeps working, and the nodes recover without an operator.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 class Forwards:
-    """How many forwards the nodes have sent since this was made."""
+    """Counts the Forward messages that the nodes send after this object is created."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.total = 0
@@ -49,7 +52,7 @@ def disk_space_of(member: Member, free_bytes: int) -> DiskSpaceMonitor:
 
 
 def append(term: int, *entries: tuple[int, EntryKind]) -> Append:
-    """With (term, kind) of its entries."""
+    """Return an Append whose entries have the given (term, kind) pairs."""
     listed = [Entry(entry_term, index, kind, b"") for index, (entry_term, kind) in enumerate(entries, 1)]
     return Append(1, 0, term, 0, 0, 0, listed)
 
@@ -64,9 +67,9 @@ def refusals(member: Member, batch: int) -> list[str]:
 
 
 def test_a_full_leader_lets_another_one_lead(cluster: Cluster) -> None:
-    """Writes through the others wait for the new leader and are not refused; the full node refuses its own at once.
+    """Writes through other nodes wait for the new leader, while the full node immediately refuses its own writes.
 
-    Planted bug: handing over to a full node.
+    Planted bug: transferring leadership to a full node.
     """
     leader = cluster.leader()
     assert leader is not None
@@ -85,10 +88,10 @@ def test_a_full_leader_lets_another_one_lead(cluster: Cluster) -> None:
 
 
 def test_without_room_anywhere_writes_are_refused_and_reads_go_on(cluster: Cluster) -> None:
-    """Also after the leader died. With room again writes go on by themselves.
+    """Reads also work after the leader has died. Writes resume automatically once there is space.
 
-    Planted bugs: a full follower that takes no empty entries either (the next leader never commits in its term, so no
-    read is answered); one that never looks again.
+    Planted bugs: a full follower also rejects empty entries, so the next leader never commits in its term and serves no
+    reads; a full node never rechecks its disk.
     """
     follower = cluster.follower()
     follower.propose(1)
@@ -128,7 +131,8 @@ def test_a_full_follower_falls_behind_and_comes_back(cluster: Cluster) -> None:
         cluster.run(100)
     assert follower.committed_batches() == []
     assert len(leader.committed_batches()) == 10
-    follower.disk_free_bytes = RESERVE  # enough to follow, and too little for clients: it would soon be full again
+    # This is enough to replicate, but not to accept writes, which would soon fill the disk again.
+    follower.disk_free_bytes = RESERVE
     cluster.run(500)
     follower.propose(20)
     cluster.run(50)
@@ -143,7 +147,7 @@ def test_a_full_follower_falls_behind_and_comes_back(cluster: Cluster) -> None:
 
 
 def test_a_leader_does_not_propose_what_too_few_have_room_for(cluster: Cluster) -> None:
-    """It would end as unknown. Planted bug: asking only the own disk."""
+    """The outcome of such a write would be unknown. Planted bug: the leader checks only its own disk."""
     leader = cluster.leader()
     assert leader is not None
     followers = [member for member in cluster.members if member is not leader]
@@ -182,7 +186,9 @@ def test_what_is_full_is_known_on_a_new_connection(cluster: Cluster) -> None:
 def test_what_waits_while_a_full_leader_hands_over_is_written_by_the_next(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted bugs: sending it back, so that it comes again and again; refusing it as full once another one leads."""
+    """Planted bugs: returning the proposal to its origin, which forwards it repeatedly; refusing it for lack of space
+    once another node leads.
+    """
     leader, other = cluster.leader(), cluster.follower()
     assert leader is not None
     followers = [member for member in cluster.members if member is not leader]
@@ -206,8 +212,10 @@ def test_what_waits_while_a_full_leader_hands_over_is_written_by_the_next(
 
 
 def test_a_full_leader_that_nobody_can_follow_decides(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One voter has room, and does not catch up. Planted bug: answering for ever that another one should be asked: the
-    proposal goes to and fro in every turn, and is never refused.
+    """The only voter with free space does not catch up.
+
+    Planted bug: always replying that another node should be tried. The proposal then bounces back and forth in every
+    iteration, and is never refused.
     """
     leader = cluster.leader()
     assert leader is not None
@@ -228,12 +236,12 @@ def test_a_full_leader_that_nobody_can_follow_decides(cluster: Cluster, monkeypa
     cluster.run(1_500)
     assert leader.raft.role is Role.LEADER
     assert [refusals(slow, batch) for batch in range(1, 51)] == [["insufficient_storage"]] * 50
-    assert prompt >= 35  # what comes while it does not try to hand over does not wait
+    assert prompt >= 35  # between transfer attempts, proposals are refused immediately
     assert forwards.total <= 60
 
 
 def test_who_is_not_known_to_match_is_no_successor(cluster: Cluster) -> None:
-    """Planted bug: handing over to it, while proposals wait for nothing."""
+    """Planted bug: attempting a transfer to that node, which delays proposals needlessly."""
     leader = cluster.leader()
     assert leader is not None
     slow, full = (member for member in cluster.members if member is not leader)
@@ -252,9 +260,10 @@ def test_who_is_not_known_to_match_is_no_successor(cluster: Cluster) -> None:
 def test_a_leader_that_takes_nothing_is_not_asked_in_every_turn(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its disk has stalled, and nobody can follow it. Planted bugs: forwarding what it refused at once again, so that
-    it is never parked when those whose time is up are looked for; a leader that hands over again without a pause, and
-    holds what was forwarded all the time.
+    """The leader's disk has stalled, and no other node can take over.
+
+    Planted bugs: a refused proposal is forwarded again immediately, so the timeout check never finds it parked; the
+    leader retries the transfer without a pause, and so holds forwarded proposals indefinitely.
     """
     leader = cluster.leader()
     assert leader is not None
@@ -267,14 +276,14 @@ def test_a_leader_that_takes_nothing_is_not_asked_in_every_turn(
     forwards = Forwards(monkeypatch)
     others[0].propose(1)
     wait_ms = leader.node.config.api.leader_wait_ms
-    cluster.run(wait_ms + 1_500)  # the last try to hand over takes its time
+    cluster.run(wait_ms + 1_500)  # allow for the last transfer attempt
     assert leader.raft.role is Role.LEADER
     assert refusals(others[0], 1) == ["unavailable"]
     assert 0 < forwards.total <= wait_ms // 100 + 5
 
 
 def test_a_word_that_got_lost_is_said_again(cluster: Cluster) -> None:
-    """Planted bug: telling of changes only."""
+    """Planted bug: a node reports its disk space only when the state changes."""
     leader, follower = cluster.leader(), cluster.follower()
     assert leader is not None
     follower.disk_free_bytes = 0
@@ -302,13 +311,14 @@ def test_what_a_peer_said_is_forgotten_with_its_connection(cluster: Cluster) -> 
     gone.kill()
     cluster.run(20)
     assert leader.driver.status()["disk_full"] is False
-    leader.disk_free_bytes = RESERVE  # leads on, and has room
+    leader.disk_free_bytes = RESERVE  # it remains the leader, and has space
     assert leader.driver._disk_space.full == {full.node.id}
 
 
 def test_reads_go_on_after_a_leader_of_full_nodes_was_replaced(cluster: Cluster) -> None:
-    """What its followers dropped stands before its no-op. It has room itself. Planted bug: a full node that takes no
-    commands at all.
+    """The leader has space, but the entries that its followers dropped precede its no-op.
+
+    Planted bug: a full node accepts no commands at all.
     """
     leader = cluster.leader()
     assert leader is not None
@@ -317,13 +327,14 @@ def test_reads_go_on_after_a_leader_of_full_nodes_was_replaced(cluster: Cluster)
             member.disk_free_bytes = RESERVE // 2 - 1
             cluster.isolated.add(member.node.id)
     leader.propose(0)
-    cluster.run(150)  # appended by a leader that has not heard of the full disks
+    cluster.run(150)  # the leader appends it before it learns of the full disks
     cluster.isolated.clear()
     last_index = leader.raft.last_index
     assert leader.raft.commit_index < last_index
     leader.kill()
     leader.start()
-    next(member for member in cluster.members if member is not leader).kill()  # the other one cannot win alone
+    # Without this node, the other follower cannot win an election.
+    next(member for member in cluster.members if member is not leader).kill()
     cluster.until(lambda: cluster.leader() is leader)
     leader.ask_read(9)
     cluster.run(500)
@@ -332,10 +343,11 @@ def test_reads_go_on_after_a_leader_of_full_nodes_was_replaced(cluster: Cluster)
 
 
 def test_reads_go_on_at_a_node_that_was_the_first_to_see_the_full_disk(cluster: Cluster) -> None:
-    """One disk under all of them fills at once, with writes in progress. Who looked first has dropped what the others
-    committed, and gets it when nobody can write any more.
+    """A disk shared by all nodes fills up while writes are in flight. The node that notices first drops entries that
+    the others commit, and receives them once the cluster refuses new writes.
 
-    Planted bug: holding it back below a quarter of the reserve, so that its storage never gets to the read index.
+    Planted bug: it also rejects these entries below a quarter of the reserve, so its storage never reaches the read
+    index.
     """
     leader, first = cluster.leader(), cluster.follower()
     assert leader is not None
@@ -355,7 +367,7 @@ def test_reads_go_on_at_a_node_that_was_the_first_to_see_the_full_disk(cluster: 
 
 
 def test_a_full_node_that_the_others_leave_behind_says_so_at_once(cluster: Cluster) -> None:
-    """Planted bug: telling storage to wait for an index that it cannot reach."""
+    """Planted bug: making storage wait for an index that it cannot reach."""
     leader, full = cluster.leader(), cluster.follower()
     assert leader is not None
     full.disk_free_bytes = 12 * limits.MIB
@@ -375,7 +387,7 @@ def test_a_full_node_that_the_others_leave_behind_says_so_at_once(cluster: Clust
 
 
 def test_what_is_taken_while_nobody_writes_leaves_as_much_to_the_others(cluster: Cluster) -> None:
-    """Of what is above a sixteenth of the reserve, until the next look at the disk: here a third, for three nodes."""
+    """Until the next disk check, each of the three nodes may use a third of the space above 1/16 of the reserve."""
     member = cluster.members[0]
     voters = (tuple(other.node.id for other in cluster.members),)
     space = disk_space_of(member, RESERVE // 16 + 3_000)
@@ -391,7 +403,10 @@ def test_what_is_taken_while_nobody_writes_leaves_as_much_to_the_others(cluster:
 
 
 def test_what_a_full_disk_takes(cluster: Cluster) -> None:
-    """Commands of earlier terms down to a quarter of the reserve; of an append, what stands before that."""
+    """A full node accepts commands of earlier terms while a quarter of the reserve is free.
+
+    An append is truncated at the first entry that the node does not accept.
+    """
     command, noop = EntryKind.COMMAND, EntryKind.NOOP
     mixed = append(3, (2, command), (3, noop), (3, command))
     member = cluster.members[0]
@@ -406,7 +421,7 @@ def test_what_a_full_disk_takes(cluster: Cluster) -> None:
 
 
 def test_a_state_that_is_here_already_is_installed(cluster: Cluster) -> None:
-    """It frees the disk; only fetching another one would fill it. Planted bug: dropping both."""
+    """Installing a snapshot frees space, and only fetching another one would use more. Planted bug: dropping both."""
     low = disk_space_of(cluster.members[0], 0)
     done = InstallSnapshot(1, 0, 3, 1000, 3, b"")
     manifest = Manifest(cluster="local", node=1, index=1000, revision=1, clock_ms=1).document()

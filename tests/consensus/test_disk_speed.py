@@ -1,4 +1,4 @@
-"""A disk that is slow: how that is noticed, what the driver does about it, and what it leaves alone."""
+"""Tests of how a slow disk is detected, and when the driver transfers leadership because of it."""
 
 from __future__ import annotations
 
@@ -16,14 +16,17 @@ from vaultdb.runtime.clock import NS_PER_MS
 
 
 class Disk:
-    """A DiskSpeedMonitor in a loop that turns ten times a second."""
+    """A DiskSpeedMonitor that is updated ten times a second."""
 
     def __init__(self) -> None:
         self.speed = DiskSpeedMonitor("node1")
         self.now_ms = 1_000
 
     def run(self, ms: int, sync_ms: float | None = None, busy_ms: float = 0) -> int:
-        """`sync_ms`: a sync of this length ends in every turn. Returns how many writes were wanted."""
+        """Run for `ms`, and return how many syncs the monitor requested.
+
+        If `sync_ms` is given, a sync of that duration completes in every iteration.
+        """
         wanted = 0
         for _ in range(ms // 100):
             self.now_ms += 100
@@ -77,7 +80,7 @@ def test_a_write_that_does_not_end_makes_the_disk_slow_at_once() -> None:
 
 
 def test_an_idle_log_is_written_until_the_disk_is_known_to_be_quick() -> None:
-    """Planted bug: without that, a cluster that nobody writes to calls the disk slow for ever."""
+    """Planted bug: without these writes, an idle cluster reports the disk as slow forever."""
     disk = Disk()
     assert disk.run(10_000, 1) + disk.run(10_000) == 0
     disk.run(3_000, 300)
@@ -94,7 +97,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def write(cluster: Cluster, ms: int, until: Callable[[], bool] = lambda: False) -> None:
-    """A client writes to the leader every 100 ms."""
+    """Write to the leader every 100 ms, for `ms` or until `until` returns true."""
     for batch in range(cluster.now_ns, cluster.now_ns + ms // 100):
         if until():
             return
@@ -134,7 +137,7 @@ def test_leadership_stays_where_all_disks_are_slow(cluster: Cluster) -> None:
 
 
 def test_leadership_does_not_return_to_a_slow_disk_when_its_successor_stops(cluster: Cluster) -> None:
-    """Planted bug: a leader that stops hands over to the node with the lowest id of those that hold everything."""
+    """Planted bug: a stopping leader transfers leadership to the up-to-date node with the lowest id."""
     leader = cluster.elect()
     leader.sync_ms = 300
     write(cluster, 9_000, until=other_leads(cluster, leader))
@@ -153,7 +156,7 @@ def test_a_leader_leaves_again_only_after_a_pause(cluster: Cluster) -> None:
     write(cluster, 1_000)
     successor = cluster.leader()
     assert successor is not None
-    leader.sync_ms = 0  # or it would not catch up in time
+    leader.sync_ms = 0  # otherwise it would not catch up in time
     successor.raft.transfer_leadership(leader.node.id)
     write(cluster, 1_000, until=lambda: cluster.leader() is leader)
     leader.sync_ms = 300

@@ -1,4 +1,7 @@
-"""The driver with real cores and logs: the three outcomes of a write hold through every change of leader."""
+"""Tests of the driver with real Raft cores and logs.
+
+A write is committed, refused, or has an unknown outcome, and the reported outcome must stay true across leader changes.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,7 @@ def test_all_that_waits_becomes_one_entry(cluster: Cluster) -> None:
 
 
 def test_proposals_wait_for_the_first_leader(cluster: Cluster) -> None:
-    """A request that comes before the election is over is served, not refused."""
+    """A request that arrives before the election has finished is served, not refused."""
     cluster.members[0].propose(1)
     cluster.elect()
     cluster.run(100)
@@ -63,7 +66,10 @@ def test_proposals_wait_for_the_first_leader(cluster: Cluster) -> None:
 
 
 def test_without_a_quorum_proposals_and_reads_are_refused_in_bounded_time(cluster: Cluster) -> None:
-    """Two of three gone: the survivor, leader or not, says 503 within leader_wait_ms. Nothing of it happens later."""
+    """With two of three nodes down, the survivor returns 503 within leader_wait_ms, even if it is the leader.
+
+    The refused write is never committed later.
+    """
     leader = cluster.elect()
     for member in cluster.members:
         if member is not leader:
@@ -85,7 +91,7 @@ def test_without_a_quorum_proposals_and_reads_are_refused_in_bounded_time(cluste
 
 
 def test_a_node_that_no_leader_speaks_to_says_what_to_do(cluster: Cluster) -> None:
-    """It was taken out before anything reached it. Planted bug: it tells of an election, for ever."""
+    """The node was removed before it received any entries. Planted bug: it reports an election in progress forever."""
     cluster.elect()
     stranger = cluster.join(3)
     stranger.ask_read(1)
@@ -130,7 +136,7 @@ def test_a_proposal_that_the_dead_leader_had_replicated_is_not_sent_again(cluste
 
 
 def test_what_a_snapshot_may_have_brought_is_not_sent_again(cluster: Cluster) -> None:
-    """The log that would tell is gone. Caught: the next leader was sent it a second time."""
+    """The log entries that would show the outcome are gone. Caught: the proposal was resent to the next leader."""
     leader = cluster.elect()
     follower = cluster.follower()
     follower.propose(1)
@@ -155,10 +161,9 @@ def test_a_deposed_leader_proposes_its_lost_entries_anew(cluster: Cluster) -> No
 
 
 def wake_after_election(cluster: Cluster) -> tuple[Member, Member, list[tuple[int, int, bytes]]]:
-    """Stop the leader with a forward of its term in its socket; run the others until that proposal is with the next
-    one.
+    """Pause the leader with a forward in its socket, and run the other nodes until they resend it to the new leader.
 
-    Returns the stopped leader, the follower whose proposal it is, and what lies in the leader's socket.
+    Return the paused leader, the follower that made the proposal, and the frames queued in the old leader's socket.
     """
     old = cluster.elect()
     survivors = [member for member in cluster.members if member is not old]
@@ -188,9 +193,10 @@ def wake_after_election(cluster: Cluster) -> tuple[Member, Member, list[tuple[in
 
 @pytest.mark.parametrize("seed", range(6))
 def test_a_leader_that_slept_through_its_term_refuses_in_the_term_of_the_forward(tmp_path: Path, seed: int) -> None:
-    """One drain of its socket holds a forward of its old term and the messages of the new one.
+    """The old leader reads a forward of its old term and messages of the new term in the same iteration.
 
-    Planted bug: naming its present term in the refusal parks what the next leader has got already; it happens twice.
+    Planted bug: the refusal names the current term. The origin then resends a proposal that the new leader already has,
+    and it is committed twice.
     """
     cluster = Cluster(3, tmp_path, seed)
     old, follower, waiting = wake_after_election(cluster)
@@ -211,7 +217,7 @@ def test_a_leader_that_slept_through_its_term_refuses_in_the_term_of_the_forward
 
 @pytest.mark.parametrize("verdict", [REFUSED_BUSY, REFUSED_LEADER])
 def test_a_late_refusal_of_an_earlier_term_says_nothing(tmp_path: Path, verdict: int) -> None:
-    """Planted bug: taking BUSY of any term tells the client that nothing happened, and then it commits."""
+    """Planted bug: BUSY is accepted from any term, so the client gets a refusal for a write that then commits."""
     cluster = Cluster(3, tmp_path)
     old, follower, _ = wake_after_election(cluster)
     say(follower, old, ForwardAnswer(old.raft.term, [(1, 1, verdict)]))
@@ -222,7 +228,7 @@ def test_a_late_refusal_of_an_earlier_term_says_nothing(tmp_path: Path, verdict:
 
 
 def test_a_forward_of_another_term_is_never_proposed(cluster: Cluster) -> None:
-    """Its origin may have sent it again since. Planted bug: a leader that takes forwards of any term."""
+    """Its origin may have resent it in the meantime. Planted bug: a leader that accepts forwards of any term."""
     leader = cluster.elect()
     follower = cluster.follower()
     before = leader.raft.last_index
@@ -233,7 +239,7 @@ def test_a_forward_of_another_term_is_never_proposed(cluster: Cluster) -> None:
 
 
 def test_a_node_that_does_not_lead_refuses_forwards_at_once_and_in_their_term(cluster: Cluster) -> None:
-    """Planted bug: keeping them. The origin waits for an answer, and they are never let go of."""
+    """Planted bug: keeping the forwards, so that they are never freed and their origin waits for a reply."""
     leader = cluster.elect()
     refuser, origin = (member for member in cluster.members if member is not leader)
     cluster.network.clear()
@@ -244,7 +250,10 @@ def test_a_node_that_does_not_lead_refuses_forwards_at_once_and_in_their_term(cl
 
 
 def test_a_forward_that_did_not_leave_is_sent_again_in_the_same_term(cluster: Cluster) -> None:
-    """The queue to the leader was full. Planted bug: leaving it as sent answers the client at its deadline only."""
+    """The send queue to the leader was full.
+
+    Planted bug: the proposal stays marked as sent, so the client gets no reply until its deadline.
+    """
     cluster.elect()
     follower = cluster.follower()
     follower.propose(1)
@@ -256,9 +265,9 @@ def test_a_forward_that_did_not_leave_is_sent_again_in_the_same_term(cluster: Cl
 
 
 def test_a_leader_whose_disk_hangs_hands_over_and_takes_no_proposals(cluster: Cluster) -> None:
-    """Within half a second of its being noticed another node leads, and what waited is served by it.
+    """Within half a second after the stall is detected, another node is the leader and commits the waiting proposal.
 
-    Planted bug: a stalled leader that stays until its process gives the disk up.
+    Planted bug: a stalled leader keeps its role until its process gives up on the disk.
     """
     leader = cluster.elect()
     cluster.run(200)
@@ -272,7 +281,7 @@ def test_a_leader_whose_disk_hangs_hands_over_and_takes_no_proposals(cluster: Cl
 
 
 def test_a_node_alone_with_a_disk_that_hangs_says_so(tmp_path: Path) -> None:
-    """There is nobody to hand over to: what waits is refused with the reason, and nothing ends as unknown."""
+    """No other node can take over, so waiting writes are refused with the reason, and none has an unknown outcome."""
     cluster = Cluster(1, tmp_path)
     leader = cluster.elect()
     cluster.run(200)
@@ -288,7 +297,7 @@ def test_a_node_alone_with_a_disk_that_hangs_says_so(tmp_path: Path) -> None:
 
 
 def test_a_leader_whose_disk_is_slower_than_the_others_says_busy(cluster: Cluster) -> None:
-    """What a majority has committed but its own disk has not is bounded too."""
+    """The backlog of entries that a majority has committed but the leader has not synced is bounded too."""
     leader = cluster.elect()
     leader.syncs = False
     big = pack([[1, [1, [b"k", b"v" * limits.MIB]]]])
@@ -314,7 +323,7 @@ def test_a_storage_that_is_away_does_not_grow_the_logs_memory(tmp_path: Path) ->
 
 
 def test_the_log_is_never_cut_above_what_storage_has_on_disk(cluster: Cluster) -> None:
-    """Applied is not enough: a crash of storage takes it back. Planted bug: cutting at the applied index."""
+    """Applied entries can still be lost if storage crashes. Planted bug: compacting the log at the applied index."""
     leader = cluster.elect()
     payload = pack([[1, [1, [b"k", b"v" * 30_000]]]])
     leader.flushed = 5
@@ -327,7 +336,10 @@ def test_the_log_is_never_cut_above_what_storage_has_on_disk(cluster: Cluster) -
 
 
 def test_a_new_connection_begins_with_a_probe(cluster: Cluster) -> None:
-    """What was on the old one may be lost. Planted bug: ignoring the event leaves the gap to the next heartbeats."""
+    """Messages on the old connection may have been lost.
+
+    Planted bug: ignoring the reconnect, which leaves the gap until the next heartbeats.
+    """
     leader = cluster.elect()
     follower = cluster.follower()
     leader.propose(1)
@@ -340,7 +352,10 @@ def test_a_new_connection_begins_with_a_probe(cluster: Cluster) -> None:
 
 
 def test_status_tells_since_when_a_peer_is_away(cluster: Cluster) -> None:
-    """Promise: commands can say for how long a node has been down; one that is connected, or never was, has no time."""
+    """Promise: commands can show how long a node has been down.
+
+    No duration is reported for a peer that is connected or has never been connected.
+    """
     leader, follower = cluster.elect(), cluster.follower()
 
     def away_ms() -> list[int | None]:
@@ -357,14 +372,14 @@ def test_status_tells_since_when_a_peer_is_away(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in (0, *range(2, 8)))])
 def test_whole_drivers_in_chaos(tmp_path: Path, seed: int) -> None:
-    """Pauses, one-sided breaks, slow disks, full queues, storage restarts: see `chaos`."""
+    """Runs with pauses, one-way disconnects, slow disks, full queues and storage restarts. See `chaos`."""
     run = Run(seed, tmp_path)
     assert run.run() > 100
     run.close()
 
 
 def test_queued_is_answered_before_commit_while_the_queue_has_room(cluster: Cluster) -> None:
-    """Beyond QUEUED_BYTES_MAX the answer says that the commit will be waited for."""
+    """Above QUEUED_BYTES_MAX, the reply indicates that the client must wait for the commit."""
     leader = cluster.elect()
     follower = cluster.follower()
     big = pack([[1, [1, [b"k", b"v" * limits.MIB]]]])
@@ -380,7 +395,7 @@ def test_queued_is_answered_before_commit_while_the_queue_has_room(cluster: Clus
 
 
 def test_a_leader_with_too_much_uncommitted_says_busy(cluster: Cluster) -> None:
-    """Its log does not grow past the limit while the quorum is silent."""
+    """The leader's log does not grow past the limit while the followers are unreachable."""
     leader = cluster.elect()
     cluster.isolated = {leader.node.id}
     big = pack([[1, [1, [b"k", b"v" * limits.MIB]] * 4]])
@@ -405,7 +420,10 @@ def test_reads_of_a_follower_get_an_index_that_covers_every_acknowledged_write(c
 
 
 def test_a_lease_answers_reads_without_a_round_and_a_suspended_machine_has_none(cluster: Cluster) -> None:
-    """Its clock of ticks stood still, the others' did not. Planted bugs: a lease on that clock; a clock never told."""
+    """The node's tick clock stopped during the suspend, while the clocks of the other nodes kept running.
+
+    Planted bugs: measuring the lease with the tick clock; never passing the time to the Raft core.
+    """
     leader = cluster.elect()
     for batch in range(10):
         leader.ask_read(batch)
@@ -460,12 +478,14 @@ def test_nonsense_from_the_local_processes_is_a_bad_request(cluster: Cluster, me
 
 @pytest.mark.parametrize("seed", [2, *(pytest.param(seed, marks=pytest.mark.long) for seed in (0, 1, 3, 4, 5))])
 def test_every_proposal_commits_at_most_once_and_a_refused_one_never(tmp_path: Path, seed: int) -> None:
-    """Random kills, restarts, lost messages, proposals on every node, for some thousand turns.
+    """Runs 1,500 steps with random kills, restarts and message loss, and with proposals on every node.
 
-    Checked: storage is given the same sequence on every node, no batch twice, no batch that was refused; after
-    healing, everything that was neither refused nor asked of a process that died is there. Planted bugs: parking sent
-    proposals again when the leader changes (a batch commits twice); refusing sent proposals when their time is up (a
-    refused batch commits); resolving by the term of the soft state instead of a committed entry.
+    Storage must receive the same sequence on every node, with no duplicate or refused batch. After recovery, in the
+    runs without message loss, it must have every batch that was neither refused nor submitted to a process that died.
+
+    Planted bugs: parking sent proposals again when the leader changes (a batch commits twice); refusing sent proposals
+    when they time out (a refused batch commits); deciding the outcome by the term of the soft state instead of that of
+    a committed entry.
     """
     cluster = Cluster(5 if seed % 2 else 3, tmp_path, seed)
     rng = random.Random(seed)
@@ -514,7 +534,7 @@ def say(member: Member, src: Member, *items: PeerItem) -> None:
 
 
 def test_a_quiet_node_applies_in_steps_and_nobody_who_waits_is_kept_waiting(cluster: Cluster) -> None:
-    """Planted bug: the driver tells of no hurry, and each write takes a step more."""
+    """Planted bug: the driver never calls `expedite`, so every write waits for the batching delay."""
     for member in cluster.members:
         member.is_read = False
     leader = cluster.elect()

@@ -1,4 +1,4 @@
-"""Old copies of a disk are recognised by asserted positions, and healthy nodes never are taken for one."""
+"""Tests that acknowledged log positions reveal an old copy of a disk, and never implicate a healthy node."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ def test_a_process_that_starts_below_a_known_position_runs_on_an_old_copy() -> N
 
 
 def test_a_log_that_a_later_term_shortened_is_no_old_copy() -> None:
-    """Planted bug: comparing the index alone turns away every node whose tail was overwritten."""
+    """Planted bug: comparing only the index, which excludes every node whose log tail was overwritten."""
     assert not table().is_ahead_of(sender(SECOND, 4, 60))
 
 
 def test_the_process_that_asserted_it_started_from_less_and_that_is_right() -> None:
-    """Planted bug: comparing what a running process started from with what it has asserted since."""
+    """Planted bug: comparing a running process's start position with the positions that it has acknowledged since."""
     durable_positions = table()
     durable_positions.record(DISK, FIRST, 3, 50)
     assert not durable_positions.is_ahead_of(sender(FIRST, 0, 0))
@@ -55,7 +55,7 @@ def test_positions_only_grow_whoever_tells_them_and_in_whatever_order() -> None:
 
 
 def test_notes_are_read_back_and_a_restart_knows_who_asserted_it() -> None:
-    """Planted bug: forgetting the instance. A peer that runs on was started below what it has asserted since."""
+    """Planted bug: not storing the instance id. A peer that is still running started below its recorded position."""
     durable_positions = PositionTable(table().notes())
     assert durable_positions.rows() == table().rows()
     assert not durable_positions.is_ahead_of(sender(FIRST, 0, 0))

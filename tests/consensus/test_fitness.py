@@ -1,4 +1,4 @@
-"""A leader that is unfit: its links lose packets, or it is started again and again. It leaves only to a fitter node."""
+"""Tests that a leader with lossy links or frequent restarts transfers leadership, but only to a healthier node."""
 
 from __future__ import annotations
 
@@ -22,8 +22,9 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def run(cluster: Cluster, seconds: int, lossy: Collection[int] = ()) -> None:
-    """Each link carries 20 packets a second. Those from and to the nodes of `lossy` lose a fifth of them. A client
-    writes to the leader ten times a second.
+    """Run the cluster with ten writes a second to the leader, and 20 packets a second on each link.
+
+    Links to and from the nodes in `lossy` lose a fifth of their packets.
     """
     for _ in range(seconds):
         for member in cluster.members:
@@ -61,7 +62,7 @@ def test_leadership_leaves_a_node_whose_links_lose_packets(cluster: Cluster) -> 
 
 
 def test_leadership_stays_where_all_links_lose_packets(cluster: Cluster) -> None:
-    """Planted bug: handing over to a node that is as bad, which then does the same."""
+    """Planted bug: transferring leadership to an equally bad node, which then does the same."""
     leader = cluster.elect()
     run(cluster, 20)
     run(cluster, 12, lossy={0, 1, 2})
@@ -89,7 +90,7 @@ def test_leadership_leaves_a_node_that_is_started_again_and_again(cluster: Clust
 
 @pytest.mark.long
 def test_leadership_does_not_go_to_and_fro_between_a_slow_disk_and_a_node_that_restarts(cluster: Cluster) -> None:
-    """Planted bug: each rule looks for a node that lacks the one fault, and finds one that has the other."""
+    """Planted bug: each rule avoids only its own fault, and so picks a node that has the other fault."""
     leader = cluster.elect()
     for member in cluster.members:
         member.sync_ms = 0 if member is leader else 300
@@ -102,7 +103,7 @@ def test_leadership_does_not_go_to_and_fro_between_a_slow_disk_and_a_node_that_r
 
 
 def test_a_rather_slow_disk_hides_no_other_fault(cluster: Cluster) -> None:
-    """Planted bug: no disk is clearly quicker, and so nobody asks who is fitter."""
+    """Planted bug: if no other disk is clearly faster, the remaining fitness checks are skipped."""
     leader = cluster.elect()
     for member in cluster.members:
         member.sync_ms = 150 if member is leader else 60
@@ -126,7 +127,7 @@ def test_leadership_leaves_a_disk_that_hangs_although_nobody_has_shown_how_quick
 
 
 def test_a_leader_of_an_earlier_release_refuses_reports(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It takes a report for a request about the members that it does not know, and serves on."""
+    """The leader treats a fitness report as an unknown admin request, and keeps serving."""
     monkeypatch.setattr(dispatcher, "REPORT", "not known there")
     leader, follower = cluster.elect(), cluster.follower()
     follower.propose(1)

@@ -1,4 +1,4 @@
-"""A node without data: does it found a cluster, wait, or begin with what a leader sends?"""
+"""Tests of whether a node without data founds a cluster, waits, or follows an existing leader."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ from vaultdb.raft.messages import Heartbeat, VoteRequest
 PATIENCE_NS = 10
 HELLO = Hello("127.0.0.1", 1)
 THERE = "ab" * 16
-"""The id of a cluster that is there."""
+"""The id of an existing cluster."""
 
 
 def founding(nodes: int) -> FoundingDecision:
-    """Of node 0, whose configuration lists `nodes` of them, at time 0."""
+    """Return the FoundingDecision of node 0 at time 0, in a configuration of `nodes` nodes."""
     return FoundingDecision(0, {node: f"node{node}" for node in range(nodes)}, 0, PATIENCE_NS)
 
 
 def frame(src: int, item: PeerItem = HELLO, cluster_id: str = "", entries: int = 0) -> PeerFrame:
-    """`entries`: in the log of the sender when it started."""
+    """Return a frame from `src`, whose log had `entries` entries when it started."""
     return PeerFrame(Sender("local", cluster_id, src, 7, 7, min(1, entries), entries), 0, [item])
 
 
 def test_all_answer_and_none_has_a_cluster() -> None:
-    """They found it at once. Planted bug: everybody waits for the patience to end."""
+    """The nodes found the cluster immediately. Planted bug: they always wait for the timeout."""
     three = founding(3)
     three.on_frame(frame(1), 1)
     assert three.decide(1) is None
@@ -37,7 +37,7 @@ def test_all_answer_and_none_has_a_cluster() -> None:
 
 @pytest.mark.parametrize("others", [[], [1], [1, 2]])
 def test_a_majority_does_not_wait_for_ever(others: list[int]) -> None:
-    """And fewer do. Planted bug: two of five found a cluster, and the other three another one."""
+    """A minority waits indefinitely. Planted bug: two of five nodes found a cluster, and the other three another."""
     five = founding(5)
     for node in others:
         five.on_frame(frame(node), 1)
@@ -48,7 +48,7 @@ def test_a_majority_does_not_wait_for_ever(others: list[int]) -> None:
 
 
 def test_a_node_that_was_just_heard_begins_the_patience_anew() -> None:
-    """Those that boot slowly may know of a cluster."""
+    """Nodes that boot slowly may know of an existing cluster."""
     five = founding(5)
     five.on_frame(frame(1), 0)
     five.on_frame(frame(2), PATIENCE_NS - 1)
@@ -57,7 +57,7 @@ def test_a_node_that_was_just_heard_begins_the_patience_anew() -> None:
 
 
 def test_a_founder_is_followed_at_once() -> None:
-    """It asks for a vote: there is nothing to wait for. But it must be founded by a majority."""
+    """A vote request ends the wait, but founding still requires a majority."""
     five = founding(5)
     stands = VoteRequest(1, 0, 1, 0, 0, False, True)
     five.on_frame(frame(1, stands), 1)
@@ -68,7 +68,10 @@ def test_a_founder_is_followed_at_once() -> None:
 
 @pytest.mark.parametrize("src", [1, 9])
 def test_nothing_is_founded_beside_a_cluster(src: int) -> None:
-    """Whoever tells of it, a node that joined later included. Planted bug: the node founds one after its patience."""
+    """Any node can report the existing cluster, including one that joined later.
+
+    Planted bug: the node founds a new cluster after the timeout.
+    """
     three = founding(3)
     three.on_frame(frame(src, cluster_id=THERE), 1)
     three.on_frame(frame(2), 1)
@@ -78,7 +81,7 @@ def test_nothing_is_founded_beside_a_cluster(src: int) -> None:
 
 
 def test_nothing_is_founded_beside_a_node_that_has_entries() -> None:
-    """It was stopped before it had noted that its cluster's id was committed, so it cannot name that yet."""
+    """The peer stopped before it recorded that its cluster id was committed, so it cannot report the id yet."""
     three = founding(3)
     three.on_frame(frame(1, entries=2), 1)
     three.on_frame(frame(2), 1)
@@ -96,7 +99,7 @@ def test_a_member_begins_with_what_its_leader_sends() -> None:
 
 
 def test_a_cluster_that_was_given_up_holds_nobody_back() -> None:
-    """The data of the last node that told of it was removed, and now it is as empty as the others."""
+    """The only node that reported the cluster has been wiped, and is now as empty as the others."""
     three = founding(3)
     three.on_frame(frame(1, cluster_id=THERE), 1)
     three.on_frame(frame(2), 1)
@@ -113,13 +116,16 @@ def test_strangers_without_a_cluster_are_not_counted() -> None:
 
 
 def test_a_program_that_lacks_the_formats_of_the_cluster_ends() -> None:
-    """Planted bug: it waits for ever to be added, for it drops whatever else is said to it."""
+    """Planted bug: the node drops all other messages, and so waits forever to be added."""
     with pytest.raises(WrongRelease, match="peers 9"):
         founding(3).on_frame(frame(1, VersionAnnouncement("9.0", [("peers", 9, 9)]), THERE), 1)
 
 
 def test_a_node_without_data_beside_others_without_data_is_told_of_the_way_without_a_majority() -> None:
-    """To be added takes a quorum; perhaps the cluster has lost it. Planted bug: saying so of one wiped disk."""
+    """Adding a node requires a quorum, which the cluster may have lost.
+
+    Planted bug: suggesting `vaultdb recover` when only one disk was wiped.
+    """
     five = founding(5)
     five.on_frame(frame(1, cluster_id=THERE), 1)
     five.on_frame(frame(2), 1)

@@ -1,4 +1,4 @@
-"""The leader waits for the proposals of other nodes only where that pays, and never for long."""
+"""Tests that the leader waits for other nodes' proposals only if batching is worthwhile, and never for long."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _batches = itertools.count(1)
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """Five nodes, whose leader has seen that an entry takes it 3 ms."""
+    """Return a five-node cluster whose leader has measured a cost of 3 ms per entry."""
     made = Cluster(5, tmp_path)
     leader = made.elect()
     leader.turn_ms = 3
@@ -30,7 +30,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def in_turn(cluster: Cluster, members: Iterable[Member], payload: bytes = SEVERAL, queued: bool = False) -> list[int]:
-    """Lets each propose, a millisecond after the one before. Returns the number of new entries after each."""
+    """Propose from each member at 1 ms intervals, and return the total number of new entries after each proposal."""
     leader = cluster.leader()
     assert leader is not None
     before, counts = leader.raft.last_index, []
@@ -52,7 +52,7 @@ def all_at_once(cluster: Cluster, payload: bytes = SEVERAL) -> None:
 
 
 def crowded(cluster: Cluster) -> Member:
-    """Returns the leader, right after all nodes had writes in progress."""
+    """Write through all nodes concurrently, and return the leader."""
     all_at_once(cluster)
     leader = cluster.leader()
     assert leader is not None
@@ -67,7 +67,7 @@ def test_nodes_that_wrote_together_share_the_next_entry(cluster: Cluster) -> Non
 
 
 def test_a_client_that_writes_alone_through_all_nodes_never_waits(cluster: Cluster) -> None:
-    """Planted bug: the leader waits for all nodes that have written lately."""
+    """Planted bug: the leader waits for all nodes that have written recently."""
     assert in_turn(cluster, cluster.members * 2) == [*range(1, 11)]
 
 
@@ -92,7 +92,7 @@ def test_a_quick_leader_does_not_wait(cluster: Cluster) -> None:
 
 
 def test_a_few_clients_do_not_wait_for_each_other(cluster: Cluster) -> None:
-    """Planted bug: origins alone count, so that quick clients are slowed to the pace of a slow one."""
+    """Planted bug: counting only origin nodes, which slows fast clients to the pace of a slow one."""
     all_at_once(cluster, ONE)
     assert in_turn(cluster, cluster.members, ONE) == [1, 2, 3, 4, 5]
 
@@ -104,7 +104,7 @@ def test_six_writes_in_flight_are_worth_a_wait(cluster: Cluster) -> None:
 
 
 def test_queued_proposals_do_not_wait(cluster: Cluster) -> None:
-    """One client can have many in progress, and would wait for its own next ones."""
+    """A single client can have many queued writes in flight, and would end up waiting for its own next writes."""
     crowded(cluster)
     assert in_turn(cluster, cluster.members, queued=True) == [1, 2, 3, 4, 5]
 

@@ -1,5 +1,6 @@
-"""Whole drivers while something is wrong for long: a configuration file, a peer, a quorum. What is right goes on, and
-the log has two lines about it.
+"""Tests of complete drivers under long-lasting faults: a wrong configuration file, a lost peer or a lost quorum.
+
+Unaffected functions keep working, and each fault is logged once when it begins and once when it ends.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ def _all_levels(_quiet_logs: None) -> None:
 
 @contextmanager
 def running(data_dir: Path, files: Mapping[NodeId, Config] | None = None) -> Iterator[tuple[Cluster, list[Any]]]:
-    """Three nodes, and the lines that they log."""
+    """Yield a three-node cluster and its captured log lines."""
     with capture_logs() as lines:
         cluster = Cluster(3, data_dir, files=files or {})
         try:
@@ -41,7 +42,7 @@ def running(data_dir: Path, files: Mapping[NodeId, Config] | None = None) -> Ite
 
 
 def with_port(whole: Config, node: NodeId, peer_port: int) -> Config:
-    """`whole`, with another port for peers of `node`."""
+    """Return `whole` with the peer port of `node` changed."""
     return replace(whole, nodes=tuple(replace(m, peer_port=peer_port) if m.id == node else m for m in whole.nodes))
 
 
@@ -55,7 +56,7 @@ def led_by(cluster: Cluster, node: NodeId) -> Member:
 
 
 def has_stored(member: Member, origin: NodeId) -> bool:
-    """What `origin` proposed under its own number."""
+    """Return whether `member` has applied the batch that `origin` proposed with its node id as the batch number."""
     return (origin, origin) in member.committed_batches()
 
 
@@ -65,7 +66,7 @@ def events(lines: list[Any], event: str) -> list[Any]:
 
 @pytest.mark.parametrize("was_rebuilt", [False, True], ids=["founder", "rebuilt"])
 def test_a_wrong_address_in_the_leaders_file_cuts_nobody_off_and_is_named(tmp_path: Path, was_rebuilt: bool) -> None:
-    """Planted bugs: believing the file alone; publishing its address, so that all are wrong."""
+    """Planted bugs: trusting only the configuration file; publishing its wrong address to all nodes."""
     wrong = with_port(config(3, tmp_path), MISPLACED, 9)
     with running(tmp_path, {LEADER: wrong}) as (cluster, lines):
         leader = led_by(cluster, LEADER)
@@ -88,7 +89,7 @@ def test_a_wrong_address_in_the_leaders_file_cuts_nobody_off_and_is_named(tmp_pa
 
 
 def test_nodes_move_to_other_ports_one_after_the_other(tmp_path: Path) -> None:
-    """Every file is changed, and then every node restarted. Planted bug: keeping what the roster says."""
+    """All configuration files are changed, then each node is restarted. Planted bug: keeping the roster's addresses."""
     with running(tmp_path) as (cluster, _):
         formed(cluster)
         moved = config(3, tmp_path)
@@ -130,7 +131,7 @@ def test_a_lost_quorum_and_a_lost_member_have_two_lines(tmp_path: Path) -> None:
 
 
 def test_a_removed_node_that_goes_on_running_is_told_of_once_by_each(tmp_path: Path) -> None:
-    """Planted bug: a line each second for as long as it runs."""
+    """Planted bug: logging a line every second for as long as the removed node runs."""
     with running(tmp_path) as (cluster, lines):
         leader = formed(cluster)
         removed = cluster.follower()
@@ -145,7 +146,7 @@ def test_a_removed_node_that_goes_on_running_is_told_of_once_by_each(tmp_path: P
 
 
 def test_where_a_majority_was_wiped_nobody_is_told_to_change_members(tmp_path: Path) -> None:
-    """That would need a quorum."""
+    """A membership change would require a quorum."""
     with running(tmp_path) as (cluster, _):
         leader = formed(cluster)
         wiped = [member for member in cluster.members if member is not leader]

@@ -1,4 +1,4 @@
-"""Links to other nodes, by what the kernel says of their connections."""
+"""Tests of monitoring the links to other nodes with the kernel's TCP statistics."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_the_kernel_tells_of_a_connection(family: socket.AddressFamily, host: st
 
 
 def test_what_arrived_late_was_not_lost() -> None:
-    """Promise: a busy machine is no bad link. Planted bug: all that was sent again."""
+    """Promise: a busy machine is not reported as a bad link. Planted bug: counting every retransmission as a loss."""
     info = bytearray(240)
     for at, count in ((68, 500), (100, 9), (156, 300), (216, 7)):
         info[at : at + 4] = count.to_bytes(4, sys.byteorder)
@@ -49,7 +49,7 @@ def test_delayed_acknowledgements_are_not_part_of_a_round_trip(smoothed_us: int,
 
 
 class LinkScenario:
-    """The link to node 3, over which so many packets go in five seconds."""
+    """Simulates traffic on the link to node 3, in periods of five seconds."""
 
     def __init__(self) -> None:
         self.connected = {3}
@@ -62,7 +62,7 @@ class LinkScenario:
         return self.seen
 
     def look(self, times: int, *, lost: int = 0, sent: int = 50, round_trip_ms: float = 0.5) -> int | None:
-        """Since when it is bad, in seconds, in the end."""
+        """Simulate `times` periods. Return the second at which the link became bad, or None if it is good."""
         for _ in range(times):
             for second in range(5):
                 self.now_s += 1
@@ -94,7 +94,7 @@ def test_a_slow_link_and_one_that_is_only_a_little_better() -> None:
 
 
 def test_a_link_whose_round_trip_swings_stays_bad() -> None:
-    """Planted bug: it is found bad and well again in turns, with an alert each time."""
+    """Planted bug: the link alternates between bad and good, with an alert each time."""
     story = LinkScenario()
     assert story.look(1, round_trip_ms=105) == 1
     for _ in range(10):
@@ -103,7 +103,7 @@ def test_a_link_whose_round_trip_swings_stays_bad() -> None:
 
 
 def test_single_losses_on_a_quiet_link_say_nothing() -> None:
-    """Planted bug: 20 % loss, because one of five packets was sent twice."""
+    """Planted bug: reporting 20% loss because one of five packets was retransmitted."""
     story = LinkScenario()
     assert story.look(1, sent=5, lost=1) is None
     assert story.look(20, sent=30) is None

@@ -1,4 +1,4 @@
-"""The write-ahead log: what is durable comes back, what was torn is cut, what was damaged is never skipped."""
+"""Tests of the write-ahead log: durable data is recovered, a torn tail is truncated, and damage is never skipped."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_entries_and_hard_state_survive_reopening_over_many_segments(harness: Ha
 
 
 def test_any_number_of_segments_takes_one_descriptor(harness: Harness) -> None:
-    """The open segment's, which is written. The system's limit of open files may be some 1,000."""
+    """Only the segment being written stays open, because the limit on open files may be as low as about 1,000."""
 
     def open_files() -> list[str]:
         return [file.path for file in psutil.Process().open_files() if Path(file.path).parent == harness.directory]
@@ -70,7 +70,7 @@ def test_hard_state_alone_survives(harness: Harness) -> None:
 
 
 def test_a_conflict_replaces_the_whole_tail(harness: Harness) -> None:
-    """Catalogue row 5: the entries after the conflict must not come back from the disk."""
+    """Catalogue row 5: the entries after the conflict must not reappear when the log is reopened."""
     harness.append(*[entry(index) for index in range(1, 20)])
     harness.append(entry(5, term=2), hard_state=HardState(2, -1, 4))
     assert harness.log.last_index == 5
@@ -113,7 +113,10 @@ def test_cut_drops_whole_segments_below_and_keeps_the_rest(harness: Harness) -> 
 def test_the_values_in_a_torn_record_are_not_searched_for_records(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A crash tears the last one, and a client chose what is in it. Planted bug: searching from its second byte on."""
+    """A crash tears the last record, whose contents a client controls.
+
+    Planted bug: searching for valid records from the torn record's second byte.
+    """
     harness.append(entry(1))
     end = harness.log.size_bytes
     harness.append(entry(2, size=5_000))
@@ -134,8 +137,10 @@ def test_the_values_in_a_torn_record_are_not_searched_for_records(
 
 
 def test_one_call_removes_one_segment(harness: Harness) -> None:
-    """The loop waits for a sync each time. Planted bug: all that may go in one call, which after a long hold takes as
-    long as an election.
+    """Each removal blocks the event loop for a sync.
+
+    Planted bug: removing all obsolete segments in one call. After a long retention hold, that takes as long as an
+    election.
     """
     for index in range(1, 41):
         harness.append(entry(index))
@@ -156,9 +161,9 @@ def test_cut_never_goes_above_the_index_asked_for(harness: Harness) -> None:
 
 
 def test_cut_does_not_begin_the_log_with_a_segment_that_overwrites_its_base(harness: Harness) -> None:
-    """A segment that replaced entries below its own base says nothing of the term before them.
+    """A segment that overwrote entries below its own base does not record the term that precedes them.
 
-    Planted bug: ignoring `overwrites_base` leaves a log that begins with it, and cannot be opened any more.
+    Planted bug: ignoring `overwrites_base` makes that segment the first one, and the log can no longer be opened.
     """
     for index in range(1, 11):
         harness.append(entry(index))
@@ -177,7 +182,7 @@ def test_cut_does_not_begin_the_log_with_a_segment_that_overwrites_its_base(harn
 def test_a_crash_in_the_middle_of_a_cut_leaves_a_log_that_opens(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The oldest file left may begin with an overwrite: only an interrupted cut leaves that; opening finishes it."""
+    """Only an interrupted cut leaves an oldest segment that overwrites its base. Opening the log completes the cut."""
     for index in range(1, 11):
         harness.append(entry(index))
     segments = harness.log.segments
@@ -208,10 +213,10 @@ def test_a_crash_in_the_middle_of_a_cut_leaves_a_log_that_opens(
 
 
 def test_recovery_writes_the_last_record_again_and_syncs_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A predecessor's sync may have failed or never come: its record is in the page cache only, and must not count.
+    """The previous process may have failed to sync its last record, which then exists only in the page cache.
 
-    Planted bug: trusting what was read. (That the bytes reach the disk needs a power cut to show; here, that a write
-    and then a sync are asked for before the log is used.)
+    Planted bug: trusting the data that was read. Only a power cut could show that the bytes reach the disk, so this
+    test checks that a write and then a sync are issued before the log is used.
     """
     harness = Harness(tmp_path / "log")
     harness.append(entry(1))
@@ -238,7 +243,7 @@ def test_recovery_writes_the_last_record_again_and_syncs_it(tmp_path: Path, monk
 
 
 def test_a_torn_record_whose_value_holds_a_record_is_still_a_torn_tail(tmp_path: Path) -> None:
-    """A client may store the bytes of a log. Planted bug: a checksum that does not cover the place of a record."""
+    """A client may store a copy of a log as a value. Planted bug: the checksum does not cover the record's position."""
     harness = Harness(tmp_path / "log", segment_bytes=1 << 20)
     harness.append(entry(1))
     stored = segment_path(harness.directory, 1).read_bytes()
@@ -252,7 +257,7 @@ def test_a_torn_record_whose_value_holds_a_record_is_still_a_torn_tail(tmp_path:
 
 
 def test_a_vote_survives_a_crash_right_after_a_segment_was_begun(harness: Harness) -> None:
-    """Planted bug: not taking the hard state into a new segment's header forgets the vote."""
+    """Planted bug: a new segment's header omits the hard state, so the vote is lost."""
     segments = harness.log.segments
     while harness.log.segments == segments:
         harness.append(entry(harness.log.last_index + 1), hard_state=HardState(4, 2, 0))
@@ -265,7 +270,7 @@ def test_a_vote_survives_a_crash_right_after_a_segment_was_begun(harness: Harnes
 
 
 def test_every_torn_tail_is_cut_to_the_last_durable_record(tmp_path: Path) -> None:
-    """Catalogue row 32, first half: whatever part of the unsynced record reached the disk, all before it stands."""
+    """Catalogue row 32, first half: earlier records survive, however much of the unsynced record reached the disk."""
     harness = Harness(tmp_path / "log", segment_bytes=1 << 20)
     harness.append(entry(1), entry(2), hard_state=HardState(1, 2, 0))
     path = segment_path(harness.directory, 1)
@@ -284,7 +289,7 @@ def test_every_torn_tail_is_cut_to_the_last_durable_record(tmp_path: Path) -> No
 
 
 def test_a_torn_tail_with_a_hole_is_cut(tmp_path: Path) -> None:
-    """Pages of one write reach the disk in any order: the end may be there and the middle not."""
+    """The pages of one write can reach the disk in any order, so the end may be present without the middle."""
     harness = Harness(tmp_path / "log", segment_bytes=1 << 20)
     harness.append(entry(1))
     path = segment_path(harness.directory, 1)
@@ -302,10 +307,10 @@ def test_a_torn_tail_with_a_hole_is_cut(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("step", [1, 7])
 def test_damage_in_durable_data_is_refused(tmp_path: Path, step: int) -> None:
-    """Catalogue row 32, second half: a flipped byte in any record is found, and never passed over.
+    """Catalogue row 32, second half: a flipped byte in any record is detected, and never skipped.
 
-    Planted bugs: cutting at the first invalid record without looking for a valid one behind it; no mark behind the last
-    record, so that damage there looks like a torn tail.
+    Planted bugs: truncating at the first invalid record without searching for a valid one after it; writing no mark
+    after the last record, so that damage to that record looks like a torn tail.
     """
     harness = Harness(tmp_path / "log", segment_bytes=1 << 20)
     for index in range(1, 4):
@@ -347,7 +352,7 @@ def test_a_missing_segment_is_refused(harness: Harness) -> None:
 
 
 def test_a_log_shorter_than_its_commit_is_refused(tmp_path: Path) -> None:
-    """A log that lost what it had recorded as committed must not vote: here its last record names a later commit."""
+    """A node whose log has lost committed entries must not vote. Here, the commit index is past the last entry."""
     harness = Harness(tmp_path / "log")
     harness.append(entry(1), hard_state=HardState(1, 2, 5))
     harness.close()
@@ -357,7 +362,7 @@ def test_a_log_shorter_than_its_commit_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("length", [0, 1, 12, 20])
 def test_a_crash_while_a_segment_is_begun_leaves_the_log_whole(harness: Harness, length: int) -> None:
-    """The new file was made, its header not synced: nothing was written behind it, so it goes."""
+    """The new file's header was never synced, so nothing was written after it, and recovery deletes the file."""
     for index in range(1, 11):
         harness.append(entry(index))
     number = harness.log.segments
@@ -374,8 +379,10 @@ def test_a_crash_while_a_segment_is_begun_leaves_the_log_whole(harness: Harness,
 def test_a_newest_segment_of_zeros_is_damage_if_it_held_records(
     tmp_path: Path, segments: int, is_reopened: bool
 ) -> None:
-    """The disk gives zeros for what it lost. Caught: the file was taken for one that was being begun and deleted, and
-    acknowledged entries with it; the same once a restart had cut the file behind its last record.
+    """A disk may return zeros for data that it has lost.
+
+    Caught: the file was mistaken for an incomplete new segment and deleted, along with acknowledged entries. This also
+    happened after a restart had truncated the file to its last record.
     """
     harness = Harness(tmp_path / "log", segment_bytes=64 * limits.KIB)
     while harness.log.segments < segments:
@@ -392,8 +399,10 @@ def test_a_newest_segment_of_zeros_is_damage_if_it_held_records(
 
 
 def test_opening_a_log_beats_at_every_record_and_piece(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its process is killed when it falls silent. Caught: not a beat before the whole log was read, so that one of a
-    GiB of small writes kept its node from ever starting.
+    """The supervisor kills a process that sends no heartbeats.
+
+    Caught: no heartbeat was sent until the whole log had been read, so a node with 1 GiB of small writes could never
+    start.
     """
     monkeypatch.setattr(log_files, "_CHUNK_BYTES", 1_000)
     harness = Harness(tmp_path / "log", segment_bytes=64 * limits.KIB)
@@ -426,7 +435,10 @@ def test_another_nodes_log_is_refused(harness: Harness, cluster: str, node: int)
 
 
 def test_memberships_are_recovered_in_their_place(harness: Harness) -> None:
-    """Across segments, and kept current while the log is written. Planted: not reading the entries of recovery."""
+    """Memberships are tracked across segments, and kept current while the log is written.
+
+    Planted bug: recovery ignores the membership entries.
+    """
     harness.append(entry(1), change(2, GROWN), entry(3))
     harness.begin_segment()
     last = harness.log.last_index
@@ -438,7 +450,7 @@ def test_memberships_are_recovered_in_their_place(harness: Harness) -> None:
 
 
 def test_an_overwritten_membership_is_taken_back(harness: Harness) -> None:
-    """A membership goes back with the log (paper §6). Planted bug: keeping what an overwrite removed."""
+    """Overwriting a membership entry reverts the membership (paper §6). Planted bug: keeping the overwritten one."""
     harness.append(entry(1), change(2, GROWN), entry(3), change(4, SHRUNK))
     harness.append(entry(3, term=2))
     assert harness.log.memberships == ((0, VOTERS), (2, GROWN))
@@ -452,7 +464,10 @@ def test_an_overwritten_membership_is_taken_back(harness: Harness) -> None:
 
 @pytest.mark.parametrize("reopened", [False, True])
 def test_a_new_segments_header_holds_the_membership_at_its_base(harness: Harness, *, reopened: bool) -> None:
-    """So that a log which begins there knows it. Planted bug: the tail does not take back what was overwritten."""
+    """A log that is compacted up to this segment needs that membership.
+
+    Planted bug: the tail does not revert an overwritten membership.
+    """
     harness.append(entry(1), change(2, GROWN))
     harness.append(entry(3), change(4, SHRUNK))
     harness.append(entry(4, term=2))
@@ -481,7 +496,7 @@ def test_cut_keeps_the_membership_in_force_at_the_new_base(harness: Harness) -> 
 
 
 def test_a_segment_begun_over_a_membership_that_was_taken_back_never_begins_the_log(harness: Harness) -> None:
-    """Its header tells of a membership that the log does not hold. Planted bug: ignoring `overwrites_base`."""
+    """The segment's header names a membership that is not in the log. Planted bug: ignoring `overwrites_base`."""
     harness.append(entry(1), entry(2), change(3, SHRUNK))
     harness.begin_segment()
     begun_at = harness.log.last_index - 1
@@ -496,7 +511,7 @@ def test_a_segment_begun_over_a_membership_that_was_taken_back_never_begins_the_
 
 
 def test_an_entry_that_is_no_membership_is_refused_before_it_is_written(harness: Harness) -> None:
-    """Once it stood in the log, the log could not be opened any more."""
+    """If the entry were written, the log could no longer be opened."""
     with pytest.raises(CorruptData, match="no membership"):
         harness.append(Entry(1, 1, EntryKind.MEMBERSHIP, b"{}"))
     harness.reopen()
@@ -504,7 +519,7 @@ def test_an_entry_that_is_no_membership_is_refused_before_it_is_written(harness:
 
 
 def test_replacing_what_was_committed_is_a_bug_and_says_so(harness: Harness) -> None:
-    """Below the commit index the tail has forgotten which memberships there were, so it could not take one back."""
+    """The tail does not track memberships below the commit index, so it could not revert one."""
     harness.append(change(1, GROWN), entry(2), entry(3), hard_state=HardState(1, 1, 3))
     harness.begin_segment()
     with pytest.raises(BrokenInvariant, match="index 2 is replaced, but what is up to 3 is settled"):
@@ -515,7 +530,7 @@ def test_replacing_what_was_committed_is_a_bug_and_says_so(harness: Harness) -> 
 
 
 def test_the_newest_notes_survive_new_segments_and_cuts(harness: Harness) -> None:
-    """Planted bug: a new segment's header without the notes loses them with the segments before it."""
+    """Planted bug: a new segment's header omits the notes, so they are lost when the older segments are deleted."""
     harness.append(entry(1), notes=b"first")
     harness.append(notes=b"second")
     harness.append(entry(2))
@@ -541,7 +556,7 @@ def test_the_log_id_is_drawn_once_for_all_segments(harness: Harness) -> None:
 
 
 def test_two_logs_draw_two_ids(tmp_path: Path) -> None:
-    """A wiped node must be told from the one that it was."""
+    """A wiped node must be distinguishable from the same node before the wipe."""
     first, second = (WriteAheadLog(tmp_path / name, "test", 3, VOTERS) for name in ("a", "b"))
     assert 0 <= first.log_id < 1 << 64
     assert first.log_id != second.log_id
@@ -550,7 +565,7 @@ def test_two_logs_draw_two_ids(tmp_path: Path) -> None:
 
 
 def test_segments_of_two_logs_are_refused(harness: Harness, tmp_path: Path) -> None:
-    """Whoever mixes files of two copies must not be told that all is well."""
+    """A directory that mixes the segments of two logs must not be accepted as valid."""
     harness.begin_segment()
     number = harness.log.segments
     other = open_log(tmp_path / "other", log_id=7)
@@ -568,7 +583,7 @@ def test_segments_of_two_logs_are_refused(harness: Harness, tmp_path: Path) -> N
 
 
 def test_a_snapshot_empties_the_log_and_begins_it_anew(harness: Harness) -> None:
-    """Catalogue row 27: what conflicts past the snapshot goes too."""
+    """Catalogue row 27: conflicting entries after the snapshot are discarded too."""
     harness.append(change(1, SHRUNK), hard_state=HardState(1, 2, 1), notes=b"kept")
     for index in range(2, 31):
         harness.append(entry(index))
@@ -623,7 +638,10 @@ def test_a_torn_segment_that_would_have_begun_the_log_leaves_the_old_one(harness
 
 
 def test_what_stands_before_a_segment_that_begins_the_log_is_neither_read_nor_kept(harness: Harness) -> None:
-    """Some of it may be gone already. Planted bug: `begins` ignored finds segments missing, or the old entries."""
+    """Some of the older segments may already have been deleted.
+
+    Planted bug: ignoring `begins`, so that recovery reports missing segments or restores the old entries.
+    """
     for index in range(1, 21):
         harness.append(entry(index))
     old = {path: path.read_bytes() for path in harness.files}
@@ -639,8 +657,11 @@ def test_what_stands_before_a_segment_that_begins_the_log_is_neither_read_nor_ke
 
 
 def test_damage_in_a_header_that_begins_the_log_never_brings_the_old_one_back(harness: Harness) -> None:
-    """Catalogue row 32, with the old segments still there. Planted bug: recovery that deletes them and leaves the
-    header alone in its file, where damage looks like a header that was never durable."""
+    """Catalogue row 32, with the old segments still present.
+
+    Planted bug: recovery deletes them but writes no record after the header. Damage to that header then looks like a
+    header that was never synced.
+    """
     for index in range(1, 11):
         harness.append(entry(index))
     old = {path: path.read_bytes() for path in harness.files}
@@ -666,7 +687,7 @@ def test_damage_in_a_header_that_begins_the_log_never_brings_the_old_one_back(ha
 
 
 def test_the_size_is_that_of_the_files(harness: Harness) -> None:
-    """But for zeros and mark at its end. Kept current while the log is written, cut, begun anew and reopened."""
+    """The size excludes the trailing mark and zeros. It stays correct across writes, cuts, snapshots and reopening."""
 
     def check_size() -> None:
         ahead = sum(path.stat().st_size for path in harness.files) - harness.log.size_bytes
@@ -687,7 +708,7 @@ def test_the_size_is_that_of_the_files(harness: Harness) -> None:
 
 @pytest.mark.parametrize("overwritten", [False, True])
 def test_a_cut_that_keeps_bytes_keeps_so_many_and_no_segment_more(harness: Harness, *, overwritten: bool) -> None:
-    """Planted bug: an overwritten base index, which lies above a later one, keeps less."""
+    """Planted bug: too little is kept if an overwritten segment has a higher base index than a later segment."""
     for index in range(1, 31):
         harness.append(entry(index))
     if overwritten:

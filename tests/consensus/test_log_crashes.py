@@ -1,4 +1,4 @@
-"""The log's process ends at a named point, as by kill -9: the next one finds the old log or the new one, whole."""
+"""Simulates kill -9 at the log's failpoints. The next process must find either the old or the new log, intact."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ GROWN = Membership((1, 2, 3, 4), context='{"size": "four"}')
 
 
 class Killed(BaseException):
-    """In place of the process's end: nothing between the point and the test catches it."""
+    """Simulates the death of the process. Nothing between the failpoint and the test catches it."""
 
 
 class CrashScenario:
-    """A log of several segments, which a kill at `point` leaves to a new process."""
+    """A log with several segments, which is reopened after a simulated kill at a failpoint."""
 
     def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self._monkeypatch = monkeypatch
@@ -38,7 +38,10 @@ class CrashScenario:
         self.before = image_of(self.harness.log)._replace(notes=b"notes")
 
     def kill_at(self, point: str, occurrence: int, act: Callable[[], object]) -> bool:
-        """Whether the point was reached so often; then the log has been left as it was then."""
+        """Run `act` with a kill at the given occurrence of `point`, and return whether that occurrence was reached.
+
+        If it was, the log is reopened in the state in which the kill left it.
+        """
         reached = 0
 
         def kill() -> None:
@@ -59,7 +62,7 @@ class CrashScenario:
         return False
 
     def found(self) -> Image:
-        """What the log says, once it was written and opened again."""
+        """Return the recovered state, after checking that the log can be appended to and reopened."""
         found = image_of(self.harness.log)
         more = entry(self.harness.log.last_index + 1, term=self.harness.log.last_term)
         self.harness.append(more)
@@ -79,9 +82,9 @@ def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CrashScenario:
 
 @pytest.mark.parametrize("point", ["log.segment.closed", "log.segment.written", "log.segment.created"])
 def test_killed_while_a_segment_is_begun(scene: CrashScenario, point: str) -> None:
-    """Nothing was acknowledged meanwhile, and nothing that was before is gone.
+    """All acknowledged entries survive.
 
-    The entry whose write began the segment is not there, for it comes after all of these points.
+    The entry that triggered the new segment is missing, because it is written after all of these failpoints.
     """
     harness = scene.harness
     while harness.tail._size < harness.segment_bytes:
@@ -97,7 +100,10 @@ def test_killed_while_a_segment_is_begun(scene: CrashScenario, point: str) -> No
     ["log.segment.closed", "log.segment.written", "log.segment.created", "log.anew.durable", "log.void.removed"],
 )
 def test_killed_while_the_log_is_begun_anew(scene: CrashScenario, point: str, occurrence: int) -> None:
-    """Row 28: the old log or the new one, whole, and no file of the other. A header alone is the new one, bare."""
+    """Catalogue row 28: recovery finds either the old or the new log, intact, and no file of the other.
+
+    A new segment that has only its header counts as the new log, without entries.
+    """
     harness = scene.harness
     snapshot = Snapshot(50, 4, VOTERS)
 
@@ -124,7 +130,7 @@ def test_killed_while_the_log_is_begun_anew(scene: CrashScenario, point: str, oc
 
 @pytest.mark.parametrize("occurrence", range(1, 6))
 def test_killed_while_the_log_is_cut(scene: CrashScenario, occurrence: int) -> None:
-    """Each segment goes durably before the next: what is left is a log that begins somewhere up to the cut."""
+    """Each segment is durably deleted before the next, so the remaining log starts at or before the requested index."""
     harness = scene.harness
     assert scene.kill_at("log.cut.removed", occurrence, lambda: harness.cut(28))
     found = scene.found()
@@ -164,7 +170,7 @@ def test_killed_while_the_very_first_segment_is_begun(tmp_path: Path, monkeypatc
 def test_killed_while_a_cluster_is_founded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, point: str, has_founded: bool
 ) -> None:
-    """The node asks the others again, or is a founder; the others know it by the same log id."""
+    """The node either repeats the founding decision or is a founder. Its log id stays the same in both cases."""
 
     def opened() -> WriteAheadLog:
         return WriteAheadLog(tmp_path / "log", "local", 1, NOBODY_YET)
@@ -189,7 +195,7 @@ def test_killed_while_a_cluster_is_founded(
 
 
 def test_a_point_of_the_log_ends_a_real_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The names above are those of the code, and what is armed by the environment kills."""
+    """A failpoint name used above exists in the code, and the action that the environment arms kills a real process."""
     token = tmp_path / "token"
     token.touch()
     pid = os.fork()
@@ -210,8 +216,9 @@ def test_a_point_of_the_log_ends_a_real_process(tmp_path: Path, monkeypatch: pyt
 def test_every_directory_that_was_made_is_durable_before_the_log_is_used(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, made_before: bool
 ) -> None:
-    """Row 3: a directory's entry stands in its parent, which needs a sync of its own, also when a predecessor that
-    was killed had made it. Planted bugs: no sync of parents; only of the parents of what this process made.
+    """Catalogue row 3: the parent of a new directory must be synced, even if a killed earlier process created it.
+
+    Planted bugs: not syncing the parents; syncing only the parents of the directories that this process created.
     """
     directory = tmp_path / "all" / "data" / "node" / "log"
     if made_before:

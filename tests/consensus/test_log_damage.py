@@ -1,4 +1,4 @@
-"""Whatever byte of a log is damaged: no wrong payload, and never silently less than what was promised."""
+"""Tests that damage to any byte of a log never yields a wrong payload or silently loses acknowledged data."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ GROWN = Membership((1, 2, 3, 4), context='{"size": "four"}')
 
 @pytest.fixture
 def harness(tmp_path: Path) -> Iterator[Harness]:
-    """Three segments or more, of which the newest holds the mark and zeros."""
+    """Yield a log of at least three segments, the newest of which ends with the mark and zeros."""
     made = Harness(tmp_path / "log")
     made.append(change(1, GROWN), hard_state=HardState(1, 2, 0), notes=b"notes")
     for index in range(2, 12):
@@ -38,10 +38,12 @@ def flipped(data: bytes, position: int) -> bytes:
 
 
 def test_no_flipped_byte_is_passed_over_by_recovery(harness: Harness, tmp_path: Path) -> None:
-    """Every byte of every file. What was acknowledged is there, or the log refuses to open: the flips that it opens
-    with are those behind the last record, in mark and zeros, which promise nothing.
+    """Flips a bit in every byte of every file. The log must either have all acknowledged data or refuse to open.
 
-    Planted bugs: no mark (the last record's damage looks like a torn tail); zeros left at the end of a closed segment.
+    It opens only if the flip is after the last record, in the mark or the zeros, which hold no acknowledged data.
+
+    Planted bugs: no mark, so that damage to the last record looks like a torn tail; zeros left at the end of a closed
+    segment.
     """
     end = harness.log.size_bytes - sum(path.stat().st_size for path in harness.files[:-1])
     newest = harness.files[-1]
@@ -61,9 +63,9 @@ def test_no_flipped_byte_is_passed_over_by_recovery(harness: Harness, tmp_path: 
 
 
 def test_no_flipped_byte_is_read_back(harness: Harness) -> None:
-    """In a log that is open: an entry is whole or refused, whatever is damaged while the node runs.
+    """If the files are damaged while the log is open, reading an entry either returns it intact or fails.
 
-    Planted bug: payloads that are read back without a checksum go to followers and storage as they are.
+    Planted bug: payloads are read back without verifying a checksum, and passed to followers and storage.
     """
     expected = harness.read_all()
     refused = 0
@@ -83,8 +85,9 @@ def test_no_flipped_byte_is_read_back(harness: Harness) -> None:
 
 @pytest.mark.sources
 def test_a_sector_that_cannot_be_read_is_damage(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
-    """When an entry is read back, by the scrub, and by recovery. Caught: it counted as a disk that is full for now, and
-    the process was restarted for ever.
+    """This applies to reading an entry, to the scrub and to recovery.
+
+    Caught: the error was treated like a temporarily full disk, and the process was restarted forever.
     """
 
     def failing(_fd: int, _length: int, _offset: int) -> bytes:
@@ -96,7 +99,7 @@ def test_a_sector_that_cannot_be_read_is_damage(harness: Harness, monkeypatch: p
             harness.read_all()
     unreadable = harness.files[0]
     unreadable.unlink()
-    unreadable.symlink_to("/proc/self/mem")  # whose first bytes nobody can read: EIO
+    unreadable.symlink_to("/proc/self/mem")  # reading its first bytes fails with EIO
     with monkeypatch.context() as patch:
         patch.setattr(os, "fstat", lambda _fd: SimpleNamespace(st_size=1_000))
         with pytest.raises(CorruptData, match=unreadable.name):
@@ -106,7 +109,7 @@ def test_a_sector_that_cannot_be_read_is_damage(harness: Harness, monkeypatch: p
 
 
 def test_every_flipped_byte_of_a_closed_segment_is_found_by_the_scrub(harness: Harness) -> None:
-    """And nothing is found in one that is whole."""
+    """The scrub also reports no damage in an intact segment."""
     for number, path in enumerate(harness.files[:-1], start=1):
         data = path.read_bytes()
         assert sum(check_segment(path, number)) == len(data)
@@ -121,7 +124,7 @@ def test_every_flipped_byte_of_a_closed_segment_is_found_by_the_scrub(harness: H
 
 
 def test_the_scrub_reads_large_records_in_pieces(tmp_path: Path) -> None:
-    """What it holds is bounded, whatever the size of a record."""
+    """The scrub's memory use is bounded, regardless of the record size."""
     harness = Harness(tmp_path / "log", segment_bytes=1 << 20)
     harness.append(entry(1, size=3 << 20))
     harness.append(entry(2))
@@ -132,7 +135,7 @@ def test_the_scrub_reads_large_records_in_pieces(tmp_path: Path) -> None:
 
 
 def scrub_until(scrub: LogScrub, ended: str) -> None:
-    """Wait for the end of a pass, or for the thread's."""
+    """Wait until a pass has finished or, if `ended` is "failure", until the thread has exited."""
     scrub._worker.join(0 if ended == "pass" else 10)
     deadline = 2_000
     while ended == "pass" and not scrub.passes_total and deadline:
@@ -151,7 +154,7 @@ def test_the_scrub_goes_over_all_closed_segments(harness: Harness) -> None:
 
 
 def test_the_scrub_reports_damage_to_the_loop(harness: Harness) -> None:
-    """Planted bug: a thread that ends without a word."""
+    """Planted bug: the thread exits without reporting the error."""
     path = harness.files[1]
     path.write_bytes(flipped(path.read_bytes(), 200))
     scrub = LogScrub(harness.directory, 1 << 30)
@@ -162,7 +165,7 @@ def test_the_scrub_reports_damage_to_the_loop(harness: Harness) -> None:
 
 
 def test_the_scrub_does_not_mind_that_segments_are_cut_off_meanwhile(harness: Harness) -> None:
-    """Before it opens one, and while it reads one. Planted bug: taking a file that is gone for damage."""
+    """A segment may be deleted before or while the scrub reads it. Planted bug: reporting a deleted file as damage."""
     reading = check_segment(harness.files[0], 1)
     numbers = len(harness.files)
     assert harness.cut(harness.log.last_index) > 0
@@ -183,7 +186,7 @@ def test_a_rate_of_nothing_means_never(harness: Harness) -> None:
 
 
 def test_the_rate_is_kept(harness: Harness) -> None:
-    """Some 1,000 bytes at 1,000 a second are not read within a few milliseconds, and closing does not wait for them."""
+    """Reading about 1,000 bytes at 1,000 bytes a second takes a while, and `close` does not wait for it."""
     scrub = LogScrub(harness.directory, 1_000)
     assert scrub.passes_total == 0
     scrub.close()
@@ -191,7 +194,7 @@ def test_the_rate_is_kept(harness: Harness) -> None:
 
 
 def test_damage_in_a_header_without_records_behind_it_is_found_once_the_node_was_started(harness: Harness) -> None:
-    """The mark tells that the header was durable. Planted bug: no mark where the log is opened."""
+    """The mark shows that the header was durable. Planted bug: opening the log does not write a mark."""
     newest = harness.files[-1]
     _, end = read_header(harness.directory, len(harness.files))
     os.truncate(newest, end)

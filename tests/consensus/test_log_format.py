@@ -1,4 +1,4 @@
-"""The log's format is what the docstring of its module says, byte for byte."""
+"""Tests that the log format matches the specification in its module docstring, byte for byte."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def worked_example() -> bytes:
 
 
 def decode_example(record: bytes) -> tuple[int, memoryview] | None:
-    """The example where it says that it stands."""
+    """Decode `record` at the segment and offset of the worked example."""
     return fmt.decode_record(bytes(100) + record, 1, 100)
 
 
@@ -66,7 +66,7 @@ def test_every_flipped_byte_is_noticed(position: int) -> None:
 
 @pytest.mark.parametrize(("segment", "offset"), [(2, 100), (1, 99), (1, 101)])
 def test_a_record_is_valid_only_where_it_was_written(segment: int, offset: int) -> None:
-    """So bytes of a log that a client stores as a value never count as a record behind a torn one."""
+    """This keeps log bytes that a client stores as a value from counting as a valid record after a torn one."""
     assert fmt.decode_record(bytes(offset) + worked_example(), segment, offset) is None
 
 
@@ -76,7 +76,7 @@ def test_every_truncation_is_noticed(length: int) -> None:
 
 
 def test_counts_that_do_not_add_up_are_refused() -> None:
-    """A record whose checksum is right and whose inside is wrong: written by a bug, not by a torn disk."""
+    """A record with a valid checksum but inconsistent contents comes from a bug, not from a torn write."""
     record, _ = fmt.encode_write(HardState(2, 3, 7), [Entry(2, 8, EntryKind.COMMAND, b"hi")], b"ok", segment=1, start=0)
     for position, count in ((32, 9), (36, 3), (36, 1)):
         payload = bytearray(record[fmt.FRAME_BYTES :])
@@ -86,8 +86,9 @@ def test_counts_that_do_not_add_up_are_refused() -> None:
 
 
 def forged_value(size: int, offset: int) -> bytes:
-    """To stand at `offset`: every 17 bytes what looks like a record that reaches to the value's end, with a checksum as
-    it would be at another place.
+    """Return a value to be stored at `offset`, with a fake record header every 17 bytes.
+
+    Each header claims to extend to the end of the value, and has an invalid checksum.
     """
     data = bytearray(size)
     for at in range(0, size - 17, 17):
@@ -99,8 +100,10 @@ def forged_value(size: int, offset: int) -> bytes:
 def test_a_value_full_of_what_looks_like_records_is_searched_in_linear_time(
     monkeypatch: pytest.MonkeyPatch, *, is_followed: bool
 ) -> None:
-    """Counted in bytes that are summed up. Planted bug: each of them by itself, which is quadratic: a node whose last
-    write was torn did not start for a minute. Even so it takes seconds, and beats meanwhile.
+    """The cost is measured in checksummed bytes. Even a linear search takes seconds, so it must send heartbeats.
+
+    Planted bug: checksumming each candidate separately, which is quadratic. A node whose last write was torn then took
+    a minute to start.
     """
     summed = 0
     beats: list[int] = []
@@ -131,7 +134,7 @@ def test_a_range_is_summed_up_like_its_bytes() -> None:
 
 
 def test_what_is_inside_a_torn_record_is_not_searched() -> None:
-    """But what stands behind it, and all of it when its length may be wrong."""
+    """The search starts after the torn record, unless the record's length may be wrong."""
     record, _ = fmt.encode_write(
         HardState(2, 3, 7), [Entry(2, 8, EntryKind.COMMAND, b"x" * 900)], b"ok", segment=1, start=100
     )
@@ -190,6 +193,6 @@ def test_a_header_of_another_version_is_unknown(fields: object) -> None:
 
 
 def test_a_header_of_a_later_version_is_no_damage() -> None:
-    """Planted bug: the operator is told to rebuild a node that only runs an old program."""
+    """Planted bug: advising the operator to rebuild a node that merely runs an old release."""
     with pytest.raises(WrongRelease, match="format version 99, and this program knows 2: install the release"):
         fmt.decode_segment(memoryview(pack([99, *HEADER[1:], "more"])))

@@ -1,4 +1,4 @@
-"""`vaultdb log dump` and `vaultdb log verify`: they tell what recovery would do, and change nothing."""
+"""Tests that `vaultdb log dump` and `vaultdb log verify` report what recovery would do, without changing the log."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def test_the_names_of_the_kinds_are_those_of_the_core() -> None:
 
 @pytest.mark.parametrize("where", ["data", "log", "file"])
 def test_a_whole_log_of_a_running_node_is_clean(harness: Harness, where: str) -> None:
-    """The log is open, with zeros and mark at its end."""
+    """The log is open, so it ends with the mark and zeros."""
     path = {"data": harness.directory.parent, "log": harness.directory, "file": harness.files[-1]}[where]
     before = content_of(harness.directory)
     verified = run("verify", path)
@@ -137,7 +137,7 @@ def test_damage_is_told_with_its_place_and_what_to_do(harness: Harness, number: 
 
 
 def test_verify_agrees_with_recovery_on_every_flipped_byte(harness: Harness) -> None:
-    """Planted bug: any rule that one of them has and the other has not."""
+    """Planted bug: any check that only one of the two performs."""
     harness.close()
     whole = content_of(harness.directory)
     for name, data in whole.items():
@@ -201,7 +201,10 @@ def test_a_log_of_version_1_is_read(tmp_path: Path) -> None:
 def test_a_record_that_is_being_written_while_it_is_read_is_no_damage(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Read while its place held half of it, and those behind it when they were whole. Planted: no second look."""
+    """The first read sees a partly written record followed by complete ones.
+
+    Planted bug: not reading the file again.
+    """
     newest = harness.files[-1]
     whole = newest.read_bytes()
     torn = bytearray(whole)

@@ -24,7 +24,7 @@ GROWN = Membership((1, 2, 3, 4), context='{"size": "four"}')
 
 
 def image_on(state: State, directory: Path) -> Image:
-    """What a log that finds this disk says; and it can be written, and opened once more."""
+    """Return the log that is recovered from `state`, after checking that it can be appended to and reopened."""
     log = open_log(restore(state, directory))
     found = image_of(log)
     tail = log.tail()
@@ -47,7 +47,7 @@ def harness(tmp_path: Path) -> Iterator[Harness]:
 
 
 def write_a_log(harness: Harness) -> None:
-    """Several segments, with everything that a log can hold."""
+    """Write several segments, with commands, a membership, a hard state and notes."""
     harness.append(change(1, GROWN), hard_state=HardState(1, 2, 0), notes=b"old")
     for index in range(2, 10):
         harness.append(entry(index))
@@ -57,11 +57,11 @@ def write_a_log(harness: Harness) -> None:
 def test_a_power_cut_at_any_step_of_taking_a_snapshot(
     harness: Harness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The old log or the new one, whole; entries that came with the snapshot may be missing while they are not
-    acknowledged.
+    """Recovery finds either the old or the new log, intact. Entries written with the snapshot may be missing until they
+    are acknowledged.
 
-    Planted bugs: older segments deleted before the new one is durable; a header that promises the commit of entries
-    behind it; a header with the hard state of before.
+    Planted bugs: older segments are deleted before the new one is durable; the header's commit index covers entries
+    after the header; the header has the previous hard state.
     """
     write_a_log(harness)
     harness.reopen()
@@ -93,8 +93,11 @@ def test_a_power_cut_at_any_step_of_taking_a_snapshot(
 def test_a_power_cut_while_recovery_deletes_what_a_snapshot_voided(
     harness: Harness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_bare: bool
 ) -> None:
-    """The process before was killed, and what it had not synced is in the page cache only: recovery must make it last
-    before it deletes. Planted bug: the other order."""
+    """The previous process was killed, and its unsynced data exists only in the page cache. Recovery must sync that
+    data before it deletes the old segments.
+
+    Planted bug: deleting before syncing.
+    """
     write_a_log(harness)
     old_files = {path.name: path.read_bytes() for path in harness.files}
     harness.reopen()
@@ -120,7 +123,7 @@ def test_a_power_cut_while_recovery_deletes_what_a_snapshot_voided(
 
 @dataclass
 class Model:
-    """What a log must hold, the plain way."""
+    """A simple reference model of a log's contents."""
 
     base_index: int = 0
     base_term: int = 0
@@ -147,7 +150,7 @@ class Model:
         return made
 
     def image(self, base_index: int) -> Image:
-        """Of the log, cut at `base_index`."""
+        """Return the expected state of the log after a cut at `base_index`."""
         cut = self.entries[: base_index - self.base_index]
         kept = self.entries[base_index - self.base_index :]
         memberships = [(self.base_index, self.base_membership), *_changes(cut)]
@@ -163,7 +166,7 @@ def _changes(entries: list[Entry]) -> list[tuple[int, Membership]]:
 
 
 class History:
-    """A random life of one log, checked against its Model and against a power cut at each step."""
+    """A random sequence of log operations, checked against the Model with a simulated power cut at each step."""
 
     def __init__(self, seed: int, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.rng = random.Random(seed)
@@ -218,7 +221,7 @@ class History:
             assert image_on(state, self.cut_directory) == self.model.image(base)
 
     def ask(self, hard_state: HardState | None, entries: list[Entry], snapshot: Snapshot | None) -> None:
-        """Write it, and look at every disk that a power cut might have left."""
+        """Perform the write, and check every disk state that a power cut could leave."""
         notes = self.rng.randbytes(4) if self.rng.random() < 0.2 else b""
         before = self.model.image(self.harness.log.base_index)
         self.model = self.model.write(hard_state, entries, snapshot, notes)
@@ -264,9 +267,8 @@ class History:
 def test_a_random_history_with_a_power_cut_at_every_step(
     seed: int, steps: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted bugs that it found: a membership not taken back on overwrite, by the index or by the tail; notes
-    lost with a new segment; `begins` ignored; older segments deleted before the new one is durable; `overwrites_base`
-    ignored.
+    """Planted bugs: the index or the tail does not revert an overwritten membership; notes are lost with a new segment;
+    `begins` is ignored; older segments are deleted before the new one is durable; `overwrites_base` is ignored.
     """
     history = History(seed, tmp_path, monkeypatch)
     for _ in range(steps):
@@ -277,8 +279,9 @@ def test_a_random_history_with_a_power_cut_at_every_step(
 def test_a_power_cut_at_any_step_of_beginning_a_segment(
     harness: Harness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted bug: the full segment is cut to its last record without a sync. What stood behind that is there again
-    after the power cut, and looks like damage in a closed segment."""
+    """Planted bug: the full segment is truncated to its last record without a sync. The truncated bytes reappear after
+    the power cut, and look like damage in a closed segment.
+    """
     disk = PowerCuts(harness.directory)
     entries: list[Entry] = []
     with monkeypatch.context() as patch:

@@ -1,6 +1,7 @@
-"""Log time: never early, neither reset nor shortened by a change of leader, and its entries when something is due.
+"""Tests of log time, the clock for key expiry.
 
-Catalogue row 36 (etcd#9395, #13294, #17132, #17642).
+It never runs ahead of real time, and a leader change neither resets nor shortens a TTL. The leader appends an entry
+when a key is due to expire. Catalogue row 36 (etcd#9395, #13294, #17132, #17642).
 """
 
 from __future__ import annotations
@@ -35,14 +36,14 @@ def command(index: int, stamp_ms: int, term: int = 1) -> Entry:
 
 
 def running(clock_ms: int = 5_000, at_ns: int = 0) -> LogTime:
-    """Storage reported `clock_ms` at `at_ns`."""
+    """Return a LogTime to which storage reported `clock_ms` at `at_ns`."""
     time = LogTime()
     time.reported(1, clock_ms, 0)
     time.update(at_ns, WALL_MS)
     return time
 
 
-# What time it is.
+# Computing the current log time.
 
 
 def test_a_new_cluster_begins_at_its_wall_clock() -> None:
@@ -67,7 +68,7 @@ def test_a_follower_counts_from_the_arrival_of_the_newest_entry() -> None:
 
 
 def test_reports_of_what_is_in_the_log_do_not_turn_it_back() -> None:
-    """Planted bug: storage's report as the base costs a leader the way of each entry, and the clock goes slow."""
+    """Planted bug: rebasing on storage's reports loses the latency of each entry, so the leader's clock runs slow."""
     time = running(5_000)
     for second in range(1, 100):
         stamp_ms = time.now_ms(second * NS_PER_S)
@@ -78,7 +79,7 @@ def test_reports_of_what_is_in_the_log_do_not_turn_it_back() -> None:
 
 
 def test_a_leaders_own_stamps_cost_it_nothing() -> None:
-    """Planted bug: a base moved by every own entry loses up to a millisecond each time."""
+    """Planted bug: rebasing on each of the leader's own entries loses up to a millisecond each time."""
     time = running(5_000)
     for n in range(1, 1000):
         now_ns = n * 1_500_000
@@ -105,7 +106,7 @@ def test_a_state_from_a_snapshot_is_newer_than_the_log() -> None:
 
 @dataclass
 class Node:
-    """Of the model below: a log, and a clock that began somewhere."""
+    """A node in the model below, with a log and a clock that has an arbitrary offset."""
 
     offset_ns: int
     log: list[Entry] = field(default_factory=list)
@@ -113,9 +114,12 @@ class Node:
 
 
 def test_never_early_along_any_log() -> None:
-    """Between any two entries of one log, log time moves by no more than what really passed. Leaders change and lose
-    the end of their log, entries are long on their way, nodes restart. Planted bugs: counting from storage's reports
-    (an entry that is not applied yet is older than the base); keeping the base when a newer entry replaces the end.
+    """Between any two entries of a log, log time advances by no more than the real time that has elapsed.
+
+    Leaders change and lose the end of their log, entries are delayed, and nodes restart.
+
+    Planted bugs: counting from storage's reports (an unapplied entry is then older than the base); keeping the base
+    when a newer entry replaces the end of the log.
     """
     for seed in range(150):
         _check_never_early(random.Random(seed))
@@ -162,7 +166,7 @@ def _replicate(leader: Node, follower: Node, now_ns: int, rng: random.Random) ->
         follower.time.appended(leader.log[common:last], 0, now_ns + follower.offset_ns)
 
 
-# Entries that nobody asks for.
+# Entries that only advance the clock.
 
 
 def test_an_entry_is_due_when_something_expires_and_once() -> None:
@@ -174,7 +178,7 @@ def test_an_entry_is_due_when_something_expires_and_once() -> None:
     time.marked(2)
     time.appended([command(2, 6_000)], 1, NS_PER_S)
     assert time.due_ns() is None
-    time.reported(1, 5_000, 6_000)  # of before
+    time.reported(1, 5_000, 6_000)  # a stale report
     assert time.due_ns() is None
     time.reported(2, 6_000, 9_000)
     assert time.due_ns() == 4 * NS_PER_S
@@ -207,7 +211,7 @@ def test_what_was_cut_off_the_log_does_not_hold_the_next_one_up() -> None:
 
 
 def test_time_is_written_down_while_something_is_to_expire() -> None:
-    """So that a successor that has just started is behind by little."""
+    """This limits how far the clock of a newly started successor can lag."""
     time = running(5_000)
     assert time.due_ns() is None
     time.reported(1, 5_000, 5_000 + HOUR_MS)
@@ -225,13 +229,13 @@ def test_other_bytes_have_no_stamp(payload: bytes) -> None:
     assert stamp_of(payload) == 0
 
 
-# Three nodes.
+# Tests with a three-node cluster.
 
 TTL_MS = 4_000
 
 
 class TimedMember(Member):
-    """Its storage lets every proposal set a key that lives for TTL_MS, and expires what is due as an entry comes."""
+    """A member whose fake storage sets a key with a TTL of TTL_MS for each proposal, and expires keys on each entry."""
 
     def storage_send(self, message: bytes) -> bool:
         applied = max(self.entries, default=0)
@@ -241,7 +245,7 @@ class TimedMember(Member):
         return True
 
     def _apply(self, payload: bytes) -> None:
-        if not payload or len(unpack(payload)) == 1:  # no commands, but perhaps versions
+        if not payload or len(unpack(payload)) == 1:  # the entry has no commands, but may list format versions
             return
         if not hasattr(self, "deadlines"):
             self.deadlines: dict[tuple[NodeId, int], int] = {}
@@ -298,7 +302,7 @@ def test_an_idle_cluster_expires_what_is_due_and_proposes_once(cluster: Cluster)
 
 
 def test_three_changes_of_leader_neither_reset_nor_shorten_a_ttl(cluster: Cluster) -> None:
-    """The nodes' wall clocks are an hour apart. Planted bug: stamps of the leader's wall clock."""
+    """The nodes' wall clocks are an hour apart. Planted bug: stamping entries with the leader's wall clock."""
     leader = cluster.elect()
     leader.propose(1)
     put_ns, key = cluster.now_ns, (leader.node.id, 1)
@@ -314,7 +318,7 @@ def test_three_changes_of_leader_neither_reset_nor_shorten_a_ttl(cluster: Cluste
 
 
 def test_restarted_leaders_add_their_absence_and_the_time_since_the_newest_entry_at_most(cluster: Cluster) -> None:
-    """All restart within a moment, so nobody knows when the entries of its log were made."""
+    """All nodes restart at once, so none of them knows how old its entries are."""
     leader = cluster.elect()
     leader.propose(1)
     put_ns, key = cluster.now_ns, (leader.node.id, 1)
@@ -362,7 +366,10 @@ def test_the_newest_command_of_a_log_is_found_behind_what_is_none(cluster: Clust
 
 
 def test_what_a_node_tells_of_the_log_time_is_not_ahead_of_the_leader(cluster: Cluster) -> None:
-    """Promise: a ttl that is reckoned from it ends no earlier. Planted bug: counting from the start of the process."""
+    """Promise: a TTL that is computed from the reported log time does not end early.
+
+    Planted bug: counting from the start of the process.
+    """
     leader = cluster.elect()
     leader.propose(1)
     cluster.run(1_000)

@@ -1,4 +1,4 @@
-"""A log that the previous release wrote opens, keeps what it held, and is of this version from then on."""
+"""Tests that a log written by the previous release opens, keeps its contents, and is upgraded to the current format."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ VERSION_1: State = {
         "000200000000000000040000000000000001000000020000000000000001050000007468726565"
     ),
 }
-"""Three segments of node 3 of cluster "test"; the second overwrites index 2, below which the third begins."""
+"""Three segments of node 3 in cluster "test". The second has base index 2, and overwrites that index."""
 ENTRIES = [
     Entry(1, 1, EntryKind.NOOP, b""),
     Entry(2, 2, EntryKind.NOOP, b""),
@@ -56,7 +56,7 @@ def test_it_opens_with_all_that_it_held(directory: Path) -> None:
 
 
 def test_it_is_given_a_log_id_that_lasts(directory: Path) -> None:
-    """Planted bug: a log id that is drawn and not written is another one after a restart."""
+    """Planted bug: the new log id is not written to disk, so it changes after a restart."""
     for drawn in (LOG_ID, 7):
         log = open_log(directory, log_id=drawn)
         assert log.log_id == LOG_ID
@@ -65,7 +65,7 @@ def test_it_is_given_a_log_id_that_lasts(directory: Path) -> None:
 
 
 def test_the_membership_that_it_was_given_first_lasts(directory: Path) -> None:
-    """Planted bug: a configuration that was edited later changes who belongs to the group."""
+    """Planted bug: a later edit of the configuration changes the membership."""
     for given in (VOTERS, OTHERS):
         log = open_log(directory, given)
         assert log.memberships == ((0, VOTERS),)
@@ -113,7 +113,7 @@ def test_damage_in_it_is_refused(directory: Path) -> None:
 def test_a_power_cut_at_any_step_of_its_first_opening(
     directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nothing is lost, and a log id that anybody was told stays."""
+    """No data is lost, and the log id does not change once it may have been sent to another node."""
     disk = PowerCuts(directory)
     disk.watch(monkeypatch)
     log = open_log(directory)
@@ -131,7 +131,7 @@ def test_a_power_cut_at_any_step_of_its_first_opening(
 
 
 def test_a_segment_is_of_the_version_in_use_when_it_is_begun(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: a version is written before it is committed that all members know it, and the way back is lost."""
+    """Planted bug: a new format version is written before the upgrade is committed, which prevents a downgrade."""
     monkeypatch.setattr(versions, "NEWEST", NEWER)
     roster = Roster("ab", 4, {}, (), NEWER)
     log = open_log(tmp_path / "log")

@@ -1,4 +1,4 @@
-"""The log writer: one sync for all that waits, in order, and no failure that goes unheard."""
+"""Tests that the log writer syncs all pending writes together, keeps their order, and reports every failure."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def harness(tmp_path: Path) -> Iterator[Harness]:
 
 @pytest.mark.sources
 def test_whatever_ends_the_log_writers_thread_is_reported(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: a thread that dies of an unforeseen error leaves a leader that leads and commits nothing."""
+    """Planted bug: the thread dies of an unexpected error, and the leader keeps its role but commits nothing."""
     writer = LogWriter(harness.log.tail(), SMALL_SEGMENT_BYTES)
 
     def failing(*_: object, **__: object) -> None:
@@ -67,7 +67,7 @@ def test_the_writer_tells_how_long_its_disk_has_been_busy(harness: Harness, monk
 def test_a_failed_sync_ends_the_writer_and_nothing_is_reported_durable(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Catalogue row 31. Planted bug: retrying the fdatasync reports number 2 as durable."""
+    """Catalogue row 31. Planted bug: retrying the fdatasync, which reports write 2 as durable."""
     writer = LogWriter(harness.log.tail(), SMALL_SEGMENT_BYTES)
     writer.submit(LogWrite(1, None, [entry(1)]))
     assert wait_for(writer) == [1]
@@ -91,7 +91,7 @@ def test_a_failed_sync_ends_the_writer_and_nothing_is_reported_durable(
 def test_one_sync_serves_everything_that_was_submitted_meanwhile(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And a later submission that replaces entries of an earlier one in the same sync wins."""
+    """If a later write in the same sync overwrites entries of an earlier one, the later write wins."""
     write_together(
         harness,
         monkeypatch,
@@ -104,7 +104,7 @@ def test_one_sync_serves_everything_that_was_submitted_meanwhile(
 
 
 def test_the_last_notes_that_are_not_empty_win(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: taking the last write's notes, empty or not, forgets the promises in them."""
+    """Planted bug: using the last write's notes even if they are empty, which loses the recorded log positions."""
     write_together(
         harness,
         monkeypatch,
@@ -127,9 +127,9 @@ def test_notes_alone_are_written(harness: Harness) -> None:
 def test_a_snapshot_among_other_writes_voids_the_entries_before_it_and_nothing_else(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Entries of before it would stand behind it otherwise; hard state and notes of before it are still promised.
+    """Earlier entries must not end up after the snapshot, but the earlier hard state and notes must still be written.
 
-    Planted bugs: entries kept over a snapshot; hard state and notes begun anew with it.
+    Planted bugs: keeping entries across a snapshot; resetting the hard state and notes at a snapshot.
     """
     write_together(
         harness,
@@ -148,7 +148,7 @@ def test_a_snapshot_among_other_writes_voids_the_entries_before_it_and_nothing_e
 
 
 def write_together(harness: Harness, monkeypatch: pytest.MonkeyPatch, *writes: LogWrite) -> None:
-    """Submit an entry 1 and, while that is being synced, `writes`; take all of it into the log, and reopen it."""
+    """Submit entry 1, and submit `writes` while it is being synced. Then apply the results to the log and reopen it."""
     release, syncing, real = threading.Event(), threading.Event(), os.fdatasync
 
     def slow(fd: int) -> None:
@@ -175,7 +175,7 @@ def write_together(harness: Harness, monkeypatch: pytest.MonkeyPatch, *writes: L
 
 
 def wait_for(writer: LogWriter, log: WriteAheadLog | None = None) -> list[int]:
-    """Block until the writer has completions; their numbers."""
+    """Block until the writer has completions, and return their numbers."""
     assert select.select([writer.fd], [], [], PATIENCE_S)[0], "the log writer reported nothing"
     numbers = []
     for number, written, _ in writer.completions():

@@ -1,4 +1,4 @@
-"""Who writes the log: the loop while the disk is quick, the log writer's thread where it is slow or has hung."""
+"""Tests that the event loop writes the log while the disk is fast, and the writer thread does if it is slow or hung."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ THREAD = "log-writer"
 
 
 class WriterHarness:
-    """A log whose syncs take as long as the test says, by a clock of its own."""
+    """A log with a fake clock, whose sync duration is set by the test."""
 
     def __init__(self, harness: Harness) -> None:
         self.now_ns = 1
@@ -39,7 +39,7 @@ class WriterHarness:
         self.synced_by.append(threading.current_thread().name)
 
     def write(self) -> str:
-        """One turn that writes an entry; the name of the thread that did it."""
+        """Write one entry, and return the name of the thread that synced it."""
         self._number += 1
         self.writer.submit(LogWrite(self._number, None, [entry(self._number)]))
         done = self.writer.write_pending()
@@ -78,7 +78,7 @@ def test_a_disk_that_is_slow_on_average_is_left_to_the_thread_until_it_is_quick(
 
 
 def test_a_disk_that_hung_once_silences_the_loop_no_second_time(harness: WriterHarness) -> None:
-    """Planted bug: only the average counts, and the loop hangs again at each spell of a failing disk."""
+    """Planted bug: only the average sync time counts, so the loop blocks again each time a failing disk stalls."""
     harness.write()
     harness.sync_ns = HUNG_NS + NS_PER_MS
     assert harness.write() == threading.current_thread().name
@@ -90,13 +90,13 @@ def test_a_disk_that_hung_once_silences_the_loop_no_second_time(harness: WriterH
 
 
 def test_where_a_disk_may_hang_for_longer_than_a_loop_the_thread_has_it(harness: WriterHarness) -> None:
-    """Planted bug: a sync that `log.stall_timeout_ms` allows gets the process killed for its silence."""
+    """Planted bug: a sync within `log.stall_timeout_ms` blocks heartbeats for so long that the process is killed."""
     harness.writer = harness.with_patience(disk_ms=30_000, loop_ms=5_000)
     assert {harness.write() for _ in range(5)} == {THREAD}
 
 
 def reported_up_to(harness: WriterHarness, number: int) -> None:
-    """Wait until the thread says so."""
+    """Wait until the thread reports write `number` as complete."""
     numbers = [0]
     while numbers[-1] != number:
         assert select.select([harness.thread.fd], [], [], PATIENCE_S)[0], "the thread reported nothing"
@@ -106,7 +106,7 @@ def reported_up_to(harness: WriterHarness, number: int) -> None:
 def test_while_the_thread_is_writing_it_gets_what_follows(
     harness: WriterHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted bug: the loop writes into a log that the thread is writing into."""
+    """Planted bug: the loop and the thread write to the log at the same time."""
     release = threading.Event()
     synced = harness.fdatasync
 
@@ -128,8 +128,10 @@ def test_while_the_thread_is_writing_it_gets_what_follows(
 def test_notes_that_the_thread_writes_are_in_the_way_too(
     harness: WriterHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They bear the number of the write before them. Planted bug: that one is reported, so the loop writes beside the
-    thread, into the same place of the log.
+    """A write of notes alone reuses the number of the previous write.
+
+    Planted bug: that number has already been reported, so the loop considers the thread idle, and both write to the
+    same offset.
     """
     monkeypatch.setattr(loop_writer, "FAST_NS", -1)
     assert harness.write() == THREAD

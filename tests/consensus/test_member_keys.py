@@ -1,4 +1,4 @@
-"""Whose public key counts: that of a member, as the membership has it, and what the file says beside that."""
+"""Tests of which public keys are accepted: those in the membership, supplemented by those in the peers file."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ def config(tmp_path: Path) -> Config:
 
 @pytest.fixture
 def roster(config: Config) -> Roster:
-    """Without keys yet."""
+    """Return a roster that has no keys yet."""
     return Roster("ab", 2, {address.id: member_of(address) for address in config.nodes}, (), NEWEST)
 
 
 def test_the_leader_takes_in_what_members_say_and_retires_what_gave_way(config: Config, roster: Roster) -> None:
-    """Planted bug: the old key stays good."""
+    """Planted bug: the old key remains valid."""
 
     def said(before: Roster, *keys: int) -> Roster:
         return rosters.reconciled(before, NODES, config.nodes, {}, "", keys={1: [key(one) for one in keys]})
@@ -71,7 +71,7 @@ def test_a_key_that_several_nodes_share_outlives_one_of_them(roster: Roster) -> 
 
 
 def test_a_removed_node_is_out_whatever_the_file_says(config: Config, roster: Roster) -> None:
-    """Planted bug: its line in the file counts."""
+    """Planted bug: the removed node's line in the peers file is still accepted."""
     keys = PeerKeys(config.node(0))
     own, other = read_keys(Path(config.security.peers_file)).values()
     whole = rosters.with_keys(roster, 1, map(encode_key, other))
@@ -97,7 +97,7 @@ def test_a_new_member_is_in_without_a_line_in_the_file(config: Config, roster: R
 
 
 def test_who_adds_a_node_again_lets_its_old_key_count_again(roster: Roster) -> None:
-    """By naming it, or by the file of the leader."""
+    """The key is either given in the request or read from the leader's peers file."""
     gone = rosters.without_member(rosters.with_keys(roster, 1, [key(1)]), 1)
     again = {"change": "add", **ADDRESS, "name": "node1"}
     membership = Membership((0,))
@@ -110,7 +110,7 @@ def test_who_adds_a_node_again_lets_its_old_key_count_again(roster: Roster) -> N
 
 @dataclass
 class Inbox:
-    """The peers of one node, as far as a KeyExchange needs them."""
+    """A fake of the peer connections, with only what KeyExchange needs."""
 
     connected: set[NodeId] = field(default_factory=lambda: {1})
     sent: list[PeerItem] = field(default_factory=list)
@@ -120,7 +120,7 @@ class Inbox:
 
 
 def test_a_node_whose_log_lags_behind_learns_of_newer_members(config: Config, roster: Roster) -> None:
-    """Else it would turn the leader away, and never hear of it. Planted bug: nobody tells."""
+    """Otherwise, it could reject a new leader's key and never catch up. Planted bug: no node sends it the new keys."""
     ahead, behind = (PeerKeys(config.node(node)) for node in range(2))
     peers = Inbox()
     teller = KeyExchange(0, peers, ahead)  # type: ignore[arg-type]
@@ -139,7 +139,7 @@ def test_a_node_whose_log_lags_behind_learns_of_newer_members(config: Config, ro
 
 
 def test_what_was_said_before_the_membership_changed_is_not_taken_in(config: Config, roster: Roster) -> None:
-    """Planted bug: a leader that was cut off meanwhile retires the key with which a member is about to start."""
+    """Planted bug: a leader that was partitioned in the meantime retires the key that a member is about to use."""
     exchange = KeyExchange(0, Inbox(), PeerKeys(config.node(0)))  # type: ignore[arg-type]
     exchange.membership_changed(3, roster, None)
     exchange.on_public_keys(1, PublicKeys(3, [(1, key(1))]), is_member=True)

@@ -1,4 +1,4 @@
-"""The roster: the same string for the same facts, ids never given twice, logs bound once and retired."""
+"""Tests of the roster: its encoding is canonical, node ids are not reused, and log ids are bound once, then retired."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_what_is_no_roster_is_said_to_be_none(context: str) -> None:
 
 
 def test_a_log_id_is_bound_once_and_never_comes_back(tmp_path: Path) -> None:
-    """Planted bugs: binding whoever speaks last; taking the disk of a removed member for the new one of its id."""
+    """Planted bugs: binding the most recently seen log id; binding a removed member's log to a new one with its id."""
     roster = rosters.with_log_id(formed(tmp_path), 0, A)
     assert rosters.with_log_id(roster, 0, B) == roster
     removed = rosters.without_member(roster, 0)
@@ -88,7 +88,7 @@ def test_retired_log_ids_are_bounded(tmp_path: Path) -> None:
 
 
 def test_a_leader_corrects_addresses_that_its_own_configuration_knows_better(tmp_path: Path) -> None:
-    """The log id stays bound. Planted bug: taking the configuration's member whole."""
+    """The log id stays bound. Planted bug: replacing the whole member record with the configured one."""
     roster = formed(tmp_path, n0=A)
     whole = config(3, tmp_path)
     moved = replace(whole, nodes=(replace(whole.nodes[0], host="elsewhere"), *whole.nodes[1:]))
@@ -100,7 +100,9 @@ def test_a_leader_corrects_addresses_that_its_own_configuration_knows_better(tmp
 
 @pytest.mark.parametrize("listed", [slice(0, 3), slice(1, 2)], ids=["by a founder", "by a node that joined"])
 def test_only_an_address_at_which_a_member_was_found_is_published(tmp_path: Path, listed: slice) -> None:
-    """Planted bugs: publishing the file's, whatever the member says; never correcting what the leader's file lacks."""
+    """Planted bugs: publishing the configured address regardless of what the member announces; never correcting the
+    address of a member that the leader's configuration does not list.
+    """
     roster = formed(tmp_path, n0=A)
     whole = config(3, tmp_path)
     wrong = (replace(whole.nodes[0], peer_port=9), *whole.nodes[1:])[listed]
@@ -170,7 +172,9 @@ def test_the_members_document_says_who_is_connected_and_how_far(tmp_path: Path) 
 def test_a_learner_has_caught_up_once_it_may_be_promoted(
     tmp_path: Path, match_index: int, log_id: str, caught_up: bool
 ) -> None:
-    """Planted bug: looking at its log alone. It replicates before its log is bound, and is refused."""
+    """Planted bug: checking only the match index. A learner replicates before its log id is bound, but cannot be
+    promoted until then.
+    """
     progress = Progress(101)
     progress.match_index = match_index
     progress.become_replicate()

@@ -1,4 +1,4 @@
-"""Whole drivers whose members come, go, lose their disks and hand over leadership."""
+"""Tests of complete drivers as members join, leave, lose their disks and transfer leadership."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def formed(cluster: Cluster) -> Member:
-    """The leader, once everybody is bound."""
+    """Wait until every member's log id is bound, and return the leader."""
     leader = cluster.elect()
     cluster.until(lambda: all(known.log_id for known in roster_of(leader).members.values()) and settled(leader))
     cluster.run(200)
@@ -60,7 +60,7 @@ def add_of(n: NodeId) -> dict[str, Any]:
 
 
 def asked(cluster: Cluster, member: Member, batch: int, operation: str, argument: Any = None) -> Any:
-    """The document that answers, or [code, sentence]."""
+    """Send an admin request, and return the reply document, or [code, message] if it is refused."""
     member.administer(batch, operation, argument)
     cluster.until(lambda: bool(member.answers_to(batch)), 4_900)
     [answer] = member.answers_to(batch)
@@ -136,8 +136,9 @@ def test_a_node_is_added_catches_up_and_is_promoted_by_way_of_a_follower(cluster
 
 
 def test_who_hears_of_a_new_member_cuts_nothing_that_it_lacks(cluster: Cluster) -> None:
-    """A follower may lead when the new one asks for the log. Planted bug: the floor is told some time later, and until
-    then that of before counts.
+    """A follower may be the leader by the time the new member needs the log.
+
+    Planted bug: the leader sends the new compaction floor late, and followers use the old one until then.
     """
     leader = formed(cluster)
     for member in cluster.members:
@@ -177,7 +178,7 @@ def test_several_voters_change_together_by_way_of_a_joint_membership(cluster: Cl
 
 @pytest.mark.parametrize("asks", ["leader", "follower"])
 def test_a_leader_removes_itself_and_whoever_asked_hears_that_it_was_done(cluster: Cluster, asks: str) -> None:
-    """Catalogue row 19. The answer does not depend on the leader that is gone."""
+    """Catalogue row 19. The reply does not depend on the removed leader."""
     leader = formed(cluster)
     asker = leader if asks == "leader" else cluster.follower()
     document = asked(cluster, asker, 10, CHANGE, [{"change": "remove", "id": leader.node.id}])
@@ -194,7 +195,7 @@ def test_a_leader_removes_itself_and_whoever_asked_hears_that_it_was_done(cluste
 
 
 def test_two_changes_at_once_are_made_one_after_the_other(cluster: Cluster) -> None:
-    """Catalogue row 25. Planted bug: the second one sees its own context, not that of the first."""
+    """Catalogue row 25. Planted bug: the second change is based on a roster that lacks the first."""
     leader = formed(cluster)
     leader.administer(10, CHANGE, [add_of(3)])
     cluster.follower().administer(11, CHANGE, [add_of(4)])
@@ -204,7 +205,7 @@ def test_two_changes_at_once_are_made_one_after_the_other(cluster: Cluster) -> N
 
 
 def test_a_change_that_its_leader_took_with_it_is_made_by_the_next_and_answered_once(cluster: Cluster) -> None:
-    """The request was on its way, or proposed and not replicated. Planted bug: waiting for the dead leader."""
+    """The change was in flight, or proposed but not replicated. Planted bug: waiting for the dead leader."""
     leader = formed(cluster)
     follower = cluster.follower()
     follower.administer(10, CHANGE, [add_of(3)])
@@ -222,7 +223,7 @@ def test_a_change_that_its_leader_took_with_it_is_made_by_the_next_and_answered_
 
 
 def test_a_change_whose_answer_was_lost_is_answered_and_not_made_twice(cluster: Cluster) -> None:
-    """Planted bug: the second sending is refused as a name that is taken."""
+    """Planted bug: the retry is refused because the name is already taken."""
     leader = formed(cluster)
     follower = cluster.follower()
     follower.administer(10, CHANGE, [add_of(3)])
@@ -239,8 +240,9 @@ def test_a_change_whose_answer_was_lost_is_answered_and_not_made_twice(cluster: 
 
 
 def test_an_addition_that_comes_again_is_not_made_again_after_the_node_was_removed(cluster: Cluster) -> None:
-    """The first answer was lost; its outcome stays unknown. Planted bug: a learner whose disk is retired, so that it is
-    never listened to.
+    """The first reply was lost, so the outcome stays unknown.
+
+    Planted bug: the retry adds a learner whose log id is retired, so its messages are never accepted.
     """
     leader = formed(cluster)
     follower = cluster.follower()
@@ -281,7 +283,7 @@ def test_a_learner_that_has_not_caught_up_is_not_promoted(cluster: Cluster) -> N
 
 
 def test_a_learner_that_is_said_to_have_caught_up_is_promoted(cluster: Cluster) -> None:
-    """Planted bug: "caught_up" as soon as it replicates; until its log is bound the promotion is refused."""
+    """Planted bug: reporting "caught_up" as soon as it replicates, although promotion needs its log id to be bound."""
     leader = formed(cluster)
     asked(cluster, leader, 10, CHANGE, [add_of(3)])
     cluster.join(3)
@@ -293,7 +295,7 @@ def test_a_learner_that_is_said_to_have_caught_up_is_promoted(cluster: Cluster) 
 
 
 def test_a_promotion_waits_a_moment_for_a_learner_that_is_not_heard_yet(cluster: Cluster) -> None:
-    """A new leader may not know yet what the old one has said. Planted bug: refusing at once."""
+    """A new leader may not know yet what the old leader has reported. Planted bug: refusing immediately."""
     leader = formed(cluster)
     asked(cluster, leader, 10, CHANGE, [add_of(3)])
     leader.administer(11, CHANGE, [{"change": "promote", "id": 3}])
@@ -307,7 +309,7 @@ def test_a_promotion_waits_a_moment_for_a_learner_that_is_not_heard_yet(cluster:
 
 
 def test_a_node_is_added_although_the_log_was_cut(cluster: Cluster) -> None:
-    """It will be brought a snapshot (tests/system/test_snapshots.py)."""
+    """The new node will receive a snapshot (see tests/system/test_snapshots.py)."""
     leader = formed(cluster)
     for batch in range(20):
         leader.propose(batch, payload=BIG)
@@ -340,12 +342,12 @@ def test_requests_about_the_members_are_bounded_and_unknown_ones_are_refused(clu
         lonely.administer(1000, "shuffle")
 
 
-# Disks that were lost or put back.
+# Disks that were wiped or restored from an old copy.
 
 
 def test_a_wiped_node_neither_votes_nor_stands_until_it_is_admitted_anew(cluster: Cluster) -> None:
-    """Planted bug: an admission that ignores the log id. The wiped node and the one that lags elect a leader that
-    lacks what was acknowledged.
+    """Planted bug: admission ignores the log id. The wiped node and the lagging node then elect a leader that lacks
+    acknowledged entries.
     """
     leader = formed(cluster)
     wiped, lagging = (member for member in cluster.members if member is not leader)
@@ -389,7 +391,7 @@ def copied(member: Member, to: Path) -> None:
 
 
 def put_back(member: Member, copy: Path) -> None:
-    """Of a node that is down: its directory as it was then; storage too."""
+    """Restore a stopped node's log directory from `copy`, and reset its storage."""
     shutil.rmtree(member.node.log_dir)
     shutil.copytree(copy, member.node.log_dir)
     member.entries.clear()
@@ -399,9 +401,9 @@ def put_back(member: Member, copy: Path) -> None:
 def test_an_old_copy_of_a_disk_is_recognised_by_the_leader_and_by_its_successor(
     cluster: Cluster, tmp_path: Path, leader_survives: bool
 ) -> None:
-    """What it promised since is known to whom it promised it, and within a second to all.
+    """The leader knows the positions that the node has acknowledged, and shares them with all nodes within a second.
 
-    Planted bug: an old copy that is not detected; a leader that shares no promises.
+    Planted bugs: an old copy is not detected; the leader does not share the positions.
     """
     leader = formed(cluster)
     old, other = (member for member in cluster.members if member is not leader)
@@ -430,11 +432,11 @@ def test_an_old_copy_of_a_disk_is_recognised_by_the_leader_and_by_its_successor(
 
 
 def test_an_old_copy_stays_one_in_its_next_life(cluster: Cluster, tmp_path: Path) -> None:
-    """It has followed the leader meanwhile, so its next process starts from the leader's term, with which it would
-    look better than what it had promised. Found by the simulation: its vote then elected a leader without a committed
+    """The node has followed the leader in the meantime, so its next process starts at the leader's term, above the
+    position that it had acknowledged. The simulation found that its vote then elected a leader that lacked a committed
     entry.
 
-    Planted bug: not writing down what it was told.
+    Planted bug: not persisting the notice.
     """
     leader = formed(cluster)
     old, other = (member for member in cluster.members if member is not leader)
@@ -450,7 +452,7 @@ def test_an_old_copy_stays_one_in_its_next_life(cluster: Cluster, tmp_path: Path
     put_back(old, tmp_path / "copy")
     old.start()
     cluster.until(lambda: not lives(old)["admitted"])
-    cluster.isolated.add(other.node.id)  # nobody tells it anything any more
+    cluster.isolated.add(other.node.id)  # so that it receives no further notices
     cluster.step()
     old.kill()
     cluster.isolated.add(leader.node.id)
@@ -460,7 +462,7 @@ def test_an_old_copy_stays_one_in_its_next_life(cluster: Cluster, tmp_path: Path
 
 
 def test_promises_outlive_the_processes_that_heard_them(cluster: Cluster) -> None:
-    """They lie in the log. Planted bug: a table in memory only."""
+    """The acknowledged positions are stored in the log. Planted bug: keeping them only in memory."""
     leader = formed(cluster)
     for batch in range(30):
         leader.propose(batch)
@@ -475,7 +477,7 @@ def test_promises_outlive_the_processes_that_heard_them(cluster: Cluster) -> Non
 
 
 def test_a_healthy_node_is_never_told_off_however_often_processes_restart(cluster: Cluster) -> None:
-    """Planted bug: comparing what a long-lived process started from with what it has promised since."""
+    """Planted bug: comparing a long-running process's start position with the positions it has acknowledged since."""
     formed(cluster)
     for number in range(12):
         victim = cluster.members[number % 3]
@@ -491,8 +493,9 @@ def test_a_healthy_node_is_never_told_off_however_often_processes_restart(cluste
 
 
 def test_a_follower_that_missed_the_arrival_of_its_leader_is_brought_up_to_date_by_it(cluster: Cluster) -> None:
-    """Its log knows neither the leader nor its address, and one message does not bring it that far. Planted bugs:
-    answering members only; saying no HELLO.
+    """The follower's log has neither the leader nor its address, and one append is not enough to reach that entry.
+
+    Planted bugs: replying only to members; not sending HELLO.
     """
     leader = formed(cluster)
     absent = cluster.follower()
@@ -517,7 +520,7 @@ def test_a_follower_that_missed_the_arrival_of_its_leader_is_brought_up_to_date_
     assert absent.raft.last_index == joiner.raft.last_index
 
 
-# Handing over.
+# Leadership transfer.
 
 
 def test_leadership_goes_where_it_was_asked_to_go_and_the_asker_hears_of_it(cluster: Cluster) -> None:
@@ -550,7 +553,10 @@ def test_a_transfer_to_a_node_that_does_not_take_over_is_said_to_have_failed(clu
 
 
 def test_proposals_wait_while_leadership_is_handed_over_and_none_fails(cluster: Cluster) -> None:
-    """Of the leader's own api and of a follower's. Planted bug: proposing while transferring, which ends as busy."""
+    """This covers proposals from both the leader's api and a follower's.
+
+    Planted bug: proposing during the transfer, which fails as busy.
+    """
     leader = formed(cluster)
     follower = cluster.follower()
     batch = 100
@@ -567,7 +573,10 @@ def test_proposals_wait_while_leadership_is_handed_over_and_none_fails(cluster: 
 
 
 def test_a_leader_that_is_stopped_hands_over_first(cluster: Cluster) -> None:
-    """The successor leads before the old leader is gone, so the gap is a round trip. Planted bug: stopping at once."""
+    """The successor takes over before the old leader exits, so the gap is one round trip.
+
+    Planted bug: stopping immediately.
+    """
     leader = formed(cluster)
     term = leader.raft.term
     turns = 0
@@ -598,11 +607,11 @@ def test_followers_and_nodes_alone_stop_at_once_and_nobody_waits_for_ever(cluste
     alone.close()
 
 
-# What is kept for whom.
+# Log retention.
 
 
 def test_the_log_is_kept_for_a_learner_that_lags(cluster: Cluster) -> None:
-    """Planted bug: a floor over the voters only cuts off what the new node still needs."""
+    """Planted bug: the compaction floor considers only voters, so entries that the new node needs are deleted."""
     leader = formed(cluster)
     asked(cluster, leader, 10, CHANGE, [add_of(3)])
     for batch in range(20, 40):
@@ -617,7 +626,10 @@ def test_the_log_is_kept_for_a_learner_that_lags(cluster: Cluster) -> None:
 
 
 def test_a_leader_of_another_cluster_of_the_same_name_is_not_heard(cluster: Cluster) -> None:
-    """Not formed yet, or formed elsewhere. Planted bug: hearing it; "two leaders" ends this process."""
+    """The other cluster is either not formed yet or has a different id.
+
+    Planted bug: accepting its messages, which makes this process exit with "two leaders".
+    """
     leader = formed(cluster)
     follower = cluster.follower()
     append = Append(77, follower.node.id, leader.raft.term, 0, 0, 0, [])
@@ -629,7 +641,7 @@ def test_a_leader_of_another_cluster_of_the_same_name_is_not_heard(cluster: Clus
 
 
 def grown(cluster: Cluster, leader: Member, node: NodeId) -> Member:
-    """A learner that has everything and is bound."""
+    """Add a learner, and return it once it has caught up and its log id is bound."""
     asked(cluster, leader, 900 + node, CHANGE, [add_of(node)])
     learner = cluster.join(node)
     cluster.until(
@@ -644,8 +656,9 @@ def grown(cluster: Cluster, leader: Member, node: NodeId) -> Member:
 
 
 def test_a_change_that_is_slow_to_commit_is_not_refused_and_then_made(cluster: Cluster) -> None:
-    """The others' disks are stuck for longer than a request waits for a leader. Planted bug: the request meets its own
-    uncommitted entry and is told that another change is in progress.
+    """The other nodes' disks stall for longer than a request waits for a leader.
+
+    Planted bug: the request finds its own uncommitted entry, and is refused because another change is in progress.
     """
     leader = formed(cluster)
     grown(cluster, leader, 3)
@@ -665,9 +678,10 @@ def test_a_change_that_is_slow_to_commit_is_not_refused_and_then_made(cluster: C
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_voter_that_lags_behind_the_change_elects_a_new_one(cluster: Cluster, restarts: bool) -> None:
-    """Node 1 was cut off while 3 came and 0 went; then 0 and 2 die. {1, 3} is a quorum of {1, 2, 3}, and node 1 must
-    answer a candidate that its own log does not know, also when that has been restarted. Planted bug: a candidate that
-    has not heard yet what is committed does not say its cluster's id, and is taken for nobody.
+    """Node 1 is partitioned while node 3 is added and node 0 is removed. Then nodes 0 and 2 die. {1, 3} is a quorum of
+    {1, 2, 3}, so node 1 must reply to a candidate that is not in its own log, even if that candidate has restarted.
+
+    Planted bug: a candidate that does not know the commit index yet omits its cluster id, and is ignored.
     """
     leader = formed(cluster)
     if leader.node.id != 2:

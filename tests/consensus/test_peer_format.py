@@ -1,4 +1,4 @@
-"""What a peer may send, and that nothing else gets in."""
+"""Tests that valid peer messages are decoded, and that everything else is rejected."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ HEAD = [3, *SENDER[:-1], 1]
 
 
 def test_every_kind_of_raft_message_is_tried_here() -> None:
-    """But InstallSnapshot, which travels in an Offer only: whoever takes one must have the state that it is about."""
+    """The exception is InstallSnapshot. It is sent only inside an Offer, because the receiver needs the data first."""
     assert {type(item) for item in PEER_ITEMS} >= set(KINDS) - {raft.InstallSnapshot}
     alone = raft.InstallSnapshot(0, 1, 2, 5, 2, b"membership")
     with pytest.raises(BadRequest):

@@ -1,4 +1,4 @@
-"""Nodes with keys: those who have one that is known get in, nobody else does, and the log says who tried."""
+"""Tests of peer authentication: only nodes with a known key can connect, and rejected attempts are logged."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ PATIENCE_MS = 120_000
 
 
 def configured(directory: Path, nodes: int = 2) -> Config:
-    """Nodes whose certificates and keys lie in `directory`."""
+    """Return a configuration whose certificates and keys are in `directory`."""
     base = free_ports(3 * nodes)
     kinds = ("http_port", "peer_port", "native_port")
     ports = [{kind: base + nodes * p + n for p, kind in enumerate(kinds)} for n in range(nodes)]
@@ -38,7 +38,7 @@ def configured(directory: Path, nodes: int = 2) -> Config:
 
 
 class Nodes:
-    """Buses of all nodes of a configuration, each with a loop that turns when it is told to."""
+    """The peer buses of all nodes in a configuration, with event loops that the test runs."""
 
     def __init__(self, config: Config) -> None:
         self.config = config
@@ -47,7 +47,7 @@ class Nodes:
         self.buses: dict[int, PeerBus] = {}
 
     def start(self, node: int, config: Config | None = None) -> None:
-        """`config`: its own file, if it has another one."""
+        """Start or restart a node. `config` overrides the shared configuration."""
         if node in self.contexts:
             self.contexts[node].destroy(linger=0)
         mine = (config or self.config).node(node)
@@ -72,7 +72,7 @@ class Nodes:
             self.turn()
 
     def until_connected(self, *nodes: int) -> None:
-        """All of them to each other."""
+        """Run until all of `nodes` are connected to each other."""
         for node in nodes:
             others = {*nodes} - {node}
             self.until(lambda node=node, others=others: others <= self.buses[node].connected, f"node{node} reaches all")  # type: ignore[misc]
@@ -108,8 +108,9 @@ def test_nodes_that_know_each_others_keys_speak(nodes: Nodes) -> None:
 def test_a_node_with_a_key_of_its_own_making_is_turned_away_by_name(
     nodes: Nodes, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """It knows the others' keys, and its own file says that it belongs to them. Planted bug: CURVE alone, which lets in
-    every key.
+    """The node knows the others' public keys, and its own peers file lists it as one of them.
+
+    Planted bug: using CURVE without an authenticator, which accepts any key.
     """
     forged = configured(tmp_path / "forged")
     credentials.generate(forged)
@@ -137,7 +138,8 @@ def test_who_has_no_key_is_not_heard(
         dealer = connect_dealer(context, f"tcp://127.0.0.1:{port}")
         nodes.until(lambda: nodes.buses[0].refused_total >= 1, "a plain peer is turned away")
         assert not dealer.poll(0, zmq.POLLOUT)
-        with socket.create_connection(("127.0.0.1", port), 30) as raw:  # as ZMTP 1.0 begins, which had no security
+        # Send the greeting of ZMTP 1.0, which has no security.
+        with socket.create_connection(("127.0.0.1", port), 30) as raw:
             raw.sendall(b"\x01\x00\x05\x00hello")
             nodes.until(lambda: not _is_open(raw), "a peer of an old kind is turned away")
     finally:
@@ -149,7 +151,10 @@ def test_who_has_no_key_is_not_heard(
 def test_a_frozen_peer_is_not_said_to_have_another_key(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """Its machine accepts connections, and nobody answers. Planted: operators who replace keys that are good."""
+    """The peer's machine accepts connections, but the process does not respond.
+
+    Planted bug: reporting a rejected key, which would make operators replace valid keys.
+    """
     monkeypatch.setattr("vaultdb.consensus.peers.bus._REFUSAL_GRACE_MS", 0)
     with socket.create_server(("127.0.0.1", nodes.config.nodes[1].peer_port)) as frozen:
         frozen.setblocking(False)
@@ -180,8 +185,9 @@ def _is_open(connection: socket.socket) -> bool:
 
 
 def test_a_key_gives_way_to_a_new_one_while_the_others_run(nodes: Nodes) -> None:
-    """First the public key goes to all, then the node is started with the secret one. Planted bug: keys that are read
-    once.
+    """The public key is distributed first, and then the node is restarted with the new secret key.
+
+    Planted bug: the keys are read only once.
     """
     for node in range(2):
         nodes.start(node)
@@ -197,7 +203,7 @@ def test_a_key_gives_way_to_a_new_one_while_the_others_run(nodes: Nodes) -> None
 
 
 def test_new_keys_that_were_made_twice_do_not_shut_out_a_node_that_still_runs_with_its_old_one(nodes: Nodes) -> None:
-    """The file is all that others know where the membership has no keys. Planted bug: it keeps the last two."""
+    """If the membership has no keys, other nodes rely on the peers file. Planted bug: it keeps only the last two."""
     for node in range(2):
         nodes.start(node)
     nodes.until_connected(0, 1)

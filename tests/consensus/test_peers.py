@@ -1,4 +1,7 @@
-"""The peers' bus on real sockets: connections noticed, nothing sent to the absent, nonsense dropped and counted."""
+"""Tests of the peer bus on real sockets.
+
+It reports connection changes, queues nothing for disconnected peers, and drops and counts invalid frames.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ def sender(node: int, cluster: str = "local") -> Sender:
 
 
 class Pair:
-    """Node 0's and node 1's bus, in two contexts."""
+    """The buses of nodes 0 and 1, in separate ZeroMQ contexts."""
 
     def __init__(self, data_dir: Path, host: str = "127.0.0.1") -> None:
         base = free_ports(6)
@@ -59,7 +62,7 @@ class Pair:
         return found
 
     def until_answered(self, node: int) -> None:
-        """Until a look-up that begins now has ended, and the node has heard of it."""
+        """Run until a DNS lookup that starts after this call has finished, and the node has processed the result."""
         answers_total = self.answers_total
         deadline_ns = deadline_after_ms(PATIENCE_MS)
         while self.answers_total <= answers_total + 1 or self.names[node].is_resolving:
@@ -72,7 +75,7 @@ class Pair:
         self.buses[node].set_members({peer.id: (PeerAddress(peer.host, peer.peer_port),)}, sender(node))
 
     def change(self, node: int) -> ConnectionChange:
-        """The next change that a node's monitor tells."""
+        """Return the next connection change that the node's monitors report."""
         deadline_ns = deadline_after_ms(PATIENCE_MS)
         while ms_until(deadline_ns) > 0:
             for monitor in self.buses[node].monitors.keys() & self.waiters[node].wait(100):
@@ -86,8 +89,9 @@ class Pair:
         return [(frame.sender.src, item) for frame in self.buses[node].receive() for item in frame.items]
 
     def until_reached(self, node: int, addresses: set[PeerAddress]) -> None:
-        """Until it is known at which addresses the peer is; that answers as a node without snapshots does, and only who
-        has said which formats it understands.
+        """Run until the node has found its peer at exactly `addresses`.
+
+        The peer replies to probes like a node without snapshots, and only after it has received a version announcement.
         """
         is_introduced = False
         deadline_ns = deadline_after_ms(PATIENCE_MS)
@@ -125,7 +129,7 @@ def test_what_a_turn_collected_arrives_in_order_and_in_one_message(pair: Pair) -
 
 
 def test_the_packets_to_a_peer_are_counted(pair: Pair) -> None:
-    """The kernel also tells how many of them it sent again."""
+    """The kernel also reports how many of them were retransmitted."""
     assert pair.buses[0].packets(1) is None
     assert pair.change(0) == ConnectionChange(1, True)
     before = pair.buses[0].packets(1)
@@ -142,7 +146,7 @@ def test_the_packets_to_a_peer_are_counted(pair: Pair) -> None:
 
 
 def test_what_is_for_every_program_has_a_frame_of_its_own(pair: Pair) -> None:
-    """A program of the first release drops the whole frame in which it finds what it does not know."""
+    """The first release drops a whole frame if it contains an unknown item."""
     assert pair.change(0) == ConnectionChange(1, True)
     spoken = VersionAnnouncement("0.2.0", [])
     for item in (Floor(3, 1), spoken, Floor(3, 2)):
@@ -179,7 +183,7 @@ def test_a_node_with_an_address_of_ipv4_reaches_one_that_has_none(pair: Pair) ->
 
 @needs_ipv6
 def test_every_address_of_a_name_is_tried(pair: Pair) -> None:
-    """Planted bug: staying with the first."""
+    """Planted bug: trying only the first address."""
     pair.dns["both"] = ["127.0.0.1", "::1"]
     port = free_ports(1)
     bound = bind_router(pair.contexts[1], f"tcp://[::1]:{port}")
@@ -190,7 +194,7 @@ def test_every_address_of_a_name_is_tried(pair: Pair) -> None:
 
 
 def test_a_silent_dns_server_holds_up_nothing(pair: Pair) -> None:
-    """Planted bug: looking a name up in the loop."""
+    """Planted bug: resolving names in the event loop."""
     peer, port = pair.config.nodes[1], free_ports(1)
     pair.dns["silent"] = ["127.0.0.1"]
     pair.dns_answers.clear()
@@ -208,7 +212,7 @@ def test_a_silent_dns_server_holds_up_nothing(pair: Pair) -> None:
 
 
 def test_a_peer_that_moved_is_followed_and_one_whose_name_is_lost_is_where_it_was(pair: Pair) -> None:
-    """Planted bugs: looking a name up only once; forgetting an address because there is no answer."""
+    """Planted bugs: resolving a name only once; forgetting an address when a lookup fails."""
     port = free_ports(1)
     pair.dns["moving"] = ["127.0.0.1"]
     bound = bind_router(pair.contexts[1], f"tcp://127.0.0.1:{port}")
@@ -225,7 +229,7 @@ def test_a_peer_that_moved_is_followed_and_one_whose_name_is_lost_is_where_it_wa
 
 
 def test_without_a_connection_nothing_is_kept(pair: Pair) -> None:
-    """What waits for a dead peer would reach its successor late. Planted bug: collecting for the unconnected."""
+    """Messages queued for a dead peer would reach its next process late. Planted bug: queuing while disconnected."""
     pair.buses[0].send(1, Floor(3, 1))
     assert pair.change(0) == ConnectionChange(1, True)
     assert pair.buses[0].flush() == {}
@@ -242,7 +246,7 @@ def test_a_peers_end_is_noticed(pair: Pair) -> None:
 
 
 def test_what_a_full_queue_refused_is_handed_back(pair: Pair) -> None:
-    """The driver must know that a forward did not leave. Planted bug: forgetting what was dropped."""
+    """The driver must know that a forward was not sent. Planted bug: not reporting dropped items."""
     assert pair.change(0) == ConnectionChange(1, True)
     forward = Forward(3, [(7, 1, False, b"x" * 100_000)])
     for _ in range(20_000):
@@ -254,7 +258,7 @@ def test_what_a_full_queue_refused_is_handed_back(pair: Pair) -> None:
 
 
 def test_strangers_and_nonsense_are_dropped_and_counted(pair: Pair) -> None:
-    """Another cluster, another receiver, an impossible sender, and bytes that mean nothing."""
+    """The frames have a wrong cluster, a wrong receiver, an impossible sender, or undecodable bytes."""
     listener = pair.config.node(1).me
     dealer = connect_dealer(pair.contexts[0], f"tcp://{listener.peer_address}")
     assert dealer.poll(PATIENCE_MS, zmq.POLLOUT)
@@ -275,7 +279,7 @@ def test_strangers_and_nonsense_are_dropped_and_counted(pair: Pair) -> None:
 
 
 def test_a_peer_that_is_left_out_is_left_alone_and_one_that_comes_back_is_connected_again(pair: Pair) -> None:
-    """Planted bug: forgetting the connection's state with the connection; what is sent later is lost in silence."""
+    """Planted bug: removing a peer does not reset its connection state, so later messages are silently lost."""
     assert pair.change(0) == ConnectionChange(1, True)
     pair.buses[0].send(1, Floor(3, 1))
     pair.buses[0].set_members({}, sender(0))
@@ -290,7 +294,7 @@ def test_a_peer_that_is_left_out_is_left_alone_and_one_that_comes_back_is_connec
 
 
 def test_a_connection_whose_address_stays_is_not_touched_when_others_come_and_go(pair: Pair) -> None:
-    """A change of members interrupts nobody. Planted bug: connecting everybody anew."""
+    """A membership change does not interrupt existing connections. Planted bug: reconnecting to all peers."""
     assert pair.change(0) == ConnectionChange(1, True)
     peer = pair.config.nodes[1]
     port = free_ports(1)
@@ -317,7 +321,7 @@ def test_a_peer_with_another_address_is_connected_there(pair: Pair) -> None:
 
 
 def test_a_peer_is_found_at_the_address_where_it_answers(pair: Pair) -> None:
-    """Somebody else listens at the first one. Planted bug: being content with a connection."""
+    """Another server listens at the first address. Planted bug: accepting an address just because it connects."""
     peer = pair.config.nodes[1]
     port = free_ports(1)
     somebody = bind_router(pair.contexts[1], f"tcp://127.0.0.1:{port}")
@@ -333,7 +337,7 @@ def test_a_peer_is_found_at_the_address_where_it_answers(pair: Pair) -> None:
 
 
 def test_every_address_is_tried_and_one_that_leads_to_the_same_place_is_not_wrong(pair: Pair) -> None:
-    """Planted bug: comparing names with numbers."""
+    """Planted bug: comparing host names with IP addresses."""
     peer = pair.config.nodes[1]
     pair.dns["named"], pair.dns["nowhere"] = [peer.host], []
     true, named = PeerAddress(peer.host, peer.peer_port), PeerAddress("named", peer.peer_port)
@@ -344,7 +348,7 @@ def test_every_address_is_tried_and_one_that_leads_to_the_same_place_is_not_wron
 
 
 def test_a_peer_that_has_answered_is_not_looked_for_elsewhere(pair: Pair) -> None:
-    """The first address is the near end of a tunnel, which breaks. Planted bug: going around it."""
+    """The first address is the local end of a tunnel, which then breaks. Planted bug: bypassing the tunnel."""
     peer = pair.config.nodes[1]
     with Partitions({0: pair.config.nodes[0].peer_port, 1: peer.peer_port}) as tunnels:
         near, direct = PeerAddress("127.0.0.1", tunnels.ports[0, 1]), PeerAddress(peer.host, peer.peer_port)

@@ -1,4 +1,4 @@
-"""The loop of the consensus process: what it reads first, on real sockets."""
+"""Tests of the order in which the consensus process's event loop handles its inputs, with real sockets."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ConsensusP
 
 @pytest.mark.parametrize(("promise_ms", "tick_ms"), [(90, 10), (95, 10), (300, 100), (300, 7)])
 def test_a_lease_is_shorter_than_the_promise_it_rests_on(promise_ms: int, tick_ms: int) -> None:
-    """By the tick that may be cut short and the clocks' drift. Caught: a lease of any other length."""
+    """The margin covers a partial tick and clock drift. Caught: a lease without this margin."""
     raft = RaftSettings(tick_ms=tick_ms, lease_promise_ms=promise_ms)
     me = NodeAddress(id=0, name="node0", host="127.0.0.1", http_port=1, peer_port=2, native_port=3)
     core = process.raft_config(Config(nodes=(me,), raft=raft).node(0))
@@ -51,8 +51,10 @@ def test_a_lease_is_shorter_than_the_promise_it_rests_on(promise_ms: int, tick_m
 
 @pytest.mark.sources
 def test_time_is_told_before_what_arrived_during_it(node: ConsensusProcess, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The process is held up for 80 ms while heartbeats wait in its socket. Caught: it read the clock before, so that
-    these 80 ms counted for the promise it then gave, which ended before the leader's lease.
+    """The process is delayed for 80 ms while heartbeats wait in its socket.
+
+    Caught: it read the clock before the delay, so the 80 ms counted against its promise not to elect another node. The
+    promise then expired before the leader's lease.
     """
     now_ns = monotonic_ns()
     told: list[object] = []

@@ -1,4 +1,4 @@
-"""The fate of proposals: never lost silently, never sent again while an earlier send could still commit."""
+"""Tests that a proposal is never silently lost, and never resent while an earlier attempt could still commit."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_parked_ones_leave_in_order_and_in_bounded_batches() -> None:
 
 
 def test_a_sent_one_is_sent_again_only_when_its_term_is_over_and_it_was_not_committed() -> None:
-    """Planted bug: parking again at any change of leader, before a later term committed: a write happens twice."""
+    """Planted bug: parking a proposal on any leader change, before a later term has committed, duplicates a write."""
     proposals = table(A, B)
     proposals.sent(proposals.parked(100), term=3)
     assert parked_keys(proposals) == []
@@ -44,7 +44,7 @@ def test_a_sent_one_is_sent_again_only_when_its_term_is_over_and_it_was_not_comm
 
 
 def test_a_leaders_refusal_parks_again_but_only_for_the_term_it_was_sent_in() -> None:
-    """A late refusal of an earlier send says nothing about the later one."""
+    """A late refusal of an earlier attempt does not apply to the later one."""
     proposals = table(A)
     proposals.sent(proposals.parked(100), term=3)
     proposals.refused(A, term=3)
@@ -55,7 +55,7 @@ def test_a_leaders_refusal_parks_again_but_only_for_the_term_it_was_sent_in() ->
 
 
 def test_what_a_snapshot_may_hold_leaves_silently() -> None:
-    """It will not be seen in the log. Planted bug: leaving it, so that a later term sends it a second time."""
+    """The proposal will never appear in the log. Planted bug: keeping it, so that it is resent in a later term."""
     proposals = table(A, B)
     proposals.sent([p for p in proposals.parked(100) if p.key == A], term=3)
     proposals.forget_sent(3)
@@ -73,7 +73,7 @@ def test_parked_ones_are_refused_when_the_wait_is_over() -> None:
 
 
 def test_sent_ones_are_never_refused_for_time_they_leave_silently_at_their_deadline() -> None:
-    """Their outcome is unknown here, so no answer of ours may say that nothing happened."""
+    """Their outcome is unknown, so the node must not report that they had no effect."""
     proposals = table(A)
     proposals.sent(proposals.parked(100), term=3)
     assert proposals.expire(999 * NS_PER_MS) == []

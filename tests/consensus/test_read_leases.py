@@ -1,4 +1,4 @@
-"""Who gets a read lease, and what it costs the writes. tests/simulation checks that leases are safe."""
+"""Tests of which nodes get a read lease, and how leases delay writes. tests/simulation checks that they are safe."""
 
 from __future__ import annotations
 

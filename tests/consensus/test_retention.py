@@ -1,4 +1,4 @@
-"""How far the log is cut: what nobody lacks, what is too much to keep, and what is held for who is catching up."""
+"""Tests of log compaction: entries that all members have are deleted, and a bounded amount is kept for lagging ones."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.sources
 
 SETTINGS = LogSettings(segment_bytes=64 * limits.KIB, retain_bytes=256 * limits.KIB, disk_bytes_max=1024 * limits.KIB)
 LAST = 2_000
-"""One KiB an entry, so an index below the end is that many KiB."""
+"""The last index. Each entry is 1 KiB, so a distance in entries is also a size in KiB."""
 
 
 class FakeLog:
@@ -27,7 +27,7 @@ class FakeLog:
         return max(self.base_index, LAST - size_bytes // limits.KIB)
 
     step = LAST
-    """How much a call may cut."""
+    """The maximum number of entries that one call to `cut` removes."""
 
     def cut(self, index: int) -> int:
         self.base_index = max(self.base_index, min(index, self.base_index + self.step))
@@ -35,10 +35,10 @@ class FakeLog:
 
 
 class Node:
-    """A retention and all that it looks at."""
+    """A LogRetention with fakes for all its dependencies."""
 
     def __init__(self, role: Role = Role.LEADER, **matched: tuple[int, bool]) -> None:
-        """`matched`: of each peer, how far its log reaches and whether it is heard."""
+        """`matched` gives each peer's match index and whether it is alive."""
         progress = {
             int(name[1:]): SimpleNamespace(match_index=index, is_alive=alive)
             for name, (index, alive) in matched.items()
@@ -78,14 +78,15 @@ def test_what_everybody_has_goes_but_nothing_that_storage_has_not_flushed() -> N
 
 
 def test_for_a_member_that_is_away_no_more_than_retain_bytes_is_kept() -> None:
-    """Planted bug: the log grows as long as it is away."""
+    """Planted bug: the log keeps growing while the member is down."""
     assert Node(n1=(LAST, True), n2=(1_900, False)).base() == 1_900
     assert Node(n1=(LAST, True), n2=(10, False)).base() == LAST - 256
 
 
 def test_for_a_member_that_is_catching_up_more_is_kept_within_bounds() -> None:
-    """Cutting what it goes on with would cost another snapshot, again and again. Planted bug: no hold after the
-    snapshot has come.
+    """Deleting the entries that the member needs next would force one snapshot after another.
+
+    Planted bug: entries are no longer retained once the snapshot has arrived.
     """
     assert Node(n1=(LAST, True), n2=(1_200, True)).base() == 1_200
     assert Node(n1=(LAST, True), n2=(10, True)).base() == LAST - 1024 + 64
@@ -103,8 +104,9 @@ def test_for_a_snapshot_under_way_what_follows_it_is_kept_within_bounds() -> Non
 
 
 def test_what_many_segments_hold_goes_a_step_a_turn_and_then_there_is_peace() -> None:
-    """A hold that ends leaves much to cut. Planted bug: all of it in one turn; or a step a second, which is slower than
-    clients can write.
+    """When a retention hold ends, many segments must be deleted.
+
+    Planted bugs: deleting them all in one iteration; deleting one a second, which is slower than clients can write.
     """
     node = Node(n1=(LAST, True), n2=(1_100, True))
     node.log.step = 300

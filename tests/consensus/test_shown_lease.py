@@ -1,5 +1,6 @@
-"""The leader shows its lease to its api. That nobody hears of a commit earlier is looked at in cluster.py, whenever a
-message leaves in any test.
+"""Tests of the lease that the leader publishes to its api process in shared memory.
+
+In all tests, cluster.py checks on every outgoing message that no other process learns of a commit before the api.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def lease_of(cluster: Cluster) -> Member:
-    """The leader, once reads have given it a lease."""
+    """Send reads until the leader has a lease, and return the leader."""
     leader = cluster.elect()
     batch = 1_000
     while leader.shown_index() is None:
@@ -35,7 +36,7 @@ def lease_of(cluster: Cluster) -> Member:
 
 
 def test_nobody_hears_of_a_commit_before_the_api(cluster: Cluster) -> None:
-    """Planted bug: the lease is told at the end of the turn only."""
+    """Planted bug: the lease is published only at the end of the loop iteration."""
     leader = lease_of(cluster)
     for batch in range(50):
         leader.propose(batch)
@@ -54,7 +55,10 @@ def test_it_is_withdrawn_before_another_node_may_lead(cluster: Cluster) -> None:
 
 
 def test_what_a_dead_process_has_shown_ends_before_another_node_leads(cluster: Cluster) -> None:
-    """The api goes on by it. Planted bug: a promise ends with the connection."""
+    """The api keeps using the dead process's lease.
+
+    Planted bug: a follower's promise not to elect another node ends when the connection closes.
+    """
     leader = lease_of(cluster)
     leader.kill()
     assert leader.shown_index() is not None
@@ -63,7 +67,7 @@ def test_what_a_dead_process_has_shown_ends_before_another_node_leads(cluster: C
 
 
 def test_a_process_that_starts_withdraws_what_the_last_one_has_shown(cluster: Cluster) -> None:
-    """Planted bug: it waits for its first turn."""
+    """Planted bug: the old lease is not withdrawn until the first loop iteration."""
     leader = lease_of(cluster)
     leader.kill()
     leader.start()
@@ -84,7 +88,7 @@ def test_it_ends_with_the_reads_and_with_the_answers_of_the_others(cluster: Clus
 
 
 def test_a_node_alone_shows_one_too_and_no_longer_than_others(tmp_path: Path) -> None:
-    """Planted bug: nobody else is asked, so the lease never ends, even when the process has died."""
+    """Planted bug: a single node needs no confirmation, so its lease never expires, even after the process has died."""
     cluster = Cluster(1, tmp_path)
     try:
         leader = lease_of(cluster)
@@ -95,7 +99,7 @@ def test_a_node_alone_shows_one_too_and_no_longer_than_others(tmp_path: Path) ->
 
 
 def test_storage_gets_what_the_api_may_ask_it_for_without_a_step(cluster: Cluster) -> None:
-    """Caught: the first reads after a quiet time, of which consensus does not hear, waited for up to 20 ms."""
+    """Caught: the first reads after an idle period, which bypass consensus, waited for up to 20 ms."""
     leader = lease_of(cluster)
     leader.is_read = False
     for batch in range(5):

@@ -1,4 +1,4 @@
-"""Snapshots from one node to another: real sockets, threads and files."""
+"""Tests of snapshot transfers between two nodes, with real sockets, threads and files."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def receiving(config: Config) -> Iterator[ReceivingNode]:
 
 
 def offered(sending: SendingNode, receiving: ReceivingNode, index: int = 50, files: dict[str, bytes] = FILES) -> str:
-    """Its name. The receiver has not heard of it yet."""
+    """Create and offer a snapshot, and return its name. The receiver has not processed the offer yet."""
     until(lambda: RECEIVER in sending.bus.connected, sending, receiving)
     assert sending.snapshots.prepare(RECEIVER)
     path = sending.answer_checkpoint(index, files)
@@ -95,7 +95,7 @@ def test_a_state_arrives_whole_and_only_then_the_message(sending: SendingNode, r
 
 
 def test_a_state_arrives_between_nodes_with_keys(config: Config, tmp_path: Path) -> None:
-    """Planted bug: fetching it in the clear, on the connection that is for that alone."""
+    """Planted bug: the dedicated snapshot connection is not encrypted."""
     secure = replace(config, security=security_in(tmp_path / "keys"))
     credentials.generate(secure)
     sending, receiving = SendingNode(secure), ReceivingNode(secure)
@@ -109,7 +109,7 @@ def test_a_state_arrives_between_nodes_with_keys(config: Config, tmp_path: Path)
 
 
 def test_what_storage_has_is_deleted_on_both_sides(sending: SendingNode, receiving: ReceivingNode) -> None:
-    """No leftovers. Planted bug: the state that storage was not given yet goes too."""
+    """No files are left behind. Planted bug: also deleting a snapshot that storage has not installed yet."""
     name = offered(sending, receiving)
     until(lambda: receiving.messages, sending, receiving)
     receiving.received.prune(40, 60)
@@ -130,7 +130,7 @@ def test_what_storage_has_is_deleted_on_both_sides(sending: SendingNode, receivi
 def test_a_receiver_goes_on_where_it_was_stopped(
     sending: SendingNode, receiving: ReceivingNode, config: Config, is_killed: bool
 ) -> None:
-    """A clean stop, and a kill: another process on the same directory. Planted bug: beginning again."""
+    """A new receiver resumes in the same directory after a clean stop or a kill. Planted bug: starting over."""
     sending.before_piece = lambda fetch: fetch.offset < limits.MIB
     name = offered(sending, receiving)
     until(lambda: receiving.received.transfers() and receiving.received.transfers()[0]["bytes_done"] >= limits.MIB,
@@ -161,7 +161,7 @@ def test_a_receiver_goes_on_where_it_was_stopped(
 def test_what_was_lost_on_the_way_is_asked_for_again(
     sending: SendingNode, receiving: ReceivingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted bug: waiting for a piece that nobody sends."""
+    """Planted bug: waiting forever for a piece whose request was lost."""
     monkeypatch.setattr("vaultdb.consensus.snapshots.bulk._RETRY_AFTER_NS", 1)
     lost = iter([True] * 5)
     sending.before_piece = lambda fetch: fetch.offset < limits.MIB or not next(lost, False)
@@ -171,7 +171,10 @@ def test_what_was_lost_on_the_way_is_asked_for_again(
 
 
 def test_another_offer_takes_the_place_of_the_one_before(sending: SendingNode, receiving: ReceivingNode) -> None:
-    """Two close together; files that are the same are not fetched again. Planted bug: two at a time."""
+    """The second offer follows quickly, and identical files are not fetched again.
+
+    Planted bug: running two transfers at once.
+    """
     sending.before_piece = lambda fetch: fetch.file == 0
     offered(sending, receiving, 50)
     until(lambda: len(sending.fetches) > 13 and receiving.received.transfers()[0]["bytes_done"] > 3 * limits.MIB,
@@ -190,7 +193,7 @@ def test_another_offer_takes_the_place_of_the_one_before(sending: SendingNode, r
 
 
 def test_after_another_offer_nothing_of_the_one_before_is_sent(config: Config) -> None:
-    """Planted bug: over a slow link the pieces that were asked for ahead, 2 MiB, come first and for nothing."""
+    """Planted bug: on a slow link, 2 MiB of obsolete prefetched pieces are sent first."""
     sending, receiving = SendingNode(config, bytes_per_s=4 * limits.MIB), ReceivingNode(config)
     try:
         offered(sending, receiving, 50, {"f": bytes(4 * limits.MIB)})
@@ -217,8 +220,9 @@ def test_the_same_offer_again_is_answered_by_what_is_there(sending: SendingNode,
 def test_a_state_that_was_complete_before_a_crash_is_not_fetched_again(
     sending: SendingNode, receiving: ReceivingNode, config: Config
 ) -> None:
-    """Killed after the renaming, before the core heard of it. Planted bug: deleting it at the start, since the log does
-    not reach to it.
+    """The receiver is killed after renaming the snapshot, but before notifying the Raft core.
+
+    Planted bug: deleting the snapshot at startup because it is ahead of the log.
     """
     name = offered(sending, receiving)
     until(lambda: receiving.messages, sending, receiving)
@@ -242,7 +246,7 @@ def test_a_state_that_was_complete_before_a_crash_is_not_fetched_again(
 
 
 def test_what_storage_has_by_now_is_not_fetched_any_more(sending: SendingNode, receiving: ReceivingNode) -> None:
-    """The new leader's log still held what was missing."""
+    """This happens if a new leader's log still has the missing entries."""
     sending.before_piece = lambda fetch: fetch.offset < limits.MIB
     offered(sending, receiving)
     until(lambda: sending.fetches and receiving.fetching, sending, receiving)
@@ -263,7 +267,7 @@ def test_what_storage_has_by_now_is_not_fetched_any_more(sending: SendingNode, r
 def test_a_file_that_was_damaged_while_it_lay_there_is_fetched_again(
     sending: SendingNode, receiving: ReceivingNode
 ) -> None:
-    """What is there already is covered by the checksum too. Planted bug: trusting it."""
+    """The checksum also covers data that is already on disk. Planted bug: trusting that data."""
     name = offered(sending, receiving)
     partial = receiving.node.received_dir / f"{name}.partial"
     partial.mkdir()
@@ -284,8 +288,10 @@ def test_a_state_that_is_damaged_at_its_sender_is_never_taken(sending: SendingNo
 def test_a_checkpoint_that_was_damaged_since_it_was_made_is_not_offered_again(
     sending: SendingNode, receiving: ReceivingNode
 ) -> None:
-    """Caught: it was kept for the peer that did not take it, and offered without end; and another one was made of the
-    same files, damage and all, with checksums that are right. Its files are storage's: the node has to be rebuilt.
+    """A checkpoint shares its files with storage, so the node has to be rebuilt.
+
+    Caught: the checkpoint was kept for the peer that rejected it, and offered forever. A new checkpoint of the same
+    damaged files also got valid checksums.
     """
     name = offered(sending, receiving)
     damaged = sending.node.checkpoints_dir / f"peer-{name}"
@@ -306,7 +312,7 @@ def test_a_checkpoint_that_was_damaged_since_it_was_made_is_not_offered_again(
 def test_who_breaks_off_behind_a_whole_file_is_offered_another_one(
     sending: SendingNode, receiving: ReceivingNode
 ) -> None:
-    """Nothing is damaged: it may have been killed there."""
+    """The checkpoint is not damaged. The receiver may simply have been killed at the end of a file."""
     name = offered(sending, receiving)
     until(lambda: receiving.messages, sending, receiving)
     receiving.messages.clear()
@@ -329,7 +335,7 @@ def test_a_file_that_its_sender_cannot_read_ends_the_transfer(sending: SendingNo
 
 
 def test_a_disk_without_room_is_left_as_it_is(sending: SendingNode, config: Config) -> None:
-    """It says so, and the log's disk is not filled. Planted bug: fetching until nothing is left."""
+    """The receiver reports the failure without filling the log's disk. Planted bug: fetching until the disk is full."""
     receiving = ReceivingNode(config, reserve_bytes=1 << 60)
     try:
         offered(sending, receiving)
@@ -343,7 +349,10 @@ def test_a_disk_without_room_is_left_as_it_is(sending: SendingNode, config: Conf
 def test_a_disk_that_fills_up_on_the_way_is_left_its_reserve(
     sending: SendingNode, receiving: ReceivingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Others write too. Planted bug: looking only before the first byte, and then writing up to ENOSPC."""
+    """Other processes also write to the disk.
+
+    Planted bug: checking the free space only at the start, and then writing until ENOSPC.
+    """
     monkeypatch.setattr(snapshot_fetcher, "_SYNC_BYTES", limits.MIB)
     free = iter([limits.GIB, limits.GIB])
     found = SimpleNamespace(f_frsize=1, f_bavail=0)
@@ -363,8 +372,10 @@ def test_a_disk_that_fills_up_on_the_way_is_left_its_reserve(
 def test_after_a_failed_sync_nothing_that_came_is_believed(
     sending: SendingNode, receiving: ReceivingNode, monkeypatch: pytest.MonkeyPatch, failing: str
 ) -> None:
-    """Of a file, or of the directory once the state has its name. Caught: the file was as long as it should be when the
-    same snapshot was offered again, so its second sync succeeded, and nothing was written.
+    """The failed sync is that of a file, or that of the directory after the snapshot was renamed.
+
+    Caught: when the snapshot was offered again, the file already had the right length. It was not rewritten, and its
+    second sync succeeded.
     """
     fsync, failures = os.fsync, iter([True])
 
@@ -388,8 +399,8 @@ def test_after_a_failed_sync_nothing_that_came_is_believed(
 def test_what_failed_to_sync_is_gone_before_the_loop_hears_of_it(
     sending: SendingNode, receiving: ReceivingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Caught: the loop deleted it, later. Until then a snapshot that was offered meanwhile took its files over, and the
-    next life of the process went on with them.
+    """Caught: the event loop deleted the files later. Until then, a newly offered snapshot or a restarted process could
+    reuse them.
     """
     fsync = os.fsync
 
@@ -409,8 +420,10 @@ def test_what_failed_to_sync_is_gone_before_the_loop_hears_of_it(
 def test_what_a_predecessor_made_in_received_is_durable_before_it_counts(
     receiving: ReceivingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The directory itself, and a state that was renamed right before the end. Caught: the entry of `received` was
-    never synced, so a power cut could take a state after which the log began.
+    """This covers the directory itself, and a snapshot that was renamed just before the previous process died.
+
+    Caught: the directory entry of `received` was never synced, so a power cut could lose the snapshot on which the log
+    was based.
     """
     synced: list[Path] = []
     monkeypatch.setattr(snapshot_store, "sync_directory", synced.append)
@@ -420,7 +433,7 @@ def test_what_a_predecessor_made_in_received_is_durable_before_it_counts(
 
 
 def test_a_start_on_a_full_disk_deletes_what_can_be_had_again(tmp_path: Path) -> None:
-    """At once, and before the log is opened, which may need the room. Complete states stay."""
+    """The files are deleted synchronously, because opening the log may need the space. Complete snapshots are kept."""
     received, checkpoints = tmp_path / "received", tmp_path / "checkpoints"
     for path in (received / "1f-1.partial", received / "1f-2", received / "1f-3.gone",
                  checkpoints / "peer-1f-4", checkpoints / "backup-5"):  # fmt: skip
@@ -436,8 +449,8 @@ def test_a_start_on_a_full_disk_deletes_what_can_be_had_again(tmp_path: Path) ->
 def test_a_process_makes_room_before_it_opens_its_log(
     config: Config, monkeypatch: pytest.MonkeyPatch, *, is_full: bool
 ) -> None:
-    """Planted bugs: the log first; it cannot be opened, and the process is restarted for ever. A log that is opened
-    without a heartbeat; a long one takes longer than a silent process lives, and it is killed and restarted for ever.
+    """Planted bugs: opening the log first, which fails on a full disk; opening it without heartbeats, so that the
+    supervisor kills a process with a large log. In both cases, the process is restarted forever.
     """
     node = config.node(RECEIVER)
     partial = node.received_dir / "1f-1.partial"
@@ -457,13 +470,13 @@ def test_a_process_makes_room_before_it_opens_its_log(
 
 
 def test_a_disk_that_does_not_answer_is_an_io_failure(tmp_path: Path) -> None:
-    """Which ends the process with its exit status. Planted bug: OSError out of the loop."""
+    """IoFailed ends the process with the matching exit code. Planted bug: an OSError escapes from the event loop."""
     with pytest.raises(IoFailed, match="does not answer"):
         DataDisk(tmp_path / "missing").free_bytes()
 
 
 def test_a_start_does_not_wait_for_deleting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It can take longer than the first beat may. Planted bug: deleting in the constructor."""
+    """Deleting can take longer than the timeout for the first heartbeat. Planted bug: deleting in the constructor."""
     threads = []
 
     def rmtree(path: Path, _ignore_errors: bool) -> None:
@@ -510,7 +523,7 @@ def test_who_does_not_ask_for_a_while_is_given_up(sending: SendingNode, receivin
 
 
 def given_up(sending: SendingNode) -> int:
-    """The receiver was offered the newest, and has fetched nothing of it; for how many seconds it is left in peace."""
+    """Let the receiver's offer time out, and return the backoff in seconds until it can get another one."""
     sending.now_ns += snapshot_sender.IDLE_NS + 2 * NS_PER_S
     failures = len(sending.failed)
     sending.snapshots.clean_up(sending.now_ns)
@@ -524,8 +537,10 @@ def given_up(sending: SendingNode) -> int:
 
 
 def test_a_full_or_slow_peer_is_offered_the_same_checkpoint_again_and_later_each_time(sending: SendingNode) -> None:
-    """Each one costs a flush and reading the whole database. Planted bugs: deleted once nobody fetches it, so one a
-    minute is made; no backoff; the log is held for a peer that does not fetch.
+    """Each checkpoint costs a flush and a read of the whole database.
+
+    Planted bugs: an idle checkpoint is deleted, so a new one is made every minute; there is no backoff; the log is
+    retained for a peer that does not fetch.
     """
     assert sending.snapshots.prepare(RECEIVER)
     sending.answer_checkpoint(50, FILES)
@@ -559,7 +574,7 @@ def test_a_checkpoint_that_nobody_fetches_goes_when_it_is_of_no_use_any_more(sen
 
 
 def test_a_lost_answer_of_storage_is_not_waited_for_for_ever(sending: SendingNode) -> None:
-    """Planted bug: no limit; then no peer ever gets one, and the log is held for it."""
+    """Planted bug: there is no timeout, so no peer ever gets a snapshot, and the log is retained indefinitely."""
     assert sending.snapshots.prepare(RECEIVER)
     sending.now_ns += snapshot_sender.CHECKPOINT_TIMEOUT_NS
     sending.snapshots.clean_up(sending.now_ns)
@@ -590,7 +605,7 @@ def test_storage_that_fails_or_is_restarted_is_not_waited_for(sending: SendingNo
 
 
 def test_only_pieces_of_what_is_there_are_read(sending: SendingNode) -> None:
-    """At the limits, and past them."""
+    """The requests are at and just past each limit."""
     assert sending.snapshots.prepare(RECEIVER)
     name = sending.answer_checkpoint(50, FILES).name.removeprefix(CHECKPOINT_PREFIX)
     size, piece = len(FILES["000012.sst"]), limits.SNAPSHOT_PIECE_BYTES
@@ -621,7 +636,7 @@ def test_no_other_name_becomes_a_directory(name: str) -> None:
 
 
 def test_the_limit_holds_for_all_together(config: Config) -> None:
-    """4 MiB at 8 MiB/s. Planted bug: no limit."""
+    """The test sends 4 MiB at 8 MiB/s. Planted bug: no rate limit."""
     sending, receiving = SendingNode(config, bytes_per_s=8 * limits.MIB), ReceivingNode(config)
     try:
         offered(sending, receiving, files={"f": bytes(4 * limits.MIB)})

@@ -1,4 +1,4 @@
-"""The driver's part in bringing a state to a peer that needs what the log no longer has."""
+"""Tests of how the driver sends a snapshot to a peer that needs entries that have been compacted."""
 
 from __future__ import annotations
 
@@ -21,22 +21,22 @@ BIG = pack([[1, [1, [b"k", b"v" * 30_000]]]])
 
 
 class SnapshotMember(Member):
-    """Its state is the list of entries that storage was given; it is brought at once, or not at all."""
+    """A member whose state is the entries sent to storage. Its snapshots are transferred instantly or not at all."""
 
     can_make = can_carry = True
     is_slow = False
-    """What it makes is not ready yet."""
+    """Whether the snapshots that it creates stay unfinished."""
     made = carried = installed = 0
     brought: dict[int, bytes] | None = None
-    """The state that was received, and not installed yet."""
+    """The snapshot that has been received but not installed yet."""
     refuses_to_install = False
-    """What storage was told is lost with it."""
+    """Whether storage accepts install requests without executing them, as if it had crashed."""
     loses_orders = 0
-    """So many orders to storage do not arrive."""
+    """The number of install requests to drop on their way to storage."""
     log_ends_at = 0
-    """As the last `prune` said."""
+    """The last index passed to the most recent `prune`."""
     subscribes_at = 0
-    """The index of the state that storage has taken, and not told."""
+    """The index of a snapshot that storage has installed but not yet reported."""
 
     def turn(self) -> None:
         super().turn()
@@ -74,7 +74,8 @@ class FakeSnapshotTransfer(NoSnapshots):
         if member.can_carry:
             receiver.brought = {n: payload for n, payload in member.entries.items() if n <= message.index}
             receiver.driver.snapshot_received(member.sender, message)
-            assert receiver.log_ends_at == receiver.raft.last_index  # or the next offer takes the state away (c28)
+            # Otherwise, the next offer would delete the snapshot.
+            assert receiver.log_ends_at == receiver.raft.last_index
         return member.can_carry
 
     def on_offer(self, offer: Offer, _sender: Sender, _address: PeerAddress, _me: Sender) -> None:
@@ -106,7 +107,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def left_behind(cluster: Cluster) -> tuple[SnapshotMember, SnapshotMember]:
-    """A leader whose log was cut in an earlier term, and a follower that is down and needs what was cut."""
+    """Return a leader whose log base is in an earlier term, and a stopped follower that needs compacted entries."""
     leader = cluster.elect()
     cluster.run(300)
     follower = cluster.follower()
@@ -129,7 +130,7 @@ def left_behind(cluster: Cluster) -> tuple[SnapshotMember, SnapshotMember]:
 
 
 def test_a_peer_that_needs_what_was_cut_gets_a_state_and_goes_on_from_there(cluster: Cluster) -> None:
-    """Planted bugs: streaming to the state before; looking for own proposals in what the snapshot replaced."""
+    """Planted bugs: streaming entries to the old state; searching the replaced entries for the node's own proposals."""
     leader, follower = left_behind(cluster)
     follower.start()
     follower.propose(40)
@@ -147,9 +148,9 @@ def test_a_peer_that_needs_what_was_cut_gets_a_state_and_goes_on_from_there(clus
 
 
 def test_an_order_to_storage_that_was_lost_is_repeated(cluster: Cluster) -> None:
-    """A full queue loses it, and storage, which is sent nothing meanwhile, would wait for ever.
+    """A full queue drops the install request. Storage receives no entries in the meantime, and would wait forever.
 
-    Planted bug: telling it once.
+    Planted bug: sending the request only once.
     """
     leader, follower = left_behind(cluster)
     follower.loses_orders = 2
@@ -161,7 +162,7 @@ def test_an_order_to_storage_that_was_lost_is_repeated(cluster: Cluster) -> None
 
 @pytest.mark.parametrize("what", ["can_make", "can_carry"])
 def test_what_cannot_be_done_now_is_tried_again(cluster: Cluster, what: str) -> None:
-    """Planted bug: not telling the core, which then waits for ever."""
+    """Planted bug: the failure is not reported to the Raft core, which then waits forever."""
     leader, follower = left_behind(cluster)
     setattr(leader, what, False)
     follower.start()
@@ -174,14 +175,15 @@ def test_what_cannot_be_done_now_is_tried_again(cluster: Cluster, what: str) -> 
 
 
 def offer_to(cluster: Cluster, receiver: SnapshotMember, leader: SnapshotMember, index: int, term: int) -> None:
-    """An offer on the wire, from `leader`."""
+    """Deliver a snapshot offer from `leader` to `receiver`."""
     offer = Offer(leader.node.id, receiver.node.id, term, index, 1, b"", "1f-1", {})
     receiver.driver.on_frame(PeerFrame(leader.sender, receiver.node.id, [offer]), cluster.now_ns)
 
 
 def test_late_and_duplicate_offers_change_nothing(cluster: Cluster) -> None:
-    """Catalogue row 26. What is committed already needs no state, nor does the offer of a former leader: nothing is
-    fetched, commit and applied index stay. Planted bug: fetching whatever is offered.
+    """Catalogue row 26. An offer is ignored if its index is already committed or it comes from a former leader.
+
+    Nothing is fetched, and the commit and applied indexes do not change. Planted bug: fetching every offered snapshot.
     """
     leader, follower = left_behind(cluster)
     follower.start()
@@ -199,9 +201,12 @@ def test_late_and_duplicate_offers_change_nothing(cluster: Cluster) -> None:
 
 
 def test_storage_takes_a_state_only_once_the_log_begins_after_it(cluster: Cluster) -> None:
-    """Catalogue row 28. Until that is durable storage is neither told nor sent anything, even if it subscribes
-    meanwhile; killed before it was told, the node tells it when it subscribes below the log. Planted bugs: telling at
-    once; CorruptData although the state is there; asking the core for entries that it does not have.
+    """Catalogue row 28. Until the log's new base is durable, storage gets neither the install request nor any entries,
+    even if it resubscribes. If the node is killed before it sends the request, it sends it when storage subscribes
+    below the log's base.
+
+    Planted bugs: sending the request immediately; raising CorruptData although the snapshot exists; asking the Raft
+    core for entries that it does not have.
     """
     leader, follower = left_behind(cluster)
     follower.start()
@@ -239,7 +244,7 @@ def test_storage_below_a_log_without_a_state_that_fits_is_corrupt(cluster: Clust
 
 
 def test_a_state_below_the_log_is_not_offered(cluster: Cluster) -> None:
-    """The log was cut past it meanwhile. Planted bug: BrokenInvariant ends the leader's process."""
+    """The log was compacted past the snapshot in the meantime. Planted bug: BrokenInvariant crashes the leader."""
     leader, follower = left_behind(cluster)
     leader.is_slow = True
     follower.start()

@@ -1,4 +1,4 @@
-"""The stream to storage: in order, bounded, and restarted from wherever storage stands."""
+"""Tests that the stream of entries to storage is ordered and bounded, and resumes from storage's position."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_a_noop_travels_as_an_empty_payload() -> None:
 
 
 def test_the_window_bounds_what_is_not_applied_and_reports_open_it() -> None:
-    """Planted bug: not counting the bytes of applied messages back stops the stream for ever."""
+    """Planted bug: applied messages do not free their bytes in the window, so the stream stalls forever."""
     storage = Storage()
     stream = StorageStream(storage.send, window_bytes=1000)
     stream.subscribed(9, 0, 0)
@@ -99,10 +99,10 @@ def test_what_could_not_be_sent_is_sent_later() -> None:
 
 
 def test_a_storage_that_has_more_than_it_subscribed_from_is_not_sent_the_same_again() -> None:
-    """It subscribed, then worked off what the old connection had brought.
+    """After subscribing, storage applied entries that it had received on the old connection.
 
-    Planted bug: streaming from the subscription on fills the window with what storage passes over, and waits for
-    ever.
+    Planted bug: streaming from the subscribed index fills the window with entries that storage skips, and the stream
+    stalls forever.
     """
     storage = Storage()
     stream = StorageStream(storage.send, window_bytes=1000)
@@ -113,7 +113,7 @@ def test_a_storage_that_has_more_than_it_subscribed_from_is_not_sent_the_same_ag
 
 
 def test_a_state_that_is_being_replaced_is_sent_nothing_until_the_new_one_subscribes() -> None:
-    """Planted bug: entries after the snapshot reach the state before it."""
+    """Planted bug: entries that follow the snapshot are sent to the old state."""
     storage = Storage()
     stream = StorageStream(storage.send)
     stream.subscribed(9, 10, 0)

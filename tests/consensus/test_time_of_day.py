@@ -1,4 +1,4 @@
-"""The leader's wall clock in the log: as seldom as possible, and never where an older program might read it."""
+"""Tests that the leader logs its wall clock as rarely as possible, and never while an older release may read it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from vaultdb.versions import FIRST, NEWEST
 
 
 def test_it_is_not_told_before_all_understand_it() -> None:
-    """Planted bug: an entry that the release before takes for damage."""
+    """Planted bug: writing an entry that the previous release treats as corrupt."""
     assert TimeOfDay().behind_ms(FIRST, 1, 1_000, 5_000) is None
 
 

@@ -1,4 +1,4 @@
-"""A pretended next release with newer formats: node after node, there and back, and switched on."""
+"""Tests of rolling upgrades, downgrades and enabling new formats, with a simulated next release."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def node(cluster: Cluster, n: NodeId) -> Node:
 
 
 def check_writes(cluster: Cluster, batch: int) -> None:
-    """One by way of every node is committed, and applied everywhere."""
+    """Check that a write through each node is committed and applied on all nodes."""
     for member in cluster.members:
         member.propose(batch)
     wanted = {(member.node.id, batch) for member in cluster.members}
@@ -49,19 +49,19 @@ def check_writes(cluster: Cluster, batch: int) -> None:
 
 
 def is_bound(member: Member) -> bool:
-    """It is a member, and knows it."""
+    """Return whether the member's own roster lists it with a bound log id."""
     known = roster_of(member).members.get(member.node.id)
     return known is not None and known.log_id != ""
 
 
 def renew(cluster: Cluster) -> None:
-    """All nodes become ones of the next release."""
+    """Restart all nodes with the next release."""
     for n in range(3):
         node(cluster, n).becomes(NEXT)
 
 
 def upgrade(cluster: Cluster) -> None:
-    """They do, and its formats are switched on."""
+    """Restart all nodes with the next release, and enable its formats."""
     renew(cluster)
     assert asked(cluster, cluster.follower(), 900, UPGRADE)["in_use"] == NEWER._asdict()
     cluster.until(lambda: in_use(cluster) == [NEWER] * 3)
@@ -76,7 +76,7 @@ def test_clients_learn_of_read_leases_only_after_the_upgrade(cluster: Cluster) -
 
 
 def test_one_node_after_the_other_there_and_back(cluster: Cluster) -> None:
-    """Nothing new is sent or written meanwhile, whoever leads."""
+    """No new format is sent or written in the meantime, whichever node is the leader."""
     steps = [(0, NEXT), (1, NEXT), (2, NEXT), (2, SAME), (0, RELEASED), (1, RELEASED), (2, RELEASED)]
     for batch, (n, program) in enumerate(steps):
         node(cluster, n).becomes(program)
@@ -87,7 +87,7 @@ def test_one_node_after_the_other_there_and_back(cluster: Cluster) -> None:
 
 
 def test_newer_formats_are_switched_on_once_all_members_were_heard(cluster: Cluster) -> None:
-    """Planted bug: a silent member is taken for one that understands everything."""
+    """Planted bug: assuming that an unreachable member supports all formats."""
     node(cluster, 0).becomes(NEXT)
     node(cluster, 1).becomes(NEXT)
     code, sentence = asked(cluster, cluster.members[0], 10, UPGRADE)
@@ -152,7 +152,7 @@ def test_storage_hears_of_it_among_the_entries(cluster: Cluster) -> None:
 
 
 def test_entries_tell_the_time_of_day_from_then_on(cluster: Cluster) -> None:
-    """Planted bug: a program of the next release does so while others would take it for damage."""
+    """Planted bug: the next release writes such entries while other nodes would still treat them as corrupt."""
 
     def telling() -> list[int]:
         entries = cluster.members[0].entries.items()
@@ -169,7 +169,7 @@ def test_entries_tell_the_time_of_day_from_then_on(cluster: Cluster) -> None:
 
 
 def test_an_older_program_that_waits_to_be_added_hears_of_it_too(cluster: Cluster) -> None:
-    """Planted bug: it goes on running, understands nothing that is said to it, and nobody is told why."""
+    """Planted bug: the node keeps running, cannot decode any message, and never reports why."""
     renew(cluster)
     cluster.join(3, member=SameNode)
     cluster.run(200)
@@ -196,7 +196,7 @@ def test_an_older_program_does_not_start_on_the_log(cluster: Cluster) -> None:
 
 
 def miss_the_switch(cluster: Cluster, program: Program) -> tuple[Node, Member]:
-    """(node, leader): the node runs `program` on a log that ends before newer formats were switched on."""
+    """Restart a follower as `program`, with a log that ends before the upgrade. Return it and the leader."""
     renew(cluster)
     away = node(cluster, cluster.follower().node.id)
     cluster.isolated.add(away.node.id)
@@ -210,7 +210,7 @@ def miss_the_switch(cluster: Cluster, program: Program) -> tuple[Node, Member]:
 
 
 def test_a_released_program_that_missed_the_switch_is_told_and_counts_for_nothing(cluster: Cluster) -> None:
-    """Planted bug: its votes are counted, though it drops whatever the leader sends."""
+    """Planted bug: its votes are counted, although it drops everything that the leader sends."""
     away, leader = miss_the_switch(cluster, RELEASED)
     cluster.until(lambda: away.driver.status()["notice"] is not None)
     assert f"does not know {LACKING}" in away.driver.status()["notice"]
@@ -227,7 +227,7 @@ def test_an_older_program_that_missed_the_switch_ends(cluster: Cluster) -> None:
 
 
 def test_an_introduction_that_got_lost_is_asked_for(cluster: Cluster) -> None:
-    """Planted bug: the node stays shut out until its connection breaks."""
+    """Planted bug: the node stays excluded until it reconnects."""
     upgrade(cluster)
     speaker, listener = cluster.members[0], cluster.members[1]
     listener.driver._admission.peer_versions.retain([1, 2])

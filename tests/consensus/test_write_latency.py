@@ -1,4 +1,4 @@
-"""The times of a write's stages: each write once, whatever becomes of its leader."""
+"""Tests of the latency histograms for the stages of a write. Each write counts once, even if the leader changes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def stages(clock: Clock) -> WriteLatencies:
 
 
 def counted(stages: WriteLatencies, name: str) -> dict[int, int]:
-    """How many writes took at most so many µs; -1 for the last bucket."""
+    """Return the non-empty buckets, keyed by their upper bound in µs. The overflow bucket has the key -1."""
     counts = stages.stats()[name]["counts"]
     return {bound: count for bound, count in zip((*BOUNDS_US, -1), counts, strict=True) if count}
 

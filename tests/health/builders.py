@@ -23,8 +23,9 @@ def address(node_id: int, host: str = "127.0.0.1") -> NodeAddress:
 
 
 def answer(node_id: int, **changes: Any) -> dict[str, Any]:
-    """Return the /status of one of five nodes. `changes` replace its fields, or are merged into those that are objects.
-    `machine` sets the field of that name in the api's part.
+    """Return the /status of one of five nodes.
+
+    `changes` replace its fields, or are merged into fields that are objects. `machine` sets `api.machine`.
     """
     made = with_members(status(node_id), *(member(i) for i in range(5)))
     made["api"]["time_ms"] = NOW_MS

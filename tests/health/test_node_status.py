@@ -54,7 +54,7 @@ def public_values(value: Any) -> dict[str, Any]:
 
 
 def test_a_healthy_answer_is_read_in_full() -> None:
-    """Guards the contract with the nodes' /status: each shown figure comes from its field."""
+    """Guards the contract with the nodes' /status: each displayed value comes from the right field."""
     read = parse_status(json.loads(json.dumps(status(2, leader_id=2, term=7))))
     assert (read.node, read.role, read.term, read.leads, read.leader_id) == ("node2", "leader", 7, True, 2)
     assert (read.commit_index, read.applied_index, read.revision) == (1200, 1200, 1100)
@@ -80,7 +80,7 @@ def test_the_share_of_local_reads_is_that_of_the_linearizable_ones() -> None:
 
 @pytest.mark.long
 def test_no_field_of_any_type_breaks_the_reading() -> None:
-    """Guards: a null or odd field anywhere becomes None and never an exception; what is read is finite UTF-8 JSON."""
+    """Guards: a null or invalid field becomes None instead of raising, and the result is finite UTF-8 JSON."""
     for path in places(with_members(status(1), member(1), member(5, role="learner"))):
         for odd in ODD:
             answer = with_members(status(1), member(1), member(5, role="learner"))
@@ -96,13 +96,13 @@ def test_no_field_of_any_type_breaks_the_reading() -> None:
 
 @pytest.mark.parametrize("answer", [None, [], "ok", 3, {}, {"hello": 1}])
 def test_what_is_no_status_is_refused(answer: object) -> None:
-    """Guards: another server on a node's port is not taken for a healthy node."""
+    """Guards: another server on a node's port is not mistaken for a healthy node."""
     with pytest.raises(ValueError, match="not a node's status"):
         parse_status(answer)
 
 
 def test_a_membership_is_read_whole_or_not_at_all() -> None:
-    """Guards: a member of which one field makes no sense does not vanish: the membership is not believed."""
+    """Guards: an invalid field in one member discards the whole membership, instead of hiding only that member."""
     read = parse_status(with_members(status(1), member(0), member(5, role="learner"), index=7)).membership
     assert read is not None
     assert (read.index, [(one.address.id, one.role, one.votes) for one in read.members]) == (
@@ -117,7 +117,7 @@ def test_a_membership_is_read_whole_or_not_at_all() -> None:
 
 
 def test_parts_that_are_null_are_told_apart_from_parts_that_serve() -> None:
-    """Guards: a node whose consensus process is down answers, but does not count as taking part."""
+    """Guards: a node whose consensus process is down still responds, but does not count as participating."""
     read = parse_status(status(1, consensus=None, storage=None, api=None, processes=None))
     assert not read.consensus_serves
     assert read.writes_total is None
@@ -149,5 +149,5 @@ def test_the_last_words_of_a_process_are_told_with_its_end() -> None:
     ],
 )
 def test_exits_are_told_in_words(last_exit: object, words: str | None) -> None:
-    """Guards: an operator reads the signal or the meaning of a named exit code, not a bare number."""
+    """Guards: operators see the signal's name or the exit code's meaning, not just a number."""
     assert describe_exit(last_exit) == words

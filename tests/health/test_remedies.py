@@ -1,4 +1,4 @@
-"""Advice fits the way in which a node is run. tests/system and tests/packaging run the commands."""
+"""Tests that suggested commands match how a node is deployed. tests/system and tests/packaging run the commands."""
 
 from __future__ import annotations
 

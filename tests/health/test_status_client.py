@@ -35,7 +35,7 @@ def ask(node: FakeNode, story: Callable[[StatusClient], Awaitable[None]], *, tim
 
 
 def test_one_connection_serves_many_polls(node: FakeNode) -> None:
-    """Guards: a poll a second does not open a connection a second."""
+    """Guards: polling does not open a new connection each time."""
 
     async def story(client: StatusClient) -> None:
         for _ in range(5):
@@ -47,7 +47,7 @@ def test_one_connection_serves_many_polls(node: FakeNode) -> None:
 
 
 def test_a_closed_connection_is_opened_again_within_the_same_poll(node: FakeNode) -> None:
-    """Guards: a restarted api process is no lost node. Planted bug caught: no second try."""
+    """Guards: a restarted api process is not reported as a lost node. Planted bug: no retry."""
 
     async def story(client: StatusClient) -> None:
         await client.fetch()
@@ -59,7 +59,7 @@ def test_a_closed_connection_is_opened_again_within_the_same_poll(node: FakeNode
 
 
 def test_nobody_listens(node: FakeNode) -> None:
-    """Guards: a killed node is told apart from a slow one."""
+    """Guards: a killed node is distinguished from a slow one."""
 
     async def story(client: StatusClient) -> None:
         await client.fetch()
@@ -72,7 +72,7 @@ def test_nobody_listens(node: FakeNode) -> None:
 
 
 def test_a_hanging_node_is_given_up_in_time_and_asked_anew(node: FakeNode) -> None:
-    """Guards: a stopped process holds up no poll, and its late answer is not taken for the next one."""
+    """Guards: a stopped process does not block polling, and its late response is not mistaken for the next one."""
 
     async def story(client: StatusClient) -> None:
         node.hang(True)
@@ -87,7 +87,7 @@ def test_a_hanging_node_is_given_up_in_time_and_asked_anew(node: FakeNode) -> No
 
 
 def test_a_pause_of_the_observer_is_no_silence_of_the_node(node: FakeNode) -> None:
-    """Planted: on a busy machine, one observer says that no other node answers."""
+    """Planted bug: an observer that was paused on a busy machine reports that the nodes do not respond."""
 
     async def story(client: StatusClient) -> None:
         asyncio.get_running_loop().call_soon(sleep_ms, 2_500)
@@ -109,7 +109,7 @@ def test_a_pause_of_the_observer_is_no_silence_of_the_node(node: FakeNode) -> No
     ],
 )
 def test_answers_that_are_no_status(node: FakeNode, answer: tuple[int, bytes], reason: str) -> None:
-    """Guards: wrong, broken, deep or endless answers are bounded and become one error; the next poll works."""
+    """Guards: a failed, malformed, deeply nested or oversized response raises NoAnswer, and the next poll works."""
 
     async def story(client: StatusClient) -> None:
         node.raw = answer
@@ -123,7 +123,7 @@ def test_answers_that_are_no_status(node: FakeNode, answer: tuple[int, bytes], r
 
 @pytest.mark.parametrize("why", ["node3 must be up first", ""])
 def test_a_node_without_data_says_so_although_it_cannot_check_tokens(node: FakeNode, why: str) -> None:
-    """Planted: "does not report its state", of a node whose damaged data waits to be replaced."""
+    """Planted bug: a node that is waiting for a rebuild is reported only as not providing its status."""
 
     async def story(client: StatusClient) -> None:
         node.raw = (503, json.dumps({"detail": "it cannot know which tokens are valid", "rebuild": why}).encode())

@@ -1,4 +1,4 @@
-"""A finding is not resolved while a worse one hides it, and a recovery announces nothing again."""
+"""Tests that a finding stays open while a more severe one hides it, and is not announced again during recovery."""
 
 from __future__ import annotations
 

@@ -27,7 +27,7 @@ def test_a_finding_begins_once_and_ends_once() -> None:
 
 
 def test_the_end_is_told_in_the_words_of_the_beginning() -> None:
-    """Planted: "Resolved after 14s: The disk takes 0 ms a sync"."""
+    """Planted bug: the resolution quotes the latest value, and so reports a disk that takes 0 ms per sync."""
     lasting = FindingTracker()
     for now_ms, what in ((1_000, "takes 300 ms"), (2_000, "takes 0 ms")):
         lasting.update([replace(FULL, what=what)], now_ms)
@@ -36,7 +36,7 @@ def test_the_end_is_told_in_the_words_of_the_beginning() -> None:
 
 
 def test_what_comes_and_goes_is_one_finding() -> None:
-    """Planted: an alert for each of a hundred short gaps."""
+    """Planted bug: a new alert after each short gap."""
     lasting = FindingTracker()
     begun = ended = 0
     for now_ms in range(0, 100_000, 1_000):
@@ -46,7 +46,7 @@ def test_what_comes_and_goes_is_one_finding() -> None:
 
 
 def test_a_node_that_is_silent_has_not_got_well() -> None:
-    """Planted: an alert for each start of a node that is killed again and again, and one for each end."""
+    """Planted bug: a node that is killed repeatedly causes an alert for each start and each exit."""
     lasting = FindingTracker()
     often = Finding(code="flapping", severity=Severity.WARNING, what="node1 was started 3 times", node="node1")
     down = Finding(code="node_down", severity=Severity.CRITICAL, what="node1 is down", node="node1", since_ms=0)
@@ -81,7 +81,7 @@ def test_a_clock_that_is_set_back_hides_nothing() -> None:
 
 
 def test_what_will_happen_has_not_lasted() -> None:
-    """Planted: "The certificate of node1 ends in 5 days (for 54s)"."""
+    """Planted bug: showing a duration for a future event, as in "ends in 5 days (for 54s)"."""
     lasting = FindingTracker()
     ends = Finding(code="certificate", severity=Severity.WARNING, what="It ends in 5 days", has_duration=False)
     for now_ms in (1_000, 90_000):
@@ -90,7 +90,7 @@ def test_what_will_happen_has_not_lasted() -> None:
 
 
 def test_the_nodes_know_better_since_when() -> None:
-    """A monitor that has just started tells the whole time."""
+    """A monitor that has just started still reports the full duration."""
     lasting = FindingTracker()
     told = Finding(code=NO_LEADER, severity=Severity.CRITICAL, what="There is no leader", since_ms=1_000)
     lasting.update([told], 60_000)

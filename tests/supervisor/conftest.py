@@ -1,4 +1,4 @@
-"""A node under a real supervisor with substitute processes, and the patience to watch it."""
+"""Fixtures that run a real supervisor with fake child processes, and wait for changes in its state."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ peer_port = 2
 native_port = 3
 """
 PATIENT = {"silence_timeout_ms": 60_000, "stop_deadline_ms": 90_000}
-"""Settings with which the supervisor kills no process that a busy machine has merely delayed."""
+"""Timeouts that are long enough for the supervisor not to kill a process that a busy machine has merely delayed."""
 
 
 class RunningNode:
@@ -88,7 +88,7 @@ class RunningNode:
         return [line.split() for line in path.read_text().splitlines()] if path.exists() else []
 
     def starts(self, name: str) -> list[tuple[int, int]]:
-        """(pid, monotonic nanosecond) of each start of the process."""
+        """Return the pid and the monotonic time in nanoseconds of each start of the process."""
         return [(int(line[2]), int(line[3])) for line in self.events if line[:2] == [name, "started"]]
 
     @property
@@ -100,7 +100,7 @@ class RunningNode:
 
     def wait_until_running(self) -> None:
         def running() -> bool:
-            """A supervisor that was killed leaves its status behind, until the next one writes its own."""
+            """Check the supervisor's pid too, because the status file may be left over from a killed supervisor."""
             processes = self.status.get("processes", [])
             is_own = self.supervisor.pid in [entry["pid"] for entry in processes]
             return is_own and [entry["state"] for entry in processes] == ["running"] * 4
@@ -115,7 +115,7 @@ class RunningNode:
             pytest.fail(f"the supervisor still runs after {PATIENCE_S} s; its log:\n{self.log}")
 
     def living(self) -> list[psutil.Process]:
-        """What is left of this node's processes."""
+        """Return the node's child processes that are still alive."""
         alive = []
         for pid in {int(line[2]) for line in self.events if line[1] == "started"}:
             try:
@@ -138,7 +138,7 @@ NodeFactory = Callable[..., RunningNode]
 
 @pytest.fixture
 def start_node() -> Iterator[NodeFactory]:
-    """`start_node(behaviours={"api": "bug"}, silence_timeout_ms=500)`."""
+    """Yield a node factory, which is called like `start_node(behaviours={"api": "bug"}, silence_timeout_ms=500)`."""
     nodes: list[RunningNode] = []
     directories: list[str] = []
 

@@ -1,7 +1,8 @@
-"""Substitutes for a node's three processes, and a script that runs a real supervisor over them.
+"""Fakes of a node's three processes, and a script that runs them under a real supervisor.
 
-`python -m tests.supervisor.processes_under_test CONFIG NODE_ID DIRECTORY name=behaviour ...`: each process obeys its
-behaviour and appends lines to DIRECTORY/events.
+    python -m tests.supervisor.processes_under_test CONFIG NODE_ID DIRECTORY name=behaviour ...
+
+Each process follows the named behaviour, and appends lines to DIRECTORY/events.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ TURN_MS = 20
 
 
 def note(directory: Path, *words: object) -> None:
-    """One appended write: lines of several processes never mix."""
+    """Append a line to the events file in a single write, so that lines of different processes never interleave."""
     fd = os.open(directory / "events", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     os.write(fd, (" ".join(map(str, words)) + "\n").encode())
     os.close(fd)
@@ -50,16 +51,16 @@ def pipes_of_this_process() -> int:
 
 
 def steady(directory: Path, name: str, node: NodeConfig, supervision: SupervisorLink) -> int:
-    """Works until it is told to stop."""
+    """Send heartbeats until the process is asked to stop."""
     note(directory, name, "pipes", pipes_of_this_process())
-    (node.runtime_dir / name).touch()  # as a socket would stand there
+    (node.runtime_dir / name).touch()  # simulates a socket file
     work(supervision)
     note(directory, name, "stopping", clock.monotonic_ns())
     return ExitCode.CLEAN
 
 
 def silent_while_alone(directory: Path, name: str, node: NodeConfig, supervision: SupervisorLink) -> int:
-    """Waits without a beat, which alone could tell it that it is orphaned: only the kernel can end it."""
+    """Wait without heartbeats. The process then cannot detect that it is orphaned, so the kernel must end it."""
     while not supervision.stopping:
         clock.sleep_ms(TURN_MS)
     note(directory, name, "stopping", node.id)
@@ -83,7 +84,7 @@ def disk_full(directory: Path, name: str, node: NodeConfig, _supervision: Superv
 
 
 def disk_fails(directory: Path, name: str, _node: NodeConfig, _supervision: SupervisorLink) -> int:
-    """In a call that nothing guards."""
+    """Raise an OSError that no code translates into IoFailed."""
     note(directory, name, "disk_fails")
     raise OSError(errno.EIO, os.strerror(errno.EIO))
 
@@ -94,7 +95,7 @@ def bug(directory: Path, name: str, _node: NodeConfig, _supervision: SupervisorL
 
 
 def stubborn(directory: Path, name: str, _node: NodeConfig, supervision: SupervisorLink) -> int:
-    """Never stops by itself."""
+    """Ignore SIGTERM, and send heartbeats forever."""
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     note(directory, name, "stubborn")
     while True:
@@ -103,9 +104,9 @@ def stubborn(directory: Path, name: str, _node: NodeConfig, supervision: Supervi
 
 
 def hangs(directory: Path, name: str, _node: NodeConfig, supervision: SupervisorLink) -> int:
-    """Reads what never comes, as from a disk that does not answer."""
+    """Block forever in a read on the first start, as on a disk that does not respond."""
     pipe = directory / f"{name}.pipe"
-    if pipe.exists():  # it did so before
+    if pipe.exists():  # this is a restart
         work(supervision)
         return ExitCode.CLEAN
     os.mkfifo(pipe)

@@ -1,4 +1,4 @@
-"""Logging when standard error cannot be written, and levels that change meanwhile."""
+"""Tests of logging when standard error cannot be written, and of changing the log level at run time."""
 
 from __future__ import annotations
 
@@ -16,8 +16,10 @@ from vaultdb.runtime.supervisor_link import SHARED_BYTES, SupervisorLink, apply_
 
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="this system has no /dev/full")
 def test_lost_lines_are_counted_and_told(tmp_path: Path) -> None:
-    """No line raises; the first that can be written again comes after a line that says how many are missing, which
-    does not run into what the full disk took of another. Planted bug that this catches: a sink that raises OSError.
+    """Logging never raises. Once writes succeed again, the sink first reports the number of lost lines. That report
+    starts on a new line, even if the full disk left a partial one.
+
+    Planted bug: a sink that raises OSError.
     """
     path = tmp_path / "log"
     path.write_text("whole\nhalf a li")
@@ -48,7 +50,7 @@ def test_a_closed_descriptor_ends_nobody() -> None:
 
 @pytest.mark.usefixtures("_quiet_logs")
 def test_an_ordered_level_reaches_all_processes_until_the_node_is_restarted(capfd: pytest.CaptureFixture[str]) -> None:
-    """Planted bugs: only the api process heeds the order; a process that is started again logs as configured."""
+    """Planted bugs: only the api process applies the new level; a restarted process reverts to the configured level."""
     log = logs.logger("test")
     heartbeats, heartbeat_fd = os.pipe()
     with mmap.mmap(-1, SHARED_BYTES) as shared, mmap.mmap(-1, SHARED_BYTES) as of_next_start:

@@ -1,4 +1,4 @@
-"""The caches of a node fit into the memory of its cgroup."""
+"""Tests that a node's caches fit within the memory limit of its cgroup or machine."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def write(path: Path, text: object) -> None:
     ],
 )
 def test_caches_take_half_of_what_the_cgroup_allows(cgroup: str, file: str, tmp_path: Path) -> None:
-    """Planted: the sizes of the configuration. The kernel then kills the node once its caches are full."""
+    """Planted bug: using the configured sizes. The kernel then kills the node once its caches are full."""
     write(tmp_path / "proc/self/cgroup", cgroup)
     write(tmp_path / "sys/fs/cgroup" / file, GIB)
     production = config.load(defaults.PRODUCTION, environment={})
@@ -61,7 +61,7 @@ def test_caches_that_fit_stay_as_they_are(limit: str | None, tmp_path: Path) -> 
 
 
 def test_caches_take_half_of_a_small_machine(tmp_path: Path) -> None:
-    """Planted bug: only a cgroup has a limit."""
+    """Planted bug: only cgroup limits are considered."""
     write(tmp_path / "proc/meminfo", f"MemTotal:       {GIB // 1024} kB\nMemFree:        5 kB")
     assert (
         GIB // 2 - 4 <= caches(fit_to_memory(config.load(defaults.PRODUCTION, environment={}), 1, tmp_path)) <= GIB // 2

@@ -1,4 +1,7 @@
-"""Identities, the lock and the runtime directory, one by one (failure 42: a stranger killed, two owners)."""
+"""Tests of process identities, the data directory's lock and the runtime directory.
+
+They guard against killing an unrelated process, and against two owners of one directory (catalogue row 42).
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ from vaultdb.supervisor.ownership import (
 
 @pytest.fixture
 def stranger() -> Iterator[subprocess.Popen[bytes]]:
-    """A live process that is none of ours."""
+    """Yield a live process that does not belong to any node."""
     process = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
     yield process
     process.kill()
@@ -40,7 +43,7 @@ def stranger() -> Iterator[subprocess.Popen[bytes]]:
 
 @pytest.mark.system
 def test_a_stranger_with_a_reused_pid_is_not_signalled(stranger: subprocess.Popen[bytes]) -> None:
-    """A stale record names a pid that now is somebody else's. Planted bug: comparing the pid only."""
+    """A stale record names a pid that another process now has. Planted bug: comparing only the pid."""
     now = ProcessIdentity.of(stranger.pid)
     earlier = replace(now, start=f"{(now.start or '').partition('/')[0]}/1")
     other_boot = replace(now, start=f"00000000-0000-0000-0000-000000000000/{(now.start or '').partition('/')[2]}")
@@ -65,8 +68,9 @@ def test_the_process_itself_is_signalled(stranger: subprocess.Popen[bytes]) -> N
 def test_a_process_is_itself_after_the_clock_was_set(
     stranger: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The system then tells another creation time of everyone. Planted bug: comparing creation times where there are
-    ticks.
+    """Setting the clock changes the creation time that the system reports for every process.
+
+    Planted bug: comparing creation times although the start time in ticks is available.
     """
     if not Path("/proc/sys/kernel/random/boot_id").exists():
         pytest.skip("this system tells creation times only")
@@ -80,7 +84,7 @@ def test_a_process_is_itself_after_the_clock_was_set(
 
 @pytest.mark.system
 def test_a_record_of_a_version_without_ticks_names_its_process(stranger: subprocess.Popen[bytes]) -> None:
-    """A cluster that a released version started is stopped by this one."""
+    """This version must be able to stop a cluster that an earlier release started."""
     identity = ProcessIdentity.parse({"pid": stranger.pid, "create_time": psutil.Process(stranger.pid).create_time()})
     assert identity is not None
     assert identity.is_alive()
@@ -91,8 +95,9 @@ def test_a_record_of_a_version_without_ticks_names_its_process(stranger: subproc
 def test_without_handles_the_pid_is_signalled(
     stranger: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch, refusal: int
 ) -> None:
-    """Old kernels have no pidfd_open, and seccomp filters refuse it. Planted bug: taking that for a process that is
-    gone.
+    """Old kernels have no pidfd_open, and seccomp filters may block it.
+
+    Planted bug: interpreting the error to mean that the process has exited.
     """
 
     def refuse(_pid: int) -> int:
@@ -127,7 +132,7 @@ def test_the_lock_has_one_owner_and_names_it(tmp_path: Path) -> None:
 
 
 def test_a_stale_lock_file_with_a_live_stranger_does_not_hinder(tmp_path: Path) -> None:
-    """The lock is the kernel's, not the file: what a dead owner wrote neither blocks nor is believed."""
+    """Only the kernel's lock counts. A record left in the file by a dead owner is ignored."""
     path = tmp_path / "lock"
     path.write_text(json.dumps(ProcessIdentity.of(os.getpid()).record()))
     assert lock_holder(path) is None
@@ -141,7 +146,7 @@ def test_a_lock_that_cannot_be_made_is_one_sentence(tmp_path: Path) -> None:
 
 
 def test_a_directory_that_cannot_be_made_names_the_obstacle() -> None:
-    """What the system says of /proc/x, "no such file", would send the operator to look for the wrong thing."""
+    """The system's error for /proc/x, "no such file", would mislead the operator."""
     with pytest.raises(IoFailed, match="directory /dev/null/x cannot be made: /dev/null is not a directory"):
         make_data_dir(Path("/dev/null/x"))
     with pytest.raises(IoFailed, match="/proc/x cannot be made: the file system of /proc takes no new directories"):
@@ -149,7 +154,7 @@ def test_a_directory_that_cannot_be_made_names_the_obstacle() -> None:
 
 
 def test_a_start_without_room_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The sentence has the path and the system's words; a directory that does not exist yet is not made."""
+    """The error message has the path and the system's error text. A missing directory is not created."""
     check_space(tmp_path / "node0")
     monkeypatch.setattr(ownership, "START_BYTES_MIN", 1 << 60)
     with pytest.raises(IoFailed, match=f"{tmp_path}/node0: No space left on device"):
@@ -185,7 +190,7 @@ def test_a_directory_of_another_user_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_status_that_cannot_be_written_leaves_the_old_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A full disk under the runtime directory costs the news, not the supervisor."""
+    """If the runtime directory's disk is full, the status update is lost, but the supervisor keeps running."""
     path = tmp_path / "supervisor.json"
     status.write(path, {"node": "node0"})
 
@@ -198,7 +203,7 @@ def test_a_status_that_cannot_be_written_leaves_the_old_one(tmp_path: Path, monk
 
 
 def test_status_is_replaced_whole(tmp_path: Path) -> None:
-    """A reader never sees half a record, and a damaged one counts as none."""
+    """A reader never sees a partial record, and a damaged record is treated as missing."""
     path = tmp_path / "supervisor.json"
     assert status.read(path) is None
     status.write(path, {"node": "node0"})

@@ -1,4 +1,4 @@
-"""The restart policy as a table."""
+"""Tests of the restart policy."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def ended_after_ms(subject: RestartPolicy, exit_code: int, started_ms: int, now_
 
 @pytest.mark.parametrize("exit_code", [*ExitCode, 1, 255, -9, -11])
 def test_exit_code_decides(exit_code: int) -> None:
-    """A restart follows every end but the four that it cannot cure; those end the node with the same code."""
+    """A process is always restarted, except after four permanent failures. The node then exits with the same code."""
     decision = ended_after_ms(policy(), exit_code, 0, 10)
     if exit_code in {64, 65, 71, 78}:
         assert isinstance(decision, GiveUp)
@@ -37,14 +37,14 @@ def test_incurable_codes_are_named_once() -> None:
 
 
 def test_back_off_doubles_up_to_its_maximum() -> None:
-    """The first restart is immediate, so that one crash costs milliseconds; a repeated one does not burn a core."""
+    """The first restart is immediate, so one crash costs milliseconds. Repeated crashes do not saturate a CPU core."""
     subject = policy()
     delays = [ended_after_ms(subject, -9, now, now) for now in range(5)]
     assert delays == [Restart(0), Restart(20), Restart(40), Restart(80), Restart(100)]
 
 
 def test_back_off_is_reset_by_a_quiet_life() -> None:
-    """A process that lived for backoff_max_ms is healthy; one millisecond less is not."""
+    """A process counts as healthy once it has run for backoff_max_ms, and not one millisecond earlier."""
     subject = policy()
     ended_after_ms(subject, -9, 0, 0)
     assert ended_after_ms(subject, -9, 100, 199) == Restart(20)
@@ -52,7 +52,7 @@ def test_back_off_is_reset_by_a_quiet_life() -> None:
 
 
 def test_crash_loop_gives_up_past_its_count() -> None:
-    """Exactly crash_loop_restarts restarts are granted within the window, the next end is the node's."""
+    """Exactly crash_loop_restarts restarts are allowed within the window. The next exit stops the node."""
     subject = policy()
     decisions = [ended_after_ms(subject, ExitCode.ORPHANED, now, now) for now in range(6)]
     assert all(isinstance(decision, Restart) for decision in decisions[:5])
@@ -62,8 +62,8 @@ def test_crash_loop_gives_up_past_its_count() -> None:
 
 
 def test_a_failing_disk_is_waited_for() -> None:
-    """A full disk is no crash loop: restarts go on at the longest back-off, so that the node is back when there is
-    room. Nor do they make a loop of a crash that follows.
+    """A full disk is not a crash loop. Restarts continue at the maximum backoff, so the node recovers once there is
+    space. These restarts do not count towards the limit for later crashes either.
     """
     subject = policy()
     decisions = [ended_after_ms(subject, ExitCode.IO_FAILED, now, now) for now in range(100)]
@@ -73,7 +73,7 @@ def test_a_failing_disk_is_waited_for() -> None:
 
 @pytest.mark.parametrize(("last_ms", "gives_up"), [(10_000, True), (10_001, False)])
 def test_crash_loop_window_has_an_edge(last_ms: int, gives_up: bool) -> None:
-    """Rare crashes over a long time are no loop."""
+    """Occasional crashes over a long period are not a crash loop."""
     subject = policy()
     for now in range(5):
         ended_after_ms(subject, -9, now, now)
@@ -82,7 +82,7 @@ def test_crash_loop_window_has_an_edge(last_ms: int, gives_up: bool) -> None:
 
 @pytest.mark.parametrize("exit_code", [-9, 0])
 def test_crash_loop_never_ends_the_node_with_success(exit_code: int) -> None:
-    """A loop of clean exits or of signals has no exit code to pass on."""
+    """Clean exits and signals provide no failure code that the supervisor could pass on."""
     subject = policy()
     decisions = [ended_after_ms(subject, exit_code, now, now) for now in range(6)]
     assert isinstance(decisions[5], GiveUp)

@@ -1,4 +1,4 @@
-"""The supervisor asks the kernel what a silent process waits for."""
+"""Tests of how the supervisor asks the kernel what an unresponsive process is waiting for."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.processes import wait_until
 from vaultdb.supervisor import process_state
 
 _READ = "open(sys.argv[1], 'r+b', buffering=0).read(1)"
-"""Of a named pipe, which is never written to: it waits as for a disk."""
+"""Code that reads from a named pipe that is never written to, and so blocks as it would on a hung disk."""
 
 
 @pytest.mark.parametrize(
@@ -32,7 +32,9 @@ _READ = "open(sys.argv[1], 'r+b', buffering=0).read(1)"
     ids=["disk", "thread", "pipe", "loop", "stop"],
 )
 def test_it_is_told_what_a_process_does(tmp_path: Path, program: str, told: str) -> None:
-    """Promise: call and file where it waits for a disk, also when its main thread waits for another that does."""
+    """Promise: the system call and the file are reported for a process that is blocked on a disk, even if its main
+    thread is only waiting for the blocked thread.
+    """
     path = tmp_path / "pipe"
     os.mkfifo(path)
     expected = told.format(path=path)

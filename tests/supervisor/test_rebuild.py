@@ -1,4 +1,4 @@
-"""Which step of a rebuild runs next."""
+"""Tests of scheduling the steps of a rebuild."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def test_the_data_is_replaced_and_then_the_node_rejoins(node: NodeConfig) -> Non
 
 @pytest.mark.parametrize("exit_code", [ExitCode.UNAVAILABLE, ExitCode.BROKEN_INVARIANT, -9])
 def test_what_cannot_be_done_now_is_tried_later(node: NodeConfig, exit_code: int) -> None:
-    """Planted: processes that start on data that was not replaced."""
+    """Planted bug: the processes start although the data was not replaced."""
     rebuilding, slot = made(node)
     rebuilding.begin(None, NOW_NS)
     slot.restart_at_ns = None
@@ -67,7 +67,7 @@ def test_what_cannot_be_done_now_is_tried_later(node: NodeConfig, exit_code: int
 
 
 def test_new_data_that_is_damaged_too_is_not_replaced_at_once(node: NodeConfig) -> None:
-    """Planted: a disk that damages everything, and nodes that copy everything to it again and again."""
+    """Planted bug: if a disk corrupts everything, the other nodes copy all their data to it again and again."""
     rebuilding, slot = made(node)
     rebuilding.begin(None, NOW_NS)
     rebuilding.ended(ExitCode.CLEAN, NOW_NS)

@@ -1,4 +1,4 @@
-"""The wait of supervisor and launcher."""
+"""Tests of how the supervisor and the launcher wait for signals."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ NEVER_MS = 600_000
 
 
 def test_the_death_of_a_child_ends_the_wait() -> None:
-    """Why a killed process is back at once, and not with the next tick. Planted bug: SIGCHLD without a handler."""
+    """This lets a killed process restart immediately, not at the next tick. Planted bug: no handler for SIGCHLD."""
     inbox = SignalInbox()
     try:
         child = subprocess.Popen([sys.executable, "-c", ""])
         inbox.wait(NEVER_MS)
-        while child.poll() is None:  # a child of an earlier test has ended
+        while child.poll() is None:  # a child of an earlier test may have ended the wait
             inbox.wait(NEVER_MS)
         assert child.returncode == 0
         assert inbox.stop_requests == 0

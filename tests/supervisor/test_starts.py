@@ -1,4 +1,4 @@
-"""The record of a node's starts: what it counts, and what the next start makes of an end that nobody noted."""
+"""Tests of a node's start history: which starts it counts, and how it explains an exit that was not recorded."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def test_a_disk_that_hangs_holds_nobody_up(tmp_path: Path) -> None:
     """Planted bug: the supervisor waits for the disk, and restarts no process meanwhile."""
     node = start(tmp_path)
     hanging = (tmp_path / FILE_NAME).with_suffix(".new")
-    os.mkfifo(hanging)  # nobody reads it, so it cannot be opened
+    os.mkfifo(hanging)  # it has no reader, so opening it for writing blocks
     for _ in range(3):
         node.process_ended(-signal.SIGKILL)
         node.started()
@@ -106,7 +106,7 @@ def test_a_disk_that_hangs_holds_nobody_up(tmp_path: Path) -> None:
 
 
 def test_a_system_without_threads_left_costs_a_record_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: the supervisor ends, and all processes of the node with it."""
+    """Planted bug: the supervisor exits, and all the node's processes with it."""
 
     def refuse(_: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")

@@ -1,6 +1,4 @@
-"""The supervisor as a real process over substitute children: crashes, silence, refusal, stop, and what is left
-behind.
-"""
+"""Tests of a real supervisor process with fake children: crashes, hangs, refused starts, shutdown and cleanup."""
 
 from __future__ import annotations
 
@@ -25,9 +23,9 @@ from vaultdb.supervisor.supervisor import STOP_ORDER
 pytestmark = pytest.mark.system
 
 LONG_MS = 600_000
-"""No test waits for this."""
+"""A duration longer than any test."""
 SILENCE_MS = 4_000
-"""A process that works beats every 20 ms, and on a busy machine too within this."""
+"""A healthy process sends a heartbeat every 20 ms, and stays within this timeout even on a busy machine."""
 
 
 def restarts_to(node: RunningNode, name: str, count: int) -> None:
@@ -40,7 +38,7 @@ def stop(node: RunningNode) -> int:
 
 
 def test_processes_have_names_and_start_in_order(start_node: NodeFactory) -> None:
-    """`ps` tells who is who; the api, which takes requests, is forked last. Which of them runs first is chance."""
+    """`ps` shows each process's role. The api, which accepts requests, is forked last, but any child may run first."""
     names = ("consensus", "storage", "api")
     node = start_node()
     node.wait_until_running()
@@ -53,7 +51,7 @@ def test_processes_have_names_and_start_in_order(start_node: NodeFactory) -> Non
 
 @pytest.mark.parametrize("name", STOP_ORDER)
 def test_a_killed_process_is_restarted_at_once(start_node: NodeFactory, name: str) -> None:
-    """Without the pause that follows later restarts, and its siblings do not notice."""
+    """The first restart has no backoff, and the other processes are not affected."""
     node = start_node(backoff_min_ms=LONG_MS, backoff_max_ms=LONG_MS)
     node.wait_until_running()
     others = [node.process(other)["pid"] for other in STOP_ORDER if other != name]
@@ -65,7 +63,7 @@ def test_a_killed_process_is_restarted_at_once(start_node: NodeFactory, name: st
 
 
 def test_a_silent_process_is_killed_and_restarted(start_node: NodeFactory) -> None:
-    """A process that hangs (here: is stopped) does not beat; only SIGKILL ends it."""
+    """A hung process, simulated with SIGSTOP, sends no heartbeats, and only SIGKILL can end it."""
     node = start_node(silence_timeout_ms=SILENCE_MS)
     node.wait_until_running()
     os.kill(node.process("storage")["pid"], signal.SIGSTOP)
@@ -75,7 +73,10 @@ def test_a_silent_process_is_killed_and_restarted(start_node: NodeFactory) -> No
 
 
 def test_what_a_silent_process_hung_in_is_told_for_it(start_node: NodeFactory) -> None:
-    """Promise: log and status name the call and the file. Planted bug: "did not say why", as for every kill -9."""
+    """Promise: the log and the status name the system call and the file.
+
+    Planted bug: no cause is reported, as for any other kill -9.
+    """
     node = start_node({"consensus": "hangs"}, silence_timeout_ms=SILENCE_MS)
     restarts_to(node, "consensus", 2)
     wait_until(lambda: node.process("consensus").get("state") == "running", "it runs again")
@@ -86,9 +87,9 @@ def test_what_a_silent_process_hung_in_is_told_for_it(start_node: NodeFactory) -
 
 
 def test_a_pause_of_the_supervisor_kills_nobody(start_node: NodeFactory) -> None:
-    """After the machine was suspended, or the supervisor stopped, old silence says nothing about the children.
+    """Heartbeats missed while the machine was suspended or the supervisor was stopped do not mean that a child hangs.
 
-    Planted bug that this catches: judging silence without looking at the own pause.
+    Planted bug: the supervisor ignores its own pause when it checks for missed heartbeats.
     """
     node = start_node(silence_timeout_ms=SILENCE_MS)
     node.wait_until_running()
@@ -108,7 +109,7 @@ def test_a_pause_of_the_supervisor_kills_nobody(start_node: NodeFactory) -> None
 
 
 def test_a_crash_loop_ends_the_node_loudly(start_node: NodeFactory) -> None:
-    """A process that never comes up does not restart for ever: the node ends with its exit code and says why last."""
+    """A process that always fails is not restarted forever. The node exits with its code, and logs the reason last."""
     node = start_node({"storage": "fails_orphaned"}, crash_loop_restarts=3, backoff_min_ms=1)
     assert node.wait_for_exit() == ExitCode.ORPHANED
     last = json.loads(node.log.splitlines()[-1])
@@ -122,9 +123,9 @@ def test_a_crash_loop_ends_the_node_loudly(start_node: NodeFactory) -> None:
     ("behaviour", "reason"), [("disk_full", "No space left"), ("disk_fails", "Input/output error")]
 )
 def test_a_full_or_failing_disk_does_not_end_the_node(start_node: NodeFactory, behaviour: str, reason: str) -> None:
-    """Restarts go on past the crash-loop limit, the other processes live, and the status says why one does not.
+    """Restarts continue past the crash-loop limit, the other processes keep running, and the status shows the reason.
 
-    Caught by `make chaos`: a directory that could not be synced when storage started was taken for a bug.
+    Caught by `make chaos`: a failed directory sync during storage startup was treated as a bug.
     """
     node = start_node({"storage": behaviour}, crash_loop_restarts=2, backoff_min_ms=1, backoff_max_ms=20)
     wait_until(lambda: len(node.starts("storage")) > 10, f"storage is tried again and again; log:\n{node.log}")
@@ -135,9 +136,9 @@ def test_a_full_or_failing_disk_does_not_end_the_node(start_node: NodeFactory, b
 
 
 def test_a_log_that_cannot_be_written_ends_nobody(start_node: NodeFactory) -> None:
-    """Every line fails with "No space left on device", and supervisor and children go on, restarts included.
+    """Every log write fails with ENOSPC, but the supervisor and its children keep running, and restarts still work.
 
-    Planted bug that this catches: a log sink that raises.
+    Planted bug: a log sink that raises.
     """
     node = start_node()
     node.wait_until_running()
@@ -158,7 +159,7 @@ def test_a_loop_of_clean_exits_is_a_failure_too(start_node: NodeFactory) -> None
 
 
 def test_an_incurable_exit_code_ends_the_node_at_once(start_node: NodeFactory) -> None:
-    """Damaged data is not read twice: the child's own sentence is in the log, the node ends with its code."""
+    """A process that finds corrupt data is not restarted. Its error is logged, and the node exits with its code."""
     node = start_node({"consensus": "corrupt"})
     assert node.wait_for_exit() == ExitCode.CORRUPT_DATA
     lines = [json.loads(line) for line in node.log.splitlines()]
@@ -179,7 +180,7 @@ def test_an_unexpected_exception_is_logged_with_its_traceback(start_node: NodeFa
 
 
 def test_a_second_owner_is_refused(start_node: NodeFactory) -> None:
-    """Two supervisors on one data directory would make two voters of one vote. The first goes on undisturbed."""
+    """Two supervisors on one data directory would let one node vote twice. The first supervisor is not affected."""
     node = start_node()
     node.wait_until_running()
     second = node.spawn(stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
@@ -192,7 +193,7 @@ def test_a_second_owner_is_refused(start_node: NodeFactory) -> None:
 
 
 def test_children_keep_the_lock_of_a_dead_supervisor(start_node: NodeFactory) -> None:
-    """While any old child lives its successor is refused: the lock's descriptor is inherited."""
+    """The children inherit the lock's descriptor, so a new supervisor is refused while any of them is alive."""
     node = start_node()
     node.wait_until_running()
     holders = [
@@ -204,8 +205,9 @@ def test_children_keep_the_lock_of_a_dead_supervisor(start_node: NodeFactory) ->
 
 
 def test_a_child_holds_only_its_own_pipe(start_node: NodeFactory) -> None:
-    """A sibling that holds a pipe open hides the death of its owner. Planted bug: `_release_in_child` closes
-    nothing.
+    """If a sibling keeps a pipe open, the death of the pipe's owner goes unnoticed.
+
+    Planted bug: `_release_in_child` closes nothing.
     """
     node = start_node()
     node.wait_until_running()
@@ -217,7 +219,7 @@ def test_a_child_holds_only_its_own_pipe(start_node: NodeFactory) -> None:
 
 @pytest.mark.parametrize("behaviour", ["steady", "silent"])
 def test_a_killed_supervisor_leaves_no_children(start_node: NodeFactory, behaviour: str) -> None:
-    """kill -9 of the supervisor ends its children, whether they beat or hang; the next supervisor starts at once."""
+    """kill -9 of the supervisor ends its children, even hung ones, and a new supervisor can start immediately."""
     node = start_node(dict.fromkeys(STOP_ORDER, behaviour))
     wait_until(lambda: len(node.living()) == 3, "three children run")
     node.supervisor.send_signal(signal.SIGKILL)
@@ -230,8 +232,9 @@ def test_a_killed_supervisor_leaves_no_children(start_node: NodeFactory, behavio
 
 
 def test_a_clean_stop_has_an_order_and_leaves_nothing(start_node: NodeFactory) -> None:
-    """api, then consensus, then storage; exit 0; no process, no socket file, no runtime directory; the lock is free
-    again.
+    """The api stops first, then consensus, then storage, and the exit code is 0.
+
+    No process, socket file or runtime directory remains, and the lock is released.
     """
     node = start_node()
     node.wait_until_running()
@@ -245,7 +248,7 @@ def test_a_clean_stop_has_an_order_and_leaves_nothing(start_node: NodeFactory) -
 
 
 def test_a_stop_while_starting_works(start_node: NodeFactory) -> None:
-    """SIGTERM in the first moments, whichever they are, ends in a clean stop."""
+    """SIGTERM during startup results in a clean stop."""
     node = start_node()
     wait_until(lambda: node.node.runtime_dir.exists(), "the supervisor takes signals soon")
     wait_until(lambda: node.starts("consensus") or node.supervisor.poll() is not None, "the first child runs")
@@ -265,8 +268,9 @@ def test_a_late_process_is_killed(start_node: NodeFactory) -> None:
 
 
 def test_status_file_is_private_and_whole(start_node: NodeFactory) -> None:
-    """What status and monitor read: every process with identity, uptime, restarts, memory and cpu; nobody else may
-    look.
+    """The status lists each process's identity, uptime, restarts, memory and CPU use for `status` and the monitor.
+
+    Other users cannot read it.
     """
     node = start_node()
     node.wait_until_running()
@@ -285,7 +289,7 @@ def test_status_file_is_private_and_whole(start_node: NodeFactory) -> None:
 
 @pytest.mark.usefixtures("cold_start")  # a fork would inherit the limit of the fork server
 def test_every_process_may_open_what_the_system_allows(start_node: NodeFactory) -> None:
-    """A login's soft limit, often 1,024, would be the database's and the log's."""
+    """Otherwise, the database and the log would be restricted to the login's soft limit, which is often 1,024."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (256, hard))
     try:
@@ -299,7 +303,7 @@ def test_every_process_may_open_what_the_system_allows(start_node: NodeFactory) 
 
 
 def test_an_open_runtime_directory_is_refused(start_node: NodeFactory) -> None:
-    """Another user's or an open directory could serve planted sockets: the node does not start in it."""
+    """A directory that another user owns or can access could contain fake sockets, so the node refuses to start."""
     node = start_node()
     node.wait_until_running()
     assert stop(node) == 0
@@ -317,7 +321,7 @@ def test_an_open_runtime_directory_is_refused(start_node: NodeFactory) -> None:
 
 
 def test_the_status_tells_how_often_a_killed_node_was_started(start_node: NodeFactory) -> None:
-    """Planted bug: counting in memory, where the count of a node that is killed stays 0."""
+    """Planted bug: the count is kept only in memory, so it is reset whenever the node is killed."""
     node = start_node()
     node.wait_until_running()
     wait_until((node.node.data_dir / FILE_NAME).exists, "the start is recorded")

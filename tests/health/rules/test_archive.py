@@ -1,4 +1,4 @@
-"""The findings about the archive."""
+"""Tests of the rules about the archive."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ REPORT = {
 
 
 def state(report: dict[str, Any] | None, silent_s: int = 0, location: str = "archive") -> ArchiverState:
-    """Return the state of a node that started, and got the report, `silent_s` ago."""
+    """Return the archiver state of a node that started and received `report` `silent_s` seconds ago."""
     made = ArchiverState(BackupSettings(archive=location))
     made.update(0)
     if report is not None:

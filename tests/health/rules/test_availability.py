@@ -40,7 +40,7 @@ def test_no_leader_is_one_finding_and_not_one_for_each_node() -> None:
 
 
 def test_a_leader_that_only_the_observer_does_not_reach_leads() -> None:
-    """Planted: "no leader" while the nodes follow one, because the observer's own requests to it are lost."""
+    """Planted bug: reporting "no leader" because the observer cannot reach the leader that the nodes follow."""
     findings = findings_by_code(observed(0, TIMEOUT))
     assert [*findings] == ["node_unreached"]
     assert findings["node_unreached"].what == "node0 does not answer, although the other nodes reach it"
@@ -66,7 +66,7 @@ def test_no_quorum_names_how_many_are_up_and_what_to_start() -> None:
 
 
 def test_the_word_of_the_leader_counts_for_the_quorum() -> None:
-    """Planted: "no quorum" from an observer that is cut off from most nodes."""
+    """Planted bug: an observer that is cut off from most nodes reports "no quorum"."""
     assert [*findings_by_code(*(observed(i, TIMEOUT) for i in (2, 3, 4)))] == ["node_unreached"]
 
 
@@ -77,7 +77,7 @@ def test_no_answer_at_all_is_not_blamed_on_the_cluster_alone() -> None:
 
 
 def test_nodes_that_cannot_check_tokens_without_a_leader_do_answer() -> None:
-    """A secure cluster without a quorum, after a minute."""
+    """A secure cluster is in this state after a minute without a quorum."""
     why = "this node hears of no leader, so it cannot know which tokens are valid"
     findings = findings_by_code(*(observed(i, why, refuses_status=True) for i in range(5)))
     assert [*findings] == ["no_quorum"]
@@ -103,7 +103,7 @@ def test_one_loss_from_no_quorum() -> None:
 
 
 def test_without_a_token_nothing_is_claimed_of_the_cluster() -> None:
-    """Planted: "no quorum" on the page of a monitor whose token was revoked."""
+    """Planted bug: a monitor whose token was revoked shows "no quorum"."""
     why = "the token has expired"
     observer = Observer("the monitor", token_file="/etc/vaultdb/keys/token", is_command=False)
     findings = findings_by_code(*(observed(i, why, rejects_token=True) for i in range(5)), observer=observer)
@@ -130,7 +130,7 @@ def test_two_clusters_of_one_name() -> None:
 
 
 def test_copies_that_differ_at_the_same_log_index() -> None:
-    """Hashes of different log indexes say nothing about each other."""
+    """Hashes taken at different log indexes cannot be compared."""
 
     def hashed(node: int, *hashes: tuple[int, str]) -> NodeObservation:
         told = [{"applied_index": index, "digest": digest} for index, digest in hashes]

@@ -72,7 +72,7 @@ def test_a_bad_link_is_named_by_both_ends(measured: dict[str, Any], fault: str) 
 
 
 def test_the_clock_that_differs_from_most_is_wrong() -> None:
-    """Planted: blaming every node for the clock of the observer."""
+    """Planted bug: blaming every node when the observer's own clock is wrong."""
     assert findings_by_code(*(observed(i, answer(i), clock_ahead_ms=30_000) for i in range(5))) == {}
     findings = findings_by_code(observed(3, answer(3), clock_ahead_ms=-30_000))
     assert findings["clock_off"].what == "The clock of node3 is 30s behind those of the other nodes"
@@ -106,7 +106,7 @@ def test_certificates_and_tokens_about_to_end(left_ms: int, told: str | None) ->
     ],
 )
 def test_a_certificate_that_callers_refuse(fault: str, told: str) -> None:
-    """Promise: who still has a connection to the node says the same as who does not get one any more."""
+    """Promise: the finding is the same whether the observer is still connected to the node or cannot connect."""
     connected = observed(1, answer(1, machine={"certificate": {"ends_ms": None, "fault": fault}}))
     for one in (connected, observed(1, f"its certificate is not accepted: {fault}", certificate_error=fault)):
         findings = findings_by_code(one)
@@ -132,7 +132,10 @@ def test_the_end_of_a_certificate_that_its_node_has_not_judged_since() -> None:
     ],
 )
 def test_backups_that_stopped_coming(ages_ms: list[int | None], told: str | None) -> None:
-    """Promise: the newest that any node sees counts. Planted bug: machines without the directory report."""
+    """Promise: the newest backup that any node sees is used.
+
+    Planted bug: machines without the backup directory report a missing backup.
+    """
 
     def backup(age_ms: int | None) -> dict[str, object] | None:
         if age_ms is None:
@@ -146,7 +149,7 @@ def test_backups_that_stopped_coming(ages_ms: list[int | None], told: str | None
 
 
 def test_a_directory_of_backups_that_a_node_may_not_read() -> None:
-    """Promise: it is not taken for an empty one, and another node that sees a new backup is enough."""
+    """Promise: an unreadable directory is not treated as empty, and a recent backup seen by another node is enough."""
     closed = {"dir": "/my backups", "created_ms": 0, "age_max_ms": DAY_MS, "fault": "Permission denied"}
     empty, full = ({"dir": "/backups", "created_ms": ms, "age_max_ms": DAY_MS} for ms in (0, NOW_MS))
     nodes = [observed(i, answer(i, machine={"backup": backup})) for i, backup in enumerate((empty, closed, full))]

@@ -15,7 +15,7 @@ FAILING = "requests to this node may fail until it runs again"
 
 
 def without(gone: int) -> list[Any]:
-    """The nodes that still answer, none of which has a connection to `gone`."""
+    """Return observations of all nodes except `gone`, each of which is disconnected from it."""
     return [observed(i, answer(i, consensus={"peers": disconnected_peers(i, gone)})) for i in range(5) if i != gone]
 
 
@@ -42,13 +42,13 @@ def test_the_example_of_the_documentation() -> None:
 
 
 def test_a_frozen_node_does_not_answer() -> None:
-    """Planted: calling it down, or blaming its key."""
+    """Planted bug: reporting the node as down, or blaming its key."""
     finding = findings_by_code(*without(2), observed(2, TIMEOUT))["node_silent"]
     assert finding.message(NOW_MS).startswith("node2 does not answer (for 3m25s): no answer within 1 s")
 
 
 def test_a_machine_that_shuts_down_has_not_recovered_meanwhile() -> None:
-    """At first its connections are refused, and then nothing answers. Planted: "Resolved", and a new alert."""
+    """Connections are refused at first, and then time out. Planted bug: "Resolved", followed by a new alert."""
     lasting = FindingTracker()
     for at_ms, silence in ((0, REFUSED), (7_000, TIMEOUT), (14_000, TIMEOUT)):
         lasting.update(
@@ -59,7 +59,10 @@ def test_a_machine_that_shuts_down_has_not_recovered_meanwhile() -> None:
 
 
 def test_a_node_that_is_rebuilt_without_an_operator() -> None:
-    """Promise: one finding, whatever else is true of a node without data. If it is refused: why, and what to type."""
+    """Promise: a node that is being rebuilt has only one finding.
+
+    If the rebuild is refused, the finding gives the reason and the command to run.
+    """
     away = {"ready": False, "not_ready_reason": "the consensus process of this node does not answer"}
     works = answer(2, **away, processes=[process("api", 7), process("rebuild", 8)])
     findings = findings_by_code(observed(2, works))
@@ -79,7 +82,7 @@ def test_a_node_that_is_rebuilt_without_an_operator() -> None:
 
 @pytest.mark.parametrize("wants_token", [True, False])
 def test_a_node_that_answers_and_does_not_say_how_it_is(wants_token: bool) -> None:
-    """Planted: "does not answer", of a node that says why it cannot check tokens at the moment."""
+    """Planted bug: reporting a node as unresponsive although it replies that it cannot check tokens at the moment."""
     findings = findings_by_code(
         observed(2, "it cannot know which tokens are valid", refuses_status=True, rejects_token=wants_token)
     )
