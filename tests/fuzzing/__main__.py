@@ -33,7 +33,7 @@ ROOT = Path(__file__).parents[2]
 KEPT = ROOT / "build" / "fuzzing"
 INPUT_BYTES_MAX = 4_096
 INPUT_SECONDS_MAX = 10
-"""An input that takes longer is a fault."""
+"""An input that takes longer than this counts as a failure."""
 _SHOWN_LINES = 12
 
 
@@ -57,7 +57,7 @@ def main() -> int:
     jobs = min(arguments.jobs, len(names))
     share_s = arguments.minutes * 60 * jobs / sum(TARGETS[name].weight for name in names)
     with ThreadPoolExecutor(jobs) as threads, contextlib.ExitStack() as ending:
-        ending.callback(threads.shutdown, wait=False, cancel_futures=True)  # Ctrl-C begins no other target
+        ending.callback(threads.shutdown, wait=False, cancel_futures=True)  # after Ctrl-C, start no more targets
         found = threads.map(lambda name: fuzz(name, share_s * TARGETS[name].weight, arguments.seed), names)
         figures: dict[str, float] = {"targets": len(names), "inputs": 0}
         faults = []
@@ -69,7 +69,7 @@ def main() -> int:
 
 
 def replay(check: Check, data: bytes) -> int:
-    """Raises what the input does, and prints the part of it that matters."""
+    """Run `check` on the input. If it fails, print the minimized input and re-raise the exception."""
     try:
         check(data)
     except Exception:
@@ -79,7 +79,7 @@ def replay(check: Check, data: bytes) -> int:
 
 
 def fuzz(name: str, seconds: float, seed: int) -> tuple[int, str]:
-    """How many inputs were tried, and what was found; nothing if all is well."""
+    """Fuzz one target. Return the number of inputs tried, and a failure report or an empty string."""
     target, kept = TARGETS[name], KEPT / name
     reached = kept / "reached"
     reached.mkdir(parents=True, exist_ok=True)

@@ -26,7 +26,7 @@ _file = Path(_directory.name) / "file"
 
 
 def _records(data: bytes, kind: FileFormat) -> list[ImportRecord]:
-    """Raises Unreadable."""
+    """Parse `data` as a file to import, and return its valid records. Raises UnreadableFile."""
     _file.write_bytes(data)
     found = sources.inspect(_file, kind, ImportOptions(header=True) if kind == "csv" else ImportOptions()).records()
     return [one for one in found if isinstance(one, ImportRecord)]

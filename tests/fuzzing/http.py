@@ -1,4 +1,4 @@
-"""Requests over HTTP, from the bytes of a connection to a command."""
+"""Fuzzes the parsing of HTTP requests, from the raw bytes of a connection to a command."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ class Request(NamedTuple):
 
 
 class Parsed:
-    """The same bytes, as httptools reads them."""
+    """A request as parsed by httptools."""
 
     def __init__(self, data: bytes) -> None:
         self.url, self.headers, self.body = b"", list[tuple[bytes, bytes]](), b""
@@ -81,7 +81,7 @@ class Parsed:
 
 
 class _Server:
-    """Answers all requests that come whole, and notes them."""
+    """Records every complete request, and responds with status 200."""
 
     def __init__(self) -> None:
         self.requests: list[Request] = []
@@ -96,7 +96,10 @@ class _Server:
 
 
 async def _served(pieces: Iterable[bytes]) -> tuple[list[Request], int]:
-    """The requests that came whole, and how many were answered. How others are refused depends on what has come."""
+    """Return the complete requests and the number of 200 responses.
+
+    Error responses are ignored, because they depend on how much of the input had arrived.
+    """
     server = _Server()
     with MemoryConnection(server) as conversation:
         for piece in pieces:
@@ -107,7 +110,7 @@ async def _served(pieces: Iterable[bytes]) -> tuple[list[Request], int]:
 
 
 def _by_h11(data: bytes) -> list[Request]:
-    """The requests up to the first one that h11 refuses."""
+    """Return the requests that h11 parses before its first error."""
     found: list[Request] = []
     connection = h11.Connection(h11.SERVER)
     connection.receive_data(data)
@@ -173,7 +176,7 @@ def http_request(data: bytes) -> None:
 
 
 _cursors = CursorCodec()
-_cursors._secret = bytes(32)  # so that a seed is the same in every process
+_cursors._secret = bytes(32)  # so that the seed input is the same in every process
 _CURSOR = ScanCursor(7, 100, 90, b"a", b"z", 1, 0, "linearizable")
 
 

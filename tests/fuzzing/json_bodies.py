@@ -39,11 +39,11 @@ _WORDS = (
 
 
 class _Members(list[tuple[str, Any]]):
-    """An object with its repetitions."""
+    """A JSON object as a list of pairs, which preserves duplicate names."""
 
 
 def _read(body: bytes) -> Any:
-    """By the standard library. Raises ValueError, or RecursionError."""
+    """Parse `body` with the standard library. Raises ValueError or RecursionError."""
     return json.loads(body.removeprefix(b"\xef\xbb\xbf").decode(), object_pairs_hook=_Members)
 
 

@@ -24,7 +24,7 @@ _WORDS = (b"VLR1", b"\x01\x00\x00\x00", b"\x02", b"\x91", b"\x92", b"\xc0", b"\x
 
 
 def _segment() -> tuple[bytes, list[bytes]]:
-    """A file, and the payloads of the records in it."""
+    """Return a valid segment file, and the payloads of its write records."""
     header = SegmentHeader(2, "local", 3, 9, 1, 0, 0, 1, -1, 0, b"", b"", False)
     data, payloads = log.encode_record(log.SEGMENT, pack(tuple(header)), 1, 0), []
     for first, sizes, notes in ((1, (0, 40), b""), (3, (), b"notes"), (3, (60,), b"")):

@@ -1,4 +1,4 @@
-"""Fuzzes the parsers of messages between nodes, and of the log entries about members."""
+"""Fuzzes the parsers of messages between nodes, and of membership entries in the log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Redis' protocol, from the bytes of a connection to its answers."""
+"""Fuzzes the Redis protocol, from the raw bytes of a connection to the replies."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ _loop = asyncio.new_event_loop()
 
 
 async def _answers(pieces: Iterable[bytes]) -> bytes:
-    """Of a node that holds some keys."""
+    """Send `pieces` to a node that holds a few keys, and return its replies."""
     connection = Connection()
     connection.protocol.data_received(encoded("MSET", "a", "1", "n", "7", "h", '{"f":"1"}'))
     for piece in pieces:

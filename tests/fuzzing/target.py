@@ -1,5 +1,5 @@
-"""What is fuzzed: a function that takes any bytes, gives them to one parser of the product, and holds the result
-against what the parser promises. An exception is a fault.
+"""Defines fuzz targets. A target is a function that passes arbitrary bytes to one parser, and checks the result against
+the parser's guarantees. Any exception counts as a failure.
 """
 
 from __future__ import annotations
@@ -14,21 +14,21 @@ Check = Callable[[bytes], None]
 @dataclass(frozen=True)
 class Target:
     check: Check
-    """Its docstring says what is parsed, and what must hold."""
+    """The target function. Its docstring says what is parsed and what must hold, and `--list` prints it."""
     seeds: Sequence[bytes]
-    """Real messages, made by the code that writes them where there is such code."""
+    """Valid inputs, produced by the real encoder where there is one."""
     words: Sequence[bytes]
-    """That mean something in this format."""
+    """The fuzzer's dictionary: byte strings that have a meaning in this format."""
     weight: int
-    """The share of a campaign's time: more for parsers that strangers reach."""
+    """The target's relative share of the fuzzing time. Parsers of untrusted input get more."""
 
 
 TARGETS: dict[str, Target] = {}
-"""By name; complete once `tests.fuzzing.table` is imported."""
+"""All targets by name. It is complete once `tests.fuzzing.table` has been imported."""
 
 
 def target(seeds: Sequence[bytes], words: Sequence[bytes] = (), weight: int = 1) -> Callable[[Check], Check]:
-    """Enters the function below it into the table, under its name."""
+    """Register the decorated function in TARGETS under its name."""
 
     def enter(check: Check) -> Check:
         assert check.__name__ not in TARGETS
@@ -39,13 +39,15 @@ def target(seeds: Sequence[bytes], words: Sequence[bytes] = (), weight: int = 1)
 
 
 def cut(data: bytes) -> list[bytes]:
-    """In three pieces, at places that depend on the bytes: so a run finds all cuts, and repeats each."""
+    """Split `data` into up to three pieces. The split points are a hash of the data, so they vary but are
+    reproducible.
+    """
     begin, end = sorted(crc32(data, start) % (len(data) + 1) for start in (1, 2))
     return [piece for piece in (data[:begin], data[begin:end], data[end:]) if piece]
 
 
 def shortened(check: Check, data: bytes) -> bytes:
-    """`data`, which is a fault, without the pieces that do not matter."""
+    """Minimize a failing input, by removing the parts that are not needed for the failure."""
 
     def is_fault(data: bytes) -> bool:
         try:

@@ -1,6 +1,6 @@
-"""Every target in a quick form, the same at each run: real messages as they are, and with some edits.
+"""A quick, deterministic run of every fuzz target, on its valid inputs and on mutations of them.
 
-`python -m tests.fuzzing` searches further. What it finds becomes a test beside those of the parser.
+`python -m tests.fuzzing` searches more deeply. Add any failure that it finds to the tests of that parser.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def cost(name: str, data: bytes) -> tuple[int, int]:
         lines += event == "line"
         return count
 
-    target.check(data)  # what is kept for the next time is no cost of this one
+    target.check(data)  # warm up, so that filling caches is not counted
     before = sys.gettrace()
     sys.settrace(count)
     try:
@@ -70,7 +70,9 @@ def cost(name: str, data: bytes) -> tuple[int, int]:
 @pytest.mark.long
 @pytest.mark.parametrize("name", sorted(TARGETS))
 def test_work_and_memory_grow_no_faster_than_the_input(name: str, fresh_process: Executor) -> None:
-    """Catches: a parser that begins again, or copies what is left, for each piece; room for what is only announced."""
+    """Catches parsers that rescan or copy the remaining input for each piece, or allocate memory for a declared
+    length.
+    """
     target = TARGETS[name]
 
     @settings(SAME, max_examples=6)

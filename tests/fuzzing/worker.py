@@ -1,5 +1,6 @@
-"""python -m tests.fuzzing.worker TARGET [OPTION OF LIBFUZZER | DIRECTORY]...: one target, guided by the parts of
-vaultdb that an input reaches. `python -m tests.fuzzing` starts these.
+"""Fuzzes one target, guided by its coverage of vaultdb. `python -m tests.fuzzing` starts these workers.
+
+python -m tests.fuzzing.worker TARGET [LIBFUZZER_OPTION | DIRECTORY]...
 """
 
 from __future__ import annotations

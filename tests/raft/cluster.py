@@ -1,6 +1,6 @@
-"""A small cluster of cores for scripted tests: nothing happens unless the script says so, in a fixed order.
+"""A small cluster of Raft cores for scripted tests.
 
-Everything is traced.
+The test drives every tick and every message delivery, so runs are deterministic. All events are recorded in a trace.
 """
 
 from __future__ import annotations
@@ -19,12 +19,14 @@ from vaultdb.raft.state import HardState, RaftConfig, Ready, Role
 
 CHANGED = {ChangeKind.VOTER: "a voter", ChangeKind.LEARNER: "a learner", ChangeKind.REMOVE: "gone"}
 TERMS = Sequence[int]
-"""A log, as the terms of its entries."""
+"""A log, written as the terms of its entries."""
 
 
 @dataclass
 class Member:
-    """A node of the script. `reads` are the confirmed ones, context → index; `readys` all Readys of this life."""
+    """One node. `reads` maps the context of each confirmed read to its index, and `readys` lists every Ready. A restart
+    clears both.
+    """
 
     id: NodeId
     disk: SimulatedDisk
@@ -32,24 +34,24 @@ class Member:
     reads: dict[int, int] = field(default_factory=dict)
     readys: list[Ready] = field(default_factory=list)
     holds_writes: bool = False
-    """The disk takes writes and does not finish them."""
+    """If true, the disk accepts writes but does not complete them until `Cluster.sync` is called."""
     now_us: int = 0
-    """The driver's clock; 0: it tells no time."""
+    """The driver's clock, or 0 if the core is never given the time."""
 
     @property
     def snapshots_wanted(self) -> list[NodeId]:
-        """For which peers this life's Readys asked, in order."""
+        """The peers for which the core has requested a snapshot since the last restart, in order."""
         return [peer for ready in self.readys for peer in ready.snapshots_wanted]
 
     def committed(self) -> list[bytes]:
-        """Payloads of the committed commands, all from the start."""
+        """Return the payloads of all committed commands in the log."""
         entries: list[Entry] = []
         while batch := self.core.entries(self.disk.base_index + len(entries) + 1, 1 << 30):
             entries += batch
         return [entry.payload for entry in entries if entry.kind == EntryKind.COMMAND]
 
     def log(self) -> list[tuple[int, int]]:
-        """(index, term) of the whole log, what is not written yet included."""
+        """Return (index, term) for every entry in the log, including those that are not on disk yet."""
         log = self.core._log
         return [(index, log.term(index)) for index in range(log.base_index + 1, log.last_index + 1)]
 
@@ -62,7 +64,7 @@ def tells_commit_only(message: Message) -> bool:
 
 
 class Cluster:
-    """Messages wait in `wire`, in the order sent, until `settle` or `deliver`. Links in `cut` lose them at sending."""
+    """Messages are queued in `wire` until `settle` delivers them. Those sent over a link in `cut` are dropped."""
 
     def __init__(
         self,
@@ -75,9 +77,11 @@ class Cluster:
         tick_us: int = 0,
         **settings: Any,
     ) -> None:
-        """`size` voters, and as many others as make up `nodes`, which wait to be told what group they belong to. `logs`
-        are durable from the start, in `term` (or that of the last entry), nothing of them known to be committed. With
-        `tick_us` every node has a clock, which goes on by so much at each of its ticks.
+        """Create `size` voters, plus nodes without a membership up to a total of `nodes`.
+
+        `logs` gives each node's initial log, which is durable but not known to be committed. The node starts in `term`,
+        or in the term of its last entry if that is higher. If `tick_us` is set, each node has a clock that advances by
+        that amount per tick.
         """
         self._rng = random.Random(seed)
         self._settings: dict[str, Any] = {
@@ -114,10 +118,10 @@ class Cluster:
     def note(self, line: str) -> None:
         self.trace.append(line)
 
-    # What the script does.
+    # Actions for test scripts.
 
     def tick(self, *nodes: NodeId, count: int = 1) -> None:
-        """Time passes on `nodes` (everywhere if none are named); messages stay on the wire."""
+        """Tick `nodes`, or all nodes if none are given. No messages are delivered."""
         for _ in range(count):
             for node in nodes or self.nodes:
                 self.members[node].now_us += self._tick_us
@@ -125,7 +129,7 @@ class Cluster:
                 self.obey(node)
 
     def elect(self, node: NodeId) -> None:
-        """Everybody stops hearing a leader; `node` stands first. Fails unless it wins."""
+        """Report the leader as unreachable on all nodes, let `node` campaign first, and assert that it wins."""
         self.note(f"-- {name(node)} stands for election")
         for member in self.members:
             member.core.leader_unreachable()
@@ -160,7 +164,7 @@ class Cluster:
         self.obey(node)
 
     def grow(self, leader: NodeId, *nodes: NodeId) -> None:
-        """`nodes` become learners and catch up, then voters."""
+        """Add `nodes` as learners, let them catch up, and promote them to voters."""
         self.change(leader, *(Change(ChangeKind.LEARNER, node) for node in nodes))
         self.settle()
         for _ in range(4):
@@ -170,7 +174,7 @@ class Cluster:
         assert {*nodes} <= {*self[leader].membership.voters}, "\n".join(self.trace)
 
     def cut_log(self, node: NodeId, index: int) -> None:
-        """`node` has applied everything up to `index`, and cuts it off its log."""
+        """Mark the entries of `node` up to `index` as applied, and compact them away."""
         self.note(f"-- {name(node)} cuts its log up to {index}")
         self[node].applied(index)
         self.members[node].disk.cut(index)
@@ -182,7 +186,7 @@ class Cluster:
         self.obey(node)
 
     def isolate(self, *nodes: NodeId) -> None:
-        """`nodes` hear only each other, and so do the others."""
+        """Partition `nodes` from the rest of the cluster."""
         self.note(f"-- {', '.join(map(name, nodes))} cut off")
         inside = set(nodes)
         self.cut |= {(a, b) for a in self.nodes for b in self.nodes if (a in inside) != (b in inside)}
@@ -192,21 +196,21 @@ class Cluster:
         self.cut.clear()
 
     def crash(self, node: NodeId) -> None:
-        """Unsynced writes are lost. The node is gone for the others until `restart`."""
+        """Discard the node's unsynced writes, and disconnect it until `restart`."""
         self.note(f"-- {name(node)} crashes")
         self.members[node].disk.pending.clear()
         self.cut |= {(a, b) for a in self.nodes for b in self.nodes if node in (a, b) and a != b}
         self.wire = [message for message in self.wire if node not in (message.src, message.dst)]
 
     def wipe(self, node: NodeId) -> None:
-        """`node` comes back with an empty disk, and waits to be told what group it belongs to."""
+        """Restart `node` with an empty disk and no membership."""
         self.crash(node)
         self.note(f"-- {name(node)} loses its disk")
         self.members[node].disk = SimulatedDisk(base_membership=NOBODY_YET)
         self.restart(node)
 
     def restart(self, node: NodeId, **changed: Any) -> None:
-        """With `changed` settings in this life."""
+        """Restart `node` from its disk. `changed` overrides its settings until the next restart."""
         self.note(f"-- {name(node)} restarts")
         member = self.members[node]
         member.disk.pending.clear()
@@ -218,7 +222,7 @@ class Cluster:
     # Messages and disks.
 
     def obey(self, node: NodeId) -> None:
-        """Do what the node's Readys ask for."""
+        """Process the node's Readys as the driver would: send their messages and submit their writes."""
         member = self.members[node]
         if member.now_us:
             member.core.clock(member.now_us)
@@ -237,7 +241,7 @@ class Cluster:
                 self.sync(node)
 
     def sync(self, node: NodeId, count: int | None = None) -> None:
-        """The disk finishes its writes, or only the oldest `count`."""
+        """Complete all pending disk writes, or only the oldest `count`."""
         member = self.members[node]
         while member.disk.pending and (count is None or count > 0):
             write = member.disk.complete_one()
@@ -262,8 +266,8 @@ class Cluster:
         self.obey(message.dst)
 
     def settle(self, only: Callable[[Message], bool] = lambda _: True) -> None:
-        """Deliver in order, and what follows from it, until the wire is empty; messages that are not `only` are
-        lost.
+        """Deliver messages in order, including the replies, until none are left. Drop those for which `only` is
+        false.
         """
         for node in self.nodes:
             self.obey(node)
@@ -275,7 +279,7 @@ class Cluster:
                 self.deliver(message)
 
     def heartbeat(self, leader: NodeId) -> None:
-        """A round of heartbeats, and all that follows from it."""
+        """Run one round of heartbeats, and deliver all resulting messages."""
         self.tick(leader, count=self._settings["heartbeat_ticks"])
         self.settle()
 

@@ -1,4 +1,4 @@
-"""A disk for one node: writes complete in order and late, and a crash loses what was not synced."""
+"""A simulated disk for one node. Writes complete asynchronously but in order, and a crash loses unsynced writes."""
 
 from __future__ import annotations
 
@@ -17,13 +17,15 @@ class Write:
     hard_state: HardState | None
     entries: list[Entry]
     then: list[Message]
-    """May leave when this write is durable."""
+    """The messages that may be sent once this write is durable."""
     snapshot: Snapshot | None = None
 
 
 @dataclass
 class SimulatedDisk:
-    """Holds the durable log and hard state; it is the core's LogReader. It refuses to serve what is not durable."""
+    """Holds the durable log and hard state. As the core's LogReader, it refuses to read entries that are not
+    durable.
+    """
 
     hard_state: HardState = field(default_factory=lambda: HardState(0, NOBODY, 0))
     base_index: int = 0
@@ -54,7 +56,7 @@ class SimulatedDisk:
         )
 
     def complete_one(self) -> Write:
-        """The oldest write becomes durable."""
+        """Make the oldest pending write durable, and return it."""
         write = self.pending.popleft()
         if write.hard_state is not None:
             self.hard_state = write.hard_state
@@ -68,13 +70,13 @@ class SimulatedDisk:
         return write
 
     def crash(self, rng: random.Random) -> None:
-        """Unsynced writes are lost, except that the first few may have reached the disk all the same."""
+        """Discard the unsynced writes, except for a random prefix that reaches the disk anyway."""
         for _ in range(rng.randint(0, len(self.pending))):
             self.complete_one()
         self.pending.clear()
 
     def cut(self, index: int) -> None:
-        """Remove everything up to `index`, which is durable."""
+        """Remove the entries up to `index`, which must be durable."""
         assert index <= self.last_index
         if index > self.base_index:
             self.base_term = self.term(index)
@@ -83,7 +85,7 @@ class SimulatedDisk:
             self.base_index = index
 
     def holds(self, term: int, index: int) -> bool:
-        """Whether the durable log has that entry, or had it and cut it."""
+        """Return whether the durable log contains that entry, or has been compacted past it."""
         return index < self.base_index or (index <= self.last_index and self.term(index) == term)
 
     # LogReader
@@ -105,5 +107,5 @@ class SimulatedDisk:
 
 
 def fresh(voters: tuple[NodeId, ...]) -> RestoredState:
-    """Of a node that has never run, in a group that begins with `voters`."""
+    """Return the state of a new node in a group whose initial voters are `voters`."""
     return RestoredState(HardState(0, NOBODY, 0), 0, 0, 0, 0, ((0, Membership(voters)),))

@@ -1,4 +1,4 @@
-"""Messages and Readys as one readable line each, for traces."""
+"""Formats messages and Readys as readable lines for traces."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def name(node: NodeId) -> str:
 
 
 def entries_text(entries: Iterable[Entry]) -> str:
-    """`5/2 x`: index 5, term 2, payload x."""
+    """Format entries. For example, `5/2 x` has index 5, term 2 and payload x."""
     return ", ".join(f"{entry.index}/{entry.term} {payload_text(entry)}" for entry in entries)
 
 
@@ -44,7 +44,7 @@ def payload_text(entry: Entry) -> str:
 
 
 def membership_text(membership: Membership) -> str:
-    """`voters 0 1 2 ← 0 1, learners 3`: joint, on the way from 0 1 to 0 1 2."""
+    """Format a membership. `voters 0 1 2 ← 0 1, learners 3` is a joint one, changing from voters 0 1 to 0 1 2."""
     voters = " ".join(map(str, membership.voters)) or "nobody"
     outgoing = f" ← {' '.join(map(str, membership.outgoing))}" if membership.outgoing else ""
     learners = f", learners {' '.join(map(str, membership.learners))}" if membership.learners else ""
@@ -93,7 +93,7 @@ def _round_and_lease(message: Heartbeat | HeartbeatResponse) -> str:
 
 
 def ready_lines(node: NodeId, ready: Ready) -> list[str]:
-    """What a Ready asks for, without its messages: those are rendered where they leave."""
+    """Format a Ready, except for its messages, which are traced separately."""
     lines = []
     if ready.soft_state is not None:
         role, leader, term = ready.soft_state

@@ -1,7 +1,4 @@
-"""Changes of the membership in a running group: thesis §4, with its erratum, and what failed elsewhere.
-
-The number in a test's name is the row of the catalogue of failures that it answers to.
-"""
+"""Membership changes in a running group: thesis §4, its erratum, and bugs known from other implementations."""
 
 from __future__ import annotations
 
@@ -41,7 +38,7 @@ def remove(node: int) -> Change:
 
 
 def led(size: int = 3, *, nodes: int = 0, **settings: Any) -> Cluster:
-    """n0 leads."""
+    """Return a cluster whose leader is n0."""
     cluster = Cluster(size, nodes=nodes, **settings)
     cluster.elect(0)
     return cluster
@@ -63,8 +60,8 @@ class TestWhenAChangeMayBegin:
             Cluster()[0].leave_joint()
 
     def test_not_before_a_commit_in_the_leaders_term(self) -> None:
-        """The thesis' erratum: two leaders that each change what the other does not know have majorities that do not
-        meet. Planted: a change taken at once.
+        """This is the erratum to the thesis: two leaders that are unaware of each other's change can have disjoint
+        majorities. Planted bug: a new leader accepts a change immediately.
         """
         cluster = Cluster()
         while cluster[0].role is Role.FOLLOWER:
@@ -78,8 +75,10 @@ class TestWhenAChangeMayBegin:
 
     @staticmethod
     def two_leaders_with_a_change_each(first: Change, second: Change) -> Cluster:
-        """The erratum's traces, over 0 1 2 3 with learners 4 5. n0 makes a change that reaches n4 alone; n1 leads, and
-        tries one before anything of its term is committed, which reaches n2 and n5; then n0 returns with n3 and n4.
+        """Replay a trace from the erratum, with voters 0 1 2 3 and learners 4 5.
+
+        n0 makes a change that reaches only n4. n1 becomes the leader and attempts a change before it has committed
+        anything in its term; its entries reach n2 and n5. Then n0 rejoins n3 and n4.
         """
         cluster = led(4, nodes=6)
         cluster.change(0, learner(4), learner(5))
@@ -114,8 +113,10 @@ class TestWhenAChangeMayBegin:
         ids=["add, add", "add, remove", "remove, add", "remove, remove"],
     )
     def test_the_traces_of_the_erratum(self, first: Change, second: Change) -> None:
-        """What n1 has committed, whoever leads the others holds. Planted: a change taken at once (where n1 adds, a
-        learner that has not been heard in its term is refused all the same).
+        """Any leader that n0, n3 and n4 elect must hold the entries that n1 has committed.
+
+        Planted bug: a new leader accepts a change immediately. (In the cases where n1 adds a voter, the change is
+        refused even then, because the learner has not responded in n1's term.)
         """
         cluster = self.two_leaders_with_a_change_each(first, second)
         committed = cluster.members[1].log()[: cluster[1].commit_index]
@@ -124,7 +125,7 @@ class TestWhenAChangeMayBegin:
                 assert cluster.members[node].log()[: len(committed)] == committed
 
     def test_one_change_at_a_time(self) -> None:
-        """Two operators at once: the second is told. Planted: no check of the commit index."""
+        """The second of two concurrent changes is refused. Planted bug: the commit index is not checked."""
         cluster = led(5)
         cluster.isolate(0, 1)
         cluster.change(0, remove(4))
@@ -137,7 +138,7 @@ class TestWhenAChangeMayBegin:
         cluster.change(0, remove(3))
 
     def test_no_second_change_while_joint(self) -> None:
-        """Nor between the commit of the joint membership and its end."""
+        """This includes the time between committing the joint membership and leaving it."""
         cluster = led(3, nodes=5)
         cluster.change(0, learner(3), learner(4))
         cluster.settle()
@@ -184,7 +185,7 @@ class TestLearners:
     """Thesis §4.2.1"""
 
     def test_a_learner_gets_the_log_and_counts_in_no_quorum(self) -> None:
-        """Planted: learners among the voters; whoever acknowledged is counted."""
+        """Planted bugs: learners are treated as voters; every node that acknowledges an entry is counted."""
         cluster = led(3, nodes=5)
         cluster.change(0, learner(3), learner(4))
         cluster.settle()
@@ -234,7 +235,7 @@ class TestLearners:
             led(3, nodes=4).change(0, voter(3))
 
     def test_promotion_only_when_caught_up(self) -> None:
-        """Planted: no check of the learner's match index."""
+        """Planted bug: the learner's match index is not checked."""
         cluster = led(3, nodes=4, promotion_lag_max=2, append_bytes_max=1)
         cluster.propose(0, *[b"x"] * 5)
         cluster.settle()
@@ -269,8 +270,8 @@ class TestLearners:
             cluster[0].propose_membership([voter(3)])
 
     def test_a_voter_that_does_not_know_it_votes(self) -> None:
-        """n3 was promoted, and has not been told. The candidate knows; without n3's vote nobody could lead. Planted:
-        learners refuse their vote.
+        """n3 has been promoted but does not know it yet. The candidate does know, and cannot win without n3's vote.
+        Planted bug: learners refuse to vote.
         """
         cluster = led(3, nodes=4)
         cluster.change(0, learner(3))
@@ -298,10 +299,10 @@ class TestLearners:
 
 
 class TestInForceWhenAppended:
-    """Paper §6: each node uses the newest membership of its log, committed or not."""
+    """Paper §6: each node uses the newest membership in its log, whether or not it is committed."""
 
     def test_the_leader_counts_by_the_new_one_at_once(self) -> None:
-        """Of n0-n3, with n3 new, two do not commit."""
+        """Once the promotion of n3 is appended, there are four voters, so n0 and n1 alone cannot commit."""
         cluster = led(3, nodes=4)
         cluster.change(0, learner(3))
         cluster.settle()
@@ -313,7 +314,7 @@ class TestInForceWhenAppended:
         assert cluster[0].commit_index == 2
 
     def test_truncation_takes_a_membership_back(self) -> None:
-        """Planted: a log that forgets entries and keeps their membership."""
+        """Planted bug: the log truncates a membership entry but keeps using that membership."""
         cluster = led(5)
         cluster.isolate(0, 1)
         cluster.change(0, remove(4))
@@ -337,7 +338,7 @@ class TestInForceWhenAppended:
             assert (cluster[node].membership, cluster[node].membership_index) == (Membership((0, 1, 2), (), (3,)), 2)
 
     def test_a_membership_outlives_its_entry(self) -> None:
-        """The log is cut above it."""
+        """The log is compacted past the membership entry."""
         cluster = led(3, nodes=4)
         cluster.change(0, learner(3))
         cluster.settle()
@@ -361,7 +362,9 @@ class TestRemoval:
     """Thesis §4.2.2 and §4.2.3"""
 
     def test_a_leader_that_removes_itself_counts_itself_no_more(self) -> None:
-        """n0 and n1 hold the change; of the new members n1, n2, n3 that is one. Planted: whoever has it is counted."""
+        """n0 and n1 have the change, but only n1 is among the new voters n1, n2 and n3. Planted bug: every node that
+        has the entry is counted.
+        """
         cluster = led(4)
         cluster.isolate(0, 1)
         cluster.change(0, remove(0))
@@ -375,7 +378,7 @@ class TestRemoval:
         assert cluster[0].commit_index == 2, "n1 and n2 suffice"
 
     def test_it_steps_down_once_that_is_committed_and_hands_over(self) -> None:
-        """Nobody waits for an election timeout."""
+        """The successor is elected without waiting for an election timeout."""
         cluster = led()
         cluster.propose(0, b"x")
         cluster.settle()
@@ -420,8 +423,10 @@ class TestRemoval:
         assert cluster.leaders() != [0]
 
     def test_who_is_left_out_stands_until_that_is_committed(self) -> None:
-        """n0 alone holds its own removal and restarts: n1, which does not know of it, needs n0's vote and has the
-        shorter log; n0 needs only n1's. Planted: only members of the newest membership stand; the group is stuck.
+        """n0 restarts as the only node that has the entry which removes it.
+
+        n1 cannot win, because it still needs n0's vote and has the shorter log. n0 needs only n1's vote. Planted bug:
+        only members of the newest membership campaign, so the group never elects a leader.
         """
         cluster = led(2)
         cluster.isolate(0)
@@ -437,8 +442,8 @@ class TestRemoval:
         assert (cluster[0].role, cluster[0].is_membership_committed) == (Role.FOLLOWER, True)
 
     def test_a_removed_node_does_not_disturb(self) -> None:
-        """It was told, or it was not because it was cut off; with pre-vote or without. Planted: voters without
-        loyalty (§4.2.3).
+        """The removed node either knows of its removal or was partitioned and missed it, with and without PreVote.
+        Planted bug: voters accept a vote request although they have a live leader (§4.2.3).
         """
         for told in (False, True):
             for pre_vote in (False, True):
@@ -457,7 +462,7 @@ class TestRemoval:
                 assert not told or (cluster[2].role, cluster[2].term) == (Role.FOLLOWER, 1), "it knows not to stand"
 
     def test_an_isolated_node_rejoins_quietly(self) -> None:
-        """100 election timeouts, then a change that it missed."""
+        """The node is partitioned for 100 election timeouts, and also misses a membership change."""
         cluster = led(5)
         cluster.isolate(4)
         cluster.tick(4, count=100 * 20)
@@ -470,7 +475,7 @@ class TestRemoval:
         assert (cluster.leaders(), cluster[0].term, cluster[4].membership.voters) == ([0], 1, (0, 1, 2, 4))
 
     def test_the_leader_forgets_a_removed_node_once_that_is_committed(self) -> None:
-        """Until then it gets the log, so that it learns that it is out."""
+        """Until then, the leader keeps replicating to the node, so that the node learns of its removal."""
         cluster = led()
         cluster.change(0, remove(2))
         assert 2 in cluster[0].progress
@@ -483,7 +488,7 @@ class TestRemoval:
         assert 2 not in {message.dst for message in [*cluster.wire, *cluster.lost]}
 
     def test_who_is_out_hears_of_that_commit_also_where_commits_are_told_late(self) -> None:
-        """Planted: the leader forgets it before it is told, and it goes on standing for election."""
+        """Planted bug: the leader drops the removed node before notifying it of the commit, so it keeps campaigning."""
         cluster = Cluster(hurries_commits=False)
         cluster.elect(0)
         cluster.change(0, remove(2))
@@ -502,8 +507,9 @@ class TestRemoval:
 
     @staticmethod
     def just_removed(*, joint: bool = False) -> Cluster:
-        """n0 leads 0 1 2, and learner 3 held everything. n0 has just heard that the removal of n3 is committed, and not
-        followed that up yet; n3 has lost its disk.
+        """Return a cluster with voters 0 1 2, from which the up-to-date learner n3 has just been removed.
+
+        The leader n0 has committed the removal, but has not yet produced its next Ready. n3 has lost its disk.
         """
         cluster = led(nodes=4)
         cluster.change(0, learner(3))
@@ -523,7 +529,7 @@ class TestRemoval:
 
     @pytest.mark.parametrize("joint", [False, True])
     def test_who_comes_back_at_once_begins_anew(self, *, joint: bool) -> None:
-        """Planted: the leader keeps what it knew of that id, and waits for ever for an empty log to go on."""
+        """Planted bug: the leader keeps the old progress for that id, so the empty log never catches up."""
         cluster = self.just_removed(joint=joint)
         cluster.change(0, learner(3))
         assert cluster[0].progress[3].match_index == 0
@@ -534,14 +540,14 @@ class TestRemoval:
         assert cluster[3].membership.learners == (3,)
 
     def test_who_was_removed_just_now_is_no_learner(self) -> None:
-        """Planted: what the leader still knows of it counts as caught up, and an empty log votes."""
+        """Planted bug: the node's old progress makes it look caught up, so a node with an empty log becomes a voter."""
         cluster = self.just_removed()
         with pytest.raises(ChangeRefused, match="node 3 is no learner"):
             cluster[0].propose_membership([voter(3)])
 
     def test_a_successor_tells_a_node_that_it_is_out(self) -> None:
-        """n0 removes n3 and dies when n1 alone knows. Planted: n1 sends the log to the members of the newest
-        membership only.
+        """n0 removes n3, and crashes when only n1 has the entry. Planted bug: n1 replicates only to the members of the
+        newest membership.
         """
         cluster = led(4)
         cluster.change(0, remove(3))
@@ -568,7 +574,9 @@ class TestRemoval:
 
 class TestQuorumIsKept:
     def test_a_removal_that_would_lose_the_quorum_is_refused(self) -> None:
-        """Three, one of them dead: of two, one would be left. Planted: no look at who is heard."""
+        """One of three voters is down, so only one of the remaining two would be alive. Planted bug: the leader does
+        not check which voters are responding.
+        """
         cluster = led()
         cluster.crash(2)
         for _ in range(8):
@@ -581,7 +589,9 @@ class TestQuorumIsKept:
         assert cluster[0].is_membership_committed
 
     def test_a_promotion_that_would_lose_the_quorum_is_refused(self) -> None:
-        """Two of four alive: the joint change to 0 1 2 3 4 needs three."""
+        """A change is refused if it leaves the new voters without a live majority, or promotes a learner that is
+        down.
+        """
         cluster = led(3, nodes=5)
         for new in (3, 4):
             cluster.change(0, learner(new))
@@ -612,7 +622,7 @@ class TestQuorumIsKept:
 
 
 def joint_from_012_to_034(cluster: Cluster) -> None:
-    """n0 leads 0 1 2, with learners 3 4, and has just appended the way to 0 3 4."""
+    """Make n3 and n4 learners, then let the leader n0 append the joint change from voters 0 1 2 to 0 3 4."""
     cluster.change(0, learner(3), learner(4))
     cluster.settle()
     cluster.heartbeat(0)
@@ -650,7 +660,7 @@ class TestJoint:
 
     @pytest.mark.parametrize("side", [(1, 2), (3, 4)])
     def test_commits_need_both_majorities(self, side: tuple[int, int]) -> None:
-        """Planted: the new voters alone decide; either majority decides."""
+        """Planted bugs: a majority of the new voters is enough; a majority of either set is enough."""
         cluster = led(3, nodes=5)
         joint_from_012_to_034(cluster)
         cluster.settle(only=lambda message: {message.src, message.dst} <= {0, *side})
@@ -662,7 +672,7 @@ class TestJoint:
 
     @pytest.mark.parametrize("side", [(1, 2), (3, 4)])
     def test_elections_need_both_majorities(self, side: tuple[int, int]) -> None:
-        """Planted: the new voters alone decide."""
+        """Planted bug: a majority of the new voters is enough."""
         cluster = led(3, nodes=5)
         joint_from_012_to_034(cluster)
         cluster.settle(only=lambda message: not isinstance(message, AppendResponse))
@@ -697,7 +707,7 @@ class TestJoint:
         assert cluster.members[0].reads == {7: 2}
 
     def test_a_round_is_judged_by_the_membership_of_now(self) -> None:
-        """n1 is no majority of four with n0, but of three."""
+        """n0 and n1 are not a majority of four voters, but they are a majority of the three that remain."""
         cluster = led(4)
         cluster.read(0, 7)
         cluster[0].step(HeartbeatResponse(1, 0, 1, 1, 0))
@@ -731,8 +741,8 @@ class TestJoint:
         assert cluster[0].role is Role.FOLLOWER
 
     def test_a_successor_finishes_it(self) -> None:
-        """The leader dies when the joint membership is on every disk, before it is left. Planted: only who entered a
-        joint membership leaves it.
+        """The leader crashes when every node has stored the joint membership, but before it is left. Planted bug: only
+        the leader that entered a joint membership leaves it.
         """
         cluster = led(3, nodes=5)
         joint_from_012_to_034(cluster)
@@ -759,8 +769,8 @@ class TestJoint:
 
     @pytest.mark.parametrize("step", range(60))
     def test_the_leader_crashes_at_each_step(self, step: int) -> None:
-        """After so many deliveries since the change was proposed. Whoever leads then, the change is made or undone as a
-        whole, and the group goes on.
+        """The leader crashes `step` message deliveries after proposing the change. Whichever node takes over, the
+        change is applied completely or not at all, and the group keeps working.
         """
         cluster = led(3, nodes=5)
         joint_from_012_to_034(cluster)
@@ -787,7 +797,9 @@ class TestJoint:
         assert all(b"goes on" in cluster.members[node].committed() for node in membership.nodes)
 
     def test_a_joint_membership_that_is_not_left_by_itself_is_left_on_demand(self) -> None:
-        """Caught: `propose_membership` could not make such a one, so that `leave_joint` had no use."""
+        """Guards against a bug in which `propose_membership` could not disable auto-leave, so `leave_joint` was
+        useless.
+        """
         cluster = led()
         joint = enter_joint(cluster[0].membership, [remove(2)], auto_leave=False)
         assert cluster[0].propose_membership([remove(2)], joint=True, auto_leave=False) == (1, 2)
@@ -819,7 +831,7 @@ class TestJoint:
         assert [cluster.members[node].committed() for node in (3, 4, 5)] == [[b"x", b"y"]] * 3
 
     def test_auto_leave_waits_for_the_end_of_a_transfer(self) -> None:
-        """Nothing is appended meanwhile, so that the target can catch up."""
+        """Nothing is appended during a transfer, so that the target can catch up."""
         cluster = led(3, nodes=5)
         joint_from_012_to_034(cluster)
         cluster.members[4].holds_writes = True

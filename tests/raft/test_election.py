@@ -1,4 +1,4 @@
-"""The election timer: how soon a candidate that was refused stands again."""
+"""The election timer: how soon a candidate retries after a voter has refused it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def timers() -> list[ElectionTimer]:
 
 
 def waits(after_ticks: int, among: list[ElectionTimer]) -> tuple[int, int]:
-    """The shortest and the longest wait of those that stand, and are refused so many ticks later."""
+    """Return the shortest and longest retry delay of timers whose campaign is refused after `after_ticks`."""
     for timer in among:
         timer.reset()
         for _ in range(after_ticks):
@@ -26,7 +26,7 @@ def waits(after_ticks: int, among: list[ElectionTimer]) -> tuple[int, int]:
 
 
 def test_the_span_doubles_with_each_refusal_until_a_leader_is_known() -> None:
-    """Planted: the same span each time, and the votes of a slow network are split again and again."""
+    """Planted bug: the range of delays never grows, so the vote is split repeatedly on a slow network."""
     among = timers()
     assert [waits(0, among) for _ in range(5)] == [(5, 12), (5, 20), (5, 36), (5, 68), (5, 132)]
     for timer in among[:200]:
@@ -37,7 +37,7 @@ def test_the_span_doubles_with_each_refusal_until_a_leader_is_known() -> None:
 
 
 def test_the_span_is_as_long_as_the_network_is_slow() -> None:
-    """A refusal that took 20 ticks to come: half of that for the winner to be heard, then three round trips."""
+    """The refusal takes 20 ticks. The candidate waits half of that for a winner, then up to three round trips."""
     among = timers()
     assert waits(20, among) == (11, 70)
     assert waits(20, among) == (11, 130)

@@ -1,7 +1,4 @@
-"""Failures that other implementations had.
-
-The number is the row of the catalogue of failures that a test answers to.
-"""
+"""Tests for bugs that other Raft implementations have had."""
 
 from __future__ import annotations
 
@@ -39,7 +36,7 @@ def entries(first: int, *terms: int) -> list[Entry]:
 
 
 def figure_8() -> Cluster:
-    """Figure 8 (c): n0 leads term 4 and has copied index 2 of term 2 to a majority; n4 holds index 2 of term 3."""
+    """Build figure 8 (c): n0 leads term 4 and has copied index 2 of term 2 to a majority. n4 has term 3 there."""
     cluster = Cluster(logs=[[1, 2], [1, 2], [1], [1], [1, 3]], size=5, term=3)
     cluster.isolate(3, 4)
     cluster.elect(0)
@@ -48,7 +45,7 @@ def figure_8() -> Cluster:
 
 class TestLogAndVoteSafety:
     def test_old_term_entry_is_not_committed_by_counting(self) -> None:
-        """Paper figure 8. Planted: committing whatever a majority holds."""
+        """Figure 8 of the paper. Planted bug: the leader commits any entry that a majority holds."""
         cluster = Cluster(logs=[[1, 2], [1, 2], [1], [1], [1, 3]], size=5, term=3)
         cluster.isolate(3, 4)
         while cluster[0].role is Role.FOLLOWER:
@@ -81,7 +78,7 @@ class TestLogAndVoteSafety:
 
     @pytest.mark.parametrize("node", [0, 1])
     def test_nothing_is_promised_by_a_disk_that_never_syncs(self, node: int) -> None:
-        """No vote, no vote request and no acknowledgement leaves. Planted: answers sent with `messages_now`."""
+        """No vote, vote request or acknowledgement is sent. Planted bug: responses are sent in `messages_now`."""
         cluster = Cluster()
         cluster.members[node].holds_writes = True
         cluster[1].step(VoteRequest(2, 1, 5, 0, 0, pre=False, transfer=False))
@@ -107,7 +104,7 @@ class TestLogAndVoteSafety:
         )
 
     def test_a_repeated_acknowledgement_waits_for_the_write_that_it_is_about(self) -> None:
-        """The second answer carries no entries of its own, and must not overtake the first one's sync."""
+        """The duplicate append writes nothing, but its response must still wait for the sync of the first."""
         cluster = Cluster()
         cluster.members[1].holds_writes = True
         append = Append(2, 1, 5, 0, 0, 0, entries(1, 5, 5))
@@ -119,7 +116,7 @@ class TestLogAndVoteSafety:
         assert [message.index for message in cluster.wire if isinstance(message, AppendResponse)] == [2, 2]
 
     def test_a_vote_survives_a_restart(self) -> None:
-        """Planted: a hard state without the vote."""
+        """Planted bug: the hard state omits the vote."""
         cluster = Cluster()
         cluster[0].step(VoteRequest(1, 0, 5, 0, 0, pre=False, transfer=False))
         cluster.obey(0)
@@ -131,7 +128,9 @@ class TestLogAndVoteSafety:
         assert cluster.wire == [VoteResponse(0, 2, 5, granted=False, pre=False)]
 
     def test_a_candidate_does_not_stand_twice_in_a_term(self) -> None:
-        """A vote request leaves after its own vote is durable: a crash before leaves no trace of the candidacy."""
+        """Vote requests wait until the candidate's own vote is durable, so no peer sees a campaign that a crash
+        erases.
+        """
         cluster = Cluster(pre_vote=False)
         cluster.members[0].holds_writes = True
         cluster.tick(0, count=20)
@@ -141,8 +140,9 @@ class TestLogAndVoteSafety:
         assert [message.term for message in cluster.wire] == [1, 1]
 
     def test_a_sole_voter_leads_in_secret_until_its_vote_is_durable(self) -> None:
-        """It wins at once. After a crash it would lead the same term again, with other entries: its learner must not
-        have heard of the first time. Planted: a leader's messages leave at once.
+        """A sole voter wins immediately. If it crashed before its vote was durable, it would lead the same term again
+        with different entries, so its learner must receive nothing until then. Planted bug: a leader's messages are
+        sent immediately.
         """
         cluster = Cluster(1, nodes=2)
         cluster.elect(0)
@@ -161,8 +161,8 @@ class TestLogAndVoteSafety:
         assert cluster.members[1].committed() == [b"x"]
 
     def test_a_ready_that_writes_nothing_does_not_vouch_for_the_vote(self) -> None:
-        """Its number is reported while the vote's write is still in progress. Planted: any number that is not lower
-        than the vote's counts, and a heartbeat leaves.
+        """An empty Ready is reported as persisted while the vote is still being written. Planted bug: any Ready number
+        at or above the vote's confirms the vote, so a heartbeat is sent.
         """
         cluster = Cluster(1, nodes=2)
         cluster.elect(0)
@@ -197,7 +197,7 @@ class TestLogAndVoteSafety:
         assert (cluster[0].commit_index, cluster.members[0].committed()) == (2, [b"x"])
 
     def test_an_empty_append_commits_no_unmatched_tail(self) -> None:
-        """A deposed leader with an extra tail. Planted: commit = min(leader's commit, last index)."""
+        """A deposed leader has extra entries. Planted bug: commit = min(leader's commit index, last index)."""
         cluster = Cluster(logs=[[1, 1, 1, 1], [], []])
         cluster[0].step(Append(1, 0, 2, 2, 1, 4, []))
         assert cluster[0].commit_index == 2
@@ -205,7 +205,7 @@ class TestLogAndVoteSafety:
         assert (cluster[0].commit_index, cluster.members[0].terms()) == (3, [1, 1, 2])
 
     def test_a_heartbeat_commits_no_unmatched_tail(self) -> None:
-        """Planted: a leader that sends its whole commit index, to a follower that believes it."""
+        """Planted bug: the leader sends its full commit index, and the follower accepts it unchecked."""
         cluster = Cluster(logs=[[1, 1, 1, 1], [], []])
         cluster[0].step(Heartbeat(1, 0, 2, 4, 0, 0))
         assert cluster[0].commit_index == 0
@@ -220,7 +220,9 @@ class TestLogAndVoteSafety:
         assert all(beat.commit <= cluster[0].progress[2].match_index for beat in beats)
 
     def test_late_append_does_not_truncate(self) -> None:
-        """Every append arrives up to three times, late, in every order. Planted: the log ends where the append does."""
+        """Each append is redelivered up to three times, in every order. Planted bug: the log is truncated to the end of
+        the append.
+        """
         appends = [
             Append(1, 0, 3, 0, 0, 0, entries(1, 1, 1)),
             Append(1, 0, 3, 2, 1, 0, entries(3, 3)),
@@ -251,7 +253,7 @@ class TestLogAndVoteSafety:
         assert cluster[0].progress[1].match_index == 3
 
     def test_what_is_cut_off_counts_as_matching(self) -> None:
-        """Planted: a missing term at prev_index taken for a conflict."""
+        """Planted bug: a compacted entry at prev_index is treated as a conflict."""
         cluster = Cluster()
         cluster.elect(0)
         cluster.propose(0, b"a", b"b", b"c")
@@ -273,7 +275,7 @@ class TestLogAndVoteSafety:
         assert [index for index, _ in follower.log()] == [4, 5, 6]
 
     def test_a_higher_term_is_not_a_vote(self) -> None:
-        """An outdated candidate brings a new term and gets no vote for it. Planted: no check of the log."""
+        """A candidate with an outdated log raises the term but gets no vote. Planted bug: its log is not checked."""
         cluster = Cluster(logs=[[1, 1], [1, 1], [1]], pre_vote=False)
         cluster[0].step(VoteRequest(2, 0, 8, 1, 1, pre=False, transfer=False))
         cluster.obey(0)
@@ -285,7 +287,7 @@ class TestLogAndVoteSafety:
         assert cluster[2].role is not Role.LEADER
 
     def test_a_failing_log_read_ends_the_node(self) -> None:
-        """It is not answered by sending something else."""
+        """The error propagates, and the leader does not send something else instead."""
         cluster = Cluster(logs=[[1, 1], [1, 1], []])
         cluster.isolate(2)
         cluster.elect(0)
@@ -317,7 +319,9 @@ class TestLogAndVoteSafety:
         assert cluster.wire == []
 
     def test_a_late_completion_does_not_vouch_for_replaced_entries(self) -> None:
-        """The ABA race of asynchronous writes. Planted: marks that a truncation does not lower."""
+        """This is the ABA race of asynchronous writes. Planted bug: truncation does not lower the index that a pending
+        write will confirm.
+        """
         cluster = Cluster()
         follower = cluster.members[0]
         follower.holds_writes = True
@@ -335,7 +339,7 @@ class TestLogAndVoteSafety:
         assert cluster[0].stable_index == 3
 
     def test_a_leader_does_not_count_its_unfinished_write(self) -> None:
-        """Planted: the leader's last index counted as its match."""
+        """Planted bug: the leader uses its last index as its own match index."""
         cluster = Cluster()
         cluster.elect(0)
         cluster.members[0].holds_writes = True
@@ -348,7 +352,7 @@ class TestLogAndVoteSafety:
         assert cluster[1].commit_index == 1
 
     def test_promises_of_a_former_term_are_void(self) -> None:
-        """An acknowledgement that has not left when a newer leader replaces its entries must not leave any more."""
+        """An unsent acknowledgement must be dropped when a newer leader replaces the entries that it covers."""
         cluster = Cluster()
         cluster[0].step(Append(1, 0, 1, 0, 0, 0, entries(1, 1, 1, 1)))
         cluster[0].step(Append(2, 0, 2, 0, 0, 0, entries(1, 2)))
@@ -358,7 +362,9 @@ class TestLogAndVoteSafety:
 
 class TestReads:
     def test_a_new_leader_reads_only_after_its_first_commit(self) -> None:
-        """Its commit index may lag behind what its predecessor acknowledged. Planted: the round starts at once."""
+        """A new leader's commit index may lag behind the writes that its predecessor acknowledged. Planted bug: the
+        read round starts immediately.
+        """
         cluster = Cluster()
         cluster.elect(0)
         cluster.propose(0, b"x")
@@ -380,7 +386,9 @@ class TestReads:
         assert cluster.members[1].reads == {7: 3}
 
     def test_a_read_joins_the_next_round(self) -> None:
-        """A round that began before the read arrived proves nothing about it. Planted: joining the running round."""
+        """A round that began before a read arrived cannot confirm that read. Planted bug: the read joins the round in
+        progress.
+        """
         cluster = Cluster()
         cluster.elect(0)
         cluster.read(0, 1)
@@ -419,7 +427,7 @@ class TestReads:
         assert (cluster.members[0].reads, cluster.members[1].reads) == ({}, {})
 
     def test_a_paused_leader_confirms_nothing(self) -> None:
-        """Its round is answered in a newer term."""
+        """The responses to its heartbeats carry a newer term."""
         cluster = Cluster()
         cluster.elect(0)
         cluster.isolate(0)
@@ -435,9 +443,11 @@ class TestReads:
         assert cluster[0].role is Role.FOLLOWER
 
     def test_a_former_terms_heartbeat_confirms_no_round_of_the_present_one(self) -> None:
-        """The node that sent it leads again, its rounds are counted from 1 again, and the answer bears its new term.
+        """The sender of a delayed heartbeat is re-elected, so its rounds restart at 1 and the response carries its new
+        term.
 
-        Found by the simulation, once in 3,500 seeds. Planted: answering a former term's heartbeat with its round.
+        The simulation found this once in 3,500 seeds. Planted bug: the response to a heartbeat from an old term echoes
+        its round.
         """
         cluster = Cluster()
         cluster.elect(0)
@@ -462,7 +472,7 @@ class TestLiveness:
     @pytest.mark.parametrize("cut", ["from the leader", "to the leader"])
     @pytest.mark.parametrize("size", [3, 5])
     def test_a_one_way_partition_ends_with_a_leader_and_steady_terms(self, cut: str, size: int) -> None:
-        """A fully connected quorum remains: it leads, and the cut-off node raises no terms."""
+        """The remaining, fully connected quorum elects a leader, and the partitioned node does not raise the term."""
         cluster = Cluster(size)
         cluster.elect(0)
         others = range(1, size)
@@ -480,7 +490,7 @@ class TestLiveness:
         assert all(cluster[node].commit_index == cluster[leader].commit_index for node in others)
 
     def test_a_bridge_partition_keeps_a_leader(self) -> None:
-        """0-1 and 3-4 see each other and the bridge 2, which sees all: a majority exists through it only."""
+        """The pairs n0, n1 and n3, n4 cannot reach each other. Both reach n2, so every majority depends on it."""
         cluster = Cluster(5)
         cluster.elect(0)
         cluster.cut = {(a, b) for a in (0, 1) for b in (3, 4)} | {(b, a) for a in (0, 1) for b in (3, 4)}
@@ -496,9 +506,8 @@ class TestLiveness:
         assert (cluster.leaders(), cluster[leaders[0]].term) == (leaders, term)
 
     def test_a_node_stuck_in_a_higher_term_is_freed(self) -> None:
-        """It neither wins (log behind) nor follows (term ahead), and the others hear their leader:
-
-        its answers free it.
+        """The node cannot win (its log is behind) or follow (its term is ahead), and the others have a live leader. Its
+        responses to the leader force a new term, which lets it rejoin.
         """
         cluster = Cluster(logs=[[1, 1], [1, 1], [1]], term=1)
         cluster.elect(0)
@@ -515,8 +524,8 @@ class TestLiveness:
         assert cluster[2].commit_index == cluster[leader].last_index
 
     def test_a_split_vote_does_not_cost_an_election_timeout(self) -> None:
-        """Of five one is dead, and two that stand at the same time get two votes each. Planted: both wait for a whole
-        timeout, and so do clients.
+        """One of five nodes is down, and two simultaneous candidates get two votes each. Planted bug: both wait for a
+        full election timeout, and so do the clients.
         """
         cluster = Cluster(5, election_ticks_min=100, election_ticks_max=200)
         cluster.elect(0)
@@ -536,8 +545,8 @@ class TestLiveness:
         assert set(cluster.leaders()) & {1, 2}
 
     def test_a_winner_has_time_to_be_heard(self) -> None:
-        """Two stand at the same time; the one that loses is told so before it hears who won. Planted: it stands again
-        at once, takes the winner down with its term, and nobody leads for an election timeout.
+        """Two nodes campaign at once, and the loser is refused before it hears from the winner. Planted bug: the loser
+        retries immediately and deposes the winner with its higher term, so there is no leader for an election timeout.
         """
         for seed in range(10):
             cluster = Cluster(seed=seed, election_ticks_min=100, election_ticks_max=200, unreachable_ticks_max=8)
@@ -560,8 +569,10 @@ class TestLiveness:
             assert (cluster.leaders(), cluster[1].term) == ([1], term)
 
     def test_who_cannot_win_does_not_hurry(self) -> None:
-        """Without PreVote nothing says that a refused candidate could have won. Planted: it stands again at once, and
-        its terms grow faster than those who could win learn of them (the simulator's seed 5439 then has no leader).
+        """Without PreVote, a refused candidate has no evidence that it could have won.
+
+        Planted bug: it retries immediately, and its term grows faster than the viable candidates can learn of it. Seed
+        5439 of the simulation then never elects a leader.
         """
         cluster = Cluster(logs=[[1, 1], [1, 1], [1]], pre_vote=False, election_ticks_min=100, election_ticks_max=200)
         while cluster[2].role is not Role.CANDIDATE:
@@ -572,7 +583,7 @@ class TestLiveness:
         assert cluster[2].term == 2
 
     def test_a_leader_that_steps_down_silently_is_replaced(self) -> None:
-        """Logs are unequal: only one of the two others can win."""
+        """The two followers have different logs, so only one of them can win."""
         cluster = Cluster()
         cluster.elect(0)
         cluster.isolate(2)
@@ -586,7 +597,7 @@ class TestLiveness:
         assert cluster.leaders() == [1]
 
     def test_rejoining_node_does_not_depose(self) -> None:
-        """A follower cut off for 100 election timeouts comes back. Planted: no pre-vote, no stickiness."""
+        """A follower rejoins after 100 election timeouts. Planted bug: there is no PreVote or leader stickiness."""
         cluster = Cluster()
         cluster.elect(0)
         cluster.isolate(2)
@@ -631,7 +642,7 @@ class TestOverload:
 
     @staticmethod
     def entries_sent(cluster: Cluster, leader: int, peer: int) -> list[int]:
-        """The indices, in order."""
+        """Return the indices of the entries that `leader` has sent to `peer`, in order."""
         return [
             entry.index
             for ready in cluster.members[leader].readys
@@ -642,8 +653,8 @@ class TestOverload:
 
     @pytest.mark.parametrize("heartbeats", [3, 4, 20])
     def test_a_slow_disk_is_sent_everything_once(self, heartbeats: int) -> None:
-        """A write of n2 takes so many heartbeats, and it answers them all. Planted: a follower that acknowledges
-        nothing for a while is sent all of it again.
+        """Each write on n2 lasts for `heartbeats` heartbeats, all of which n2 answers. Planted bug: the leader resends
+        all entries to a follower that has acknowledged none for a while.
         """
         cluster = Cluster(append_bytes_max=100)
         cluster.elect(0)
@@ -659,8 +670,8 @@ class TestOverload:
         assert cluster[0].progress[2].match_index >= 73
 
     def test_a_slow_disk_is_probed_with_much_once(self) -> None:
-        """The connection to n2 broke meanwhile. Planted: each heartbeat's answer is followed by all that one append
-        holds.
+        """The connection to n2 breaks while its disk is stalled. Planted bug: every heartbeat response triggers another
+        full append.
         """
         cluster = Cluster()
         cluster.elect(0)
@@ -677,7 +688,7 @@ class TestOverload:
 
     @pytest.mark.parametrize("lost", ["entries", "acknowledgements"])
     def test_what_was_lost_is_sent_again(self, lost: str) -> None:
-        """Nobody saw the connection break. Planted: the question is never asked."""
+        """Messages are lost although no connection breaks. Planted bug: the leader never probes the follower."""
         cluster = Cluster()
         cluster.elect(0)
         kind = Append if lost == "entries" else AppendResponse
@@ -744,9 +755,7 @@ messages: st.SearchStrategy[Message] = st.one_of(
 @settings(max_examples=300, deadline=None)
 @given(incoming=st.lists(messages, max_size=12), leads=st.booleans())
 def test_odd_messages_do_no_harm(incoming: list[Message], leads: bool) -> None:
-    """Whatever arrives, `step` raises nothing but BrokenInvariant (two leaders in a term, a committed entry
-    replaced).
-    """
+    """For any messages, `step` raises only BrokenInvariant (two leaders in a term, or a committed entry replaced)."""
     cluster = Cluster()
     if leads:
         cluster.elect(0)
@@ -771,10 +780,10 @@ def test_misaddressed_messages_are_ignored(src: int) -> None:
 
 
 class TestStrangers:
-    """Whom to listen to is the driver's business. What a node that is no member says counts for nothing anyhow."""
+    """The driver decides which peers to accept. Even so, the core must never count a non-member towards a quorum."""
 
     def test_a_strangers_votes_count_for_nothing(self) -> None:
-        """Planted: all grants are counted; all refusals are."""
+        """Planted bugs: every granted vote is counted; every refusal is counted."""
         cluster = Cluster(5)
         while cluster[0].role is Role.FOLLOWER:
             cluster.tick(0)
@@ -791,7 +800,7 @@ class TestStrangers:
         assert role_after(range(1, 3), granted=True, pre=False) is Role.LEADER
 
     def test_a_strangers_acknowledgements_commit_nothing(self) -> None:
-        """Planted: progress kept for whoever answers."""
+        """Planted bug: the leader tracks the progress of any node that responds."""
         cluster = Cluster()
         cluster.elect(0)
         cluster.isolate(0)
@@ -803,7 +812,7 @@ class TestStrangers:
         assert (cluster[0].commit_index, sorted(cluster[0].progress)) == (1, [1, 2])
 
     def test_a_stranger_confirms_no_read_and_no_lease(self) -> None:
-        """Planted: all answers to a round are counted."""
+        """Planted bug: every response to a round is counted."""
         cluster = Cluster(tick_us=1000, lease_us=8000)
         cluster.elect(0)
         cluster.isolate(0)
@@ -814,7 +823,7 @@ class TestStrangers:
         assert (cluster.members[0].reads, cluster[0].has_lease) == ({}, False)
 
     def test_a_stranger_keeps_no_leader_in_office(self) -> None:
-        """CheckQuorum looks at members."""
+        """CheckQuorum counts only members."""
         cluster = Cluster()
         cluster.elect(0)
         cluster.isolate(0)
@@ -825,7 +834,7 @@ class TestStrangers:
         assert cluster[0].role is Role.FOLLOWER
 
     def test_a_stranger_may_ask_for_a_vote(self) -> None:
-        """It may be a member that this node does not know yet (see row 22)."""
+        """The candidate may be a member that this node does not know about yet (catalogue row 22)."""
         cluster = Cluster()
         cluster[0].step(VoteRequest(9, 0, 1, 0, 0, pre=False, transfer=False))
         cluster.obey(0)

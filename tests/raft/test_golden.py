@@ -1,6 +1,6 @@
-"""Small scenarios as readable traces, compared line by line with `golden/*.txt`.
+"""Runs small scenarios, and compares their traces line by line with `golden/*.txt`.
 
-A change of behaviour shows as a difference there, to be read and agreed to. To write the files anew:
+A change in behaviour appears as a difference in those files, which you should review. To regenerate them, run:
 
     python -m tests.raft.test_golden
 """
@@ -89,7 +89,7 @@ def follower_read() -> Cluster:
 
 
 def led(size: int = 3, **settings: Any) -> Cluster:
-    """n0 leads, and has written x; how it came to that is not shown."""
+    """Return a cluster in which n0 is the leader and has committed x. The setup is left out of the trace."""
     cluster = Cluster(size, **settings)
     cluster.elect(0)
     cluster.propose(0, b"x")
@@ -198,7 +198,7 @@ def rendered(scenario: Callable[[], Cluster]) -> str:
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
 def test_trace_is_as_agreed(scenario: Callable[[], Cluster]) -> None:
-    """Guards the order and content of every message. If the change is wanted, see above how to accept it."""
+    """Guards the order and content of every message. The module docstring explains how to accept a change."""
     wanted = (GOLDEN / f"{scenario.__name__}.txt").read_text(encoding="utf-8")
     assert rendered(scenario).splitlines() == wanted.splitlines()
 

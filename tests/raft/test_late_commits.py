@@ -1,4 +1,4 @@
-"""Followers that hear of a commit late: who is still owed it, and what mends a loss."""
+"""Delayed commit notifications: which followers still need one, and how a lost one is repaired."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def led(**settings: Any) -> Cluster:
 
 
 def test_who_will_hear_of_it_with_entries_is_owed_nothing() -> None:
-    """The disk of n2 hangs, and its window is full. Planted bug: the leader wakes for it again and again."""
+    """n2's disk hangs, and its in-flight window is full. Planted bug: the leader keeps waking up to notify it."""
     cluster = led(inflight_appends_max=1)
     cluster.members[2].holds_writes = True
     for payload in (b"x", b"y"):
@@ -51,7 +51,7 @@ def test_the_next_heartbeat_mends_a_lost_notice(*, leader_hears: bool) -> None:
 
 
 def test_an_answer_to_a_notice_confirms_no_read() -> None:
-    """Released programs answer it."""
+    """Nodes of earlier releases reply to commit notifications."""
     cluster = led()
     cluster.read(0, 7)
     cluster.wire.clear()

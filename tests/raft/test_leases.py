@@ -1,6 +1,7 @@
-"""Reads by lease: thesis §6.4.1, and rows 10-13 of the catalogue of failures.
+"""Reads under a leader lease: thesis §6.4.1, and rows 10-13 of the catalogue of failures.
 
-Here a tick is 1000 µs on every node's clock, the minimum election timeout 10 ticks, a lease 7000 µs.
+In these tests, a tick is 1000 µs on every node's clock, the minimum election timeout is 10 ticks, and a lease lasts
+7000 µs.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ LEASE_US = 7000
 
 
 def leased(size: int = 3, *, tick_us: int = 1000, lease_us: int = LEASE_US, **settings: Any) -> Cluster:
-    """n0 leads, has served a read by a round, and so has a lease if it may have one at all."""
+    """Return a cluster whose leader n0 has confirmed one read with a heartbeat round, and so has a lease if enabled."""
     cluster = Cluster(size, tick_us=tick_us, lease_us=lease_us, **settings)
     cluster.elect(0)
     cluster.propose(0, b"x")
@@ -48,15 +49,15 @@ def beats(cluster: Cluster) -> list[Heartbeat]:
 
 class TestReadsByLease:
     def test_a_read_is_served_at_once(self) -> None:
-        """No message leaves."""
+        """No message is sent."""
         cluster = leased()
         assert cluster[0].has_lease
         cluster.read(0, 2)
         assert (cluster.members[0].reads, cluster.wire) == ({1: 2, 2: 2}, [])
 
     def test_it_is_counted_from_when_the_request_was_sent(self) -> None:
-        """A heartbeat of time t is answered 6 ticks later: the lease ends at t + 7 ticks, not at t + 13. Planted:
-        counted from the answer's arrival.
+        """A heartbeat sent at time t is answered 6 ticks later, so the lease ends at t + 7 ticks, not at t + 13.
+        Planted bug: the lease is measured from the arrival of the response.
         """
         cluster = leased()
         cluster.tick(0, count=8)
@@ -82,8 +83,8 @@ class TestReadsByLease:
         assert not cluster[0].has_lease
 
     def test_after_a_stall_it_is_over(self) -> None:
-        """The process stood still, without a tick; the clock went on. A read that waited is served by a round. Planted:
-        a lease counted in ticks.
+        """The process is paused, so its clock advances without any ticks. The next read needs a heartbeat round.
+        Planted bug: the lease is measured in ticks.
         """
         cluster = leased()
         cluster.isolate(0)
@@ -115,7 +116,9 @@ class TestReadsByLease:
             assert not any("round" in line for line in cluster.trace)
 
     def test_without_reads_none_is_asked_for(self) -> None:
-        """Promises delay the election after the leader's death: a group that only writes gives none."""
+        """Promises delay the election after a leader fails, so a group that serves only writes does not request
+        them.
+        """
         cluster = leased()
         for _ in range(12):
             cluster.heartbeat(0)
@@ -130,7 +133,7 @@ class TestReadsByLease:
             writes_only.settle()
 
     def test_a_follower_reads_through_the_leaders_lease(self) -> None:
-        """One question, one answer, and no round."""
+        """The read takes one request and one response, and no heartbeat round."""
         cluster = leased()
         cluster.trace.clear()
         cluster.read(1, 5)
@@ -148,7 +151,9 @@ class TestReadsByLease:
         assert cluster[0].has_lease
 
     def test_the_second_best_answer_counts(self) -> None:
-        """Of three, the leader and the latest; of five the second latest: Progress keeps the latest of each."""
+        """The leader keeps each follower's latest promise. With five voters, the second latest of those ends the
+        lease.
+        """
         cluster = leased(5)
         start_us = cluster.members[0].now_us
         cluster.tick(0, count=8)
@@ -168,7 +173,7 @@ class TestNoLease:
         assert {(beat.round, beat.lease_from_us) for beat in beats(cluster)} == {(2, 0)}
 
     def test_when_the_time_was_told_before_the_read_came_in(self) -> None:
-        """It may have stood still since: whatever the lease says, it says nothing about now."""
+        """The process may have been paused since it read the clock, so the lease may have expired by now."""
         cluster = leased()
         assert cluster[0].has_lease
         cluster[0].request_read(2)
@@ -186,8 +191,8 @@ class TestNoLease:
         assert {beat.lease_from_us for beat in beats(cluster)} == {0}
 
     def test_before_the_first_commit_of_the_term(self) -> None:
-        """n1 leads, with promises of both others; its commit index lacks what n0 acknowledged. Planted: a lease used at
-        once.
+        """n1 is the leader and holds a majority's promises, but its commit index lags behind a write that n0
+        acknowledged. Planted bug: the lease is used immediately.
         """
         cluster = Cluster(tick_us=1000, lease_us=LEASE_US)
         cluster.elect(0)
@@ -215,7 +220,9 @@ class TestNoLease:
         assert cluster.members[1].reads == {7: 3, 8: 3}
 
     def test_while_leadership_is_handed_over(self) -> None:
-        """Another may lead at any moment. A round serves the read instead. Planted: the lease goes on."""
+        """The target may take over at any moment, so reads need a heartbeat round. Planted bug: the lease stays
+        valid.
+        """
         cluster = leased()
         cluster.isolate(2)
         cluster[0].propose([b"y"])
@@ -228,8 +235,8 @@ class TestNoLease:
         assert cluster.members[0].reads == {1: 2, 2: 3}
 
     def test_after_a_handover_that_was_given_up(self) -> None:
-        """TimeoutNow left, and may arrive at any time: no lease any more in this term. Planted: the lease comes back
-        with the transfer's end.
+        """TimeoutNow has been sent and may still arrive, so the leader has no lease for the rest of its term. Planted
+        bug: the lease is restored when the transfer times out.
         """
         cluster = leased()
         cluster.transfer(0, 2)
@@ -278,7 +285,7 @@ class TestNoLease:
         assert cluster[0].has_lease
 
     def test_promises_of_a_former_term_are_worth_nothing(self) -> None:
-        """n0 leads again; what was promised to it as leader of term 1 is no promise now."""
+        """n0 is re-elected, and a promise made to it in term 1 does not count in the new term."""
         cluster = leased()
         old = HeartbeatResponse(1, 0, 1, 0, cluster.members[0].now_us + LEASE_US)
         cluster.transfer(0, 2)
@@ -290,7 +297,7 @@ class TestNoLease:
         assert not cluster[0].has_lease
 
     def test_a_leader_that_removes_itself_counts_no_promise_of_its_own(self) -> None:
-        """n1's is not enough: n2 and n3 could elect one of theirs."""
+        """The promise of n1 is not enough, because n2 and n3 could elect a leader between them."""
         cluster = leased(4)
         cluster.isolate(0, 1)
         cluster.change(0, Change(ChangeKind.REMOVE, 0))
@@ -302,11 +309,11 @@ class TestNoLease:
 
 
 class TestPromises:
-    """What a follower that answered a lease request holds to: no support for anybody else, for 10 of its ticks."""
+    """A follower that answers a lease request promises not to vote for any other node for 10 of its ticks."""
 
     @staticmethod
     def promised(*, lease_us: int = LEASE_US) -> Cluster:
-        """n1 has just promised to n0. Everybody has the same log."""
+        """Return a cluster with identical logs, in which n1 has just made a promise to n0."""
         cluster = Cluster(logs=[[1], [1], [1]], term=1, lease_us=lease_us, tick_us=1000)
         cluster[1].step(Heartbeat(0, 1, 1, 0, 0, 500))
         cluster.obey(1)
@@ -323,7 +330,7 @@ class TestPromises:
 
     @pytest.mark.parametrize("pre", [False, True])
     def test_a_promise_outlives_a_broken_connection(self, pre: bool) -> None:
-        """Planted: leader_unreachable ends it."""
+        """Planted bug: `leader_unreachable` cancels the promise."""
         cluster = self.promised()
         cluster[1].leader_unreachable()
         for _ in range(10):
@@ -339,7 +346,9 @@ class TestPromises:
         assert self.supports(cluster, pre=True)
 
     def test_who_promised_does_not_stand_itself(self) -> None:
-        """After a broken connection it stands within `unreachable_ticks_max` ticks of the promise's end."""
+        """After a broken connection, the node campaigns within `unreachable_ticks_max` ticks of the promise's
+        expiry.
+        """
         for seed in range(20):
             cluster = Cluster(tick_us=1000, lease_us=LEASE_US, seed=seed)
             cluster.elect(0)
@@ -352,8 +361,8 @@ class TestPromises:
             assert (cluster[1].role, cluster[1].leader) == (Role.PRE_CANDIDATE, NOBODY)
 
     def test_a_promise_survives_a_restart(self) -> None:
-        """A restarted node cannot know what it promised, so it is bound for a minimum election timeout. Planted: it
-        starts unbound.
+        """A restarted node cannot know whether it made a promise, so it withholds its vote for a minimum election
+        timeout. Planted bug: it votes immediately after a restart.
         """
         cluster = self.promised()
         cluster.crash(1)
@@ -364,7 +373,9 @@ class TestPromises:
         assert self.supports(cluster, pre=False)
 
     def test_a_node_that_could_not_remember_promises_nothing(self) -> None:
-        """Nothing is durable yet: after a crash it would be as new, and unbound. Planted: it promises at once."""
+        """With nothing on disk yet, the node would look new after a crash and would vote immediately. Planted bug: it
+        makes the promise anyway.
+        """
         cluster = Cluster(tick_us=1000, lease_us=LEASE_US)
         cluster.members[1].holds_writes = True
         cluster[1].step(Heartbeat(0, 1, 1, 0, 3, 500))
@@ -380,7 +391,7 @@ class TestPromises:
         assert cluster.wire[-1] == HeartbeatResponse(1, 0, 1, 3, 700 + LEASE_US)
 
     def test_a_node_with_leases_off_promises_nothing(self) -> None:
-        """Whatever the leader's settings: it would not be bound after a restart. Planted: it promises."""
+        """It would not keep the promise after a restart, whatever the leader's settings. Planted bug: it promises."""
         cluster = Cluster(logs=[[1], [1], [1]], term=1)
         cluster[1].step(Heartbeat(0, 1, 1, 0, 3, 500))
         cluster.obey(1)
@@ -389,7 +400,7 @@ class TestPromises:
         assert self.supports(cluster, pre=True)
 
     def test_a_restart_binds_where_leases_were_just_turned_off(self) -> None:
-        """If the driver says so."""
+        """The driver requests this with `bound_at_start`."""
         for bound in (False, True):
             cluster = Cluster(logs=[[1], [1], [1]], bound_at_start=bound)
             assert self.supports(cluster, pre=False) is not bound
@@ -397,7 +408,7 @@ class TestPromises:
             assert self.supports(cluster, pre=False)
 
     def test_who_leads_is_bound_no_more(self) -> None:
-        """Whoever had the promise has handed over, or its lease has run out."""
+        """The leader that held the promise has either transferred its leadership or lost its lease."""
         cluster = self.promised()
         cluster[1].step(TimeoutNow(0, 1, 1, 1))
         cluster.settle()
@@ -414,7 +425,7 @@ class TestPromises:
         assert self.supports(cluster, pre=False)
 
     def test_a_promise_survives_a_new_term(self) -> None:
-        """That came with another message; the leader's lease may still run."""
+        """The new term arrives in an unrelated message, and the old leader's lease may still be valid."""
         cluster = self.promised()
         cluster[1].step(HeartbeatResponse(2, 1, 7, 0, 0))
         assert cluster[1].term == 7
@@ -425,14 +436,14 @@ class TestPromises:
         assert cluster.wire == [VoteResponse(1, 2, 7, granted=False, pre=False)]
 
     def test_the_leader_itself_releases_it(self) -> None:
-        """By handing over: it has given its own lease up before."""
+        """A leadership transfer releases the promise, because the leader gives up its lease first."""
         assert self.supports(self.promised(), pre=False, transfer=True)
         cluster = self.promised()
         cluster[1].step(TimeoutNow(0, 1, 1, 1))
         assert cluster[1].role is Role.CANDIDATE
 
     def test_a_new_leader_is_followed(self) -> None:
-        """It has a quorum without this node: what is promised is no support, not disobedience."""
+        """The new leader won without this node. A promise only withholds a vote, and does not prevent following."""
         cluster = self.promised()
         cluster[1].step(Heartbeat(2, 1, 2, 0, 0, 0))
         assert (cluster[1].term, cluster[1].leader) == (2, 2)
@@ -445,8 +456,10 @@ class TestPromises:
 
     @pytest.mark.parametrize("promise_ticks", [5, 20])
     def test_a_leader_counts_on_what_its_followers_settings_bind_them_to(self, promise_ticks: int) -> None:
-        """While settings are changed, one node after another, the leader's are others than its followers'. Caught: it
-        counted by its own, and answered reads when promises of half that time were over.
+        """During a rolling change of settings, the leader's settings differ from its followers'.
+
+        Guards against a bug in which the leader used its own duration, and served reads after promises that were half
+        as long had expired.
         """
         cluster = Cluster(
             tick_us=1000,
@@ -491,8 +504,8 @@ class TestDrift:
     @pytest.mark.parametrize("election_ticks_min", [2, 3, 10, 30])
     @pytest.mark.parametrize("tick_us", [1, 999, 1000, 10_000])
     def test_the_longest_lease_is_over_before_the_shortest_promise(self, election_ticks_min: int, tick_us: int) -> None:
-        """The follower's clock runs fast by the bound and its first tick comes at once. What it counts as n ticks takes
-        at least n - 1 of them in truth, over 1.2.
+        """In the worst case, the follower's clock is fast by the maximum drift and its first tick is immediate. Then n
+        of its ticks last (n - 1) / 1.2 ticks of real time.
         """
         promise_us = Fraction((election_ticks_min - 1) * tick_us * 100, 100 + CLOCK_DRIFT_PERCENT)
         assert lease_us_max(election_ticks_min, tick_us) <= promise_us
@@ -502,9 +515,9 @@ class TestDrift:
 
     @pytest.mark.parametrize("percent", [80, 90, 100, 110, 120])
     def test_no_stale_read_whatever_the_clocks_rates(self, percent: int) -> None:
-        """The leader is cut off at the worst moment; the others, whose clocks run at `percent` of its own, elect
-        another. While the old leader has its lease that must not have happened. Planted: promises of half the minimum
-        timeout.
+        """The leader is partitioned at the worst moment, and the other nodes' clocks run at `percent` of its speed.
+        They must not elect a new leader while the old lease is valid. Planted bug: promises last only half the minimum
+        election timeout.
         """
         cluster = Cluster(tick_us=1000, lease_us=lease_us_max(10, 1000), unreachable_ticks_max=1, election_ticks_max=11)
         cluster.elect(0)
@@ -512,7 +525,7 @@ class TestDrift:
             cluster.heartbeat(0)
             cluster.read(0, context)
             cluster.settle()
-        # The worst: all that was promised was promised just before a tick.
+        # In the worst case, every promise was made just before a tick.
         cluster.isolate(0)
         for node in (1, 2):
             cluster[node].leader_unreachable()
@@ -536,7 +549,7 @@ def test_a_single_node_needs_no_promises() -> None:
 
 
 def test_a_read_by_lease_names_the_commit_index_of_the_leader() -> None:
-    """The asker waits until it has applied that: n1 lags behind."""
+    """n1 is lagging, and must apply the log up to that index before it serves the read."""
     cluster = leased()
     cluster.isolate(1)
     cluster.propose(0, b"y")

@@ -1,4 +1,4 @@
-"""The log: what is known where, and what each watermark promises."""
+"""RaftLog: which entries are in memory and on disk, and what each watermark guarantees."""
 
 from __future__ import annotations
 
@@ -21,20 +21,20 @@ def entries(first: int, *terms: int, payload: bytes = b"0123456789") -> list[Ent
 
 
 def log_with(*terms: int, disk: SimulatedDisk | None = None, memory_bytes: int = MEMORY_BYTES) -> RaftLog:
-    """A log that was written in this life, nothing of it durable."""
+    """Return a log whose entries have just been appended, so none of them is durable."""
     log = RaftLog(fresh((0,)), disk or SimulatedDisk(), memory_bytes)
     log.append(entries(1, *terms))
     return log
 
 
 def restored(*terms: int, commit: int = 0) -> tuple[RaftLog, SimulatedDisk]:
-    """A log that was found on the disk."""
+    """Return a log that was restored from disk, and that disk."""
     disk = SimulatedDisk(HardState(max(terms), -1, commit), durable=entries(1, *terms))
     return RaftLog(disk.restored(), disk, MEMORY_BYTES), disk
 
 
 def write(log: RaftLog, disk: SimulatedDisk, number: int) -> None:
-    """One write, from the log to the disk and reported durable."""
+    """Write the unwritten entries to the disk, and report them as durable."""
     disk.pending.append(Write(number, None, log.take_unwritten(), []))
     log.written(number)
     disk.complete_one()
@@ -63,7 +63,7 @@ class TestMerge:
     def test_only_a_conflict_truncates(
         self, first: int, new: tuple[int, ...], result: list[int], on_disk: bool
     ) -> None:
-        """Paper §5.3. The same in memory and on the disk."""
+        """Paper §5.3. The rule is the same for entries in memory and on disk."""
         log = restored(1, 1, 2, 2)[0] if on_disk else log_with(1, 1, 2, 2)
         log.merge(entries(first, *new))
         assert terms(log) == result
@@ -137,7 +137,7 @@ class TestDurability:
 
 class TestMemory:
     def test_durable_committed_entries_leave_memory_oldest_first(self) -> None:
-        """Applied or not: a storage process that is away must not grow the log's memory."""
+        """This includes unapplied entries, so that the log's memory stays bounded while the storage process is down."""
         disk = SimulatedDisk()
         log = log_with(*[1] * 10, disk=disk, memory_bytes=40)
         assert log.memory_bytes == 100
@@ -235,11 +235,11 @@ def changed(term: int, index: int, voters: tuple[int, ...]) -> Entry:
 
 
 class TestMembership:
-    """In force from the append on, and back with the log."""
+    """A membership takes effect when it is appended, and is reverted when its entry is truncated."""
 
     @staticmethod
     def log() -> RaftLog:
-        """0 at first, 0 1 from index 3, 0 1 2 from index 5."""
+        """Return a log whose voters are 0 at first, 0 1 from index 3, and 0 1 2 from index 5."""
         log = log_with(1, 1)
         log.append([changed(1, 3, (0, 1)), *entries(4, 1), changed(2, 5, (0, 1, 2)), *entries(6, 2)])
         return log
@@ -280,7 +280,7 @@ class TestMembership:
 
 
 class TestRestore:
-    """The log begins anew after a snapshot."""
+    """Restoring a snapshot resets the log."""
 
     SNAPSHOT = Snapshot(9, 3, Membership((4, 5)))
 
@@ -355,6 +355,6 @@ class TestSearch:
     ids=["commit beyond the end", "cut beyond the end", "term beyond the hard state"],
 )
 def test_a_log_that_contradicts_itself_is_refused(state: RestoredState) -> None:
-    """A node whose durable log got shorter must not vote (paper §5.2: it may have promised what it forgot)."""
+    """A node that has lost durable entries must not vote, because it may have acknowledged them (paper §5.2)."""
     with pytest.raises(CorruptData):
         RaftLog(state, SimulatedDisk(), MEMORY_BYTES)

@@ -1,4 +1,4 @@
-"""Memberships as plain values: what changes lead where, and which are refused."""
+"""Memberships as plain values: the result of each change, and which changes are refused."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ FOUR = Membership((0, 1, 2), learners=(3,))
 
 
 def changes(text: str) -> list[Change]:
-    """`v3 l1 r0`: 3 a voter, 1 a learner, 0 removed."""
+    """Parse a list of changes. `v3 l1 r0` makes 3 a voter, makes 1 a learner, and removes 0."""
     kinds = {"v": V, "l": L, "r": R}
     return [Change(kinds[word[0]], int(word[1:])) for word in text.split()]
 
@@ -60,7 +60,7 @@ def changes(text: str) -> list[Change]:
     ids=str,
 )
 def test_simple_changes(current: Membership, text: str, wanted: Membership) -> None:
-    """The last word about a node counts, and saying it again changes nothing."""
+    """The last change to each node wins, and repeating the changes has no effect."""
     assert simple(current, changes(text)) == wanted
     assert simple(wanted, changes(text)) == wanted
 
@@ -106,7 +106,7 @@ def test_simple_changes_that_are_refused(current: Membership, text: str, reason:
 )
 @pytest.mark.parametrize("auto_leave", [False, True])
 def test_joint_changes(current: Membership, text: str, joint: Membership, after: Membership, auto_leave: bool) -> None:
-    """Thesis §4.3. A voter that is to be a learner counts among the old voters until the end, so it is none before."""
+    """Thesis §4.3. A demoted voter remains an old voter, and becomes a learner only when the joint membership ends."""
     entered = enter_joint(current, changes(text), auto_leave=auto_leave)
     assert entered == joint._replace(auto_leave=auto_leave)
     assert leave_joint(entered) == after
@@ -205,22 +205,22 @@ def test_a_membership_survives_the_log(current: Membership, wanted: list[Change]
     ],
 )
 def test_what_is_no_membership_is_corrupt(payload: bytes) -> None:
-    """A node that cannot tell who votes must not vote."""
+    """A node that cannot determine the voters must not vote."""
     with pytest.raises(CorruptData, match="an entry of the log is no membership"):
         decode(payload)
 
 
-# What holds for all changes.
+# Properties of all changes.
 
 
 @given(current=groups, wanted=any_changes)
 def test_a_joint_change_ends_where_its_changes_one_by_one_would(current: Membership, wanted: list[Change]) -> None:
-    """And every membership on either way keeps its own rules."""
+    """Every intermediate membership is also valid, on both paths."""
     try:
         after = leave_joint(checked(enter_joint(current, wanted)))
     except ChangeRefused:
         return
-    # The last word about each node; new voters first, so that there is always one.
+    # Apply the last change to each node. New voters come first, so that there is always at least one voter.
     last = {change.node: change for change in wanted}
     steps = [current]
     for change in sorted(last.values(), key=lambda change: change.kind is not V):

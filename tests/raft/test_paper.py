@@ -1,8 +1,8 @@
-"""The rules of the Raft paper (Ongaro, Ousterhout 2014, extended version) and of the thesis, one test each.
+"""One test for each rule of the Raft paper (Ongaro and Ousterhout 2014, extended version) and of the thesis.
 
-Here: terms, elections, replication, durability, CheckQuorum, PreVote, ReadIndex. Elsewhere: membership (paper §6,
-thesis §4) in test_membership and test_changes, snapshots (paper §7) in test_snapshots, transfer (thesis §3.10) in
-test_transfer, leases (thesis §6.4.1) in test_leases.
+This module covers terms, elections, replication, durability, CheckQuorum, PreVote and ReadIndex. Membership (paper §6,
+thesis §4) is in test_membership and test_changes, snapshots (paper §7) in test_snapshots, leadership transfer (thesis
+§3.10) in test_transfer, and leases (thesis §6.4.1) in test_leases.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ class TestElection:
 
     @pytest.mark.parametrize("message", [Heartbeat(1, 0, 1, 0, 0, 0), Append(1, 0, 1, 0, 0, 0, [])])
     def test_a_follower_that_hears_its_leader_does_not_stand(self, message: Heartbeat | Append) -> None:
-        """Not even for a moment: the next message would heal it."""
+        """The role is checked before each message, because the message would hide a brief campaign."""
         cluster = Cluster()
         for _ in range(50):
             cluster[0].step(message)
@@ -103,7 +103,10 @@ class TestElection:
             assert cluster[0].role is Role.FOLLOWER
 
     def test_granting_a_vote_restarts_the_election_timeout(self) -> None:
-        """Figure 2, rules for followers. Caught: nothing but a trace noticed that it did not. A refusal does not."""
+        """Figure 2, rules for followers. Refusing a vote does not restart the timeout.
+
+        Guards against a missing restart, which otherwise shows only in a golden trace.
+        """
         stood = {True: 0, False: 0}
         for seed in range(20):
             for granted in stood:
@@ -160,7 +163,7 @@ class TestElection:
         assert len(cluster.leaders()) == 1
 
     def test_timeouts_are_random_within_the_interval_and_drawn_anew(self) -> None:
-        """§9.3: randomness is what ends split votes."""
+        """§9.3: randomized timeouts resolve split votes."""
         cluster = Cluster(pre_vote=False)
         drawn = set()
         for _ in range(200):
@@ -218,7 +221,9 @@ class TestReplication:
 
     @pytest.mark.parametrize("follower", ["a", "b", "c", "d", "e", "f"])
     def test_figure_7_the_leader_makes_every_log_equal_to_its_own(self, follower: str) -> None:
-        """The figure's leader of term 8 meets each of its followers; a third node holds the same log and votes."""
+        """The figure's leader of term 8 is paired with each follower. A third node has the leader's log and
+        elects it.
+        """
         cluster = Cluster(logs=[FIGURE_7["leader"], FIGURE_7["leader"], FIGURE_7[follower]], term=7)
         cluster.isolate(2)
         cluster.elect(0)
@@ -229,7 +234,7 @@ class TestReplication:
         assert cluster[2].commit_index == 11
 
     def test_back_tracking_skips_whole_terms(self) -> None:
-        """End of §5.3: one refusal per term that differs, not one per entry."""
+        """End of §5.3: the follower rejects one append per conflicting term, not one per entry."""
         cluster = Cluster(logs=[[1] + [5] * 50, [1] + [5] * 50, [1] + [2] * 40 + [3] * 40], term=5)
         cluster.isolate(2)
         cluster.elect(0)
@@ -251,7 +256,7 @@ class TestReplication:
         assert answer.accepted is accepted
 
     def test_followers_learn_of_a_commit_at_once(self) -> None:
-        """No heartbeat is needed: an empty append tells them."""
+        """The leader notifies them without waiting for the next heartbeat."""
         cluster = Cluster()
         cluster.elect(0)
         cluster.propose(0, b"x")
@@ -289,7 +294,7 @@ class TestReplication:
 
 
 class TestDurability:
-    """Figure 2: state is on stable storage before an answer leaves."""
+    """Figure 2: a node writes its state to stable storage before it responds."""
 
     def test_a_leader_counts_itself_only_when_its_disk_has_the_entry(self) -> None:
         """Thesis §10.2.1: sync and replication overlap, and the leader may even commit before its own sync."""
@@ -331,7 +336,7 @@ class TestCheckQuorum:
     """§8 and thesis §6.2"""
 
     def test_a_leader_without_a_quorum_steps_down(self) -> None:
-        """Between one and two times election_ticks_min after it last heard one."""
+        """It steps down between one and two times `election_ticks_min` after it last heard from a quorum."""
         cluster = Cluster(5)
         cluster.elect(0)
         cluster.heartbeat(0)
@@ -415,7 +420,7 @@ class TestPreVote:
         assert cluster[1].leader == 0
 
     def test_an_unreachable_stranger_changes_nothing(self) -> None:
-        """Only followers with a leader react."""
+        """Only a follower with a known leader reacts to `leader_unreachable`."""
         cluster = Cluster(seed=5)
         before = cluster[0].ticks_until_due()
         cluster[0].leader_unreachable()

@@ -1,4 +1,4 @@
-"""Progress: the window and the three states."""
+"""Progress: the in-flight window, and the probe, replicate and snapshot states."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_nothing_old_survives_the_way_into_a_snapshot() -> None:
 
 @pytest.mark.parametrize(("index", "state"), [(9, ProgressState.SNAPSHOT), (10, ProgressState.REPLICATE)])
 def test_a_snapshot_ends_where_the_log_continues_it(index: int, state: ProgressState) -> None:
-    """The leader's log begins after 10. What is acknowledged there may also have come by an append."""
+    """The leader's log begins after index 10. Acknowledging that index ends the snapshot, even if it came by append."""
     progress = replicating(7)
     progress.become_snapshot()
     progress.pending_snapshot = 12

@@ -1,4 +1,4 @@
-"""Majorities, simple and joint: tables of cases, and a comparison with their definition by enumeration."""
+"""Simple and joint majorities, checked against tables of cases and against a brute-force definition."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ PENDING, WON, LOST = VoteResult.PENDING, VoteResult.WON, VoteResult.LOST
 
 @pytest.mark.parametrize(("voters", "needed"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (7, 4)])
 def test_majority(voters: int, needed: int) -> None:
-    """The smallest number of which any two groups overlap."""
+    """A majority is the smallest size at which any two groups of voters overlap."""
     assert majority(voters) == needed
     groups = list(combinations(range(voters), needed))
     assert all(set(a) & set(b) for a in groups for b in groups)
@@ -100,7 +100,7 @@ def test_a_joint_commit_needs_both(
     ],
 )
 def test_vote_result(granted: tuple[int, ...], refused: tuple[int, ...], result: VoteResult) -> None:
-    """Won and lost as soon as it is certain; strangers (7 and up) count for nothing."""
+    """The result is decided as soon as it is certain. Votes from non-members (7 and up) are ignored."""
     assert vote_result(range(5), granted, refused) is result
 
 
@@ -126,7 +126,7 @@ def test_an_even_group_is_lost_by_half(granted: tuple[int, ...], refused: tuple[
     ],
 )
 def test_a_joint_vote_needs_both(granted: tuple[int, ...], refused: tuple[int, ...], result: VoteResult) -> None:
-    """Thesis §4.3, from 0 1 2 to 2 3 4: 2 counts in both."""
+    """Thesis §4.3. The voters change from 0 1 2 to 2 3 4, so node 2 counts in both sets."""
     assert joint_vote_result(((0, 1, 2), (2, 3, 4)), granted, refused) is result
 
 
@@ -144,13 +144,13 @@ def test_has_quorum(voter_sets: tuple[tuple[int, ...], ...], present: tuple[int,
     assert has_quorum(voter_sets, present) is quorum
 
 
-# The definition: enumerate all groups of voters, and see which of them decide.
+# The brute-force definition: enumerate all groups of voters, and find those that are quorums.
 
 VoterSets = tuple[Collection[int], Collection[int]]
 
 
 def quorums(voter_sets: VoterSets) -> list[frozenset[int]]:
-    """Every group that holds more than half of each set that is not empty."""
+    """Return every group that contains more than half of each non-empty voter set."""
     everybody = sorted({*voter_sets[0], *voter_sets[1]})
     groups = (frozenset(group) for size in range(len(everybody) + 1) for group in combinations(everybody, size))
     return [
@@ -187,6 +187,6 @@ def test_votes_follow_the_definition(voter_sets: VoterSets, answers: dict[int, b
 
 @given(old=st.frozensets(nodes, min_size=1, max_size=5), new=st.frozensets(nodes, min_size=1, max_size=5))
 def test_joint_quorums_meet_the_quorums_of_both_ends(old: frozenset[int], new: frozenset[int]) -> None:
-    """That is what makes the way from one to the other safe (paper §6)."""
+    """This overlap is what makes joint consensus safe (paper §6)."""
     joint = quorums((old, new))
     assert all(a & b for a in joint for end in (old, new) for b in quorums((end, ())))

@@ -1,7 +1,6 @@
-"""Snapshots as far as the core goes: who needs one, when it is safe to take, and what follows (paper §7).
+"""Snapshots in the Raft core: when a follower needs one, when it may install one, and what follows (paper §7).
 
-The number in a test's name is the row of the catalogue of failures that it answers to. The state itself travels apart
-from the core; here it is thought of as arriving with InstallSnapshot.
+The snapshot's data is transferred outside the core. These tests assume that it arrives with InstallSnapshot.
 """
 
 from __future__ import annotations
@@ -35,7 +34,9 @@ def entries(first: int, *terms: int) -> list[Entry]:
 
 
 def behind(**settings: Any) -> Cluster:
-    """n0 leads and has cut its log up to 5; n2 holds only entry 1, and has just said so."""
+    """Return a cluster whose leader n0 has compacted its log up to 5. n2 has just reported that it holds only
+    entry 1.
+    """
     cluster = Cluster(**settings)
     cluster.elect(0)
     cluster.isolate(2)
@@ -49,7 +50,7 @@ def behind(**settings: Any) -> Cluster:
 
 
 def answers(cluster: Cluster, node: int) -> list[int]:
-    """What `node` has acknowledged and is still on the wire; taken off it."""
+    """Return the indices in the undelivered acknowledgements from `node`, and discard all undelivered messages."""
     found = [m.index for m in cluster.wire if isinstance(m, AppendResponse) and m.src == node and m.accepted]
     cluster.wire.clear()
     return found
@@ -61,7 +62,7 @@ def install(index: int, index_term: int, *, term: int, membership: Membership = 
 
 class TestLeader:
     def test_a_follower_behind_the_cut_needs_a_snapshot(self) -> None:
-        """It is asked once, without entries, whether it holds what was cut; then the driver is."""
+        """The leader first probes the follower with one empty append, and then asks the driver for a snapshot."""
         cluster = behind()
         assert cluster.members[0].snapshots_wanted == [2]
         assert cluster[0].progress[2].state is ProgressState.SNAPSHOT
@@ -85,7 +86,7 @@ class TestLeader:
         assert (cluster.members[0].snapshots_wanted, cluster[2].commit_index) == ([], 4)
 
     def test_entries_after_it_follow(self) -> None:
-        """Up to the cut by snapshot, from there by log."""
+        """The snapshot covers the compacted entries, and appends deliver the rest."""
         cluster = behind()
         cluster.send_snapshot(0, 2, 5)
         assert cluster.wire == [InstallSnapshot(0, 2, 1, 5, 1, encode(THREE))]
@@ -100,7 +101,7 @@ class TestLeader:
 
     @pytest.mark.parametrize("index", [4, 8])
     def test_only_a_state_that_the_log_continues_is_sent(self, index: int) -> None:
-        """Neither below the cut nor beyond the commit index."""
+        """The snapshot's index must lie between the compaction point and the commit index."""
         with pytest.raises(BrokenInvariant, match=rf"a snapshot of {index} offered; the log has \(5, 7\]"):
             behind().send_snapshot(0, 2, index)
 
@@ -139,7 +140,9 @@ class TestLeader:
         assert cluster[2].commit_index == 7
 
     def test_a_lost_acknowledgement_is_made_up_for_by_a_question(self) -> None:
-        """With each heartbeat the follower is asked, without entries, whether it holds the log's beginning by now."""
+        """With each heartbeat, an empty append probes whether the follower has reached the start of the leader's
+        log.
+        """
         cluster = behind()
         cluster.send_snapshot(0, 2, 5)
         cluster.settle(only=lambda message: not isinstance(message, AppendResponse))
@@ -147,7 +150,7 @@ class TestLeader:
         assert (cluster.members[0].snapshots_wanted, cluster[2].commit_index) == ([2], 7)
 
     def test_the_question_does_not_ask_for_a_second_one(self) -> None:
-        """The first is still travelling: the follower says no each time, and that is all."""
+        """While the first snapshot is in flight, the follower rejects every probe, and the leader ignores that."""
         cluster = behind()
         cluster.send_snapshot(0, 2, 5)
         held = cluster.wire.pop(0)
@@ -161,7 +164,7 @@ class TestLeader:
         assert cluster[2].commit_index == 7
 
     def test_a_cut_past_the_snapshot_under_way_asks_for_another(self) -> None:
-        """Planted: it counts as done with the first acknowledgement at or above the cut, which never comes."""
+        """Planted bug: the leader waits for an acknowledgement at or above the compaction point, which never comes."""
         cluster = behind()
         cluster.send_snapshot(0, 2, 5)
         cluster.cut_log(0, 7)
@@ -202,7 +205,7 @@ class TestLeader:
         assert cluster[2].commit_index == 8
 
     def test_a_learner_is_brought_up_by_one(self) -> None:
-        """And cannot be promoted before."""
+        """The learner is promoted once it has installed the snapshot and caught up."""
         cluster = Cluster(3, nodes=4)
         cluster.elect(0)
         cluster.propose(0, b"x", b"y")
@@ -220,7 +223,7 @@ class TestLeader:
         assert cluster[3].membership == Membership((0, 1, 2, 3))
 
     def test_it_carries_the_membership_of_its_own_index(self) -> None:
-        """Not the newest: that follows in the log."""
+        """A newer membership is not included, because it follows in the log."""
         cluster = behind()
         cluster.cut.add((0, 7))
         cluster.change(0, Change(ChangeKind.LEARNER, 7))
@@ -235,7 +238,7 @@ class TestLeader:
 
 class TestFollower:
     def test_nothing_is_acknowledged_before_it_is_durable(self) -> None:
-        """Planted: the answer among `messages_now`."""
+        """Planted bug: the acknowledgement is sent in `messages_now`."""
         cluster = behind()
         cluster.members[2].holds_writes = True
         cluster.send_snapshot(0, 2, 5)
@@ -249,7 +252,9 @@ class TestFollower:
         assert answers(cluster, 2) == [5]
 
     def test_the_commit_index_of_a_ready_does_not_run_ahead_of_it(self) -> None:
-        """The driver applies up to there, and has no entries. Planted: the commit index as known."""
+        """The driver applies entries up to that index, and would not find them. Planted bug: the Ready reports the
+        commit index before the snapshot is durable.
+        """
         cluster = behind()
         cluster.members[2].holds_writes = True
         cluster.send_snapshot(0, 2, 5)
@@ -281,8 +286,8 @@ class TestFollower:
         assert (cluster.members[2].log(), cluster[2].commit_index) == ([(7, 1)], 7)
 
     def test_two_installations_close_together(self) -> None:
-        """The second comes while the first is being written. Planted: the first one's completion
-        vouches for the second.
+        """The second snapshot arrives while the first is being written. Planted bug: completing the first write marks
+        the second as durable.
         """
         cluster = Cluster(logs=[[1, 1], [], []], term=2)
         cluster.members[0].holds_writes = True
@@ -309,7 +314,9 @@ class TestFollower:
 
     @pytest.mark.parametrize("index", [1, 2, 3, 4])
     def test_a_late_snapshot_deletes_nothing(self, index: int) -> None:
-        """What is at or below the commit index is answered with it. Planted: every snapshot installed."""
+        """A snapshot at or below the commit index is answered with the commit index. Planted bug: every snapshot is
+        installed.
+        """
         cluster = Cluster()
         cluster[0].step(Append(1, 0, 1, 0, 0, 4, entries(1, 1, 1, 1, 1, 1, 1)))
         cluster.obey(0)
@@ -320,7 +327,7 @@ class TestFollower:
         assert (cluster[0].commit_index, answers(cluster, 0)) == (4, [4])
 
     def test_a_snapshot_that_the_log_holds_already_only_commits(self) -> None:
-        """Planted: installed although the log matches; the entries after it were acknowledged, and are lost."""
+        """Planted bug: the snapshot is installed although the log matches, so later acknowledged entries are lost."""
         cluster = Cluster()
         cluster[0].step(Append(1, 0, 1, 0, 0, 0, entries(1, 1, 1, 1, 1, 1, 1)))
         cluster.obey(0)
@@ -332,7 +339,7 @@ class TestFollower:
         assert all(ready.snapshot is None for ready in cluster.members[0].readys)
 
     def test_duplicates_among_appends_in_every_order(self) -> None:
-        """Commit and applied never go back, and no acknowledged entry is lost."""
+        """The commit and applied indices never decrease, and no acknowledged entry is lost."""
         messages: list[Message] = [
             install(3, 2, term=2),
             install(5, 2, term=2),
@@ -363,8 +370,8 @@ class TestFollower:
         assert (answer.accepted, answer.term, cluster[0].last_index) == (False, 5, 2)
 
     def test_a_conflicting_tail_past_the_snapshot_needs_one_snapshot(self) -> None:
-        """n2 holds entries of a former leader at and beyond its index. Planted: the tail is kept, so that n2 refuses
-        what follows, and so on for ever.
+        """n2 holds a former leader's entries at and beyond the snapshot's index. Planted bug: it keeps them, so it
+        rejects the following appends, and the cycle repeats forever.
         """
         cluster = Cluster(logs=[[1, 1, 3, 3, 3, 3], [1, 1, 3, 3, 3, 3], [1, 1, *[2] * 20]], term=3)
         cluster.isolate(2)
@@ -383,7 +390,7 @@ class TestFollower:
         assert cluster[2].commit_index == 7
 
     def test_the_membership_comes_from_the_snapshot(self) -> None:
-        """In place of all that the former log said, and what follows goes on from there."""
+        """It replaces all memberships of the old log, and later changes build on it."""
         cluster = behind()
         cluster.isolate(2)
         cluster.cut.add((0, 7))
@@ -411,7 +418,7 @@ class TestFollower:
         assert cluster[0].role is Role.FOLLOWER
 
     def test_a_node_can_stand_with_a_log_that_begins_there(self) -> None:
-        """Its last position is the snapshot's."""
+        """Its vote requests carry the snapshot's index and term."""
         cluster = Cluster(logs=[[1], [1], [1]], term=2)
         cluster[0].step(install(5, 2, term=2))
         cluster.obey(0)
@@ -422,8 +429,8 @@ class TestFollower:
 
 class TestBounds:
     def test_a_cut_off_leaders_memory_does_not_grow(self) -> None:
-        """It goes on for 20 ticks at most, and holds no more than its bounds. Planted: no bound on uncommitted bytes;
-        no CheckQuorum.
+        """A partitioned leader steps down within 20 ticks, and stays within its memory limits. Planted bugs:
+        uncommitted bytes are not limited; CheckQuorum is missing.
         """
         cluster = Cluster(uncommitted_bytes_max=1000, inflight_bytes_max=300, inflight_appends_max=10)
         cluster.elect(0)
@@ -448,7 +455,7 @@ class TestBounds:
         assert (cluster[0].last_index, cluster[0].log_memory_bytes) == (21, 1000)
 
     def test_a_follower_on_a_slow_link_is_sent_no_more_than_its_window(self) -> None:
-        """Whatever is proposed meanwhile; the rest is read back from the log when it acknowledges."""
+        """This holds however much is proposed. The rest is read back from the log once the follower acknowledges."""
         cluster = Cluster(append_bytes_max=100, inflight_bytes_max=500, log_memory_bytes=1000)
         cluster.elect(0)
         slow: list[Message] = []

@@ -1,4 +1,4 @@
-"""Leadership handed over: thesis §3.10, and rows of the catalogue of failures where a test names one."""
+"""Leadership transfer (thesis §3.10)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from vaultdb.raft.state import Role
 
 
 def led(size: int = 3, **settings: Any) -> Cluster:
-    """n0 leads, and has written x at index 2."""
+    """Return a cluster in which n0 is the leader and has committed x at index 2."""
     cluster = Cluster(size, **settings)
     cluster.elect(0)
     cluster.propose(0, b"x")
@@ -27,7 +27,7 @@ def orders(cluster: Cluster) -> list[TimeoutNow]:
 
 
 def test_the_target_leads_the_next_term_without_a_pre_vote() -> None:
-    """The others hear their leader, and support the campaign all the same: it says that the leader asked for it."""
+    """The voters have a live leader, but grant their votes because the request is marked as a transfer."""
     cluster = led(5)
     cluster.trace.clear()
     cluster.transfer(0, 3)
@@ -41,7 +41,7 @@ def test_the_target_leads_the_next_term_without_a_pre_vote() -> None:
 
 
 def test_the_target_catches_up_first() -> None:
-    """TimeoutNow leaves when it holds the whole log. Planted: it leaves at once."""
+    """TimeoutNow is sent only when the target has the whole log. Planted bug: it is sent immediately."""
     cluster = led()
     cluster.isolate(2)
     cluster.propose(0, b"y", b"z")
@@ -56,7 +56,7 @@ def test_the_target_catches_up_first() -> None:
 
 
 def test_nothing_is_proposed_meanwhile() -> None:
-    """Otherwise the target would never be done. Planted: proposals taken."""
+    """Otherwise the target might never catch up. Planted bug: proposals are accepted."""
     cluster = led()
     cluster.isolate(2)
     cluster.transfer(0, 2)
@@ -78,7 +78,7 @@ def test_nor_is_a_joint_membership_left() -> None:
 
 
 def test_reads_go_on_meanwhile() -> None:
-    """By ReadIndex: that proves leadership, whoever stands."""
+    """Reads use ReadIndex, which confirms leadership even while another node is campaigning."""
     cluster = led()
     cluster.isolate(2)
     cluster.transfer(0, 2)
@@ -106,7 +106,7 @@ def test_given_up_after_an_election_timeout() -> None:
 
 
 def test_its_end_is_announced() -> None:
-    """The driver sleeps no longer than until then."""
+    """`ticks_until_due` includes the transfer's timeout, so that the driver wakes up in time."""
     cluster = led(heartbeat_ticks=50, election_ticks_min=100, election_ticks_max=200)
     cluster.isolate(2)
     cluster.tick(0, count=49)
@@ -120,7 +120,7 @@ def test_its_end_is_announced() -> None:
 
 
 def test_the_best_voter_is_chosen_if_none_is_named() -> None:
-    """The longest log of those that are heard; learners are none of them."""
+    """The target is the responsive voter with the longest log. Learners are not eligible."""
     cluster = Cluster(4, nodes=5)
     cluster.elect(0)
     cluster.change(0, Change(ChangeKind.LEARNER, 4))
@@ -175,8 +175,8 @@ def test_one_at_a_time_and_only_by_a_leader() -> None:
 
 
 def test_a_target_that_lacks_entries_ignores_it() -> None:
-    """A TimeoutNow that overtook what it waited for, or a target that lost its log's end. Planted: no look at the
-    index.
+    """TimeoutNow may overtake the entries, or the target may have lost the end of its log. Planted bug: the index in
+    TimeoutNow is not checked.
     """
     cluster = led()
     cluster[2].step(TimeoutNow(0, 2, term=1, index=3))
@@ -186,7 +186,7 @@ def test_a_target_that_lacks_entries_ignores_it() -> None:
 
 
 def test_a_late_order_of_a_former_term_does_nothing() -> None:
-    """It is held up past the end of its term. Planted: TimeoutNow without regard for its term."""
+    """TimeoutNow is delayed until the next term. Planted bug: its term is not checked."""
     cluster = led()
     cluster.transfer(0, 2)
     (late,) = [cluster.wire.pop(0)]
@@ -201,7 +201,7 @@ def test_a_late_order_of_a_former_term_does_nothing() -> None:
 
 
 def test_a_late_order_of_this_term_only_costs_an_election() -> None:
-    """The leader gave up, and went on writing: the target's log does not reach far enough, and it loses."""
+    """The leader has abandoned the transfer and accepted another write, so the target's log is too short to win."""
     cluster = led()
     cluster.transfer(0, 2)
     late = cluster.wire.pop(0)
@@ -222,7 +222,7 @@ def test_a_late_order_of_this_term_only_costs_an_election() -> None:
 
 
 def test_a_late_campaign_that_was_asked_for_is_no_licence_for_later_terms() -> None:
-    """Its request, delayed past the next election, meets voters that have voted and know a leader."""
+    """The target's vote requests arrive after the next election, when the voters have voted and know a leader."""
     cluster = led(5)
     cluster.transfer(0, 3)
     order = cluster.wire.pop(0)
@@ -242,7 +242,7 @@ def test_a_late_campaign_that_was_asked_for_is_no_licence_for_later_terms() -> N
 
 
 def test_the_vote_still_needs_the_longer_log() -> None:
-    """Being asked by the leader is no substitute for §5.4.1."""
+    """A transfer does not bypass the election restriction (§5.4.1)."""
     cluster = led()
     cluster[1].step(VoteRequest(2, 1, 2, last_index=1, last_term=1, pre=False, transfer=True))
     cluster.obey(1)
@@ -250,7 +250,7 @@ def test_the_vote_still_needs_the_longer_log() -> None:
 
 
 def test_entries_that_wait_for_commit_are_kept() -> None:
-    """The target takes them over."""
+    """The target commits them as the new leader."""
     cluster = led()
     cluster.propose(0, b"y")
     cluster.transfer(0, 1)

@@ -1,28 +1,29 @@
-"""A whole cluster in one thread: the real driver and core of every node, in a world where one seed decides everything.
+"""A deterministic simulation of a whole cluster in one thread, with the real driver and Raft core on every node.
 
-    python -m tests.simulation --seeds 1000                   many seeds, on all cores
-    python -m tests.simulation --first 1000000                the same with read leases
-    python -m tests.simulation --first 2000000                the same with the real gateway, state machine and cache
-    python -m tests.simulation --minutes 10                   as many as fit
-    python -m tests.simulation --first 42 --seeds 1 --trace   one seed, and all that happens in it
-    python -m tests.simulation --bugs [PATTERN]               the planted bugs, each until it is found
-    python -m tests.simulation --elections 300                what a leader's death costs, by round-trip time
+    python -m tests.simulation --seeds 1000                   run many seeds on all cores
+    python -m tests.simulation --first 1000000                the same, with read leases
+    python -m tests.simulation --first 2000000                the same, with the real gateway, state machine and cache
+    python -m tests.simulation --minutes 10                   run as many seeds as fit in the time
+    python -m tests.simulation --first 42 --seeds 1 --trace   run one seed, and print its full trace
+    python -m tests.simulation --bugs [PATTERN]               plant each known bug, and run seeds until it is found
+    python -m tests.simulation --elections 300                measure the failover time for several round-trip times
 
-    world, plan         time, chance, trace; what a seed draws
-    network, snapshots  links and connections; the transfer of states
-    disk, storage, api  twins of the log, of the storage process and of the api process
-    node, pace          one member: the real driver and core inside the loop of consensus/process.py
-    clients, history    load, and what it was answered; bench.checkers.linearizability judges that, too
-    nemesis, ambushes   faults; faults at the worst moment
-    lease_ambushes      faults at the worst moment for a read lease
-    changes             changes of members and leaders
-    observed, checkers  the promises of Raft, checked at every step
-    leases              the promises of read leases; read_leases.pml is a model of them for Spin
-    read_path           all kinds of commands and reads at a lease holder, with the real code in place of the twins
-    liveness            what the healed cluster must do
-    cluster, runner     one seed; many
-    elections           how long writes wait when a leader dies
-    bugs                what must be found; bugs/lease_rules.py lists the bugs for each rule of local reads
+The seed determines everything in a run. Faults are injected first. They then stop, and the cluster must converge within
+a time limit.
 
-First everything is hostile; then all faults end, and the cluster must converge within bounded time.
+    world, plan         simulated time, randomness and the trace; the parameters that a seed selects
+    network, snapshots  links and connections; snapshot transfers
+    disk, storage, api  models of the log, the storage process and the api process
+    node, pace          one member: the real driver and core, in a copy of the loop of consensus/process.py
+    clients, history    the client load and its history, which bench.checkers.linearizability also checks
+    nemesis, ambushes   random faults; targeted faults, injected at the worst moment
+    lease_ambushes      targeted faults against read leases
+    changes             membership changes and leadership transfers
+    observed, checkers  Raft's safety properties, checked at every step
+    leases              the safety properties of read leases; read_leases.pml models them for Spin
+    read_path           all kinds of commands and reads at a lease holder, with the real code in place of the models
+    liveness            the checks that the cluster recovers after the faults stop
+    cluster, runner     running one seed; running many
+    elections           how long writes are blocked when a leader fails
+    bugs                planted bugs that must be found; bugs/lease_rules.py lists them for each rule of local reads
 """

@@ -16,7 +16,7 @@ _SEEDS = 1000
 
 
 def _end(signal_number: int, _: object) -> None:
-    """End the processes of the pool too, which would go on."""
+    """Kill the pool's worker processes, which would otherwise keep running, and exit."""
     for child in multiprocessing.active_children():
         child.kill()
     raise SystemExit(128 + signal_number)

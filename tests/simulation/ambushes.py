@@ -1,6 +1,6 @@
-"""Faults at the worst moment: what a lease, a promise, a vote and a handing over of leadership must outlive.
+"""Ambushes: faults that are timed to hit a lease, a promise, a vote or a leadership transfer at the worst moment.
 
-Each is a sequence of plain faults of the nemesis, aimed at whoever leads, who is asked for reads meanwhile.
+Each ambush is a sequence of the nemesis's ordinary faults. Most target the current leader while sending it reads.
 """
 
 from __future__ import annotations
@@ -25,21 +25,21 @@ class Ambushes:
         self._world, self._network = surroundings.world, surroundings.network
 
     def freeze_leader(self, member: Member) -> None:
-        """It stands still, what was in progress to it arrives, and it is alone when it wakes."""
+        """Pause the leader, let the messages in flight reach it, and partition it before it resumes."""
         leader = self._nemesis.leader(member)
         if leader.is_up:
             leader.pause(self._world.between_ms(200.0, 1_200.0))
             self._world.after(self._world.between_ms(0.0, 15.0), self._nemesis.isolate, leader)
 
     def desert_leader(self, member: Member) -> None:
-        """While it is asked for reads, the others learn at once that it is gone; it does not."""
+        """Partition the leader while sending it reads. The other nodes notice immediately, but the leader does not."""
         leader = self._nemesis.leader(member)
         self._press(leader, 200)
         deceit = self._waylay if self._around.plan.stall and self._world.chance(0.5) else self._desert
         self._world.after(self._world.between_ms(50.0, 100.0), deceit, leader)
 
     def _waylay(self, leader: Member) -> None:
-        """Before, the others stand still: what the leader says waits, and is answered just before it is deserted."""
+        """Pause the followers, so that they answer the leader's queued messages just before it is partitioned."""
         if self._nemesis.is_over:
             return
         self._press(leader, 200)
@@ -60,7 +60,7 @@ class Ambushes:
                 )
 
     def _press(self, leader: Member, duration_ms: int) -> None:
-        """Ask it for reads, so many that some come at the worst moment."""
+        """Send the leader a stream of reads, so that some of them arrive at the worst moment."""
         for instant_ms in range(0, duration_ms, _READ_EVERY_MS):
             self._world.after(instant_ms * NS_PER_MS, self._ask_for_a_read, leader)
 
@@ -69,14 +69,17 @@ class Ambushes:
             leader.api.read(0, timeout_ms=100.0, done=lambda *_: None)
 
     def shake_loyalty(self, member: Member) -> None:
-        """As many as the leader can do without have not heard it for as long as promises last. Now one more restarts,
-        and the former lose the leader: so there is a majority that could elect another one.
+        """Test whether a promise to the leader survives a restart.
+
+        The largest possible minority is cut off from the leader until its promises expire. Then one more voter
+        restarts, and the minority's connections to the leader break. Together, they are a majority that could elect a
+        new leader.
         """
         self._network.mend()
         self._world.after(self._world.around_ms(150), self._hide, member)
 
     def _hide(self, member: Member) -> None:
-        """From the leader, those whose logs are as long as its own: others could not win anyway."""
+        """Cut the followers with the longest logs off from the leader. The others could not win an election."""
         leader = self._nemesis.leader(member)
         if self._nemesis.is_over or not leader.is_leader:
             return
@@ -100,7 +103,9 @@ class Ambushes:
             self._world.after(self._world.between_ms(0.0, 15.0), self._network.break_connection, link)
 
     def pass_leadership_on(self, member: Member) -> None:
-        """And on again: an order to stand that is late then finds a follower of another leader."""
+        """Transfer the leadership three times, so that a delayed TimeoutNow reaches a follower of a different
+        leader.
+        """
         for delay_ms in (0.0, 150.0, 300.0):
             delay_ns = self._world.between_ms(delay_ms, delay_ms + 100.0)
             self._world.after(delay_ns, self._pass_on, member)
@@ -117,7 +122,7 @@ class Ambushes:
         self._nemesis.block([*ways, *((b, a) for a, b in ways)], is_told=is_told)
 
     def on_sent(self, member: Member, item: object) -> None:
-        """Strike at the worst moment: when a vote or an order to stand has just left."""
+        """Sometimes inject a fault just after a vote or a TimeoutNow has been sent."""
         if self._nemesis.is_over:
             return
         if isinstance(item, TimeoutNow) and self._world.chance(0.4):
@@ -126,13 +131,13 @@ class Ambushes:
             self._world.after(self._world.between_ms(0.0, 2.0), self._nemesis.bounce, member)
 
     def on_late_order(self) -> None:
-        """An order to stand is about to arrive, long after it was given."""
+        """Sometimes block messages to the leaders just before a long-delayed TimeoutNow arrives."""
         if not self._nemesis.is_over and self._world.chance(0.5):
             for leader in [member for member in self._around.members.values() if member.is_leader]:
                 self._deafen(leader)
 
     def _deafen(self, member: Member) -> None:
-        """It does not hear what comes of it, and is asked for reads."""
+        """Block all messages to `member`, so that it misses the next election, and send it reads."""
         if not self._nemesis.is_over:
             self._press(member, 60)
             self._nemesis.block([(other, member.id) for other in self._around.members if other != member.id])

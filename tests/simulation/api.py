@@ -1,4 +1,4 @@
-"""A node's api process: client requests in, the driver's and storage's answers out."""
+"""A model of the api process, which forwards client requests to the driver and storage and returns their replies."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ from vaultdb.wire.codec import unpack
 from vaultdb.wire.lease import SharedLease
 
 _LOCAL_MS = (0.05, 0.5)
-"""From one process of a node to the next."""
+"""The range of latencies between two processes of a node."""
 _ASKS_EVERY_NS = 100 * NS_PER_MS
-"""An api that does not report its reads asks consensus this often, which keeps a leader's lease in use too."""
+"""An api that does not report its reads sends a READ_INDEX this often, which keeps the leader's lease active."""
 
 Done = Callable[..., None]
-"""Called with an outcome and what belongs to it, once."""
+"""A callback that is called once, with one of the outcomes below and its arguments."""
 
 WRITTEN = "written"
-"""+ old value, position of the effect"""
+"""The arguments are the old value and the log position at which the write took effect."""
 READ = "read"
-"""+ value, applied index"""
+"""The arguments are the value and the applied index."""
 REJECTED = "rejected"
-"""+ the error's code and sentence"""
+"""The argument is the error code and message, as one string."""
 QUEUED = "queued"
 ADMIN = "done"
-"""+ the document"""
+"""The argument is the response document."""
 
 
 class Pending(NamedTuple):
@@ -52,7 +52,7 @@ class LocalProcesses(Protocol):
 
 
 class SimulatedApi:
-    """One life of the process. Nobody hears of what was asked of an earlier one."""
+    """One run of the api process. Requests that were sent to an earlier run get no reply."""
 
     def __init__(
         self,
@@ -74,7 +74,7 @@ class SimulatedApi:
         self._lease = lease
         self._asks_at_ns = 0
         self.leased_total = 0
-        """Reads without a question."""
+        """The number of reads that used the lease instead of sending a READ_INDEX."""
         self.instance_id = world.rng.getrandbits(30)
         self._batches = 0
         self._pending: dict[int, Pending] = {}
@@ -123,10 +123,10 @@ class SimulatedApi:
         deadline_ns = self._clock.now_ns() + int(timeout_ms * NS_PER_MS)
         self._neighbours.tell_driver([kind, self.instance_id, self._batches, deadline_ns, *rest])
 
-    # Answers.
+    # Replies.
 
     def send(self, message: bytes) -> bool:
-        """From the driver."""
+        """Receive a message from the driver."""
         answer: list[Any] = unpack(message)
         kind, instance_id, batch = answer[:3]
         pending = self._pending.get(batch)
@@ -146,7 +146,7 @@ class SimulatedApi:
         return True
 
     def written(self, instance_id: int, batch: int, old: int, position: tuple[int, int]) -> None:
-        """From storage."""
+        """Receive the result of a write from storage."""
         if instance_id == self.instance_id:
             self._finish(batch, WRITTEN, old, position)
 

@@ -1,4 +1,4 @@
-"""Whoever administers the cluster: members come, go and change their part, and leadership is handed over."""
+"""A simulated administrator, who adds, removes, promotes and demotes members, and transfers the leadership."""
 
 from __future__ import annotations
 
@@ -17,14 +17,16 @@ _AIM = 0.4
 _HASTE = 0.3
 
 Wish = tuple[str, NodeId]
-"""One map of ipc.ADMIN's "change", but for a new member's address."""
+"""One item of the ipc.ADMIN operation "change", without a new member's address."""
 
 _KINDS = {"promote": ChangeKind.VOTER, "demote": ChangeKind.LEARNER, "remove": ChangeKind.REMOVE}
 
 
 class Administrator:
-    """Asks for one change after another: mostly of any node, by its api; now and then of a core that believes to lead,
-    for shapes that the api has no words for. Refusals are part of the game.
+    """Requests a series of random changes, some of which are expected to be refused.
+
+    Most requests go through the api of a random node. Some go directly to the core of a node that considers itself the
+    leader, to cover changes that the api cannot express.
     """
 
     def __init__(self, surroundings: NemesisTarget) -> None:
@@ -56,7 +58,7 @@ class Administrator:
         self.begin()
 
     def led_by(self, leader: Member) -> None:
-        """`leader` has just become one: now and then it is asked for something before it has committed anything."""
+        """Sometimes request a change from a newly elected `leader` before it has committed anything."""
         if not self.is_over and self._world.chance(_HASTE):
             wishes = [w for w in self._drawn(leader.raft.membership, leader.id) if w[0] in _KINDS]
             if wishes:
@@ -64,7 +66,7 @@ class Administrator:
                 leader.before_turn(lambda: self._propose(leader, wanted))
 
     def _aim(self, leader: Member) -> None:
-        """The change is in progress: cut the leader off, with those who come or alone."""
+        """Partition the leader during a change, either alone or with the non-voters and a few voters."""
         side = {leader.id}
         if self._world.chance(0.7):
             side |= {node for node in self._around.members if node not in leader.raft.membership.voters}
@@ -82,7 +84,7 @@ class Administrator:
         member.api.administer(operation, argument, timeout_ms=TIMEOUT_MS, done=done)
 
     def _propose(self, leader: Member, changes: list[Change]) -> None:
-        """All at once, or one right after the other."""
+        """Propose the changes either as one entry or separately in quick succession."""
         if self._world.chance(0.5):
             taken = [self._propose_once(leader, changes, self._world.rng.choice((None, True, False)))]
         else:
@@ -91,7 +93,11 @@ class Administrator:
             self._aim(leader)
 
     def _propose_once(self, leader: Member, changes: list[Change], joint: bool | None) -> bool:
-        """Nothing of who is no member by now: an id that was removed never comes back, and the core does not know."""
+        """Propose `changes`, and return whether the core accepted them.
+
+        Changes to nodes that are no longer members are skipped. A removed id must never return, and the core does not
+        enforce that.
+        """
         if not all(change.node in leader.raft.membership.nodes for change in changes):
             return False
         try:
@@ -105,7 +111,7 @@ class Administrator:
         return True
 
     def remove_the_lost(self) -> None:
-        """As the notice advises: nodes that are not listened to leave the membership, in the end."""
+        """Keep removing the members that have lost their disks, as an operator is advised to do."""
         leaders = [member for member in self._around.members.values() if member.is_leader]
         for leader in leaders:
             for node in leader.raft.membership.nodes:
@@ -115,7 +121,7 @@ class Administrator:
         self._world.after(self._world.around_ms(300), self.remove_the_lost)
 
     def _drawn(self, now: Membership, leader: NodeId) -> list[Wish]:
-        """Something that makes sense, or nearly so."""
+        """Return a random list of changes that is valid, or nearly valid."""
         rng = self._world.rng
         strangers = self._around.strangers()
         voters, learners = list(now.voters), list(now.learners)

@@ -1,6 +1,7 @@
-"""What must hold in every run, one checker per promise. A broken one raises Violation, with the numbers.
+"""The invariants of every run, with one checker for each. A checker raises Violation with the relevant values.
 
-They watch from outside: what nodes send, write, apply and answer, and what their disks hold. None knows the others.
+The checkers are independent of each other. They observe what the nodes send, write, apply and return, and what their
+disks contain.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from vaultdb.wire.codec import unpack
 
 
 class Violation(AssertionError):
-    """A promise was broken."""
+    """An invariant was violated."""
 
 
 def log_of(raft: RaftNode) -> RaftLog:
@@ -35,11 +36,11 @@ class Observed(Protocol):
     id: NodeId
     disk: Disk
     is_lost: bool
-    """It may have held, and acknowledged, what its disk holds no more."""
+    """True if the node may have acknowledged entries that are no longer on its disk."""
 
 
 class ElectionSafety:
-    """At most one leader per term (paper figure 3); one vote per node and term, over all restarts (§5.2)."""
+    """Each term has at most one leader (paper figure 3). A node votes once per term, even across restarts (§5.2)."""
 
     def __init__(self) -> None:
         self._leaders: dict[int, NodeId] = {}
@@ -69,9 +70,10 @@ class ElectionSafety:
 
 
 class LogMatching:
-    """Two logs that have the same (term, index) are equal up to it (paper figure 3).
+    """Two logs that contain the same (term, index) are identical up to that entry (paper figure 3).
 
-    By induction: whoever writes (term, index) writes the same payload after the same predecessor.
+    This is checked by induction: every node that writes (term, index) must write the same payload after the same
+    predecessor.
     """
 
     def __init__(self) -> None:
@@ -100,10 +102,10 @@ class LogMatching:
 
 
 class CommitSafety:
-    """Leader Completeness, durability of what is committed, and no way back (paper figure 3, §5.4).
+    """Leader Completeness holds, committed entries are durable, and commits are never undone (paper figure 3, §5.4).
 
-    Owns the committed log as known to anyone: for index i + 1, the term of the entry and the term in which its leader
-    committed it.
+    The checker records every entry that any node has committed. For index i + 1, it stores the entry's term and the
+    term in which its leader committed it.
     """
 
     def __init__(self, everyone: Mapping[NodeId, Observed]) -> None:
@@ -113,24 +115,24 @@ class CommitSafety:
         self._watermark: dict[NodeId, int] = {}
         self._led: set[int] = set()
         self._leading: dict[NodeId, int] = {}
-        """The term that a node leads; 0 when it does not."""
+        """The term in which each node is the leader, or 0 if it is not the leader."""
 
     @property
     def commit_index(self) -> int:
-        """The highest commit index known anywhere, ever."""
+        """The highest commit index that any node has reached."""
         return len(self._committed)
 
     def term_at(self, index: int) -> int:
         return self._committed[index - 1][0]
 
     def on_restart(self, node: NodeId) -> None:
-        """A node may have forgotten how far it had committed."""
+        """Reset the node's records, because its commit index may be lower after a restart."""
         self._commit.pop(node, None)
         self._leading.pop(node, None)
         self._watermark.pop(node, None)
 
     def on_step(self, observed: Observed, raft: RaftNode) -> None:
-        """After anything happened to a node."""
+        """Check a node after it has handled any input."""
         log, leads = log_of(raft), raft.term if raft.role is Role.LEADER else 0
         if leads and leads not in self._led:
             self._led.add(leads)
@@ -172,7 +174,7 @@ class CommitSafety:
         self._committed.append((term, raft.term))
 
     def _check_complete(self, node: NodeId, term: int, log: RaftLog) -> None:
-        """Concerns what earlier terms committed: a candidate may learn late, in vain, that it had won an old term."""
+        """Check only the commits of earlier terms, because a candidate may learn late that it won an obsolete term."""
         for index in range(log.base_index + 1, len(self._committed) + 1):
             wanted, committed_in = self._committed[index - 1]
             held = log.term(index) if index <= log.last_index else None
@@ -181,19 +183,21 @@ class CommitSafety:
 
 
 def _in_force_since(index: int, raft: RaftNode) -> list[Membership]:
-    """Those under which the entry at `index` may have been committed: the one in force there, and the later ones."""
+    """Return the memberships that may have committed the entry at `index`: the one at that index, and later ones."""
     log = log_of(raft)
     return [log.membership_at(index), *(held for since, held in log._memberships if since > index)]
 
 
 class TruthfulDurability:
-    """What a node takes for durable, or acknowledges, is on its disk."""
+    """Every entry that a node acknowledges, or considers durable, is on its disk."""
 
     def __init__(self) -> None:
         self._stable: dict[NodeId, tuple[int, int]] = {}
 
     def on_sent(self, item: Any, disk: Disk) -> None:
-        """What one sync made durable together with its replacement in a later term was true in its own."""
+        """Check an acknowledgement. One from an earlier term is exempt, because the sync that made its entries durable
+        may also have replaced them.
+        """
         if not isinstance(item, AppendResponse) or not item.accepted or item.term < disk.hard_state.term:
             return
         if item.index > disk.image.last_index:
@@ -204,7 +208,7 @@ class TruthfulDurability:
         if stable > log.last_index:
             raise Violation(f"n{observed.id} takes {stable} for durable, but its log ends at {log.last_index}")
         if stable < log.base_index:
-            return  # a snapshot is on its way to the disk
+            return  # a snapshot is still being written
         seen = (stable, log.term(stable))
         if self._stable.get(observed.id) == seen:
             return
@@ -214,15 +218,17 @@ class TruthfulDurability:
 
 
 class FreshReads:
-    """A confirmed read sees everything committed before it was asked, by a lease as by a round, and also by the lease
-    that an api is shown.
+    """A confirmed read sees everything that was committed before it was requested.
+
+    This applies to reads that are confirmed by a heartbeat round, by the leader's lease, or by the lease that is
+    published to the api.
     """
 
     def __init__(self) -> None:
         self._floors: dict[tuple[NodeId, int], int] = {}
         self.confirmed = 0
         self.by_lease = 0
-        """Turns in which a leader answered reads by its lease."""
+        """The number of loop iterations in which a leader served reads under its lease."""
         self.by_marks = 0
         """Reads that were answered at once, although writes of other keys were pending."""
 
@@ -230,7 +236,9 @@ class FreshReads:
         self._floors[node, context] = commit_index
 
     def on_shown(self, node: NodeId, index: int | None, commit_index: int) -> None:
-        """`index`: of the lease that the node's api sees, whoever asks it for anything; None: it has none."""
+        """Check the index of the lease that is published to the node's api, even if no read uses it. None means no
+        lease.
+        """
         if index is not None and index < commit_index:
             raise Violation(f"stale: the api of n{node} is shown a lease at {index}, but {commit_index} is committed")
 
@@ -247,15 +255,15 @@ class FreshReads:
 
 
 class LogTimes:
-    """Along the log, stamps never go back, and move by no more than what passed between the making of their entries, by
-    the fastest clock of all (catalogue row 36).
+    """Timestamps never decrease along the log. They advance by no more than the time between the creation of their
+    entries, as measured by the fastest possible clock (catalogue row 36).
     """
 
     def __init__(self) -> None:
         self._made_ns: dict[tuple[int, bytes], int] = {}
-        """(index, payload) → when it was in a log for the first time: its leader's, in the turn that made it."""
+        """Maps (index, payload) to the time of the loop iteration in which the leader created that entry."""
         self._last = (0, 0)
-        """(stamp in ms, when it was made) of the last entry of commands that was applied."""
+        """The timestamp in ms and the creation time of the last command entry that was applied."""
         self.empty_entries = 0
 
     def on_ready(self, ready: Ready, now_ns: int) -> None:
@@ -264,7 +272,7 @@ class LogTimes:
                 self._made_ns.setdefault((entry.index, entry.payload), now_ns)
 
     def applied(self, index: int, payload: bytes) -> None:
-        """For the first time."""
+        """Check an entry when the first node applies it."""
         stamp_ms, proposals, *_ = unpack(payload)
         self.empty_entries += not proposals
         made_ns = self._made_ns[index, payload]
@@ -276,8 +284,8 @@ class LogTimes:
 
 
 class Ledger:
-    """Every state machine applies the same sequence; no proposal is committed twice, or after it was refused; no
-    request takes effect twice.
+    """All state machines apply the same sequence of entries. No proposal is committed twice or after being rejected,
+    and no request takes effect twice.
     """
 
     def __init__(self, times: LogTimes) -> None:
@@ -297,7 +305,7 @@ class Ledger:
         return len(self._proposals)
 
     def applied(self, node: NodeId, index: int, payload: bytes) -> list[tuple[int, int, int, Any]]:
-        """What the entry proposes, as (origin, instance_id, batch, command)."""
+        """Check an applied entry, and return its proposals as (origin, instance_id, batch, command)."""
         if index > len(self._entries) + 1:
             raise Violation(f"n{node} applied {index}; nobody has applied {len(self._entries) + 1}")
         if index == len(self._entries) + 1:
@@ -317,17 +325,17 @@ class Ledger:
             raise Violation(f"request {request} took effect at {first}, and on n{node} at {position}")
 
     def refused(self, proposal: tuple[NodeId, int, int]) -> None:
-        """Its api was told that nothing happened and nothing will."""
+        """Record that the api was notified that the proposal has not taken effect and never will."""
         self._refused.add(proposal)
         if proposal in self._proposals:
             raise Violation(f"proposal {proposal} was refused, but is committed at {self._proposals[proposal]}")
 
     def position(self, request: tuple[int, int]) -> tuple[int, int] | None:
-        """Where a request took effect."""
+        """Return the log position at which a request took effect, or None."""
         return self._effects.get(request)
 
     def _decoded(self, index: int, payload: bytes) -> list[tuple[int, int, int, Any]]:
-        if not payload or len(unpack(payload)) == 1:  # no commands, but perhaps versions
+        if not payload or len(unpack(payload)) == 1:  # the entry has no commands, at most format versions
             return []
         self.times.applied(index, payload)
         decoded = []

@@ -1,5 +1,5 @@
-"""Clients: each asks one thing at a time, of any node, and asks again under the same session and sequence when it was
-refused or heard nothing.
+"""Simulated clients. Each sends one request at a time to a random node. After a rejection or a timeout, it retries with
+the same session and sequence number.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from vaultdb.runtime.clock import NS_PER_MS
 _TRIES_MAX = 5
 _RETRY_MS = (10.0, 150.0)
 _LINE_MS = (0.05, 1.0)
-"""From a client to a node."""
+"""The range of latencies from a client to a node."""
 END_OF_ENTRY = 1 << 30
 
 
@@ -31,7 +31,7 @@ class Server(Protocol):
 
 
 class Numbers:
-    """Sessions and values, none twice in a run."""
+    """Generates session ids and values that are unique within a run."""
 
     def __init__(self) -> None:
         self.sessions = 0
@@ -47,7 +47,9 @@ class Numbers:
 
 
 class Client:
-    """Owns its session. A request whose outcome stays unknown ends the session: it may still happen, once."""
+    """A client with its own session. After a write with an unknown outcome, it starts a new session, because that write
+    may still take effect once.
+    """
 
     def __init__(
         self,
@@ -70,7 +72,7 @@ class Client:
         self._operation: Operation | None = None
         self._tries = 0
         self._try = 0
-        """Grows with every try: what an earlier one brings is late."""
+        """Incremented for each attempt, so that late replies to earlier attempts are ignored."""
         self._may_have_happened = False
         self._is_queued = False
         self._favourite: NodeId | None = None
@@ -81,7 +83,7 @@ class Client:
         return self._operation is not None
 
     def begin(self) -> None:
-        """Ask for things, until stopped."""
+        """Keep sending random requests until the client is stopped."""
         if not self.is_stopped:
             self._world.after(self._world.around_ms(self._plan.think_ms), self._next)
 
@@ -94,7 +96,7 @@ class Client:
         self.ask(key, is_read=is_read)
 
     def ask(self, key: int, *, is_read: bool, of: NodeId | None = None) -> Operation:
-        """Begin an operation; `of` names the node to ask, otherwise any."""
+        """Start an operation at the node `of`, or at a random node."""
         new = None if is_read else self._numbers.value()
         operation = Operation(self.number, Swap(key, new), self._world.now_ns)
         self._operation = operation
@@ -111,7 +113,7 @@ class Client:
         return operation
 
     def _send(self) -> None:
-        """One try, at a node that is up."""
+        """Make one attempt at a running node."""
         self._tries += 1
         self._try += 1
         servers = [server for server in self._servers() if server.is_up]
@@ -122,7 +124,7 @@ class Client:
         chosen = next((server for server in servers if server.id == self._favourite), None)
         if chosen is None or rng.random() < 0.4:
             chosen = rng.choice(servers)
-        if self.is_stopped:  # the healed cluster: one node is asked, and must answer
+        if self.is_stopped:  # after the faults have ended, the chosen node itself must respond
             chosen = next((server for server in servers if server.id == self._favourite), chosen)
         self._favourite = chosen.id
         timeout_ms = rng.choice((400.0, 1500.0))
@@ -186,7 +188,7 @@ class Client:
         operation = self._operation
         assert operation is not None
         if not self._may_have_happened and not self._is_queued:
-            self._history.remove(operation)  # every try was refused: nothing happened
+            self._history.remove(operation)  # every attempt was rejected, so the operation had no effect
         elif operation.command.new is not None:
             self._session, self._sequence = self._numbers.session(), 0
         self._end()

@@ -1,4 +1,4 @@
-"""A whole cluster and its world, from one seed: first hostile, then healed."""
+"""Simulates a whole cluster for one seed, first with faults and then without."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ from vaultdb.runtime.clock import NS_PER_MS
 LEADER_WAIT_MS = 700
 REQUEST_TIMEOUT_MS = 2_000
 _RECONFIGURED_EVERY = 7
-"""One seed of so many."""
+"""One in this many seeds simulates a rolling change of the lease settings."""
 
 
 @lru_cache
@@ -58,7 +58,7 @@ def address(node: NodeId) -> NodeAddress:
 
 @lru_cache
 def configuration(first: int, joining: NodeId | None, raft: RaftSettings) -> Config:
-    """The members that the cluster begins with, and one that joins it later."""
+    """Return a configuration with `first` initial members, and optionally a node that joins later."""
     nodes = [*range(first), joining] if joining is not None else [*range(first)]
     return Config(
         nodes=tuple(address(node) for node in nodes),
@@ -69,14 +69,14 @@ def configuration(first: int, joining: NodeId | None, raft: RaftSettings) -> Con
 
 
 def _reconfigured(config: RaftConfig, rng: random.Random) -> RaftConfig:
-    """Settings are being changed, one node after another: each life has a lease promise of its own."""
+    """Simulate a rolling change of settings, by choosing a new duration of lease promises at each start of a node."""
     promise_ticks = rng.choice((3, config.election_ticks_min))
     tick_us = RaftSettings().tick_ms * 1_000
     return replace(config, promise_ticks=promise_ticks, lease_us=lease_us_max(promise_ticks, tick_us))
 
 
 class Cluster:
-    """Runs one seed. `run` raises Violation, or whatever a driver or core raised."""
+    """Runs one seed. `run` raises Violation, or any exception from a driver or core."""
 
     def __init__(
         self,
@@ -88,9 +88,11 @@ class Cluster:
         plan: Plan | None = None,
         raft: RaftSettings | None = None,
     ) -> None:
-        """`ttl_ms`: everything that is written expires after so long, and entries are made for that. `is_read`: clients
-        read at all nodes, else storage gets steps. `plan`: instead of one that the seed draws; `raft`: instead of the
-        defaults.
+        """Set up the cluster.
+
+        If `ttl_ms` is set, every write expires after that time, which makes the leader append entries for the expiry.
+        If `is_read` is false, the drivers assume that there are no readers, and pass commits to storage in delayed
+        batches. `plan` replaces the seed's random plan, and `raft` replaces the default settings.
         """
         self.seed = seed
         self.ttl_ms = ttl_ms
@@ -145,7 +147,7 @@ class Cluster:
         )
 
     def limited(self, config: RaftConfig) -> RaftConfig:
-        """For one life of a node."""
+        """Apply the plan's limits to the configuration of a node that is starting."""
         plan = self.plan
         if self._operator is not None:
             config = _reconfigured(config, self._operator)
@@ -177,7 +179,9 @@ class Cluster:
             member.start()
 
     def servers(self) -> list[Member]:
-        """Whom clients ask: mostly the members, as far as anybody outside can know."""
+        """Return the nodes that clients may contact: usually the members known to a leader, and occasionally all
+        nodes.
+        """
         everybody = list(self.members.values())
         known = {node for member in everybody if member.is_leader for node in member.raft.membership.nodes}
         if not known or self.world.chance(0.03):
@@ -223,7 +227,7 @@ class Cluster:
                 raise Violation(render(counterexample(operations)))
 
     def figures(self) -> Counter[str]:
-        """What happened, for the summary."""
+        """Return the run's statistics for the summary."""
         checks = self.checks
         return (
             Counter(

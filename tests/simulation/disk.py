@@ -1,8 +1,8 @@
-"""A node's log disk and the two halves that the consensus process has of it, in memory.
+"""In-memory models of a node's log disk, and of the consensus process's reader and writer for it.
 
-`Disk` is what survives: it holds what was synced. `SimulatedLog` stands for WriteAheadLog and knows only what the
-driver was told; `SimulatedWriter` stands for LogWriter: one sync at a time makes everything durable that was submitted
-before it began.
+`Disk` holds the synced data, and survives crashes. `SimulatedLog` replaces WriteAheadLog, and contains only the writes
+that were reported to the driver. `SimulatedWriter` replaces LogWriter. It runs one sync at a time, which covers all
+writes submitted before it began.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from vaultdb.runtime.clock import NS_PER_MS
 
 
 class LogImage:
-    """A log from its base on, as it stands on a disk or in a process's index of it."""
+    """The log after its base index, as stored on disk or in a process's index of the disk."""
 
     def __init__(self, first_membership: Membership) -> None:
         self.base_index = 0
@@ -50,7 +50,7 @@ class LogImage:
         return self.found[first - self.base_index - 1 : last - self.base_index]
 
     def write(self, entries: Sequence[Entry]) -> None:
-        """`entries` replace everything from their first index on."""
+        """Replace the log from the first index of `entries` onwards."""
         if entries:
             first = entries[0].index
             assert self.base_index < first <= self.last_index + 1, f"a gap: {first} written after {self.last_index}"
@@ -59,7 +59,7 @@ class LogImage:
             self.memberships.replace(first, changes)
 
     def restart(self, snapshot: Snapshot) -> None:
-        """The log is empty and begins after `snapshot`."""
+        """Reset to an empty log that begins after `snapshot`."""
         self.base_index, self.base_term = snapshot.index, snapshot.term
         self.found = []
         self.memberships = MembershipHistory(snapshot.index, snapshot.membership)
@@ -77,12 +77,12 @@ class LogImage:
             self.memberships.rebase(index)
 
     def holds(self, term: int, index: int) -> bool:
-        """Whether that entry stands there, or stood there and was cut off."""
+        """Return whether the log contains that entry, or has been compacted past it."""
         return index < self.base_index or (index <= self.last_index and self.term(index) == term)
 
 
 class Disk:
-    """Survives its node's lives."""
+    """A node's durable state, which survives restarts."""
 
     def __init__(self, first_membership: Membership, log_id: int, grain: int) -> None:
         self.hard_state = HardState(0, NOBODY, 0)
@@ -90,7 +90,9 @@ class Disk:
         self.log_id = log_id
         self.notes = b""
         self.grain = grain
-        """The log is cut at multiples of this only, as a real one is at the ends of segments."""
+        """The log is compacted only at multiples of this, just as a real log is compacted only at segment
+        boundaries.
+        """
 
     def copy(self) -> Disk:
         other = Disk(self.image.memberships.newest, self.log_id, self.grain)
@@ -119,7 +121,9 @@ class Disk:
 
 
 class SimulatedLog:
-    """The log in one life, as the loop sees it: the core's LogReader, and what the driver asks of WriteAheadLog."""
+    """The event loop's view of the log until the next crash. It is the core's LogReader and the driver's
+    WriteAheadLog.
+    """
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
@@ -162,7 +166,7 @@ class SimulatedLog:
         return sum(len(entry.payload) for entry in self._image.found)
 
     def index_below(self, _size_bytes: int) -> int:
-        """It never holds so much that any of it goes for its size."""
+        """Return the base index, because the simulated log is never large enough to be compacted for its size."""
         return self.base_index
 
     def written(self, writes: list[LogWrite]) -> None:
@@ -170,7 +174,7 @@ class SimulatedLog:
             self._image.take(write)
 
     def cut(self, index: int) -> int:
-        """At the end of a segment at or below `index`, which is durable."""
+        """Compact the log up to the last segment boundary at or below `index`, which must be durable."""
         index -= index % self._disk.grain
         if index <= self._image.base_index:
             return self._image.base_index
@@ -181,7 +185,9 @@ class SimulatedLog:
 
 
 class SimulatedWriter:
-    """Makes writes durable in order, later. `is_stuck`: a sync does not end before `release`."""
+    """Makes writes durable asynchronously and in order. While `is_stuck` is set, a sync does not end until
+    `release`.
+    """
 
     def __init__(
         self, world: World, clock: NodeClock, disk: Disk, sync_ns: Callable[[], int], finished: Callable[[], None]
@@ -207,8 +213,10 @@ class SimulatedWriter:
         self._waiting.append(write)
 
     def write_pending(self) -> list[Completion]:
-        """The loop writes by itself, or begins a sync that others may join; always where it has not heard yet how the
-        last one ended.
+        """Either complete the waiting writes inline, or start a background sync.
+
+        The choice is random, except that the sync is always in the background if the disk is stuck or the loop has not
+        yet collected the previous completion.
         """
         if self._running or not self._waiting:
             return []
@@ -234,13 +242,13 @@ class SimulatedWriter:
         return done
 
     def release(self) -> None:
-        """The disk works again."""
+        """Let a stuck disk continue."""
         self.is_stuck = False
         if self._is_overdue:
             self._sync_ended()
 
     def power_cut(self) -> None:
-        """The end of this life. The first few writes may have reached the disk all the same."""
+        """Stop the writer. A random prefix of the unsynced writes still reaches the disk."""
         self._is_dead = True
         unsynced = self._running + self._waiting
         for write in unsynced[: self._world.rng.randint(0, len(unsynced))]:

@@ -1,7 +1,8 @@
-"""How long writes wait when a leader dies, by the round-trip time between the nodes: many elections in virtual time.
+"""Measures how long writes are blocked when a leader fails, for several round-trip times, in simulated time.
 
-Five nodes, no load, no other fault. The leader's machine stays up, so its connections are reset and the others hear of
-its death half a round trip later. The gap lasts until a successor has committed the first entry of its term.
+The cluster has five nodes, no load and no other faults. The leader's machine stays up, so its connections are reset and
+the other nodes notice half a round trip later. The gap ends when a new leader has committed the first entry of its
+term.
 """
 
 from __future__ import annotations
@@ -24,14 +25,16 @@ ROUND_TRIPS_MS = (0.5, 20.0, 100.0, 150.0)
 CONFIGURATIONS = ("local", "production")
 _CONFIG_DIR = Path(__file__).parents[2] / "config"
 _PER_CLUSTER = 20
-"""Elections of one cluster, one after another; then comes another seed."""
+"""The number of elections that are run with each seed."""
 _REST_MS = (1_100.0, 2_100.0)
-"""Between two deaths. A node that has just started is bound by what it may have promised."""
+"""The pause between two crashes, because a node that has just started withholds its vote for a while."""
 _PATIENCE_NS = 600 * NS_PER_S
 
 
 def gaps_ms(configuration: str, round_trip_ms: float, seed: int, elections: int) -> list[float]:
-    """Of so many leaders that die one after another; each comes back when it has a successor."""
+    """Crash `elections` leaders in turn, and return each failover time. Each node restarts once it has been
+    replaced.
+    """
     raft = load(_CONFIG_DIR / f"{configuration}.toml", environment={}).raft
     cluster = Cluster(seed, plan=undisturbed(round_trip_ms), raft=raft)
     cluster.nemesis.is_over = cluster.administrator.is_over = True
@@ -63,7 +66,7 @@ def gaps_ms(configuration: str, round_trip_ms: float, seed: int, elections: int)
 
 
 def measure(elections: int) -> int:
-    """Print median and worst gap of about so many elections, for each configuration and round-trip time."""
+    """Print the failover times of about `elections` elections, for each configuration and round-trip time."""
     seeds = range(1, max(1, elections // _PER_CLUSTER) + 1)
     print("| configuration | round trip | elections | median | 99 % | worst |\n|---|---|---|---|---|---|", flush=True)
     with ProcessPoolExecutor(cpu_count(), mp_context=get_context("fork"), initializer=quiet) as pool:

@@ -1,5 +1,6 @@
-"""What clients asked and were answered, and one of two independent verdicts on it: `Witness`. The other one is
-bench.checkers.linearizability, which knows nothing of the log.
+"""The history of client operations, and `Witness`, which checks it against the log.
+
+bench.checkers.linearizability checks the same history independently, without using the log.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from tests.simulation.checkers import Violation
 
 @dataclass(frozen=True, slots=True)
 class Swap:
-    """Answers the old value. A read when `new` is None."""
+    """Sets a key to `new` and returns its old value. If `new` is None, it only reads the key."""
 
     key: int
     new: int | None
@@ -28,13 +29,13 @@ class Swap:
 
 @dataclass(slots=True)
 class Operation(history.RecordedOp):
-    """Instants are true ones."""
+    """A client operation. Its times come from the simulation's global clock, not from a node's."""
 
     command: Swap
     floor: tuple[int, int] = (0, 0)
-    """The highest position that any answered operation had when this one was invoked."""
+    """The highest position of any operation that had completed when this one was invoked."""
     position: tuple[int, int] = (0, 0)
-    """(log index, place in the entry) of a swap's effect; of a read, the end of the entry that it saw last."""
+    """For a swap, its (log index, offset in the entry). For a read, the end of the last entry that it saw."""
 
     def __str__(self) -> str:
         command = self.command
@@ -43,8 +44,8 @@ class Operation(history.RecordedOp):
 
 
 class Witness:
-    """Linearizability, with the log as the witness: operations are ordered by the positions that they had in it. Also
-    strict serializability across keys.
+    """Checks linearizability by ordering the operations by their log positions. This also checks strict serializability
+    across keys.
     """
 
     def __init__(self) -> None:

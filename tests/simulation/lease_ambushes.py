@@ -1,4 +1,4 @@
-"""Faults at the worst moments for read leases. A lease is so short that random faults would rarely meet one."""
+"""Faults at the worst moments for read leases. A lease is so short that random faults would rarely hit one."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 _CHANCE = 0.005
 """The probability that a request or a grant starts one particular ambush."""
 _FAVOURITE_CHANCE = 0.05
-"""The same for the one ambush that a seed repeats."""
+"""The higher probability of the one ambush that each seed favours."""
 _FIRST_WRITER = 1_000
 
 
@@ -59,7 +59,7 @@ class LeaseAmbushes:
         self._write(leader)
 
     def _freeze_holder(self, leader: Member, holder: Member) -> None:
-        """A grant waits in the socket of a paused holder, which is alone when it wakes."""
+        """A grant waits in the socket of a paused holder, which is partitioned before it resumes."""
         if holder.is_up:
             holder.pause(self._world.between_ms(60.0, 150.0))
             self._world.after(2 * NS_PER_MS, self._cut, [holder.id])
@@ -83,13 +83,13 @@ class LeaseAmbushes:
                 self._cluster.network.break_connection((other.id, leader.id))
 
     def _demote_leader(self, leader: Member, _holder: Member) -> None:
-        """The leader hands over as soon as it has committed that it is no longer a voter."""
+        """Demote the leader, which transfers its leadership as soon as the demotion is committed."""
         if leader.is_leader and len(leader.raft.membership.voters) > 2 and not self._cluster.plan.loses_disks:
             change = Change(ChangeKind.LEARNER, leader.id)
             leader.before_turn(lambda: self._cluster.administrator._propose_once(leader, [change], False))
 
     def _depose_leader(self, leader: Member, holder: Member) -> None:
-        """A voter loses contact with the leader and campaigns, while the holder hears nothing of it."""
+        """A voter loses contact with the leader and campaigns, without the holder noticing."""
         voters = [self._members[node] for node in leader.raft.membership.voters if node not in (leader.id, holder.id)]
         if voters and voters[0].is_up and not self._cluster.plan.pre_vote:
             self._cut([voters[0].id])

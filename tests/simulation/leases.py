@@ -17,7 +17,7 @@ _LEASES_OF_WAITING_MAX = 2
 
 
 class ReadLeaseChecker:
-    """No lease accepts a value from before the last committed write of its key, and no holder stops the writes."""
+    """No lease validates a value older than the key's last committed write, and no holder blocks writes for long."""
 
     def __init__(self, checks: Checks) -> None:
         self._checks = checks

@@ -1,4 +1,4 @@
-"""The healed cluster must come to life again, within bounded time: that is a promise too (rows 15, 16, 18)."""
+"""Checks that the cluster recovers within a time limit after the faults stop (catalogue rows 15, 16 and 18)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from vaultdb.raft.messages import NOBODY, NodeId
 from vaultdb.runtime.clock import NS_PER_MS
 
 CONVERGENCE_MS = 9_000
-"""Fifteen of the longest election timeouts: terms and split votes cost a few."""
+"""Fifteen times the maximum election timeout, since diverged terms and split votes may need several elections."""
 
 
 class Healed(Protocol):
@@ -33,8 +33,8 @@ class Liveness:
         self._world = cluster.world
 
     def check(self) -> None:
-        """A leader whom all members follow, in a simple membership; then a write and a read through every member; then
-        every state is the same.
+        """Wait for a leader that all members follow, in a non-joint membership. Then write and read through every
+        member, and check that all reach the same state.
         """
         deadline_ns = self._world.now_ns + CONVERGENCE_MS * NS_PER_MS
         self._wait("leader whom all members follow", deadline_ns, lambda: bool(self.settled()))
@@ -55,7 +55,9 @@ class Liveness:
         raise Violation(f"no {what} within {CONVERGENCE_MS} ms after healing: {'; '.join(nodes)}")
 
     def settled(self) -> list[Member]:
-        """The members, once one of them leads, the others follow, and nothing is in progress; else nobody."""
+        """Return the members if all follow one leader and no change or transfer is in progress, or else an empty
+        list.
+        """
         everybody = self._cluster.members
         leaders = [member for member in everybody.values() if member.is_leader]
         if not leaders:
@@ -69,7 +71,7 @@ class Liveness:
         return members if is_followed else []
 
     def _is_settled_for(self, member: Member, operation: Operation) -> bool:
-        """Answered; or a change that was asked for in time has removed the member."""
+        """Return whether the operation has completed, or an earlier membership change has removed the member."""
         if operation.returned_ns is not None:
             return True
         members = self.settled()

@@ -1,4 +1,6 @@
-"""Faults, one after another, at times that the plan sets. Each heals itself some time later, or when all is healed."""
+"""Injects random faults at the rate that the plan sets. Each fault ends after a while, or when the cluster is
+healed.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,7 @@ from vaultdb.raft.messages import NodeId
 
 
 class NemesisTarget(Protocol):
-    """What the nemesis may touch."""
+    """The parts of the cluster that the nemesis uses."""
 
     world: World
     plan: Plan
@@ -31,18 +33,20 @@ class NemesisTarget(Protocol):
     def servers(self) -> Sequence[Member]: ...
 
     def strangers(self) -> list[NodeId]:
-        """Nodes that were never started: an id is given once, and a second request to add it could be done after it
-        was removed again.
+        """Return the nodes that have never been started.
+
+        Each id is added only once, because a second request to add it could be executed after the node has been
+        removed.
         """
         ...
 
 
 _REPEATED = 14
-"""Weight of the ambush that half of all seeds repeat again and again."""
+"""The extra weight of the favoured ambush. Half of all seeds have one."""
 
 
 class Nemesis:
-    """`is_over` ends it. `counts` says how often each fault happened."""
+    """Injects faults until `is_over` is set. `counts` records how often each fault was injected."""
 
     def __init__(self, surroundings: NemesisTarget) -> None:
         self._around = surroundings
@@ -105,7 +109,7 @@ class Nemesis:
             self._world.after(self._world.around_ms(400), self._around.restart, member)
 
     def bounce(self, member: Member) -> None:
-        """Crash, and be back before anybody's patience ends."""
+        """Crash the node, and restart it before any timeout expires."""
         if member.is_up:
             member.crash()
             self._world.after(self._world.between_ms(0.5, 60.0), self._around.restart, member)
@@ -131,11 +135,12 @@ class Nemesis:
     def stall_storage(self, member: Member) -> None:
         member.storage.stalled_until_ns = self._world.now_ns + self._world.around_ms(600)
 
-    # Disks that are not what they were (rows 23, 24).
+    # Disks that are wiped or rolled back (catalogue rows 23 and 24).
 
     def wipe(self, member: Member) -> None:
-        """The node loses all that it stored, after others have fallen behind, and comes back under its id. Then it and
-        they are a majority that knows less than was decided.
+        """Make some followers lag, then wipe the node's disks and restart it with the same id.
+
+        The node and the lagging followers then form a majority that lacks committed entries.
         """
         others = self._fellow_members(member)
         if others:
@@ -144,7 +149,7 @@ class Nemesis:
             self._world.after(self._world.around_ms(250), self._wipe_now, member, behind)
 
     def _wipe_now(self, member: Member, behind: Sequence[Member]) -> None:
-        """Only where this is to be noticed: where all members' disks hold the log id that it was known by."""
+        """Wipe the node only if that is detectable, which requires all other members to have its log id on disk."""
         others = self._fellow_members(member)
         known = log_id_text(member.disk.log_id)
         if self.is_over or not others or any(log_id_on(other, member.id) != known for other in others):
@@ -160,8 +165,10 @@ class Nemesis:
             self._network.mend()
 
     def put_back_an_old_copy(self, member: Member) -> None:
-        """A copy of the disks is made, or the last one is put back. The latter only where this is to be noticed: where
-        all members' disks hold a promise beyond it.
+        """Copy the node's disks, or restore the copy made earlier.
+
+        The copy is restored only if that is detectable: all other members must have recorded on disk that the node's
+        log was further ahead.
         """
         copy = self._copies.pop(member.id, None)
         others = self._fellow_members(member)
@@ -179,7 +186,7 @@ class Nemesis:
         self._world.after(self._world.around_ms(100), self._around.restart, member)
 
     def _fellow_members(self, member: Member) -> list[Member]:
-        """The other members, if there is a quorum without this one, and none of them is lost already."""
+        """Return the other members, provided that they form a quorum without this one and none has lost its disks."""
         around = self._around.members
         leaders = [other for other in around.values() if other.is_leader]
         if len(leaders) != 1 or member.is_lost or leaders[0].raft.membership.is_joint:
@@ -202,14 +209,14 @@ class Nemesis:
         self.block((a, b) for a in self._ids() for b in self._ids() if (a in side) != (b in side))
 
     def bridge(self, member: Member) -> None:
-        """Two sides that reach each other through one node only."""
+        """Split the network into two sides, so that only `member` can reach both."""
         side = {node for node in self._ids() if self._world.chance(0.5)}
         others = [node for node in self._ids() if node != member.id]
         self._world.note(f"n{member.id} is the only bridge between {sorted(side)} and the others")
         self.block((a, b) for a in others for b in others if (a in side) != (b in side))
 
     def cut_one_way(self, member: Member) -> None:
-        """One link in one direction, or everything that a node sends, or everything that it should hear."""
+        """Block one link in one direction, all of the node's outgoing links, or all of its incoming links."""
         others = [node for node in self._ids() if node != member.id]
         match self._world.rng.randrange(3):
             case 0:
@@ -230,7 +237,7 @@ class Nemesis:
         self.isolate(self.leader(member))
 
     def block(self, links: Iterable[Link], *, is_told: bool = True) -> None:
-        """For a while, which does not begin any more once all is healed."""
+        """Block `links` for a random time. Do nothing if the faults have already ended."""
         if self.is_over:
             return
         links = list(links)
@@ -242,7 +249,7 @@ class Nemesis:
         self._network.mend()
 
     def disconnect(self, member: Member) -> None:
-        """One connection breaks for no reason."""
+        """Break one of the node's connections, without blocking the link."""
         other = self._world.rng.choice([node for node in self._ids() if node != member.id])
         self._network.break_connection((member.id, other))
 
@@ -260,13 +267,13 @@ class Nemesis:
 
 
 def log_id_on(member: Member, node: NodeId) -> str:
-    """By which `member`'s disk knows `node`."""
+    """Return the log id that `member` has on disk for `node`, or an empty string."""
     known = parse(member.disk.image.memberships.newest.context).members.get(node)
     return known.log_id if known is not None else ""
 
 
 def has_heard_of_more(member: Member, copy: Disk) -> bool:
-    """Whether `member`'s disk holds a promise that the log on `copy` falls short of."""
+    """Return whether `member` has recorded on disk that the copied log had reached a later position than `copy` has."""
     reached = (copy.hard_state.term, copy.image.last_index)
     rows = PositionTable(member.disk.notes).rows()
     return any(log_id == copy.log_id and reached < (term, index) for log_id, _, term, index in rows)

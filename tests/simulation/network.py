@@ -1,7 +1,7 @@
-"""The network: links that lose, double, shuffle, delay and break; connections that the drivers hear of, or not.
+"""A simulated network that drops, duplicates, reorders and delays messages, and breaks connections, sometimes silently.
 
-What holds of the real transport holds here too: what drivers say besides Raft's messages arrives in order and at most
-once. Raft's own messages need neither, and mostly get neither.
+As with the real transport, the drivers' own messages arrive in order and at most once. Raft messages need neither
+guarantee, and in most seeds get neither.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from vaultdb.consensus.peers.format import Hello, PeerFrame, PeerItem, Sender, V
 from vaultdb.raft.messages import KINDS, NodeId, TimeoutNow
 
 Link = tuple[NodeId, NodeId]
-"""(from, to)."""
+"""A directed link, as (source, destination)."""
 
 _RAFT = frozenset(KINDS)
 _GREETINGS = frozenset({VersionAnnouncement, Hello})
-"""With which a connection begins."""
+"""The messages that open a connection."""
 _LATE_ORDER = 0.5
-"""That an order to stand arrives once more, much later."""
+"""The probability that a TimeoutNow is delivered a second time, much later."""
 _TOLD_MS = ((1.0, 30.0), (50.0, 400.0))
-"""Until a connection breaks whose link is blocked: reset, or by heartbeats."""
+"""The time until a connection over a blocked link breaks, either by a reset or by a heartbeat timeout."""
 _SILENT_BREAK_MS = (300.0, 2_000.0)
-"""Until a connection whose other end fell silent is given up."""
+"""The time until a connection to a silent peer times out."""
 
 
 class Endpoint(Protocol):
@@ -41,7 +41,7 @@ class Endpoint(Protocol):
     sender: Sender
     connected: set[NodeId]
     wanted: set[NodeId]
-    """Whom it tries to be connected to."""
+    """The peers that the node tries to connect to."""
 
     def arrived(self, frame: PeerFrame) -> None: ...
 
@@ -49,7 +49,7 @@ class Endpoint(Protocol):
 
 
 class Network:
-    """Owns what is on the way. `blocked` links let nothing through; `is_hostile` switches all other mischief."""
+    """Holds the messages in flight. Links in `blocked` deliver nothing, and `is_hostile` enables all other faults."""
 
     def __init__(self, world: World, plan: Plan) -> None:
         self._world = world
@@ -58,10 +58,12 @@ class Network:
         self.blocked: set[Link] = set()
         self.is_hostile = True
         self._epochs: dict[Link, int] = {}
-        """Grows when a connection breaks: what was on it is lost."""
+        """A counter per link, which is incremented when its connection breaks, so that the frames in flight are
+        lost.
+        """
         self._last_arrival_ns: dict[Link, int] = {}
         self._held: dict[Link, list[tuple[tuple[int, int], Sender, Sequence[PeerItem]]]] = {}
-        """Frames that wait for a link to let them pass, with the connection that they belong to."""
+        """The frames waiting for a blocked link to reopen, each with the connection that it belongs to."""
         self.on_sent: Callable[[NodeId, Any], None] = lambda _src, _item: None
         self.on_late_order: Callable[[], None] = lambda: None
         self.sent_total = self.lost_total = 0
@@ -69,14 +71,18 @@ class Network:
     # Connections.
 
     def joined(self, node: Endpoint) -> None:
-        """`node` has started: others connect to it again, some of whom only now learn of its former death."""
+        """Reconnect the other nodes to `node`, which has just started. Some of them only now notice that it was
+        down.
+        """
         for other in self.endpoints.values():
             if other is not node and other.is_up and node.id in other.wanted:
                 self.break_connection((other.id, node.id))
                 self.connect_soon((other.id, node.id))
 
     def left(self, node: Endpoint) -> None:
-        """`node` has died. Mostly its connections are reset at once; after a power cut they just fall silent."""
+        """Break the connections to a crashed `node`. They are either reset promptly or, as after a power cut,
+        time out.
+        """
         is_reset = self._world.chance(self._plan.is_told)
         for other in self.endpoints.values():
             if other is node:
@@ -88,9 +94,7 @@ class Network:
             self._world.after(self._world.between_ms(*delays), self._break_if_dead, (other.id, node.id), node.life)
 
     def block(self, links: Iterable[Link], *, is_told: bool = True) -> None:
-        """From now on nothing passes these links; the connections over them break, some day or never: never, unless
-        `is_told`.
-        """
+        """Block `links`. If `is_told` is true, their connections may break after a delay. Otherwise they stay open."""
         for link in sorted(links):
             self.blocked.add(link)
             if is_told and self._world.chance(self._plan.is_told):
@@ -109,7 +113,7 @@ class Network:
         self.unblock(list(self.blocked))
 
     def break_connection(self, link: Link) -> None:
-        """What is on the way is lost, and the sender is told."""
+        """Drop the frames in flight on the connection, and notify the sender."""
         src, dst = link
         self._forget(link)
         endpoint = self.endpoints[src]
@@ -143,7 +147,7 @@ class Network:
         if not src.is_up or src.life != life or dst.id in src.connected or dst.id not in src.wanted:
             return
         if not dst.is_up or self._is_blocked(link):
-            return  # it is tried again when that ends
+            return  # the connection is retried when the node starts or the link is unblocked
         src.connected.add(dst.id)
         src.connection_changed(dst.id, connected=True)
 
@@ -153,7 +157,7 @@ class Network:
         return self.is_hostile and self._world.chance(self._plan.full_queue)
 
     def transmit(self, link: Link, sender: Sender, items: Sequence[PeerItem]) -> None:
-        """Send `items` in one frame; on a network that is no FIFO, Raft's messages travel apart."""
+        """Send `items` in one frame. If the network is not FIFO, Raft messages are sent separately."""
         if self._plan.is_fifo or not self.is_hostile:
             self._send_in_order(link, sender, items)
             return
@@ -165,8 +169,10 @@ class Network:
             self._send_in_order(link, sender, others)
 
     def _send_in_order(self, link: Link, sender: Sender, items: Sequence[PeerItem]) -> None:
-        """A frame of a connection. Where nothing passes it is sent again and again, until the connection breaks; only
-        the first frame of a connection cannot be lost otherwise.
+        """Send a frame over the connection, in order.
+
+        A blocked link holds the frame until the link reopens or the connection breaks, as TCP retransmission would. Any
+        frame may also be dropped at random, except for the first one of a connection.
         """
         key = (self._epochs.get(link, 0), self.endpoints[link[1]].life)
         if link in self.blocked:
@@ -233,7 +239,7 @@ class Network:
 
 
 class SimulatedPeers:
-    """The driver's view of the others, in one life of its node: what a turn has for one peer leaves as one frame."""
+    """The driver's peer connections until the next crash. Each loop iteration sends at most one frame to each peer."""
 
     def __init__(self, network: Network, me: Endpoint) -> None:
         self._network = network
@@ -251,7 +257,7 @@ class SimulatedPeers:
         raise AssertionError("the network decides who is connected")
 
     def packets(self, _peer: NodeId) -> None:
-        """They are not counted here."""
+        """Return None, because the simulation does not count packets."""
 
     def reached_at(self, peer: NodeId) -> PeerAddresses:
         return self._addresses[peer] if peer in self._me.connected else ()

@@ -1,7 +1,7 @@
-"""One member: the real driver and core, and everything of the node that is simulated around them.
+"""One member of the cluster: the real driver and core, with the rest of the node simulated.
 
-The loop does what consensus/process.py does: it sleeps until the core's next due tick, hands in what has arrived in
-the same order, and takes one turn. Now and then it is stopped between two steps of that, as any process may be.
+The loop mirrors consensus/process.py. It sleeps until the core's next tick is due, passes the inputs to the driver in
+the same order, and runs one iteration (a "turn"). Like any real process, it is occasionally paused between two steps.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from tests.simulation.cluster import Cluster
 
 _STEPS = 8
-"""Of a turn: before each of them the process may stand still."""
+"""The number of steps in a loop iteration. The process may be paused before any of them."""
 _WAITING_POLL_MS = 50
 _INSTALL_NS = 2 * NS_PER_MS
 _STREAM_WINDOW_BYTES = 2_000
@@ -43,14 +43,14 @@ _SHARED_BYTES = 4_096
 
 
 class RoomyDisk:
-    """Never full."""
+    """A disk that is never full."""
 
     def free_bytes(self) -> int:
         return 1 << 50
 
 
 class Member:
-    """Disk and storage's flushed state survive its lives; everything else ends with `crash`."""
+    """A simulated node. Its disk and the flushed state of its storage survive `crash`."""
 
     raft: ObservedRaft
     driver: Driver
@@ -60,7 +60,7 @@ class Member:
     snapshots: Snapshots
     sender: Sender
     wanted: set[NodeId]
-    """Whom the driver wants to be connected to."""
+    """The peers that the driver wants to be connected to."""
     write_set = staticmethod(write_set)
 
     def __init__(self, node: NodeConfig, cluster: Cluster) -> None:
@@ -83,14 +83,16 @@ class Member:
             cluster.ttl_ms,
         )
         self._shared = bytearray(_SHARED_BYTES)
-        """Not cleared by `crash`: as if consensus alone had died, and its api went on."""
+        """Shared memory. `crash` does not clear it, as if only the consensus process had died and the api kept
+        running.
+        """
         self.shown = SharedLease(self._shared)
         self.new_disk()
         self.connected: set[NodeId] = set()
         self.life = 0
         self.is_up = False
         self.is_lost = False
-        """Its disks were wiped, or are an old copy: it must not be listened to."""
+        """True if the disks were wiped or replaced by an old copy, so the other nodes must ignore this one."""
         self.paused_until_ns = 0
         self._held_until_ns = 0
         raft = node.config.raft
@@ -98,17 +100,17 @@ class Member:
         self._ticks_max = max(1, raft.election_timeout_min_ms // (3 * raft.tick_ms))
 
     def new_disk(self) -> None:
-        """Everything that the node ever stored is gone."""
+        """Erase everything that the node has stored."""
         rng = self.world.rng
         self.disk = Disk(first_membership(self.node), rng.getrandbits(64), rng.choice((1, 4, 10)))
         self.received: dict[int, State] = {}
-        """States that peers brought, durable, by index."""
+        """The snapshots received from peers, by index. They are durable."""
         self.storage.flushed = State()
 
-    # Lives.
+    # Starting and stopping.
 
     def start(self) -> None:
-        """The machine comes up with what its disks hold."""
+        """Start the node from the contents of its disks."""
         self.life += 1
         self.is_up = True
         self.paused_until_ns = 0
@@ -178,15 +180,15 @@ class Member:
         self.cluster.network.left(self)
 
     def pause(self, duration_ns: int) -> None:
-        """The consensus process stands still; its disk, storage and api do not."""
+        """Pause the consensus process. Its disk, storage and api keep running."""
         self.world.note(f"n{self.id} pauses for {duration_ns // NS_PER_MS} ms")
         self.paused_until_ns = self.world.now_ns + duration_ns
 
     def hold(self, until_ns: int) -> None:
-        """The process is to stand still before the first step of its next turn."""
+        """Pause the process until `until_ns`, just before the first step of its next loop iteration."""
         self._held_until_ns = until_ns
 
-    # What arrives.
+    # Inputs.
 
     def arrived(self, frame: PeerFrame) -> None:
         self._frames.append(frame)
@@ -207,7 +209,7 @@ class Member:
         return self.storage.state.values.get(key, 0), self.storage.state.index
 
     def before_turn(self, action: Callable[[], None]) -> None:
-        """To be done in the next turn, among what has arrived."""
+        """Run `action` in the next loop iteration, together with the other inputs."""
         self._between_turns.append(action)
         self._wake_soon()
 
@@ -216,7 +218,9 @@ class Member:
         self.arrived(frame)
 
     def install_received(self, first: int, last: int) -> bool:
-        """Storage is told to take the newest received state of an index in [first, last], if there is one."""
+        """Make storage install the newest received snapshot with an index in [first, last]. Return whether there is
+        one.
+        """
         fitting = [index for index in self.received if first <= index <= last]
         if fitting:
             self.world.after(_INSTALL_NS, self._install, self.life, self.received[max(fitting)])
@@ -260,7 +264,9 @@ class Member:
             self._go_on(life, self._turn(), _STEPS, 0)
 
     def _next_stall(self) -> tuple[int, int]:
-        """Before which step of a turn the process stands still, and for how long; almost always before none."""
+        """Return the step before which the process pauses, and the duration. Usually that is (_STEPS, 0), for no
+        pause.
+        """
         if self._held_until_ns > self.world.now_ns:
             return 0, self._held_until_ns - self.world.now_ns
         if self.world.chance(self.plan.stall):
@@ -268,7 +274,7 @@ class Member:
         return _STEPS, 0
 
     def _go_on(self, life: int, steps: Iterator[int], stalls_before: int, stall_ns: int) -> None:
-        """With a turn, up to its end or to where the process stands still; not if the node has crashed meanwhile."""
+        """Run a loop iteration until it ends or the process pauses. Do nothing if the node has crashed meanwhile."""
         if life != self.life or not self.is_up:
             return
         for step in steps:
@@ -279,7 +285,7 @@ class Member:
                 return
 
     def _turn(self) -> Iterator[int]:
-        """The steps of a turn, in the order of process.py; each is told before it is taken, and time may pass then."""
+        """Run one loop iteration in the order of process.py. Yield before each step, so that time can pass there."""
         driver = self.driver
         yield 0
         frames, self._frames = self._frames, []
@@ -324,7 +330,7 @@ class Member:
         checks.commits.on_step(self, self.raft)
         checks.durability.on_step(self, self.raft)
         committed = checks.commits.commit_index
-        # A lease that another node shows can only have become stale by a commit.
+        # Another node's published lease can become stale only through a commit.
         members = self.cluster.members.values() if committed > committed_before else (self,)
         for member in members:
             checks.reads.on_shown(member.id, member.shown_index, committed)
@@ -339,7 +345,7 @@ class Member:
         self._wake_by(max(self._busy_until_ns, self.clock.instant_of(self._sleep_until_ns())))
 
     def _sleep_until_ns(self) -> int:
-        """On this node's clock."""
+        """Return the time of the next wake-up, on this node's clock."""
         if self._has_input:
             return 0
         due_ns = self._ticked_ns + self.driver.ticks_until_due() * self._tick_ns
@@ -364,7 +370,7 @@ class Member:
 
     @property
     def shown_index(self) -> int | None:
-        """At which an api would answer reads now without a question."""
+        """The read index of the lease that is published to the api, or None if there is no valid lease."""
         return self.shown.index(self.clock.now_ns() // NS_PER_US)
 
     @property

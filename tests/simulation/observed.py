@@ -1,4 +1,4 @@
-"""The core, watched by the checkers."""
+"""The Raft core, instrumented for the checkers."""
 
 from __future__ import annotations
 
@@ -9,17 +9,18 @@ from vaultdb.raft.state import Ready
 
 
 class ObservedRaft(RaftNode):
-    """Does what RaftNode does."""
+    """A RaftNode that reports its Readys and read requests to the checkers."""
 
     def watch(self, world: World, checks: Checks) -> None:
-        """To be called before anything else."""
+        """Attach the checkers. This must be called before any other method."""
         self._world = world
         self._checks = checks
         self.time_was_read()
 
     def time_was_read(self) -> None:
-        """By the driver, when all had arrived that it acts on: reads were asked, and entries are made, at this time,
-        however long it takes over them.
+        """Record that the driver has collected its inputs and read the clock.
+
+        The reads and entries of this loop iteration are attributed to this moment, however long the iteration takes.
         """
         self._read_ns, self._committed = self._world.now_ns, self._checks.commits.commit_index
 

@@ -1,4 +1,4 @@
-"""How fast a node's disk and storage are, and when it flushes and cuts its log."""
+"""Controls the speed of a node's disk and storage, and when the node flushes its state and compacts its log."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Pace:
         self.slowness = 1.0
 
     def begin(self) -> None:
-        """In a new life of the node."""
+        """Schedule the flushes and compactions for a node that has just started."""
         life = self._member.life
         self._world.after(self._world.around_ms(self._plan.flush_ms), self._flush, life)
         self._world.after(self._world.around_ms(self._plan.cut_ms), self._cut, life)
@@ -43,7 +43,7 @@ class Pace:
             self._world.after(self._world.around_ms(self._plan.flush_ms), self._flush, life)
 
     def _cut(self, life: int) -> None:
-        """Cut the log although others may still need it: they get a snapshot."""
+        """Compact the log even if other nodes still need the entries, so that they have to be sent a snapshot."""
         if self._is_over(life):
             return
         self._world.after(self._world.around_ms(self._plan.cut_ms), self._cut, life)

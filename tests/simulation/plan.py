@@ -1,4 +1,4 @@
-"""What a seed chose for its run: how many nodes, how hostile a world, how tiny the limits."""
+"""The parameters that a seed selects for its run: the cluster size, the fault rates, and very small limits."""
 
 from __future__ import annotations
 
@@ -15,43 +15,43 @@ READ_PATH_SEEDS = 2_000_000
 
 @dataclass(frozen=True)
 class Plan:
-    """Probabilities are per event; durations in milliseconds."""
+    """The parameters of one run. Probabilities are per event, and durations are in milliseconds."""
 
     nodes: int
-    """Voters at the start; ids from 0."""
+    """The number of initial voters. Their ids start at 0."""
     spares: int
-    """Members to come: nodes with the ids that follow, which nobody has invited yet."""
+    """The number of additional nodes that may be added later. Their ids follow those of the voters."""
     pre_vote: bool
     leases: bool
     safety_ms: int
     # Network
     is_fifo: bool
-    """Messages of one link arrive in order and once, as on a connection; else Raft's are shuffled and doubled too."""
+    """If true, each link delivers in order and at most once. Otherwise, Raft messages are reordered and duplicated."""
     delay_ms: tuple[float, float]
     loss: float
     duplication: float
     lateness: float
-    """That a message takes up to LATE_MS_MAX."""
+    """The probability that a message is delayed by up to LATE_MS_MAX."""
     full_queue: float
-    """That the send queue to a peer is full at the end of a turn."""
+    """The probability that the send queue to a peer is full at the end of a loop iteration."""
     reconnect_ms: tuple[float, float]
-    """From one attempt to connect to the next."""
+    """The interval between two connection attempts."""
     is_told: float
-    """That the transport tells of a broken connection soon."""
+    """The probability that the transport reports a broken connection promptly."""
     reset_ms: tuple[float, float]
-    """Until it does so, where the other end has died."""
+    """The delay of that report when the peer has crashed."""
     # Disk
     sync_ms: tuple[float, float]
     # Process
     turn_ms: tuple[float, float]
-    """How long a turn of the loop takes: what arrives meanwhile is for the next."""
+    """The duration of a loop iteration. Inputs that arrive meanwhile wait for the next one."""
     stall: float
-    """That a turn stops in its middle for a while."""
+    """The probability that the process is paused in the middle of a loop iteration."""
     # Storage
     apply_ms: tuple[float, float]
     flush_ms: float
     cut_ms: float
-    """Mean time between two log cuts of a node, below what its storage has flushed."""
+    """The mean time between two log compactions on a node. Only entries that storage has flushed are removed."""
     # Load
     clients: int
     keys: int
@@ -62,11 +62,11 @@ class Plan:
     fault_ms: float
     """Mean time between two faults."""
     partition_ms: float
-    """Mean time that blocked links stay so."""
+    """The mean time for which links stay blocked."""
     change_ms: float
     """Mean time between two membership changes or transfers."""
     loses_disks: bool
-    """Disks are wiped and old copies put back; then nobody changes the voters, but to remove who is lost."""
+    """If true, disks are wiped or replaced by old copies. The voters then change only by the removal of such nodes."""
     # Limits of the core, in bytes
     append_bytes: int
     inflight_bytes: int
@@ -78,7 +78,9 @@ class Plan:
 
     @property
     def shares_leases(self) -> bool:
-        """The leader's api answers reads by the lease that it is shown. In the seeds with most clients."""
+        """Whether the api serves reads under the lease in shared memory. Without read leases, only the seeds with the
+        most clients do this.
+        """
         return self.read_leases or (self.leases and self.clients == 12)
 
     @staticmethod
@@ -86,8 +88,8 @@ class Plan:
         plan = Plan._draw(rng)
         if seed < READ_LEASE_SEEDS:
             return plan
-        # Only near nodes get a lease, and a lease ends so soon that faults must be frequent and quick to meet one. In
-        # calm runs there are hardly any faults but the ambushes, which then meet a healthy cluster.
+        # Only nearby nodes get a lease, and leases are so short that faults must be frequent and brief to hit one. Calm
+        # runs have few faults apart from the ambushes, which then hit a healthy cluster.
         is_calm = rng.random() < 0.4
         return replace(
             plan,
@@ -110,7 +112,7 @@ class Plan:
     @staticmethod
     def _draw(rng: random.Random) -> Plan:
         append_bytes = rng.choice((40, 100, 400))
-        is_fast = rng.random() < 0.35  # then most happens within a lease
+        is_fast = rng.random() < 0.35  # in a fast run, most events fit within one lease
         return Plan(
             nodes=rng.choice((3, 3, 5)),
             spares=rng.choice((1, 3, 6)),
@@ -154,7 +156,7 @@ LATE_MS_MAX = 1_500
 
 
 def undisturbed(round_trip_ms: float) -> Plan:
-    """Everything is in order, but the nodes are so far apart."""
+    """Return a plan without faults or load, with the given round-trip time between nodes."""
     delay_ms = (0.475 * round_trip_ms, 0.525 * round_trip_ms)
     return Plan(
         nodes=5,

@@ -1,4 +1,4 @@
-"""The trace of a run as readable lines."""
+"""Formats the trace of a run as readable lines."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from vaultdb.wire.codec import unpack
 
 _RAFT = frozenset(KINDS)
 _WIDTH = 160
-"""Of items whose content is long."""
+"""Long items are truncated to this many characters."""
 
 
 def _readable(entries: Iterable[Entry]) -> list[Entry]:
-    """With the payloads of commands in words: who swaps which value into which key."""
+    """Return the entries with each command payload replaced by a description of its session, key and value."""
     return [
         entry._replace(payload=_commands(entry.payload).encode()) if entry.kind == EntryKind.COMMAND else entry
         for entry in entries
@@ -30,7 +30,7 @@ def _commands(payload: bytes) -> str:
 
 
 def _command(command: list[Any]) -> str:
-    """The seeds of the read path have real proposals in place of swaps."""
+    """Describe a swap, or one of the real proposals that the read-path seeds use instead."""
     return "session {}.{} k{}={}".format(*command) if type(command[0]) is int else str(command)
 
 

@@ -1,4 +1,4 @@
-"""Many seeds on all cores, and what came of it."""
+"""Runs many seeds on all cores, and summarizes the results."""
 
 from __future__ import annotations
 
@@ -27,25 +27,25 @@ _PROGRESS_NS = 10 * NS_PER_S
 _FAILURES_SHOWN = 3
 _SEEDS_AHEAD = 32
 _UNDECIDED_ONE_IN = 1_000
-"""So many histories, of a key and a seed, may be too long for the search that tells whether they are linearizable."""
+"""At most one in this many histories (one per key and seed) may be too long for the linearizability checker."""
 
 
 class Outcome(NamedTuple):
     seed: int
     figures: Counter[str]
     failure: str
-    """Empty when all promises were kept."""
+    """The failure message, or an empty string if the seed passed."""
 
 
 def quiet() -> None:
-    """Nothing of what drivers log is wanted here."""
+    """Silence the drivers' logging."""
     structlog.configure(
         wrapper_class=structlog.make_filtering_bound_logger(logging.CRITICAL), cache_logger_on_first_use=True
     )
 
 
 class SimulationFailed(AssertionError):
-    """Says what broke, how to replay it, and what came before."""
+    """Reports the failure, the command that replays it, and the end of the trace."""
 
     def __init__(self, cluster: Cluster, cause: Exception) -> None:
         trace = "\n".join(rendering.lines(cluster.world.trace)[-TRACE_LINES:])
@@ -57,11 +57,11 @@ class SimulationFailed(AssertionError):
 
 
 def run_seed(seed: int, **options: Any) -> Cluster:
-    """Raises SimulationFailed. `options` are those of Cluster."""
+    """Run one seed, and raise SimulationFailed if it fails. `options` are passed to Cluster."""
     cluster = _cluster_of(seed, **options)
     try:
         cluster.run()
-    except Exception as error:  # whatever a bug in the product raises must name its seed
+    except Exception as error:  # any exception from the product must be reported with its seed
         raise SimulationFailed(cluster, error) from error
     return cluster
 
@@ -78,7 +78,7 @@ def outcome_of(seed: int) -> Outcome:
 
 
 def outcomes(first: int, seeds: int | None, limit_ns: int | None = None) -> Iterator[Outcome]:
-    """On all cores, as they finish; no new seed begins past `limit_ns`."""
+    """Run seeds on all cores, and yield the outcomes as they finish. No seed is started after `limit_ns`."""
     waiting = count(first) if seeds is None else iter(range(first, first + seeds))
     running: set[Future[Outcome]] = set()
     context = multiprocessing.get_context("fork")
@@ -94,8 +94,9 @@ def outcomes(first: int, seeds: int | None, limit_ns: int | None = None) -> Iter
 
 
 def run_many(first: int, seeds: int | None, minutes: float | None) -> CampaignResult:
-    """Run `seeds` seeds, or as many as fit in `minutes`. A run whose histories were too long to be decided is at fault
-    too: it proves too little.
+    """Run `seeds` seeds, or as many as fit in `minutes`.
+
+    The run also fails if too many histories were too long to check, because it then proves too little.
     """
     began_ns = shown_ns = monotonic_ns()
     limit_ns = None if minutes is None else began_ns + int(minutes * 60 * NS_PER_S)

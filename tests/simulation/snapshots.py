@@ -1,4 +1,4 @@
-"""The transfer of snapshots between nodes: a state travels with its InstallSnapshot, apart from all else and slowly."""
+"""Simulates snapshot transfers. The state is sent with its InstallSnapshot, slowly and apart from other messages."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _DUPLICATION = 0.1
 
 
 class Reports(Protocol):
-    """The driver hears how its snapshots fare."""
+    """The driver's callbacks for the outcome of a snapshot."""
 
     def snapshot_made(self, peer: NodeId, index: int) -> None: ...
 
@@ -48,7 +48,7 @@ class TransferEndpoint(Protocol):
 
 
 class Transfers:
-    """All that are in progress. `is_passable` says whether a link lets anything through."""
+    """All snapshot transfers in progress. `is_passable` returns whether a link is open."""
 
     def __init__(
         self, world: World, parties: Mapping[NodeId, TransferEndpoint], is_passable: Callable[[NodeId, NodeId], bool]
@@ -98,13 +98,13 @@ class Transfers:
 
 
 class Snapshots(NoSnapshots):
-    """The driver's `Snapshots` and `SnapshotReceiving`, in one life of its node."""
+    """Implements the driver's `Snapshots` and `SnapshotReceiving` interfaces until the node's next crash."""
 
     def __init__(self, transfers: Transfers, party: TransferEndpoint) -> None:
         self._transfers = transfers
         self._party = party
         self._offered: dict[NodeId, State] = {}
-        """The last for each peer; it may be offered twice in one turn."""
+        """The state last offered to each peer. A peer may get two offers in one loop iteration."""
 
     def install(self, first: int, last: int) -> bool:
         return self._party.install_received(first, last)
@@ -118,7 +118,9 @@ class Snapshots(NoSnapshots):
         return True
 
     def _made(self, peer: NodeId) -> None:
-        """What storage has flushed: the log may not be cut above it until then."""
+        """Offer the flushed state. It is chosen in the next loop iteration, so the log cannot be compacted past it
+        first.
+        """
         self._party.before_turn(lambda: self._offer(peer))
 
     def _offer(self, peer: NodeId) -> None:

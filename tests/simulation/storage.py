@@ -1,7 +1,7 @@
-"""A node's storage process: it applies what the driver streams, at its own pace, and answers.
+"""A model of the storage process, which applies the driver's entries at its own pace and serves reads.
 
-The state machine is a few keys with exactly-once sessions (thesis §6.3): a write swaps a key's value for a new one and
-is answered with the old one; a session remembers its last answer. After a crash it is back where it was flushed.
+The state machine has a few keys, and sessions for exactly-once writes (thesis §6.3). A write replaces a key's value and
+returns the old one, and each session remembers its last result. A crash reverts the state to the last flush.
 """
 
 from __future__ import annotations
@@ -43,11 +43,13 @@ class State:
     index: int = 0
     values: dict[int, int] = field(default_factory=dict)
     sessions: dict[int, tuple[int, int, tuple[int, int]]] = field(default_factory=dict)
-    """session → (sequence, answer, position of its effect)."""
+    """Maps each session to its last sequence number, that request's result, and its log position."""
     clock_ms: int = 0
     """Log time."""
     deadlines: dict[int, int] = field(default_factory=dict)
-    """key → when something about it expires, if the run has ttls. Nobody reads what that is."""
+    """Maps each key to its expiry time, if the run uses TTLs. Expiries are only counted, and do not affect the
+    values.
+    """
     expired: int = 0
 
     def copy(self) -> State:
@@ -62,7 +64,9 @@ class State:
         self.expired += len(due)
 
     def apply(self, position: tuple[int, int], command: Swap) -> tuple[int, tuple[int, int], bool] | None:
-        """(old value, where it took effect, whether it did so now); None for a request older than its session."""
+        """Return (old value, log position of the effect, whether the command is new), or None if the session has moved
+        on.
+        """
         session, sequence, key, value = command
         known = self.sessions.get(session)
         if known is not None and sequence <= known[0]:
@@ -74,7 +78,7 @@ class State:
 
 
 class Storage:
-    """`state` is lost with the process, `flushed` is not. `answered` tells the api; `to_driver` reaches consensus."""
+    """A crash loses `state` but not `flushed`. `answered` sends results to the api, and `to_driver` to consensus."""
 
     def __init__(
         self,
@@ -86,7 +90,7 @@ class Storage:
         answered: Callable[[int, int, int, tuple[int, int]], None],
         ttl_ms: int,
     ) -> None:
-        """`ttl_ms` of everything that is written; 0: nothing expires."""
+        """`ttl_ms` is the TTL of every write, or 0 for no expiry."""
         self.node = node
         self._ttl_ms = ttl_ms
         self._world = world
@@ -100,12 +104,12 @@ class Storage:
         self.instance_id = 0
         self._stream: deque[list[Any]] = deque()
         self._reads: list[tuple[int, int, Callable[[int, int], None]]] = []
-        """(least index, key, to be called with the value and the applied index)."""
+        """The waiting reads, as (minimum index, key, callback). The callback gets the value and the applied index."""
         self._is_working = False
         self.stalled_until_ns = 0
 
     def start(self) -> None:
-        """The process starts from what was flushed, and subscribes."""
+        """Start from the flushed state, and subscribe to the driver's entries."""
         self.life += 1
         self.instance_id = self._world.rng.getrandbits(30)
         self.state = self.flushed.copy()
@@ -115,7 +119,7 @@ class Storage:
         self._report(ipc.SUBSCRIBE)
 
     def send(self, message: bytes) -> bool:
-        """ENTRIES from the driver. False: the queue is full."""
+        """Receive an ENTRIES message from the driver. Return False if the queue is full."""
         if len(self._stream) >= STREAM_MESSAGES_MAX:
             return False
         self._stream.append(unpack(message))
@@ -136,7 +140,7 @@ class Storage:
             self._report(ipc.APPLIED)
 
     def install(self, state: State) -> None:
-        """A received state takes the place of this one, durably, unless this one is as new."""
+        """Durably replace the state with a received snapshot, unless the current state is at least as new."""
         if state.index > self.state.index:
             self.flushed = state.copy()
             self.start()

@@ -1,4 +1,4 @@
-"""The witness knows right from wrong."""
+"""Tests that `Witness` detects a stale read."""
 
 from __future__ import annotations
 

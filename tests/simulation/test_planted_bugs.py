@@ -1,4 +1,4 @@
-"""Each planted bug of `bugs` is found, from a pinned seed on; `python -m tests.simulation --bugs` begins at seed 1."""
+"""The simulation finds each planted bug from its pinned seed. `python -m tests.simulation --bugs` starts at seed 1."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def _quiet() -> Iterator[None]:
 
 @pytest.mark.parametrize("number", range(len(BUGS)), ids=[bug.plant.__name__ for bug in BUGS])
 def test_it_can_be_planted(number: int) -> None:
-    """It replaces code that is there. Planted bug: a method of the product has another name than the plant replaces."""
+    """The code that the bug patches must exist. Planted bug: a patched method has been renamed in the product."""
     with planted(BUGS[number].plant):
         pass
 
@@ -29,7 +29,7 @@ def test_it_can_be_planted(number: int) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("number", range(len(BUGS)), ids=[bug.plant.__name__ for bug in BUGS])
 def test_the_simulation_finds(number: int) -> None:
-    """The pinned seed finds it at once, as long as the code stays as it is; after that it may take more of them."""
+    """The pinned seed finds the bug immediately. After a change to the code, the search may need more seeds."""
     bug = BUGS[number]
     took, what = find(number, bug.pinned, bug.seeds)
     assert took, f"{bug.name}: {what}"

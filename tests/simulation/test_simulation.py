@@ -1,4 +1,4 @@
-"""The simulation over fixed seeds, and its own trustworthiness: it repeats itself, and it does enough."""
+"""Runs the simulation with fixed seeds, and checks that it is deterministic and generates enough activity."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def _quiet() -> Iterator[None]:
 
 @pytest.mark.parametrize(("first", "seeds"), [(1, 16), pytest.param(17, 48, marks=pytest.mark.long)])
 def test_promises_hold_under_faults_and_runs_are_not_idle(first: int, seeds: int) -> None:
-    """All checkers over fixed seeds on all cores; then the averages, for a run with too little load proves nothing."""
+    """Run all checkers on fixed seeds. Then check the average activity, because an idle run proves nothing."""
     failures, figures = [], Counter[str]()
     for outcome in outcomes(first, seeds):
         figures.update(outcome.figures)
@@ -75,7 +75,9 @@ def test_the_real_read_path_is_linearizable_and_prompt(first: int, seeds: int) -
 @pytest.mark.long
 @pytest.mark.sources
 def test_promises_hold_while_leaders_wait_for_more_proposals(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Simulated turns take no time, so leaders do not wait otherwise. Here they wait for two origins, and for long."""
+    """Group commit normally never waits here, because the driver's work takes no simulated time. This test makes it
+    wait for as long as possible, and with as few as two origins.
+    """
     waits, decisions = GroupCommit.waits, Counter[bool]()
 
     def with_slow_turns(self: GroupCommit, *arguments: Any) -> bool:
@@ -93,7 +95,7 @@ def test_promises_hold_while_leaders_wait_for_more_proposals(monkeypatch: pytest
 
 
 def test_every_node_tells_its_status() -> None:
-    """It is part of the message when liveness fails. Planted bug: a simulated log lacks what the status reads of it."""
+    """A liveness failure reports the status. Planted bug: the simulated log lacks an attribute that the status uses."""
     members = [member for member in run_seed(1).members.values() if member.is_up]
     told = [(status["role"], status["last_term"]) for status in (member.driver.status() for member in members)]
     assert told == [(member.raft.role.value, member.log.last_term) for member in members]
@@ -102,7 +104,7 @@ def test_every_node_tells_its_status() -> None:
 
 @pytest.mark.long
 def test_what_is_due_expires_and_no_entry_for_it_breaks_a_promise() -> None:
-    """Everything that is written expires after 300 ms, in all the same trouble (catalogue row 36)."""
+    """Every write expires after 300 ms, under the usual faults (catalogue row 36)."""
     figures = Counter[str]()
     for seed in range(1, 9):
         figures.update(run_seed(seed, ttl_ms=300).figures())
@@ -126,8 +128,8 @@ def test_nothing_is_lost_where_storage_gets_what_is_committed_in_steps() -> None
 def test_a_dead_leader_is_replaced_soon_however_far_apart_the_nodes_are(
     round_trip_ms: float, median_ms: int, worst_ms: int
 ) -> None:
-    """In virtual time. Caught: refused candidates stood again within less than a round trip, and split the votes again
-    and again, for 4 s in the median.
+    """The times are simulated. Guards against a bug in which refused candidates retried within less than a round trip
+    and split the vote repeatedly, for a median of 4 s.
     """
     gaps = gaps_ms("production", round_trip_ms, seed=1, elections=20)
     assert median(gaps) < median_ms
@@ -136,7 +138,7 @@ def test_a_dead_leader_is_replaced_soon_however_far_apart_the_nodes_are(
 
 @pytest.mark.long
 def test_the_same_seed_gives_the_same_trace() -> None:
-    """Byte for byte: without that no failure could be replayed."""
+    """The traces must match byte for byte, or failures could not be replayed."""
 
     def trace(seed: int) -> bytes:
         cluster = Cluster(seed, keep_all=True)
@@ -151,7 +153,7 @@ def test_the_same_seed_gives_the_same_trace() -> None:
 def test_a_run_that_leaves_histories_undecided_fails(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], *, undecided: int
 ) -> None:
-    """Caught: it counted them, said nothing, and ended with 0."""
+    """Guards against a bug in which the runner counted them, but reported nothing and exited with status 0."""
     figures = Counter({"simulated_ns": 1, "keys": 999, "undecided_keys": undecided})
     monkeypatch.setattr(runner, "outcomes", lambda *_: iter([Outcome(1, figures, "")]))
     assert len(runner.run_many(1, 1, None).faults) == undecided
@@ -159,7 +161,7 @@ def test_a_run_that_leaves_histories_undecided_fails(
 
 
 def test_any_exception_of_the_product_names_its_seed(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Caught: a KeyError in the driver ended the whole run, without seed or summary."""
+    """Guards against a bug in which a KeyError in the driver aborted the whole run, without a seed or a summary."""
 
     def broken(_: Liveness) -> None:
         raise KeyError("a bug in the driver")

@@ -1,7 +1,7 @@
-"""Time, chance and memory of one run: an event queue in nanoseconds, one generator of randomness, a trace.
+"""The environment of one run: an event queue in simulated nanoseconds, a random number generator and a trace.
 
-Everything that happens is an event; two events of one instant happen in the order in which they were scheduled. So a
-seed decides all.
+Everything that happens is an event, and simultaneous events run in the order in which they were scheduled. The seed
+therefore determines the whole run.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
 
 TRACE_LINES = 200
 CLOCK_PERMILLE_MIN, CLOCK_PERMILLE_MAX = 900, 1100
-"""How fast a node's clock may run, against the true one."""
+"""The range of a node's clock rate, in thousandths of the true rate."""
 _Event = tuple[int, int, Callable[..., None], tuple[Any, ...]]
 
 
 class World:
-    """`note` keeps what happened unrendered: the last TRACE_LINES of it, or all with `keep_all`."""
+    """`note` records unformatted trace items. Only the last TRACE_LINES are kept, unless `keep_all` is set."""
 
     def __init__(self, seed: int, *, keep_all: bool = False) -> None:
         self.rng = random.Random(seed)
@@ -42,7 +42,7 @@ class World:
         heapq.heappush(self._events, (self.now_ns + delay_ns, self._scheduled, action, arguments))
 
     def run_until(self, end_ns: int, done: Callable[[], bool] | None = None) -> bool:
-        """Let time pass up to `end_ns`. Returns at once, and True, when `done` says so after an event."""
+        """Run events until `end_ns`. Stop early and return True if `done` returns true after an event."""
         events = self._events
         while events and events[0][0] <= end_ns:
             self.now_ns, _, action, arguments = heapq.heappop(events)
@@ -50,28 +50,28 @@ class World:
             action(*arguments)
             if done is not None and done():
                 return True
-        self.now_ns = max(self.now_ns, end_ns)  # an event may itself have let time pass
+        self.now_ns = max(self.now_ns, end_ns)  # an event may itself have advanced the time
         return False
 
     def note(self, what: Any) -> None:
         self.trace.append((self.now_ns, what))
 
-    # Chance.
+    # Randomness.
 
     def chance(self, probability: float) -> bool:
         return probability > 0 and self.rng.random() < probability
 
     def between_ms(self, low_ms: float, high_ms: float) -> int:
-        """A duration in nanoseconds."""
+        """Return a random duration in that range, in nanoseconds."""
         return int((low_ms + (high_ms - low_ms) * self.rng.random()) * NS_PER_MS)
 
     def around_ms(self, mean_ms: float) -> int:
-        """A duration in nanoseconds between almost nothing and twice the mean."""
+        """Return a random duration between 0.1 ms and twice the mean, in nanoseconds."""
         return self.between_ms(0.1, 2 * mean_ms)
 
 
 class NodeClock:
-    """A node's monotonic clock: it starts anywhere and runs at its own rate, in thousandths of the true one."""
+    """A node's monotonic clock, with its own offset and its own rate, given in thousandths of the true rate."""
 
     def __init__(self, world: World, rate_permille: int, offset_ns: int) -> None:
         self._world = world
@@ -82,7 +82,7 @@ class NodeClock:
         return self._offset_ns + self._world.now_ns * self.rate_permille // 1000
 
     def instant_of(self, local_ns: int) -> int:
-        """The true time at which this clock shows at least `local_ns`."""
+        """Return the earliest true time at which this clock reads at least `local_ns`."""
         return -(-(local_ns - self._offset_ns) * 1000 // self.rate_permille)
 
 

@@ -1,4 +1,4 @@
-"""The same calls have the same results on a node in memory and on a real one."""
+"""The same calls return the same results on an in-memory node and on a real one."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Call = tuple[str, Callable[[Client[bytes]], Any]]
 KEYS = st.sampled_from(["a", "a/1", "a/2", "b", "ключ", "lock/l"])
 VALUES = st.sampled_from([b"", b"1", b"-7", b"text", b"\xff\x00", b"9223372036854775807"])
 REVISIONS = st.integers(0, 3)
-"""How long ago a key's value was written, for a condition; 0: just now."""
+"""The amount to subtract from a key's revision in a conditional write. With 0, the condition holds."""
 NUMBERS = st.integers(-5, 5)
 BOUNDS = st.none() | NUMBERS
 PREFIXES = st.sampled_from(["", "a", "a/", "b", "none"])
@@ -101,10 +101,10 @@ def outcome(client: Client[bytes], run: Callable[[Client[bytes]], Any]) -> Any:
 
 @pytest.fixture(scope="module")
 def clients() -> Iterator[tuple[Client[bytes], Client[bytes]]]:
-    """Of two nodes to which the same happens, from their first revision on."""
+    """Clients of an in-memory node and a real node, which receive the same calls from their first revision on."""
     with MemoryNode() as imitation, RealNode() as node:
         real = Client(node.address)
-        know_no_ports(real)  # what an error is about differs a little between HTTP and the native port
+        know_no_ports(real)  # use HTTP, because error details differ slightly on the native port
         yield Client(imitation.address), real
 
 

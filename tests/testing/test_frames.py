@@ -1,4 +1,4 @@
-"""What docs/developing/recipes.md promises of examples/frames.py, on a node in memory."""
+"""Tests examples/frames.py against its description in docs/developing/recipes.md, on an in-memory node."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from vaultdb.errors import BadRequest, Undecided
 from vaultdb.testing import MemoryNode
 
 TIMES = ["2026-01-02T10:31:58.123456789-05:00", "2026-11-01T01:30:00-04:00", "2026-11-01T01:30:00-05:00"]
-"""The last two are an hour apart, although the clocks of New York show the same."""
+"""The last two have the same local time in New York, but are an hour apart."""
 
 
 def made() -> pd.DataFrame:
@@ -55,7 +55,7 @@ def test_numbers_of_other_programs_are_exact(client: Client[str]) -> None:
 
 
 def test_many_rows_go_in_several_requests(client: Client[str]) -> None:
-    """They are more than a request can have."""
+    """The frame has more rows than fit in one request."""
     frame = pd.DataFrame({"n": range(12_345)}, index=[f"n/{n:06}" for n in range(12_345)])
     frames.write(client, frame)
     pd.testing.assert_frame_equal(frames.read(client.scan("n/"), {**frame.dtypes}), frame)
@@ -70,7 +70,7 @@ def test_a_frame_can_be_written_again_after_an_unknown_outcome(client: Client[st
 
 
 def test_nothing_is_written_if_a_key_comes_twice(client: Client[str]) -> None:
-    """The second one is in another request."""
+    """The duplicate key would be sent in a later request."""
     keys = [f"n/{n:06}" for n in range(frames.ROWS)]
     with pytest.raises(ValueError, match="the same key: n/000007"):
         frames.write(client, pd.DataFrame({"n": 1}, index=[*keys, keys[7]]))
@@ -78,7 +78,7 @@ def test_nothing_is_written_if_a_key_comes_twice(client: Client[str]) -> None:
 
 
 def test_an_index_of_numbers_is_refused(client: Client[str]) -> None:
-    """As text they would have another order."""
+    """Converted to strings, the numbers would sort in a different order."""
     with pytest.raises(BadRequest, match="a key is a str, not int: 0"):
         frames.write(client, made().reset_index())
 

@@ -1,4 +1,4 @@
-"""What a test can do to a node in memory. That it behaves like a real one: test_alike.py, and tests/client."""
+"""The test controls of MemoryNode. test_alike.py and tests/client check that it behaves like a real node."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from vaultdb.testing import MemoryNode
 pytest_plugins = ["vaultdb.testing.plugin"]
 
 GIVE_UP_S = 0.5
-"""For calls that fail at any speed."""
+"""The timeout for calls that are expected to fail, however fast the machine is."""
 
 
 def test_time_passes_only_when_the_test_says_so(vault: Client[bytes], vault_node: MemoryNode) -> None:
@@ -44,7 +44,7 @@ def test_a_copy_of_an_event_still_tells_the_cause(vault: Client[bytes], vault_no
 
 
 def test_all_that_is_due_expires_at_once(vault: Client[bytes], vault_node: MemoryNode) -> None:
-    """Planted bug: one entry of the log, which expires only so many."""
+    """Planted bug: `advance` applies only one log entry, which can expire only a limited number of keys."""
     vault.put_many({str(key): b"" for key in range(2 * limits.EXPIRIES_PER_ENTRY + 1)}, ttl_s=1)
     vault_node.advance(1)
     assert not list(vault.scan(limit=1))
@@ -104,7 +104,7 @@ def test_an_unavailable_node_refuses_until_it_is_back(vault: Client[bytes], vaul
     hasty = vault.using(timeout_s=GIVE_UP_S)
     with vault_node.unavailable():
         with pytest.raises(Unavailable):
-            hasty.get("a", read="stale")  # on the connection that is there, which ends with the answer
+            hasty.get("a", read="stale")  # this uses the existing connection, which is closed after the response
         with pytest.raises(Unavailable, match="the test"):
             hasty.put("a", b"2")
         waiting = threading.Thread(target=vault.increment, args=("a",))
@@ -130,17 +130,17 @@ def test_a_closed_node_says_so(vault: Client[bytes], vault_node: MemoryNode) -> 
 
 
 def test_a_node_can_be_closed_while_clients_connect() -> None:
-    """Planted bug: a connection that is still being accepted when the event loop is closed."""
+    """Planted bug: the event loop is closed while a connection is still being accepted."""
     for _ in range(20):
         with MemoryNode() as node:
             client = Client(node.address)
             client.put("a", b"")
-            mirror = client.mirror()  # whose thread begins to watch now
+            mirror = client.mirror()  # its thread starts connecting now
         mirror.close()
 
 
 def test_another_process_is_told_why_it_cannot_connect(vault: Client[bytes]) -> None:
-    """Planted bug: its name is looked up."""
+    """Planted bug: the client looks up the in-memory node's address as a host name."""
     program = f"import pickle; pickle.loads({pickle.dumps(vault.using(timeout_s=1))!r}).get('a')"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert "in another process" in done.stderr
@@ -171,8 +171,8 @@ os._exit(0)
 
 
 def test_a_fork_never_waits_for_the_threads_of_its_parent() -> None:
-    """The fork collects garbage, uses the node and leaves the `with`. Planted bugs: a closed node leaves its
-    database to the garbage collector; `advance` or `close` waits for the node's thread.
+    """The child process collects garbage, uses the node and leaves the `with` block. Planted bugs: a closed node leaves
+    its database to the garbage collector; `advance` or `close` waits for the node's thread.
     """
     done = subprocess.run([sys.executable, "-c", FORKS], stdout=subprocess.PIPE, text=True, check=True)
     assert done.stdout.splitlines() == ["True", "True", "0 b'1'"]

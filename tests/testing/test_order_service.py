@@ -1,4 +1,4 @@
-"""One order service, made of the examples: it is tested on a node in memory, and then runs unchanged on five nodes."""
+"""Tests an order service built from the examples, first on an in-memory node and then unchanged on five real nodes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ WORKERS = 3
 
 
 def serve(client: Client[str], exchange: Exchange, orders: Sequence[Order], worker: str) -> None:
-    """The service. It has no code for retries. Any number of workers get the same orders."""
+    """Run one worker of the service, which has no retry logic. Several workers may be given the same orders."""
     book, positions = OrderBook(client), Positions(client, "desk", limit=1_000_000)
     for order in orders:
         book.place(order)
@@ -31,7 +31,7 @@ def serve(client: Client[str], exchange: Exchange, orders: Sequence[Order], work
 
 
 def trade_and_audit(nodes: str | list[str], batches: int, between: Callable[[], None] = lambda: None) -> None:
-    """`between` is called while the workers are busy with each batch of orders."""
+    """Process batches of orders and audit the positions. `between` is called while the workers process each batch."""
     exchange, placed = Exchange(), list[Order]()
     numbers = itertools.count()
     with Client(nodes, codec=TEXT, timeout_s=120) as client, ThreadPoolExecutor(WORKERS) as pool:
@@ -48,7 +48,7 @@ def trade_and_audit(nodes: str | list[str], batches: int, between: Callable[[], 
             assert closes[-1].positions == closes[-1].fills == bought
         assert sorted(exchange.received) == sorted(order.id for order in placed)
         assert {OrderBook(client).read(order.id)[0].state for order in placed} == {State.FILLED}
-        for close in closes:  # what did the book show then?
+        for close in closes:  # read the positions as they were at each audit
             then = client.at(close.revision).scan("account/desk/position/")
             assert {entry.key.rpartition("/")[2]: int(entry.value or 0) for entry in then} == close.positions
 

@@ -1,4 +1,6 @@
-"""The fixtures for pytest, as users have them. tests/packaging/test_distributions.py has pytest find them by itself."""
+"""Tests the pytest fixtures as users run them. tests/packaging/test_distributions.py checks that pytest discovers
+them.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,9 @@ _PYTEST = (sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p",
 
 
 def outcome_of(directory: Path, *arguments: str) -> str:
-    """What pytest says at its end. The directory is no part of this project, so neither are its settings."""
+    """Run pytest in `directory` and return its output. The directory is outside the project, so its settings do not
+    apply.
+    """
     done = subprocess.run([*_PYTEST, *arguments], cwd=directory, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
@@ -66,7 +70,9 @@ def test_tests_without_it_load_only_the_fixtures(tmp_path: Path) -> None:
 
 
 def test_programs_that_have_loaded_vaultdb_can_run_pytest(tmp_path: Path) -> None:
-    """It would warn that it cannot rewrite the assertions of an installed plugin's package."""
+    """Guards against pytest's warning that it cannot rewrite assertions in a plugin package that is already
+    imported.
+    """
     installed = tmp_path / "vaultdb-1.dist-info"
     installed.mkdir()
     (installed / "METADATA").write_text("Metadata-Version: 2.1\nName: vaultdb\nVersion: 1\n")

@@ -1,4 +1,4 @@
-"""Retention rules and purges, as programs see them."""
+"""Tests retention rules and purges through the Python client."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_rules_are_set_listed_and_removed(client: Client[bytes]) -> None:
 
 
 def test_a_removal_whose_answer_was_lost_succeeds(client: Client[bytes], monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted bug: the second try raises NotFound."""
+    """Planted bug: the retry raises NotFound."""
     client.set_retention("risk/")
     ask, lost = BlockingConnection.request, list[object]()
 
@@ -85,7 +85,7 @@ def test_a_quiet_key_keeps_its_past_beside_a_loud_one(client: Client[bytes]) -> 
 
 @pytest.mark.parametrize("is_kept", [True, False])
 def test_a_secret_is_erased_from_the_past(client: Client[bytes], is_kept: bool) -> None:
-    """Planted bug: the api goes on to tell what it has read before."""
+    """Planted bug: the api keeps serving the changes that it read before the purge."""
     if is_kept:
         client.set_retention("config/")
         be_loud(client)
@@ -166,8 +166,8 @@ def test_a_purge_is_recorded_and_other_times_stay_readable(
 
 
 def test_reads_by_time_are_exact_beyond_the_shared_history(node: MemoryNode, client: Client[bytes]) -> None:
-    """Only one revision a second has a stored time there. Planted bugs: the last revision of that second is taken;
-    the revision that is right for the first key of `get_many` is used for the others.
+    """Beyond the event history, only one revision per second has a stored time. Planted bugs: the last revision of that
+    second is used; the revision found for the first key of `get_many` is reused for the other keys.
     """
     client.set_retention("risk/")
     keys = ["risk/A", "risk/B", "risk/C"]

@@ -1,4 +1,4 @@
-"""What docs/developing/recipes.md promises of examples/time_series.py, on a node in memory."""
+"""Tests examples/time_series.py against its description in docs/developing/recipes.md, on an in-memory node."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from vaultdb import Client
 
 MINUTE_MS = 60_000
 BEGIN_MS = 1_700_000_040_000
-"""A full minute."""
+"""This time is exactly at the start of a minute."""
 
 
 def put(client: Client[str], trades: dict[int, str], symbol: str = "AAPL") -> None:
@@ -24,7 +24,7 @@ def bar(minute: int, *prices: str) -> Bar:
 
 
 def test_bars_of_minutes(client: Client[str]) -> None:
-    """Numbers are compared as such, although 99.5 is behind 100.1 as text."""
+    """Prices are compared as numbers, although 99.5 sorts after 100.1 as a string."""
     put(client, {-1: "1", 0: "100.1", 10: "101.25", 20: "99.5", MINUTE_MS - 1: "100.30"})
     put(client, {3 * MINUTE_MS: "0.1", 3 * MINUTE_MS + 1: "0.2", 4 * MINUTE_MS: "1000"})
     put(client, {0: "7", 5: "8"}, "AAPL.L")
@@ -36,7 +36,7 @@ def test_bars_of_minutes(client: Client[str]) -> None:
 
 
 def test_no_more_trades_are_read_than_the_bars_need(client: Client[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    """They would not fit in memory together."""
+    """Trades are read lazily, because a real series might not fit in memory."""
     put(client, {number * 1_000: "1" for number in range(600)})
     read, scan = count(), client.scan
     monkeypatch.setattr(client, "scan", lambda **span: (trade for trade, _ in zip(scan(**span), read, strict=False)))

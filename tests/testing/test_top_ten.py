@@ -1,4 +1,4 @@
-"""What docs/developing/recipes.md promises of examples/top_ten.py, on a node in memory."""
+"""Tests examples/top_ten.py against its description in docs/developing/recipes.md, on an in-memory node."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_a_number_that_would_not_sort_is_refused(client: Client[str], number: in
 
 
 def test_many_writers_lose_nothing_and_readers_see_each_name_once(client: Client[str]) -> None:
-    """Each trade is reported by two writers."""
+    """Each trade is reported by all four writers, and must be counted once."""
     generator = random.Random(1)
     trades = [(generator.choice(["AAPL", "MSFT", "XOM"]), generator.randrange(-50, 500)) for _ in range(60)]
 

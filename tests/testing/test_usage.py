@@ -1,4 +1,4 @@
-"""Space by prefix, as programs see it."""
+"""Tests the reports of space usage by prefix, through the Python client and the command line."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def get(client: Client[str], **query: Any) -> Any:
 
 @pytest.fixture
 def large(client: Client[str], monkeypatch: pytest.MonkeyPatch) -> Client[str]:
-    """A store of 20,000 keys, with limits that make this a large one."""
+    """A store of 20,000 keys, with the limits lowered so that it counts as large."""
     monkeypatch.setattr(usage, "_EXACT_WORK", 500)
     monkeypatch.setattr(usage, "_WORK_MAX", 1_500)
     monkeypatch.setattr(key_count, "SAMPLE_MAX", 8_000)

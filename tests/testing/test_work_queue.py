@@ -1,4 +1,4 @@
-"""What docs/developing/recipes.md promises of examples/work_queue.py, on a node in memory."""
+"""Tests examples/work_queue.py against its description in docs/developing/recipes.md, on an in-memory node."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ JOBS = [f"{number:02}" for number in range(20)]
 
 
 class Stopped(Exception):
-    """Ends a worker."""
+    """Raised by a job to stop its worker."""
 
 
 def client_of(node: MemoryNode) -> Client[str]:
@@ -26,7 +26,7 @@ def client_of(node: MemoryNode) -> Client[str]:
 
 
 def test_each_job_is_done_by_one_worker(node: MemoryNode) -> None:
-    """Some are added before there are workers, and some while they wait."""
+    """Some jobs are added before the workers start, and others while the workers are waiting."""
     client = client_of(node)
     done: list[tuple[str, str]] = []
 
@@ -49,7 +49,7 @@ def test_each_job_is_done_by_one_worker(node: MemoryNode) -> None:
         work_queue.add(client, "q", name, f"text {name}")
     wait_until(lambda: not list(client.scan("queue/")), "all jobs are done")
     assert sorted(done) == [(name, f"text {name}") for name in JOBS]
-    work_queue.add(client, "q", "end", "")  # it ends one worker, and returns to the queue for the next
+    work_queue.add(client, "q", "end", "")  # this job stops one worker, then returns to the queue for the next
     for worker in workers:
         worker.join(PATIENCE_S)
         assert not worker.is_alive()
@@ -57,7 +57,7 @@ def test_each_job_is_done_by_one_worker(node: MemoryNode) -> None:
 
 
 def test_the_job_of_a_dead_worker_goes_to_another(node: MemoryNode) -> None:
-    """And the dead one, should it come back, neither removes the job nor the other's claim."""
+    """If the first worker resumes, it must remove neither the job nor the second worker's claim."""
     client = client_of(node)
     work_queue.add(client, "q", "report", "")
     began, goes_on = threading.Event(), threading.Event()
@@ -87,7 +87,7 @@ def test_the_job_of_a_dead_worker_goes_to_another(node: MemoryNode) -> None:
 
 
 def test_a_job_that_was_done_and_added_again_is_another_job(node: MemoryNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Even for a worker that has read the first one, and is late to claim it."""
+    """This holds even for a worker that read the old job and is late in claiming it."""
     ann, bob = client_of(node), client_of(node)
     done: list[str] = []
 
@@ -110,14 +110,14 @@ def test_a_job_that_was_done_and_added_again_is_another_job(node: MemoryNode, mo
 
 
 def test_a_worker_without_a_job_writes_nothing(node: MemoryNode) -> None:
-    """Else each look at a long queue would cost one write for every job that somebody is doing."""
+    """Otherwise, each poll of a long queue would cost one write for every job in progress."""
     client = client_of(node)
     work_queue.add(client, "q", "report", "")
 
     with client.lease(600) as lease:
 
         def look(_name: str, _text: str) -> None:
-            node.lose_next_write(done=False)  # which would raise Undecided
+            node.lose_next_write(done=False)  # any write would now raise Undecided
             assert not work_queue.do_next(client, "q", "bob", lambda *_: None, lease)
             with pytest.raises(Undecided):
                 client.put("a", "")

@@ -1,8 +1,8 @@
-"""Bugs of real systems, planted into the real code. The simulation must find each.
+"""Bugs known from real systems, which are planted in the real code. The simulation must find each of them.
 
-A checker that finds none of them proves nothing when it finds nothing. Each names its rows of the catalogue of
-failures, in how many seeds it must be found, and what the failure must say. Test-only: nothing of the product knows of
-them.
+This shows that the checkers are able to fail. Each bug lists its rows in the catalogue of failures, the number of seeds
+within which it must be found, and the expected failure message. The bugs are patched in at run time, so the production
+code contains no hooks for them.
 """
 
 from tests.simulation.bugs import lease_rules, log, log_time, members, proposals, read_leases, read_path, reads

@@ -15,7 +15,7 @@ from tests.simulation.runner import SimulationFailed, quiet, run_seed
 
 
 def find(number: int, first: int, seeds: int) -> tuple[int, str]:
-    """(how many seeds it took to find BUGS[number], the failure's first line); (0, the reason) if it was not found."""
+    """Search for BUGS[number]. Return the number of seeds needed and the failure's first line, or 0 and the reason."""
     sought = BUGS[number]
     first += sought.first
     others: list[str] = []
@@ -34,8 +34,10 @@ def find(number: int, first: int, seeds: int) -> tuple[int, str]:
 
 
 def find_all(pattern: str = "", first: int = 1, *, from_pinned: bool = False) -> CampaignResult:
-    """Print after how many seeds from `first` on, or from its pinned one, each is found. A fault: not found, or with
-    another symptom.
+    """Search for each bug that matches `pattern`, and print how many seeds it took.
+
+    The search starts at `first`, or at the bug's pinned seed. A bug that is not found with its expected symptom is
+    reported as a fault.
     """
     numbers = [number for number, sought in enumerate(BUGS) if re.search(pattern, sought.name)]
     missed: list[str] = []

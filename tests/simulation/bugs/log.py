@@ -1,4 +1,4 @@
-"""Log, votes and commits: what holds a term and an entry in place."""
+"""Planted bugs in log replication, voting and commits."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def late_completions_vouch_for_replaced_entries(patches: Patches) -> None:
 
 @bug(4, seeds=100, pinned=14, symptom=LOST + "|has term|moved its commit")
 def heartbeats_commit_an_unmatched_tail(patches: Patches) -> None:
-    """The leader sends its whole commit index, and the follower believes it."""
+    """The leader sends its full commit index, and the follower accepts it unchecked."""
 
     def heartbeats(self: Replication, read_round: int, lease_from_us: int) -> list[Heartbeat]:
         commit = self._log.commit_index
@@ -159,7 +159,7 @@ def a_refusal_counts_as_a_vote(patches: Patches) -> None:
 
 @bug(15, 16, seeds=100, pinned=2, symptom=DEAD)
 def nobody_stands_after_losing_an_election(patches: Patches) -> None:
-    """The timer fires once in a life."""
+    """The election timer fires only once after each start."""
     original = ElectionTimer.tick
 
     def tick(self: ElectionTimer) -> bool:

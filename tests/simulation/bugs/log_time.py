@@ -1,4 +1,4 @@
-"""Log time: what entries are stamped with."""
+"""Planted bugs in log time, the timestamps that the leader puts in entries."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def stamps_are_the_leaders_wall_clock(patches: Patches) -> None:
 
 @bug(36, seeds=200, symptom=EARLY)
 def log_time_counts_from_what_storage_reports(patches: Patches) -> None:
-    """An entry that is in the log and not applied yet took longer to arrive than the one before it."""
+    """Log time ignores entries that are appended but not yet applied, which may have arrived with a longer delay."""
     original = LogTime.appended
 
     def appended(self: LogTime, entries: Sequence[Entry], leader_term: int, now_ns: int) -> None:
@@ -39,7 +39,7 @@ def log_time_counts_from_what_storage_reports(patches: Patches) -> None:
 
 @bug(36, seeds=200, symptom=EARLY)
 def log_time_is_only_ever_set_forward(patches: Patches) -> None:
-    """The stamp of an entry that was cut off again counts for more than those that took its place."""
+    """The timestamp of a truncated entry overrides those of the entries that replaced it."""
     original = LogTime._begin
 
     def begin(self: LogTime, clock_ms: int, now_ns: int) -> None:

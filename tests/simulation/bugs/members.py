@@ -1,4 +1,4 @@
-"""Membership and snapshots."""
+"""Planted bugs in membership changes and snapshots."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def two_voters_change_without_a_joint_membership(patches: Patches) -> None:
 
 @bug(20, seeds=2000, pinned=143, symptom=TWO_LEADERS + "|" + LOST, needs=voters_change)
 def a_change_begins_before_the_terms_first_commit(patches: Patches) -> None:
-    """The bug of the thesis' single-server changes."""
+    """This is the known bug in the single-server membership changes of the Raft thesis."""
 
     def check_may_begin(_log: RaftLog, _replication: Replication) -> None:
         pass
@@ -124,7 +124,7 @@ def a_late_snapshot_takes_the_commit_back(patches: Patches) -> None:
 
 @bug(27, seeds=1500, pinned=113, symptom="takes .* for durable|" + LOST)
 def a_snapshot_confirms_a_conflicting_log(patches: Patches) -> None:
-    """A follower believes that its log holds an index, whatever the term there."""
+    """A follower assumes that its log matches the snapshot if it has an entry at that index, whatever its term."""
     original = Protocol.on_install_snapshot
 
     def on_install_snapshot(self: Protocol, message: InstallSnapshot) -> None:

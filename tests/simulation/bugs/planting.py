@@ -1,4 +1,4 @@
-"""How bugs are planted into the real code, and taken out again."""
+"""Patches bugs into the real code, and removes them again."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from tests.simulation.plan import Plan
 from vaultdb.raft.state import Role
 
 FOLLOWERS = (Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE)
-"""The roles that listen to a leader."""
+"""The roles that accept messages from a leader."""
 
-# Symptoms that several bugs have: parts of what the checkers say.
+# Symptoms that several bugs share, as regular expressions for the checkers' messages.
 STALE = r"was committed when it was asked|stale:|not linearizable"
 LOST = r"without the committed|committed at|is durable on|where term|below the commit index|applied b|has term"
 TWO_LEADERS = r"has two leaders|wrote \d+/\d+ as"
-"""In one term. What the second one writes may show before that it leads."""
+"""Two leaders in one term. The second leader's entries may be detected before its leadership is."""
 TWICE = r"and again at"
 DEAD = r"within \d+ ms after healing"
 
 
 class Patches:
-    """Attributes and items replaced until `undo`."""
+    """Replaces attributes and dictionary items until `undo` is called."""
 
     def __init__(self) -> None:
         self._undo: list[Callable[[], None]] = []
@@ -60,15 +60,15 @@ class Bug(NamedTuple):
     plant: Plant
     rows: tuple[int, ...]
     seeds: int
-    """It must be found in one of the seeds 1, 2, ... up to this."""
+    """The bug must be found within this many seeds, starting at 1."""
     pinned: int
-    """Where to begin so as to find it quickly; a change of the code may move it."""
+    """A starting seed that finds the bug quickly. It may need updating when the code changes."""
     symptom: str
     """A regular expression that the failure's first line must contain."""
     needs: Callable[[Plan], bool]
-    """Which seeds can show it at all: the others count, but need not be run."""
+    """Selects the plans that can expose the bug. Other seeds are skipped, but still count towards `seeds`."""
     first: int
-    """All seeds, including `pinned`, are counted from this one."""
+    """An offset that is added to all seeds, including `pinned`."""
 
     @property
     def name(self) -> str:
@@ -87,7 +87,7 @@ def leases(plan: Plan) -> bool:
 
 
 def voters_change(plan: Plan) -> bool:
-    """Where disks are lost only learners come, and the lost go."""
+    """Select plans that change voters. Those that lose disks only add learners and remove the lost nodes."""
     return not plan.loses_disks
 
 
@@ -98,7 +98,7 @@ def lost_disks(plan: Plan) -> bool:
 def bug(
     *rows: int, seeds: int, symptom: str, pinned: int = 1, needs: Callable[[Plan], bool] = _nothing, first: int = 0
 ) -> Callable[[Plant], Plant]:
-    """Registers what plants it. See Bug."""
+    """Register the decorated function in BUGS. See Bug for the parameters."""
 
     def register(plant: Plant) -> Plant:
         BUGS.append(Bug(plant, rows, seeds, pinned, symptom, needs, first))

@@ -1,4 +1,4 @@
-"""The driver: every proposal once, and no refusal that is not true."""
+"""Planted bugs in the driver, which must commit each proposal at most once, and never after rejecting it."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def a_forwarded_proposal_is_taken_in_another_term(patches: Patches) -> None:
 
 @bug(35, seeds=100, pinned=3, symptom=TWICE)
 def a_new_leader_seals_the_fate_of_what_was_sent_before(patches: Patches) -> None:
-    """Sent again as soon as there is another leader, not when that leader's term has a commit here."""
+    """Proposals are resent as soon as the leader changes, before this node has seen a commit in the new term."""
     original = ProposalRouter.leadership_changed
 
     def leadership_changed(self: ProposalRouter) -> None:

@@ -128,7 +128,7 @@ def a_new_lease_has_no_floor(patches: Patches) -> None:
 
 @lease_bug()
 def a_holder_trusts_entries_of_an_earlier_leader(patches: Patches) -> None:
-    """It marks what its log holds up to the index of a grant, although the leader's entries there may differ."""
+    """The holder marks its own log up to a grant's index, although the new leader's entries there may differ."""
     original = Protocol.take_lease
 
     def take_lease(self):

@@ -1,4 +1,4 @@
-"""The read path of a lease holder: bugs of the api, the write sets and the cache, which need the real code of all."""
+"""Planted bugs in a lease holder's api, write sets and cache. Only the seeds that run their real code find them."""
 
 from __future__ import annotations
 

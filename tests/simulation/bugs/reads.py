@@ -1,4 +1,4 @@
-"""Reads: read indexes, leases, promises, and the handing over of leadership."""
+"""Planted bugs in read indices, leader leases, promises and leadership transfer."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def a_lease_counts_ticks_that_stall(patches: Patches) -> None:
 
 @bug(12, seeds=200, pinned=27, symptom=STALE, needs=leases)
 def a_lease_counts_from_before_the_turn(patches: Patches) -> None:
-    """The clock was read before what the turn answers had arrived."""
+    """The lease is checked against a time that was read before the loop iteration's requests had arrived."""
     original = Driver.run_once
 
     def turn(self: Driver, now_ns: int, wall_ms: int, _boot_ns: int) -> None:
@@ -103,7 +103,7 @@ def a_lease_counts_from_before_the_turn(patches: Patches) -> None:
 
 @bug(12, seeds=1000, pinned=581, symptom=STALE, needs=leases)
 def a_promise_counts_time_before_it_was_asked_for(patches: Patches) -> None:
-    """Ticks are passed after what arrived meanwhile."""
+    """Elapsed ticks are applied after the incoming messages, so they shorten a promise that was just made."""
     original = Driver.run_once
     passed: dict[Driver, int] = {}
 
@@ -130,7 +130,7 @@ def a_lease_is_longer_than_the_promise(patches: Patches) -> None:
 
 @bug(12, seeds=1000, pinned=157, symptom=STALE, needs=leases)
 def a_lease_lasts_as_the_leaders_settings_say(patches: Patches) -> None:
-    """And not those of the nodes that promised: they differ while they are being changed."""
+    """The leader ignores the settings of the nodes that made the promises, which differ during a rolling change."""
     original, original_answered = Protocol.on_heartbeat, Protocol.on_heartbeat_response
 
     def on_heartbeat(self: Protocol, heartbeat: Heartbeat) -> None:

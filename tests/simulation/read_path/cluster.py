@@ -31,7 +31,9 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, NS_PER_US
 _PLAN = replace(undisturbed(0.4), sync_ms=(0.1, 0.5), turn_ms=(0.02, 0.1), flush_ms=30.0, cut_ms=1e12)
 _FAST_APPLY_MS = (0.1, 0.3)
 _AFTER_COMMIT_NS = 3 * NS_PER_MS
-"""Without faults, a read ends this soon after the commit that it waits for. A lazy notice of a commit takes 5 ms."""
+"""Without faults, a read must finish this soon after the commit that it waits for. A delayed commit notification takes
+5 ms.
+"""
 _RELEASED_EVERY = 8
 """In one of this many seeds, the cluster uses the formats of the first release."""
 

@@ -40,7 +40,7 @@ _INSTRUCTIONS_MAX = 150
 
 
 class Timing(NamedTuple):
-    """The duration of a read of keys. `index` is that of the node's lease when the read began, or None."""
+    """The timing of one read. `index` is the read index of the node's lease when the read began, or None."""
 
     node: int
     index: int | None
@@ -57,7 +57,7 @@ class Load:
         self._values = (b"%d" % number for number in count(1_000))
         self._is_interrupted = False
         self.pending: set[asyncio.Task[None]] = set()
-        """The reads that have not ended."""
+        """The reads in progress."""
         self.timings: list[Timing] = []
         self.counts = Counter[str]()
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 _LOCAL_S = 0.000_1
 """The latency of a message to the api."""
 _SETTINGS = ApiSettings(request_timeout_ms=30_000)
-"""The timeout is so long that it never ends a read which would wait forever."""
+"""The timeout is long enough that it cannot hide a read that would otherwise hang."""
 
 
 class Link:
@@ -105,7 +105,7 @@ class MachineStorage:
         self._flushed = self._database.copy()
 
     def send(self, message: bytes) -> bool:
-        """Take ENTRIES from the driver."""
+        """Receive an ENTRIES message from the driver."""
         _, life, _, payloads = unpack(message)
         if life == self.life:
             if not self._entries:
