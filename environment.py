@@ -1,15 +1,15 @@
-"""The project's virtual environment, `.venv`: made and brought up to date here, for the Makefile and for launcher.py.
+"""Creates and updates the project's virtual environment, `.venv`, for the Makefile and for launcher.py.
 
-    python environment.py run     the packages of requirements.lock; .venv/run.stamp tells that they are there
-    python environment.py dev     those of requirements-dev.lock, for tests and checks; .venv/dev.stamp
-    python environment.py fuzz    that of requirements-fuzz.lock, for tests/fuzzing; .venv/fuzz.stamp
+    python environment.py run     installs requirements.lock, and records that in .venv/run.stamp
+    python environment.py dev     installs requirements-dev.lock, for tests and checks (.venv/dev.stamp)
+    python environment.py fuzz    installs requirements-fuzz.lock, for tests/fuzzing (.venv/fuzz.stamp)
 
 The launcher installs the hash-pinned packages if they are missing, and updates them when requirements.lock changes. If
 the machine is offline, it falls back on the installed packages. It recreates a broken `.venv`, but never modifies one
 that is a symbolic link or belongs to another user.
 
-A stamp that is older than what it depends on is out of date, as make sees it. This file needs no package, and
-Python 3.6 can read it and say that it is too old.
+As in make, a stamp is out of date if it is older than its dependencies. This file uses only the standard library, and
+must remain valid in Python 3.6 so that it can report that the interpreter is too old.
 """
 
 import contextlib
@@ -30,18 +30,19 @@ PROJECT = Path(__file__).resolve().parent
 DIRECTORY = PROJECT / ".venv"
 PYTHON = DIRECTORY / "bin" / "python"
 UNFINISHED = Path(f"{DIRECTORY.resolve()}.unfinished")
-"""There while the environment is being changed. One that was left so is made anew: nobody knows what is in it. But
-if it still looks as this file says, pip was only fetching packages, and had changed none.
+"""A marker file that exists while the environment is being changed. If it is left behind, the environment is in an
+unknown state and is recreated. However, if the file still matches `_looks()`, pip was interrupted while downloading and
+has changed nothing.
 """
 STAMPS = {
     "run": (DIRECTORY / "run.stamp", PROJECT / "requirements.lock"),
     "dev": (DIRECTORY / "dev.stamp", PROJECT / "requirements-dev.lock", DIRECTORY / "run.stamp"),
     "fuzz": (DIRECTORY / "fuzz.stamp", PROJECT / "requirements-fuzz.lock", DIRECTORY / "dev.stamp"),
 }
-"""Each with what it depends on, the list of packages first."""
+"""The stamp of each part, followed by its dependencies, of which the lock file comes first."""
 
 COMMAND = DIRECTORY / "bin" / "vaultdb"
-"""launcher.py under the name that the documentation and all messages have for it."""
+"""A wrapper for launcher.py, under the name that the documentation and all messages use."""
 _COMMAND = f"""#!/bin/sh
 '''exec' "{PYTHON}" "$0" "$@"
 ' '''
@@ -53,19 +54,21 @@ with open(__file__, encoding="utf-8") as launcher:
     exec(compile(launcher.read(), __file__, "exec"))
 """
 _MODULES = "vaultdb-checkout.pth"
-"""With it programs in any directory can import vaultdb. It names the project as seen from itself."""
+"""A path file that lets programs in any directory import vaultdb. It contains the relative path to the project."""
 
 _IS_USABLE = f"import pip, sys; sys.exit(sys.prefix == sys.base_prefix or sys.version_info < {PYTHON_MIN})"
 _WHAT_IS_MISSING = f"import sys; sys.path.insert(0, {str(PROJECT)!r}); import environment; environment.tell_missing()"
 _NO_NETWORK = "connection broken by"
 _REASON = re.compile(r"\[Errno -?\d+\] ([\w ]+)|(timed out)")
 _KEPT = "VAULTDB_KEPT_BY"
-"""Of the process environment: the pid of a process that could not bring the packages up to date, and goes on."""
+"""The environment variable that holds the pid of a process that continues without having updated the packages."""
 
 
 def enter() -> None:
-    """Return in a Python that has the packages. Any other is replaced, with the same arguments, by that of the
-    project's environment, which is made or brought up to date first.
+    """Ensure that the program runs in a Python that has the required packages.
+
+    If this one does not, create or update the project's environment, and re-execute the program there with the same
+    arguments.
     """
     if os.environ.pop(_KEPT, None) == str(os.getpid()):
         return
@@ -78,7 +81,7 @@ def enter() -> None:
     if inside or is_due or not _is_there():
         is_changed = prepare("run")
         importlib.invalidate_caches()
-        if inside and (has_packages() or not is_changed):  # or else the imports will tell what is missing
+        if inside and (has_packages() or not is_changed):  # if packages are still missing, the imports fail
             return
         if not is_changed:
             os.environ[_KEPT] = str(os.getpid())
@@ -86,20 +89,20 @@ def enter() -> None:
 
 
 def _go_on_inside() -> NoReturn:
-    """Run this program again, in the environment's Python: the same process, arguments, terminal and signals."""
+    """Re-execute this program in the environment's Python, keeping its pid, arguments, terminal and signals."""
     if _is_ours():
-        with contextlib.suppress(OSError):  # it can do without
+        with contextlib.suppress(OSError):  # the program also runs without these files
             _introduce()
     os.execv(str(PYTHON), [str(PYTHON), *sys.argv])
 
 
 def _is_inside() -> bool:
-    """Whether this Python is the environment's."""
+    """Return whether this is the environment's Python."""
     return Path(sys.executable).parent.resolve() == PYTHON.parent.resolve()
 
 
 def _is_of_this_python() -> bool:
-    """Whether this Python looks for packages in the environment, and they were installed for its version."""
+    """Return whether this Python uses the environment's packages, and they were installed for its version."""
     place = f"lib/python{sys.version_info[0]}.{sys.version_info[1]}/site-packages"
     return Path(sys.prefix).resolve() == DIRECTORY.resolve() and (DIRECTORY / place / _MODULES).exists()
 
@@ -109,17 +112,17 @@ def _is_there() -> bool:
 
 
 def has_packages() -> bool:
-    """Whether this Python has what pyproject.toml asks for."""
+    """Return whether this Python meets the requirements in pyproject.toml."""
     return sys.version_info >= PYTHON_MIN and not _missing()
 
 
 def tell_missing() -> None:
-    """To the process that has started this Python."""
+    """Print the unmet requirements, for the parent process to read."""
     print(*_missing(), sep="\n")
 
 
 def _missing() -> "list[str]":
-    """Packages that pyproject.toml asks for and this Python lacks, or has in another version."""
+    """Return the requirements in pyproject.toml whose package is missing or has an unsuitable version."""
     import tomllib
     from importlib import metadata
 
@@ -142,14 +145,16 @@ def _numbers(version: str) -> "tuple[int, ...]":
 
 
 def _is_ours() -> bool:
-    """Whether a start may change the environment: not that of another user, or of another checkout, to which a link
-    leads.
+    """Return whether the launcher may modify the environment. It may not if the environment belongs to another user or
+    is a link to that of another checkout.
     """
     return os.access(str(DIRECTORY), os.W_OK) and not DIRECTORY.is_symlink()
 
 
 def _is_outdated() -> bool:
-    """Whether the packages have changed since they were installed. Who installed them by hand left no stamp."""
+    """Return whether the lock file has changed since the installation. A manual installation has no stamp, so it is
+    never outdated.
+    """
     return STAMPS["run"][0].exists() and not _is_current("run")
 
 
@@ -159,10 +164,10 @@ def _is_current(part: str) -> bool:
 
 
 def prepare(part: str) -> bool:
-    """Make the environment or bring it up to date, and say so; False when nothing was to be done, or when the network
-    is not there and the packages that are can run the program.
+    """Create or update the environment, and print progress messages.
 
-    Ends the process with one sentence when that is not possible.
+    Return False if it was up to date, or if the network is unavailable and the installed packages are sufficient. On
+    failure, exit with a one-line error message.
     """
     if sys.version_info < PYTHON_MIN:
         if _is_there() and not _is_inside():
@@ -190,7 +195,9 @@ def prepare(part: str) -> bool:
 
 @contextlib.contextmanager
 def _alone() -> "Iterator[None]":
-    """One process at a time changes the environment. Its children have the lock too, and keep it if they outlive it."""
+    """Lock the environment, so that only one process changes it at a time. Child processes inherit the lock, and keep
+    it if they outlive this process.
+    """
     lock = os.open(str(UNFINISHED.parent), os.O_RDONLY)
     os.set_inheritable(lock, True)
     try:
@@ -211,13 +218,13 @@ def _is_half_changed() -> bool:
 
 
 def _looks() -> str:
-    """Something else once pip has installed or removed a package, or begun to."""
+    """Return a fingerprint that changes as soon as pip starts to install or remove a package."""
     directories = [DIRECTORY / "bin", *DIRECTORY.glob("lib/python*/site-packages")]
     return "".join(f"{path.stat().st_mtime_ns} {path}\n" for path in directories if path.is_dir())
 
 
 def _is_usable() -> bool:
-    """Whether it is a whole virtual environment. One is not, for example, after the system's Python was replaced."""
+    """Return whether the virtual environment works. It may not, for example, after the system's Python was replaced."""
     return _is_there() and _run(str(PYTHON), "-I", "-c", _IS_USABLE).returncode == 0
 
 
@@ -228,7 +235,7 @@ def _make() -> None:
         _fail(f"{sys.executable} cannot make virtual environments: apt install python3-venv, on Debian and Ubuntu")
     _say(f"Making the virtual environment {DIRECTORY}.")
     UNFINISHED.write_text("")
-    # The environment's own Python may be the one that runs here, and must not be made from itself.
+    # This may be the environment's own Python. Resolve the link, so that the environment is not created from itself.
     made = _run(os.path.realpath(sys.executable), "-m", "venv", "--clear", str(DIRECTORY))
     if made.returncode:
         _fail(f"the virtual environment cannot be made: {_fault_in(made.stdout + made.stderr)}")
@@ -236,7 +243,9 @@ def _make() -> None:
 
 
 def _install(part: str) -> bool:
-    """False: the package index cannot be reached, and the program does without."""
+    """Install the packages of `part`. Return False if the package index is unreachable but the installed packages are
+    sufficient.
+    """
     packages = STAMPS[part][1]
     missing = _run(str(PYTHON), "-I", "-c", _WHAT_IS_MISSING).stdout.split()
     can_do_without = part == "run" and not missing
@@ -263,7 +272,7 @@ def _install(part: str) -> bool:
 
 
 def _introduce() -> None:
-    """Let the environment know this project: its command, and what programs import."""
+    """Install the `vaultdb` command, and the path file that makes the project importable, in the environment."""
     files = {
         COMMAND: _COMMAND,
         **{path / _MODULES: "../../../..\n" for path in DIRECTORY.glob("lib/python*/site-packages")},
@@ -278,7 +287,7 @@ def _introduce() -> None:
 
 
 def _stamp(part: str) -> None:
-    """Also for sources with a time that is still to come."""
+    """Update the stamp of `part`, so that it is current even if a dependency has a modification time in the future."""
     stamp, *sources = STAMPS[part]
     stamp.touch()
     newest_ns = max(time.time_ns(), *(source.stat().st_mtime_ns for source in sources))
@@ -290,7 +299,7 @@ def _run(*command: str) -> "subprocess.CompletedProcess[str]":
 
 
 def _fault_in(output: str) -> str:
-    """Its first line that begins with "Error:", or else the last one."""
+    """Return the message of the first line of `output` that starts with "Error:", or else the last line."""
     lines = [line.strip() for line in output.splitlines() if line.strip()] or ["no reason was given"]
     fault = next((line for line in lines if line.lower().startswith("error:")), lines[-1])
     return re.sub("(?i)^error: *", "", fault).rstrip(".")
@@ -306,5 +315,5 @@ def _fail(sentence: str) -> NoReturn:
 
 if __name__ == "__main__":
     if signal.getsignal(signal.SIGINT) != signal.SIG_IGN:
-        signal.signal(signal.SIGINT, signal.SIG_DFL)  # Ctrl-C: a traceback would help nobody
+        signal.signal(signal.SIGINT, signal.SIG_DFL)  # exit on Ctrl-C without a traceback
     prepare(sys.argv[1])

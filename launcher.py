@@ -1,7 +1,7 @@
 """Start, watch and stop a VaultDB cluster on this machine: `python launcher.py --help`.
 
-Any Python will do to begin with: environment.py goes on in one that has the packages. This file is written so that
-even Python 2 can read it, and say that it is too old.
+You can start it with any Python, because environment.py switches to one that has the required packages. This file must
+remain valid in Python 2, so that it can report that the interpreter is too old.
 """
 
 import os
@@ -10,7 +10,7 @@ import sys
 
 if __name__ == "__main__":
     if signal.getsignal(signal.SIGINT) != signal.SIG_IGN:
-        # Ctrl-C while modules are imported: there is nothing to clean up, and a traceback helps nobody.
+        # Exit without a traceback on Ctrl-C during the imports. There is nothing to clean up yet.
         signal.signal(signal.SIGINT, lambda *_: os._exit(130))
     if not sys.platform.startswith("linux"):
         sys.exit("Error: a VaultDB node needs Linux; on this system, use a container or a virtual machine.")

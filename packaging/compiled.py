@@ -1,12 +1,12 @@
-"""The compiled build: mypyc makes C of the modules that a write runs through, which saves a fifth of its CPU time.
+"""The compiled build: mypyc compiles the modules on the write path to C, which saves a fifth of a write's CPU time.
 
-    python packaging/compiled.py [DIRECTORY]      a copy of this checkout with compiled modules
+    python packaging/compiled.py [DIRECTORY]      creates a copy of this checkout with compiled modules
 
-setup.py calls `extensions` for the wheels that `make dist` builds. Nothing is ever compiled beside the sources that
-somebody works on: Python would import it in their place, also after they were changed.
+setup.py calls `extensions` for the wheels that `make dist` builds. Modules are never compiled in a working checkout,
+because Python would import them instead of the sources, even after the sources have been edited.
 
-Compiled code trusts the types that are declared. What comes from a log or a socket must therefore be checked before it
-is given a type.
+Compiled code trusts the declared types. Data from a log or a socket must therefore be validated before it is assigned
+to a typed variable.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ from typing import Any
 ROOT = Path(__file__).parent.parent
 COMPILED = ("raft", "kv", "wire", "storage", "consensus")
 SOURCES = (
-    "vaultdb/consensus/interfaces.py",  # protocols, of which tests make doubles
+    "vaultdb/consensus/interfaces.py",  # protocols that tests implement with fakes
     "vaultdb/raft/protocol.py",
-    "vaultdb/kv/commands.py",  # checks types that mypyc would take for given: it adds True as 1
+    "vaultdb/kv/commands.py",  # checks types that mypyc would assume: it would add True as 1
 )
-"""These stay as they are."""
+"""The modules that are not compiled."""
 LEFT_OUT = shutil.ignore_patterns(".*", "build", "dist", "data*", "__pycache__", "*.egg-info")
-"""At the top of a checkout."""
+"""The files at the top level of a checkout that are not copied."""
 
 
 def extensions() -> list[Any]:
-    """For setuptools. Raises ImportError without mypy."""
+    """Return the extension modules for setuptools. Raise ImportError if mypy is not installed."""
     from mypyc.build import mypycify
 
     found = {str(path) for folder in COMPILED for path in Path("vaultdb", folder).rglob("*.py")}
@@ -41,7 +41,7 @@ def extensions() -> list[Any]:
 
 
 def main(directory: Path) -> None:
-    """`directory` is replaced."""
+    """Replace `directory` with a compiled copy of this checkout."""
     shutil.rmtree(directory, ignore_errors=True)
     shutil.copytree(ROOT, directory, ignore=_left_out, symlinks=True)
     (directory / ".venv").symlink_to(ROOT / ".venv")

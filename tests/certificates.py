@@ -9,8 +9,8 @@ from vaultdb.config import SecuritySettings
 
 
 def made_certificates(directory: Path) -> dict[str, str]:
-    """The [security] section of nodes that speak TLS; there are certificates for node0, the monitor and clients, which
-    are reached at 127.0.0.1.
+    """Create a CA, and certificates for node0, the monitor and a client that are valid for 127.0.0.1. Return the
+    [security] settings that enable TLS with them.
     """
     CertificateAuthority.create(directory / "ca.crt", "tests")
     for name in ("node0", "monitor", "client"):
@@ -28,7 +28,7 @@ def renew(directory: Path, name: str) -> None:
 
 
 def security_in(directory: Path) -> SecuritySettings:
-    """With all files in `directory`, where `credentials.make` puts them."""
+    """Return security settings that refer to the files that `credentials.generate` creates in `directory`."""
     return SecuritySettings(
         cert_file=f"{directory}/{{name}}.crt",
         key_file=f"{directory}/{{name}}.key",

@@ -1,10 +1,11 @@
-"""Shared set-up of all tests, and what to observe when you write one.
+"""Shared setup for all tests, and the rules for writing one.
 
 - Mark a test `long` if it needs root or a system package, or if it costs more than about five seconds of processor
   time. `make test` runs all the others.
-- Tests run next to each other and on busy machines. Wait for a condition (`processes.wait_until`), not for a time, and
-  do not judge how long something takes. If something must not end early, give it a time that no test reaches.
-- A busy machine may cause an election at any moment. A test that cannot bear one has to wait until the cluster is calm.
+- Tests run in parallel and on busy machines. Wait for a condition (`processes.wait_until`), not for a fixed time, and
+  do not assert how long something takes. If something must not expire early, give it a timeout that no test reaches.
+- A busy machine may cause an election at any moment. A test that cannot tolerate one must wait until the cluster is
+  stable.
 - This project's programs are forked from a server that has imported them (fork_server.py). See `cold_start`.
 - `tracemalloc` counts all threads of a process, so measure memory in `fresh_process`.
 - Every worker must collect the same tests in the same order, or the run fails. Take cases from lists, not sets.
@@ -48,8 +49,9 @@ hypothesis.settings.load_profile("patient")
 
 
 def pytest_configure() -> None:
-    """Signals that are ignored here, as in the background of a shell, still reach the programs that tests start: a
-    handler is not inherited, unlike SIG_IGN.
+    """Replace ignored signals with handlers that do nothing, so that the programs that tests start still receive them.
+
+    A shell may ignore these signals in background jobs. Unlike SIG_IGN, a handler is not inherited by a new program.
     """
     for number in (signal.SIGINT, signal.SIGHUP):
         if signal.getsignal(number) == signal.SIG_IGN:
@@ -119,8 +121,10 @@ def _expected_length(tests: list[pytest.Item]) -> tuple[bool, int]:
 
 @pytest.fixture(scope="session", autouse=True)
 def _private_runtime_dir() -> None:
-    """In which every cluster of this user has its own. A cluster refuses one that is open to others, as a plain `mkdir`
-    in some test would leave it on a machine where nothing ran before.
+    """Create the private parent of this user's cluster runtime directories.
+
+    A cluster refuses to use that directory if others can access it. On a fresh machine, a plain `mkdir` in some test
+    would otherwise create it with such permissions.
     """
     any_cluster = load(Path(__file__).parent.parent / "config" / "local.toml", environment={})
     os.close(make_private_dir(any_cluster.runtime_dir.parent, levels=0))
@@ -141,5 +145,5 @@ def cold_start(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(autouse=True)
 def _quiet_logs() -> None:
-    """Warnings and errors only: what a failing test shows should be about the failure."""
+    """Log only warnings and errors, so that the output of a failing test is relevant to the failure."""
     logs.configure(LoggingSettings(level="warning", format="console"))

@@ -55,7 +55,7 @@ def _inherited(environment: Mapping[str, str]) -> list[object]:
 _INHERITED = _inherited(os.environ)
 _lock = threading.Lock()
 _servers: dict[str, tuple[subprocess.Popen[bytes], socket.socket]] = {}
-"""This process's servers and the connections to them, by mount namespace. Some tests enter a new one for good."""
+"""This process's servers and their connections, by mount namespace. Some tests enter a new namespace permanently."""
 
 
 def _can_fork(command: Any, options: Mapping[str, Any]) -> bool:

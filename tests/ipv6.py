@@ -1,4 +1,4 @@
-"""Whether this machine can be reached at ::1."""
+"""A marker that skips tests on machines without the IPv6 loopback address ::1."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Clusters for tests that are not about timeouts. A request waits for a stalled process, a slow disk or an election."""
+"""Clusters with long timeouts, in which a request outlasts a stalled process, a slow disk or an election. Use them for
+tests that are not about timeouts.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,7 @@ PATIENT_SETTINGS = {
     "log.stall_timeout_ms": "90000",
     "supervisor.silence_timeout_ms": "90000",
 }
-"""All releases know these settings."""
+"""All releases support these settings."""
 
 
 class PatientCluster(LocalCluster):
@@ -26,4 +28,4 @@ class PatientCluster(LocalCluster):
 
 
 class PatientNodes(PatientCluster, StandaloneCluster):
-    """The same without a launcher."""
+    """A PatientCluster whose nodes run without a launcher."""

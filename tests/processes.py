@@ -1,4 +1,6 @@
-"""For tests with real processes: waiting for a condition with a deadline, and killing exactly what was started."""
+"""Helpers for tests with real processes: waiting for a condition with a deadline, and killing only the intended
+processes.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +13,13 @@ import pytest
 from vaultdb.runtime import clock
 
 PATIENCE_S = 120.0
-"""For what comes about in a moment: a busy machine may need longer, and a test that succeeds does not wait for it."""
+"""The timeout for events that are normally immediate. A busy machine may need much longer than usual, and a passing
+test never waits for the full time.
+"""
 
 
 def wait_until(condition: Callable[[], object], what: str, seconds: float = PATIENCE_S) -> None:
-    """Return once `condition` is true; fail the test with `what` when it is not within `seconds`."""
+    """Wait until `condition` is true. If that takes longer than `seconds`, fail the test with the message `what`."""
     deadline_ns = clock.deadline_after_ms(seconds * 1000)
     while not condition():
         if clock.ms_until(deadline_ns) <= 0:
@@ -24,13 +28,13 @@ def wait_until(condition: Callable[[], object], what: str, seconds: float = PATI
 
 
 def set_the_clock(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
-    """Let psutil tell what it would if the wall clock had been set forward: every process began later."""
+    """Simulate setting the wall clock forward by `seconds`, which makes psutil report later process start times."""
     told = psutil.Process.create_time
     monkeypatch.setattr(psutil.Process, "create_time", lambda process: told(process) + seconds)
 
 
 def kill_all(processes: Iterable[psutil.Process]) -> None:
-    """SIGKILL each that is still the process it was when it was looked up."""
+    """Send SIGKILL to each process, unless it has exited or its pid has been reused."""
     for process in processes:
         with contextlib.suppress(psutil.Error):
             process.kill()

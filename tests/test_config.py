@@ -1,4 +1,4 @@
-"""Configuration: strict types, all faults together, overrides, and the files that are delivered."""
+"""Tests of the configuration: strict types, reporting all errors at once, overrides, and the shipped files."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_delivered_files_are_valid(name: str, nodes: int) -> None:
 
 
 def test_local_file_shows_the_defaults(tmp_path: Path) -> None:
-    """The comments of config/local.toml say that what it sets is the default. It must stay true."""
+    """The comments in config/local.toml claim that its values are the defaults."""
     local = config.load(PROJECT / "config" / "local.toml", environment={})
     plain = load(tmp_path, NODE)
     for section in ("cluster", "raft", "log", "disk", "storage", "api", "supervisor", "monitor", "logging"):
@@ -120,13 +120,15 @@ def test_types_and_bounds_are_strict(tmp_path: Path, line: str, fault: str) -> N
     ],
 )
 def test_faults_of_members_are_named_by_their_place(tmp_path: Path, old: str, new: str, fault: str) -> None:
-    """The table is called [[node]] in the file, so that is what the sentence says."""
+    """Error messages use the name `node`, because the table is called [[node]] in the file."""
     (found,) = faults(tmp_path, NODE.replace(old, new))
     assert found.startswith(fault)
 
 
 def test_all_faults_are_reported_together(tmp_path: Path) -> None:
-    """Nobody should have to start five times to learn of five faults; what spoils one section does not hide another."""
+    """Users should not need five attempts to find five errors, so an error in one section does not hide those in
+    others.
+    """
     text = (
         'data_dir = 5\ncolour = "red"\nlogging = 3\n'
         + NODE.replace("id = 0", 'id = "0"')
@@ -220,7 +222,7 @@ def test_a_file_that_ends_too_soon_has_no_line_to_show(tmp_path: Path) -> None:
 
 
 def test_hosts_of_every_kind_become_addresses(tmp_path: Path) -> None:
-    """In URLs and before a port an IPv6 address stands in brackets, and in the file it may."""
+    """An IPv6 address is enclosed in brackets in URLs and before a port. In the file, the brackets are optional."""
     loaded = load(tmp_path, NODE.replace("127.0.0.1", "[2001:DB8::0:1]") + '[monitor]\nhost = "::1"')
     (node,) = loaded.nodes
     assert node.host == "2001:db8::1"
@@ -229,7 +231,9 @@ def test_hosts_of_every_kind_become_addresses(tmp_path: Path) -> None:
 
 
 def test_a_node_may_listen_elsewhere_than_at_its_host(tmp_path: Path) -> None:
-    """What the others know of it stays the same: files that hold addresses are read by older programs too."""
+    """`listen` does not change the node's advertised address, because older releases also read files that contain
+    addresses.
+    """
     plain, listening = load(tmp_path, NODE), load(tmp_path, NODE + 'listen = "[::0]"\n')
     assert listening.nodes == plain.nodes
     assert [loaded.node(0).listen_host for loaded in (plain, listening)] == ["127.0.0.1", "::"]
@@ -245,7 +249,7 @@ def test_one_address_in_two_spellings_is_used_twice(tmp_path: Path) -> None:
 
 
 def test_later_sources_win(tmp_path: Path) -> None:
-    """Defaults, file, environment, flags."""
+    """In increasing order of precedence, the sources are the defaults, the file, the environment and the flags."""
     text = NODE + "[raft]\nheartbeat_ms = 40\nelection_timeout_min_ms = 400\nelection_timeout_max_ms = 900"
     loaded = load(
         tmp_path,
@@ -260,7 +264,9 @@ def test_later_sources_win(tmp_path: Path) -> None:
 
 
 def test_overrides_are_typed_like_toml(tmp_path: Path) -> None:
-    """Text needs no quotes, but may have them; a number in quotes is text; a second statement is not smuggled in."""
+    """Quotes are optional for strings, a quoted number is a string, and a value cannot inject a second TOML
+    statement.
+    """
     assert load(tmp_path, NODE, "logging.level=debug").logging.level == "debug"
     assert load(tmp_path, NODE, 'cluster.name="42"').cluster.name == "42"
     assert load(tmp_path, NODE, "storage.cache_bytes=1_000_000").storage.cache_bytes == 1_000_000
@@ -286,7 +292,9 @@ PATHS = [
 
 @pytest.mark.parametrize("path", PATHS, ids=ascii)
 def test_a_directory_may_have_any_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
-    """Whatever TOML would make of it. Planted bug: data somewhere else, without a word."""
+    """The path is used literally, however TOML would parse it. Planted bug: the data silently goes to another
+    directory.
+    """
     monkeypatch.chdir(tmp_path)
     file = tmp_path / "test.toml"
     file.write_text(NODE)
@@ -297,7 +305,7 @@ def test_a_directory_may_have_any_name(tmp_path: Path, monkeypatch: pytest.Monke
 
 
 def test_what_is_no_text_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Python hands on bytes that are not UTF-8 as surrogates; the database takes no such path."""
+    """Python represents bytes that are not UTF-8 as surrogates, and RocksDB does not accept such paths."""
     path = "/srv/\udcff"
     assert faults(tmp_path, NODE, f"data_dir={path}") == [f"--set data_dir={path}: is not UTF-8"]
     assert faults(tmp_path, NODE, "\udcff=1") == ["--set \udcff=1: is not UTF-8"]
@@ -321,7 +329,9 @@ def test_only_own_environment_variables_count(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("service", ["VAULTDB", "VAULTDB_NODE0", "VAULTDB_RAFT"])
 def test_the_variables_of_a_service_in_kubernetes_are_passed_over(tmp_path: Path, service: str) -> None:
-    """Every container gets them: a Service called vaultdb would keep each node from starting."""
+    """Kubernetes sets these variables in every container, so a Service named vaultdb would otherwise prevent all nodes
+    from starting.
+    """
     made = {
         f"{service}_SERVICE_HOST": "10.96.0.17",
         f"{service}_SERVICE_PORT": "11000",
@@ -336,12 +346,12 @@ def test_the_variables_of_a_service_in_kubernetes_are_passed_over(tmp_path: Path
 
 
 def test_the_variables_of_the_client_are_passed_over(tmp_path: Path) -> None:
-    """A machine has them for all of its programs, nodes too."""
+    """These variables may be set for all programs on a machine, including the nodes."""
     assert load(tmp_path, NODE, environment={"VAULTDB_NODES": "10.0.0.1,10.0.0.2"}).nodes
 
 
 def test_what_only_resembles_a_variable_of_kubernetes_is_a_fault(tmp_path: Path) -> None:
-    """Who sets a port that way must hear that nothing takes it."""
+    """A user who tries to set a port this way must get an error, because the variable has no effect."""
     assert faults(tmp_path, NODE, environment={"VAULTDB_PORT": "11000"}) == [
         "port: unknown field (value 11000), from VAULTDB_PORT"
     ]
@@ -354,7 +364,9 @@ def test_the_first_nodes_are_kept(tmp_path: Path) -> None:
 
 
 def test_relative_data_directory_counts_from_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Wherever a command is called from, it finds the same data. An override counts from where it is given."""
+    """A command finds the same data from any working directory. A path in an override is relative to the working
+    directory.
+    """
     (tmp_path / "here").mkdir()
     monkeypatch.chdir(tmp_path / "here")
     assert load(tmp_path, 'data_dir = "d"' + NODE).data_path == tmp_path / "d"
@@ -364,14 +376,18 @@ def test_relative_data_directory_counts_from_the_file(tmp_path: Path, monkeypatc
 
 
 def test_runtime_directory_follows_the_data(tmp_path: Path) -> None:
-    """Same data, same place for sockets, by whatever path; other data, another place."""
+    """All paths to the same data directory share one socket directory, and different data directories have different
+    ones.
+    """
     one, same, other = (load(tmp_path, NODE, f"data_dir={tmp_path}/{name}") for name in ("a", "b/../a", "b"))
     assert one.runtime_dir == same.runtime_dir != other.runtime_dir
     assert one.node(0).consensus_endpoint == f"ipc://{one.runtime_dir}/node0/consensus"
 
 
 def test_socket_paths_have_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A Unix socket's path is cut at 107 bytes by the kernel; a longer one is refused, the longest one is not."""
+    """The kernel limits the path of a Unix socket to 107 bytes. A path of that length is accepted, and a longer one is
+    rejected.
+    """
     spare = limits.IPC_PATH_BYTES_MAX - len(str(load(tmp_path, NODE).runtime_dir / "node0" / "consensus"))
     base = tempfile.gettempdir()
     monkeypatch.setattr(tempfile, "tempdir", f"{base}/{'x' * (spare - 1)}")
@@ -400,7 +416,7 @@ def test_files_of_keys_count_from_the_configuration_and_have_the_name_of_the_nod
 
 
 def test_half_of_a_secure_configuration_is_refused(tmp_path: Path) -> None:
-    """It would be taken for a whole one."""
+    """Otherwise, users could mistake an incomplete configuration for a secure one."""
     assert faults(tmp_path, '[security]\ncert_file = "a"\npeers_file = "b"\nclient_certs = "required"\n' + NODE) == [
         "security: cert_file and key_file go together; peer_key_file and peers_file go together;"
         " client_certs 'required' needs cert_file and ca_file"
@@ -442,12 +458,12 @@ def test_receivers_of_alerts_are_tables_of_the_monitor(tmp_path: Path) -> None:
     ],
 )
 def test_receivers_of_alerts_are_complete(tmp_path: Path, text: str, fault: str) -> None:
-    """A URL may be a secret, so no fault shows it."""
+    """A URL may be a secret, so error messages never include it."""
     assert faults(tmp_path, f"{NODE}{text}") == [fault]
 
 
 def test_the_receivers_of_the_documentation_are_valid(tmp_path: Path) -> None:
-    """Together, and with those that config/local.toml has in comments."""
+    """The documented examples are valid in combination, and so are the commented-out ones in config/local.toml."""
     examples = [block.text for block in blocks("docs/operating/alerts.md") if block.language == "toml"]
     monitor = load(tmp_path, "\n".join([NODE, *examples])).monitor
     assert [webhook.format for webhook in monitor.webhook] == ["slack", "pagerduty", "json"]
@@ -462,7 +478,7 @@ def test_the_receivers_of_the_documentation_are_valid(tmp_path: Path) -> None:
 
 
 def test_only_the_file_says_who_is_told(tmp_path: Path) -> None:
-    """Promise: nobody who can only set a variable gets the alerts."""
+    """Promise: someone who can only set environment variables or flags cannot redirect alerts."""
     environment = {"VAULTDB_MONITOR__HEARTBEAT__URL": "https://example.com"}
     assert faults(tmp_path, NODE, 'monitor.mail.to=["a@b.c"]', environment=environment) == [
         "VAULTDB_MONITOR__HEARTBEAT__URL: receivers of alerts are set in the file only",
@@ -489,7 +505,7 @@ def test_paths_are_relative_to_the_mount_point_of_a_config_map(tmp_path: Path, g
     ("with_keys", "used"), [([], "real"), (["real"], "real"), (["real", "linked"], "real"), (["linked"], "linked")]
 )
 def test_files_next_to_the_target_of_a_link_come_first(tmp_path: Path, with_keys: list[str], used: str) -> None:
-    """Released versions looked only there. The data is always there."""
+    """Released versions looked only next to the link's target. The data directory is always resolved there."""
     for place in ("real", "linked"):
         (tmp_path / place / "keys").mkdir(parents=True)
     for place in with_keys:

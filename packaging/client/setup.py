@@ -1,13 +1,14 @@
-"""Makes vaultdb-client of the source of vaultdb: `from vaultdb import Client, AsyncClient`, and what these import.
+"""Builds vaultdb-client from the sources of vaultdb. It contains `Client`, `AsyncClient` and the modules that they
+import.
 
-`vaultdb` has the same modules, and each of the two packages can be installed, upgraded and removed without regard to
-the other. pip keeps no count of who owns a file: were both to have vaultdb/__init__.py, removing one would break the
-other. Nor can `vaultdb` depend on this package instead of having its files: `pip install git+URL` of the one would then
-have to find the other at an index.
+The `vaultdb` package has the same modules, but each package can be installed, upgraded and removed independently. pip
+does not track shared files, so if both installed vaultdb/__init__.py, removing one would break the other. Nor can
+`vaultdb` depend on this package instead of including its files, because `pip install git+URL` would then have to find
+this package on an index.
 
-So this package has its modules in a directory of its own, vaultdb-client/vaultdb, and beside it the module vaultdb.py,
-which leads there. Where `vaultdb` is installed, Python finds that one first, because a directory goes before a module.
-Type checkers follow the path file instead.
+This package therefore installs its modules in a separate directory, vaultdb-client/vaultdb, along with a loader module,
+vaultdb.py, that imports them. If the full `vaultdb` package is installed, Python uses that instead, because a package
+directory takes precedence over a module. Type checkers find the modules through a .pth file.
 """
 
 import ast
@@ -23,7 +24,9 @@ SOURCE = HERE.parents[1]
 DIRECTORY = "vaultdb-client"
 TOLD = f"""The modules of the package {DIRECTORY}. Python finds them by vaultdb.py, beside this directory.
 """
-"""For who wonders. Also, pip removes no directory in which there are only directories."""
+"""The text of a README that explains the directory. It is also needed because pip does not remove a directory that
+contains only subdirectories.
+"""
 
 
 LEADS_THERE = f'''"""Loads the package `vaultdb` from {DIRECTORY}, or from a checkout that is in sys.path too."""
@@ -42,13 +45,14 @@ _spec.loader.exec_module(sys.modules[__name__])
 
 
 def modules() -> "list[Path]":
-    """The files that `import vaultdb` and `import vaultdb.client` lead to, also later on, within the source.
+    """Return the source files that `vaultdb` and `vaultdb.client` import, directly, indirectly or lazily.
 
-    These two name for type checkers what they load later. Elsewhere, what is only for these is left out.
+    These two packages list their lazy imports under TYPE_CHECKING. In modules other than `__init__.py`, such imports
+    are ignored.
     """
     found = [Path("vaultdb/__init__.py"), Path("vaultdb/client/__init__.py")]
     found += [Path("vaultdb/tls.py"), Path("vaultdb/tokens.py")]  # pickles of earlier releases refer to these
-    for path in found:  # which grows meanwhile
+    for path in found:  # the list grows during the loop
         tree = ast.parse((SOURCE / path).read_text(encoding="utf-8"))
         if path.name != "__init__.py":
             tree.body = [node for node in tree.body if not ast.unparse(node).startswith("if TYPE_CHECKING:")]
@@ -80,7 +84,7 @@ class BuildBeside(build_py):
         Path(self.build_lib, "README.txt").write_text(TOLD, encoding="ascii")
 
 
-if not (HERE / "PKG-INFO").exists():  # in a source distribution the modules are here already
+if not (HERE / "PKG-INFO").exists():  # a source distribution already contains the modules
     shutil.rmtree(HERE / "vaultdb", ignore_errors=True)
     for file in [*modules(), Path("vaultdb/py.typed"), Path("LICENSE")]:
         (HERE / file).parent.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,6 @@
-"""`python -m bench publish`, and that the pages in docs/measurements have the tables that the benchmarks print."""
+"""Tests `python -m bench publish`, and that the pages in docs/measurements have the tables that the benchmarks
+print.
+"""
 
 from __future__ import annotations
 

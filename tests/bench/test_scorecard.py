@@ -1,4 +1,4 @@
-"""The scorecard: what is on the page, and when a target counts as met. bench/scorecard."""
+"""Tests of bench/scorecard: the contents of its page, and when a target counts as met."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_each_harness_runs_once_and_its_peer_beside_it(monkeypatch: pytest.Monke
 
 
 def test_a_figure_that_a_harness_did_not_give_is_not_zero(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Caught: a sum of figures said 0 for each name that it did not have."""
+    """Regression: a sum of figures returned 0 for any name that was missing."""
     monkeypatch.setattr(scorecard, "_result_of", lambda *_: CampaignResult({"cuts": 1}, ["the disk is gone"]))
     cells = scorecard.ScorecardRunner(is_quick=False, seed=None).measure(ROW)
     assert (cells.figure, cells.verdict) == ("aborted: the disk is gone", "missed")
@@ -88,7 +88,7 @@ def test_a_harness_that_dies_is_no_result() -> None:
 
 
 def test_every_figure_that_a_row_shows_can_be_formatted() -> None:
-    """Names that no harness gives are found when the row runs; a format that no number fits is found here."""
+    """This test catches invalid format strings. Names that no harness provides are detected only when the row runs."""
 
     class Any(dict[str, float]):
         def __missing__(self, _: str) -> float:

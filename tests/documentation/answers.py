@@ -1,7 +1,7 @@
-"""Is an answer the one that a page shows?
+"""Compares a command's actual output with the output shown in the documentation.
 
-Spaces and line ends do not count, and `…` stands for anything. Names that are drawn at random, times and paths differ
-each time. What a command of `vaultdb` tells has other numbers, too: those of a request over HTTP must be right.
+Whitespace is ignored, and `…` matches anything. Random ids may differ from run to run. In the output of a `vaultdb`
+command, times, paths and other numbers may differ too, but those in an HTTP response must match exactly.
 """
 
 from __future__ import annotations
@@ -10,17 +10,17 @@ import json
 import re
 
 _DRAWN = r"(?<!\w)[0-9a-f]{12,}(?!\w)"
-"""Names of leases have 16 digits, less the zeros that they begin with."""
+"""Matches a random id. Lease ids have 16 hex digits, minus any leading zeros."""
 _PLACE = r"/(?:srv|var/lib)/vaultdb|/backups"
 _HASH = r"(?<!\w)[0-9a-f]{4}(?=…)"
 _NUMBER = r"\d[\d,.:TZ-]*(?: [KM]iB)?"
 _IN_DOUBT = r"It is not known whether the last [^.]* committed\.|All of it was committed\."
-"""Either may be true of the end of a log."""
+"""Either message may be correct for the end of a log."""
 _HEADERS = re.compile(r"HTTP/[\d.]+ ")
 
 
 def drawn(shown: str, said: str) -> dict[str, str]:
-    """The names drawn for the page, each with the one that was drawn here."""
+    """Map each random id in the documented output to the corresponding id in the actual output."""
     return dict(zip(re.findall(_DRAWN, shown), re.findall(_DRAWN, said), strict=False))
 
 
@@ -37,6 +37,6 @@ def is_shown(shown: str, said: str, *, exactly: bool) -> bool:
 
 
 def begins_with(comment: str, said: str) -> bool:
-    """Whether JSON at the beginning of a comment is what was said."""
+    """Return whether the JSON at the start of `comment` equals the output `said`."""
     shown, _ = json.JSONDecoder().raw_decode(comment)
     return bool(shown == json.loads(said))

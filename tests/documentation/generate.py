@@ -1,7 +1,7 @@
-"""Generates the parts of the manual that follow from the code: `make docs`.
+"""Generates the parts of the manual that are derived from the code: `make docs`.
 
-These are the references of routes, commands and settings, and the pages that forward from the paths which earlier
-releases print. test_pages.py fails if one of them is out of date.
+These are the route, command and settings references, and the redirect pages for the paths that earlier releases print.
+test_pages.py fails if any of them is out of date.
 """
 
 from __future__ import annotations

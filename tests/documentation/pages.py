@@ -1,4 +1,4 @@
-"""The pages of the documentation as tests read them: blocks, commands with their answers, code in the text, links."""
+"""Parses documentation pages into code blocks, shell commands with their output, inline code and prose."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PAGES = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", *MANUAL)
 _FENCE = re.compile(r"^( *)```(\w*)$")
 _INDENTED = re.compile(r"^ {4}\S")
 _HERE = re.compile(r"<<'?(\w+)'?")
-"""Standard input that follows, up to this word."""
+"""Matches the start of a here-document, and captures its delimiter."""
 _PROMPT = "$ "
 _PRINTS = re.compile(r"\s*print\(")
 
@@ -24,9 +24,9 @@ _PRINTS = re.compile(r"\s*print\(")
 class Block(NamedTuple):
     page: str
     line: int
-    """Of its first line of text."""
+    """The line number of the block's first line of text."""
     language: str
-    """Nothing where the fence names none, and of a block that is indented."""
+    """Empty for an indented block, or if the fence names no language."""
     text: str
 
 
@@ -34,9 +34,9 @@ class Command(NamedTuple):
     page: str
     line: int
     text: str
-    """One command of a shell, over as many lines as it has."""
+    """One shell command, which may span several lines."""
     answer: str
-    """Shown below it, in a block with prompts; or nothing."""
+    """The output shown below the command in a block with prompts, or an empty string."""
 
     def __str__(self) -> str:
         return f"{self.page}:{self.line}: {self.text}"
@@ -47,7 +47,7 @@ def text_of(page: str) -> str:
 
 
 def _parts(page: str) -> Iterator[tuple[Block | None, str]]:
-    """Each block, and each line that is in none."""
+    """Yield each code block, and each line outside of a block."""
     fence: re.Match[str] | None = None
     begin, lines, before = 0, list[str](), ""
     for number, line in enumerate(text_of(page).splitlines(), 1):
@@ -62,7 +62,7 @@ def _parts(page: str) -> Iterator[tuple[Block | None, str]]:
             fence, begin, lines = found, number + 1, []
         elif _INDENTED.match(line) and before == "":
             yield Block(page, number, "", line.strip()), ""
-            continue  # the lines behind it are blocks of their own
+            continue  # `before` stays empty, so the next indented line is a block too
         else:
             yield None, line
         before = line
@@ -74,12 +74,12 @@ def blocks(page: str) -> list[Block]:
 
 
 def programs(page: str) -> list[Block]:
-    """Those in Python."""
+    """Return the page's Python blocks."""
     return [block for block in blocks(page) if block.language == "python"]
 
 
 def printed(program: Block) -> list[str]:
-    """The lines that a program says it prints: the comments behind `print`, and those at the beginning of a line."""
+    """Return a program's documented output: the comments that follow a `print` call or start in the first column."""
     lines = program.text.splitlines()
     return [
         token.string.removeprefix("# ")
@@ -89,17 +89,17 @@ def printed(program: Block) -> list[str]:
 
 
 def prose(page: str) -> str:
-    """The page without its blocks."""
+    """Return the page's text without its code blocks."""
     return "\n".join(line for block, line in _parts(page) if block is None)
 
 
 def code_in_text(page: str) -> set[str]:
-    """What stands in `code` outside of blocks, over the end of a line too."""
+    """Return the page's inline code spans, including those that cross a line break."""
     return {" ".join(code.split()) for code in re.findall(r"`([^`]+)`", prose(page))}
 
 
 def is_whole(text: str) -> bool:
-    """Whether a shell would wait for no further line."""
+    """Return whether `text` is a complete shell command, which needs no continuation line."""
     here = _HERE.search(text)
     return (
         not text.endswith("\\")
@@ -109,7 +109,7 @@ def is_whole(text: str) -> bool:
 
 
 def commands(block: Block) -> list[Command]:
-    """Those of a block for a shell, or of one with prompts; none of any other block."""
+    """Return the commands of an `sh` block or a block with prompts. Other blocks have none."""
     has_prompts = block.text.startswith(_PROMPT)
     if block.language != "sh" and not has_prompts:
         return []

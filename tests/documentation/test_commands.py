@@ -1,4 +1,4 @@
-"""The commands of the documentation, run as they stand on a real cluster, in the order of the page."""
+"""Runs the commands in the documentation against a real cluster, as written and in page order."""
 
 from __future__ import annotations
 
@@ -78,13 +78,13 @@ ELSEWHERE = {
     "[[monitor.webhook]]": ("test_config.py", "test_the_receivers_of_the_documentation_are_valid"),
     "[monitor.": ("test_config.py", "test_the_receivers_of_the_documentation_are_valid"),
 }
-"""Blocks that this module does not run, by their beginning, and the test that does the same."""
+"""Maps the start of each block that this module does not run to the test that covers it."""
 
 PROGRAMS = dict.fromkeys(
     ("README.md", "docs/developing/client.md", "docs/developing/recipes.md", "docs/developing/tapes.md"),
     ("client/test_tutorial.py", "test_the_programs_of_a_page_run"),
 )
-"""Pages whose programs in Python run one after the other, and the test that does it."""
+"""Maps each page whose Python programs are run in sequence to the test that runs them."""
 
 
 def is_elsewhere(block: Block) -> bool:
@@ -92,7 +92,7 @@ def is_elsewhere(block: Block) -> bool:
 
 
 def of_page(page: str) -> list[Command]:
-    """With the bodies of transactions, which are sent."""
+    """Return the commands to run for a page. A JSON block with a transaction becomes a curl command that sends it."""
     found = []
     for block in blocks(page):
         if block.language == "json" and '"then"' in block.text:

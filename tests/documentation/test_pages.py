@@ -1,4 +1,6 @@
-"""All that the pages name is there: pages and headings, commands and options, targets, files, routes, settings."""
+"""Everything that the documentation mentions exists: pages, headings, commands, options, make targets, files, routes
+and settings.
+"""
 
 from __future__ import annotations
 
@@ -27,13 +29,13 @@ from vaultdb.runtime.checkpoint import Manifest
 
 PROGRAM = re.compile(r"^(?:sudo )?(?:python3? launcher\.py|launcher\.py|vaultdb|…) (?=[a-z])")
 PLACEHOLDERS = {"PROCESS": "storage", "SECONDS": "60", "N": "3", "REVISION": "3"}
-"""Words of a usage that must be something else than a name."""
+"""Valid values for the placeholders whose own name would not be accepted as an argument."""
 STATUS_FIELDS = {"api.local_reads", "api.watches", "storage.state_hashes"}
-"""Those of /status that look like settings."""
+"""The fields of /status that look like settings."""
 
 
 def lines(page: str) -> set[str]:
-    """The commands of its blocks, each on its own."""
+    """Return the individual commands in the page's blocks, with pipelines and command lists split up."""
     texts = [command.text.partition("  #")[0] for block in blocks(page) for command in commands(block)]
     return {line.strip() for text in texts for line in re.split(r"&&|;|\||\n", text)}
 
@@ -42,7 +44,7 @@ def lines(page: str) -> set[str]:
 
 
 def anchors(page: str) -> set[str]:
-    """As GitHub makes them of headings."""
+    """Return the anchors that GitHub generates for the page's headings."""
     headings = re.findall(
         r"^#+ (.*)$", re.sub(r"^ *```.*?^ *```$", "", text_of(page), flags=re.MULTILINE | re.DOTALL), re.MULTILINE
     )
@@ -73,13 +75,13 @@ NAMES = cli.list_commands(click.Context(cli))
 
 
 def usages(text: str) -> list[list[str]]:
-    """The command lines for which a usage stands: with all that is optional, and without."""
+    """Expand a usage line into command lines with all of its optional parts and with none."""
     whole, least = re.sub(r"[][]", "", text), re.sub(r"\[[^]]*\]", "", text)
     return [[PLACEHOLDERS.get(word, word) for word in shlex.split(one)] for one in {whole, least}]
 
 
 def vaultdb_lines(page: str) -> set[str]:
-    """Command lines without the name of the program, which the text may leave out."""
+    """Return the page's `vaultdb` command lines without the program name, which inline code may omit."""
     code = code_in_text(page)
     short = {text for text in code if " " in text and text.split()[0] in NAMES}
     return short | {PROGRAM.sub("", text) for text in code | lines(page) if PROGRAM.match(text)}
@@ -87,7 +89,7 @@ def vaultdb_lines(page: str) -> set[str]:
 
 @pytest.mark.parametrize("page", PAGES)
 def test_the_program_takes_every_command_line(page: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It is read as when it is given, and not carried out."""
+    """Each command line is parsed as usual, but not executed."""
     monkeypatch.setattr(click.Command, "invoke", lambda _self, _context: None)
     for line in vaultdb_lines(page):
         for arguments in usages(line):
@@ -127,7 +129,7 @@ def test_every_module_that_is_run_takes_its_options() -> None:
 
 
 def test_a_command_stands_in_a_block_for_a_shell() -> None:
-    """Or else nobody runs it."""
+    """A command in any other kind of block would not be tested."""
     for page in PAGES:
         for block in blocks(page):
             found = re.search(
@@ -144,7 +146,9 @@ def test_a_command_stands_in_a_block_for_a_shell() -> None:
 
 
 def test_every_file_is_there() -> None:
-    """By its path in the project or in vaultdb; or by its name alone, where the text has told the folder."""
+    """A file may be named by its path in the project or in vaultdb/, or by its name alone if the text gives the
+    folder.
+    """
     every = [path.relative_to(PROJECT) for path in PROJECT.glob("*/**/*.py")] + [
         path.relative_to(PROJECT) for path in PROJECT.glob("*.py")
     ]
@@ -157,7 +161,7 @@ def test_every_file_is_there() -> None:
 
 
 def test_every_step_in_the_architecture_is_there() -> None:
-    """`file.py`: `Class.method`, in that order."""
+    """Each `Class.method` must exist in the `file.py` that was mentioned last before it."""
     text = " ".join((PROJECT / "ARCHITECTURE.md").read_text(encoding="utf-8").split())
     file = ""
     steps = 0

@@ -1,4 +1,4 @@
-"""The programs of a page, run as they stand: one after the other, with what those before them have set."""
+"""Runs the Python programs of a page as written, in order and in a shared namespace."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.documentation.pages import printed, programs
 
 _HOST = '"127.0.0.1"'
 _NATIVE_PORT = "13000"
-"""As the pages have them."""
+"""The host and port as they appear in the documentation."""
 
 
 class Program(NamedTuple):
@@ -27,7 +27,7 @@ def programs_of(page: str) -> list[Program]:
 
 
 def run(page: Iterable[Program], cluster: LocalCluster) -> None:
-    """Raises AssertionError when one does not print what the page says."""
+    """Run the programs, and raise AssertionError if one does not print the documented output."""
     names: dict[str, object] = {}
     for program in page:
         text = program.text.replace(_HOST, f'"127.0.0.1:{cluster.base_port}"')

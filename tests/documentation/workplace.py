@@ -1,7 +1,7 @@
-"""A checkout with a running cluster, in which the commands of the pages run as they stand.
+"""A checkout with a running cluster, in which the documented commands run as written.
 
-A shell finds the programs of `PROGRAMS` and `SUBSTITUTES` there, and no others: a page that brings another is noticed.
-Ports and places of the pages lead to the cluster of the test.
+The shell's PATH contains only the programs in `PROGRAMS` and `SUBSTITUTES`, so a page that uses any other program
+fails. Ports and paths in the commands are rewritten to refer to the test cluster.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ SUBSTITUTES = {
     "systemctl": 'for unit; do :; done; test -f "packaging/$unit.service"',
     "make": f'exec {shutil.which("make")} --dry-run "$@"',
 }
-"""What a shell runs in place of the program."""
+"""The shell script that runs in place of each of these programs."""
 NOT_FOUND = 127
 SURVIVOR = 3
-"""From whose data docs/operating/backup.md makes a new cluster."""
+"""The node from whose data docs/operating/backup.md recovers a new cluster."""
 OWN_CONFIGURATION = "new.toml"
-"""Of a second cluster, which docs/operating/backup.md restores."""
+"""The configuration file of the second cluster, into which docs/operating/backup.md restores a backup."""
 _STARTS = re.compile(r"^(python3? launcher\.py|vaultdb)( start( --detach)?)?$")
 _OFFLINE = re.compile(r" (backup --local|recover) ")
 _ENDLESS = re.compile(
@@ -45,10 +45,10 @@ _ENDLESS = re.compile(
 _ASSIGNMENT = re.compile(r"(\w+)=\$\(.*\)")
 """A command that stores its output in a shell variable, for the commands that follow."""
 _PORT = re.compile(r"\b1([13])00(\d)\b")
-"""Of HTTP, and of Redis' protocol."""
+"""Matches the documented HTTP and Redis ports."""
 _LAUNCHER_PID, _PROCESS_PID = "4711", "4712"
 _BRIEFLY = "--seconds 0.5"
-"""For each workload of `vaultdb bench`, which keeps both processors busy."""
+"""Shortens each workload of `vaultdb bench`, which keeps both processors busy."""
 _A_LEASE = "5d0c…"
 _TYPED = "the others are lost"
 _PATIENT = "[api]\nleader_wait_ms = 15_000\nrequest_timeout_ms = 30_000\n"
@@ -56,7 +56,7 @@ _PATIENT = "[api]\nleader_wait_ms = 15_000\nrequest_timeout_ms = 30_000\n"
 
 
 class Workplace:
-    """Owns a cluster and the programs that were begun and go on, until `close`."""
+    """Owns a cluster and any commands that keep running in the background, until `close` is called."""
 
     def __init__(self) -> None:
         self.cluster = LocalCluster(NODES)
@@ -81,7 +81,7 @@ class Workplace:
         for path in PROJECT.iterdir():
             if path.name not in ("config", "data", "dist", ".git", "launcher.py"):
                 (self.directory / path.name).symlink_to(path)
-        shutil.copy(PROJECT / "launcher.py", self.directory)  # it takes the configuration that lies beside it
+        shutil.copy(PROJECT / "launcher.py", self.directory)  # it loads the configuration relative to its own path
         (self.directory / "data").symlink_to(self.cluster.directory)
         (self.directory / "config").mkdir()
         (self.directory / "config" / "local.toml").symlink_to(self.cluster.config_path)
@@ -104,7 +104,7 @@ class Workplace:
     # Commands.
 
     def run(self, command: Command) -> None:
-        """Raises AssertionError when it fails, or answers otherwise than the page shows."""
+        """Run a command, and raise AssertionError if it fails or its output differs from the page."""
         line, comment = _without_comment(command.text)
         self._prepare(line)
         text = self._here(line)
@@ -139,7 +139,7 @@ class Workplace:
             assert answers.begins_with(comment, said), f"{command}\nanswers {said}"
 
     def _here(self, text: str) -> str:
-        """The same for the cluster of the test."""
+        """Rewrite the ids, paths, pids and ports in a command for the test cluster."""
         for shown, drawn in self._drawn.items():
             text = text.replace(shown, drawn)
         for place, mine in {
@@ -174,10 +174,12 @@ class Workplace:
         mine |= {"PIP_NO_INDEX": "1", **self._variables}  # a package that a page installs must be installed already
         return {**kept, **mine, "XDG_CACHE_HOME": str(self.cluster.directory / "cache"), "COLUMNS": "200"}
 
-    # What a reader has done before.
+    # The state that a page assumes before a command.
 
     def _prepare(self, line: str) -> None:
-        """The cluster runs, unless the command starts it or wants it stopped. What else the page asks for is done."""
+        """Start the cluster, unless the command starts it itself or needs it stopped. Then establish any other
+        preconditions that the page describes.
+        """
         is_offline = _OFFLINE.search(line) or _STARTS.search(line)
         if self._runs and is_offline:
             self._stop()
@@ -204,7 +206,7 @@ class Workplace:
         return all(row["caught_up"] for row in json.loads(shown.stdout)["members"] if row["role"] == "learner")
 
     def _stop(self) -> None:
-        """As it was started: by Ctrl-C, or with a command."""
+        """Stop the cluster in the way that matches how it was started: with Ctrl-C or with the stop command."""
         for process in self._under_way:
             _interrupt(process)
         self._under_way.clear()
@@ -212,7 +214,7 @@ class Workplace:
             self.cluster.stop()
 
     def _begin(self, text: str) -> str:
-        """What it says first; it goes on."""
+        """Start a long-running command in the background, and return its first line of output."""
         process = subprocess.Popen(
             ["sh", "-c", f"exec {text}"], cwd=self.directory, env=self._environment(), text=True, process_group=0,
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
@@ -223,13 +225,13 @@ class Workplace:
 
 
 def _interrupt(process: subprocess.Popen[str]) -> None:
-    """Ctrl-C."""
+    """Simulate Ctrl-C, and wait for the process to exit."""
     with contextlib.suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGINT)
     process.communicate()
 
 
 def _without_comment(text: str) -> tuple[str, str]:
-    """A command of one line, and its comment."""
+    """Split a single-line command into the command and its trailing comment."""
     found = re.fullmatch(r"(.*?)\s+# (.*)", text)
     return (found[1], found[2]) if found else (text, "")

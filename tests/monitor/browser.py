@@ -27,18 +27,18 @@ FLAGS = [
 
 @dataclass
 class WatchedPage:
-    """A page, and everything that its console called an error or that its scripts threw."""
+    """A browser page, with a record of its console errors and uncaught exceptions."""
 
     page: Page
     errors: list[str] = field(default_factory=list)
 
     def text(self, selector: str) -> str:
-        """What a reader sees there; unusual spaces become plain ones."""
+        """Return the visible text at `selector`, with no-break spaces replaced by ordinary ones."""
         shown = self.page.locator(selector).inner_text()
         return shown.replace("\u202f", " ").replace("\u00a0", " ")
 
     def wait_for_text(self, selector: str, part: str) -> None:
-        """Until the text at `selector` contains `part`; fails with the text that stood there instead."""
+        """Wait until the text at `selector` contains `part`. On timeout, fail and report the actual text."""
         script = """([selector, part]) => {
             const shown = document.querySelector(selector)?.innerText ?? "";
             return shown.replace(/[\\u202f\\u00a0]/g, " ").includes(part);
@@ -49,7 +49,9 @@ class WatchedPage:
             raise AssertionError(f"{selector} does not say {part!r} but {self.text(selector)!r}") from error
 
     def copy(self, selector: str) -> None:
-        """Press the first button at `selector` until it is seen to say "Copied", which it only does for two seconds."""
+        """Click the first button at `selector` until it shows "Copied". That label lasts only two seconds, so it is
+        easy to miss.
+        """
         button = self.page.locator(selector).first
 
         def is_copied() -> bool:
@@ -61,7 +63,7 @@ class WatchedPage:
 
 @pytest.fixture
 def browser() -> Iterator[Browser]:
-    """Skips, and says how to get one, where there is no Chromium."""
+    """Yield a Chromium instance. If none is installed, skip the test with installation instructions."""
     path = next((found for name in NAMES if (found := shutil.which(name))), None)
     if path is None:
         pytest.skip("NO CHROMIUM, the page is NOT tested: install Debian's with `apt-get install chromium`")
@@ -73,7 +75,7 @@ def browser() -> Iterator[Browser]:
 
 @pytest.fixture
 def watched_page(browser: Browser) -> Iterator[WatchedPage]:
-    """A fresh profile on a desktop screen in UTC."""
+    """Yield a page in a fresh browser profile, with a desktop-sized viewport and the UTC time zone."""
     context = browser.new_context(viewport={"width": 1440, "height": 900}, timezone_id="UTC", locale="en-GB")
     context.set_default_timeout(PATIENCE_S * 1000)
     watched = WatchedPage(context.new_page())

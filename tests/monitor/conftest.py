@@ -21,7 +21,7 @@ def cluster() -> Iterator[FakeCluster]:
 
 @pytest.fixture
 def silent_port() -> Iterator[int]:
-    """A port that refuses connections, and that no other process can take meanwhile."""
+    """Yield a port that refuses connections. It stays bound, so that no other process can take it."""
     with socket.socket() as held:
         held.bind(("127.0.0.1", 0))
         yield held.getsockname()[1]

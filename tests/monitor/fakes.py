@@ -206,7 +206,7 @@ class FakeNode:
         threading.Thread(target=self._server.serve_forever, kwargs={"poll_interval": 0.02}, daemon=True).start()
 
     def stop(self) -> None:
-        """Like a killed process: connections are cut, nobody listens."""
+        """Simulate a killed process: stop listening and close all connections."""
         if self._server is None:
             return
         self._server.shutdown()
@@ -217,7 +217,7 @@ class FakeNode:
             try:
                 connection.shutdown(2)
             except OSError:
-                continue  # it was closed by the other side already
+                continue  # the client has already closed it
 
 
 class FakeCluster:
@@ -252,7 +252,7 @@ class FakeCluster:
             node.status = now
 
     def serve(self, *, writes: int, reads: int) -> None:
-        """Let every node count this many more writes, of 12 ms each, and reads.
+        """Add this many writes, of 12 ms each, and reads to the counters of every node.
 
         The log indexes stay the same, because a poll between the updates of two nodes would see a lag.
         """

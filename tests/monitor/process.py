@@ -1,4 +1,4 @@
-"""A monitor in a process of its own, as a launcher would fork it."""
+"""Runs a monitor in a separate process, as the launcher does."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 class MonitorProcess:
-    """Started on entry and answering; stopped on exit."""
+    """A context manager that starts a monitor, waits until it responds, and kills it on exit."""
 
     def __init__(
         self,
@@ -37,7 +37,9 @@ class MonitorProcess:
         history_dir: Path | None = None,
         polls_time_out: bool = False,
     ) -> None:
-        """`history_dir`: by default one that no other monitor uses. `polls_time_out` is for nodes that hang."""
+        """`history_dir` defaults to a new temporary directory. Set `polls_time_out` to keep the normal poll timeout,
+        for tests with nodes that hang.
+        """
         self._own_dir = tempfile.TemporaryDirectory()
         self.port = port
         self.url = f"http://127.0.0.1:{port}"
@@ -68,12 +70,12 @@ class MonitorProcess:
         self._own_dir.cleanup()
 
     def stop(self) -> int:
-        """SIGTERM; the exit code."""
+        """Send SIGTERM and return the exit code."""
         self.process.send_signal(signal.SIGTERM)
         return self.process.wait(PATIENCE_S)
 
     def beats(self) -> int:
-        """Heartbeats since the last call."""
+        """Return the number of heartbeats sent to the supervisor since the last call."""
         try:
             return len(os.read(self._beats, 65536))
         except BlockingIOError:

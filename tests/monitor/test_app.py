@@ -1,4 +1,4 @@
-"""The ASGI application, called without a server."""
+"""Tests of the monitor's ASGI application, which is called directly without a server."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class RecordedRequest:
         return start["status"], {k.decode(): v.decode() for k, v in start["headers"]}, body["body"]
 
     async def event(self) -> tuple[str, dict[str, Any]]:
-        """The next event of a stream: its id and data."""
+        """Return the id and data of the next event in the stream."""
         message = await asyncio.wait_for(self.messages.get(), PATIENCE_S)
         head, _, data = message["body"].decode().partition("\n")
         return head.removeprefix("id: "), json.loads(data.removeprefix("data: "))
@@ -83,7 +83,7 @@ def staged(story: Callable[[AppUnderTest], Awaitable[None]]) -> None:
 
 
 def test_page_and_its_files() -> None:
-    """Guards: every file that the page names is served with its type, a strict policy, and a working ETag."""
+    """Every file that the page uses is served with a strict content security policy and a working ETag."""
 
     async def story(stage: AppUnderTest) -> None:
         for path in ("/", "/app.js", "/chart.js", "/style.css", "/favicon.svg", "/favicon.ico"):
@@ -98,7 +98,9 @@ def test_page_and_its_files() -> None:
 
 
 def test_page_is_self_contained() -> None:
-    """Guards: no other host, no inline script or style, no markup from data: text goes in as text only."""
+    """The page refers to no other host, has no inline scripts or styles, and inserts data only as text, never as
+    markup.
+    """
     for path in PAGE_DIRECTORY.iterdir():
         source = path.read_text(encoding="utf-8")
         assert "https://" not in source, path
@@ -115,7 +117,7 @@ def test_page_is_self_contained() -> None:
     ],
 )
 def test_refusals_are_problems(target: str, method: str, code: int, name: str) -> None:
-    """Guards: errors are problem+json with a stable code."""
+    """Errors are returned as problem+json with a stable code."""
 
     async def story(stage: AppUnderTest) -> None:
         answered, headers, body = await RecordedRequest(stage.app, target, method=method).answer()
@@ -126,7 +128,9 @@ def test_refusals_are_problems(target: str, method: str, code: int, name: str) -
 
 
 def test_state_since_a_position() -> None:
-    """Guards: polling gets each sample once; a position of another life, or nonsense, gets everything."""
+    """Polling returns each sample once. A position that is invalid or belongs to another monitor process returns the
+    full state.
+    """
 
     async def story(stage: AppUnderTest) -> None:
         stage.poll()
@@ -143,7 +147,9 @@ def test_state_since_a_position() -> None:
 
 
 def test_stream_follows_and_resumes() -> None:
-    """Guards: one event a version, the first one full; a reader that returns with Last-Event-ID misses nothing."""
+    """The stream sends the full state and then one event per version. A client that reconnects with Last-Event-ID
+    misses nothing.
+    """
 
     async def story(stage: AppUnderTest) -> None:
         stage.poll()
@@ -171,7 +177,7 @@ def test_stream_follows_and_resumes() -> None:
 
 
 def test_streams_are_bounded_and_released() -> None:
-    """Guards: one stream too many is refused with 503 and Retry-After; a reader that leaves makes room."""
+    """A stream beyond the limit is rejected with 503 and Retry-After. A client that disconnects frees its slot."""
 
     async def story(stage: AppUnderTest) -> None:
         readers = [RecordedRequest(stage.app, "/api/stream") for _ in range(limits.STREAMS_MAX)]

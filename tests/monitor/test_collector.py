@@ -27,9 +27,11 @@ class ScriptedCluster:
         self.collector = Collector(configuration(PORTS, poll_ms=poll_ms))
         self.now_ms = 50_000
         self.answers: dict[int, dict[str, Any] | str] = {i: status(i) for i in range(5)}
-        """A status, or the reason why there is none ("refused" means just that)."""
+        """Each node's status, or the error that polling it produces. "refused" means that the connection is refused."""
         self.is_cut_off = False
-        """It is the monitor that does not reach nodes; they reach each other."""
+        """If true, the nodes without a status are unreachable only from the monitor, and remain connected to their
+        peers.
+        """
 
     def elect(self, leader_id: int | None, term: int) -> None:
         for i, answer in self.answers.items():
@@ -87,13 +89,15 @@ def script() -> ScriptedCluster:
 
 
 def test_before_the_first_answer_nothing_is_claimed(script: ScriptedCluster) -> None:
-    """Guards: a monitor that has just started says that it waits, not that the cluster is down."""
+    """A monitor that has just started reports that it is waiting, not that the cluster is down."""
     assert script.summary()["condition"] == "starting"
     assert [node["contact"] for node in script.report()["nodes"]] == ["unknown"] * 5
 
 
 def test_nodes_that_start_are_not_called_down(script: ScriptedCluster) -> None:
-    """Guards: a monitor that starts with its cluster tells no losses; a node that stays away is down after a grace."""
+    """A monitor that starts together with its cluster reports no outages. A node that does not come up is reported as
+    down after a grace period.
+    """
     healthy = dict(script.answers)
     script.answers = dict.fromkeys(range(5), "refused")
     assert script.poll(2) == []
@@ -105,7 +109,7 @@ def test_nodes_that_start_are_not_called_down(script: ScriptedCluster) -> None:
 
 
 def test_healthy_cluster(script: ScriptedCluster) -> None:
-    """Guards the headline of the normal case."""
+    """Checks the summary of a healthy cluster."""
     assert script.poll() == ["node0 leads in term 3"]
     summary = script.summary()
     assert (summary["condition"], summary["leader"], summary["term"]) == ("serving", "node0", 3)
@@ -114,7 +118,7 @@ def test_healthy_cluster(script: ScriptedCluster) -> None:
 
 
 def test_leader_change_between_two_polls(script: ScriptedCluster) -> None:
-    """Guards: a change faster than the polls is still told, from whom to whom and with the terms."""
+    """A leader change that completes between two polls is still reported, with both leaders and both terms."""
     script.poll()
     script.elect(3, 5)
     assert "node0 → node3 is the new leader, term 3 → 5" in script.poll()
@@ -122,14 +126,16 @@ def test_leader_change_between_two_polls(script: ScriptedCluster) -> None:
 
 
 def test_same_leader_in_a_new_term(script: ScriptedCluster) -> None:
-    """Guards: a re-election of the same node is not silent."""
+    """The re-election of the same node is reported."""
     script.poll()
     script.elect(0, 4)
     assert script.poll() == ["node0 leads again, term 3 → 4"]
 
 
 def test_leader_killed_then_replaced(script: ScriptedCluster) -> None:
-    """Guards the story of a killed leader: lost, no leader (writes refused), the new one and how long it took."""
+    """The monitor reports the lost node, then that writes are refused for lack of a leader, and finally the new leader
+    and the length of the outage.
+    """
     script.poll()
     script.answers[0] = "refused"
     script.elect(None, 3)
@@ -148,7 +154,7 @@ def test_leader_killed_then_replaced(script: ScriptedCluster) -> None:
 
 
 def test_paused_old_leader_does_not_hide_the_new_one(script: ScriptedCluster) -> None:
-    """Guards: of two nodes that say they lead, the higher term counts. Planted bug caught: first claim wins."""
+    """If two nodes claim to be the leader, the one with the higher term wins. Planted bug: the first claim wins."""
     script.poll()
     old = script.answers[0]
     script.elect(4, 6)
@@ -158,7 +164,7 @@ def test_paused_old_leader_does_not_hide_the_new_one(script: ScriptedCluster) ->
 
 
 def test_a_node_that_refuses_is_down_and_one_timeout_is_only_late(script: ScriptedCluster) -> None:
-    """Guards: neither a slow answer nor a restart is a false alarm."""
+    """Neither a slow response nor a quick restart causes a false alarm."""
     script.poll()
     script.answers[1], script.answers[2] = "refused", "no answer within 900 ms"
     assert script.poll() == []
@@ -174,7 +180,7 @@ def test_a_node_that_refuses_is_down_and_one_timeout_is_only_late(script: Script
 
 
 def test_node_comes_back(script: ScriptedCluster) -> None:
-    """Guards: the return is told with the time away, once."""
+    """The recovery is reported once, with the duration of the outage."""
     script.poll()
     healthy = script.answers[3]
     script.answers[3] = "refused"
@@ -187,7 +193,9 @@ def test_node_comes_back(script: ScriptedCluster) -> None:
 
 
 def test_no_quorum(script: ScriptedCluster) -> None:
-    """Guards: with three of five gone the page says that writes are refused, whatever a stale answer claims."""
+    """With three of five nodes down, the monitor reports that there is no quorum, even if a stale status names a
+    leader.
+    """
     script.poll()
     lonely = script.answers[0]
     assert isinstance(lonely, dict)
@@ -203,7 +211,7 @@ def test_no_quorum(script: ScriptedCluster) -> None:
 
 
 def test_leader_reaches_nodes_that_the_monitor_does_not(script: ScriptedCluster) -> None:
-    """Guards: a monitor that is cut off from three nodes, the leader too, cries neither "no quorum" nor "no leader"."""
+    """A monitor that cannot reach three nodes, including the leader, reports neither "no quorum" nor "no leader"."""
     script.poll()
     script.is_cut_off = True
     for i in (0, 3, 4):
@@ -214,7 +222,7 @@ def test_leader_reaches_nodes_that_the_monitor_does_not(script: ScriptedCluster)
 
 
 def test_a_monitor_without_a_valid_token_says_so(script: ScriptedCluster) -> None:
-    """Planted: "no quorum"."""
+    """Planted bug: the monitor reports "no quorum"."""
     script.poll()
     for i in range(5):
         refused = replace(script.seen(i, "requires a token"), rejects_token=True)
@@ -228,7 +236,7 @@ def test_a_monitor_without_a_valid_token_says_so(script: ScriptedCluster) -> Non
 
 
 def test_process_restart(script: ScriptedCluster) -> None:
-    """Guards: which process, why the old one ended, both pids. Also over polls in which it was not running."""
+    """The event names the process, its exit reason and both pids, even if some polls in between found it stopped."""
     script.poll()
     changed = status(2)
     changed["processes"][0] = process("consensus", 9999, restarts=1, last_exit=-9)
@@ -242,7 +250,7 @@ def test_process_restart(script: ScriptedCluster) -> None:
 
 
 def test_reused_pid_is_a_restart(script: ScriptedCluster) -> None:
-    """Guards: identity is pid and creation time. Planted bug caught: comparing pids only."""
+    """A process is identified by its pid and creation time. Planted bug: only the pids are compared."""
     script.poll()
     changed = status(2)
     changed["processes"][2] |= {"create_time": 5.0, "restarts": 1}
@@ -251,7 +259,7 @@ def test_reused_pid_is_a_restart(script: ScriptedCluster) -> None:
 
 
 def test_whole_node_started_anew_is_one_event(script: ScriptedCluster) -> None:
-    """Guards: a restarted node does not fill the list with one line a process."""
+    """A node restart produces a single event, not one per process."""
     script.poll()
     script.answers[1] = "refused"
     script.poll()
@@ -272,7 +280,9 @@ def test_nodes_that_cannot_check_tokens_without_a_quorum_are_running(script: Scr
 
 
 def test_a_node_that_answers_and_does_not_serve_is_not_up(script: ScriptedCluster) -> None:
-    """Guards: "5 of 5 nodes up" while one answers every read with 503. Why and since when is told, and its return."""
+    """The monitor must not show "5 of 5 nodes up" while one node answers every read with 503. It reports the reason,
+    the duration and the recovery.
+    """
     script.poll()
     reason = "no leader confirmed the read in time"
     unready: dict[str, Any] = {"ready": False, "not_ready_reason": reason, "degraded": ["reads"]}
@@ -291,14 +301,14 @@ def test_a_node_that_answers_and_does_not_serve_is_not_up(script: ScriptedCluste
 
 
 def test_a_program_that_does_not_say_whether_it_serves_is_judged_by_its_leader(script: ScriptedCluster) -> None:
-    """Guards: nodes of the first release are up on a newer page."""
+    """Nodes of the first release do not report readiness. They count as up if they know a leader."""
     script.answers[2] = status(2, leader_id=None)
     script.poll()
     assert [node["up"] for node in script.report()["nodes"]] == [True, True, False, True, True]
 
 
 def test_candidates_and_stepping_down_are_told(script: ScriptedCluster) -> None:
-    """Guards: changes of role of note, and not each return to follower."""
+    """Significant role changes are reported, but a candidate's return to follower is not."""
     script.poll()
     script.answers[4] = status(4, role="candidate", term=9, leader_id=None)
     assert script.poll() == ["node4 is standing for election as candidate"]
@@ -309,7 +319,7 @@ def test_candidates_and_stepping_down_are_told(script: ScriptedCluster) -> None:
 
 
 def test_rates_come_from_counters_and_real_intervals(script: ScriptedCluster) -> None:
-    """Guards: writes/s and reads/s per node and in sum, also when a poll was late."""
+    """Write and read rates are correct for each node and in total, even if a poll is late."""
     script.poll()
     script.api(1, writes_total=5000 + 300, reads_total=9000 + 900)
     script.poll(every_ms=1500)
@@ -320,7 +330,9 @@ def test_rates_come_from_counters_and_real_intervals(script: ScriptedCluster) ->
 
 
 def test_counter_reset_makes_a_gap_and_no_spike(script: ScriptedCluster) -> None:
-    """Guards: a restarted api gives no negative and no huge rate. Planted bug caught: incarnation not compared."""
+    """A restarted api process causes neither a negative nor a huge rate. Planted bug: the incarnation is not
+    compared.
+    """
     script.poll(2)
     script.api(1, incarnation=1, writes_total=90_000)
     script.poll()
@@ -348,7 +360,9 @@ def test_each_node_has_its_own_chart_values_and_the_newest_backup_is_reported(sc
 
 
 def test_lag_is_counted_from_the_leader(script: ScriptedCluster) -> None:
-    """Guards: lag = the leader's commit index − own applied index, never negative, unknown without both."""
+    """A node's lag is the leader's commit index minus its own applied index. It is never negative, and is unknown if
+    either index is missing.
+    """
     script.answers[0] = status(0, commit_index=1500)
     script.answers[2] = status(2, applied_index=1600)
     script.answers[3] = status(3, applied_index=None)
@@ -361,7 +375,7 @@ def test_lag_is_counted_from_the_leader(script: ScriptedCluster) -> None:
 
 
 def test_old_data_keeps_its_age(script: ScriptedCluster) -> None:
-    """Guards: last known figures stay, with their age and how long the node has been down."""
+    """The last known figures of a node that is down are kept, along with their age and the duration of the outage."""
     script.poll()
     script.answers[1] = "refused"
     script.poll(12)
@@ -372,7 +386,7 @@ def test_old_data_keeps_its_age(script: ScriptedCluster) -> None:
 
 
 def test_history_and_events_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Guards: a monitor that runs for months holds 15 minutes and 500 events, whatever happens."""
+    """However long a monitor runs, it keeps at most 15 minutes of samples and 500 events in memory."""
     assert (limits.HISTORY_MS // limits.POLL_MS_MIN, limits.EVENTS_MAX) == (3600, 500)
     monkeypatch.setattr(limits, "HISTORY_MS", 90 * limits.POLL_MS_MIN)
     monkeypatch.setattr(limits, "EVENTS_MAX", 20)
@@ -387,7 +401,7 @@ def test_history_and_events_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_reports_since_a_version_hold_only_what_is_newer(script: ScriptedCluster) -> None:
-    """Guards: a page that follows the stream gets each sample and each event exactly once."""
+    """A page that follows the stream gets each sample and each event exactly once."""
     script.poll(3)
     first = script.report()
     script.elect(1, 4)
@@ -405,7 +419,7 @@ FIVE = [member(i) for i in range(5)]
 
 
 def test_a_node_that_joins_is_watched(script: ScriptedCluster) -> None:
-    """Guards: who joined is on the page without a word in the configuration, as a learner, then as a voter."""
+    """A node that joins appears without a configuration change, first as a learner and then as a voter."""
     script.tell(*FIVE, index=1)
     script.poll(2)
     script.tell(*FIVE, member(5, role="learner"), index=9)
@@ -422,7 +436,7 @@ def test_a_node_that_joins_is_watched(script: ScriptedCluster) -> None:
 
 
 def test_a_node_that_was_removed_is_gone(script: ScriptedCluster) -> None:
-    """Guards: neither its silence nor its late answer nor its own old word matter any more."""
+    """The monitor ignores a removed node, whether it stops responding or still reports the old membership."""
     script.tell(*FIVE, index=1)
     script.poll()
     old = script.answers[4]
@@ -437,14 +451,14 @@ def test_a_node_that_was_removed_is_gone(script: ScriptedCluster) -> None:
 
 
 def test_the_membership_at_the_start_is_no_event(script: ScriptedCluster) -> None:
-    """Guards: a monitor that starts late does not tell of what happened before."""
+    """A monitor that starts late does not report earlier membership changes as events."""
     script.tell(*FIVE[:3], member(7), index=40)
     assert script.poll() == ["node0 leads in term 3"]
     assert script.names() == ["node0", "node1", "node2", "node7"]
 
 
 def test_an_older_membership_changes_nothing(script: ScriptedCluster) -> None:
-    """Guards: a follower that lags, or a removed node that is asked once more, does not bring old members back."""
+    """An outdated membership, such as one from a lagging follower or a removed node, does not replace a newer one."""
     script.tell(*FIVE, member(5), index=9)
     script.poll()
     script.answers[3] = with_members(status(3), *FIVE, index=1)
@@ -456,7 +470,7 @@ def test_an_older_membership_changes_nothing(script: ScriptedCluster) -> None:
 
 
 def test_a_change_that_was_taken_back_is_taken_back(script: ScriptedCluster) -> None:
-    """Guards: a membership counts from its place in the log on, and goes with it when a new leader has another one."""
+    """A membership takes effect as soon as it is in the log, and is reverted if a new leader discards that entry."""
     script.tell(*FIVE, index=1)
     script.poll()
     script.tell(*FIVE, member(5), index=9)
@@ -470,7 +484,7 @@ def test_a_change_that_was_taken_back_is_taken_back(script: ScriptedCluster) -> 
 
 
 def test_a_joined_node_may_lead(script: ScriptedCluster) -> None:
-    """Guards: the leader is found among the nodes that joined."""
+    """A node that joined later is recognized as the leader."""
     script.tell(*FIVE, member(5), index=9)
     script.poll()
     script.answers[5] = with_members(status(5, leader_id=5, term=4), *FIVE, member(5), index=9)
@@ -482,8 +496,8 @@ def test_a_joined_node_may_lead(script: ScriptedCluster) -> None:
 
 @pytest.mark.parametrize("told_by", ["both", "one"])
 def test_two_clusters_of_one_name(script: ScriptedCluster, told_by: str) -> None:
-    """Guards: a page that says "Serving" while nodes hold different data. One tells it alone when the members of its
-    cluster are the only ones that are shown.
+    """The page must not show "Serving" while nodes hold different data. A report from a single node is enough, because
+    the monitor may be showing only the members of that node's cluster.
     """
     script.poll()
     for i in (0, 1) if told_by == "both" else (0,):
@@ -498,7 +512,9 @@ def test_two_clusters_of_one_name(script: ScriptedCluster, told_by: str) -> None
 
 
 def test_learners_make_no_quorum(script: ScriptedCluster) -> None:
-    """Guards: three voters of five are gone; two learners more do not change that. Planted bug: counting them."""
+    """With three of five voters down, two additional learners do not restore the quorum. Planted bug: learners are
+    counted.
+    """
     learners = [member(i, role="learner") for i in (5, 6)]
     for i in (5, 6):
         script.answers[i] = status(i)
@@ -515,7 +531,9 @@ def test_learners_make_no_quorum(script: ScriptedCluster) -> None:
 
 
 def test_columns_follow_the_nodes(script: ScriptedCluster) -> None:
-    """Guards: after a removal no line of a chart goes on with another node's values, and readers get all anew."""
+    """After a node is removed, no chart line continues with another node's values, and clients receive the full state
+    again.
+    """
     script.tell(*FIVE, index=1)
     script.poll(2)
     script.api(3, writes_total=5000 + 70)

@@ -1,4 +1,4 @@
-"""Charts and availability over a week, on a made-up clock."""
+"""Tests of the monitor's week of chart data and availability figures, using a fake clock."""
 
 from __future__ import annotations
 
@@ -45,7 +45,9 @@ def test_an_outage_counts_from_its_first_look_to_its_last() -> None:
 
 
 def test_time_without_a_monitor_is_no_time_in_which_writes_were_accepted() -> None:
-    """Nor one in which they were refused. Planted: the last look counts until the next one, however long that takes."""
+    """Unmonitored time counts as neither available nor unavailable. Planted bug: an observation counts until the next
+    one, however long the gap is.
+    """
     watch = HistoryFeeder()
     watch.see(600_000)
     watch.now_ms += HOUR_MS // 2
@@ -58,7 +60,7 @@ def test_time_without_a_monitor_is_no_time_in_which_writes_were_accepted() -> No
 
 
 def test_a_hundred_percent_means_always() -> None:
-    """Planted: 99.9996 % is rounded to 100 %."""
+    """Planted bug: 99.9996 % is rounded to 100 %."""
     watch = HistoryFeeder()
     watch.see(2 * HOUR_MS, every_ms=5_000)
     watch.see(10, accepts=False, every_ms=10)

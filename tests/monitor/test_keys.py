@@ -35,7 +35,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNode]:
 
 
 class KeyBrowser:
-    """Sends requests to an in-memory monitor. With `tokens`, it has logged in with VISITOR."""
+    """Sends requests to an in-memory monitor. If `has_login` is true, it logs in with the token VISITOR."""
 
     def __init__(self, *ports: int, has_login: bool = True, writes: bool = False, address: str = "127.0.0.1") -> None:
         self._address = address
@@ -77,10 +77,10 @@ class KeyBrowser:
 def test_a_node_gets_the_token_of_the_visitor_and_no_other(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
-    """Promise: nobody reads with the monitor's rights. Planted bug: the token that the monitor finds for itself."""
+    """Promise: users cannot read keys with the monitor's own rights. Planted bug: the monitor sends its own token."""
     monkeypatch.setenv(tokens.VARIABLE, OWN)
     told = ((True, VISITOR, 200), (True, OWN, 401), (False, OWN, 401), (False, "", 200))
-    no_token = (False, "none", 200)  # sent so that the monitor's certificate does not count
+    no_token = (False, "none", 200)  # sent so that the node ignores the monitor's client certificate
     for has_login, wanted, expected in (*told, no_token):
         node.token = wanted
         assert KeyBrowser(node.port, has_login=has_login).ask("GET", path)[0] == expected, (has_login, wanted)
@@ -90,7 +90,7 @@ def test_a_node_gets_the_token_of_the_visitor_and_no_other(
 
 
 def test_the_words_of_a_node_are_passed_on(node: FakeNode, silent_port: int) -> None:
-    """Promise: refusals look as if the node had been asked itself; a node that does not answer is left out."""
+    """Promise: a node's error responses are forwarded unchanged, and an unreachable node is skipped."""
     problem = json.dumps({"detail": "this token may not read all keys"}).encode()
     for code in (401, 403, 503):
         node.raw = (code, problem)
@@ -112,7 +112,9 @@ def test_the_words_of_a_node_are_passed_on(node: FakeNode, silent_port: int) -> 
     ],
 )
 def test_pages_of_other_sites_get_nothing(node: FakeNode, has_login: bool, headers: dict[str, str]) -> None:
-    """Promise: another site, or another port of this machine, can use no login of the visitor, and no open cluster."""
+    """Promise: a page from another site, or from another port of this machine, can neither use the user's session nor
+    access a cluster that requires no tokens.
+    """
     visitor = KeyBrowser(node.port, has_login=has_login, writes=has_login)
     for method in ("GET", "PUT", "DELETE") if has_login else ("GET",):
         assert visitor.ask(method, "/api/key?key=a", if_match='"1"', **headers)[0] == 403
@@ -121,7 +123,7 @@ def test_pages_of_other_sites_get_nothing(node: FakeNode, has_login: bool, heade
 
 
 def test_an_open_cluster_is_shown_on_the_machine_of_the_monitor_only(node: FakeNode) -> None:
-    """Promise: who lets others look at the figures does not show them the values, too."""
+    """Promise: giving remote users access to the monitor's statistics does not expose keys and values to them."""
     assert KeyBrowser(node.port, has_login=False, address="10.0.0.9").ask("GET", "/api/keys?prefix=")[0] == 403
     visitor = KeyBrowser(node.port, has_login=False)
     assert visitor.ask("GET", "/api/keys?prefix=", x_forwarded_for="10.0.0.9")[0] == 403
@@ -144,7 +146,7 @@ def test_an_open_cluster_is_shown_on_the_machine_of_the_monitor_only(node: FakeN
     ],
 )
 def test_an_open_cluster_is_shown_at_known_names_only(node: FakeNode, host: str, expected: int) -> None:
-    """Promise: a site whose name leads to this machine (DNS rebinding) reads no key where nobody has to log in."""
+    """Promise: if no login is required, a site whose name resolves to this machine (DNS rebinding) cannot read keys."""
     assert KeyBrowser(node.port, has_login=False).ask("GET", "/api/keys?prefix=", host=host)[0] == expected
 
 
@@ -172,7 +174,7 @@ def test_a_request_for_tapes_names_only_prefixes(node: FakeNode, query: str) -> 
 
 
 def test_changes_need_the_setting_a_login_and_a_revision(node: FakeNode) -> None:
-    """Promise: without `monitor.writes` there are none, and none is made to a value that the visitor has not seen."""
+    """Promise: writes require `monitor.writes`, and never change a value that the user has not seen."""
     for visitor in (KeyBrowser(node.port), KeyBrowser(node.port, has_login=False, writes=True)):
         for method in ("PUT", "DELETE"):
             assert visitor.ask(method, "/api/key?key=a", if_match='"1"')[0] == 405
@@ -185,14 +187,16 @@ def test_changes_need_the_setting_a_login_and_a_revision(node: FakeNode) -> None
 
 
 def test_a_change_without_an_answer_is_not_sent_to_another_node(node: FakeNode, silent_port: int) -> None:
-    """Promise: the visitor hears that the outcome is unknown. Planted bug: the next node is asked, as for reads."""
+    """Promise: the user is informed that the outcome is unknown. Planted bug: the write is retried on the next node, as
+    a read would be.
+    """
     answered, _, body = KeyBrowser(silent_port, node.port, writes=True).ask("PUT", "/api/key?key=a", if_match='"1"')
     told = json.loads(body)
     assert (answered, told["code"], told["outcome"]) == (504, "unknown_outcome", "unknown")
 
 
 def test_a_ttl_is_told_or_the_key_is_not_shown(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: no change takes the ttl of a key away. Planted bug: one that is not known looks like none."""
+    """Promise: editing a key never removes its TTL. Planted bug: an unknown TTL is treated as no TTL."""
     told = b'{"consensus": {"log_time_ms": 1000}}'
 
     async def request(_client: StatusClient, _method: str, target: str, *_: object, **__: object) -> Response:

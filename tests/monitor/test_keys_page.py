@@ -1,4 +1,4 @@
-"""The page of the keys in a real browser, on a real node."""
+"""Tests of the monitor's Keys page, using a real browser and a real node."""
 
 from __future__ import annotations
 
@@ -28,7 +28,9 @@ SHOWN = f"odd/{MARKUP}/../?a=b#c%2F&+ \\u{{202e}}gpj.exe\\u{{0}}\\u{{1b}}[31m"
 
 
 class Desk:
-    """A cluster with tokens and a page that may write, and a visitor who may use `odd/` and `orders/`."""
+    """A cluster that requires tokens and allows writes from the monitor, and a user who may read `odd/` and `orders/`
+    and write `orders/`.
+    """
 
     def __init__(self, cluster: LocalCluster) -> None:
         self.url = f"http://127.0.0.1:{cluster.monitor_port}"
@@ -44,7 +46,9 @@ class Desk:
         self.log_in(watched, token)
 
     def log_in(self, watched: WatchedPage, token: str = "") -> None:
-        """Enter the token until it has been checked. The monitor answers 503 if the node needs a second for that."""
+        """Submit the token until it has been checked. The monitor returns 503 if the node takes more than a second to
+        check it.
+        """
 
         def is_checked() -> bool:
             watched.page.fill("#login-token", token or self.token)
@@ -80,7 +84,9 @@ def choose(watched: WatchedPage, name: str) -> None:
 
 
 def test_keys_are_listed_in_pages(desk: Desk, watched_page: WatchedPage) -> None:
-    """Promise: no key is left out or shown twice, back and forth, also where keys at the border are not UTF-8."""
+    """Promise: paging forwards and backwards neither skips nor repeats a key, even if the keys at a page boundary are
+    not UTF-8.
+    """
     page = watched_page.page
     names = [f"pages/{i:03}" for i in range(120)]
     desk.client.put_many(dict.fromkeys(names, b"1"))
@@ -97,7 +103,7 @@ def test_keys_are_listed_in_pages(desk: Desk, watched_page: WatchedPage) -> None
     desk.open(watched_page, "?prefix=pages/", ROOT_TOKEN)
     watched_page.wait_for_text(".keys-list tbody th", "pages/000")
     found = first = rows.all_inner_texts()
-    assert len(first) == 40  # the next page begins behind a key that an address can name
+    assert len(first) == 40  # the next page must start after a key that can be written in a URL
     binary = b"pages/039\xff".hex(" ")
     found = found + turn("Next", f"{binary} 30 30") + turn("Next", f"{binary} 35 30")
     while len(found) < 175:
@@ -114,7 +120,9 @@ def test_keys_are_listed_in_pages(desk: Desk, watched_page: WatchedPage) -> None
 
 
 def test_each_value_is_shown_as_it_is(desk: Desk, watched_page: WatchedPage, tmp_path: Path) -> None:
-    """Promise: text stays text, whatever it is; JSON keeps its digits; what is cut can be had in full."""
+    """Promise: any text is displayed literally, JSON numbers keep all their digits, and a truncated value can be
+    downloaded in full.
+    """
     page = watched_page.page
     desk.client.put(ODD, f"{MARKUP}\u202e\n".encode())
     desk.client.put("odd/binary", b"\x00\xffab")
@@ -177,7 +185,9 @@ def test_the_history_shows_when_and_by_whom_a_key_was_purged(desk: Desk, watched
 
 
 def test_changes_are_made_to_what_was_shown(desk: Desk, watched_page: WatchedPage) -> None:
-    """Promise: nobody overwrites or deletes what he has not seen, and each deletion is asked for."""
+    """Promise: users cannot overwrite or delete a value that they have not seen, and every deletion must be
+    confirmed.
+    """
     page, client = watched_page.page, desk.client
     client.delete_range("orders/")
     client.put("orders/1", b"old", ttl_s=3600)
@@ -185,7 +195,7 @@ def test_changes_are_made_to_what_was_shown(desk: Desk, watched_page: WatchedPag
     choose(watched_page, "orders/1")
 
     page.get_by_role("button", name="Edit").click()
-    page.keyboard.type("t")  # no shortcut here
+    page.keyboard.type("t")  # must not trigger the keyboard shortcut
     page.fill("#key-value", "mine")
     client.put("orders/1", b"theirs", ttl_s=3600)
     page.get_by_role("button", name="Save").click()
@@ -222,7 +232,7 @@ def test_changes_are_made_to_what_was_shown(desk: Desk, watched_page: WatchedPag
 
 
 def test_the_page_of_keys_is_for_everybody(desk: Desk, watched_page: WatchedPage) -> None:
-    """Promise: it works by keyboard, on phones and in the dark, and axe-core finds nothing."""
+    """Promise: the page works by keyboard, on phones and in dark mode, and axe-core finds no violations."""
     page, axe = watched_page.page, Axe()
     desk.client.put("orders/2", b'{"a": 1}')
     desk.client.put("orders/" + "long" * 1000, b"v" * 1000)
@@ -278,7 +288,7 @@ def test_a_hot_key_that_is_not_utf8_has_no_link(desk: Desk, watched_page: Watche
 
 
 def test_an_open_cluster_needs_no_token(free_port: int, watched_page: WatchedPage) -> None:
-    """Promise: where none are required, keys are shown without a login, and cannot be changed."""
+    """Promise: if the cluster requires no tokens, keys are shown without a login but cannot be changed."""
     with RealNode() as node, Client(node.address) as client:
         client.put("price", b"100.5")
         with MonitorProcess([int(node.address.rpartition(":")[2])], free_port) as monitor:

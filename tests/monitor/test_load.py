@@ -1,4 +1,4 @@
-"""Latency, errors and refusals from the counters of several nodes."""
+"""Tests of how latencies, error rates and refusal rates are computed from the counters of several nodes."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from vaultdb.runtime.clock import NS_PER_S
 
 
 def told(node_id: int, *, api: dict[str, Any], consensus: dict[str, Any] | None = None) -> NodeStatus:
-    """A status with these histograms and counters."""
+    """Return a parsed status with these histograms and counters."""
     now = status(node_id)
     return parse_status(now | {"api": now["api"] | api, "consensus": now["consensus"] | {"times": consensus or {}}})
 
 
 def test_latencies_are_those_of_the_last_seconds_on_all_nodes() -> None:
-    """Guards: what was before does not count, and one slow node shows in the 99th percentile of the cluster."""
+    """Earlier measurements are excluded, and a single slow node shows in the cluster's 99th percentile."""
     meter = LoadMeter()
     old = [900.0] * 500
     for node in (0, 1):
@@ -48,7 +48,9 @@ def test_all_levels_of_reads_are_one_and_stages_have_their_own() -> None:
 
 
 def test_failures_per_second() -> None:
-    """Guards: a missing key is no failure, a new process does not count from below, and a silent node is forgotten."""
+    """A missing key is not a failure, the first sample of a process yields no rate, and the rates of a node that stops
+    responding expire.
+    """
     meter = LoadMeter()
     requests = {"done": 5, "rejected": 70, "unknown": 1, "failed": 1, "refused": 9}
     meter.observe(0, told(0, api={"requests_total": requests, "unserved_total": 10}), 0)
@@ -70,14 +72,18 @@ def test_a_restarted_process_counts_from_zero() -> None:
 
 
 def test_quantiles() -> None:
-    """Guards: even spread within a bucket; nothing measured is no number; what is beyond the last bucket is its end."""
+    """Values are interpolated linearly within a bucket. An empty histogram has no quantile, and values beyond the last
+    bucket count as its upper bound.
+    """
     assert quantile_ms([0] * 16, 0.5) is None
     assert quantile_ms([0, 0, 0, 0, 100, *[0] * 11], 0.5) == 1.75
     assert quantile_ms([*[0] * 15, 4], 0.99) == 5000
 
 
 def test_what_a_node_calls_a_refusal() -> None:
-    """Guards: the requests that were in order. A missing key or a condition that does not hold is none."""
+    """Only valid requests that the node could not serve count as refusals. A missing key or a failed precondition does
+    not.
+    """
     counters = Outcomes()
     for code in (200, 404, 412, 429, 500, 503, 504, 507):
         counters.count(code)

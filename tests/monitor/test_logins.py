@@ -55,7 +55,7 @@ class LoginApp:
 
 
 def test_figures_are_for_those_who_have_logged_in() -> None:
-    """Promise: the page itself is for everybody, what it shows is not; logging out ends it."""
+    """Promise: anyone can load the page, but its data requires a login. Logging out ends the session."""
 
     async def story() -> None:
         page = LoginApp()
@@ -77,7 +77,7 @@ def test_figures_are_for_those_who_have_logged_in() -> None:
 
 
 def test_a_token_is_judged_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: a revoked token sees no more soon; nodes that do not answer throw nobody out."""
+    """Promise: a revoked token soon loses access, but unreachable nodes do not end a session."""
 
     async def story() -> None:
         page = LoginApp(has_tls=True)
@@ -94,7 +94,9 @@ def test_a_token_is_judged_again_and_again(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_the_first_token_opens_the_page_while_no_node_answers(silent_port: int) -> None:
-    """Promise: the page is there when it is needed most. Planted bug: the nodes' silence is taken for a refusal."""
+    """Promise: the root token can log in during an outage, when the page is needed most. Planted bug: a lack of
+    response from the nodes is treated as a rejection.
+    """
     settings = SecuritySettings(tokens=True, root_token_sha256=tokens.digest_of("vault_root"))
     down = Collector(replace(configuration([silent_port]), security=settings))
     assert asyncio.run(_check_token(down, "vault_root")) is True

@@ -1,4 +1,4 @@
-"""The page of one node in a real browser, and what all pages have in common."""
+"""Browser tests of the page for a single node, and of the behavior that all pages share."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ DAY_MS = 86_400_000
 
 @pytest.mark.system
 def test_the_page_of_a_node(cluster: FakeCluster, free_port: int, watched_page: WatchedPage) -> None:
-    """Guards: what an operator wants to know of a machine is there; of a dead node, no process is shown as running."""
+    """The page shows the details of the node's machine. If the node is down, none of its processes is shown as
+    running.
+    """
     page = watched_page.page
     now = cluster.nodes[3].status
     now["consensus"]["sync"] = {"typical_ms": 310.0, "since_ms": wall_ms() - 60_000}
@@ -24,7 +26,7 @@ def test_the_page_of_a_node(cluster: FakeCluster, free_port: int, watched_page: 
     now["api"]["machine"]["certificate"] = {"ends_ms": wall_ms() + 40 * DAY_MS + DAY_MS // 2, "fault": None}
     now["starts"] = {"last_hour": 2, "last_end": MARKUP}
     cluster.nodes[3].status = now
-    page.add_init_script("Object.defineProperty(navigator, 'clipboard', { value: undefined })")  # as without TLS
+    page.add_init_script("Object.defineProperty(navigator, 'clipboard', { value: undefined })")  # as on plain HTTP
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250) as monitor:
         page.goto(monitor.url)
         watched_page.wait_for_text("#nodes", "about 40")
@@ -64,7 +66,9 @@ def test_the_page_of_a_node(cluster: FakeCluster, free_port: int, watched_page: 
 
 @pytest.mark.system
 def test_every_page_is_accessible(cluster: FakeCluster, free_port: int, watched_page: WatchedPage) -> None:
-    """Promise: axe-core finds nothing, in both themes, on wide screens and on phones, whatever has happened."""
+    """Promise: axe-core finds no violations in either theme, on wide screens or phones, or on the error and login
+    screens.
+    """
     page, axe = watched_page.page, Axe()
 
     def judge(what: str) -> None:
@@ -104,7 +108,7 @@ def test_every_page_is_accessible(cluster: FakeCluster, free_port: int, watched_
 
 @pytest.mark.system
 def test_page_without_a_valid_token(cluster: FakeCluster, free_port: int, watched_page: WatchedPage) -> None:
-    """Guards: nodes that refuse the monitor are not called down, and the page says what to do."""
+    """Nodes that reject the monitor's token are not shown as down, and the page names the actual problem."""
     for node in cluster.nodes:
         node.token = "vault_another"
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250) as monitor:

@@ -1,4 +1,4 @@
-"""The page in a real browser, on fake nodes."""
+"""Tests of the monitor's main page, using a real browser and fake nodes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ DARK = "() => getComputedStyle(document.body).backgroundColor"
 def test_page_tells_leader_changes_and_lost_nodes(
     cluster: FakeCluster, free_port: int, watched_page: WatchedPage
 ) -> None:
-    """Guards the operators' promise: what happens to the cluster is on the page soon, without a console error."""
+    """Promise: changes in the cluster appear on the page promptly, without console errors."""
     page = watched_page.page
     with MonitorProcess(cluster.http_ports, free_port) as monitor:
         page.goto(monitor.url)
@@ -57,9 +57,9 @@ def test_page_tells_leader_changes_and_lost_nodes(
         assert page.evaluate("() => navigator.clipboard.readText()") == command
 
         def writes_show() -> bool:
-            cluster.serve(writes=700, reads=1400)  # again and again, because a rate is only shown until the next poll
+            cluster.serve(writes=700, reads=1400)  # repeated, because a rate is shown only until the next poll
             has_rate = re.search("[1-9]", watched_page.text("#tile-writes")) is not None
-            return has_rate and "25 ms" in watched_page.text("#tile-write-latency")  # the end of its bucket
+            return has_rate and "25 ms" in watched_page.text("#tile-write-latency")  # upper bound of the bucket
 
         eventually("the writes and their latency show", writes_show)
 
@@ -81,7 +81,7 @@ def test_page_tells_leader_changes_and_lost_nodes(
 @pytest.mark.long
 @pytest.mark.system
 def test_page_by_keyboard_and_in_the_dark(cluster: FakeCluster, free_port: int, watched_page: WatchedPage) -> None:
-    """Guards: everything works without a mouse, choices are remembered, both themes are there, phones are served."""
+    """The page works without a mouse, remembers its settings, has a light and a dark theme, and fits on a phone."""
     page = watched_page.page
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250) as monitor:
         page.emulate_media(color_scheme="dark")
@@ -129,7 +129,7 @@ def test_page_by_keyboard_and_in_the_dark(cluster: FakeCluster, free_port: int, 
 def test_page_says_that_it_lost_the_monitor_and_finds_it_again(
     cluster: FakeCluster, free_port: int, watched_page: WatchedPage
 ) -> None:
-    """Guards: old figures are never shown as if they were new; no reload is needed when the monitor is back."""
+    """Stale figures are never presented as current, and the page reconnects without a reload."""
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250) as monitor:
         watched_page.page.goto(monitor.url)
         watched_page.wait_for_text("#link-text", "live")
@@ -147,7 +147,9 @@ def test_page_says_that_it_lost_the_monitor_and_finds_it_again(
 def test_page_polls_where_no_stream_gets_through(
     cluster: FakeCluster, free_port: int, watched_page: WatchedPage
 ) -> None:
-    """Guards: behind something that breaks event streams the page stays live. Planted bug caught: no fallback."""
+    """The page stays up to date if something such as a proxy breaks event streams. Planted bug: there is no fallback to
+    polling.
+    """
     watched_page.page.route("**/api/stream*", lambda route: route.abort())
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250) as monitor:
         watched_page.page.goto(monitor.url)
@@ -158,7 +160,7 @@ def test_page_polls_where_no_stream_gets_through(
 
 @pytest.mark.system
 def test_page_follows_the_members(cluster: FakeCluster, free_port: int, watched_page: WatchedPage) -> None:
-    """Guards: a node that joins appears as a learner with its own line, a removed one goes, without a reload."""
+    """Without a reload, a node that joins appears as a learner in its own row, and a removed node disappears."""
     joined = FakeNode(status(5))
     members = [member(i, port=node.port) for i, node in enumerate(cluster.nodes)]
     try:

@@ -1,4 +1,4 @@
-"""What the page shows of the time before the monitor started, and of silences."""
+"""Tests that the page shows the history and the silences from before the monitor was restarted."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from tests.monitor.waiting import eventually
 def test_charts_events_and_silences_are_there_after_sigkill(
     cluster: FakeCluster, free_port: int, watched_page: WatchedPage, tmp_path: Path
 ) -> None:
-    """Planted: the monitor begins with an empty page."""
+    """Planted bug: the restarted monitor shows an empty page."""
     page = watched_page.page
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250, history_dir=tmp_path) as monitor:
         eventually("it has samples", lambda: len(monitor.state()["samples"]) > 5)
-        cluster.nodes[2].update(role="leader", leader_id=2, term=9)  # first, so that no poll finds no leader
+        cluster.nodes[2].update(role="leader", leader_id=2, term=9)  # first, so that every poll finds a leader
         eventually("it sees the leader", lambda: monitor.state()["cluster"]["leader"] == "node2")
         cluster.elect(2, 9)
         order = json.dumps({"node": "node3", "duration_ms": 3_600_000, "reason": "<i>disk</i>"})

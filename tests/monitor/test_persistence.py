@@ -71,7 +71,9 @@ def test_charts_and_events_are_there_again(lives: MonitorRuns) -> None:
 
 
 def test_a_finding_that_goes_on_is_no_news(lives: MonitorRuns) -> None:
-    """Planted: the first answers of the other nodes end it, because node3 may just be starting."""
+    """Planted bug: the first responses of the other nodes resolve the finding, because node3 might still be
+    starting.
+    """
     lives.answers[3] = "refused"
     assert any(DOWN in text for text in lives.watch(20))
     lives.restart(away_ms=5_000)
@@ -103,7 +105,7 @@ def test_a_new_leader_is_told_and_an_old_one_is_not(lives: MonitorRuns) -> None:
 
 
 def test_a_history_that_opens_late_keeps_the_events_in_it(lives: MonitorRuns, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted: the new monitor counts its events from 1, and replaces the old ones."""
+    """Planted bug: the new monitor numbers its events from 1, and overwrites the old ones."""
     monkeypatch.setattr(limits, "STORE_WAIT_MS", 1)
     lives.watch(5)
     lives.elect(2, 9)
@@ -123,7 +125,7 @@ def test_a_history_that_opens_late_keeps_the_events_in_it(lives: MonitorRuns, mo
 
 
 def test_the_file_holds_as_many_events_as_the_page(lives: MonitorRuns, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted: a cluster that changes all the time fills the file in a week."""
+    """Planted bug: a cluster that changes constantly fills the file within a week."""
     monkeypatch.setattr(limits, "EVENTS_MAX", 3)
     for term in range(4, 12):
         lives.elect(term % 2, term)

@@ -1,4 +1,4 @@
-"""The monitor's process against nodes on real connections."""
+"""Tests of the monitor process, which polls fake nodes over real connections."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ from vaultdb.runtime.supervisor_link import SupervisorLink
 
 
 def test_taken_port_is_one_clear_sentence(free_port: int) -> None:
-    """Guards: a second monitor names the address and ends with the exit code that no restart cures."""
+    """A second monitor on the same port reports the address, and exits with a code that marks the failure as
+    permanent.
+    """
     with (
         socket.create_server(("127.0.0.1", free_port)),
         pytest.raises(AddressTaken, match=f"127.0.0.1:{free_port}") as e,
@@ -29,16 +31,16 @@ def test_taken_port_is_one_clear_sentence(free_port: int) -> None:
 
 @pytest.mark.system
 def test_monitor_follows_the_nodes(cluster: FakeCluster, free_port: int) -> None:
-    """Guards the whole way from /status to /api/state: leader change, lost nodes, return, rates."""
+    """Covers the whole path from /status to /api/state: a leader change, the loss and recovery of a node, and rates."""
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250) as monitor:
 
         def writes_show() -> bool:
-            cluster.serve(writes=500, reads=900)  # again and again, because not every poll adds a sample
+            cluster.serve(writes=500, reads=900)  # repeated, because not every poll adds a sample
             return any(sample[1][0] for sample in monitor.state()["samples"])
 
         eventually("all five answer", lambda: monitor.state()["cluster"]["nodes_up"] == 5)
         eventually("it serves", lambda: monitor.state()["cluster"]["condition"] == "serving")
-        cluster.nodes[3].update(role="leader", leader_id=3, term=4)  # first, so that no poll finds no leader
+        cluster.nodes[3].update(role="leader", leader_id=3, term=4)  # first, so that every poll finds a leader
         eventually("node3 leads", lambda: monitor.state()["cluster"]["leader"] == "node3")
         cluster.elect(3, 4)
         eventually("writes show", writes_show)
@@ -64,7 +66,9 @@ def test_a_node_that_hangs_is_down(cluster: FakeCluster, free_port: int) -> None
 def test_another_token_in_its_file_is_taken_without_a_restart(
     free_port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Promise: as the nodes do with their certificates. Planted bug: a file that is read once."""
+    """Promise: the monitor reloads its token file, just as the nodes reload their certificates. Planted bug: the file
+    is read only once.
+    """
     file = tmp_path / "token"
     file.touch(0o600)
     file.write_text("vault_first\n")
@@ -88,7 +92,9 @@ def test_another_token_in_its_file_is_taken_without_a_restart(
 
 
 def test_the_last_token_stays_while_the_file_has_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As its writer leaves it for a moment. Planted bug: a poll without a token, which the nodes log as refused."""
+    """The file may be briefly empty or missing while it is rewritten. Planted bug: the monitor polls without a token,
+    which the nodes log as a refused request.
+    """
     for name in (tokens.VARIABLE, tokens.FILE_VARIABLE):
         monkeypatch.delenv(name, raising=False)
     file = tmp_path / "token"
@@ -106,7 +112,7 @@ def test_the_last_token_stays_while_the_file_has_none(tmp_path: Path, monkeypatc
 
 @pytest.mark.system
 def test_monitor_beats_and_stops(cluster: FakeCluster, free_port: int) -> None:
-    """Guards: the supervisor hears it, and an open stream does not keep it from stopping."""
+    """The monitor sends heartbeats to its supervisor, and an open stream does not prevent it from stopping."""
     with MonitorProcess(cluster.http_ports, free_port) as monitor:
         monitor.beats()
         beats = 0

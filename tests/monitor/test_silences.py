@@ -42,7 +42,7 @@ def store(tmp_path: Path) -> Iterator[MonitorStore]:
 
 
 def test_a_silence_covers_what_its_maintenance_causes(store: MonitorStore) -> None:
-    """Planted: "Only 3 of 5 voters are up", because the two that are silenced are down."""
+    """Planted bug: the alert "Only 3 of 5 voters are up" is sent although both nodes that are down are silenced."""
     script, silences = ScriptedCluster(), Silences(store)
     script.answers[3] = script.answers[4] = "refused"
     script.poll(20)
@@ -160,7 +160,7 @@ def test_a_page_of_another_site_cannot_silence_anything(store: MonitorStore, nod
         SilenceApiClient(store, node).ask("POST", {"node": None, "duration_ms": HOUR_MS}, content_type="text/plain")[0]
         == 400
     )
-    for sign in ({"origin": "http://evil.example"}, {"sec_fetch_site": "same-origin"}):  # its name may lead here
+    for sign in ({"origin": "http://evil.example"}, {"sec_fetch_site": "same-origin"}):  # DNS rebinding
         headers = JSON | sign | {"host": "evil.example"}
         assert SilenceApiClient(store, node).ask("POST", {"node": None, "duration_ms": HOUR_MS}, **headers)[0] == 403
 
@@ -187,7 +187,7 @@ def test_an_empty_token_does_not_get_the_rights_of_the_monitor(store: MonitorSto
 
 
 def test_only_a_token_for_members_may_silence(store: MonitorStore, node: FakeNode) -> None:
-    """Planted: the token of a program that only reads figures hides an outage."""
+    """Planted bug: a token that may only read metrics can silence alerts, and so hide an outage."""
     door, order = SilenceApiClient(store, node, root="vault_root"), {"node": None, "duration_ms": HOUR_MS}
     assert door.ask("GET")[0] == 401
     node.token = "vault_some"

@@ -1,4 +1,6 @@
-"""The monitor's file: it outlives crashes, and neither a full disk nor a damaged file stops the monitor."""
+"""Tests that the monitor's history file survives crashes, and that neither a full disk nor a damaged file stops the
+monitor.
+"""
 
 from __future__ import annotations
 
@@ -91,7 +93,7 @@ def test_what_was_saved_survives_sigkill(stores: StoreOpener) -> None:
 
 @pytest.mark.parametrize(("first", "pages"), [(10, 1), (30, 3), (2, 1)])
 def test_what_can_be_read_of_a_damaged_file_stays(stores: StoreOpener, first: int, pages: int) -> None:
-    """Planted: reading stops at the damage, and what lies behind it is lost."""
+    """Planted bug: reading stops at the damaged page, so all later entries are lost."""
     filled(stores)
     with stores.file.open("r+b") as file:
         file.seek(first * 4096)
@@ -118,7 +120,9 @@ def test_a_file_that_is_no_database_is_moved_aside(stores: StoreOpener) -> None:
 
 
 def test_a_full_disk_only_delays_what_is_written(stores: StoreOpener, monkeypatch: pytest.MonkeyPatch) -> None:
-    """SQLite says the same when the file may not grow. Planted: what was refused is forgotten."""
+    """A limit on the file size makes SQLite report the same error as a full disk. Planted bug: entries that could not
+    be written are discarded.
+    """
     monkeypatch.setattr(limits, "STORE_BYTES_MAX", 64 * 4096)
     store = stores.next()
     store.put("event", "1", wall_ms(), "small")
@@ -150,7 +154,7 @@ def test_a_second_monitor_leaves_the_file_alone(stores: StoreOpener, monkeypatch
 def test_a_file_that_was_locked_at_the_start_is_written_later(
     stores: StoreOpener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Planted: a monitor that starts before its predecessor has ended keeps nothing in all its life."""
+    """Planted bug: a monitor that starts before its predecessor has exited never saves anything."""
     monkeypatch.setattr(limits, "STORE_WAIT_MS", 1)
     first = stores.next()
     first.put("event", "1", wall_ms(), "first")
@@ -165,7 +169,7 @@ def test_a_file_that_was_locked_at_the_start_is_written_later(
 
 
 def test_old_entries_make_room_in_a_full_file(stores: StoreOpener, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Planted: the new entry is refused, and with it the deletion of the old ones."""
+    """Planted bug: the failure to write the new entry also rolls back the deletion of the old ones."""
     monkeypatch.setattr(limits, "STORE_BYTES_MAX", 64 * 4096)
     store = stores.next()
     store.put("event", "old", wall_ms() - KEPT_MS["event"] + 60_000, "x" * 40 * 4096)
@@ -186,7 +190,7 @@ def test_what_is_no_text_is_left_out(stores: StoreOpener) -> None:
 
 
 def test_others_cannot_read_the_file(stores: StoreOpener) -> None:
-    """Although they may read the directory, which was there before."""
+    """The files are private even if the directory already exists and is world-readable."""
     stores.file.parent.mkdir(mode=0o755, parents=True)
     store = stores.next()
     store.put("event", "1", wall_ms(), 1)

@@ -1,4 +1,4 @@
-"""Waiting for a condition instead of for a time."""
+"""A helper that waits for a condition instead of sleeping for a fixed time."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 def eventually(what: str, probe: Callable[[], T]) -> T:
-    """The first true answer of `probe`; fails with `what` and the last answer when there is none in time."""
+    """Poll `probe` and return its first true result. On timeout, fail with `what` and the last result."""
     deadline_ns = deadline_after_ms(PATIENCE_S * 1000)
     while True:
         answer = probe()

@@ -1,4 +1,4 @@
-"""Virtual environments as users make them, into which packages are installed as users do it. Nothing is fetched."""
+"""Creates virtual environments and installs packages into them as a user would, but without network access."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ SOURCE = (
     "vaultdb", "monitor", "config", "packaging", "pyproject.toml", "setup.py", "MANIFEST.in", "README.md", "LICENSE",
     ".gitattributes",
 )  # fmt: skip
-"""What the packages are built of."""
+"""The files and directories from which the packages are built."""
 PIP = [sys.executable, "-m", "pip"]
 BUILD = ["--quiet", "--disable-pip-version-check", "--no-index", "--no-build-isolation"]
-"""With the setuptools of this interpreter."""
+"""Options that make pip build offline, with the setuptools of this interpreter."""
 _OURS = ("VAULTDB_", "PYTHON", "XDG_", "PIP_")
 
 
 def run(*command: str | Path, cwd: Path, **variables: str) -> str:
-    """The output of a command that succeeds, without anything that belongs to this test run in its environment."""
+    """Run a command without this test run's environment variables, assert that it succeeds, and return its output."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(_OURS)}
     done = subprocess.run(
         command,
@@ -37,7 +37,7 @@ def run(*command: str | Path, cwd: Path, **variables: str) -> str:
 
 
 def copy_of_source(directory: Path) -> Path:
-    """Since building leaves files behind."""
+    """Copy the sources to `directory`, because a build leaves files behind."""
     directory.mkdir()
     ignored = shutil.ignore_patterns("__pycache__", "*.egg-info")
     for name in SOURCE:
@@ -50,7 +50,7 @@ def copy_of_source(directory: Path) -> Path:
 
 
 def repository_of(source: Path) -> str:
-    """The URL of a new repository with these files."""
+    """Create a Git repository from the files in `source`, and return its URL."""
     git = ["git", "-c", "user.name=a", "-c", "user.email=a@example.com"]
     for command in (["init", "-q"], ["add", "."], ["commit", "-q", "-m", "Everything"]):
         run(*git, *command, cwd=source)
@@ -58,10 +58,10 @@ def repository_of(source: Path) -> str:
 
 
 class Environment:
-    """One virtual environment."""
+    """A new virtual environment."""
 
     def __init__(self, directory: Path, *, others: list[str] | None = None) -> None:
-        """`others`: packages that it has from the beginning; by default all of this interpreter."""
+        """`others` lists the preinstalled packages. By default, all packages of this interpreter are available."""
         subprocess.run([sys.executable, "-m", "venv", "--without-pip", directory], check=True)
         self.programs = directory / "bin"
         (self.packages,) = directory.glob("lib/*/site-packages")
@@ -83,5 +83,5 @@ class Environment:
         run(*PIP, "--python", self.programs / "python", "uninstall", "--quiet", "--yes", name, cwd=self.packages)
 
     def run(self, program: str, *arguments: str, **variables: str) -> str:
-        """In a place with nothing to import."""
+        """Run one of the environment's programs, in a working directory that has no importable modules."""
         return run(self.programs / program, *arguments, cwd=self.programs, **variables)

@@ -1,7 +1,7 @@
-"""Builds an image as its Dockerfile says, and runs it, on a machine without a registry: the base is made of Debian's
-packages, and each container is a chroot in namespaces of its own.
+"""Builds and runs a container image from its Dockerfile, without Docker or a registry.
 
-Needs root and debootstrap. Of a Dockerfile it knows what the project's has.
+The base image is built from Debian packages, and each container is a chroot in its own namespaces. This requires root
+and debootstrap. Only the instructions that the project's Dockerfile uses are supported.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _HOST_FILES = (
     "etc/pip.conf",
     "usr/local/share/ca-certificates",
 )
-"""By which programs of this machine reach packages."""
+"""The host files that a build step needs in order to reach the package repositories."""
 _HOST_VARIABLES = ("PIP_", "DPKG_DEB_", "SSL_", "REQUESTS_", "http", "https", "HTTP", "HTTPS")
 _ENTER = """
 mount --bind "$0" "$0"
@@ -51,7 +51,7 @@ NAMESPACES = ("unshare", "--mount", "--pid", "--fork", "--kill-child")
 
 
 def why_not() -> str | None:
-    """A sentence that names what this machine lacks; None when it can build images."""
+    """Return the reason why this machine cannot build images, or None if it can."""
     if os.geteuid() != 0:
         return "only root can make images"
     missing = [name for name in ("debootstrap", "unshare", "setpriv") if shutil.which(name) is None]
@@ -60,7 +60,7 @@ def why_not() -> str | None:
 
 class Image:
     def __init__(self, dockerfile: Path, context: Path, directory: Path) -> None:
-        """Raises subprocess.CalledProcessError, whose output tells why a step failed."""
+        """Build the image. If a step fails, raise AssertionError with the end of its output."""
         self._context = context
         self._directory = directory
         self._stages: dict[str, Path] = {}
@@ -76,7 +76,7 @@ class Image:
                 getattr(self, f"_{name.lower()}")(rest)
 
     def command(self, data: Path, *arguments: str) -> list[str]:
-        """That runs the image on a read-only file system, with `data` at the volume's place."""
+        """Return a command that runs the image on a read-only file system, with `data` mounted as its volume."""
         shell = ["sh", "-euc", _ENTER + _RUN, str(self.root), str(data), self.volume, self.user]
         variables = [f"{name}={value}" for name, value in self.variables.items()]
         return [*NAMESPACES, *shell, "env", "-i", *variables, *self.entrypoint, *arguments]

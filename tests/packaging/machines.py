@@ -1,9 +1,10 @@
-"""Empty Debian machines with systemd, in namespaces: what is installed on them leaves this machine as it is.
+"""Clean Debian machines that run systemd in namespaces. Installing packages on them does not affect the host.
 
     with Machine(directory, "vault0", network, 0) as machine:
         machine.run("systemctl", "start", "some.service")
 
-boot.sh makes them. Needs root, cgroup2 and overlayfs beside what bench/harness/network.py needs.
+boot.sh creates them. They require root, cgroup2 and overlayfs, as well as everything that bench/harness/network.py
+requires.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ COMMAND_S = 600.0
 
 
 def why_not() -> str | None:
-    """A sentence that names what this machine lacks; None when it can have such machines."""
+    """Return the reason why this host cannot run such machines, or None if it can."""
     missing = [name for name in ("dpkg", "dpkg-deb", "apt-get", "nsenter") if shutil.which(name) is None]
     if os.geteuid() != 0:
         return "only root can make machines"
@@ -52,17 +53,19 @@ def why_not() -> str | None:
 
 
 def _cgroup() -> Path | None:
-    """That of this process in the unified hierarchy."""
+    """Return the directory of this process's cgroup in the unified hierarchy, or None if there is none."""
     mounted = re.search(r"^\S+ \S+ \S+ / (\S+) .* - cgroup2 ", Path("/proc/self/mountinfo").read_text(), re.MULTILINE)
     mine = re.search(r"^0::/(.*)$", Path("/proc/self/cgroup").read_text(), re.MULTILINE)
     return Path(mounted[1], mine[1]) if mounted and mine else None
 
 
 class Machine:
-    """Runs from its making until `close`, and no longer than the thread that made it."""
+    """A machine that runs until `close` is called, or until the thread that created it exits."""
 
     def __init__(self, directory: Path, name: str, net: Network, host: int) -> None:
-        """`directory` is new, and not below /usr, /etc or /var. The machine is `host` of the network `net`."""
+        """Boot the machine as host number `host` of the network `net`. `directory` must not exist yet, and must not be
+        under /usr, /etc or /var.
+        """
         self.directory = directory
         self.name = name
         directory.mkdir()
@@ -99,34 +102,35 @@ class Machine:
 
     @property
     def init(self) -> int:
-        """The pid of its systemd, as this machine sees it."""
+        """The pid of the machine's systemd, as seen from the host."""
         (child,) = psutil.Process(self._process.pid).children()
         return child.pid
 
     @property
     def shell(self) -> list[str]:
-        """The command before one that root is to run there, in its home."""
+        """The prefix that runs a command on the machine as root, in root's home directory."""
         path = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
         entered = ["nsenter", "--target", str(self.init), "--all", "--wdns=/root"]
         return [*entered, "env", "-i", "HOME=/root", "COLUMNS=200", path]
 
     def command(self, *command: str) -> subprocess.CompletedProcess[str]:
-        """Run to the end."""
+        """Run a command on the machine, and wait for it to finish."""
         return subprocess.run([*self.shell, *command], capture_output=True, text=True, timeout=COMMAND_S)
 
     def run(self, *command: str) -> str:
-        """The output of a command that succeeds."""
+        """Run a command on the machine, assert that it succeeds, and return its output."""
         done = self.command(*command)
         assert done.returncode == 0, f"{self.name}: {' '.join(command)}: {done.stdout}{done.stderr}"
         return done.stdout
 
     def path(self, path: str) -> Path:
-        """Of a file on it, for this machine's programs."""
+        """Return the path at which the host can access the machine's file `path`."""
         return Path(f"/proc/{self.init}/root", path.lstrip("/"))
 
     def files(self) -> set[str]:
-        """All paths that it has made and this machine has not: its layers, and what began empty. What others install on
-        this machine meanwhile shows through, and does not count.
+        """Return the paths that exist only on the machine, in its overlay layers and in the file systems that started
+        empty. Files that are installed on the host in the meantime are visible through the overlay, but are not
+        included.
         """
         made = self.directory / "changes"
         layers = {f"/{path.relative_to(made)}" for path in made.rglob("*")}

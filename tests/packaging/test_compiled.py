@@ -1,4 +1,4 @@
-"""The compiled build (packaging/compiled.py): the suite passes with it, but for tests that replace parts of it."""
+"""The tests pass on the compiled build (packaging/compiled.py), except for those that patch the compiled modules."""
 
 from __future__ import annotations
 
@@ -26,11 +26,13 @@ SUITES = [
     ["tests/wire", "tests/consensus", "tests/system/test_five_nodes.py"],
     ["tests/raft", "tests/kv", "tests/storage"],
 ]
-"""The tests of what is compiled, and of a whole cluster. Both lists run at once, so only the first may use ports."""
+"""The tests of the compiled modules and of a whole cluster. The lists run in parallel, so only the first may use
+ports.
+"""
 
 
 def test_the_suite_passes_with_compiled_modules(tmp_path: Path) -> None:
-    """The C code is not optimized here, which would take most of the time and tests only the C compiler."""
+    """The C code is built without optimization, which would take most of the time and test only the C compiler."""
     copy, compiler = tmp_path / "compiled", tmp_path / "cc"
     compiler.write_text('#!/bin/sh\nexec cc "$@" -O0\n')
     compiler.chmod(0o755)

@@ -1,4 +1,4 @@
-"""The examples for containers, against the product's command line, configuration, ports and routes."""
+"""Checks the container examples against the product's command line, configuration, ports and routes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ PRODUCTION = config.load(defaults.PRODUCTION, environment={})
 
 @pytest.fixture
 def taken(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Command lines are read, and not carried out."""
+    """Make the CLI parse command lines without executing them."""
     monkeypatch.setattr(click.Command, "invoke", lambda _self, _context: None)
 
 
@@ -68,7 +68,7 @@ def test_the_services_are_the_nodes_of_the_configuration() -> None:
 
 @pytest.mark.usefixtures("taken")
 def test_the_stateful_set_fits_the_nodes() -> None:
-    """With the configuration that docs/operating/containers.md creates."""
+    """The manifest matches the configuration that the commands in docs/operating/containers.md create."""
     text = (CONTAINER / "kubernetes.yaml").read_text(encoding="utf-8")
     service, budget, nodes = yaml.safe_load_all(text)
     name, replicas = nodes["metadata"]["name"], nodes["spec"]["replicas"]

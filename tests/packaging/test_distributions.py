@@ -1,4 +1,4 @@
-"""`vaultdb` and `vaultdb-client` as `make dist` builds them: each works alone, and neither minds the other."""
+"""The `vaultdb` and `vaultdb-client` packages that `make dist` builds work both separately and side by side."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ pytestmark = [pytest.mark.system, pytest.mark.timeout(1800)]
 
 _TOLD = tomllib.loads((PROJECT / "packaging" / "client" / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 CLIENT_NEEDS = [name.partition(">=")[0] for name in _TOLD["dependencies"]]
-"""What an index would bring with vaultdb-client."""
+"""The dependencies that pip would install along with vaultdb-client."""
 _ANSWERS = "from vaultdb import AsyncClient, Client, client; print(*(getattr(client, name) for name in client.__all__))"
 
 
 @pytest.fixture(scope="module")
 def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A repository of its own, with one commit."""
+    """Return a copy of the sources in a new Git repository with one commit."""
     directory = copy_of_source(tmp_path_factory.mktemp("built") / "source")
     repository_of(directory)
     return directory
@@ -34,7 +34,7 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def wheels(source: Path) -> dict[str, Path]:
-    """By the name of the package."""
+    """Build the wheels, and return their paths by package name."""
     run(source / "packaging" / "build_dist.sh", cwd=source, PYTHON=sys.executable)
     found = {path.name.split("-")[0].replace("_", "-"): path for path in (source / "dist").glob("*.whl")}
     assert found.keys() == {"vaultdb", "vaultdb-client"}
@@ -44,7 +44,7 @@ def wheels(source: Path) -> dict[str, Path]:
 
 @pytest.fixture(scope="module")
 def installed(wheels: dict[str, Path], tmp_path_factory: pytest.TempPathFactory) -> Environment:
-    """An environment with `vaultdb`, which tests leave as it is."""
+    """Return an environment with `vaultdb` installed. Tests must not modify it."""
     environment = Environment(tmp_path_factory.mktemp("installed"))
     environment.install(wheels["vaultdb"])
     return environment
@@ -52,14 +52,14 @@ def installed(wheels: dict[str, Path], tmp_path_factory: pytest.TempPathFactory)
 
 @pytest.fixture(scope="module")
 def light(wheels: dict[str, Path], tmp_path_factory: pytest.TempPathFactory) -> Environment:
-    """The same with only `vaultdb-client` and the packages that it names."""
+    """Return an environment with only `vaultdb-client` and its declared dependencies. Tests must not modify it."""
     environment = Environment(tmp_path_factory.mktemp("light"), others=CLIENT_NEEDS)
     environment.install(wheels["vaultdb-client"])
     return environment
 
 
 def version_of(program: Path) -> str:
-    """As a checkout or an unpacked archive says it."""
+    """Return the output of `--version` in a checkout or an unpacked archive."""
     return run(sys.executable, "-m", "vaultdb.cli", "--version", cwd=program)
 
 
@@ -82,7 +82,7 @@ def test_the_version_has_the_commit_however_the_program_came(
 
 @pytest.mark.long
 def test_the_package_brings_the_files_for_prometheus(installed: Environment) -> None:
-    """At the place that docs/operating/metrics.md names."""
+    """The files are installed at the path given in docs/operating/metrics.md."""
     files = {path.name for path in (PROJECT / "packaging" / "monitoring").iterdir()}
     assert files
     assert {path.name for path in (installed.programs.parent / "share" / "vaultdb" / "monitoring").iterdir()} == files
@@ -98,7 +98,7 @@ def test_pytest_finds_the_fixtures_of_the_package(installed: Environment, tmp_pa
 
 @pytest.mark.long
 def test_git_is_asked_for_the_version_only(source: Path, tmp_path: Path) -> None:
-    """Planted bug: the commit is looked up when the commands are loaded."""
+    """Planted bug: Git is run to look up the commit whenever the CLI is loaded."""
     (tmp_path / "git").write_text(f"#!/bin/sh\ntouch {tmp_path}/asked\n")
     (tmp_path / "git").chmod(0o755)
     for argument, is_asked in (("--help", False), ("--version", True)):
@@ -107,7 +107,9 @@ def test_git_is_asked_for_the_version_only(source: Path, tmp_path: Path) -> None
 
 
 def test_every_package_names_those_who_made_it() -> None:
-    """As the licence does. Planted bug: an address in Debian's package that nobody reads."""
+    """The author of each package is the copyright holder in LICENSE. Planted bug: the Debian package gives an
+    unmonitored email address.
+    """
     (holder,) = re.findall(
         r"^Copyright \(c\) \d+ (.+)$", (PROJECT / "LICENSE").read_text(encoding="utf-8"), re.MULTILINE
     )
@@ -117,9 +119,9 @@ def test_every_package_names_those_who_made_it() -> None:
 
 @pytest.mark.long
 def test_the_light_package_does_all_that_its_page_shows(light: Environment) -> None:
-    """With the packages that it names, and no others.
+    """The examples in the client documentation run with only the package's declared dependencies.
 
-    Planted bug: a module of the client that imports msgpack when it is loaded.
+    Planted bug: a client module imports msgpack at load time.
     """
     page = programs("docs/developing/client.md")
     with PatientCluster(1) as cluster:
@@ -131,7 +133,7 @@ def test_the_light_package_does_all_that_its_page_shows(light: Environment) -> N
 
 @pytest.mark.long
 def test_the_light_package_names_what_its_modules_import(light: Environment) -> None:
-    """Also where they do without, or load it later."""
+    """Optional and lazy imports must be declared too."""
     needed = set[str]()
     for path in (light.packages / "vaultdb-client").rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
@@ -140,7 +142,7 @@ def test_the_light_package_names_what_its_modules_import(light: Environment) -> 
             elif isinstance(node, ast.Import):
                 needed |= {alias.name.split(".")[0] for alias in node.names}
     named = {*CLIENT_NEEDS, *_TOLD["optional-dependencies"]}
-    for_type_checkers = {"typing_extensions"}  # they know it without an installation
+    for_type_checkers = {"typing_extensions"}  # type checkers have it built in
     assert needed - set(sys.stdlib_module_names) - for_type_checkers - {"vaultdb"} == named, (
         "packaging/client/pyproject.toml asks for others"
     )
@@ -148,7 +150,9 @@ def test_the_light_package_names_what_its_modules_import(light: Environment) -> 
 
 @pytest.mark.long
 def test_the_light_package_works_in_a_plain_directory(wheels: dict[str, Path], tmp_path: Path) -> None:
-    """As bundles for cloud functions have it. Catches: Python reads path files in site-packages only."""
+    """Bundles for cloud functions are installed this way. Python reads .pth files only in site-packages, so the package
+    must not depend on one.
+    """
     environment = Environment(tmp_path / "light", others=CLIENT_NEEDS)
     run(*PIP, "install", *BUILD, "--no-deps", f"--target={tmp_path / 'bundle'}", wheels["vaultdb-client"], cwd=tmp_path)
     assert environment.run("python", "-c", _ANSWERS, PYTHONPATH=str(tmp_path / "bundle"))
@@ -156,7 +160,7 @@ def test_the_light_package_works_in_a_plain_directory(wheels: dict[str, Path], t
 
 @pytest.mark.long
 def test_each_package_can_come_and_go_beside_the_other(wheels: dict[str, Path], tmp_path: Path) -> None:
-    """Planted bug: two wheels with vaultdb/__init__.py, of which pip removes the file of both."""
+    """Planted bug: both wheels contain vaultdb/__init__.py, so uninstalling one breaks the other."""
     environment = Environment(tmp_path / "both")
     before = set(environment.packages.iterdir())
 
@@ -183,7 +187,7 @@ def test_each_package_can_come_and_go_beside_the_other(wheels: dict[str, Path], 
 
 @pytest.mark.long
 def test_a_checkout_goes_before_the_light_package(source: Path, wheels: dict[str, Path], tmp_path: Path) -> None:
-    """Who works on VaultDB has it installed with --editable, and beside it a program that needs vaultdb-client."""
+    """A VaultDB developer may have an editable installation alongside a program that depends on vaultdb-client."""
     environment = Environment(tmp_path / "editable")
     environment.install(wheels["vaultdb-client"])
     environment.install(f"--editable={source}")

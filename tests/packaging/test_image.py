@@ -1,4 +1,4 @@
-"""The image for containers, built and run without Docker."""
+"""Builds and runs the container image without Docker."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ START_S = 300.0
 
 
 def test_a_node_runs_in_the_image(tmp_path: Path) -> None:
-    """Promise: without root, without capabilities, on a read-only root file system, and without another init."""
+    """Promise: the node runs without root, capabilities or a separate init process, on a read-only root file system."""
     if reason := images.why_not():
         pytest.skip(f"NOT TESTED: {reason}")
     image = Image(PROJECT / "packaging" / "container" / "Dockerfile", PROJECT, tmp_path)
@@ -52,7 +52,7 @@ def test_a_node_runs_in_the_image(tmp_path: Path) -> None:
 
 
 def asked(port: int, method: str, path: str) -> int:
-    """The status of the answer; 0: there is none."""
+    """Send a request and return its status code, or 0 if there is no response."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=START_S)
     try:
         connection.request(method, path, b"100.50" if method == "PUT" else None)

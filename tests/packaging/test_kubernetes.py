@@ -68,7 +68,9 @@ def project(volume: Path, files: Iterable[Path], mode: int) -> None:
 
 
 class Pod:
-    """One pod of the StatefulSet. Its file system is the directory `root`, and `host` stands for its name and IP."""
+    """A pod of the StatefulSet. Its file system is the directory `root`, and `host` serves as both its name and
+    its IP.
+    """
 
     def __init__(self, root: Path, ordinal: int, host: str, http_port: int) -> None:
         self._spec = manifest("kubernetes-secure.yaml")[-1]["spec"]["template"]["spec"]
@@ -152,7 +154,7 @@ def pods(tmp_path: Path) -> Iterator[list[Pod]]:
     administer(tmp_path, "config", "init", "--hosts", ",".join(hosts), "--secure", "production.toml")
     port, file = free_ports(3), tmp_path / "production.toml"
     file.write_text(re.sub(r"_port = 1([123])000", lambda m: f"_port = {port + int(m[1]) - 1}", file.read_text()))
-    with tempfile.TemporaryDirectory(prefix="vdb") as roots, contextlib.ExitStack() as cleanup:  # short, for sockets
+    with tempfile.TemporaryDirectory(prefix="vdb") as roots, contextlib.ExitStack() as cleanup:  # short socket paths
         made = [Pod(Path(roots, str(ordinal)), ordinal, host, port) for ordinal, host in enumerate(hosts)]
         for pod in made:
             cleanup.callback(pod.stop)

@@ -1,4 +1,4 @@
-"""A node that runs goes on without its files: an upgrade may have replaced them."""
+"""A running node must not load modules from disk, because an upgrade may have replaced them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ main()
 
 
 class TellingNode(PatientNodes):
-    """One node, which writes down each module that it loads."""
+    """Runs nodes that log every module that they import."""
 
     def _spawn(self, node: int, command: list[str], output: IO[bytes]) -> subprocess.Popen[bytes]:
         _, _launcher, *arguments = command
@@ -33,8 +33,8 @@ class TellingNode(PatientNodes):
 
 @pytest.mark.long
 def test_processes_load_no_package_after_their_fork() -> None:
-    """Planted bug: a package that is loaded when a process starts to serve. A process that is restarted after an
-    upgrade would have it of the new release, or not at all.
+    """Planted bug: a package is imported only when a process starts to serve. A process that restarts after an upgrade
+    would then load the new release's version, or fail to find it.
     """
     with TellingNode(1) as cluster:
         assert cluster.put(0, "price", "100.50").status == 200

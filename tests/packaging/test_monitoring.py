@@ -1,4 +1,6 @@
-"""The files for Prometheus and Grafana in packaging/monitoring: promtool takes them, and every name in them exists."""
+"""Tests the Prometheus and Grafana files in packaging/monitoring: promtool accepts them, and every name in them
+exists.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +37,7 @@ RULES: list[dict[str, Any]] = [
 BOARD: dict[str, Any] = json.loads((FILES / "grafana.json").read_text(encoding="utf-8"))
 QUERIES = [target["expr"] for panel in BOARD["panels"] for target in panel.get("targets", ())]
 ONLY_TOGETHER = {"split", "states_differ", "no_token", "node_silent", "node_unreached", "no_report"}
-"""Findings that take the answers of several nodes, or are those of another observer."""
+"""The findings that one node cannot report, because they need the statuses of several nodes or an outside observer."""
 needs_promtool = pytest.mark.skipif(
     shutil.which("promtool") is None, reason="NOT TESTED: promtool not found (apt install prometheus)"
 )
@@ -47,7 +49,7 @@ def promtool(*arguments: str | Path) -> None:
 
 
 def documented() -> dict[str, set[str]]:
-    """The severities of each finding, by its code."""
+    """Return the documented severities of each finding, by its code."""
     rows = re.findall(
         r"^\| `(\w+)` \| ((?:critical|warning|info)[a-z, ]*) \|", text_of("docs/operating/health.md"), re.MULTILINE
     )
@@ -109,7 +111,7 @@ def test_each_alert_leads_to_a_page_that_helps(rule: dict[str, Any]) -> None:
 
 @pytest.fixture(scope="module")
 def keys(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A directory with the files of packaging/monitoring, an authority and a token."""
+    """Return a directory with the files of packaging/monitoring and a token. The `node` fixture adds certificates."""
     directory: Path = tmp_path_factory.mktemp("keys")
     shutil.copytree(FILES, directory, dirs_exist_ok=True)
     (directory / "scraper.token").write_text(tokens.generate())
@@ -118,7 +120,7 @@ def keys(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def node(keys: Path) -> Iterator[LocalCluster]:
-    """One with TLS and tokens."""
+    """Yield a single node that uses TLS and requires tokens."""
     token = (keys / "scraper.token").read_text()
     with tokens.new_file(keys / "root.token") as kept:
         kept.write(token)
@@ -130,7 +132,7 @@ def node(keys: Path) -> Iterator[LocalCluster]:
 
 @pytest.mark.system
 def test_a_node_has_every_metric_that_is_named(node: LocalCluster, keys: Path) -> None:
-    """With the labels that queries choose by, where a healthy node has such a metric at all."""
+    """The labels that the queries select must exist too, except on metrics that a healthy node does not export."""
     request = urllib.request.Request(
         f"https://127.0.0.1:{node.base_port}/metrics",
         headers={"Authorization": f"Bearer {(keys / 'scraper.token').read_text()}"},
@@ -167,7 +169,7 @@ def test_a_node_has_every_metric_that_is_named(node: LocalCluster, keys: Path) -
     shutil.which("prometheus") is None, reason="NOT TESTED: prometheus not found (apt install prometheus)"
 )
 def test_prometheus_reaches_a_secure_node(node: LocalCluster, keys: Path) -> None:
-    """With the configuration as it is, but for the targets."""
+    """Uses the shipped configuration, with only the targets changed."""
     text = (FILES / "prometheus-secure.yml").read_text(encoding="utf-8")
     text, changed = re.subn(r"targets: \[.*\]", f'targets: ["127.0.0.1:{node.base_port}"]', text)
     assert changed == 1

@@ -53,7 +53,7 @@ def test_the_tools_for_tests_work(tmp_path: Path) -> None:
 
 
 def test_every_command_can_be_loaded(tmp_path: Path) -> None:
-    """Completion in a shell loads them all."""
+    """Shell completion loads all commands."""
     program = "from vaultdb.cli import cli\nfor name in cli.list_commands(None): cli.get_command(None, name)"
     run(sys.executable, "-c", program, cwd=tmp_path, PYTHONPATH=MACOS)
 

@@ -1,4 +1,4 @@
-"""The Debian package on machines of its own: installed, started by systemd, upgraded, removed."""
+"""Installs the Debian package on isolated machines, starts it with systemd, upgrades it and removes it."""
 
 from __future__ import annotations
 
@@ -35,15 +35,15 @@ BOOKKEEPING = re.compile(
     r"/etc/(group|gshadow|passwd|shadow|subgid|subuid)-|/var/(lib/(dpkg|private|systemd)|log|cache/debconf|tmp/systemd-)"
     r"|/(run|tmp)/(credentials|lock|log|systemd|user|utmp)"
 )
-"""What dpkg, systemd and the tools for users write for themselves."""
+"""Matches the bookkeeping files of dpkg, systemd and the user management tools."""
 KEPT = re.compile("/etc/vaultdb|/var/lib/vaultdb|/var/lib/dpkg/info/vaultdb")
 CONFINED = {"CapEff": "0000000000000000", "CapBnd": "0000000000000000", "NoNewPrivs": "1", "Seccomp": "2"}
-"""What the kernel tells of a process that its unit confines."""
+"""The fields of /proc/PID/status for a process that is confined by its systemd unit."""
 SUDO = 'sudo() { "$@"; }; '
 """The machines have no sudo, and their commands run as root."""
 
 wait_until = partial(cluster.wait_until, within_ms=LONG_S * 1000, poll_ms=500)
-"""Most conditions start a program, so frequent polls would take the processor from what they wait for."""
+"""Most conditions run a program, so frequent polling would take CPU time from the process being waited for."""
 
 
 @pytest.fixture(scope="module")
@@ -60,7 +60,7 @@ def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 class Host(Machine):
-    """One that is to be the only member of a cluster."""
+    """A machine for a single-node cluster."""
 
     def __init__(self, directory: Path, network: Network) -> None:
         super().__init__(directory, "vault0", network, 0)
@@ -94,7 +94,9 @@ class Host(Machine):
     def request(
         self, method: str, path: str, body: str | None = None, *, host: str | None = None, port: int = 11000
     ) -> str:
-        """The answer, which must be a good one; of its node, if nobody else is named."""
+        """Send a request, assert that it returns 200, and return the body. By default, it goes to this machine's
+        node.
+        """
         connection = http.client.HTTPConnection(host or self._network.address(0), port, timeout=LONG_S)
         with self._network.inside(0):
             connection.connect()
@@ -122,7 +124,9 @@ def host(package: Path, tmp_path: Path) -> Iterator[Host]:
 
 
 def test_from_installation_to_purge(host: Host, package: Path) -> None:
-    """Promise: nothing starts by itself; `remove` keeps the configuration and the data, `purge` nothing at all."""
+    """Promise: installation starts no service. `remove` keeps the configuration and the data, and `purge` leaves
+    nothing behind.
+    """
     before = host.files()
 
     def left() -> set[str]:
@@ -163,9 +167,9 @@ def test_from_installation_to_purge(host: Host, package: Path) -> None:
 
 
 def test_an_upgrade_leaves_the_node_alone(host: Host, package: Path, tmp_path: Path) -> None:
-    """Promise: hosts that are upgraded together go on serving, also where a process of the node has to be restarted.
+    """Promise: hosts that are upgraded at the same time keep serving, even if one of a node's processes has to restart.
 
-    The new release cannot even start, so whatever took something of it would show.
+    The new release in this test cannot start at all, so any use of its files would cause a failure.
     """
     host.install(package)
     host.configure()
@@ -194,7 +198,7 @@ def test_an_upgrade_leaves_the_node_alone(host: Host, package: Path, tmp_path: P
 
 
 def upgraded(package: Path, directory: Path) -> Path:
-    """A later release without a single module."""
+    """Build a package with a higher version and no Python modules."""
     subprocess.run(["dpkg-deb", "--raw-extract", package, directory], check=True)
     shutil.rmtree(next(directory.glob("opt/vaultdb/lib/python*/site-packages")))
     control = directory / "DEBIAN" / "control"
@@ -204,7 +208,7 @@ def upgraded(package: Path, directory: Path) -> Path:
 
 
 def test_a_secure_cluster_has_a_monitor(host: Host, package: Path) -> None:
-    """Planted: a user of its own for the monitor, which then ends with 2 and stays down."""
+    """Planted bug: the monitor runs as a separate user, so it exits with status 2 and stays down."""
     assert re.fullmatch(r".+ <\S+@\S+>\n", host.install_and_tell(package, "Maintainer"))
     host.run("vaultdb", "config", "init", "--secure", "--hosts", host.address, CONFIGURATION)
     host.run("chown", "-R", "vaultdb:", "/etc/vaultdb/keys")
@@ -231,12 +235,14 @@ def is_another(host: Host, process: str, old: str) -> bool:
 def is_read(host: Host) -> bool:
     try:
         return host.request("GET", "/key/price") == "100.50"
-    except (AssertionError, OSError, http.client.HTTPException):  # not yet
+    except (AssertionError, OSError, http.client.HTTPException):  # the node is not serving yet
         return False
 
 
 def test_systemd_restarts_what_a_restart_can_cure(host: Host, package: Path) -> None:
-    """Promise: a node that cannot start on a full disk is tried until there is room; one without its id is not."""
+    """Promise: a node that cannot start on a full disk is retried until there is space. A node without an id is not
+    retried.
+    """
     host.install(package)
     host.run("mount", "-t", "tmpfs", "-o", "size=300M", "tmpfs", "/var/lib/vaultdb")
     host.run("chown", "vaultdb:", "/var/lib/vaultdb")
@@ -261,9 +267,9 @@ def test_systemd_restarts_what_a_restart_can_cure(host: Host, package: Path) -> 
 
 
 def test_three_secure_hosts_as_the_documentation_has_it(package: Path, tmp_path: Path) -> None:
-    """The commands of docs/getting-started/production.md, and then those of the pages about the monitor and
-    security, word for word. `ssh` and `scp` enter the machines' namespaces, and `make` brings the package that was
-    built before.
+    """Runs the exact commands of docs/getting-started/production.md, and then those of the monitor and security pages.
+
+    Substitutes for `ssh` and `scp` enter the machines' namespaces, and one for `make` supplies the prebuilt package.
     """
     text = (PROJECT / "docs/getting-started/production.md").read_text(encoding="utf-8")
     (lines,) = re.findall(r"^```sh\n(hosts=.*?)^```", text, re.MULTILINE | re.DOTALL)
@@ -314,7 +320,7 @@ def test_three_secure_hosts_as_the_documentation_has_it(package: Path, tmp_path:
 
 
 def write_programs(directory: Path, package: Path, hosts: dict[str, Machine]) -> None:
-    """`ssh`, `scp` and `make`, as far as the documentation uses them."""
+    """Write substitutes for `ssh`, `scp` and `make` that support the uses in the documentation."""
     shells = {f"root@{address}": machine.shell for address, machine in hosts.items()}
     roots = {f"root@{address}": str(machine.path("/")) for address, machine in hosts.items()}
     texts = {
@@ -330,7 +336,7 @@ def write_programs(directory: Path, package: Path, hosts: dict[str, Machine]) ->
 
 
 def test_advice_under_systemd(package: Path, tmp_path: Path) -> None:
-    """The commands that findings advise work on machines with systemd and this package."""
+    """The commands that health findings recommend work on machines with systemd and this package."""
     with contextlib.ExitStack() as cleanup:
         network = Network(3)
         cleanup.callback(network.close)

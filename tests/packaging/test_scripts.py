@@ -22,7 +22,7 @@ sh "$0" purge && find /etc /var/lib -mindepth 1
 @pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("unshare"), reason="NOT TESTED: only root makes namespaces")
 def test_a_purge_leaves_no_keys_behind() -> None:
-    """Planted: it deletes the configuration alone."""
+    """Planted bug: the purge deletes only the configuration."""
     command = ["unshare", "--mount", "sh", "-euc", PURGED, str(PACKAGING / "debian" / "postrm")]
     done = subprocess.run(command, capture_output=True, text=True)
     assert (done.returncode, done.stdout) == (0, ""), done.stderr
@@ -31,7 +31,7 @@ def test_a_purge_leaves_no_keys_behind() -> None:
 @pytest.mark.long
 @pytest.mark.skipif(not shutil.which("dpkg") or not shutil.which("git"), reason="NOT TESTED: dpkg or git not found")
 def test_each_build_has_a_higher_version(tmp_path: Path) -> None:
-    """Planted: that of the release. apt takes a package with the version that it knows for installed."""
+    """Planted bug: every build has the version of the release, so apt considers a newer build already installed."""
     script = tmp_path / "packaging" / "build_number.sh"
     script.parent.mkdir()
     shutil.copy(PACKAGING / "build_number.sh", script)

@@ -1,4 +1,4 @@
-"""The systemd units and what belongs to them, against the documentation, the configuration and the command line."""
+"""Checks the systemd units and related files against the documentation, the configuration and the command line."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ PACKAGING = PROJECT / "packaging"
 USAGE = UsageError.exit_code
 UNITS = ["vaultdb.service", "vaultdb-monitor.service", "vaultdb-archive.service"]
 EXPOSURE_MAX = 40
-"""Tenths of what `systemd-analyze security` tells."""
+"""The highest acceptable exposure level reported by `systemd-analyze security`, in tenths."""
 
 
 def settings(unit: str) -> dict[str, list[str]]:
-    """The values of each setting, in their order."""
+    """Return the values of each setting in the unit, in file order."""
     found: dict[str, list[str]] = {}
     for name, value in re.findall(r"^(\w+)=(.*)$", (PACKAGING / unit).read_text(encoding="utf-8"), re.MULTILINE):
         found.setdefault(name, []).append(value)
@@ -38,7 +38,7 @@ def only(unit: str, name: str) -> str:
 
 
 def examples(name: str) -> list[str]:
-    """What the comments of node.env would have a machine set."""
+    """Return the example values for the variable `name` in the comments of node.env."""
     return re.findall(rf"^#   {name}=(.*)$", (PACKAGING / "node.env").read_text(encoding="utf-8"), re.MULTILINE)
 
 
@@ -55,7 +55,7 @@ def analyze() -> str:
 def test_systemd_takes_the_unit_and_finds_it_confined(unit: str, analyze: str, tmp_path: Path) -> None:
     text = (PACKAGING / unit).read_text(encoding="utf-8")
     copy = tmp_path / unit
-    copy.write_text(text.replace("/usr/bin/vaultdb", sys.executable))  # which must be there
+    copy.write_text(text.replace("/usr/bin/vaultdb", sys.executable))  # systemd checks that the program exists
     verified = subprocess.run([analyze, "verify", "--man=no", copy], capture_output=True, text=True)
     about_it = [line for line in verified.stderr.splitlines() if unit in line]
     assert (verified.returncode, about_it) == (0, [])
@@ -65,7 +65,9 @@ def test_systemd_takes_the_unit_and_finds_it_confined(unit: str, analyze: str, t
 
 
 def test_what_a_restart_cannot_cure_is_not_restarted() -> None:
-    """Planted bug: a code that the supervisor gives up at, and systemd starts again every second."""
+    """Planted bug: systemd restarts the node every second after an exit code that the supervisor treats as
+    permanent.
+    """
     codes = {int(code) for code in only("vaultdb.service", "RestartPreventExitStatus").split()}
     assert codes == {USAGE, *map(int, policy.PERMANENT_FAILURES)}
     table = re.findall(r"^\| (\d+) \|.*\| stops the node \|", page("failures.md"), re.MULTILINE)
@@ -76,14 +78,14 @@ def test_what_a_restart_cannot_cure_is_not_restarted() -> None:
 
 @pytest.mark.parametrize("unit", UNITS)
 def test_everything_else_is_restarted_for_ever(unit: str) -> None:
-    """Planted bug: systemd's own limit of starts, at which a node whose disk is full would be down for good."""
+    """Planted bug: systemd's default start limit applies, so a node with a full disk stays down permanently."""
     assert (only(unit, "Restart"), only(unit, "StartLimitIntervalSec")) == ("on-failure", "0")
 
 
 @pytest.mark.parametrize("unit", UNITS)
 @pytest.mark.parametrize("node", examples("NODE"))
 def test_the_command_line_is_understood(unit: str, node: str, tmp_path: Path) -> None:
-    """With the file of the unit missing, that is the only fault."""
+    """The unit's command is run with a missing configuration file, which must be the only error."""
     program, *arguments = only(unit, "ExecStart").replace("$NODE", node).split()
     assert program == "/usr/bin/vaultdb"
     missing = str(tmp_path / "production.toml")
@@ -96,7 +98,7 @@ def test_the_command_line_is_understood(unit: str, node: str, tmp_path: Path) ->
 
 
 def test_the_variables_of_a_node_are_no_faults_of_its_configuration() -> None:
-    """Planted bug: VAULTDB_NODE, which would be an unknown field."""
+    """Planted bug: the variable is named VAULTDB_NODE, which the configuration rejects as an unknown field."""
     text = (PACKAGING / "node.env").read_text(encoding="utf-8")
     assert [line for line in text.splitlines() if not line.startswith("#")] == []
     given = dict(re.findall(r"^#   (\w+)=(.*)$", text, re.MULTILINE))
@@ -106,8 +108,8 @@ def test_the_variables_of_a_node_are_no_faults_of_its_configuration() -> None:
 
 
 def test_the_monitor_can_read_what_nodes_can() -> None:
-    """Planted: a user of its own, which cannot read the keys that `config init --secure` writes. Its host has them for
-    the user of the nodes.
+    """Planted bug: the monitor runs as a separate user, and cannot read the keys that `config init --secure` writes.
+    They belong to the user that runs the nodes.
     """
     assert only("vaultdb-monitor.service", "User") == only("vaultdb.service", "User")
     assert "DynamicUser" not in settings("vaultdb-monitor.service")
@@ -120,7 +122,9 @@ def test_the_monitor_may_write_its_history_and_sees_no_data_of_nodes() -> None:
 
 
 def test_directories_and_times_fit_together() -> None:
-    """One place for the data, the user, and the sockets; and a stop that systemd does not cut short."""
+    """All files agree on the data directory, the user and the socket directory, and systemd allows enough time for a
+    clean stop.
+    """
     node = settings("vaultdb.service")
     production = config.load(defaults.PRODUCTION, environment={})
     assert production.data_dir == f"/var/lib/{node['StateDirectory'][0]}"

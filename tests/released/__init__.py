@@ -1,11 +1,10 @@
-"""What was written for a released version keeps working: data, configuration, programs, and commands.
+"""Backward compatibility tests: data, configuration, programs and commands written for a release keep working.
 
-Each release is recorded in a folder named after its commit, and compared with the current program.
+Each release is recorded in a folder named after its commit, and compared with the current program. `python -m
+tests.released COMMIT` records the checkout that it runs in and adds such a folder. A new release needs no other change.
+A recording is never adapted to a later program. If a release gave a wrong response, the exchange is deleted from its
+file, and the changelog describes the new response.
 
-`python -m tests.released COMMIT` records the checkout that it runs in, and so adds such a folder; nothing else has to
-change for a new release. A recording is never adapted to a later program. If a release gave a wrong answer, the
-exchange is deleted from its file, and the changelog says what the answer is now.
-
-To record something that a release already had, run today's recorder on that release: copy tests/released, and what it
-imports of tests/documentation, into a checkout of the commit.
+To extend the recording of an existing release, run the current recorder on it: copy tests/released, and the modules
+that it imports from tests/documentation, into a checkout of that commit.
 """

@@ -1,12 +1,12 @@
-"""What the commands are asked when a release is recorded: every command of `vaultdb --help`, with some refusals.
+"""The command lines that are run to record a release. They cover every command in `vaultdb --help`, and some errors.
 
-A recording holds its command lines itself, so this list may grow and change with the commands.
+Each recording stores its own command lines, so this list may grow and change with the commands.
 """
 
 from __future__ import annotations
 
 STDIN = "<"
-"""Standard input follows."""
+"""Marks the next element as the command's standard input."""
 
 RUNS: list[list[str]] = [
     ["status", "--json", "--config", "{config}"],
@@ -133,8 +133,8 @@ RUNS: list[list[str]] = [
     ["restore", "{data}/backup", "--data", "{data}/restored", "--bump-revisions", "10", "--config", "{config}"],
     ["recover", "--from", "{data}/node0", "--data", "{data}/recovered", "--yes", "--config", "{config}"],
 ]
-"""One after the other, on a cluster of one node that was begun with {config} and keeps its data in {data}; {native} is
-its port of Redis' protocol.
+"""Command lines that run in order on a single-node cluster. {config} is its configuration file, {data} its data
+directory, and {native} its Redis port.
 """
 
 _AS_ROOT = ["--config", "{config}", "--set", "security.token_file={data}/root.token"]
@@ -154,4 +154,4 @@ WITH_TOKENS: list[list[str]] = [
     ["members", "--config", "{config}"],
     ["backup", "create", "{data}/backup", "--config", "{config}"],
 ]
-"""The same on a cluster that takes requests with a token only; that of {data}/root.token may do everything."""
+"""Command lines for a cluster that requires tokens. The token in {data}/root.token has all rights."""

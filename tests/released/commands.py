@@ -1,4 +1,4 @@
-"""The command line as documents: what each command takes, and how whole runs end."""
+"""Records and compares the command-line interface: the parameters of each command, and the results of running it."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ from vaultdb.errors import ExitCode
 from vaultdb.net import tokens
 
 _WORD = "1"
-"""Taken by every option that takes any text or number."""
+"""A value that is valid for any option that accepts arbitrary text or numbers."""
 
 OF_DATA = ("del", "diff", "get", "incr", "put", "revert", "scan", "txn", "watch")
-"""Programs read everything that these write, and `export -`."""
+"""The commands whose entire output is meant to be machine-readable. The same applies to `export -`."""
 
 
 @contextlib.contextmanager
@@ -44,11 +44,13 @@ CLUSTERS: dict[str, tuple[Callable[[], contextlib.AbstractContextManager[LocalCl
     "runs": (partial(PatientCluster, 1), RUNS),
     "runs with tokens": (with_tokens, WITH_TOKENS),
 }
-"""By the name in recordings: the cluster, and what is run on it when a release is recorded."""
+"""The cluster factory and the command lines for each section of a recording, by section name."""
 
 
 def run(arguments: list[str], places: dict[str, str]) -> Document:
-    """The exit status, and what a program reads of the output: its JSON; of many lines the longest of each kind."""
+    """Run a command, and return its exit status and machine-readable output. If the output consists of JSON rows of
+    several kinds, keep only the longest row of each kind.
+    """
     line = filled(arguments, places)
     given = line.pop() if STDIN in line else None
     done = CliRunner().invoke(cli, [word for word in line if word != STDIN], input=given, obj=Setting())
@@ -65,7 +67,7 @@ def run(arguments: list[str], places: dict[str, str]) -> Document:
 
 
 def exit_codes() -> dict[str, int]:
-    """Of `vaultdb node`, by which service managers decide."""
+    """Return the exit codes of `vaultdb node`, which service managers rely on."""
     return {code.name: int(code) for code in ExitCode}
 
 
@@ -77,7 +79,7 @@ def recorded_run(arguments: list[str], places: dict[str, str]) -> Document:
 
 
 def run_faults(recorded: list[Document], places: dict[str, str]) -> Iterator[str]:
-    """Everything in which the same runs end in another way."""
+    """Repeat the recorded runs, and yield a message for each difference in their results."""
     for one in recorded:
         look = partial(_run_faults, one, places)
         yield from in_the_end(look) if one["arguments"][0] in ("status", "health", "doctor") else look()
@@ -88,7 +90,7 @@ def _run_faults(recorded: Document, places: dict[str, str]) -> list[str]:
     return [f"{' '.join(arguments)}: {sentence}" for sentence in differences(recorded, run(arguments, places))]
 
 
-# What each command takes.
+# The parameters of each command.
 
 
 def commands_of(group: click.Group) -> dict[str, click.Command]:
@@ -98,7 +100,7 @@ def commands_of(group: click.Group) -> dict[str, click.Command]:
 
 
 def usage(group: click.Group = cli) -> Document:
-    """By the name of the command: its arguments, and its options with values that they take."""
+    """Return the arguments and options of each command, with valid sample values, by command name."""
     found: Document = {}
     for name, command in sorted(commands_of(group).items()):
         if isinstance(command, click.Group):
@@ -118,7 +120,7 @@ def usage(group: click.Group = cli) -> Document:
 
 
 def _values(parameter: click.Parameter) -> list[str]:
-    """Some that it takes; none for a flag."""
+    """Return some valid values for the parameter, or none if it is a flag."""
     if isinstance(parameter, click.Option) and parameter.is_flag:
         return []
     kind = parameter.type
@@ -132,7 +134,7 @@ def _values(parameter: click.Parameter) -> list[str]:
 
 
 def usage_faults(recorded: Document, group: click.Group = cli) -> Iterator[str]:
-    """Everything that was written for the recorded commands and is refused now."""
+    """Yield a message for each recorded command or usage that is now rejected, and for each changed default."""
     commands = commands_of(group)
     for name, was in recorded.items():
         command = commands.get(name)
@@ -152,7 +154,7 @@ def usage_faults(recorded: Document, group: click.Group = cli) -> Iterator[str]:
 
 
 def _lines(was: Document) -> Iterator[list[str]]:
-    """Command lines that were taken."""
+    """Yield command lines that were valid according to the recorded usage."""
     arguments: list[str] = [*was.get("needed", []), *was["arguments"]]
     yield arguments
     for place, values in enumerate(was["optional"]):
@@ -167,7 +169,7 @@ def _lines(was: Document) -> Iterator[list[str]]:
 
 
 def _refusal(command: click.Command, line: list[str]) -> str | None:
-    """Why the command would not take this line; nothing of it is carried out."""
+    """Parse the command line without executing it. Return the error message, or None if it is valid."""
     try:
         with contextlib.redirect_stdout(io.StringIO()):
             command.make_context(command.name, list(line), obj=Setting(Path("none.toml")))
@@ -179,7 +181,7 @@ def _refusal(command: click.Command, line: list[str]) -> str | None:
 
 
 def left_out(group: click.Group = cli, *before: str) -> Iterator[str]:
-    """Commands that no run has."""
+    """Yield the commands that appear in neither RUNS nor WITH_TOKENS."""
     for name, command in commands_of(group).items():
         if isinstance(command, click.Group):
             yield from left_out(command, *before, name)

@@ -1,4 +1,4 @@
-"""Configuration as documents: every value that the program takes from a file, the environment and --set."""
+"""Records the configuration values that the program loads from files, the environment and --set."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from vaultdb import config
 from vaultdb.config import Config
 
 EVERY_FIELD = "every_field.toml"
-"""Each field with another value than its default."""
+"""A configuration file that sets every field to a non-default value."""
 HERE = "{here}"
 ENVIRONMENT = {
     "VAULTDB_DATA_DIR": "/srv/vaultdb",
@@ -25,14 +25,18 @@ OVERRIDES = ["raft.heartbeat_ms=50", "api.request_timeout_ms=7_000", "monitor.ho
 
 
 def values(path: Path, environment: dict[str, str], overrides: list[str], nodes: int | None) -> Any:
-    """Everything that `path` sets or leaves at its default; paths are told from the directory above the file's."""
+    """Return all values loaded from `path`, including defaults. In paths, the parent of the file's directory is
+    replaced with {here}.
+    """
     loaded = config.load(path, environment=environment, overrides=overrides, nodes_max=nodes)
     text = json.dumps(dataclasses.asdict(loaded))
     return json.loads(text.replace(str(path.parent.parent), HERE))
 
 
 def recorded(directory: Path) -> list[Document]:
-    """What the files of `directory` say, alone and with every other source of configuration."""
+    """Load each file in `directory`, and also local.toml with each other configuration source, and return the
+    results.
+    """
     local = {"file": "local.toml"}
     loads: list[Document] = [{"file": path.name} for path in sorted(directory.glob("*.toml"))]
     loads += [local | {"nodes": 3}, local | {"environment": ENVIRONMENT}, local | {"overrides": OVERRIDES}]
@@ -41,12 +45,12 @@ def recorded(directory: Path) -> list[Document]:
 
 
 def load_values(directory: Path, load: Document) -> Any:
-    """What `load`, one element of a recording, gives now."""
+    """Repeat `load`, which is one element of a recording, and return the current values."""
     return values(directory / load["file"], load.get("environment", {}), load.get("overrides", []), load.get("nodes"))
 
 
 def defaults_in(path: Path) -> list[str]:
-    """Fields that `path` leaves, or sets, at their default."""
+    """Return the fields that have their default value after loading `path`."""
     loaded = config.load(path, environment={})
     plain = Config(loaded.nodes)
     return [

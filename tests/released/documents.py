@@ -1,12 +1,12 @@
-"""Recorded documents: plain JSON in which what differs from run to run stands by its type.
+"""The format of recordings: plain JSON, with placeholders for the values that differ from run to run.
 
-    "<integer>" "<number>" "<text>" "<boolean>"    a value of that type
-    "<anything>"                                   the field is there
-    {"<each>": D}                                  a list of any length, each element like D
-    "{name}"                                       what was kept under that name from an earlier answer
+    "<integer>" "<number>" "<text>" "<boolean>"    any value of that type
+    "<anything>"                                   any value, but the field must exist
+    {"<each>": D}                                  a list of any length whose elements all match D
+    "{name}"                                       the value saved under that name from an earlier response
 
-Everything else must come again as it was recorded, but for sentences made for people, of which only the presence
-counts. Objects may have new fields: programs read those that they know.
+Everything else must match the recording exactly, except for human-readable messages, which only have to be present.
+Objects may gain new fields, because programs ignore fields that they do not know.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ PROSE = frozenset(("detail", "title", "reason", "what"))
 EACH = "<each>"
 ANYTHING = "<anything>"
 _ROLE = "role"
-"""A field whose words programs compare."""
+"""A field that is recorded by value rather than by type, because programs compare its text."""
 _TYPES: dict[str, tuple[type, ...]] = {
     "<integer>": (int,),
     "<number>": (int, float),
@@ -33,14 +33,14 @@ _TYPES: dict[str, tuple[type, ...]] = {
 _DIFFERENT_FIELDS = frozenset(
     ("applied_index", "cursor", "digest", "oldest_revision", "oldest_time", "term", "time", "time_ms")
 )
-"""Those that differ from run to run; nothing else may, on a new node that is asked one thing after the other."""
+"""The fields that differ from run to run. All others must be deterministic for sequential requests to a new node."""
 _WIDTH = 118
 _PATIENCE_MS = 120_000
 _PAUSE_MS = 100
 
 
 def shape_of(value: Any) -> Any:
-    """`value` with types in place of what may differ from run to run: everything but roles."""
+    """Return `value` with type placeholders in place of all values except roles."""
     if isinstance(value, dict):
         return {name: field if name == _ROLE and field else shape_of(field) for name, field in value.items()}
     if isinstance(value, list):
@@ -61,14 +61,14 @@ def without_differences(content: Any) -> Any:
 
 
 def _common(one: Any, other: Any) -> Any:
-    """A shape that both have."""
+    """Return a shape that matches both shapes."""
     if isinstance(one, dict) and isinstance(other, dict):
         return {name: _common(one[name], other[name]) for name in one if name in other}
     return one if one == other else ANYTHING
 
 
 def differences(recorded: Any, found: Any, where: str = "") -> Iterator[str]:
-    """One sentence for everything that a program written for `recorded` would miss in `found`."""
+    """Yield a message for each difference in `found` that would break a program written for `recorded`."""
     if recorded == ANYTHING:
         return
     if isinstance(recorded, dict) and recorded.keys() == {EACH}:
@@ -95,9 +95,9 @@ def differences(recorded: Any, found: Any, where: str = "") -> Iterator[str]:
 
 
 def in_the_end(faults: Callable[[], list[str]]) -> list[str]:
-    """None as soon as there are none; those of the last look when that takes too long.
+    """Call `faults` until it returns an empty list or the timeout expires, and return its last result.
 
-    For what a node tells of itself: it leaves out what a busy process did not answer in time.
+    This is meant for status reports, from which a node omits any process that was too busy to reply in time.
     """
     deadline_ns = clock.deadline_after_ms(_PATIENCE_MS)
     while (found := faults()) and clock.ms_until(deadline_ns) > 0:
@@ -106,7 +106,7 @@ def in_the_end(faults: Callable[[], list[str]]) -> list[str]:
 
 
 def filled(document: Any, kept: Mapping[str, Any]) -> Any:
-    """`document` with what was kept in place of its names."""
+    """Return `document` with each {name} placeholder replaced by its value in `kept`."""
     if isinstance(document, dict):
         return {name: filled(value, kept) for name, value in document.items()}
     if isinstance(document, list):
@@ -118,7 +118,7 @@ def filled(document: Any, kept: Mapping[str, Any]) -> Any:
 
 
 def named(document: Any, kept: Mapping[str, Any]) -> Any:
-    """The opposite of `filled`, for texts that were drawn at random."""
+    """Replace the randomly generated strings in `kept` with their placeholders. This is the inverse of `filled`."""
     if isinstance(document, dict):
         return {name: named(value, kept) for name, value in document.items()}
     if isinstance(document, list):
@@ -130,7 +130,7 @@ def named(document: Any, kept: Mapping[str, Any]) -> Any:
 
 
 def text_of(document: Any, indent: int = 0, before: int = 0) -> str:
-    """JSON to be read: what fits in a line, behind `before` characters, stands in one."""
+    """Format readable JSON. A value stays on one line if it fits after the indentation and `before` more characters."""
     line = json.dumps(document, ensure_ascii=False)
     if indent + before + len(line) <= _WIDTH or not isinstance(document, dict | list) or not document:
         return line

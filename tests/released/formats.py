@@ -1,4 +1,4 @@
-"""Every number by which a format names itself in the source, so that none can be forgotten elsewhere."""
+"""Finds every format version number in the source code, so that tests can check that none is left undocumented."""
 
 from __future__ import annotations
 
@@ -14,27 +14,27 @@ FORMATS = {
     "checkpoints": "vaultdb/runtime/checkpoint.py",
     "peers": "vaultdb/consensus/peers/format.py",
 }
-"""Those of data and peers, by the names that a recording has for them."""
+"""The modules that define the storage and peer formats, by the names used in recordings."""
 _CONSTANT = re.compile(r"_?([A-Z]+_)*(VERSION(_\d+)?|FORMATS_READ)")
 _SENTENCE = re.compile(r"\b[Ff]ormat version (\d+)\b")
 _FIELD = "version"
 
 
 def versions() -> dict[str, int]:
-    """The present version of each of FORMATS."""
+    """Return the current version of each format in FORMATS."""
     return {name: max(numbers_in(SOURCE / module)) for name, module in FORMATS.items()}
 
 
 def numbers() -> dict[str, set[int]]:
-    """The versions that each module of the program names."""
+    """Return the format versions that appear in each module of the program."""
     modules = sorted((SOURCE / "vaultdb").rglob("*.py"))
     found = {module.relative_to(SOURCE).as_posix(): numbers_in(module) for module in modules}
     return {module: named for module, named in found.items() if named}
 
 
 def numbers_in(module: Path) -> set[int]:
-    """From constants called VERSION or FORMATS_READ, the field "version" of a document, and "format version N" in the
-    first paragraph of the module.
+    """Return the versions found in constants named VERSION or FORMATS_READ, in the "version" field of a dict literal,
+    and in the phrase "format version N" in the first paragraph of the module's docstring.
     """
     tree = ast.parse(module.read_text(encoding="utf-8"))
     found = {int(number) for number in _SENTENCE.findall((ast.get_docstring(tree) or "").partition("\n\n")[0])}

@@ -1,11 +1,11 @@
-"""Requests and answers as documents, spoken with a real node.
+"""Records and replays HTTP exchanges with a real node. An exchange has this form:
 
     {"request": {"method", "target", "headers", "json" or "body" or "base64" or "repeated" or "pieces", "events"},
      "answer": {"status", "headers", "json" or "text" or "base64" or "lines" or "events" or "tar"},
      "keep": {name: field}}
 
-`events` of a request: so many are read of a stream that does not end. `keep`: fields of the answer that later requests
-name as {name}.
+In a request, `events` is the number of events to read from an endless stream. `keep` saves fields of the response,
+which later requests refer to as {name}.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.released.documents import Document, differences, filled, in_the_end, 
 
 _STATUS = "/status"
 _DIGITS = "<digits>"
-"""In place of the value of a header."""
+"""A placeholder for a numeric header value that differs from run to run."""
 _OF_THE_CONNECTION = frozenset(("connection", "content-length", "date", "keep-alive", "server", "transfer-encoding"))
 _LISTS = frozenset(("allow", "vary"))
 """Headers whose value is a set of names."""
@@ -32,14 +32,14 @@ _DIFFERENT_HEADERS = frozenset(("vaultdb-applied-index", "vaultdb-expires-at", "
 
 
 class Client:
-    """Speaks with the node at `port`, and remembers what was kept of its answers."""
+    """Sends requests to the node at `port`, and stores the values that `keep` saves from the responses."""
 
     def __init__(self, port: int) -> None:
         self._port = port
         self._kept: dict[str, Any] = {}
 
     def record(self, exchange: Document) -> Document:
-        """`exchange`, which has a request, with the answer as it is to be recorded."""
+        """Send the request of `exchange`, and return the exchange with the response in its recorded form."""
         answer = self._ask(exchange["request"])
         for name, field in exchange.get("keep", {}).items():
             self._kept[name] = answer["json"][field]
@@ -52,7 +52,7 @@ class Client:
         return {name: value for name, value in exchange.items() if name != "by_shape"} | {"answer": answer}
 
     def faults(self, exchanges: Iterable[Document]) -> Iterator[str]:
-        """Asks again, and tells everything in which the answers are not as they were."""
+        """Replay the exchanges, and yield a message for each difference from the recorded responses."""
         for exchange in exchanges:
             look = partial(self._faults, exchange)
             yield from in_the_end(look) if exchange["request"]["target"] == _STATUS else look()
@@ -116,7 +116,7 @@ def _content(media_type: str, body: bytes) -> Document:
 
 
 def _events(response: http.client.HTTPResponse, count: int) -> Iterator[Document]:
-    """The next `count` Server-Sent Events; fewer when the stream ends."""
+    """Yield the next `count` Server-Sent Events, or fewer if the stream ends."""
     for _ in range(count):
         event: Document = {}
         while line := response.readline().decode().rstrip("\n"):

@@ -1,6 +1,6 @@
-"""What the HTTP API is asked when a release is recorded: every route with its writes, reads, conditions and refusals.
+"""The HTTP requests that are sent to record a release. They cover each route's writes, reads, conditions and errors.
 
-A recording holds its requests itself, so this list may grow and change with the API.
+Each recording stores its own requests, so this list may grow and change with the API.
 """
 
 from __future__ import annotations
@@ -25,7 +25,9 @@ def ask(
     by_shape: bool = False,
     **content: Any,
 ) -> Document:
-    """`by_shape`: the whole answer differs from run to run. `content`: other fields of a request, http_exchanges.py."""
+    """Build an exchange. Set `by_shape` if the whole response differs from run to run. `content` holds further request
+    fields, which are described in http_exchanges.py.
+    """
     request: Document = {"method": method, "target": target}
     request |= {} if headers is None else {"headers": dict(headers)}
     request |= ({} if json is None else {"json": json}) | content
@@ -383,4 +385,4 @@ REQUESTS = {
     "no leader": NO_LEADER,
     "storage hangs": STORAGE_HANGS,
 }
-"""By the state of the cluster (worlds.py)."""
+"""The requests for each cluster state in worlds.py."""

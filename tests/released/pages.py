@@ -1,8 +1,8 @@
-"""The pages that users learn from, as documents: by page
+"""Records the examples in the user documentation. Each page is stored in this form:
 
     {"programs": [{"line", "text", "prints"}], "commands": [{"line", "text", "answer"}]}
 
-The tests of the documentation run them, those of a release too.
+The recorded examples are run by the same code as those of the current documentation.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from tests.documentation.tutorial import Program, programs_of
 from tests.released.documents import Document
 
 ELSEWHERE = "vaultdb bench"
-"""It takes long, and commands.json has it."""
+"""This command is skipped because it is slow, and commands.json already covers it."""
 PAGES = (
     "docs/developing/client.md",
     "docs/developing/shell.md",

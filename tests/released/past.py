@@ -1,8 +1,10 @@
-"""Earlier revisions as a program leaves them: who wrote, rules of retention, and purges. A folder with `past.json` has
-them, named after a release or, before that, after the newest format of its data.
+"""Records the history that a program version has stored: authors of changes, retention rules and purges.
+
+A recording is a folder named after a release or, if there is none yet, after the newest format of its data. It has two
+files:
 
     past.tar.xz    data directories of three nodes that were killed, so that the newest writes are only in their logs
-    past.json      formats in use, the rules, and what the nodes answered about the past
+    past.json      the formats in use, the retention rules, and the nodes' responses to history queries
 """
 
 from __future__ import annotations
@@ -24,11 +26,11 @@ FOLDERS = sorted(path.parent for path in HERE.glob(f"*/{PAST}"))
 KEYS = ("limits/a", "limits/b", "limits/renewed", "limits/purged", "locks/eod", "locks/leased")
 _COMPACTED = 410
 SETTINGS = {"storage.history_revisions": "20", "storage.flush_interval_ms": "100"}
-"""So short a history that the rules alone tell what was."""
+"""The event history is so short that old values can come only from the retention rules."""
 
 
 def answers(cluster: LocalCluster, last: int) -> Document:
-    """Returns all that a node tells about the past up to the revision `last`."""
+    """Query the history up to revision `last`, and return the responses on which all nodes agree."""
     first, *others = [_answers_of(cluster, node, last) for node in range(state.NODES)]
     return {question: told for question, told in first.items() if all(other.get(question) == told for other in others)}
 
@@ -47,7 +49,7 @@ def _answers_of(cluster: LocalCluster, node: int, last: int) -> Document:
 
 
 def wait_for_rules(cluster: LocalCluster, nodes: range) -> None:
-    """Until all changes are kept that the rules name."""
+    """Wait until the retention rules are complete on these nodes, which means that existing values have been copied."""
 
     def are_complete() -> bool:
         kept = [cluster.full_status(node)["storage"].get("retention", {}) for node in nodes]
@@ -58,7 +60,7 @@ def wait_for_rules(cluster: LocalCluster, nodes: range) -> None:
 
 
 def record(release: Path) -> None:
-    """Write both files into `release`."""
+    """Write past.tar.xz and past.json to the folder `release`."""
     root = tokens.generate()
     security = {"security.tokens": "true", "security.root_token_sha256": tokens.digest_of(root)}
     cluster = _Guarded(root, settings=security | SETTINGS)
@@ -102,7 +104,7 @@ def _write(cluster: _Guarded) -> None:
 
     def ask(name: str, method: str, target: str, body: bytes = b"") -> Any:
         reply = cluster.request(len(target) % state.NODES, method, target, body, logins.get(name))
-        assert reply.status in (200, 201, 404, 405), reply  # an earlier program does not know all routes
+        assert reply.status in (200, 201, 404, 405), reply  # older releases lack some routes
         return reply.json
 
     ask("ada", "PUT", "/key/limits/a", b"before the rule")

@@ -1,10 +1,11 @@
-r"""Commands of Redis' protocol and their answers as documents, spoken with a real node.
+r"""Records and replays Redis protocol exchanges with a real node. An exchange has this form:
 
     {"connection": name, "send": ["SET", "a", "1"], "answer": "+OK\r\n", "keep": {name: pattern}, "drawn": pattern}
 
-The answer is what comes over the wire, byte by byte, as Latin-1; with "answers", so many come. `keep`: what of the
-answer later commands name as {name}. `drawn`: what of it differs from run to run. The progress of watches comes at any
-time, and is left out but where "progress" is true.
+`answer` holds the exact bytes of the reply, decoded as Latin-1. An optional `answers` gives the number of replies to
+read. `keep` saves parts of the reply, which later commands refer to as {name}. `drawn` matches the parts that differ
+from run to run. Progress notifications of watches can arrive at any time, so they are skipped unless `progress` is
+true.
 """
 
 from __future__ import annotations
@@ -23,14 +24,14 @@ _END = b"\r\n"
 _DRAWN = "<drawn>"
 _FIRST = "first"
 _OWN_WORDS = ("-CLUSTERDOWN", "-OOM", "-TRYAGAIN", "-UNKNOWN")
-"""Errors that Redis does not have in this sense."""
+"""The error codes that Redis does not have, or uses with a different meaning."""
 _PROGRESS = b"vault.progress"
 _PROGRESS_WITHIN = 30
-"""Bytes of a push."""
+"""A progress notification is recognized by finding _PROGRESS within this many bytes of its start."""
 
 
 class Client:
-    """Speaks with the node at `port` over connections that have names, and remembers what was kept of its answers."""
+    """Sends commands to the node at `port` over named connections, and stores the values that `keep` saves."""
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -45,14 +46,14 @@ class Client:
             connection.close()
 
     def record(self, exchange: Document) -> Document:
-        """`exchange`, which has a command, with the answer as it is to be recorded."""
+        """Send the command of `exchange`, and return the exchange with the reply in its recorded form."""
         answer = self._ask(exchange)
         if any(name not in self._kept for name in exchange.get("keep", {})):
             raise ValueError(f"{exchange} keeps nothing of {answer!r}")
         return exchange | {"answer": _without_drawn(exchange, named(answer, self._kept))}
 
     def faults(self, exchanges: Iterable[Document]) -> Iterator[str]:
-        """Asks again, and tells everything in which the answers are not as they were."""
+        """Replay the exchanges, and yield a message for each reply that differs from the recording."""
         for exchange in exchanges:
             found = _without_drawn(exchange, named(self._ask(exchange), self._kept))
             if not _is_the_same(exchange["answer"], found):
@@ -103,7 +104,7 @@ class Connection:
 
 
 def _end_of(data: bytes, begin: int) -> int:
-    """Of the answer that begins there. Raises ValueError when it is not whole."""
+    """Return the offset of the end of the reply that starts at `begin`. Raise ValueError if the reply is incomplete."""
     end = data.index(_END, begin) + len(_END)
     kind, line = data[begin : begin + 1], data[begin + 1 : end - len(_END)]
     if kind in b"$=!" and int(line) >= 0:
@@ -126,7 +127,9 @@ def _is_the_same(recorded: str, found: str) -> bool:
 
 
 def _is_the_same_line(was: str, now: str) -> bool:
-    """But for the sentences of VaultDB's own errors: programs read the first word, and the JSON behind a tab."""
+    """Compare two lines, ignoring the message text of VaultDB's own errors. Programs rely only on the first word and on
+    the JSON after the tab.
+    """
     sentence, _, told = was.partition("\t")
     word = sentence.split(" ")[0]
     if was == now or now.split(" ")[0] != word or not (told or word in _OWN_WORDS):

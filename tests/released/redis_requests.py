@@ -1,6 +1,6 @@
-"""What Redis' protocol is asked when a release is recorded: every command, with its refusals, and VaultDB's own.
+"""The Redis commands that are sent to record a release. They cover every command, including VaultDB's own, and errors.
 
-A recording holds its commands itself, so this list may grow and change with the protocol.
+Each recording stores its own commands, so this list may grow and change with the protocol.
 """
 
 from __future__ import annotations
@@ -15,7 +15,9 @@ NUMBER = r"\d+"
 
 
 def ask(line: str, connection: str = "", *, drawn: str = "", answers: int = 1, **keep: str) -> Document:
-    """`line` as a shell would take it; an empty one only waits for `answers`."""
+    """Build an exchange. `line` is split as in a shell. An empty line sends nothing and only waits for `answers`
+    replies.
+    """
     optional = {"connection": connection, "drawn": drawn, "keep": keep, "answers": answers if answers != 1 else 0}
     return {name: value for name, value in optional.items() if value} | {"send": shlex.split(line)}
 
@@ -25,7 +27,7 @@ def ask_all(lines: Iterable[str], connection: str = "") -> list[Document]:
 
 
 def own(connection: str) -> list[Document]:
-    """Commands that Redis does not have: docs/protocol.md."""
+    """Return exchanges for VaultDB's own commands, which are described in docs/developing/protocol.md."""
     name = connection.replace(" ", "-")
     before = ask_all(
         [
@@ -79,7 +81,7 @@ def own(connection: str) -> list[Document]:
         connection,
     )
     cursor = r"(?<=\r\n)[^\r]{20,}(?=\r\n)"
-    lease = r"(?<=\r\n)[0-9a-f]{4,16}(?=\r\n)"  # one in eight has less than 16 digits
+    lease = r"(?<=\r\n)[0-9a-f]{4,16}(?=\r\n)"  # one id in eight has fewer than 16 digits
     return [
         *before,
         ask("VAULT.MPUT c/1 one c/2 two c/3 three", connection),
@@ -110,7 +112,7 @@ def own(connection: str) -> list[Document]:
 
 
 def watches() -> list[Document]:
-    """Pushes, which only version 3 has; on a node that has no keys yet."""
+    """Return exchanges for watches. They use push messages, which require RESP3, and need a node without keys."""
     ms = r"(?<=:)\d{6,}"
 
     def watch(line: str, connection: str, answers: int = 2) -> list[Document]:
@@ -318,11 +320,11 @@ SCRIPT FLUSH
 EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0
 """
 HELLO = r"(?<=vaultdb_version\r\n)\$\d+\r\n[^\r]+|(?<=id\r\n:)\d+"
-"""The version, and the number of the connection."""
+"""Matches the VaultDB version and the connection id in the reply to HELLO."""
 
 
 def of_redis(connection: str) -> list[Document]:
-    """docs/redis.md, in the version of the protocol that the connection has."""
+    """Return exchanges for the commands in docs/developing/redis.md, using the connection's protocol version."""
     return [
         *(
             exchange
@@ -344,7 +346,7 @@ def of_redis(connection: str) -> list[Document]:
 
 
 def messages(connection: str) -> list[Document]:
-    """To a subscriber with this version of the protocol."""
+    """Return Pub/Sub exchanges in which `connection` is the subscriber."""
     return [
         ask("SUBSCRIBE news trades", connection, answers=2),
         ask("PSUBSCRIBE n*s __keyspace@0__:told", connection, answers=2),
@@ -386,4 +388,4 @@ REQUESTS = {
     "no leader": [*REFUSED, *ask_all(["VAULT.GET stale a", "SELECT 2", "GET a", "VAULT.LEADER"])],
     "storage hangs": REFUSED[:3],
 }
-"""By the state of the cluster (worlds.py)."""
+"""The commands for each cluster state in worlds.py."""

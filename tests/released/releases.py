@@ -1,4 +1,4 @@
-"""The recorded releases: one folder each, named like the commit."""
+"""Locates the recorded releases. Each has a folder named after its commit."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 HERE = Path(__file__).parent
 RELEASES = sorted(path.parent for path in HERE.glob("*/expected.json"))
 NAMES = [release.name for release in RELEASES]
-"""For the ids of tests."""
+"""The ids for tests that are parametrized by release."""
 
 HTTP = "http.json"
 REDIS = "redis.json"

@@ -1,6 +1,7 @@
-"""How a function is called, as a document: its parameters as they are written, without types.
+"""Records and compares function signatures, as lists of parameters without type annotations.
 
-["path", "*", "timeout_s=30.0", "codec="]: a default that is no plain value is left out behind its sign.
+An example is ["path", "*", "timeout_s=30.0", "codec="]. A default that is not a simple literal is omitted after the
+equals sign.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ def parameters(called: Callable[..., Any]) -> list[str]:
     for one in _signature(called).parameters.values():
         if one.kind is Parameter.KEYWORD_ONLY and not any(part.startswith("*") for part in written):
             written.append("*")
-        name = str(one).partition(":")[0].partition("=")[0].strip()  # with its stars
+        name = str(one).partition(":")[0].partition("=")[0].strip()  # keeps a leading * or **
         default = repr(one.default) if type(one.default) in _PLAIN else ""
         written.append(name if one.default is Parameter.empty else f"{name}={default}")
     return written
@@ -33,8 +34,10 @@ def _signature(called: Callable[..., Any]) -> Signature:
 
 
 def refusals(where: str, was: list[str], called: Callable[..., Any]) -> Iterator[str]:
-    """A call by position, one by name and the shortest one must reach the same parameters as before, with the same
-    defaults.
+    """Yield a message if the recorded signature `was` is incompatible with the current one.
+
+    A positional call, a keyword call, and a call with only the required arguments must all bind to the same parameters
+    as before. The defaults must be unchanged.
     """
     signature = _signature(called)
     first_named = next((place for place, part in enumerate(was) if part.startswith("*")), len(was))

@@ -1,11 +1,11 @@
-"""The data of a release: what three nodes left behind, a backup, and what is in them.
+"""Records and reads the data of a release: the directories of three nodes, a backup, and their expected contents.
 
 stopped.tar.xz    data directories after a clean stop
 killed.tar.xz     the same after more writes and kill -9 of every process, before RocksDB had flushed them
-backup.tar.xz     of the backup command
-identity.json     of a node that joined
-expected.json     keys and their values in hex, `late` in killed.tar.xz only; the state hash without them; a write
-                  that is named, with its answer; the versions of all formats
+backup.tar.xz     the output of the backup command
+identity.json     the identity file of a node that joined a cluster
+expected.json     the keys with their values in hex (those in `late` exist only in killed.tar.xz), the state hash
+                  without the late keys, a write with an idempotency key and its response, and all format versions
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ _ROCKSDB_LOG = "LOG"
 _DAY_MS = 86_400_000
 
 
-# Reading what a release left.
+# Reading a recording.
 
 
 def expected(release: Path) -> Document:
@@ -51,21 +51,21 @@ def expected(release: Path) -> Document:
 
 
 def unpack(release: Path, state: str, directory: Path) -> Path:
-    """The directory `state`, made in `directory`."""
+    """Extract the archive named `state` into `directory`, and return the path of the extracted directory."""
     with tarfile.open(release / f"{state}.tar.xz") as tar:
         extract(tar, directory)
     return directory / state
 
 
 def extract(tar: tarfile.TarFile, directory: Path) -> None:
-    """With the modes of the files; Python has filters only since 3.11.4."""
+    """Extract the archive, preserving file modes. Python has extraction filters only since 3.11.4."""
     tar.extraction_filter = getattr(tarfile, "tar_filter", lambda member, _path: member)
     tar.extractall(directory)
 
 
 @contextmanager
 def running_on(data: Path | None = None, settings: dict[str, str] | None = None) -> Iterator[LocalCluster]:
-    """Three nodes of the program as it is now, on `data`, which is deleted afterwards."""
+    """Run three nodes of the current program on the directory `data`, which is deleted afterwards."""
     with PatientCluster(NODES, directory=data, settings=settings) as cluster:
         yield cluster
 
@@ -82,7 +82,7 @@ def upgrade(cluster: LocalCluster) -> None:
 
 
 def everything(cluster: LocalCluster, node: int) -> dict[str, str]:
-    """Every key that `node` tells, with its value in hex."""
+    """Return every key that `node` has, with its value in hex."""
     connection = http.client.HTTPConnection("127.0.0.1", cluster.base_port + node, timeout=PATIENCE_S)
     try:
         connection.request("GET", "/keys", headers={"Accept": "application/x-ndjson"})
@@ -98,7 +98,7 @@ def _value(row: Document) -> bytes:
 
 
 def write_once(cluster: LocalCluster, node: int, write: Document) -> HttpReply:
-    """Send the named write of `expected`."""
+    """Send the write with an idempotency key that is recorded in expected.json."""
     headers = {"Idempotency-Key": write["key"]}
     return cluster.request(node, write["method"], write["path"], write["body"].encode(), headers)
 
@@ -107,7 +107,7 @@ def write_once(cluster: LocalCluster, node: int, write: Document) -> HttpReply:
 
 
 def record(release: Path) -> None:
-    """Write the other four files into `release`."""
+    """Write the three archives and expected.json to the folder `release`."""
     with running_on(settings=_UNFLUSHED) as cluster:
         keys, answer = _written(cluster)
         digest = cluster.digests()
@@ -140,7 +140,7 @@ def record_identity(release: Path) -> None:
 
 
 def _written(cluster: LocalCluster) -> tuple[dict[str, bytes], Any]:
-    """Keys and values of every kind, and the answer to the named write."""
+    """Write keys and values of every kind. Return them, and the response to the write with an idempotency key."""
     keys = {f"px/2026/{day:04}": f"{day * 7}.{day % 100:02}".encode() for day in range(300)}
     keys |= {"ключ/日本": "при".encode(), "emoji/📈": b"up", "empty": b"", "a//b/": b"slashes", "sp ace+%": b"percent"}
     keys |= {"bin\x01/\x7f": bytes(range(256)), "big": b"0123456789abcdef" * 4_096}

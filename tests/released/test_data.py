@@ -1,4 +1,4 @@
-"""Data that released versions wrote opens with the program as it is: all is there, and three nodes go on alike."""
+"""The current program opens data written by released versions. Nothing is lost, and the three nodes stay consistent."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ pytestmark = [pytest.mark.system, pytest.mark.parametrize("release", RELEASES, i
 
 
 def check_everything(cluster: LocalCluster, expected: Document, keys: dict[str, str]) -> None:
-    """Every node tells exactly `keys`; a write that was made by name is answered, not made again; new writes, and those
-    that build on old values, leave the same state everywhere.
+    """Check that every node has exactly `keys`, and that a retry of the recorded idempotent write is not executed
+    again. Then check that new writes, including one that depends on an old value, leave all nodes in the same state.
     """
     for node in range(state.NODES):
         assert state.everything(cluster, node) == keys
@@ -40,7 +40,7 @@ def check_everything(cluster: LocalCluster, expected: Document, keys: dict[str, 
 
 
 def command(*arguments: str) -> str:
-    """What it says when it has done it."""
+    """Run a `vaultdb` command, assert that it succeeds, and return its output."""
     done = CliRunner().invoke(cli, arguments, obj=Setting())
     assert done.exit_code == 0, done.output
     return done.output
@@ -61,7 +61,7 @@ def test_after_a_clean_stop(release: Path, tmp_path: Path) -> None:
 
 
 def test_after_all_nodes_were_killed(release: Path, tmp_path: Path) -> None:
-    """The newest writes are in the logs only, which today's storage replays."""
+    """The newest writes exist only in the Raft logs, which the current storage process must replay."""
     expected = state.expected(release)
     with state.running_on(state.unpack(release, "killed", tmp_path)) as cluster:
         check_everything(cluster, expected, expected["keys"] | expected["late"])

@@ -1,4 +1,4 @@
-"""Programs that were written for HTTP, or for Redis' protocol, get the answers that a release gave them."""
+"""HTTP and Redis protocol clients get the same responses as they got from each release."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ONE_NODE = "one node"
 
 
 class Trouble(NamedTuple):
-    """A cluster in which nothing can be written, so it serves every test."""
+    """A cluster in a failure state. Writes cannot complete, so all tests can share it."""
 
     world: str
     cluster: StandaloneCluster

@@ -1,4 +1,6 @@
-"""A cluster whose new nodes require tokens is upgraded: the log names who wrote, which older programs pass over."""
+"""Tests an upgrade in which the new nodes require tokens. They log the author of each write, which older releases
+ignore.
+"""
 
 from __future__ import annotations
 
@@ -24,11 +26,13 @@ pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.parametrize("rel
 ROOT_TOKEN = tokens.generate()
 LIMITS = "limits/"
 REASONS = ("`vaultdb cluster upgrade` switches it on", "runs an earlier release, which does not know this request")
-"""The two refusals: that of a new node, and that of an old one. The command may ask either."""
+"""The error messages of a new node and of an old one. The command may be sent to either."""
 
 
 class SecureNodes(MixedNodes):
-    """Those with today's program require tokens. The first release does not know any."""
+    """A mixed cluster in which only the nodes that run the current program require tokens. The first release has no
+    support for them.
+    """
 
     def __init__(self, nodes: int, program: Path) -> None:
         super().__init__(nodes, program)
@@ -49,7 +53,9 @@ class SecureNodes(MixedNodes):
         return tokens.headers(ROOT_TOKEN)
 
     def lead(self, node: int) -> None:
-        """A leader abandons a transfer after an election timeout, so it may have to be asked again."""
+        """Transfer the leadership to `node`. A leader abandons a transfer after an election timeout, so this may need
+        retries.
+        """
 
         def leads() -> bool:
             if (leader := self.leader()) != node:
@@ -65,7 +71,9 @@ def done(reply: HttpReply) -> HttpReply:
 
 
 def write_all_kinds(cluster: SecureNodes, node: int, name: str) -> None:
-    """As the token of this name: many at once, bound keys, a lease that ends, and writes that happen once."""
+    """Create a token named `name`, and use it for every kind of write: batches, idempotent writes, keys with a lease or
+    TTL, transactions, a lease revocation and a range deletion.
+    """
     rights = {"name": name, "read": [""], "write": [""]}
     token = done(cluster.request(node, "POST", "/auth/tokens", json.dumps(rights).encode())).json["token"]
     login = tokens.headers(token)
@@ -88,7 +96,9 @@ def write_all_kinds(cluster: SecureNodes, node: int, name: str) -> None:
 
 
 def test_names_of_tokens_in_the_log_leave_the_same_state_with_an_older_program(release: Path, tmp_path: Path) -> None:
-    """Promise: both programs have the same state, no matter which leads. New commands are refused with a reason."""
+    """Promise: old and new nodes reach the same state, whichever of them leads. Until the upgrade, new commands are
+    rejected with an explanation.
+    """
     older = check_out(release, tmp_path / "older")
     with SecureNodes(3, older) as cluster:
         done(cluster.put(0, f"{LIMITS}old", "1"))

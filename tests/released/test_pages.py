@@ -1,4 +1,4 @@
-"""Programs and commands that were copied from the documentation of a release go on working."""
+"""Programs and commands that were copied from the documentation of a release keep working."""
 
 from __future__ import annotations
 

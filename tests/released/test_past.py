@@ -1,4 +1,4 @@
-"""Earlier revisions that another program wrote are told as before, and rules of retention go on."""
+"""History written by an earlier program version reads the same as before, and its retention rules keep working."""
 
 from __future__ import annotations
 
@@ -36,8 +36,10 @@ def test_the_past_is_told_as_before(folder: Path, tmp_path: Path) -> None:
 
 
 def _check_times(cluster: LocalCluster, recorded: Document) -> None:
-    """Just before each change and at its time, a read is exact, or refused because it is before the oldest time."""
-    for _ in range(30):  # so that only the rules have the recorded changes
+    """Read at the time of each change and just before it. Each read must be exact, or be rejected because its time
+    precedes the retained history.
+    """
+    for _ in range(30):  # push the recorded changes out of the event history
         cluster.put(1, "prices/a", "1")
     answered = 0
     for key in ("limits/a", "limits/b", "locks/eod", "locks/leased"):

@@ -1,4 +1,4 @@
-"""Scripts, configuration files and programs that were written for a release go on working."""
+"""Scripts, configuration files and programs that were written for a release keep working."""
 
 from __future__ import annotations
 

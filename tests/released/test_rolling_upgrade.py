@@ -1,5 +1,7 @@
-"""Three nodes of a release are replaced by today's one after the other, as docs/upgrading.md tells, under writes; and
-back. A pretended next release, which brings newer formats, is today's program with other numbers in its table.
+"""Tests a rolling upgrade of three nodes from a release to the current program, and the downgrade, under write load.
+
+The procedure is that of docs/operating/upgrading.md. A future release with newer formats is simulated by a copy of the
+current program with higher version numbers.
 """
 
 from __future__ import annotations
@@ -38,12 +40,12 @@ RATE = 40.0
 
 
 class Refusal(NamedTuple):
-    """How the program of a release ends when the cluster uses formats that it does not know (docs/upgrading.md)."""
+    """Describes how a release exits if the cluster uses formats that it does not know (docs/operating/upgrading.md)."""
 
     exit_code: ExitCode
     words: str
     reader: str
-    """Where it reads a roster."""
+    """The module in which that release parses a roster."""
 
 
 OF_THE_FIRST = Refusal(ExitCode.CORRUPT_DATA, "is no roster of a version known here", "vaultdb.consensus.members")
@@ -55,7 +57,7 @@ def refusal_of(release: Path) -> Refusal:
 
 
 class MixedNodes(PatientNodes):
-    """Each node runs the program that it was given last."""
+    """A cluster in which each node can run a different version of the program."""
 
     def __init__(self, nodes: int, program: Path, **options: Any) -> None:
         super().__init__(nodes, **options)
@@ -65,18 +67,20 @@ class MixedNodes(PatientNodes):
         return self._programs[node]
 
     def replace(self, node: int, program: Path) -> None:
-        """Return once it serves again."""
+        """Stop `node`, restart it with `program`, and wait until it is ready."""
         self.terminate(node)
         self.go_on(node, program)
 
     def go_on(self, node: int, program: Path) -> None:
-        """The same for a node that is stopped."""
+        """Start the stopped `node` with `program`, and wait until it is ready."""
         self._programs[node] = program
         self.restart(node)
         wait_until(lambda: self.request(node, "GET", "/health/ready").status == 200, f"node{node} serves")
 
     def replace_all(self, program: Path) -> None:
-        """The leader's last. Every node that runs takes writes at each step, also while another one is stopped."""
+        """Replace the program on all nodes, with the leader last. At each step, check that every running node accepts
+        writes, even while another is stopped.
+        """
         leader = self.leader()
         for node in [*({*self._programs} - {leader}), leader]:
             self.terminate(node)
@@ -85,7 +89,7 @@ class MixedNodes(PatientNodes):
             self.check_writes()
 
     def check_writes(self, nodes: Iterable[int] | None = None) -> None:
-        """Each node takes one, by itself, or by passing it on to a leader of whichever program."""
+        """Check that each node accepts a write, either as the leader or by forwarding it to a leader of any version."""
         for node in range(self.nodes) if nodes is None else nodes:
             wait_until(partial(self._takes_writes, node), f"node{node} takes writes")
 
@@ -93,14 +97,14 @@ class MixedNodes(PatientNodes):
         return self.put(node, f"by/{node}", "x").status == 200
 
     def refusal(self, node: int, program: Path) -> tuple[int, str]:
-        """Exit status and last words of a program that ends by itself on the data of `node`, which is stopped."""
+        """Run `program` on the data of the stopped `node` until it exits. Return its exit status and final output."""
         self._programs[node] = program
         self.run(node)
         return self._processes.pop(node).wait(PATIENCE_S), self.last_output(node)
 
 
 def check_out(release: Path, directory: Path) -> Path:
-    """The program of the release, from this repository."""
+    """Extract the source of the release from this Git repository into `directory`."""
     packed = subprocess.run(["git", "archive", release.name], cwd=ROOT, capture_output=True)
     if packed.returncode != 0:
         pytest.skip(f"no program of the release {release.name}: {packed.stderr.decode().strip()}")
@@ -117,7 +121,7 @@ def older(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def newer(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The pretended next release."""
+    """Return the directory of the simulated future release."""
     directory = tmp_path_factory.mktemp("newer") / "program"
     shutil.copytree(ROOT, directory, ignore=shutil.ignore_patterns(".*", "__pycache__", "data", "docs", "tests"))
     with (directory / "vaultdb" / "versions.py").open("a", encoding="utf-8") as table:
@@ -133,13 +137,13 @@ def _patient_writer(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def tells_time(cluster: MixedNodes) -> bool:
-    """Whether the last write has a time of day."""
+    """Return whether the last write has a wall-clock timestamp."""
     (change,) = cluster.request(1, "GET", "/history?key=by/1&limit=1").json["changes"]
     return "time" in change
 
 
 def test_nodes_are_upgraded_one_after_the_other_and_go_back(older: Path) -> None:
-    """No write is given up or lost, whichever program leads, and all nodes have the same state in the end."""
+    """No write is abandoned or lost, whichever version leads, and all nodes end in the same state."""
     with MixedNodes(3, older) as cluster:
         writer = Writer(cluster, RATE)
         with running(writer):
@@ -151,7 +155,7 @@ def test_nodes_are_upgraded_one_after_the_other_and_go_back(older: Path) -> None
 
 
 def test_the_released_program_does_not_read_a_roster_of_newer_formats(release: Path, older: Path) -> None:
-    """Planted bug: it goes on, and refuses commands that the others execute."""
+    """Planted bug: the old program keeps running, and rejects commands that the other nodes execute."""
     refusal = refusal_of(release)
     for in_use, is_read in ((FIRST, True), (NEWER, False)):
         program = f"from {refusal.reader} import parse; parse({render(Roster('ab', 1, {}, (), in_use))!r})"
@@ -163,7 +167,9 @@ def test_the_released_program_does_not_read_a_roster_of_newer_formats(release: P
 def test_newer_formats_are_switched_on_under_writes_and_older_programs_refused(
     release: Path, older: Path, newer: Path
 ) -> None:
-    """Promise: a program that would not understand the log ends, with a sentence, before it votes or serves."""
+    """Promise: a program that cannot understand the log exits with an error message before it votes or serves
+    requests.
+    """
     with MixedNodes(3, older) as cluster:
         writer = Writer(cluster, RATE)
         with running(writer):

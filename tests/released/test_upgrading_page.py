@@ -1,4 +1,4 @@
-"""docs/operating/upgrading.md names every version of every format that the source knows."""
+"""docs/operating/upgrading.md lists every version of every format in the source code."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from vaultdb.versions import NEWEST
 
 PAGE = formats.SOURCE / "docs/operating/upgrading.md"
 _ROW = re.compile(r"^\| [^|]+ \| (\d+) \| `([0-9a-f]{7}|next)` \| `(vaultdb/[^`]+)` \|", re.MULTILINE)
-"""Version, the commit that brought it (`next` until that is released), module."""
+"""Captures a row's version, the commit that introduced it (`next` if it is unreleased), and the module."""
 
 
 def rows() -> dict[tuple[str, int], str]:
@@ -19,7 +19,9 @@ def rows() -> dict[tuple[str, int], str]:
 
 
 def test_every_version_has_its_line() -> None:
-    """Those that the source names, and those that a release wrote, which have a commit."""
+    """The table lists the versions in the source code and those that a release wrote. A released version must name its
+    commit.
+    """
     in_source = {(module, version) for module, versions in formats.numbers().items() for version in versions}
     released = {
         (formats.FORMATS[name], version)
@@ -35,6 +37,8 @@ def test_every_version_has_its_line() -> None:
 
 
 def test_a_new_version_of_a_shared_format_is_one_that_can_be_switched_on() -> None:
-    """Planted bug: a module writes a new version, and nodes of the release before are not asked."""
+    """Planted bug: a module writes a new format version without checking that the nodes of the previous release support
+    it.
+    """
     newest = formats.versions()
     assert {name: newest[name] for name in NEWEST._fields} == NEWEST._asdict()

@@ -1,4 +1,6 @@
-"""The states in which a cluster is asked. Each gives one whose node 0 was just started."""
+"""The cluster states in which requests are recorded. Each context manager yields a cluster whose node 0 has just
+started.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +17,10 @@ from bench.harness.nodes import StandaloneCluster
 from tests.patient import PatientNodes
 
 HISTORY_REVISIONS = "20"
-"""So few that a watch from the beginning is too late, and more than any other watch of a recording goes back."""
+"""The history is short enough that a watch from revision 1 fails, but long enough for all other recorded watches."""
 
 RESERVE_BYTES = 1 << 44
-"""The most that can be configured; a disk with less than this free counts as full."""
+"""The largest disk reserve that can be configured. A disk with less free space counts as full."""
 
 
 @contextmanager
@@ -39,7 +41,7 @@ def full_disk() -> Iterator[StandaloneCluster]:
 
 @contextmanager
 def no_leader() -> Iterator[StandaloneCluster]:
-    """One node of three runs."""
+    """Yield a cluster of three nodes, of which only one is running."""
     nodes = StandaloneCluster(3, settings={"api.leader_wait_ms": "100"})
     try:
         nodes.run(0)
@@ -67,4 +69,4 @@ WORLDS: dict[str, Callable[[], AbstractContextManager[StandaloneCluster]]] = {
     "no leader": no_leader,
     "storage hangs": storage_hangs,
 }
-"""By the name that they have in recordings."""
+"""The cluster states, by the names used in recordings."""

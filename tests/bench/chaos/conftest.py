@@ -10,7 +10,9 @@ from tests.processes import PATIENCE_S
 
 @pytest.fixture(autouse=True)
 def _patient_transports(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The transports' short timeouts are for nodes that have failed. A run in another process keeps them."""
+    """Extend the transports' timeouts, which are short in order to detect failed nodes. A run in another process keeps
+    the short ones.
+    """
     monkeypatch.setattr(client, "REQUEST_TIMEOUT_S", PATIENCE_S)
     for module in (http, native):
         monkeypatch.setattr(module, "ATTEMPT_TIMEOUT_S", PATIENCE_S)

@@ -1,4 +1,6 @@
-"""The feed of a chaos run passes on a node in memory, and its check finds a put that was overtaken."""
+"""The quote feed of a chaos run passes on an in-memory node, and its check detects a put that is applied out of
+order.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +25,9 @@ QUOTES = 30
 
 
 class CountingTransport(OpTransport):
-    """Stops the feed after QUOTES puts. With `is_overtaken`, it sends the first put only after all those."""
+    """Stops the feed after QUOTES puts. With `is_overtaken`, it delays the first put until the others have been
+    sent.
+    """
 
     def __init__(self, address: str, is_overtaken: bool) -> None:
         super().__init__((), random.Random(1))

@@ -1,4 +1,4 @@
-"""The reads of hot keys go on while a node does not reply."""
+"""The hot-key workload keeps starting reads while a node is not responding."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The checkers find a mirror that is older than it claims to be."""
+"""The checkers detect a mirror that is staler than it claims to be."""
 
 from __future__ import annotations
 

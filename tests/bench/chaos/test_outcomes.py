@@ -147,7 +147,7 @@ def test_a_wrong_master_is_recorded_as_an_output() -> None:
 
 
 def test_a_request_to_an_unreachable_node_counts_as_refused() -> None:
-    with socket.socket() as held:  # the port is this test's, and nothing listens there
+    with socket.socket() as held:  # bound but not listening, so connections are refused
         held.bind(("127.0.0.1", 0))
         port = held.getsockname()[1]
         for kind in (HttpOpTransport, NativeOpTransport):

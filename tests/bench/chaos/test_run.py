@@ -24,7 +24,7 @@ def _require_cluster_support() -> None:
 
 @pytest.mark.parametrize("seed", [1, 2], ids=["released formats", "newest formats"])
 def test_clients_of_all_kinds_through_kills_and_partitions_see_no_violation(fresh_process: Executor, seed: int) -> None:
-    """Planted bugs: those of bench/chaos/controls.py."""
+    """Planted bugs: see bench/chaos/controls.py."""
     # A run moves its thread into another mount namespace, whose mounts RocksDB's older threads would not see.
     faults = ["killed-process", "cut-off", "paused-node" if seed % 2 else "brief-pauses"]
     chaos_run = fresh_process.submit(run, SECONDS, seed, faults).result()

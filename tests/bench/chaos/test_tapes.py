@@ -25,7 +25,7 @@ History = tuple[list[RecordedOp], list[WatchFrame]]
 
 @pytest.fixture(scope="module")
 def history() -> History:
-    """Two turns of a consumer, each after three appends, of which one expires before it is read."""
+    """Record two turns of a consumer. Each follows three appends, one of which expires before it is read."""
     record, workload = ClientRecord("client"), WorkloadState(1, random.Random(0))
 
     async def run(node: MemoryNode) -> None:

@@ -34,7 +34,7 @@ def node() -> Iterator[LocalCluster]:
 def send_until(
     node: LocalCluster, kind: type[OpTransport], token: str, request: WorkloadOp, has: Callable[[ClientRecord], object]
 ) -> ClientRecord:
-    """Repeats the request until the record has what is expected. On a busy machine, any attempt may time out."""
+    """Repeats the request until `has(record)` is true. On a busy machine, any attempt may time out."""
     record, rng, ports = ClientRecord("x"), random.Random(1), node.ports(0)
 
     async def send() -> None:

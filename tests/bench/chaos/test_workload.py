@@ -41,7 +41,7 @@ class LongTtlState(WorkloadState):
 
 @pytest.mark.parametrize("name", TRANSPORTS)
 def test_every_operation_matches_its_model(node: LocalCluster, name: str) -> None:
-    """Planted bug: a batch that gives the sum of its increment as the revision."""
+    """Planted bug: a batch reports the result of its increment as the revision."""
     ports = node.ports(0)
     rng = random.Random(5)
     record, workload = ClientRecord(name), LongTtlState(1, rng)

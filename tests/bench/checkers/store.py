@@ -280,7 +280,7 @@ class RandomHistory:
         if isinstance(command, ModelKeepAlive) or (isinstance(command, ModelPut) and command.lease is not self._lease):
             operation.renews = command.lease
         if returned_ns is None and rng.random() < 0.3:
-            self.operations.append(operation)  # it never happens
+            self.operations.append(operation)  # the operation never takes effect
             return
         should_plant = self.fault is not None and len(self.operations) >= self._faulty_from
         if should_plant and self.fault is not None and self.fault(store, operation):

@@ -1,4 +1,4 @@
-"""Each bug that is planted in a correct history is detected, and its timeline fits the width."""
+"""Each bug that is planted in a correct history is detected, and its timeline fits the requested width."""
 
 from __future__ import annotations
 

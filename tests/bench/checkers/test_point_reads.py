@@ -1,4 +1,6 @@
-"""A linearizable read of existing keys may report a revision that lacks writes of other keys. No other read may."""
+"""A linearizable read of existing keys may report a revision that precedes acknowledged writes to other keys. No other
+read may do so.
+"""
 
 from __future__ import annotations
 

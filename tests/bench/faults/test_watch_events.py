@@ -1,4 +1,4 @@
-"""When the watch-events campaign stops waiting for a watcher."""
+"""Tests of when the watch-events campaign stops waiting for a watcher."""
 
 from __future__ import annotations
 

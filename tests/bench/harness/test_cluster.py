@@ -1,4 +1,4 @@
-"""Killing the processes of a node: bench/harness/cluster.py."""
+"""Tests of how bench/harness/cluster.py kills the processes of a node."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from bench.harness.cluster import kill_now
 
 
 def test_a_process_that_died_with_its_supervisor_is_no_failure() -> None:
-    """Caught: ProcessLookupError in the middle of a campaign, now and then. Here the child is gone for certain."""
+    """Regression: campaigns occasionally failed with ProcessLookupError. In this test, the child has always exited
+    before it is killed.
+    """
     with subprocess.Popen([sys.executable, "-c", "pass"]) as child:
         child.wait()
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as supervisor:

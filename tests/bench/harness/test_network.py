@@ -1,4 +1,4 @@
-"""Packets between hosts of a network are lost as asked, and arrive again after `heal`."""
+"""The simulated network drops packets between hosts as configured, and delivers them again after `heal`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Injected faults of the disk: bench/harness/strace.py."""
+"""Tests of the disk fault injection in bench/harness/strace.py."""
 
 from __future__ import annotations
 

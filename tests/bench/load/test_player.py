@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.long, pytest.mark.skipif(shutil.which("cc") is None, r
 
 
 class Server(socketserver.ThreadingTCPServer):
-    """Answers each line with what `answers` has for it, in two pieces."""
+    """Replies to each line with its entry in `answers`, sent in two pieces."""
 
     daemon_threads = True
 
@@ -26,7 +26,7 @@ class Server(socketserver.ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), _Answering)
         self.answers = answers
         self.asked: list[list[bytes]] = []
-        """By connection."""
+        """The lines received on each connection."""
 
 
 class _Answering(socketserver.StreamRequestHandler):
@@ -104,7 +104,7 @@ def test_a_rate_fixes_the_number_of_requests_however_fast_the_server_is(program:
 
 
 def test_an_operation_of_two_requests_is_one(program: Path, server: Server) -> None:
-    """Planted bug: both are counted."""
+    """Planted bug: the two requests are counted as two operations."""
     both = [TapeRequest(4, b"get\r\n", is_part=True), TapeRequest(4, b"put\r\n")] * 50
     played = RequestTape(program, "redis", both, connections=1, pipeline=1).play([server.server_address[1]])
     single = RequestTape(program, "redis", both[1:2] * 100, connections=1).play([server.server_address[1]])
@@ -140,7 +140,7 @@ def test_a_closed_connection_is_an_error(program: Path, server: Server) -> None:
 
 
 def test_durations_are_exact_to_two_percent(tmp_path: Path) -> None:
-    """Planted bug: they are stored with one binary digit fewer than they are read with, and come out too long."""
+    """Planted bug: durations are encoded with one bit less than the decoder assumes, so they come out too long."""
     durations_ns = [int(1.07**power) for power in range(400)]
     shown = "".join(f'printf("%.9f ", step_ms(step_of({ns}ull)));' for ns in durations_ns)
     source = tmp_path / "durations.c"

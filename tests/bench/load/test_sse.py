@@ -13,7 +13,9 @@ from vaultdb.errors import Unavailable
 
 @needs_ipv6
 def test_the_host_of_ipv6_stands_in_brackets() -> None:
-    """RFC 9110, 7.2: otherwise a server takes the end of the address for a port, and refuses."""
+    """Without brackets, a server would mistake the end of the address for a port and reject the request (RFC 9110,
+    section 7.2).
+    """
     heads: list[bytes] = []
 
     async def refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -1,4 +1,4 @@
-"""Loads of the campaigns: bench/load/steady.py."""
+"""Tests of bench/load/steady.py, which generates the load for the fault campaigns."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The table of `python -m bench local-reads`, and that a node answers its reads correctly."""
+"""Tests the table of `python -m bench local-reads`, and that a node answers the benchmark's reads correctly."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.patient import PatientCluster
 
 
 def test_a_ratio_is_taken_within_each_round() -> None:
-    """Planted bug: the ratio of the medians."""
+    """Planted bug: the table shows the ratio of the medians instead of the median of the ratios."""
     samples = [Sample(900, 1_000), Sample(90, 100), Sample(1_900, 950)]
     assert ROWS["concurrent"].cells(samples)[1:] == ["900/s", "90/s", "950/s", "0.90"]
 

@@ -1,4 +1,4 @@
-"""How the benchmark of mirrors computes the true age of a read."""
+"""Tests of how the mirror benchmark computes the true age of a read."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`python -m bench tape`."""
+"""Tests of `python -m bench tape`."""
 
 from __future__ import annotations
 

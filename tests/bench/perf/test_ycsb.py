@@ -1,4 +1,4 @@
-"""The operations of the YCSB rows, and that VaultDB answers all of them correctly."""
+"""Tests the operations of the YCSB rows, and that VaultDB answers all of them correctly."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ KEYS = 64 * 50
 
 
 def test_a_connection_reads_new_records_that_it_has_written() -> None:
-    """Planted bug: the parts of two connections have the same new records."""
+    """Planted bug: two connections insert the same new records."""
     prepared = main.operations(YcsbRow(HTTP, "D"), KEYS, new=KEYS)
     loaded = {key_of(record) for record in range(KEYS)}
     inserted: set[str] = set()
@@ -83,6 +83,6 @@ def test_every_row_is_answered_correctly(tmp_path: Path, monkeypatch: pytest.Mon
         for row in (*ROWS, *ROWS_FULL):
             row = row._replace(
                 setup=row.setup._replace(connections=min(row.setup.connections, 13))
-            )  # of 64 to five nodes
+            )  # 64 connections to five nodes are about 13 per node
             ((played, cpu_us),) = bench.measure(row)["VaultDB"]
             assert (played.faults, played.answers > 0, cpu_us > 0) == ([], True, True), row

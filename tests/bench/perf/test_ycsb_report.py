@@ -1,4 +1,4 @@
-"""The tables of `make bench`: right figures in the right columns."""
+"""The tables of `make bench` show the right figures in the right columns."""
 
 from __future__ import annotations
 
@@ -54,7 +54,9 @@ def test_each_way_has_its_own_peer() -> None:
 
 
 def test_versions_are_compared_round_by_round() -> None:
-    """The machine was slow in the second round: the ratio does not change. Planted bug: the ratio of the medians."""
+    """A machine that is slow in the second round does not change the ratio. Planted bug: the report shows the ratio of
+    the medians.
+    """
     this, other = [played(900), played(90), played(950)], [played(1_000), played(100), played(1_000)]
     text = report.comparison({YcsbRow(HTTP, "C"): {"this": this, "other": other}}, ["this", "other"])
     assert cells(text, f"{HTTP.name}: C") == ["450", "500", "0.90", "0.90 to 0.95", "1.11", "1.05 to 1.11"]

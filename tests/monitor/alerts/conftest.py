@@ -23,7 +23,7 @@ def receiver() -> Iterator[WebReceiver]:
 
 @pytest.fixture
 def mail_server() -> Iterator[Callable[..., MailServer]]:
-    """Starts one with the arguments of MailServer."""
+    """Yield a function that starts a MailServer with the given arguments. The servers are stopped after the test."""
     servers: list[MailServer] = []
 
     def start(certificate: tuple[str, str] | None = None, **replies: str) -> MailServer:

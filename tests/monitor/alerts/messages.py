@@ -1,4 +1,4 @@
-"""Findings and messages to send."""
+"""Builders of sample findings and alert messages."""
 
 from __future__ import annotations
 

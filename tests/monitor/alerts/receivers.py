@@ -14,18 +14,18 @@ from typing import Any
 
 
 class WebReceiver:
-    """Answers with `answers` in turn, and then with 200."""
+    """An HTTP server that responds with each status code in `answers` in turn, and then with 200."""
 
     def __init__(self, *answers: int, certificate: tuple[str, str] | None = None) -> None:
         self.headers: dict[str, str] = {}
         """Extra headers of the responses."""
         self.logins: list[str | None] = []
-        """The header Proxy-Authorization of each request."""
+        """The Proxy-Authorization header of each request."""
         self.tunnel_port = 0
-        """The port on loopback to which CONNECT leads, whichever host the request names."""
+        """The loopback port that CONNECT tunnels to, regardless of the host in the request."""
         self.answers = list(answers)
         self.requests: list[tuple[str, str, Any]] = []
-        """Method, path and JSON of each."""
+        """The method, path and JSON body of each request."""
         receiver = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -78,21 +78,22 @@ def _relay(one: socket.socket, other: socket.socket) -> None:
 
 
 SILENCE, HANG_UP = "silence", "hang up"
-"""Replies of a MailServer that are none."""
+"""Special replies that make a MailServer stop responding or close the connection."""
 
 
 class MailServer:
-    """Speaks as much SMTP as a client of the standard library needs.
+    """A fake mail server that implements enough SMTP for smtplib.
 
-    `replies` replace those to the named commands. END names the end of the content, and an address its RCPT.
+    `replies` overrides the replies to the named commands. The key END selects the reply to the end of the message, and
+    an email address selects the reply to the RCPT command for that address.
     """
 
     def __init__(self, certificate: tuple[str, str] | None = None, **replies: str) -> None:
-        """With a certificate and its key it offers STARTTLS, and a login after that."""
+        """Given a certificate and its key, the server offers STARTTLS, and then AUTH on the encrypted connection."""
         self.commands: list[str] = []
         self.letters: list[str] = []
         self.recipients: list[str] = []
-        """The recipient of each letter."""
+        """The recipient of each message in `letters`."""
         self.replies = replies
         server = self
 

@@ -26,7 +26,7 @@ MILD = finding("receiving_snapshot", Severity.INFO)
 
 
 class BatchingMonitor:
-    """Evaluates once a second. Its messages are delivered unless the receiver `is_away`."""
+    """A simulated monitor that evaluates findings once a second. Messages are delivered unless `is_away` is set."""
 
     directory = Path()
 
@@ -74,7 +74,9 @@ def _file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_findings_that_begin_or_end_together_are_one_message() -> None:
-    """Promise: once for the beginning, and once for the end. Planted bug: a message for each finding."""
+    """Promise: one message is sent when the findings begin, and one when they end. Planted bug: a separate message is
+    sent for each finding.
+    """
     monitor = BatchingMonitor()
     assert monitor.see(DOWN) == []
     assert monitor.see(DOWN, BAD, seconds=20) == [(AlertEvent.BEGUN, ["disk_full", "node_down"])]
@@ -96,7 +98,9 @@ def test_what_is_not_severe_enough_is_not_told() -> None:
 
 
 def test_a_finding_that_becomes_severe_is_told_then() -> None:
-    """A certificate that ends soon becomes one that has ended. Planted bug: only what has just begun is looked at."""
+    """For example, a certificate that is about to expire later expires. Planted bug: only findings that have just begun
+    are considered.
+    """
     monitor = BatchingMonitor(Severity.CRITICAL)
     assert monitor.see(finding("certificate"), seconds=10) == []
     assert monitor.see(finding("certificate", Severity.CRITICAL), seconds=10) == [(AlertEvent.BEGUN, ["certificate"])]
@@ -105,7 +109,9 @@ def test_a_finding_that_becomes_severe_is_told_then() -> None:
 
 
 def test_the_last_words_of_a_process_stay_here() -> None:
-    """An error that ends a process may quote a key. Planted bug: the finding as the page has it."""
+    """The error message of a crashed process may contain a key, so alerts omit it. Planted bug: the alert contains the
+    full finding, as shown on the monitor's page.
+    """
     monitor = BatchingMonitor()
     words = replace(finding(members.PROCESS), why="KeyError: 'customers/ann'", since_ms=None)
     monitor.lasting.update([words], NOW_MS)
@@ -116,7 +122,9 @@ def test_the_last_words_of_a_process_stay_here() -> None:
 
 
 def test_what_comes_of_one_fault_is_one_message() -> None:
-    """Although the judge reports some of it later. Planted bug: each message waits equally long."""
+    """Findings with one cause share a message, although the health evaluation reports some of them later. Planted bug:
+    all messages are delayed by the same amount.
+    """
     monitor = BatchingMonitor()
     lost = finding(availability.NO_QUORUM, Severity.CRITICAL)
     assert monitor.see(lost, DOWN, seconds=10) == [(AlertEvent.BEGUN, ["no_quorum", "node_down"])]
@@ -141,7 +149,7 @@ def test_a_short_finding_is_told_with_its_end() -> None:
 
 
 def test_after_a_restart_what_goes_on_is_not_told_again_and_what_ended_is_resolved() -> None:
-    """Planted: an incident that stays open for ever, because the monitor that opened it is gone."""
+    """Planted bug: an incident stays open forever because the monitor that opened it has been restarted."""
     monitor = BatchingMonitor()
     assert monitor.see(DOWN, BAD, seconds=20) == [(AlertEvent.BEGUN, ["disk_full", "node_down"])]
     monitor.restart(DOWN, BAD)
@@ -151,7 +159,7 @@ def test_after_a_restart_what_goes_on_is_not_told_again_and_what_ended_is_resolv
 
 
 def test_a_message_that_did_not_arrive_before_the_restart_is_made_up_for() -> None:
-    """Planted: what was only going to be told counts as told."""
+    """Planted bug: a notification that was only queued counts as delivered."""
     monitor = BatchingMonitor()
     monitor.is_away = True
     assert monitor.see(DOWN, seconds=10) == [(AlertEvent.BEGUN, ["node_down"])]
@@ -168,7 +176,7 @@ def test_a_message_that_did_not_arrive_before_the_restart_is_made_up_for() -> No
 
 
 def test_what_begins_again_before_its_end_has_arrived_stays_open() -> None:
-    """The receiver never heard of the end, so it has one incident, and closes it once."""
+    """The resolution never reached the receiver, so it has a single incident, which is closed once."""
     monitor = BatchingMonitor()
     monitor.see(DOWN, seconds=10)
     monitor.is_away = True
@@ -181,7 +189,7 @@ def test_what_begins_again_before_its_end_has_arrived_stays_open() -> None:
 
 
 def test_what_begins_again_before_its_end_is_sent_has_not_ended() -> None:
-    """Planted: the message of the end is sent last, and closes the incident of a fault that holds."""
+    """Planted bug: the resolution is sent last, and closes the incident although the fault persists."""
     monitor = BatchingMonitor()
     monitor.see(BAD, seconds=10)
     assert monitor.see(seconds=6) == []
@@ -201,7 +209,7 @@ def test_an_end_that_is_owed_is_taken_back_when_the_finding_holds_again() -> Non
 
 
 def test_a_receiver_that_was_out_of_the_configuration_is_told_of_the_next_outage() -> None:
-    """Planted: what it was told before still counts as told, although it ended meanwhile."""
+    """Planted bug: an earlier notification suppresses the new one, although its finding ended in the meantime."""
     monitor = BatchingMonitor()
     monitor.see(DOWN, seconds=10)
     monitor.receiver = "another"
@@ -214,7 +222,7 @@ def test_a_receiver_that_was_out_of_the_configuration_is_told_of_the_next_outage
 
 
 def test_what_is_silenced_is_told_afterwards_if_it_still_holds() -> None:
-    """But the end of what was told before is told at once, or an incident would stay open."""
+    """A silence does not suppress the resolution of an earlier alert, because its incident would stay open."""
     monitor = BatchingMonitor()
     monitor.see(DOWN, seconds=10)
     monitor.is_silenced = True

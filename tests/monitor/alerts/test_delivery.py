@@ -16,7 +16,7 @@ from vaultdb.runtime import logs
 
 
 class FlakyReceiver:
-    """Fails with `faults` in turn."""
+    """A receiver that raises each of `faults` in turn, and then accepts messages."""
 
     name = "test"
     severity = Severity.INFO
@@ -80,7 +80,7 @@ def test_it_tries_again_with_growing_pauses(clock: Clock) -> None:
 
 
 def test_it_gives_up_after_a_day(clock: Clock) -> None:
-    """Bounded in time, and the log has what the message would have said."""
+    """Retries have a time limit, and the text of the undelivered message is logged."""
     receiver = FlakyReceiver(*[DeliveryFailed("away")] * 10_000)
     courier = courier_to(receiver, clock)
     courier.enqueue(begun())
@@ -106,7 +106,7 @@ def test_a_final_refusal_does_not_hold_up_the_others(clock: Clock) -> None:
 
 
 def test_one_message_that_is_always_refused_does_not_hold_up_the_others(clock: Clock) -> None:
-    """Planted bug: the receiver answers 500 to something in it, and nothing else arrives for a day."""
+    """Planted bug: a message that always causes HTTP 500 blocks all other messages for a day."""
     bad, good, last = begun(finding(node="node1")), begun(finding(node="node2")), ended()
     receiver = FlakyReceiver()
     courier = courier_to(receiver, clock)
@@ -129,7 +129,7 @@ def test_one_message_that_is_always_refused_does_not_hold_up_the_others(clock: C
 
 @pytest.mark.parametrize("tries", [20, 21])
 def test_the_order_is_kept_when_the_receiver_was_away(clock: Clock, tries: int) -> None:
-    """Planted bug: the end of a finding arrives before its beginning, and an incident stays open."""
+    """Planted bug: a resolution arrives before the alert that it resolves, so the incident stays open."""
     receiver = FlakyReceiver(*[DeliveryFailed("away")] * tries)
     courier = courier_to(receiver, clock)
     first, second = begun(), ended()
@@ -176,7 +176,7 @@ def test_no_request_is_made_before_retry_after_has_passed(clock: Clock) -> None:
 
 
 def test_the_oldest_go_when_too_many_wait(clock: Clock) -> None:
-    """Bounded in memory, and never in silence."""
+    """The queue has a size limit, and every dropped message is logged."""
     courier = courier_to(FlakyReceiver(), clock)
     with capture_logs() as lines:
         for number in range(limits.ALERTS_QUEUED_MAX + 2):

@@ -1,4 +1,4 @@
-"""Mail to a server that a test starts."""
+"""Tests of email alerts, which are sent to a fake mail server."""
 
 from __future__ import annotations
 
@@ -128,7 +128,7 @@ def test_the_content_is_ascii_with_doubled_dots_and_a_stable_id(mail_server: Sta
 
 
 class MailingMonitor:
-    """Runs the alerts of a monitor, whose only receivers are those of `settings_for`."""
+    """Runs a monitor's alert manager, with the mail recipients of `settings_for` as its only receivers."""
 
     def __init__(self, server: MailServer, directory: Path, lasting: FindingTracker) -> None:
         config = defaults.load(data_dir=str(directory))
@@ -179,7 +179,7 @@ def test_what_the_last_release_announced_to_all_recipients_stays_open(mail_serve
 
 
 def test_a_server_without_encryption_gets_nothing(mail_server: Start) -> None:
-    """It was asked for. Planted bug: a fall-back to clear text."""
+    """The settings require STARTTLS. Planted bug: the monitor falls back to clear text."""
     server = mail_server()
     with pytest.raises(DeliveryFailed, match="STARTTLS"):
         mail_over(server, encryption="starttls").send(begun())
@@ -187,7 +187,9 @@ def test_a_server_without_encryption_gets_nothing(mail_server: Start) -> None:
 
 
 def test_a_password_that_cannot_be_sent_is_named(mail_server: Start, tmp_path: Path) -> None:
-    """Nothing is sent then. Planted bug: an error that is taken for a fault of the host."""
+    """The error says that the password must be ASCII, and nothing is sent. Planted bug: the error is reported as a
+    problem with the host.
+    """
     password = tmp_path / "password"
     password.touch(0o600)
     password.write_text("pässword")

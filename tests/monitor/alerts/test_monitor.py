@@ -1,4 +1,4 @@
-"""`vaultdb monitor` as people start it: it tells a receiver what it finds, and whether messages arrive."""
+"""End-to-end tests of `vaultdb monitor`: it sends alerts to its receivers, and reports whether they were delivered."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.processes import PATIENCE_S
 
 
 def command(tmp_path: Path, text: str, *arguments: str, nodes: Sequence[int] = (3,), port: int = 4) -> list[str]:
-    """Of a monitor with these lines in its configuration."""
+    """Return the command line for a monitor whose configuration includes `text`."""
     tables = "".join(
         f'[[node]]\nid = {i}\nname = "node{i}"\nhost = "127.0.0.1"\n'
         f"http_port = {http_port}\npeer_port = {1 + 2 * i}\nnative_port = {2 + 2 * i}\n"
@@ -32,7 +32,7 @@ def command(tmp_path: Path, text: str, *arguments: str, nodes: Sequence[int] = (
 def test_a_receiver_is_told_once_that_a_node_is_down_and_once_that_it_is_back(
     cluster: FakeCluster, free_port: int, receiver: WebReceiver, tmp_path: Path
 ) -> None:
-    """Guards the whole way from /status to the receiver, which is away at first; the heartbeat comes as well."""
+    """Covers the whole path from /status to a receiver that rejects the first attempt. Also checks the heartbeat."""
     receiver.answers = [503]
     pulse = WebReceiver()
     text = f'[[monitor.webhook]]\nurl = "{receiver.url}/hook"\n[monitor.heartbeat]\nurl = "{pulse.url}/ping"\n'
@@ -65,7 +65,9 @@ def test_a_receiver_is_told_once_that_a_node_is_down_and_once_that_it_is_back(
 def test_a_monitor_that_was_killed_leaves_no_incident_open(
     cluster: FakeCluster, free_port: int, receiver: WebReceiver, tmp_path: Path
 ) -> None:
-    """The finding ends while no monitor runs. The next one closes it at PagerDuty, and has the events of the first."""
+    """The finding ends while no monitor is running. The next monitor resolves the PagerDuty incident that the first one
+    opened.
+    """
     key = tmp_path / "key"
     key.write_text("k")
     key.chmod(0o600)

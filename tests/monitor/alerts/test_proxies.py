@@ -12,7 +12,7 @@ from tests.certificates import made_certificates
 from tests.monitor.alerts.receivers import WebReceiver
 
 LOGIN = "Basic YW5uOnBAc3M="
-"""This is ann:p@ss."""
+"""The Basic credentials for user `ann` with password `p@ss`."""
 
 
 def test_http_is_forwarded(receiver: WebReceiver, monkeypatch: pytest.MonkeyPatch) -> None:

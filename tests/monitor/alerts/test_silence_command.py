@@ -1,4 +1,4 @@
-"""`vaultdb silence` and `vaultdb health`, with a monitor in a process of its own."""
+"""Tests of `vaultdb silence` and `vaultdb health` against a monitor that runs in a separate process."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def monitor(cluster: FakeCluster, free_port: int, receiver: WebReceiver, tmp_pat
 
 @pytest.fixture
 def run(monitor: list[str]) -> Run:
-    """Another command with the monitor's configuration."""
+    """Return a function that runs another `vaultdb` command with the monitor's configuration."""
     start, config = monitor[:3], monitor[-2:]
 
     def call(*words: str) -> subprocess.CompletedProcess[str]:

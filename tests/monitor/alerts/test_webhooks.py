@@ -47,7 +47,9 @@ def test_slack_gets_text_without_its_control_characters(receiver: WebReceiver) -
 
 
 def test_pagerduty_gets_an_event_for_each_finding_and_its_end(receiver: WebReceiver, tmp_path: Path) -> None:
-    """Planted bug: a key of the message, which no longer fits when one of its findings ends."""
+    """Planted bug: the deduplication key identifies the whole message, so it does not match when just one of the
+    findings ends.
+    """
     key = tmp_path / "key"
     key.touch(0o600)
     key.write_text("R0UT1NG\n")
@@ -75,7 +77,7 @@ def test_pagerduty_gets_an_event_for_each_finding_and_its_end(receiver: WebRecei
     ],
 )
 def test_a_refusal_is_an_error(receiver: WebReceiver, status: int, is_final: bool, reason: str) -> None:
-    """Redirects are not followed: only the configuration says who is told."""
+    """Redirects are not followed, because only the configuration may determine who receives alerts."""
     receiver.answers.append(status)
     with pytest.raises(DeliveryFailed) as caught:
         WebhookReceiver(1, WebhookSettings(url=receiver.url)).send(begun())
@@ -104,7 +106,9 @@ def test_retry_after_is_read(receiver: WebReceiver, value: str, wait_s: int) -> 
 
 
 def test_a_url_may_come_from_a_file(receiver: WebReceiver, tmp_path: Path) -> None:
-    """It is a secret: others may not read the file, and no message shows it. Once the file is right, it is used."""
+    """The URL is a secret, so the file must be private and errors must not quote it. A corrected file is used without a
+    restart.
+    """
     file = tmp_path / "hook"
     webhook = WebhookReceiver(1, WebhookSettings(format="slack", url_file=str(file)))
 

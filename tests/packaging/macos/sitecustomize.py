@@ -41,7 +41,7 @@ def refuse(event: str, arguments: tuple[Any, ...]) -> None:
         raise ValueError("current limit exceeds maximum limit")
 
 
-importlib.import_module("psutil")  # its build for Linux needs some of the names
+importlib.import_module("psutil")  # its Linux build needs some of the names that are removed below
 for module_name, pattern in LINUX_ONLY.items():
     module = importlib.import_module(module_name)
     for name in filter(re.compile(pattern).fullmatch, dir(module)):
@@ -50,7 +50,7 @@ for module_name, pattern in LINUX_ONLY.items():
             module.__all__.remove(name)
 vars(selectors)["DefaultSelector"] = selectors.PollSelector
 
-# These would look for parts of Python that only its build for macOS has.
+# Load these first, because on "darwin" they would look for parts of Python that only the macOS build has.
 sysconfig.get_config_vars()
 for module_name in ("ctypes", "urllib.request"):
     importlib.import_module(module_name)
