@@ -8,6 +8,7 @@ import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -258,6 +259,16 @@ class LocalCluster(Cluster):
         # Killed nodes must stay down. Earlier releases never restart them, and reject this setting.
         stays_down = ("--set", "cluster.self_healing=false") if self._program == PROGRAM else ()
         self._launch_and_wait(range(self.nodes), "start", "--detach", *stays_down)
+
+    def wait_for_monitor(self) -> None:
+        """Wait until the monitor accepts connections. `start` waits only for the nodes."""
+
+        def is_listening() -> bool:
+            with contextlib.suppress(OSError), socket.create_connection((self.host, self.monitor_port), 1.0):
+                return True
+            return False
+
+        wait_until(is_listening, "the monitor listens")
 
     def stop(self) -> None:
         """Stop the cluster, and return once all its processes have exited."""

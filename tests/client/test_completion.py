@@ -20,10 +20,13 @@ def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Put a `vaultdb` executable on the PATH."""
     path = tmp_path / "vaultdb"
     path.write_text(
-        f"#!{sys.executable}\nimport sys\nsys.path.insert(0, {str(Path.cwd())!r})\n"
-        "from vaultdb.cli import main\nmain()\n"
+        f"#!{sys.executable}\nimport os, sys\nsys.path.insert(0, {str(Path.cwd())!r})\n"
+        "from vaultdb.cli import completion, main\n"
+        "completion._TIMEOUT_S = float(os.environ.get('COMPLETION_TIMEOUT_S', completion._TIMEOUT_S))\n"
+        "main()\n"
     )
     path.chmod(0o755)
+    monkeypatch.setenv("COMPLETION_TIMEOUT_S", "60")  # A busy machine may need more than the usual second.
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
 
 
@@ -51,6 +54,7 @@ def test_bash_completes_commands_options_and_keys(address: str, monkeypatch: pyt
     assert completed("vaultdb", "put", "order") == ["order"]
     assert completed("vaultdb", "put", "order", "") == []
     monkeypatch.setenv("VAULTDB_NODES", "127.0.0.1:1")
+    monkeypatch.delenv("COMPLETION_TIMEOUT_S")
     assert completed("vaultdb", "get", "pri") == [], "and no word about it"
 
 

@@ -122,7 +122,7 @@ def test_a_removed_disk_is_not_heard_but_answered() -> None:
 
 
 def test_a_node_that_came_later_than_this_log_may_ask_and_lead() -> None:
-    """Catalogue row 22. Planted bug: accepting only members, which strands a lagging follower if a new member leads."""
+    """Planted bug: accepting only members, which strands a lagging follower if a new member leads."""
     made = admission()
     newer = sender(5)
     assert heard(made, newer, ASSERTIONS + REQUESTS) == types(REQUESTS)

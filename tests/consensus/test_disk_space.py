@@ -1,4 +1,4 @@
-"""Tests of full disks (catalogue row 33).
+"""Tests of full disks.
 
 Writes are refused with status 507, everything else keeps working, and the nodes recover without an operator.
 """

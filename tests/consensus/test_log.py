@@ -70,7 +70,7 @@ def test_hard_state_alone_survives(harness: Harness) -> None:
 
 
 def test_a_conflict_replaces_the_whole_tail(harness: Harness) -> None:
-    """Catalogue row 5: the entries after the conflict must not reappear when the log is reopened."""
+    """The entries after the conflict must not reappear when the log is reopened."""
     harness.append(*[entry(index) for index in range(1, 20)])
     harness.append(entry(5, term=2), hard_state=HardState(2, -1, 4))
     assert harness.log.last_index == 5
@@ -270,7 +270,7 @@ def test_a_vote_survives_a_crash_right_after_a_segment_was_begun(harness: Harnes
 
 
 def test_every_torn_tail_is_cut_to_the_last_durable_record(tmp_path: Path) -> None:
-    """Catalogue row 32, first half: earlier records survive, however much of the unsynced record reached the disk."""
+    """Earlier records survive, however much of the unsynced record reached the disk."""
     harness = Harness(tmp_path / "log", segment_bytes=1 << 20)
     harness.append(entry(1), entry(2), hard_state=HardState(1, 2, 0))
     path = segment_path(harness.directory, 1)
@@ -307,7 +307,7 @@ def test_a_torn_tail_with_a_hole_is_cut(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("step", [1, 7])
 def test_damage_in_durable_data_is_refused(tmp_path: Path, step: int) -> None:
-    """Catalogue row 32, second half: a flipped byte in any record is detected, and never skipped.
+    """A flipped byte in any record is detected, and never skipped.
 
     Planted bugs: truncating at the first invalid record without searching for a valid one after it; writing no mark
     after the last record, so that damage to that record looks like a torn tail.
@@ -583,7 +583,7 @@ def test_segments_of_two_logs_are_refused(harness: Harness, tmp_path: Path) -> N
 
 
 def test_a_snapshot_empties_the_log_and_begins_it_anew(harness: Harness) -> None:
-    """Catalogue row 27: conflicting entries after the snapshot are discarded too."""
+    """Conflicting entries after the snapshot are discarded too."""
     harness.append(change(1, SHRUNK), hard_state=HardState(1, 2, 1), notes=b"kept")
     for index in range(2, 31):
         harness.append(entry(index))
@@ -657,7 +657,7 @@ def test_what_stands_before_a_segment_that_begins_the_log_is_neither_read_nor_ke
 
 
 def test_damage_in_a_header_that_begins_the_log_never_brings_the_old_one_back(harness: Harness) -> None:
-    """Catalogue row 32, with the old segments still present.
+    """Recovery finds damage while the old segments are still present.
 
     Planted bug: recovery deletes them but writes no record after the header. Damage to that header then looks like a
     header that was never synced.

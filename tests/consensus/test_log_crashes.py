@@ -100,7 +100,7 @@ def test_killed_while_a_segment_is_begun(scene: CrashScenario, point: str) -> No
     ["log.segment.closed", "log.segment.written", "log.segment.created", "log.anew.durable", "log.void.removed"],
 )
 def test_killed_while_the_log_is_begun_anew(scene: CrashScenario, point: str, occurrence: int) -> None:
-    """Catalogue row 28: recovery finds either the old or the new log, intact, and no file of the other.
+    """Recovery finds either the old or the new log, intact, and no file of the other.
 
     A new segment that has only its header counts as the new log, without entries.
     """
@@ -216,7 +216,7 @@ def test_a_point_of_the_log_ends_a_real_process(tmp_path: Path, monkeypatch: pyt
 def test_every_directory_that_was_made_is_durable_before_the_log_is_used(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, made_before: bool
 ) -> None:
-    """Catalogue row 3: the parent of a new directory must be synced, even if a killed earlier process created it.
+    """The parent of a new directory must be synced, even if a killed earlier process created it.
 
     Planted bugs: not syncing the parents; syncing only the parents of the directories that this process created.
     """

@@ -186,8 +186,8 @@ def test_a_rate_of_nothing_means_never(harness: Harness) -> None:
 
 
 def test_the_rate_is_kept(harness: Harness) -> None:
-    """Reading about 1,000 bytes at 1,000 bytes a second takes a while, and `close` does not wait for it."""
-    scrub = LogScrub(harness.directory, 1_000)
+    """Reading about 1,000 bytes at one byte a second takes many minutes, and `close` does not wait for it."""
+    scrub = LogScrub(harness.directory, 1)
     assert scrub.passes_total == 0
     scrub.close()
     assert scrub.passes_total == 0

@@ -1,7 +1,7 @@
 """Tests of log time, the clock for key expiry.
 
 It never runs ahead of real time, and a leader change neither resets nor shortens a TTL. The leader appends an entry
-when a key is due to expire. Catalogue row 36 (etcd#9395, #13294, #17132, #17642).
+when a key is due to expire. See etcd #9395, #13294, #17132 and #17642.
 """
 
 from __future__ import annotations

@@ -67,7 +67,7 @@ def test_the_writer_tells_how_long_its_disk_has_been_busy(harness: Harness, monk
 def test_a_failed_sync_ends_the_writer_and_nothing_is_reported_durable(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Catalogue row 31. Planted bug: retrying the fdatasync, which reports write 2 as durable."""
+    """Planted bug: retrying the fdatasync, which reports write 2 as durable."""
     writer = LogWriter(harness.log.tail(), SMALL_SEGMENT_BYTES)
     writer.submit(LogWrite(1, None, [entry(1)]))
     assert wait_for(writer) == [1]

@@ -178,7 +178,7 @@ def test_several_voters_change_together_by_way_of_a_joint_membership(cluster: Cl
 
 @pytest.mark.parametrize("asks", ["leader", "follower"])
 def test_a_leader_removes_itself_and_whoever_asked_hears_that_it_was_done(cluster: Cluster, asks: str) -> None:
-    """Catalogue row 19. The reply does not depend on the removed leader."""
+    """The reply does not depend on the removed leader."""
     leader = formed(cluster)
     asker = leader if asks == "leader" else cluster.follower()
     document = asked(cluster, asker, 10, CHANGE, [{"change": "remove", "id": leader.node.id}])
@@ -195,7 +195,7 @@ def test_a_leader_removes_itself_and_whoever_asked_hears_that_it_was_done(cluste
 
 
 def test_two_changes_at_once_are_made_one_after_the_other(cluster: Cluster) -> None:
-    """Catalogue row 25. Planted bug: the second change is based on a roster that lacks the first."""
+    """Planted bug: the second change is based on a roster that lacks the first."""
     leader = formed(cluster)
     leader.administer(10, CHANGE, [add_of(3)])
     cluster.follower().administer(11, CHANGE, [add_of(4)])

@@ -29,7 +29,7 @@ def test_all_that_wait_share_one_context() -> None:
 
 
 def test_a_later_question_is_not_answered_by_an_earlier_context() -> None:
-    """Catalogue row 11. Planted bug: a retry reuses its context, so an old confirmation can answer it."""
+    """Planted bug: a retry reuses its context, so an old confirmation can answer it."""
     reads = questions()
     reads.add(7, 1, 10**12, 0)
     first = reads.open_context(0)

@@ -181,7 +181,7 @@ def offer_to(cluster: Cluster, receiver: SnapshotMember, leader: SnapshotMember,
 
 
 def test_late_and_duplicate_offers_change_nothing(cluster: Cluster) -> None:
-    """Catalogue row 26. An offer is ignored if its index is already committed or it comes from a former leader.
+    """An offer is ignored if its index is already committed or it comes from a former leader.
 
     Nothing is fetched, and the commit and applied indexes do not change. Planted bug: fetching every offered snapshot.
     """
@@ -201,7 +201,7 @@ def test_late_and_duplicate_offers_change_nothing(cluster: Cluster) -> None:
 
 
 def test_storage_takes_a_state_only_once_the_log_begins_after_it(cluster: Cluster) -> None:
-    """Catalogue row 28. Until the log's new base is durable, storage gets neither the install request nor any entries,
+    """Until the log's new base is durable, storage gets neither the install request nor any entries,
     even if it resubscribes. If the node is killed before it sends the request, it sends it when storage subscribes
     below the log's base.
 

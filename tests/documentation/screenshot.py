@@ -18,6 +18,7 @@ def main() -> None:
     with LocalCluster(5) as cluster, sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=FLAGS)
         page = browser.new_page(viewport={"width": 1280, "height": 720})
+        cluster.wait_for_monitor()
         page.goto(f"http://{cluster.host}:{cluster.monitor_port}")
         load = subprocess.Popen(cluster.command("bench", "mixed", "--rate", "300", "--seconds", "45"))
         page.wait_for_timeout(40_000)

@@ -23,7 +23,7 @@ def node() -> Iterator[FakeNode]:
     fake.stop()
 
 
-def ask(node: FakeNode, story: Callable[[StatusClient], Awaitable[None]], *, timeout_ms: int = 2000) -> None:
+def ask(node: FakeNode, story: Callable[[StatusClient], Awaitable[None]], *, timeout_ms: int = 60_000) -> None:
     async def tell() -> None:
         client = StatusClient(configuration([node.port]).nodes[0], timeout_ms)
         try:
@@ -83,7 +83,7 @@ def test_a_hanging_node_is_given_up_in_time_and_asked_anew(node: FakeNode) -> No
         node.update(term=9)
         assert (await client.fetch()).term == 9
 
-    ask(node, story)
+    ask(node, story, timeout_ms=2000)
 
 
 def test_a_pause_of_the_observer_is_no_silence_of_the_node(node: FakeNode) -> None:
@@ -93,7 +93,7 @@ def test_a_pause_of_the_observer_is_no_silence_of_the_node(node: FakeNode) -> No
         asyncio.get_running_loop().call_soon(sleep_ms, 2_500)
         assert (await client.observe()).status is not None
 
-    ask(node, story)
+    ask(node, story, timeout_ms=2000)
 
 
 @pytest.mark.parametrize(

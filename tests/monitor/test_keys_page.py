@@ -33,6 +33,7 @@ class Desk:
     """
 
     def __init__(self, cluster: LocalCluster) -> None:
+        cluster.wait_for_monitor()
         self.url = f"http://127.0.0.1:{cluster.monitor_port}"
         self.client = Client(f"http://127.0.0.1:{cluster.base_port}", token=ROOT_TOKEN)
         self.redis = RedisAddress("127.0.0.1", cluster.ports(0)["native"], password=ROOT_TOKEN)

@@ -834,7 +834,7 @@ class TestStrangers:
         assert cluster[0].role is Role.FOLLOWER
 
     def test_a_stranger_may_ask_for_a_vote(self) -> None:
-        """The candidate may be a member that this node does not know about yet (catalogue row 22)."""
+        """The candidate may be a member that this node does not know about yet."""
         cluster = Cluster()
         cluster[0].step(VoteRequest(9, 0, 1, 0, 0, pre=False, transfer=False))
         cluster.obey(0)

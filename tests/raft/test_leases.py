@@ -1,4 +1,4 @@
-"""Reads under a leader lease: thesis §6.4.1, and rows 10-13 of the catalogue of failures.
+"""Reads under a leader lease (thesis §6.4.1).
 
 In these tests, a tick is 1000 µs on every node's clock, the minimum election timeout is 10 ticks, and a lease lasts
 7000 µs.

@@ -256,7 +256,7 @@ class FreshReads:
 
 class LogTimes:
     """Timestamps never decrease along the log. They advance by no more than the time between the creation of their
-    entries, as measured by the fastest possible clock (catalogue row 36).
+    entries, as measured by the fastest possible clock.
     """
 
     def __init__(self) -> None:

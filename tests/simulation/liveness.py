@@ -1,4 +1,4 @@
-"""Checks that the cluster recovers within a time limit after the faults stop (catalogue rows 15, 16 and 18)."""
+"""Checks that the cluster recovers within a time limit after the faults stop."""
 
 from __future__ import annotations
 

@@ -135,7 +135,7 @@ class Nemesis:
     def stall_storage(self, member: Member) -> None:
         member.storage.stalled_until_ns = self._world.now_ns + self._world.around_ms(600)
 
-    # Disks that are wiped or rolled back (catalogue rows 23 and 24).
+    # Disks that are wiped or rolled back.
 
     def wipe(self, member: Member) -> None:
         """Make some followers lag, then wipe the node's disks and restart it with the same id.

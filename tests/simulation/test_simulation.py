@@ -104,7 +104,7 @@ def test_every_node_tells_its_status() -> None:
 
 @pytest.mark.long
 def test_what_is_due_expires_and_no_entry_for_it_breaks_a_promise() -> None:
-    """Every write expires after 300 ms, under the usual faults (catalogue row 36)."""
+    """Every write expires after 300 ms, under the usual faults."""
     figures = Counter[str]()
     for seed in range(1, 9):
         figures.update(run_seed(seed, ttl_ms=300).figures())

@@ -249,7 +249,7 @@ class StorageNode:
         With `dies_at`, the process kills itself when it reaches that fail point.
         """
         self.launch(dies_at)
-        return self.consensus.expect(ipc.SUBSCRIBE)
+        return self.consensus.expect_subscription()
 
     def launch(self, dies_at: str | None = None) -> None:
         """Start storage without waiting for its subscription."""

@@ -1,6 +1,6 @@
 """Tests of process identities, the data directory's lock and the runtime directory.
 
-They guard against killing an unrelated process, and against two owners of one directory (catalogue row 42).
+They guard against killing an unrelated process, and against two owners of one directory.
 """
 
 from __future__ import annotations

@@ -61,7 +61,7 @@ def backed_up_under_load(cluster: LocalCluster, writer: Writer, directory: Path,
 def test_a_restored_cluster_is_a_new_one_with_every_write_and_higher_revisions(
     cluster: LocalCluster, other: LocalCluster, tmp_path: Path
 ) -> None:
-    """Catalogue row 34: a cluster is backed up, written to, and restored from the backup.
+    """A cluster is backed up, written to, and restored from the backup.
 
     The restored cluster has a new cluster id and every write acknowledged before the backup began. It issues only
     revisions that the old cluster never used, so clients cannot mistake a new value for an old one. Its nodes agree,
@@ -174,7 +174,7 @@ def test_an_old_cluster_that_still_runs_does_not_take_a_restored_node(
 @pytest.mark.long
 @pytest.mark.parametrize("damaged", ["log", "db"])
 def test_a_node_with_a_damaged_disk_is_rebuilt_by_one_command(cluster: LocalCluster, damaged: str) -> None:
-    """Catalogue row 32: a node's log or database is destroyed. The cluster keeps serving, `rebuild` copies the data to
+    """A node's log or database is destroyed. The cluster keeps serving, `rebuild` copies the data to
     the node and makes it a voter again, and no acknowledged write is lost.
     """
     writer = Writer(cluster, RATE)
@@ -211,7 +211,7 @@ def test_the_leader_is_rebuilt_only_by_force_and_nobody_without_a_quorum(cluster
     assert not list(cluster.directory.glob("*.damaged-*"))
     assert not list(cluster.directory.glob("*.rebuild.*"))
 
-    one, two = (node for node in range(NODES) if node != cluster.leader())
+    one, two = set(range(NODES)) - {cluster.leader()}
     cluster.kill(one)
     refused = cluster.launch("rebuild", f"node{two}", is_checked=False)
     assert "1 of the other voters are connected, and 2 are needed" in refused.stderr

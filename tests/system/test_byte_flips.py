@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 def test_a_damaged_byte_is_noticed_or_does_not_matter() -> None:
-    """Catalogue row 32: bytes are flipped in the files of each node in turn. The node either serves only correct
+    """Bytes are flipped in the files of each node in turn. The node either serves only correct
     values, or refuses to serve and names the file. The cluster keeps serving, and the rebuilt node has the same state
     as the others.
 

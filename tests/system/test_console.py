@@ -25,6 +25,7 @@ SCREENS = (("dark", 390), ("light", 1440))
 def test_an_operator_works_in_the_console(watched_page: WatchedPage) -> None:
     """The steps share one cluster and one browser, because starting those takes most of the time."""
     with LocalCluster(3) as cluster, Client(f"http://127.0.0.1:{cluster.base_port}", timeout_s=60) as client:
+        cluster.wait_for_monitor()
         watched_page.page.goto(f"http://127.0.0.1:{cluster.monitor_port}/")
         find_the_flood(cluster, watched_page)
         find_the_largest_folder(client, watched_page)

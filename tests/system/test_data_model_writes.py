@@ -267,7 +267,7 @@ def test_the_replicas_agree(three: LocalCluster) -> None:
 
 @pytest.mark.long
 def test_the_largest_writes_that_are_accepted_survive_a_restart() -> None:
-    """Catalogue row 40, etcd #14098: the log, its replay and the database can handle any write that the api accepts. A
+    """See etcd #14098. The log, its replay and the database can handle any write that the api accepts. A
     write with one more byte or operation is rejected and has no effect.
     """
     heavy = {f"k{number}": random.Random(number).randbytes(limits.MIB // 2 - 1).hex() for number in range(4)}

@@ -13,7 +13,7 @@ COMMON = ("--untimed", "--nodes", "3", "--only")
 
 
 def test_a_failed_sync_ends_the_process_and_acknowledges_nothing() -> None:
-    """Catalogue rows 8, 9, 31: a sync fails on a single-node cluster, a follower and the leader. The process exits at
+    """A sync fails on a single-node cluster, a follower and the leader. The process exits at
     once with status 74 and does not retry the sync. After the restart, every acknowledged write is present.
 
     Planted bug: a failed sync is retried.
@@ -23,7 +23,7 @@ def test_a_failed_sync_ends_the_process_and_acknowledges_nothing() -> None:
 
 
 def test_a_sector_that_cannot_be_read_is_damage() -> None:
-    """Catalogue row 32: on an unreadable sector in the database or the log, the process exits with status 65, and
+    """On an unreadable sector in the database or the log, the process exits with status 65, and
     `rebuild` repairs the node.
 
     Regression: it exited with status 74, as for a full disk, and was restarted forever.
@@ -33,7 +33,7 @@ def test_a_sector_that_cannot_be_read_is_damage() -> None:
 
 
 def test_nothing_is_acknowledged_sooner_than_it_can_be_durable() -> None:
-    """Catalogue row 2: if fdatasync takes 200 ms on all nodes, writes continue, but none is acknowledged in less time.
+    """If fdatasync takes 200 ms on all nodes, writes continue, but none is acknowledged in less time.
 
     Planted bug: a log write is reported as durable before it is synced.
     """
@@ -41,7 +41,7 @@ def test_nothing_is_acknowledged_sooner_than_it_can_be_durable() -> None:
 
 
 def test_a_stalled_leader_hands_over() -> None:
-    """Catalogue row 18: the leader's fdatasync takes 30 s, and another node takes over in the meantime.
+    """The leader's fdatasync takes 30 s, and another node takes over in the meantime.
 
     Planted bug: the leader does not monitor the latency of its disk.
     """

@@ -168,6 +168,7 @@ def test_leadership_leaves_a_full_disk() -> None:
             others = [node for node in range(3) if node != full]
             disks[full].fill()
             wait_until(lambda: cluster.put(full, "k", "v").status == 507, "a refusal", WITHIN_MS)
+            cluster.leader(but=full, among=others)
             for number in range(50):
                 assert cluster.put(others[number % 2], f"k{number}", "v").status == 200
             assert cluster.leader() in others

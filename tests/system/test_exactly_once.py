@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 def test_every_increment_and_every_order_happens_once() -> None:
-    """Catalogue row 35: one reply in ten is lost after the request was executed, and leaders are killed. A retry with
+    """One reply in ten is lost after the request was executed, and leaders are killed. A retry with
     the same idempotency key or session sequence number gets a reply, but is not executed again.
     """
     arguments = ("--increments", "3000", "--orders", "100", "--seed", "5")

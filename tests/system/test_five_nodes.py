@@ -232,7 +232,7 @@ def test_two_dead_all_works_three_dead_only_stale_reads(cluster: LocalCluster) -
 
 
 def test_a_paused_leader_serves_no_stale_read_when_it_goes_on(cluster: LocalCluster) -> None:
-    """Catalogue rows 11 and 18: the leader is stopped with SIGSTOP until another is elected, while reads wait on it.
+    """The leader is stopped with SIGSTOP until another is elected, while reads wait on it.
 
     This does not catch the planted bug of a leader that skips its quorum round, because the resumed leader handles its
     peers' messages before the reads. tests/raft/test_failures.py catches it, and this test runs the same scenario with

@@ -20,6 +20,7 @@ pytestmark = [pytest.mark.system, pytest.mark.long, needs_ipv6]
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
     with PatientCluster(3, host="::1") as running:
+        running.wait_for_monitor()
         yield running
     assert running.processes() == [], "processes outlived the stop of the cluster"
 

@@ -57,7 +57,7 @@ def test_three_nodes_grow_to_five_and_shrink_to_three_under_load(three: Administ
 
 
 def test_a_learner_without_a_process_is_not_promoted(three: Administrator) -> None:
-    """Catalogue row 21: the learner has never connected, so it has not caught up. The response is 409 with an
+    """The learner has never connected, so it has not caught up. The response is 409 with an
     explanation.
     """
     admin = three
@@ -125,7 +125,7 @@ def assert_it_does_not_vote(admin: Administrator, node: int) -> None:
 
 
 def test_a_wiped_node_does_not_vote_until_it_is_let_in_again(three: Administrator) -> None:
-    """Catalogue row 23: a node's data directory is deleted, and the node is started with the same id. It must not vote,
+    """A node's data directory is deleted, and the node is started with the same id. It must not vote,
     because it has lost writes that it acknowledged. After it is removed and rejoins, it is a normal voter.
 
     Planted bugs: log ids are not compared; the node's votes count although its log id differs.
@@ -152,7 +152,7 @@ def test_a_wiped_node_does_not_vote_until_it_is_let_in_again(three: Administrato
 
 
 def test_an_old_copy_of_a_disk_does_not_vote(three: Administrator) -> None:
-    """Catalogue row 24: an old copy of the data directory is put back after the node has acknowledged more writes. The
+    """An old copy of the data directory is put back after the node has acknowledged more writes. The
     rollback is detected, and the node neither votes nor crashes in a loop.
 
     Planted bug: the log is not compared with what the node had acknowledged, so the rollback goes unnoticed and its

@@ -25,6 +25,7 @@ def test_the_page_shows_the_new_leader_after_a_kill(fresh_cluster: LocalCluster,
         wait_until(is_shown, "the page names the leader", poll_ms=200)
         return found[-1]
 
+    cluster.wait_for_monitor()
     watched_page.page.goto(f"http://127.0.0.1:{cluster.monitor_port}/")
     watched_page.wait_for_text("#headline-detail", "5 of 5 nodes up")
     leader = shown_leader()

@@ -45,7 +45,7 @@ def offered(cluster: LocalCluster, stopped: list[int], value: str, rate: float, 
 
 
 def test_a_flood_is_served_or_refused(three: LocalCluster) -> None:
-    """Catalogue rows 14 and 38: one node is paused, and the others get more writes than they can handle. Each write
+    """One node is paused, and the others get more writes than they can handle. Each write
     succeeds, or is refused with 429 or 503 and a Retry-After header.
     """
     leader = three.leader()
@@ -55,7 +55,7 @@ def test_a_flood_is_served_or_refused(three: LocalCluster) -> None:
 
 
 def test_large_values_for_a_silent_follower_fill_no_memory(three: LocalCluster) -> None:
-    """Catalogue row 39, CockroachDB #90314: the data in flight to one follower is limited in bytes. A 504 is allowed,
+    """See CockroachDB #90314. The data in flight to one follower is limited in bytes. A 504 is allowed,
     because a slow disk may exceed the request timeout.
     """
     leader = three.leader()
@@ -65,7 +65,7 @@ def test_large_values_for_a_silent_follower_fill_no_memory(three: LocalCluster) 
 
 
 def test_writes_without_a_quorum_fill_no_memory(three: LocalCluster) -> None:
-    """Catalogue row 39: the leader loses both followers. Every write is refused, or gets 504 if its outcome is
+    """The leader loses both followers. Every write is refused, or gets 504 if its outcome is
     unknown.
     """
     leader = three.leader()

@@ -121,7 +121,7 @@ def is_calm(cluster: StandaloneCluster, quorum: list[int]) -> bool:
 
 @pytest.mark.long
 def test_a_deposed_leader_that_does_not_know_it_serves_no_stale_read() -> None:
-    """Catalogue rows 11 and 14: the leader is cut off in both directions.
+    """The leader is cut off in both directions.
 
     The others notice at once because their connections to it are reset, so they elect a new leader and commit a write.
     The old leader keeps its role for about another second. A linearizable read that it receives then must fail or wait,
@@ -153,7 +153,7 @@ def test_a_deposed_leader_that_does_not_know_it_serves_no_stale_read() -> None:
 
 @pytest.mark.long
 def test_a_lease_ends_before_the_others_elect() -> None:
-    """Catalogue row 12: reads keep the leader's lease alive until the leader is cut off. The followers have promised to
+    """Reads keep the leader's lease alive until the leader is cut off. The followers have promised to
     respect the lease, so resetting their connections does not bring the election forward. The lease has expired by the
     time another node leads.
 
@@ -272,7 +272,7 @@ SHAPES: list[Callable[[int, list[int]], tuple[list[Link], list[int]]]] = [
 def test_a_connected_quorum_goes_on(
     healed: StandaloneCluster, shape: Callable[[int, list[int]], tuple[list[Link], list[int]]]
 ) -> None:
-    """Catalogue row 15: every member of the quorum accepts writes again, and the term then stays the same while the
+    """Every member of the quorum accepts writes again, and the term then stays the same while the
     partition lasts. A busy machine may cause one election, but not a series.
 
     Planted bug: a leader that receives nothing from a quorum does not step down (`leader_hears_nobody`).
@@ -288,7 +288,7 @@ def test_a_connected_quorum_goes_on(
 
 @pytest.mark.long
 def test_a_follower_that_was_away_comes_back_quietly() -> None:
-    """Catalogue row 17: a follower is cut off for several election timeouts under load. After it returns, the leader
+    """A follower is cut off for several election timeouts under load. After it returns, the leader
     and term are unchanged. The test makes several attempts, because a busy machine may also cause an election.
     `python -m bench prevote` measures longer absences.
 

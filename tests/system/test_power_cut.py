@@ -26,7 +26,7 @@ SEED = "7"
 
 
 def test_nothing_acknowledged_is_lost_in_power_cuts() -> None:
-    """Catalogue rows 2, 3, 24, 30: all nodes lose power at once, under load and during startup. Every acknowledged
+    """All nodes lose power at once, under load and during startup. Every acknowledged
     write survives, no node needs manual repair, and all nodes have the same state.
 
     Planted bugs: the log is not synced; the log is truncated beyond what RocksDB has flushed.

@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 def test_killed_storage_applies_each_entry_once() -> None:
-    """Catalogue row 30: after kill -9, the entries that RocksDB lost are applied again, and none is applied twice. On
+    """After kill -9, the entries that RocksDB lost are applied again, and none is applied twice. On
     all nodes, the revision and the state match the acknowledged writes.
 
     Planted bug: storage restarts with an applied index one entry ahead of its data.
@@ -20,7 +20,7 @@ def test_killed_storage_applies_each_entry_once() -> None:
 
 
 def test_supervisors_touch_no_strangers_and_give_up_on_a_crash_loop() -> None:
-    """Catalogue row 42, end to end: stale status files contain the pids of unrelated live processes, and a process
+    """Stale status files contain the pids of unrelated live processes, and a process
     crashes on every start.
 
     Planted bug: a process is identified by its pid alone.

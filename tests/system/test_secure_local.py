@@ -45,6 +45,7 @@ def test_the_monitor_sees_the_nodes_and_speaks_tls(cluster: EncryptedCluster) ->
         finally:
             asked.close()
 
+    cluster.wait_for_monitor()
     wait_until(lambda: condition() == "serving", "the monitor to see that the cluster serves")
     plain = connection("127.0.0.1", cluster.monitor_port, None, PATIENCE_S)
     plain.request("GET", "/")

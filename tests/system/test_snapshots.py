@@ -135,7 +135,7 @@ POINTS = [
 def test_killed_at_any_step_it_has_the_old_state_or_the_new_one_whole(
     cluster: StandaloneCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Catalogue row 28: the process that reaches each failpoint is killed with SIGKILL. The node recovers by itself,
+    """The process that reaches each failpoint is killed with SIGKILL. The node recovers by itself,
     catches up, and leaves no files behind.
     """
     for number, point in enumerate(POINTS):
@@ -222,7 +222,7 @@ def test_the_leadership_moves_and_a_node_stops_while_a_snapshot_is_on_its_way() 
 
 @pytest.mark.long
 def test_a_slow_transfer_does_not_make_the_log_grow_and_ends_once_writes_pause() -> None:
-    """Catalogue row 29: a snapshot is sent at 512 KiB/s, while more is written than the log may retain for the
+    """A snapshot is sent at 512 KiB/s, while more is written than the log may retain for the
     follower. The snapshot is replaced repeatedly, and the leader's log stays near `log.disk_bytes_max`. The follower
     catches up when writes pause.
     """

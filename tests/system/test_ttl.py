@@ -38,7 +38,7 @@ def lived_ms(cluster: LocalCluster, sent_ns: int, acknowledged_ns: int) -> tuple
 
 
 def test_three_killed_leaders_neither_reset_nor_shorten_a_ttl() -> None:
-    """Catalogue row 36. Planted bug: each new leader restarts the TTL."""
+    """Planted bug: each new leader restarts the TTL."""
     with LocalCluster(5) as cluster:
         writer = Writer(cluster, 20.0)
         with running(writer):

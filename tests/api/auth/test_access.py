@@ -258,11 +258,13 @@ def test_nobody_is_asked_while_the_tokens_are_the_same() -> None:
     staged(story)
 
 
-def test_a_node_that_is_cut_off_takes_no_token_after_a_while() -> None:
+def test_a_node_that_is_cut_off_takes_no_token_after_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: a partitioned node accepts a token that was revoked elsewhere for at most `cut_off_ms`."""
 
     async def story(stage: AuthNode) -> None:
         assert await stage.enter(ROOT) == "root"
+        now_ns = stage.confirmed_ns
+        monkeypatch.setattr(doors, "monotonic_ns", lambda: now_ns)
         stage.confirmed_ns -= 59_000 * 1_000_000
         assert await stage.enter(ROOT) == "root"
         stage.confirmed_ns -= 2_000 * 1_000_000

@@ -43,6 +43,13 @@ from vaultdb.runtime.clock import NS_PER_S
 OVER_HTTP = b"over HTTP"
 
 
+@pytest.fixture
+def long_backoff(monkeypatch):
+    """Keep a failed port's backoff from ending during a test, however slowly the test runs."""
+    for name in ("_PORT_BACKOFF_S_MIN", "_PORT_BACKOFF_S_MAX"):
+        monkeypatch.setattr(f"vaultdb.client._core.nodes.{name}", 3600)
+
+
 class FakeHttpPool(BlockingConnectionPool):
     """A connection pool that fakes the replies to HTTP requests, and really sends native ones."""
 
@@ -142,6 +149,7 @@ def test_the_native_port_takes_over_and_gives_back(harness: PortHarness) -> None
 @pytest.mark.parametrize(
     ("script", "cluster"), [(echo, "c2"), (lambda _: b"-ERR unknown command 'VAULT.GET'\r\n", "c1")]
 )
+@pytest.mark.usefixtures("long_backoff")
 def test_another_cluster_and_an_older_release_are_asked_over_http(
     harness: PortHarness, script: Any, cluster: str
 ) -> None:
@@ -228,6 +236,7 @@ def test_good_connections_are_used_while_no_other_can_be_opened(kind: str) -> No
 
 
 @pytest.mark.parametrize("kind", ["blocking", "asynchronous"])
+@pytest.mark.usefixtures("long_backoff")
 def test_a_port_rests_whatever_refused_the_connection(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Catches: if a node was too busy for the handshake, every call tried to open another connection."""
     tried = []

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from bench.harness.cluster import LocalCluster
 from tests.certificates import made_certificates
+from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import AsyncClient, Client
 from vaultdb.client.admin import ClusterAdmin
@@ -32,7 +32,7 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]
         kept.write(TOKEN)
     security |= {"security.root_token_sha256": tokens.digest_of(TOKEN), "security.tokens": "true"}
     security |= {"security.token_file": f"{directory}/root.token"}
-    with LocalCluster(1, settings=security) as running:
+    with PatientCluster(1, settings=security) as running:
         yield f"127.0.0.1:{running.base_port}", f"{directory}/ca.crt"
 
 

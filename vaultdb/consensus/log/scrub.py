@@ -110,8 +110,8 @@ class LogScrub:
                     self._pause(count * NS_PER_S // self._bytes_per_s)
                     if self._closing.is_set():
                         return
-        self.passes_total += 1
         self.finished_ms = wall_ms()
+        self.passes_total += 1
 
     def _pause(self, duration_ns: int) -> None:
         self._closing.wait(max(0, duration_ns) / NS_PER_S)
