@@ -1,8 +1,7 @@
 """Bugs known from real systems, which are planted in the real code. The simulation must find each of them.
 
-This shows that the checkers are able to fail. Each bug lists its rows in the catalogue of failures, the number of seeds
-within which it must be found, and the expected failure message. The bugs are patched in at run time, so the production
-code contains no hooks for them.
+This shows that the checkers are able to fail. Each bug lists the number of seeds within which it must be found, and the
+expected failure message. The bugs are patched in at run time, so the production code contains no hooks for them.
 """
 
 from tests.simulation.bugs import lease_rules, log, log_time, members, proposals, read_leases, read_path, reads

@@ -50,7 +50,6 @@ def find_all(pattern: str = "", first: int = 1, *, from_pinned: bool = False) ->
             sought, (took, what) = BUGS[number], search.result()
             if not took:
                 missed.append(f"{sought.name} was planted and not found")
-            rows = ", ".join(map(str, sought.rows))
             verdict = f"after {took:4} of {sought.seeds:4} seeds" if took else "MISSED               "
-            print(f"{verdict}  {sought.name} (row {rows})\n    {what[:200]}", flush=True)
+            print(f"{verdict}  {sought.name}\n    {what[:200]}", flush=True)
     return CampaignResult({"bugs_planted": len(numbers), "bugs_found": len(numbers) - len(missed)}, missed, first)

@@ -24,7 +24,7 @@ from vaultdb.raft.replication import Replication
 from vaultdb.raft.state import Ready
 
 
-@bug(1, seeds=100, symptom="by counting")
+@bug(seeds=100, symptom="by counting")
 def old_terms_are_committed_by_counting(patches: Patches) -> None:
     def maybe_commit(self: Replication) -> None:
         matched = {peer: progress.match_index for peer, progress in self.progress.items()}
@@ -35,7 +35,7 @@ def old_terms_are_committed_by_counting(patches: Patches) -> None:
     patches.setattr(Replication, "maybe_commit", maybe_commit)
 
 
-@bug(2, seeds=500, pinned=49, symptom="voted in term|" + TWO_LEADERS)
+@bug(seeds=500, pinned=49, symptom="voted in term|" + TWO_LEADERS)
 def votes_are_not_persisted(patches: Patches) -> None:
     original = RaftNode.ready
 
@@ -48,7 +48,7 @@ def votes_are_not_persisted(patches: Patches) -> None:
     patches.setattr(RaftNode, "ready", ready)
 
 
-@bug(2, seeds=100, symptom="acknowledged .* durable is|is durable on")
+@bug(seeds=100, symptom="acknowledged .* durable is|is durable on")
 def acknowledgements_leave_before_the_sync(patches: Patches) -> None:
     original = RaftNode.ready
 
@@ -61,12 +61,12 @@ def acknowledgements_leave_before_the_sync(patches: Patches) -> None:
     patches.setattr(RaftNode, "ready", ready)
 
 
-@bug(2, seeds=100, symptom="acknowledged .* durable is|is durable on")
+@bug(seeds=100, symptom="acknowledged .* durable is|is durable on")
 def a_repeated_acknowledgement_overtakes_the_write(patches: Patches) -> None:
     patches.setattr(RaftLog, "writes_outstanding", False)
 
 
-@bug(3, 9, seeds=100, symptom="is durable on")
+@bug(seeds=100, symptom="is durable on")
 def a_leader_counts_its_unfinished_write(patches: Patches) -> None:
     def maybe_commit(self: Replication) -> None:
         matched = {peer: progress.match_index for peer, progress in self.progress.items()}
@@ -78,7 +78,7 @@ def a_leader_counts_its_unfinished_write(patches: Patches) -> None:
     patches.setattr(Replication, "maybe_commit", maybe_commit)
 
 
-@bug(9, seeds=100, pinned=57, symptom="for durable, but its|" + LOST)
+@bug(seeds=100, pinned=57, symptom="for durable, but its|" + LOST)
 def late_completions_vouch_for_replaced_entries(patches: Patches) -> None:
     original = RaftLog._truncate
 
@@ -90,7 +90,7 @@ def late_completions_vouch_for_replaced_entries(patches: Patches) -> None:
     patches.setattr(RaftLog, "_truncate", truncate)
 
 
-@bug(4, seeds=100, pinned=14, symptom=LOST + "|has term|moved its commit")
+@bug(seeds=100, pinned=14, symptom=LOST + "|has term|moved its commit")
 def heartbeats_commit_an_unmatched_tail(patches: Patches) -> None:
     """The leader sends its full commit index, and the follower accepts it unchecked."""
 
@@ -114,7 +114,7 @@ def heartbeats_commit_an_unmatched_tail(patches: Patches) -> None:
         patches.setitem(HANDLERS[role], Heartbeat, on_heartbeat)
 
 
-@bug(4, seeds=100, pinned=18, symptom=LOST + "|has term")
+@bug(seeds=100, pinned=18, symptom=LOST + "|has term")
 def appends_commit_an_unmatched_tail(patches: Patches) -> None:
     original = replication.accept_append
 
@@ -127,7 +127,7 @@ def appends_commit_an_unmatched_tail(patches: Patches) -> None:
     patches.setattr(protocol, "accept_append", accept_append)
 
 
-@bug(5, seeds=100, pinned=31, symptom="acknowledged|for durable|" + LOST)
+@bug(seeds=100, pinned=31, symptom="acknowledged|for durable|" + LOST)
 def a_late_append_truncates(patches: Patches) -> None:
     original = RaftLog.merge
 
@@ -139,7 +139,7 @@ def a_late_append_truncates(patches: Patches) -> None:
     patches.setattr(RaftLog, "merge", merge)
 
 
-@bug(7, seeds=100, pinned=2, symptom=LOST)
+@bug(seeds=100, pinned=2, symptom=LOST)
 def votes_ignore_the_log(patches: Patches) -> None:
     def deserves_vote(request: Any, **state: Any) -> bool:
         return election.deserves_vote(request, **{**state, "last_index": 0, "last_term": 0})
@@ -147,7 +147,7 @@ def votes_ignore_the_log(patches: Patches) -> None:
     patches.setattr(protocol, "deserves_vote", deserves_vote)
 
 
-@bug(7, seeds=100, pinned=3, symptom=TWO_LEADERS + "|" + LOST)
+@bug(seeds=100, pinned=3, symptom=TWO_LEADERS + "|" + LOST)
 def a_refusal_counts_as_a_vote(patches: Patches) -> None:
     original = Protocol._count_vote
 
@@ -157,7 +157,7 @@ def a_refusal_counts_as_a_vote(patches: Patches) -> None:
     patches.setattr(Protocol, "_count_vote", count_vote)
 
 
-@bug(15, 16, seeds=100, pinned=2, symptom=DEAD)
+@bug(seeds=100, pinned=2, symptom=DEAD)
 def nobody_stands_after_losing_an_election(patches: Patches) -> None:
     """The election timer fires only once after each start."""
     original = ElectionTimer.tick
@@ -173,6 +173,6 @@ def nobody_stands_after_losing_an_election(patches: Patches) -> None:
     patches.setattr(ElectionTimer, "tick", tick)
 
 
-@bug(39, seeds=500, pinned=14, symptom=DEAD)
+@bug(seeds=500, pinned=14, symptom=DEAD)
 def lost_appends_are_not_sent_again(patches: Patches) -> None:
     patches.setattr(replication, "QUIET_HEARTBEATS_MAX", 1 << 30)

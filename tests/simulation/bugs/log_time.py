@@ -12,7 +12,7 @@ from vaultdb.raft.messages import Entry
 EARLY = r"log time moves by"
 
 
-@bug(36, seeds=20, symptom=EARLY)
+@bug(seeds=20, symptom=EARLY)
 def stamps_are_the_leaders_wall_clock(patches: Patches) -> None:
     original = Driver.run_once
 
@@ -24,7 +24,7 @@ def stamps_are_the_leaders_wall_clock(patches: Patches) -> None:
     patches.setattr(Driver, "run_once", turn)
 
 
-@bug(36, seeds=200, symptom=EARLY)
+@bug(seeds=200, symptom=EARLY)
 def log_time_counts_from_what_storage_reports(patches: Patches) -> None:
     """Log time ignores entries that are appended but not yet applied, which may have arrived with a longer delay."""
     original = LogTime.appended
@@ -37,7 +37,7 @@ def log_time_counts_from_what_storage_reports(patches: Patches) -> None:
     patches.setattr(LogTime, "appended", appended)
 
 
-@bug(36, seeds=200, symptom=EARLY)
+@bug(seeds=200, symptom=EARLY)
 def log_time_is_only_ever_set_forward(patches: Patches) -> None:
     """The timestamp of a truncated entry overrides those of the entries that replaced it."""
     original = LogTime._begin

@@ -22,7 +22,7 @@ from vaultdb.raft.replication import Replication
 from vaultdb.raft.state import Snapshot
 
 
-@bug(20, seeds=2500, pinned=1135, symptom=TWO_LEADERS + "|" + LOST + "|" + STALE, needs=voters_change)
+@bug(seeds=2500, pinned=1135, symptom=TWO_LEADERS + "|" + LOST + "|" + STALE, needs=voters_change)
 def two_voters_change_without_a_joint_membership(patches: Patches) -> None:
     def target(current: Membership, wanted: Any, context: str | None, **_: Any) -> Membership:
         changed = membership.leave_joint(membership.enter_joint(current, wanted)) if wanted else current
@@ -31,7 +31,7 @@ def two_voters_change_without_a_joint_membership(patches: Patches) -> None:
     patches.setattr(changes, "target", target)
 
 
-@bug(20, seeds=2000, pinned=143, symptom=TWO_LEADERS + "|" + LOST, needs=voters_change)
+@bug(seeds=2000, pinned=143, symptom=TWO_LEADERS + "|" + LOST, needs=voters_change)
 def a_change_begins_before_the_terms_first_commit(patches: Patches) -> None:
     """This is the known bug in the single-server membership changes of the Raft thesis."""
 
@@ -41,7 +41,7 @@ def a_change_begins_before_the_terms_first_commit(patches: Patches) -> None:
     patches.setattr(changes, "check_may_begin", check_may_begin)
 
 
-@bug(20, 25, seeds=2000, pinned=143, symptom=TWO_LEADERS + "|" + LOST, needs=voters_change)
+@bug(seeds=2000, pinned=143, symptom=TWO_LEADERS + "|" + LOST, needs=voters_change)
 def two_changes_are_under_way_at_once(patches: Patches) -> None:
     def check_may_begin(_log: RaftLog, replication: Replication) -> None:
         if not replication.has_term_commit:
@@ -50,7 +50,7 @@ def two_changes_are_under_way_at_once(patches: Patches) -> None:
     patches.setattr(changes, "check_may_begin", check_may_begin)
 
 
-@bug(21, seeds=100, symptom="is durable on|" + LOST)
+@bug(seeds=100, symptom="is durable on|" + LOST)
 def learners_count_towards_the_commit(patches: Patches) -> None:
     def maybe_commit(self: Replication) -> None:
         held = self._log.membership
@@ -64,7 +64,7 @@ def learners_count_towards_the_commit(patches: Patches) -> None:
     patches.setattr(Replication, "maybe_commit", maybe_commit)
 
 
-@bug(19, seeds=100, symptom="is durable on|" + LOST)
+@bug(seeds=100, symptom="is durable on|" + LOST)
 def a_leader_counts_itself_after_removing_itself(patches: Patches) -> None:
     def maybe_commit(self: Replication) -> None:
         me, log = self._config.id, self._log
@@ -81,7 +81,7 @@ def a_leader_counts_itself_after_removing_itself(patches: Patches) -> None:
     patches.setattr(Replication, "maybe_commit", maybe_commit)
 
 
-@bug(23, seeds=1000, pinned=52, symptom=TWO_LEADERS + "|" + LOST, needs=lost_disks)
+@bug(seeds=1000, pinned=52, symptom=TWO_LEADERS + "|" + LOST, needs=lost_disks)
 def a_wiped_disk_is_trusted(patches: Patches) -> None:
     original = Admission._assess
 
@@ -94,7 +94,7 @@ def a_wiped_disk_is_trusted(patches: Patches) -> None:
     patches.setattr(Admission, "_assess", judge)
 
 
-@bug(24, seeds=8000, pinned=1253, symptom=TWO_LEADERS + "|" + LOST, needs=lost_disks)
+@bug(seeds=8000, pinned=1253, symptom=TWO_LEADERS + "|" + LOST, needs=lost_disks)
 def an_old_copy_is_trusted(patches: Patches) -> None:
     def is_ahead_of(_table: PositionTable, _sender: Sender) -> bool:
         return False
@@ -102,7 +102,7 @@ def an_old_copy_is_trusted(patches: Patches) -> None:
     patches.setattr(PositionTable, "is_ahead_of", is_ahead_of)
 
 
-@bug(26, seeds=100, pinned=4, symptom="moved its|" + LOST)
+@bug(seeds=100, pinned=4, symptom="moved its|" + LOST)
 def a_late_snapshot_takes_the_commit_back(patches: Patches) -> None:
     original = RaftLog.restore
 
@@ -122,7 +122,7 @@ def a_late_snapshot_takes_the_commit_back(patches: Patches) -> None:
         patches.setitem(HANDLERS[role], InstallSnapshot, on_install_snapshot)
 
 
-@bug(27, seeds=1500, pinned=113, symptom="takes .* for durable|" + LOST)
+@bug(seeds=1500, pinned=113, symptom="takes .* for durable|" + LOST)
 def a_snapshot_confirms_a_conflicting_log(patches: Patches) -> None:
     """A follower assumes that its log matches the snapshot if it has an entry at that index, whatever its term."""
     original = Protocol.on_install_snapshot

@@ -58,7 +58,6 @@ Plant = Callable[[Patches], None]
 
 class Bug(NamedTuple):
     plant: Plant
-    rows: tuple[int, ...]
     seeds: int
     """The bug must be found within this many seeds, starting at 1."""
     pinned: int
@@ -96,12 +95,12 @@ def lost_disks(plan: Plan) -> bool:
 
 
 def bug(
-    *rows: int, seeds: int, symptom: str, pinned: int = 1, needs: Callable[[Plan], bool] = _nothing, first: int = 0
+    *, seeds: int, symptom: str, pinned: int = 1, needs: Callable[[Plan], bool] = _nothing, first: int = 0
 ) -> Callable[[Plant], Plant]:
     """Register the decorated function in BUGS. See Bug for the parameters."""
 
     def register(plant: Plant) -> Plant:
-        BUGS.append(Bug(plant, rows, seeds, pinned, symptom, needs, first))
+        BUGS.append(Bug(plant, seeds, pinned, symptom, needs, first))
         return plant
 
     return register

@@ -10,7 +10,7 @@ from vaultdb.raft.messages import (
 )
 
 
-@bug(35, seeds=100, symptom=TWICE)
+@bug(seeds=100, symptom=TWICE)
 def a_proposal_is_sent_twice_in_one_term(patches: Patches) -> None:
     original = ProposalRouter.forward
 
@@ -23,12 +23,12 @@ def a_proposal_is_sent_twice_in_one_term(patches: Patches) -> None:
     patches.setattr(ProposalRouter, "forward", forward)
 
 
-@bug(35, seeds=500, pinned=94, symptom=TWICE)
+@bug(seeds=500, pinned=94, symptom=TWICE)
 def a_forwarded_proposal_is_taken_in_another_term(patches: Patches) -> None:
     patches.setattr(ProposalRouter, "_is_outdated", lambda _self, _taken: False)
 
 
-@bug(35, seeds=100, pinned=3, symptom=TWICE)
+@bug(seeds=100, pinned=3, symptom=TWICE)
 def a_new_leader_seals_the_fate_of_what_was_sent_before(patches: Patches) -> None:
     """Proposals are resent as soon as the leader changes, before this node has seen a commit in the new term."""
     original = ProposalRouter.leadership_changed
@@ -41,7 +41,7 @@ def a_new_leader_seals_the_fate_of_what_was_sent_before(patches: Patches) -> Non
     patches.setattr(ProposalRouter, "leadership_changed", leadership_changed)
 
 
-@bug(35, seeds=200, pinned=106, symptom=TWICE)
+@bug(seeds=200, pinned=106, symptom=TWICE)
 def a_late_refusal_of_a_former_term_counts(patches: Patches) -> None:
     def refused(self: ProposalTable, key: tuple[int, int], _term: int) -> bool:
         proposal = self._all.get(key)
@@ -53,7 +53,7 @@ def a_late_refusal_of_a_former_term_counts(patches: Patches) -> None:
     patches.setattr(ProposalTable, "refused", refused)
 
 
-@bug(35, 26, seeds=100, pinned=42, symptom=TWICE)
+@bug(seeds=100, pinned=42, symptom=TWICE)
 def what_a_snapshot_brought_is_sent_again(patches: Patches) -> None:
     def replaced(self: ProposalRouter, index: int, term: int) -> None:
         self._observed_index = max(self._observed_index, index)

@@ -13,7 +13,7 @@ from vaultdb.raft.read_leases import HeldLease, LeaseGrants
 from vaultdb.raft.replication import Replication
 from vaultdb.wire.lease import SharedLease
 
-lease_bug = partial(bug, 12, seeds=500, first=READ_LEASE_SEEDS, symptom=STALE)
+lease_bug = partial(bug, seeds=500, first=READ_LEASE_SEEDS, symptom=STALE)
 
 
 @lease_bug()

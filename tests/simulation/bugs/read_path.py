@@ -19,7 +19,7 @@ from vaultdb.wire import lease
 from vaultdb.wire.cache import CacheReader
 from vaultdb.wire.lease import SharedLease
 
-path_bug = partial(bug, 12, seeds=200, first=READ_PATH_SEEDS, symptom="stale:")
+path_bug = partial(bug, seeds=200, first=READ_PATH_SEEDS, symptom="stale:")
 _MIXED = "is not the state at index"
 _EXPIRES = "len(value) > _PLAIN_VALUE_FIELDS"
 
