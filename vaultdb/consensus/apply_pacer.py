@@ -32,7 +32,9 @@ class ApplyPacer:
         self._has_recent_reads = has_recent_reads
         self._needed_index = 0
         self._reading_until_ns = 0
-        """Until this time, committed entries are sent to storage without delay. It is on the clock of `boot_ns`."""
+        """Until this time, committed entries are sent to storage without delay. The time is on the monotonic clock that
+        also runs during suspend (`boot_ns`).
+        """
         self._due_ns: int | None = None
         """The time at which the delayed entries are sent, or None if there are none."""
 

@@ -136,7 +136,8 @@ class DiskSpaceMonitor:
     def _accepts(self, entry: Entry, term: int, *, writes_stopped: bool) -> bool:
         """Return whether the disk has space for `entry`, which the leader of `term` has sent.
 
-        `writes_stopped` means that the cluster refuses new writes, so that only a few more entries can follow.
+        `writes_stopped` means that full disks make the cluster refuse new writes. Only a few more entries can follow
+        then, so they may use space that is otherwise kept free.
         """
         if entry.kind != EntryKind.COMMAND or (entry.term < term and not self._refuses_earlier_terms):
             return True

@@ -39,9 +39,10 @@ class DiskSpeedMonitor:
         self._has_new_sample = False
         self._synced_ns = self._next_ns = 0
         self._transition_since: tuple[int, int] | None = None
-        """The time since which the measurements have contradicted `is_slow`, as (monotonic ns, wall-clock ms).
+        """The time at which the disk began to look slow while it counts as fast, or fast while it counts as slow, as
+        (monotonic ns, wall-clock ms).
 
-        It is None while they agree with `is_slow`.
+        It is None while the measurements agree with `is_slow`.
         """
         self._slow_condition = LoggedCondition("the disk is slow", "the disk is no longer slow")
         self.typical_ms = 0.0

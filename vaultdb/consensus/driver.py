@@ -71,8 +71,8 @@ class RandomIds:
     instance_id: int
     """Identifies this process; 62 bits."""
     first_number: int
-    """The number of this process's first request. It has 62 random bits, so that replies meant for an earlier process
-    match no request.
+    """The number of this process's first request. It has 62 random bits, so that a late reply to an earlier process is
+    not mistaken for a reply to this process.
     """
     new_cluster_id: str
     """The id that a new cluster gets if this node is its first leader; 32 hex digits."""
@@ -113,7 +113,9 @@ class Driver:
         """Initialize the state that tracks the progress of the log, and the timers of the loop."""
         self._log_time = LogTime(newest_command(self._log, self._log.base_index, self._raft.last_index))
         self._after_sync: dict[int, list[Message]] = {}
-        """The messages that wait for a Ready to become durable, by the number of that Ready, in ascending order."""
+        """The messages that may be sent only after a write of the log is durable. The keys are the numbers of the Raft
+        core's Readys that asked for those writes, in ascending order.
+        """
         self._submitted = 0
         """The number of the last Ready that was submitted to the writer."""
         self._commit_index = 0
@@ -255,8 +257,8 @@ class Driver:
     def _roll_log(self, index: int) -> dict[str, int]:
         """Start a new log segment if that is needed before the entries up to `index` can be deleted.
 
-        Return `base_index`, up to which entries are already deleted, and `segment_index`, up to which they can be
-        deleted with the existing segments.
+        Return a dict of two log indexes. Entries up to `base_index` are already deleted. Entries up to `segment_index`
+        can be deleted without starting a new segment.
         """
         if self._log.highest_cut_index < index <= self._raft.stable_index and not self._disk_space.is_full:
             self._writer.submit(LogWrite(self._submitted, None, [], ends_segment=True))
@@ -359,9 +361,9 @@ class Driver:
     def advance_ticks(self, ticks: int) -> None:
         """Advance the Raft core's time by `ticks`.
 
-        The ticks must be counted after the pending messages from peers were received. Otherwise a lease that this node
-        grants the leader could end too early. A node that the cluster has excluded must not campaign, so its time does
-        not advance.
+        The caller must first receive the pending messages from peers, and only then read the clock to count the ticks.
+        Otherwise a lease that this node grants the leader could end too early. A node that the cluster has excluded
+        must not campaign, so its time does not advance.
         """
         if self._admission.is_silenced:
             return
@@ -442,9 +444,10 @@ class Driver:
 
     @property
     def wakes_at_ns(self) -> int | None:
-        """The time, on the clock of `boot_ns`, at which `run_once` must be called even without input or a tick.
+        """The time at which `run_once` must next be called even if no input arrives and no Raft tick is due, or None if
+        no such call is needed.
 
-        It is None if no such call is needed.
+        The time is on the monotonic clock that also runs during suspend (`boot_ns`).
         """
         return self._wakes_at_ns
 
@@ -522,7 +525,9 @@ class Driver:
         self._logger.info("role", role=state.role.value, leader=state.leader, term=state.term)
 
     def _reset_to_snapshot(self, snapshot: Snapshot) -> None:
-        """Reset the components that depend on the log, because a received snapshot replaces it and storage's state."""
+        """Reset the components that depend on the log, because a received snapshot replaces both the log and the
+        database.
+        """
         self._logger.info("log reset after a snapshot", index=snapshot.index, term=snapshot.term)
         self._storage.reset()
         self._log_time = LogTime()

@@ -32,7 +32,7 @@ STARTS_MANY = 5
 It hands over leadership to a peer that was started at most half as often.
 """
 _SLOW_FRACTION = 1 / 3
-"""A link counts as slow if its round trip takes at least this fraction of the minimum election timeout.
+"""A link to a peer counts as slow if its round trip takes at least this fraction of the minimum election timeout.
 
 Such a delay can cause needless elections.
 """
@@ -101,9 +101,10 @@ class LeaderFitness:
                 self._reports[peer] = FitnessReport(starts, frozenset(clean), is_slow, is_unfit, now_ns)
 
     def is_fitter(self, peer: NodeId, now_ns: int) -> bool:
-        """Return whether `peer` is known to be a better leader than this node, which is unfit to lead.
+        """Return whether this node is unfit to lead and `peer` is known to be fit to replace it.
 
-        The peer must have neither lossy links nor frequent restarts, and its disk must be no worse.
+        The peer must reach a quorum without packet loss, and must not restart too often. It may have a slow disk only
+        if this node has a slow disk too.
         """
         report = self._report(peer, now_ns)
         if report is None or self.unfitness is None or (report.is_slow and not self._disk_speed.is_slow):

@@ -32,7 +32,9 @@ SPEEDUP_MIN = 3
 """A successor's disk must be faster by this factor, so that leadership does not move if all disks are slow."""
 PAUSE_NS = 30 * NS_PER_S
 HOURLY_MAX = 6
-"""The most handovers per hour by a leader that could keep leading. PAUSE_NS is the minimum time between two."""
+"""The most handovers per hour that a working leader makes because of a slow disk, packet loss or frequent restarts.
+Such handovers are also at least PAUSE_NS apart.
+"""
 _HOUR_NS = 3_600 * NS_PER_S
 
 
@@ -127,7 +129,9 @@ class HandoverPolicy:
         return raft.leader != NOBODY
 
     def _may_transfer_voluntarily(self, now_ns: int) -> bool:
-        """Return whether the configuration and the rate limits allow a handover by a leader that could keep leading."""
+        """Return whether the configuration and the rate limits allow a handover that is optional, such as for a slow
+        disk.
+        """
         times_ns = self._voluntary_ns
         if not self._self_healing or (times_ns and now_ns - times_ns[-1] < PAUSE_NS):
             return False

@@ -69,8 +69,8 @@ class SnapshotSending(Protocol):
 
     @property
     def needed_index(self) -> int | None:
-        """The index above which the log must be kept for peers that are getting a snapshot, or None if there are
-        none.
+        """The index above which the log must be kept for peers that are getting a snapshot, or None if no peer is
+        getting a snapshot.
         """
         ...
 
@@ -131,8 +131,8 @@ class SnapshotReceiving(Protocol):
         ...
 
     def prune(self, above: int, last_index: int) -> None:
-        """Delete the snapshots up to the index `above`, which storage has applied. `last_index` is the end of the
-        log.
+        """Delete the received snapshots whose index is at most `above`, the index that storage has applied.
+        `last_index` is the last index of the log.
         """
         ...
 

@@ -22,7 +22,7 @@ class Mailbox(Generic[T]):
         os.eventfd_write(self.fd, 1)
 
     def take(self) -> list[T]:
-        """The items that were put since the last call, in order."""
+        """Remove and return the items that were put since the last call, in order."""
         with contextlib.suppress(BlockingIOError):
             os.eventfd_read(self.fd)
         taken = []

@@ -77,9 +77,10 @@ class LogRetention:
         self._next_ns = 0
 
     def take_notes(self) -> bytes:
-        """Return the encoded table of the members' durable log positions, to store it with the next entry or vote.
+        """Return the encoded table of how far each member's log is durable, for the caller to store with the next entry
+        or vote.
 
-        Return b"" if the table is unchanged, or was already returned in this second.
+        Return b"" if the table is unchanged, or was already returned within the current second.
         """
         if not self._notes_are_due:
             return b""

@@ -32,7 +32,9 @@ class StorageStream:
         self._instance_id: int | None = None
         self._next_index = 0
         self._inflight: deque[tuple[int, int]] = deque()
-        """(last index, bytes) of every message that is not applied yet."""
+        """A pair (last log index, size in bytes) for each batch of entries that storage was sent but has not yet
+        applied.
+        """
         self._inflight_bytes = 0
         self.applied_index = 0
         self.flushed_index = 0

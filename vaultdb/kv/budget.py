@@ -11,8 +11,8 @@ from vaultdb import limits
 from vaultdb.kv.failures import TOO_MUCH_AT_ONCE, CommandFailed
 
 _RANGE_KEYS_MIN = 200
-"""The number of removals that each range deletion is charged in addition to its keys, even if the range is empty,
-because RocksDB has to skip recent tombstones.
+"""Each range deletion counts as removing this many keys in addition to those that it does remove. Even an empty range
+causes work, because RocksDB has to skip recent tombstones.
 """
 
 

@@ -36,9 +36,9 @@ BY_KEY = 0
 
 _EVICTED_FRACTION = 1_000
 WEIGHT_BYTES = limits.KIB
-"""A stored result counts as one extra idempotency key for every this many bytes, when their limit is checked.
+"""Large results count extra against the limit on idempotency keys: as one more key for every this many bytes.
 
-A million keys therefore take at most a GiB.
+The results of a million keys therefore take at most a GiB.
 """
 _NOT_STORED = (TOO_MUCH_AT_ONCE, TOO_MANY)
 """Failures that are not stored, because the client is asked to send the same command again."""

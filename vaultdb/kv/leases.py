@@ -50,9 +50,9 @@ class LeaseTable:
 
     @property
     def may_have_bindings(self) -> bool:
-        """Whether any key may have a deadline or a lease. If not, their index need not be searched.
+        """Whether any key may have a deadline or a lease. If False, the index of such keys need not be searched.
 
-        It can be true because of keys that were overwritten since, which the index still lists.
+        It can be True even if no key has either, because the index may still list keys that were overwritten since.
         """
         return self._deadlines.has(rows.DATA) or self._deadlines.has(rows.LEASES)
 
@@ -80,9 +80,9 @@ class LeaseTable:
         self.get(name)
 
     def get(self, name: int) -> LeaseRow:
-        """Return the lease, or raise CommandFailed if it does not exist.
+        """Return the lease with the id `name`, or raise CommandFailed if it does not exist.
 
-        Its counts include keys that have been overwritten without the lease since.
+        Its key count and sizes still include keys that have since been overwritten by a put without the lease.
         """
         row = self._state.row(rows.lease(name))
         if row is None:

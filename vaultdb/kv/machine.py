@@ -123,11 +123,13 @@ class StateMachine:
         return self._state.keys_deleted
 
     def begin(self, index: int, stamp_ms: int, behind_ms: int | None = None, *, keep_leases: bool = False) -> None:
-        """Start the entry at `index`: advance the clock, and expire what is due. Its commands follow through `apply`.
+        """Start applying the log entry at `index`: advance the clock to its timestamp `stamp_ms`, and remove what has
+        expired. The caller then passes the entry's commands to `apply`.
 
-        `behind_ms` is how far the entry's timestamp `stamp_ms` is behind the wall clock, if the entry says so.
-        `keep_leases` is for a replay that stops between the two revisions of an expiry. Raise BrokenInvariant, without
-        changing anything, if the entry is not the next one.
+        `behind_ms` is how far `stamp_ms` is behind the wall clock, or None if the entry does not record that. With
+        `keep_leases`, expired leases and their keys are left for the next entry. A replay uses this to stop at the
+        revision before their removal. Raise BrokenInvariant, without changing anything, if `index` does not follow the
+        applied index.
         """
         state = self._state
         if index != state.applied_index + 1:

@@ -17,10 +17,10 @@ from vaultdb.kv.state import ReplicatedState
 
 _SLACK_FRACTION = 8
 BLIND_DELETES_MAX = 8
-"""Limits how many needless deletes are accepted in order to avoid a range scan.
+"""The most needless deletes that are accepted in order to avoid a range scan.
 
-A session's acknowledged results are deleted one sequence number at a time, unless more than this many of those numbers
-may have no stored result.
+When a client acknowledges a range of sequence numbers, a delete is issued for each number without checking that it has
+a stored result. If more than this many numbers may have no result, a range scan finds the stored results instead.
 """
 _CACHED_MAX = 10_000
 
@@ -31,7 +31,7 @@ class _CachedSession:
     def __init__(self, name: bytes, row: SessionRow, first_unused: int) -> None:
         self.answers_prefix = rows.answers_prefix(name)
         self.first_unused = first_unused
-        """No result is stored under this sequence number or a higher one."""
+        """A sequence number of the session from which on no results are stored, so that they need not be looked up."""
         self.answer_count = 0
         """A lower bound of the number of stored results. It may be slightly out of date."""
         self.update(row)

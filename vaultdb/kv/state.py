@@ -35,8 +35,8 @@ class ReplicatedState:
         self._rows: WriteBuffer[bytes] = WriteBuffer()
         self.changes: Changes = self._data.changes
         self._tape_ends: dict[bytes, bytes] = {}
-        """For each recently used tape (a sequence of numbered keys), by its prefix: an upper bound of its keys in the
-        store.
+        """A cache for appends to tapes (sequences of numbered keys). It maps a tape's prefix to a key that is at or
+        above all of the tape's stored keys.
         """
         self.events: list[Event] = []
         self.applied_index, self.revision, self.clock_ms = store.position()

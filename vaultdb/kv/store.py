@@ -8,9 +8,9 @@ from typing import Any, Final, NamedTuple, Protocol
 
 DONE = 0
 REFUSED = 1
-"""The command was malformed; nothing changed."""
+"""The outcome of a command that was malformed, and changed nothing."""
 FAILED = 2
-"""A condition of the command did not hold; nothing changed."""
+"""The outcome of a command that changed nothing because one of its conditions did not hold."""
 
 Versioned = tuple[bytes, int] | tuple[bytes, int, int, int]
 """A stored value: (value, revision), or (value, revision, deadline_ms, lease) for a key that expires.

@@ -16,8 +16,8 @@ from vaultdb.kv.commands import entry_key
 from vaultdb.kv.state import ReplicatedState
 
 _KEYS_PER_SEEK = 16
-"""The number of keys read in each step of the search for the highest numbered key under a prefix. Unrelated keys may
-sort among the numbered ones, and the search copes with fewer than this many of them in a row.
+"""The number of keys read in each step of the search for the highest numbered key under a prefix. Other keys may sort
+between the numbered keys. The search is correct as long as fewer than this many of them are adjacent.
 """
 SEEK_BYTES = limits.KIB
 """Each step of the search for the highest numbered key is charged as reading this many bytes, in addition to the keys

@@ -210,7 +210,7 @@ class PendingTransaction:
         return self.increment(*operands)
 
     def _without_renewals(self) -> dict[bytes, Versioned | None]:
-        """Store the changes that only alter a deadline, and return the others."""
+        """Store the changes that only alter a key's TTL, which create no revision. Return the remaining changes."""
         current = self._state.revision
         renewed = {key: new for key, new in self._changes.items() if new is not None and new[REVISION_FIELD] <= current}
         self._state.update_bindings(renewed)

@@ -10,9 +10,13 @@ from typing import Generic, TypeVar
 Value = TypeVar("Value")
 
 _PAGE_MIN = 1_000
-"""If buffered removals leave a range query short of its limit, at least this many more stored keys are read at once."""
+"""The smallest number of stored keys to read when a range query needs more, because some of the keys that it read first
+have been removed in the buffer.
+"""
 _INSORT_MAX = 64
-"""Up to this many new keys are inserted one by one. For more, sorting the whole list is faster."""
+"""The most new keys that are inserted into the sorted list of keys one by one. For more, sorting the whole list is
+faster.
+"""
 
 
 class WriteBuffer(Generic[Value]):

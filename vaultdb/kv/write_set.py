@@ -22,8 +22,8 @@ _NO_KEYS = frozenset(
         commands.SESSION_CLOSE,
     }
 )
-"""The kinds of command for which no keys are listed, because they only create new keys, remove keys that have a lease,
-or change no key at all.
+"""The kinds of command for which `write_set` lists no keys. These commands only create new keys, only remove keys that
+have a lease, or change no key at all.
 """
 _NO_KEY_OPS = frozenset({commands.GET, commands.GET_REVISION, commands.APPEND, commands.LAST})
 _WRITE_OPS = frozenset({commands.PUT, commands.DELETE, commands.INCREMENT, commands.EXPIRE})

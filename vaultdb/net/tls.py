@@ -107,8 +107,8 @@ class Trust:
         return self._context
 
     not_reached = staticmethod(not_reached)
-    """The function `not_reached`, as a method. A module that is given a Trust can call it without importing this
-    module, which would load `ssl` at startup.
+    """Returns the error to raise if a connection fails. It is the module's function `not_reached`, so that code with a
+    Trust can call it without importing this module, which would load `ssl` at startup.
     """
 
     def _file_stamps(self) -> FileStamps:

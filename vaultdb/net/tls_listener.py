@@ -18,8 +18,8 @@ _HANDSHAKE = b"\x16"
 _HANDSHAKE_TIMEOUT_S = 10
 """A client must send its first byte within this time, and then complete the handshake within the same time."""
 _WAITING_MAX = 1024
-"""The limit for each of two groups of connections: those that have sent nothing yet or were rejected, and those whose
-handshake is in progress. If a group is full, its oldest connection is closed.
+"""The most connections that may be waiting for their first byte, including rejected connections that are still open.
+The same limit applies separately to handshakes in progress. At the limit, the oldest connection is closed.
 """
 _LINGER_S = 1
 """How long the input of a rejected client is discarded. Closing the connection at once would lose the reply."""

@@ -42,7 +42,7 @@ class ElectionTimer:
         self._promised_ticks = config.election_ticks_min if may_have_promised else 0
         """The ticks for which this node must still keep its promise to the leader to vote for no other node."""
         self._span = config.unreachable_ticks_max
-        """The number of ticks over which the retry after the next split vote is randomized."""
+        """The range, in ticks, of the random delay before this node campaigns again after a split vote."""
         self.reset()
 
     @property
@@ -76,14 +76,12 @@ class ElectionTimer:
         self.reset()
 
     def promise(self) -> None:
-        """Promise to vote for no other node than the leader for the next `bound_ticks`, so that the leader can hold a
-        lease.
-        """
+        """Grant the leader a lease: this node will not vote for any other node during the next `bound_ticks` ticks."""
         self._promised_ticks = max(self._promised_ticks, self._config.bound_ticks)
 
     def won(self) -> None:
-        """Record that this node has become the leader. That resets the election backoff, and ends its promise not to
-        vote while the previous leader's lease lasts.
+        """Record that this node has become the leader. This resets the delay after split votes, and ends any lease that
+        this node granted to the previous leader.
         """
         self._promised_ticks = 0
         self._span = self._config.unreachable_ticks_max

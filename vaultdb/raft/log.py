@@ -27,12 +27,14 @@ from vaultdb.raft.state import LogReader, RestoredState, Snapshot
 class RaftLog:
     """The Raft log, with its recent entries in memory and its commit, durable and applied indexes.
 
-    No operation gets slower as the log grows. Sizes are running sums: `_sums[i]` is the payload bytes of everything up
-    to the i-th entry in memory, counted from the node's start.
+    No operation gets slower as the log grows, because sizes are computed from running totals. `_sums[i]` is the total
+    payload size of the entries appended since the node started, up to the i-th entry in memory.
     """
 
     def __init__(self, restored: RestoredState, reader: LogReader, memory_bytes: int) -> None:
-        """Raises CorruptData if `restored` is inconsistent, because voting with such a log would be unsafe."""
+        """Create the log from the state that was `restored` from disk. Raises CorruptData if that state is
+        inconsistent, because voting with such a log would be unsafe.
+        """
         commit = restored.hard_state.commit
         if not 0 <= restored.base_index <= restored.last_index or commit > restored.last_index:
             raise CorruptData(
@@ -188,8 +190,8 @@ class RaftLog:
         return self._offered < self.last_index or self._unwritten_snapshot is not None
 
     def take_snapshot(self) -> Snapshot | None:
-        """Return the snapshot that no Ready has carried yet, if any. It must be written before the unwritten
-        entries.
+        """Return the snapshot that has not yet been handed to the driver for writing, or None. The driver must write it
+        before any new entries.
         """
         snapshot, self._unwritten_snapshot = self._unwritten_snapshot, None
         return snapshot
@@ -204,7 +206,9 @@ class RaftLog:
 
     @property
     def unwritten(self) -> list[Entry]:
-        """The entries that no Ready has carried yet. They replace whatever the disk holds from their first index on."""
+        """The entries that have not yet been handed to the driver for writing. They replace whatever the disk holds
+        from their first index on.
+        """
         return self._entries[self._offered + 1 - self._start :] if self._offered < self.last_index else []
 
     def take_unwritten(self) -> list[Entry]:

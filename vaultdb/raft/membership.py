@@ -71,7 +71,9 @@ class Membership(NamedTuple):
 
     @property
     def voter_sets(self) -> tuple[tuple[NodeId, ...], tuple[NodeId, ...]]:
-        """The two sets of voters. A quorum needs a majority of each, and an empty set always agrees."""
+        """The pair (voters, outgoing voters). A quorum needs a majority of each set. The second set is empty, and is
+        ignored, unless the membership is joint.
+        """
         return self.voters, self.outgoing
 
     @property
@@ -99,7 +101,9 @@ def simple(current: Membership, changes: Sequence[Change]) -> Membership:
 
 
 def enter_joint(current: Membership, changes: Sequence[Change], *, auto_leave: bool = True) -> Membership:
-    """The joint membership on the way from `current` to `current` with `changes`."""
+    """Return the joint membership whose old voters are those of `current`, and whose new voters result from
+    `changes`.
+    """
     if current.is_joint:
         raise ChangeRefused("the membership is joint already")
     if not current.voters:

@@ -114,10 +114,11 @@ class Heartbeat(NamedTuple):
 
 
 class HeartbeatResponse(NamedTuple):
-    """The response to a Heartbeat, which echoes its `round`.
+    """The response to a Heartbeat. It repeats the heartbeat's number, `round`.
 
-    With a nonzero `lease_until_us`, the follower promises to support no other leader for `bound_ticks`, unless this
-    leader hands over. The leader may rely on that until `lease_until_us` on its own clock.
+    A nonzero `lease_until_us` grants the leader a lease: the follower will not vote for another node for
+    `RaftConfig.bound_ticks` ticks, unless this leader hands over. The leader may rely on that until `lease_until_us` on
+    its own clock.
     """
 
     src: NodeId

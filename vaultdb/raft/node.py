@@ -51,7 +51,9 @@ class RaftNode:
         self._number = 0
         self._given_vote = (restored.hard_state.term, restored.hard_state.vote)
         self._vote_number = 0
-        """The number of the Ready that carried the newest term and vote. They are durable once its write completes."""
+        """The number of the Ready that carried the newest term and vote. Both are durable once that Ready has been
+        written.
+        """
         self._given_commit = 0
         self._given_soft: SoftState | None = None
 
@@ -93,10 +95,10 @@ class RaftNode:
         self._protocol.step(message)
 
     def leader_unreachable(self) -> None:
-        """Report that the connection to the leader broke, which only affects timing.
+        """Report that the connection to the leader broke. This only makes an election start sooner.
 
-        A follower starts its pre-vote within `unreachable_ticks_max` ticks after any lease promise has ended, unless it
-        hears from the leader first.
+        A follower starts its pre-vote within `unreachable_ticks_max` ticks, counted from the end of any lease that it
+        has granted to the leader. It does not do so if it hears from the leader first.
         """
         self._protocol.leader_unreachable()
 
@@ -121,7 +123,9 @@ class RaftNode:
         self._log.applied_to(index)
 
     def compact(self, index: int) -> None:
-        """Forget everything up to `index`, except its term. It must be applied and durable (else BrokenInvariant)."""
+        """Forget the log entries up to `index`, keeping only the term of the last. Raises BrokenInvariant unless they
+        are applied and durable.
+        """
         self._log.compact(index)
 
     def send_snapshot(self, peer: NodeId, index: int) -> None:
@@ -421,7 +425,7 @@ class RaftNode:
 
     @property
     def transferring(self) -> NodeId:
-        """The node that this leader is handing over to; NOBODY when it is not."""
+        """The node to which this leader is handing over leadership, or NOBODY if no handover is in progress."""
         transfer = self._protocol.transfer
         return NOBODY if transfer is None else transfer.target
 

@@ -99,7 +99,9 @@ class Progress:
         self._was_active, self.active = self.active, False
 
     def become_probe(self) -> None:
-        """Start again right above the match index; appends in flight may be lost."""
+        """Switch to PROBE and resend from the entry after the match index, because the appends in flight may be
+        lost.
+        """
         self.state = ProgressState.PROBE
         self.next_index = self.match_index + 1
         self.probe_sent = self.must_probe = False

@@ -84,8 +84,8 @@ class Protocol:
         self.rounds: ReadRounds | None = None
         self.transfer: Transfer | None = None
         self.has_handed_over = False
-        """Whether a TimeoutNow was sent in this term. The target may then win at any time, so no lease holds (thesis
-        §6.4.1).
+        """Whether this leader has told a successor to campaign (TimeoutNow) in this term. The successor may then win at
+        any time, so the leader cannot rely on a lease (thesis §6.4.1).
         """
         self._heartbeat_waits = False
         self.forwarded_reads = ForwardedReads(config.election_ticks_max)
@@ -205,7 +205,9 @@ class Protocol:
 
     @property
     def lease_until_us(self) -> int:
-        """The time until which a quorum has promised to support no other leader (§6.4.1), or 0 if there is no lease."""
+        """The end of the leader's lease, or 0 if it has no lease. Until that time, a quorum will not vote for another
+        node (thesis §6.4.1).
+        """
         replication = self.replication
         if replication is None or self.transfer is not None or self.has_handed_over or not replication.has_term_commit:
             return 0
@@ -530,10 +532,11 @@ class Protocol:
             self.outbox.append(response)
 
     def on_heartbeat(self, heartbeat: Heartbeat) -> None:
-        """Advance the commit index, and answer the heartbeat, with a lease promise if one is requested.
+        """Advance the commit index and answer the heartbeat. The answer grants the leader a lease if the heartbeat asks
+        for it.
 
-        The commit index is adopted only if the log ends in an entry of this term, which proves that it matches the
-        leader's.
+        The commit index is adopted only if this node's log ends in an entry of the current term, which proves that it
+        matches the leader's log.
         """
         self._follow(heartbeat.src)
         log = self.log
@@ -597,9 +600,10 @@ class Protocol:
             self._campaign(pre=False, transfer=True)
 
     def on_install_snapshot(self, message: InstallSnapshot) -> None:
-        """Reset the log to the snapshot, unless the log already has its position, and acknowledge the commit index.
+        """Reset the log to the snapshot, unless it already contains the snapshot's last entry. Then acknowledge the log
+        up to the commit index.
 
-        The whole log is discarded because its entries may conflict with the snapshot.
+        A reset discards the whole log, because its entries may conflict with the snapshot.
         """
         self._follow(message.src)
         log = self.log

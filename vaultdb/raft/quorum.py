@@ -63,14 +63,18 @@ def vote_result(voters: Collection[NodeId], granted: Collection[NodeId], refused
 
 
 def joint_committed_index(voter_sets: Iterable[Collection[NodeId]], reached: Mapping[NodeId, int]) -> int:
-    """The highest value that a majority of every set has reached."""
+    """Return the highest value, such as a log index, that a majority of every set of voters has reached. `reached`
+    holds each voter's value.
+    """
     return min(committed_index(voters, reached) for voters in voter_sets)
 
 
 def joint_vote_result(
     voter_sets: Iterable[Collection[NodeId]], granted: Collection[NodeId], refused: Collection[NodeId]
 ) -> VoteResult:
-    """Return WON once every set is won, LOST as soon as one is lost, or PENDING."""
+    """Return WON once a majority of every set of voters has granted its vote, LOST once that is impossible, and
+    otherwise PENDING.
+    """
     results = {vote_result(voters, granted, refused) for voters in voter_sets}
     if VoteResult.LOST in results:
         return VoteResult.LOST

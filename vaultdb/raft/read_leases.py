@@ -30,8 +30,8 @@ ROUND_TRIPS_PER_LEASE = 8
 write waits for a round trip to each lease holder, so a distant node must ask the leader for its reads instead.
 """
 NEAR_LEASES = 16
-"""After one fast enough round trip, a node remains eligible for read leases for this many lease durations. Slower round
-trips in that time are ignored, because they may be caused by load rather than distance.
+"""How long a node remains eligible for read leases after a fast round trip to it, in lease durations. Slow round trips
+in that time are ignored, because they may be caused by load rather than distance.
 """
 BACKOFF_LEASES = 8
 """If a commit had to wait for a node's read lease to expire, that node gets no new lease for this many lease
@@ -64,7 +64,9 @@ class GrantRecord:
     until_us: int = 0
     """The time at which the peer's newest read lease ends, on the leader's clock."""
     confirmed: int = 0
-    """The highest log index that the peer knows to exist, or will learn of before it uses a read lease."""
+    """The highest log index that may be committed while the peer holds its read lease. The peer has either confirmed
+    the entries up to it, or learns of them from the message that grants the lease.
+    """
     required: int = 0
     """The log index that the peer must confirm before it gets another read lease."""
     near_until_us: int = 0
@@ -102,7 +104,9 @@ class LeaseGrants:
         self.has_work = True
 
     def promised(self) -> None:
-        """Record that a peer has answered a heartbeat, which may complete the quorum that requests are waiting for."""
+        """Record that a peer has answered a heartbeat. A quorum may now have done so, so waiting requests for read
+        leases must be checked again.
+        """
         self.has_work = bool(self._requests)
 
     def confirmed(self, peer: NodeId, index: int) -> bool:

@@ -50,8 +50,8 @@ class ReadRounds:
 
     @property
     def running_number(self) -> int:
-        """The number that identifies the heartbeats which are confirming the leadership for reads, or 0 if there are
-        none.
+        """The number of the heartbeats with which the leader is currently confirming its leadership for reads, or 0 if
+        it is not doing so.
         """
         return self._number if self._running else 0
 
@@ -109,9 +109,10 @@ class ReadRounds:
         return self._index, confirmed
 
     def confirm_self(self, voter_sets: VoterSets) -> tuple[int, Sequence[PendingRead]]:
-        """Count the leader itself towards the quorum that confirms the current reads, and return the same as `confirm`.
+        """Count the leader itself towards the quorum that must confirm its leadership for the current reads.
 
-        If it is the only voter, that confirms them.
+        If that completes the quorum, as it does for a sole voter, return the read index and those reads. Otherwise
+        return (0, ()).
         """
         return self.confirm(self._leader, self.running_number, voter_sets)
 

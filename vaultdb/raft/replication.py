@@ -44,7 +44,9 @@ class Replication:
     """
 
     def __init__(self, config: RaftConfig, term: int, log: RaftLog) -> None:
-        """Begins the term with its no-op entry, without which nothing older can be committed (§5.4.2, §8)."""
+        """Begin the leader's term by appending a no-op entry, without which no older entry could be committed (§5.4.2,
+        §8).
+        """
         self._config = config
         self._term = term
         self._log = log
@@ -53,7 +55,7 @@ class Replication:
         """The members as of the last call of `membership_changed`."""
         self.progress = {node: Progress(log.last_index + 1) for node in self._members if node != config.id}
         self.first_index = log.last_index + 1
-        """The first entry of this term."""
+        """The log index of the first entry of this term."""
         self._heartbeat_elapsed = 0
         self._quiet_elapsed = 0
         self._check_elapsed = 0
@@ -108,7 +110,7 @@ class Replication:
         return {self._config.id, *(peer for peer, progress in self.progress.items() if progress.is_alive)}
 
     def best_voter(self) -> NodeId:
-        """Return the live voter with the longest log, as the best successor, or NOBODY if there is none."""
+        """Return the live voter that has the most of this leader's log, or NOBODY if no other voter is alive."""
         candidates = [
             (progress.match_index, -peer)
             for peer, progress in self.progress.items()
@@ -174,8 +176,8 @@ class Replication:
         return any(self._has_message_for(peer, progress) for peer, progress in self.progress.items())
 
     def heartbeats(self, read_round: int, lease_from_us: int) -> list[Heartbeat]:
-        """Return a heartbeat for each peer. Its commit index is capped at the match index, as later entries may
-        conflict.
+        """Return a heartbeat for each peer. The commit index in it is capped at the peer's match index, because the
+        peer's later entries may differ from the leader's.
         """
         commit = self._log.commit_index
         return [
@@ -399,9 +401,10 @@ class Replication:
     def _lease_limit(self) -> int:
         """The highest index that may be committed while peers hold read leases.
 
-        A read lease is safe because a quorum of the current membership has promised not to elect another leader. That
-        quorum overlaps with every quorum of the next membership, but not necessarily with those of later memberships.
-        So a new membership is committed only after the leases have ended.
+        It is the index that all lease holders have confirmed, but stays below an uncommitted membership change. A read
+        lease is safe because a quorum of the current membership will not elect another leader while it lasts. That
+        quorum overlaps with every quorum of the next membership, but not necessarily with the quorums of later
+        memberships.
         """
         log, limit = self._log, self.grants.commit_limit
         return min(limit, log.membership_index - 1) if log.membership_index > log.commit_index else limit

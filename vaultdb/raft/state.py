@@ -75,10 +75,10 @@ class RaftConfig:
     them.
     """
     promise_ticks: int | None = None
-    """How long a follower votes for no other node after granting the leader a lease.
+    """The number of ticks for which a follower does not vote for another node after granting the leader a lease.
 
-    The maximum is `election_ticks_min`, which None selects. With a shorter time a dead leader is replaced sooner, but
-    while leases are in use, three heartbeats are sent within this time.
+    None means `election_ticks_min`, which is also the maximum. A lower value replaces a dead leader sooner. It also
+    costs more heartbeats, because a leader that uses leases sends three within this time.
     """
     bound_at_start: bool = False
     """Whether to vote for no candidate for `election_ticks_min` ticks after a start.
@@ -120,18 +120,22 @@ def lease_us_max(promise_ticks: int, tick_us: int) -> int:
 
 
 class LogReader(Protocol):
-    """The durable log, as the core reads it. Owned by the driver.
+    """The interface through which the Raft core reads the log on disk. The driver provides it.
 
-    Serves (`base_index`, `last_index`]; the core asks only for entries that were reported as durable (`restored`,
-    `persisted`).
+    It covers the indexes in (`base_index`, `last_index`]. The core asks only for entries that were restored at startup
+    or reported as durable with `RaftNode.persisted`.
     """
 
     def term(self, index: int) -> int:
-        """Term of the durable entry at `index`, base_index included."""
+        """Return the term of the durable entry at `index`. This also works for the log's base index, whose entry is
+        deleted.
+        """
         ...
 
     def entries(self, first: int, last: int, bytes_max: int) -> list[Entry]:
-        """Entries [first, last] in order, at least one, cut off once the payloads exceed `bytes_max`."""
+        """Return the entries from `first` to `last`. The list ends before its payloads would exceed `bytes_max`, but
+        has at least one entry.
+        """
         ...
 
 

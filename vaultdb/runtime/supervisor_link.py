@@ -25,7 +25,9 @@ from vaultdb.versions import FIRST
 HEARTBEAT_INTERVAL_MS = 250
 """A main loop must iterate at least this often, even when it is idle."""
 SHARED_BYTES = 4096
-"""The size of the shared memory for the words below, and for those of wire/applied_table.py."""
+"""The size of the shared memory that holds a node's status values: those at the offsets below, and those of
+wire/applied_table.py.
+"""
 LEASE_BYTES = 256 * 1024
 """The size of the shared memory for the node's lease (wire/lease.py)."""
 _STARTS_AT = 48

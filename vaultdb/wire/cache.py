@@ -41,9 +41,13 @@ OLDEST: Final = 0
 END: Final = 1
 SEGMENTS: Final = 32
 HEADER: Final = Struct("<QQIHB")
-"""The header of a cached value. Its fields are the position of the previous record in the same hash bucket, the value's
-revision, the value's size plus the flag EXPIRING or ABSENT if one applies, the key's size, and the key's size again in
-one byte, capped at SHORT_KEY_BYTES_MAX.
+"""The header of a cached value. It has five fields:
+
+    - the position of the previous record in the same hash bucket
+    - the value's revision
+    - the value's size, plus the flag EXPIRING or ABSENT if either applies
+    - the key's size
+    - the key's size again, in one byte and capped at SHORT_KEY_BYTES_MAX
 """
 BINDING: Final = Struct("<QQ")
 COMMIT: Final = Struct("<QQ")
@@ -90,11 +94,12 @@ class CacheReader:
     def lookup(
         self, keys: Sequence[bytes], min_index: int, min_revision: int, misses: list[int] | None = None
     ) -> tuple[list[Cached], int, int] | None:
-        """Return the values of `keys` in the last published state, and that state's revision and log index.
+        """Look up `keys` in the last state that storage has published. Return (values, revision, log index) of that
+        state.
 
-        Return None if the state is older than `min_index` or `min_revision`, if storage overwrote records meanwhile, or
-        if a key is not cached. If `misses` is given, such a key gets the value None instead, and its position in `keys`
-        is appended there.
+        Return None if the state is older than `min_index` or `min_revision`, or if storage overwrote records during the
+        lookup. A key that is not cached also makes the result None, unless the list `misses` is given. The key then
+        gets the value None, and its position in `keys` is appended to `misses`.
         """
         memory, words, lap_bytes = self.memory, self.words, self.lap_bytes
         oldest, end = words[OLDEST], words[END]

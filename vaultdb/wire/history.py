@@ -12,8 +12,10 @@ from typing import Any, NamedTuple
 from vaultdb.wire import ipc
 
 StoredValue = list[Any]
-"""A key's [value, revision]. If this is the current value and it expires, its deadline and lease id follow. In the
-"before" state of a DIFFERENCES row, a third element True means that the old value had a deadline or lease.
+"""A key's [value, revision], as a history query returns it.
+
+If this is the key's current value and it expires, its deadline and lease id follow. In a reply to DIFFERENCES, the
+older of the two values instead has True as a third element if it had a deadline or lease.
 """
 KeyState = StoredValue | int | None
 """The state of a key at some revision.
@@ -55,9 +57,10 @@ class SearchResult:
     It is set only if a KEYS query asked for a state that is no longer stored.
     """
     first_timed: TimedRevision | None = None
-    """The earliest revision after the requested time for which the wall-clock time is known.
+    """The earliest revision after the requested time whose wall-clock time is known.
 
-    It is set only if a REVISION_AT_TIME query asked for a time that is too old or was lost in a restore.
+    It is set only if a REVISION_AT_TIME query cannot be answered, because the times of the revisions around then are no
+    longer stored or were lost in a restore.
     """
     is_time_ambiguous: bool = False
     """For REVISION_AT_TIME, whether the clocks of two leaders disagreed about the requested time."""

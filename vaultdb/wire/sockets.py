@@ -101,10 +101,12 @@ WRITABLE = int(zmq.POLLOUT)
 _HEARTBEAT_INTERVAL_MS = 500
 _DEALER_TIMEOUT_MS = 2_000
 _ROUTER_TIMEOUT_MS = 60_000
-"""Long enough for the largest message between nodes, about 7 MiB (an append plus one large entry), at 1 Mbit/s."""
+"""The heartbeat timeout of a listening socket. It is long enough to receive the largest message between nodes, about 7
+MiB (an append plus one large entry), at 1 Mbit/s.
+"""
 _CONNECT_TIMEOUT_MS = 1_000
 _HANDSHAKE_TIMEOUT_MS = 1_000
-"""After this timeout or _CONNECT_TIMEOUT_MS, ZeroMQ starts a new connection.
+"""The time limit for a handshake. After this timeout or _CONNECT_TIMEOUT_MS, ZeroMQ starts a new connection.
 
 The kernel alone retries a lost SYN after 1 s, 3 s, 7 s and so on, so after an outage of half a minute a peer would
 reconnect half a minute late.
@@ -261,7 +263,9 @@ class HandshakeMonitor:
         """`listener` must have been bound with HANDSHAKE_EVENTS."""
         self.monitor: Socket = listener.get_monitor_socket(HANDSHAKE_EVENTS)
         self._addresses: dict[int, str] = {}
-        """Peer addresses by descriptor. libzmq does not report them, and a failed connection may be closed already."""
+        """The remote address of each accepted connection, by file descriptor. It is saved early because libzmq does not
+        report it, and a failed connection may already be closed.
+        """
 
     def failures(self) -> list[str]:
         """Return the address of each peer whose handshake has failed since the last call.
@@ -306,7 +310,9 @@ class SocketPoller:
     def __init__(
         self, *, two_way: Iterable[Socket] = (), receiving: Iterable[Socket] = (), descriptors: Iterable[int] = ()
     ) -> None:
-        """`receiving` sockets must never be sent on. All sockets must belong to the calling thread."""
+        """Wait for the `two_way` sockets, which are also used for sending, the `receiving` sockets, which must never be
+        used for sending, and the file `descriptors`. All sockets must belong to the calling thread.
+        """
         self._two_way = list(two_way)
         self._poll = select.poll()
         self._sockets: dict[int, Socket] = {}

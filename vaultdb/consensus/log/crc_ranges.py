@@ -17,7 +17,9 @@ _X8 = 1 << 23
 _DIGIT_BITS = 12
 _DIGIT_MAX = (1 << _DIGIT_BITS) - 1
 _STEP = 4096
-"""The checksum of the data so far is stored every this many bytes. Shorter ranges are checksummed directly."""
+"""The interval in bytes at which the checksum of the buffer's prefix is stored. Ranges up to this length are
+checksummed directly.
+"""
 
 
 class RangeChecksums:

@@ -68,7 +68,9 @@ from vaultdb.raft.state import HardState
 from vaultdb.wire.codec import unpack
 
 VERSION = 2
-"""The oldest version that is written. Later ones are written once the cluster uses them (vaultdb/versions.py)."""
+"""The oldest version of the log format that this program writes. A later version is written once the cluster has
+activated it (vaultdb/versions.py).
+"""
 VERSION_1 = 1
 MAGIC = b"VLR1"
 SEGMENT = 1
@@ -242,8 +244,8 @@ def decode_write(payload: memoryview, start: int, version: int = VERSION) -> Wri
 
 
 def decode_writes(data: memoryview, header: SegmentHeader, offset: int) -> Iterator[tuple[int, int, WriteRecord]]:
-    """Yield (start, end, record) for the WRITE records of the segment `data`, from `offset` up to the first invalid
-    one.
+    """Yield (start offset, end offset, record) for each WRITE record of the segment `data`, from `offset` until a
+    record is invalid.
     """
     while (framed := decode_record(data, header.number, offset)) is not None and framed[0] == WRITE:
         record = decode_write(framed[1], offset, header.version)

@@ -25,8 +25,10 @@ class LoopWriter:
     """
 
     def __init__(self, writer: LogWriter, *, stall_timeout_ms: int, silence_timeout_ms: int) -> None:
-        """`stall_timeout_ms` is how long a write may take, and `silence_timeout_ms` how long the loop may be
-        blocked.
+        """Create a queue of writes for `writer`.
+
+        `stall_timeout_ms` is how long a write may take before the disk counts as failed. `silence_timeout_ms` is how
+        long the supervisor lets the event loop be blocked. If the first is longer, all writes go to the writer thread.
         """
         self._writer = writer
         self._may_write = stall_timeout_ms <= silence_timeout_ms

@@ -57,7 +57,7 @@ def random_log_id() -> int:
 
 
 class _ReachesBelowBase(CorruptData):
-    """A record replaces entries that lie before the first one of the log."""
+    """Raised during recovery if a record overwrites entries that lie before the log's first entry."""
 
 
 @dataclass(slots=True)
@@ -174,7 +174,9 @@ class WriteAheadLog:
 
     @property
     def highest_cut_index(self) -> int:
-        """The highest index up to which `cut` could delete entries without a new segment being started."""
+        """The highest index up to which `cut` could delete entries now. To delete more, a new segment must be started
+        first.
+        """
         newest = self._segments[-1]
         return self.base_index if newest.overwrites_base else newest.header.base_index
 
@@ -289,7 +291,7 @@ class WriteAheadLog:
         self._index.replace(first_index, segment.header.number, entries)
 
     def _begin_with(self, header: SegmentHeader) -> None:
-        """Make `header`'s segment the first of an empty log."""
+        """Empty the in-memory index of the log, and register the segment with `header` as the log's first segment."""
         self._index.reset(header.base_index, header.base_term)
         self._memberships = MembershipHistory(self.base_index, self._base_membership(header))
         self._add_segment(header)
@@ -302,8 +304,8 @@ class WriteAheadLog:
         self._segments.append(Segment(header, 0))
 
     def _begin_segment(self, number: int) -> None:
-        """Create segment `number` after the recovered segments, in the last one's format version or at least
-        fmt.VERSION.
+        """Create segment `number` after the recovered segments. It gets the format version of the previous segment, but
+        at least fmt.VERSION.
         """
         header = SegmentHeader(
             max([fmt.VERSION, *(segment.header.version for segment in self._segments[-1:])]),

@@ -34,7 +34,9 @@ class LogWrite(NamedTuple):
     entries: list[Entry]
     snapshot: Snapshot | None = None
     notes: bytes = b""
-    """Opaque data of the driver that is stored with the hard state. Empty means unchanged."""
+    """Extra data that the driver stores along with the term and vote, and that the log does not interpret. If it is
+    empty, the previously stored data stays valid.
+    """
     ends_segment: bool = False
     """Whether to start a new segment, even if the current one is not full."""
 

@@ -69,11 +69,11 @@ class ExclusionReason(IntEnum):
 
 
 _CERTAIN = frozenset({ExclusionReason.OLD_COPY, ExclusionReason.TOO_OLD})
-"""The reasons for exclusion that are reported to a peer even while the newest membership is uncommitted.
+"""The reasons for ignoring a peer that this node reports to the peer even while the newest membership is uncommitted.
 
-These reasons do not depend on that membership, since the format versions in use are always committed. Reporting TOO_OLD
-early also matters: it makes the peer repeat a version announcement that was missed, and the peer's vote may be needed
-for a quorum.
+They hold whether or not that membership gets committed. Reporting TOO_OLD early also matters because it makes the peer
+announce its format versions again. This node may just have missed the announcement, and may need the peer's vote for a
+quorum.
 """
 _ACCEPTED_ITEMS: dict[PeerTrust, frozenset[type[PeerItem]]] = {
     PeerTrust.REQUESTS_ONLY: frozenset(
@@ -105,10 +105,10 @@ class Admission:
         self._index = 0
         self._roster = UNFORMED
         self._in_use = versions.FIRST
-        """The format versions in use. This and the next two attributes come from the committed membership."""
+        """The format versions that the cluster uses, according to the newest committed membership."""
         self._cluster_id = ""
-        """The cluster's id. Only a committed id counts, because a founding leader that was cut off may have chosen
-        another.
+        """The cluster's id, according to the newest committed membership. An uncommitted id does not count, because its
+        leader may be cut off and replaced by a leader that chooses a different id.
         """
         self._retired: frozenset[str] = frozenset()
         """The ids of the write-ahead logs of removed members.
@@ -153,7 +153,7 @@ class Admission:
 
     @property
     def membership(self) -> Membership:
-        """The membership against which senders are assessed."""
+        """The newest membership, by which this node decides whether a sender is a member."""
         return self._membership
 
     @property
@@ -163,7 +163,9 @@ class Admission:
 
     @property
     def notice(self) -> str | None:
-        """The reason why the cluster ignores this node, or None if it has received no notice."""
+        """The reason that a peer has given for excluding this node from the cluster, or None if this node is not
+        excluded.
+        """
         return None if self._notice is None else self._notice.message
 
     @property
@@ -303,7 +305,9 @@ class Admission:
         return not has_quorum(self._membership.voter_sets, {*self._membership.nodes} - lost)
 
     def foreign(self, now_ns: int) -> list[dict[str, Any]]:
-        """Return the id and cluster id of each node of another cluster with the same name that was heard recently."""
+        """Return the node id and cluster id of each recent sender that belongs to a different cluster with the same
+        name.
+        """
         heard_after_ns = now_ns - _FORGET_AFTER_NS
         return [
             {"id": node, "cluster_id": cluster_id}
@@ -379,10 +383,10 @@ class Admission:
 
     @staticmethod
     def _is_obsolete(notice: Notice | None, index: int) -> bool:
-        """Return whether `notice`, which excluded this node, no longer applies.
+        """Return whether `notice`, the message that excluded this node from the cluster, no longer applies.
 
-        `index` is the log index of a membership that includes this node. It overrules a notice about an earlier
-        membership, unless the notice says that this node runs on an old copy of its data.
+        `index` is the log index of a membership that includes this node. The notice no longer applies if it refers to
+        an earlier membership. A notice that this node runs on an old copy of its data always applies.
         """
         return notice is not None and notice.reason != ExclusionReason.OLD_COPY and notice.index < index
 

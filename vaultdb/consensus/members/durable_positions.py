@@ -59,7 +59,7 @@ class PositionTable:
         except BadRequest:
             pass  # written by another release
         self.is_changed = False
-        """Whether the table has changed since `notes` was last called."""
+        """Whether the table has changed since it was last encoded for storing in the log, by the method `notes`."""
         self.is_urgent = False
         """Whether the table should be written to the log immediately, instead of with the next entry or vote."""
 

@@ -51,7 +51,7 @@ class FoundingDecision:
         self._is_member = False
         """Whether an existing cluster has this node as a member."""
         self.rejected_by: Collection[NodeId] = ()
-        """The nodes that are running but do not know the key of this one."""
+        """The nodes that are running, but reject this node's connections because they do not know its public key."""
 
     def on_frame(self, frame: PeerFrame, now_ns: int) -> None:
         """Record what `frame` shows about its sender's cluster.
@@ -74,7 +74,9 @@ class FoundingDecision:
 
     @property
     def cluster_id(self) -> str | None:
-        """The id of the existing cluster, UNKNOWN if its id is not known, or None if there is no sign of one."""
+        """The id of the existing cluster. It is UNKNOWN if a cluster may exist but its id is not known, and None if
+        nothing suggests that a cluster exists.
+        """
         return next(
             (cluster_id for cluster_id in self._cluster_ids.values() if cluster_id),
             UNKNOWN if self.rejected_by else None,

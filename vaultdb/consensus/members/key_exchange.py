@@ -94,7 +94,9 @@ class KeyExchange:
             self.send_to(peer)
 
     def send_to(self, peer: NodeId) -> None:
-        """Send all known keys to `peer`. This is done on every new connection and after every change."""
+        """Send the public keys of all members to `peer`. This is done on every new connection and whenever the keys
+        change.
+        """
         if self._keys is not None and self._roster.versions.peers >= PEERS_WITH_KEYS:
             others = {node: member.keys for node, member in self._roster.members.items() if node != self._id}
             rows = [(node, key) for node, keys in {**others, self._id: self._local_keys}.items() for key in keys]
@@ -103,7 +105,8 @@ class KeyExchange:
     def on_public_keys(self, src: NodeId, message: PublicKeys, *, is_member: bool) -> None:
         """Record the public keys that the peer `src` has announced for itself and for the other members.
 
-        The keys of `src` itself are passed on to the member list only if it is a fully trusted member (`is_member`).
+        `is_member` says whether `src` is a fully trusted member. Only then may its own keys later enter the replicated
+        member list.
         """
         if self._keys is None or not all(is_key(key) for _, key in message.keys):
             return

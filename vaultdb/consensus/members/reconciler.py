@@ -87,6 +87,8 @@ class RosterReconciler:
             self._logger.info("member list updated", index=index, cluster_id=wanted.cluster_id)
 
     def _common_versions(self) -> Versions:
-        """Return the newest versions that all members heard so far support. A new cluster starts with these."""
+        """Return the newest format versions that are supported by every member that has contacted this node. A new
+        cluster starts with these versions.
+        """
         programs = map(self._admission.peer_versions.get, self._raft.membership.nodes)
         return versions.oldest_of(program.newest for program in programs if program is not None)

@@ -34,7 +34,9 @@ class PeerVersions:
         self._all = {me.src: PeerProgram(me.instance_id, __version__, versions.NEWEST)}
 
     def program_of(self, sender: Sender) -> PeerProgram:
-        """Return what the sending process has announced. Announcements of the node's earlier processes do not count."""
+        """Return the release and format versions that the process `sender` has announced, or the first versions if it
+        has announced nothing. Announcements by earlier processes of the same node do not count.
+        """
         program = self._all.get(sender.src)
         if program is None or program.instance_id != sender.instance_id:
             program = self._all[sender.src] = PeerProgram(sender.instance_id)
@@ -72,7 +74,7 @@ def check_announcement(announcement: VersionAnnouncement) -> None:
 
 
 class UpgradeStatus(NamedTuple):
-    """The versions in use and the obstacles to newer ones, as one node sees them."""
+    """The format versions that the cluster uses and the reasons why it cannot upgrade them, as one node sees them."""
 
     in_use: Versions
     newest: Versions

@@ -40,7 +40,10 @@ class AddressProbe:
         addresses: Iterable[PeerAddress],
         curves: Sequence[CurveKeys] = (),
     ) -> None:
-        """`addresses` holds at least one numeric address. `curves` holds the keys with which to try the peer."""
+        """Start probing the first of `addresses`, which must hold at least one numeric address.
+
+        `curves` holds the encryption keys to try at each address, and is empty without encryption.
+        """
         self.answered: set[PeerAddress] = set()
         """The addresses at which the peer has replied."""
         self._context = context

@@ -60,7 +60,9 @@ class AddressBook:
         self._members: dict[NodeId, PeerAddresses] = {}
         self._non_members: dict[NodeId, PeerAddress] = {}
         self.is_changed = True
-        """Whether `all` has changed. The driver resets this when it updates the connections."""
+        """Whether the addresses that the property `all` returns have changed. The driver resets this flag when it
+        updates the connections.
+        """
 
     @property
     def all(self) -> dict[NodeId, PeerAddresses]:

@@ -40,7 +40,9 @@ from vaultdb.wire.sockets import CurveKeys, PacketCounts, Socket, SocketPoller, 
 _RESOLVE_INTERVAL_NS = 2 * NS_PER_S
 """How often the names of disconnected peers are resolved, and how long each of their addresses is tried."""
 _RECONNECT_TIMEOUT_NS = 10 * NS_PER_S
-"""How long an address is retried after it has worked, because most peers come back at the same address."""
+"""How long an address that has worked is retried after a disconnect, before the next address is tried. Most peers come
+back at the same address.
+"""
 _REFUSAL_GRACE_MS = 3_000
 """A peer that refuses this node's connection is logged only after this long, because it may be just starting."""
 _FAILURES = (
@@ -118,7 +120,9 @@ class PeerBus:
         The value is None until the probe has been started.
         """
         self._verified: dict[NodeId, PeerAddresses] = {}
-        """The verified addresses of each peer that has several candidates. The connection uses the first."""
+        """For each peer that has several possible addresses, the addresses at which it has answered a probe. The first
+        of them is used for the connection.
+        """
         self._next_resolve_ns = 0
         self._logger = logger("consensus")
         self._waiter = waiter
@@ -139,7 +143,7 @@ class PeerBus:
         self.monitors: dict[Socket, NodeId] = {}
         self.connected: set[NodeId] = set()
         self.rejected_by: set[NodeId] = set()
-        """The peers that did not know the key of this node when they last completed a handshake."""
+        """The peers that rejected the latest handshake because they did not know this node's public key."""
         self.sent_total = self.dropped_total = self.malformed_total = 0
         waiter.add(self.listener)
         waiter.add_descriptor(resolver.fd)
@@ -333,7 +337,7 @@ class PeerBus:
         link.close()
 
     def connection_changes(self, monitor: Socket) -> list[ConnectionChange]:
-        """The changes that the monitor socket reports, in order."""
+        """Read the events of the socket `monitor`, and return its peer's connects and disconnects in order."""
         changes = []
         peer = self.monitors[monitor]
         while sockets.has_message(monitor):
@@ -401,7 +405,7 @@ class PeerBus:
             self._flush(peer, link)
 
     def reply(self, route: bytes, *frames: bytes) -> bool:
-        """Send immediately on a connection that a peer has made to this node's listener. Return whether that
+        """Send `frames` immediately on the incoming connection with the routing id `route`. Return whether that
         succeeded.
         """
         self._waiter.note_send(self.listener)

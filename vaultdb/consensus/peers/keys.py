@@ -78,9 +78,9 @@ class PeerKeys:
 
     @property
     def local_keys(self) -> tuple[str, ...]:
-        """The public key that this process uses, in base64.
+        """This node's public keys in base64. The first is the key that this process uses.
 
-        If the key file now holds a different key, which the next start will use, that key follows.
+        There is a second if the key file has been replaced. It is the key that the node will use after its next start.
         """
         return tuple(map(encode_key, dict.fromkeys((self._public, self._next))))
 

@@ -36,9 +36,9 @@ class Reachability:
 
     @property
     def published(self) -> dict[NodeId, PeerAddress | None]:
-        """For each member with several candidate addresses, the one to publish in the member list.
+        """For each member that has several possible addresses, the address to publish in the member list.
 
-        The value is None while none of its addresses is verified.
+        The value is None until the member has answered at one of its addresses.
         """
         return {node: self._addresses.published(node, reached) for node, reached in self._ambiguous.items()}
 

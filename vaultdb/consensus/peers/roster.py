@@ -69,7 +69,9 @@ class Roster(NamedTuple):
     next_id: NodeId
     members: Mapping[NodeId, RosterMember]
     retired: tuple[str, ...]
-    """The log ids, and the prefixes of public keys, that are no longer accepted."""
+    """The ids of former members' write-ahead logs, and the first characters of revoked public keys. Peers that use any
+    of them are refused.
+    """
     versions: Versions = FIRST
     """The versions of the message and storage formats that the cluster uses once this member list is committed."""
 

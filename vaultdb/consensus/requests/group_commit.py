@@ -21,7 +21,7 @@ from vaultdb.wire.codec import array_length
 
 WAIT_NS_MAX = 25 * NS_PER_MS
 _WAIT_NS_MIN = NS_PER_MS
-"""Shorter waits are skipped, because the process cannot sleep for less."""
+"""The shortest wait for more proposals. A shorter wait is skipped, because the process cannot sleep for less."""
 _WAIT_FACTOR = 10
 """The leader waits for more proposals for at most this multiple of the time that it spends on one entry.
 
@@ -78,7 +78,7 @@ class GroupCommit:
         self._expected_until_ns = 0
         self._waits_until_ns = 0
         self.wakes_at_ns: int | None = None
-        """The time at which the current wait ends, or None if there is none."""
+        """The time at which the leader stops waiting for more proposals, or None if it is not waiting."""
 
     def waits(self, proposals: Sequence[tuple[NodeId, bool, bytes]], commit_index: int, now_ns: int) -> bool:
         """Return whether the leader should wait for more proposals before it appends these.

@@ -51,10 +51,11 @@ NO_ENTRY = StampedEntry(0, 0)
 
 class LogTime:
     """The clock by which keys expire ("log time"). It provides the timestamps of new entries, and says when an idle
-    leader must append an empty entry. It is replaced when a snapshot resets the log.
+    leader must append an empty entry. A new instance is created when a snapshot resets the log.
 
-    `_newest` is the newest COMMAND entry that may still be in the log. A leader's own entries update it, but do not
-    move the base from which time is counted: timestamps are rounded down to milliseconds, so the clock would run slow.
+    The clock counts on from the last timestamp that it learned from another leader's entry or from storage. A leader's
+    own entries update only `_newest`, the newest COMMAND entry that may still be in the log. Counting on from them
+    would make the clock run slow, because timestamps are rounded down to milliseconds.
     """
 
     def __init__(self, newest: StampedEntry = NO_ENTRY) -> None:
@@ -62,12 +63,12 @@ class LogTime:
         self._newest = newest
         self._newest_ns = 0
         self._base: tuple[int, int] | None = None
-        """The point from which this clock counts: a timestamp in ms, paired with the local time `now_ns` when it was
-        learned.
+        """The point from which this clock counts, as (timestamp in ms, local time in ns at which that timestamp was
+        learned). It is None until the clock has been set.
         """
         self._pending_ms: int | None = newest.stamp_ms or None
-        """A timestamp that was learned since the last `update`, which will pair it with a reading of the local
-        clock.
+        """A timestamp from the log or from storage that the next `update` may set this clock to, or None if none is
+        waiting.
         """
         self._mark_index = 0
         """The index of the last empty entry that was appended only to advance the state machine's clock."""
@@ -134,9 +135,10 @@ class LogTime:
     def due_ns(self) -> int | None:
         """Return the time, possibly in the past, at which an idle leader should append an empty entry.
 
-        Keys expire only when an entry is applied. So an empty entry is due when something expires, when more has
-        expired than the last entry could remove, or after MARK_INTERVAL_MS. Return None if nothing has an expiry time,
-        or if an entry that will do the job is already waiting to be applied.
+        Keys expire only when an entry is applied. So an empty entry is due when the next key, lease or session expires,
+        or at the latest MARK_INTERVAL_MS after the last entry. It is due at once if the last entry could not remove
+        everything that had expired. Return None if nothing has an expiry time, or if a suitable entry is already
+        waiting to be applied.
         """
         if self._base is None or not self._next_due_ms or self._mark_index > self._applied_index:
             return None

@@ -42,7 +42,8 @@ class PendingProposal:
 
 
 class ProposalTable:
-    """The proposals of this node whose outcome is not known yet. Those that no leader has are called parked.
+    """The proposals of this node whose outcome is not known yet. A proposal is called parked while it waits to be sent
+    to a leader.
 
     The api's limits bound the size of the table, and `parked_bytes_max` bounds the size of the parked proposals.
     """

@@ -162,7 +162,9 @@ class ReadIndexService:
     def __init__(
         self, raft: RaftNode, replies: ApiReplies, pending: PendingReads, behind_reason: Callable[[], str | None]
     ) -> None:
-        """`behind_reason` returns an error message while a full disk keeps this node behind the leader, and otherwise
+        """Create the service, with `pending` as its queue of waiting reads.
+
+        `behind_reason` returns an error message while a full disk keeps this node behind the leader, and otherwise
         None.
         """
         self._raft = raft
@@ -247,8 +249,10 @@ class ReadIndexService:
             self._pending.requeue()
 
     def _reply(self, request: ReadIndexRequest, confirmed: ConfirmedIndex | None, boot_ns: int) -> None:
-        """Reply with the read index if it is fresh enough and storage can reach it, and otherwise refuse the
-        request.
+        """Answer `request` with the read index in `confirmed`.
+
+        Refuse the request instead if there is no read index, if it is older than the request allows, or if a full disk
+        keeps this node from receiving the entries up to it.
         """
         instance_id, batch = request.instance_id, request.batch
         if confirmed is not None and confirmed.index > self._raft.last_index and (why := self._behind_reason()):

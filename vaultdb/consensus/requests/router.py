@@ -62,8 +62,8 @@ class RoutedProposal(NamedTuple):
 
 
 class ProposalRouter:
-    """Holds the proposals that followers have forwarded, and tracks this node's own until they are committed or
-    refused.
+    """Appends, forwards or refuses proposals. It holds those that followers have forwarded to this node, and tracks
+    this node's own proposals until they are committed or refused.
     """
 
     def __init__(
@@ -204,8 +204,8 @@ class ProposalRouter:
             self._write_latencies.sent(batch)
 
     def wait(self) -> None:
-        """Keep this node's proposals waiting while there is no leader. Refuse forwarded ones, so that they are sent
-        elsewhere.
+        """Keep this node's own proposals waiting, because it can reach no leader. Refuse the proposals that followers
+        have forwarded, so that they send them elsewhere.
         """
         self._refuse_forwarded(REFUSED_LEADER)
 
@@ -313,7 +313,7 @@ class ProposalRouter:
     def already_applied(self, index: int) -> None:
         """Skip the entries up to `index`, which storage has applied, when searching for this node's proposals.
 
-        Any that were not searched yet were committed before this process started, so they cannot hold its proposals.
+        The skipped entries were committed before this process started, so they cannot hold its proposals.
         """
         self._observed_index = max(self._observed_index, index)
 

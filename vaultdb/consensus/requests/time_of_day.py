@@ -17,8 +17,8 @@ class TimeOfDay:
 
     def __init__(self) -> None:
         self._last_written: tuple[int, int] | None = None
-        """The term of the last entry in which this node recorded how far its timestamps are behind the wall clock, and
-        that offset in ms.
+        """The pair (term, offset in ms) of the last entry in which this node recorded how far its timestamps are behind
+        the wall clock. It is None if this process has written no such entry.
         """
 
     def behind_ms(self, in_use: Versions, term: int, stamp_ms: int, wall_ms: int) -> int | None:

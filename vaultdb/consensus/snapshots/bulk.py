@@ -54,7 +54,9 @@ class BulkConnection:
     """A connection for fetching one snapshot. It must be created, used and closed by the same thread."""
 
     def __init__(self, context: sockets.Context, source: SnapshotSource, stop_fd: int) -> None:
-        """Once `stop_fd` is readable, every call that waits raises FetchStopped."""
+        """Connect to the peer in `source`. Once the descriptor `stop_fd` becomes readable, every method that waits
+        raises FetchStopped.
+        """
         self._source = source
         self._stop_fd = stop_fd
         self._was_connected = False

@@ -29,7 +29,9 @@ class SnapshotInstaller:
         self._log = log
         self._receiver = receiver
         self._number = 0
-        """The number of the Ready whose write resets the log, or 0 if none is in flight."""
+        """The number of the Raft core's Ready whose write resets the log to a snapshot, or 0 if no such write is in
+        flight.
+        """
         self._is_requested = False
         """Whether storage was asked to install a snapshot, and has not yet answered by subscribing to the log."""
         self._repeat_at_ns = 0

@@ -206,8 +206,8 @@ class SnapshotSender:
 
     @property
     def needed_index(self) -> int | None:
-        """The index above which the log must be kept for peers that are getting a snapshot, or None if there are
-        none.
+        """The index above which the log must be kept for peers that are getting a snapshot, or None if no peer is
+        getting a snapshot.
         """
         indexes = [found.manifest.index for found in self._checkpoints.values() if found.receivers]
         if self._pending is not None:
