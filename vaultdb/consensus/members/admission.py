@@ -163,9 +163,7 @@ class Admission:
 
     @property
     def notice(self) -> str | None:
-        """The reason that a peer has given for excluding this node from the cluster, or None if this node is not
-        excluded.
-        """
+        """The reason why this node is excluded from the cluster, or None if it knows of no exclusion."""
         return None if self._notice is None else self._notice.message
 
     @property
