@@ -33,8 +33,8 @@ def publish(vault: Client[str], quotes: dict[str, str]) -> int:
 
 
 def boards(vault: Client[str]) -> Iterator[Board]:
-    """Yield the current board, and then the board after each change. A slow consumer skips states, but never the
-    last.
+    """Yield the latest quotes of all symbols, first as they are now and then after each change. A slow reader may miss
+    intermediate states, but always gets the newest one.
     """
     client = client_of(vault)
     while True:

@@ -16,7 +16,7 @@ LIMIT = 10**30
 
 
 def put(client: Client[str], ranking: str, name: str, number: int | None) -> None:
-    """Set the number of a name, or remove the name with None."""
+    """Set the score of `name` in the ranking to `number`, or remove `name` from the ranking if `number` is None."""
     total = f"ranking/{ranking}/totals/{name}"
     while True:
         old = client.entry(total)
@@ -25,7 +25,9 @@ def put(client: Client[str], ranking: str, name: str, number: int | None) -> Non
 
 
 def add(client: Client[str], ranking: str, name: str, by: int, event: str) -> None:
-    """Add to the number of a name, once for each event, such as the id of a trade, however often this is called."""
+    """Add `by` to the score of `name`. `event` is a unique id, such as that of a trade; repeated calls with the same id
+    add only once.
+    """
     total, counted = Key(f"ranking/{ranking}/totals/{name}"), Key(f"ranking/{ranking}/events/{event}")
     old = client.entry(f"ranking/{ranking}/totals/{name}")
     while True:
@@ -38,14 +40,16 @@ def add(client: Client[str], ranking: str, name: str, by: int, event: str) -> No
 
 
 def top(client: Client[str], ranking: str, count: int = 10) -> list[tuple[str, int]]:
-    """The names with the highest numbers. Those with equal numbers are in the order of their names."""
+    """Return the `count` names with the highest scores, each with its score. Ties are ordered by name."""
     places = f"ranking/{ranking}/places/"
     found = client.scan(places, limit=count)
     return [(entry.key.removeprefix(places).partition("/")[2], int(entry.value or 0)) for entry in found]
 
 
 def _moved(ranking: str, name: str, old: str | None, new: int | None) -> list[Any]:
-    """The operations that take a name from its old place to its new one."""
+    """Return the operations that change the score of `name` from `old` to `new`, and update its index entry. None means
+    that the name is not in the ranking.
+    """
     total = Key(f"ranking/{ranking}/totals/{name}")
     leave = [] if old is None else [_place(ranking, name, int(old)).delete()]
     if new is None:

@@ -66,7 +66,9 @@ class Event(NamedTuple):
     progress: everything up to `revision` has been sent.
     """
     previous: int
-    """The revision of the watch's previous event with changes, or its start. A mismatch reveals a gap."""
+    """The revision of the previous event with changes or, if there was none, the revision after which the watch began.
+    A client compares it with the last such event that it received, to detect a gap.
+    """
 
 
 class Vault:
@@ -102,7 +104,9 @@ class Vault:
     # Keys.
 
     def get(self, key: str, **parameters: object) -> Value | None:
-        """Linearizable unless `parameters` choose another level: `consistency="session", min_revision=…`."""
+        """Return the value of a key, or None if it does not exist. The read is linearizable unless `parameters` choose
+        another level, as in `consistency="session", min_revision=…`.
+        """
         try:
             headers, body = self._request("GET", _path(f"/key/{_quoted(key)}", parameters), None, {})
         except Refused as refused:

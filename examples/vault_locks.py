@@ -18,7 +18,7 @@ class Lost(Exception):
 
 
 class Lock:
-    """Held by one owner at a time, who loses it when its lease is not kept alive for `ttl_ms`."""
+    """An exclusive lock. Its owner loses it if the lock's lease is not renewed for `ttl_ms`."""
 
     def __init__(self, vault: Vault, name: str, owner: str, *, ttl_ms: int = 10_000) -> None:
         self.key = f"lock/{name}"

@@ -18,7 +18,7 @@ from vaultdb.client import Key, Lease
 
 
 def add(client: Client[str], queue: str, name: str, text: str) -> None:
-    """Raises PreconditionFailed if a job of this name is there already."""
+    """Add a job to the queue. Raises PreconditionFailed if the queue already has a job with this name."""
     client.put(f"queue/{queue}/jobs/{name}", text, if_revision=0)
 
 

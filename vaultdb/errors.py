@@ -172,7 +172,9 @@ class ChangeRefused(Rejected):
 
 
 class ChangeNotYet(ChangeRefused):
-    """The change may become possible shortly, so the caller may retry before it reports the error."""
+    """A membership change or leadership transfer is not possible yet, but may be shortly. The caller may retry before
+    it reports the error.
+    """
 
 
 class Conflict(Rejected):
@@ -439,7 +441,7 @@ REJECTIONS: dict[str, type[Rejected]] = {
         TooStale,
     )
 }
-"""The classes by their codes, to restore errors that another process sent as (code, message)."""
+"""Maps error codes to exception classes, to recreate the errors that another process sent as (code, message)."""
 
 FAILURES: dict[str, type[Rejected]] = {
     leaf.code: leaf
@@ -458,7 +460,9 @@ FAILURES: dict[str, type[Rejected]] = {
         TooMuchAtOnce,
     )
 }
-"""The classes by their codes, for the state machine's FAILED results: [code, message, details]."""
+"""Maps error codes to exception classes, for commands that fail in the state machine. It reports such a failure as
+[code, message, details].
+"""
 
 
 def shown(name: str | bytes) -> str:

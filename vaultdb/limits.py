@@ -52,16 +52,18 @@ HTTP_BODY_BYTES_MAX = 8 * MIB
 in JSON, so a command with many of them must be split, or its values sent with PUT.
 """
 ADMIN_BODY_BYTES_MAX = 64 * KIB
-"""The body of a request to /cluster/…, which holds a few membership changes at most."""
+"""The maximum body size of a request to /cluster/…, which holds a few membership changes at most."""
 SMALL_BODY_BYTES_MAX = 4 * KIB
-"""The body of a request that has only a few numbers."""
+"""The maximum body size for HTTP requests whose body consists of only a few numbers."""
 BATCH_OPERATIONS_MAX = 1_000
-"""Independent operations in one POST /batch."""
+"""The maximum number of operations in one POST /batch."""
 RETENTION_RULES_MAX = 100
 TOKENS_MAX = 1_000
 ROLES_MAX = 100
 TOKEN_RULES_MAX = 100
-"""The number of prefixes that one token may read, and likewise that it may write."""
+"""The maximum number of key prefixes that one token may be allowed to read. The same limit applies to the prefixes that
+it may write.
+"""
 TOKEN_LIMIT_MAX = 10**12
 """The highest value to which a usage limit of an access token can be set."""
 BATCH_ANSWER_BYTES_MAX = 8 * MIB
@@ -95,7 +97,7 @@ SCRIPT_MEMORY_BYTES_MAX = 64 * MIB
 SCRIPT_PROCESS_BYTES_MAX = 512 * MIB
 """The total memory that the process which runs scripts may allocate."""
 SCRIPT_JOB_BYTES_MAX = 64 * MIB
-"""The size of a script with its arguments and keys, and likewise of its result."""
+"""The maximum size of a Lua script together with its arguments and keys. The same limit applies to its result."""
 
 # The state machine. These limits affect the results of commands, so they must be equal on all replicas.
 TTL_MS_MAX = 10 * 366 * 24 * 3_600_000
@@ -115,8 +117,8 @@ IDEMPOTENCY_KEYS_MAX = 1_000_000
 """The number of stored idempotency keys. When it is reached, the oldest 0.1 % are evicted."""
 FINGERPRINT_BYTES = 16
 CLOCK_OFFSETS_MAX = 10_000
-"""The most stored offsets between the timestamps in the log and the wall clock. They give each revision its time of
-day, and each leader adds a few.
+"""The maximum number of stored clock offsets. An offset is the difference between the timestamps in the Raft log and
+the wall clock, and is used to find the time of day of a revision. Each leader adds a few.
 """
 LEASES_MAX = 100_000
 LEASE_KEYS_MAX = 10_000
@@ -130,9 +132,11 @@ EXPIRIES_PER_ENTRY = 1_000
 more.
 """
 EXPIRED_BYTES_PER_ENTRY = 16 * MIB
-"""The total size of the values that one log entry expires, unless a single one is larger."""
+"""The maximum total size of the expired values that are deleted while one log entry is applied. A single larger value
+is still deleted.
+"""
 ENTRY_REMOVALS_MAX = 20_000
-"""The number of keys that the commands of one log entry delete through ranges and leases."""
+"""The maximum number of keys that the commands of one log entry may delete by deleting ranges or ending leases."""
 ENTRY_READ_BYTES_MAX = 16 * MIB
 """The total size of the values that the commands of one log entry read and return."""
 TXN_READ_BYTES_MAX = 4 * MIB
@@ -169,8 +173,8 @@ UNCOMMITTED_BYTES_MAX = 64 * MIB
 PARKED_BYTES_MAX = 32 * MIB
 """The size of the proposals that wait in a consensus process for a leader."""
 QUEUED_BYTES_MAX = 4 * MIB
-"""The size of the uncommitted commands that were acknowledged early (ack=queued). Above it, they wait for the
-commit.
+"""The maximum total size of the commands that have been acknowledged before their commit (ack=queued) and are still
+uncommitted. Beyond it, further such commands are acknowledged only after they commit.
 """
 READS_WAITING_MAX = 10_000
 """The number of read batches in one process that wait for a read index."""
@@ -219,10 +223,12 @@ DRAIN_MESSAGES_MAX = 512
 LOAD_WINDOW_S = 5
 """The time over which the rates of clients and keys are averaged."""
 LOAD_CLIENTS_MAX = 1_000
-"""The number of clients without a token that are told apart in one second. Further ones are counted together."""
+"""The maximum number of clients without a token whose load is counted separately in one second. Any further clients are
+counted together.
+"""
 LOAD_CLIENT_ROWS_MAX = 100
 LOAD_KEY_ROWS_MAX = 20
-"""The number of the busiest keys that are reported, and likewise of prefixes."""
+"""The number of busiest keys that a node lists in its load report. It lists the same number of prefixes."""
 SLOW_REQUESTS_MAX = 128
 TOKEN_LABELS_MAX = 50
 """The most access tokens that get their own label in the metrics. Any further tokens share one label."""
@@ -239,7 +245,7 @@ LOG_READ_ENTRIES_MAX = 5_000
 
 # Names.
 IPC_PATH_BYTES_MAX = 107
-"""sun_path of Linux without its terminating NUL."""
+"""The maximum length of a Unix socket path on Linux: the size of `sun_path` without its terminating NUL."""
 
 assert KEY_BYTES_MAX + VALUE_BYTES_MAX <= COMMAND_BYTES_MAX < BATCH_BYTES_MAX
 # with the idempotency key of each operation

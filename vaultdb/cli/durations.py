@@ -17,8 +17,8 @@ class Duration(click.ParamType[float]):
     name = "duration"
 
     def __init__(self, unit: str | None = "s", *, minimum_s: float | None = None) -> None:
-        """`unit` applies to a number without a unit; if it is None, such a number is rejected. Without `minimum_s`, any
-        positive duration is accepted.
+        """`unit` is the unit assumed for a bare number; if it is None, bare numbers are rejected. `minimum_s` is the
+        shortest duration that is accepted; by default, any positive duration is.
         """
         self._unit = unit
         self._minimum_s = minimum_s

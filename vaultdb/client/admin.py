@@ -117,7 +117,9 @@ class ClusterAdmin:
         return self._request_any("DELETE", f"{_TOKENS_PATH}/{quote(name, safe='')}")
 
     def limit_token(self, name: str, limits: Document) -> Document:
-        """Change these limits of a token, such as {"writes": 100}. None removes a limit, and the others stay."""
+        """Change a token's usage limits, given as in {"writes": 100}. A value of None removes that limit, and limits
+        that are not named stay unchanged.
+        """
         return self._request_any("POST", f"{_TOKENS_PATH}/{quote(name, safe='')}/limits", limits)
 
     def roles(self) -> Document:
@@ -125,11 +127,15 @@ class ClusterAdmin:
         return self._request_any("GET", _ROLES_PATH)
 
     def set_role(self, name: str, rights: Document) -> Document:
-        """Set the rights of a role. They apply to all its tokens from the revision in the answer on."""
+        """Set the rights of a role. They apply to all tokens with that role, starting at the revision in the
+        response.
+        """
         return self._request_any("PUT", f"{_ROLES_PATH}/{quote(name, safe='')}", rights)
 
     def limit_role(self, name: str, limits: Document) -> Document:
-        """Like `limit_token`, for each token of a role."""
+        """Change the usage limits that apply to each token with this role. `limits` has the same form as in
+        `limit_token`.
+        """
         return self._request_any("POST", f"{_ROLES_PATH}/{quote(name, safe='')}/limits", limits)
 
     def delete_role(self, name: str) -> Document:
@@ -154,8 +160,8 @@ class ClusterAdmin:
         raise Unavailable("no node makes a backup now: " + "; ".join(map(str, failures)))
 
     def backup_here(self) -> http.client.HTTPResponse:
-        """Start a backup of what one node has applied, without consulting a leader. This object must have exactly one
-        address.
+        """Start a backup of the data that one node has applied, without consulting the leader. This client must have
+        been created with the address of that node only.
         """
         [(host, port)] = self._addresses
         return self._begin_backup(host, port, "?consistency=stale")

@@ -261,7 +261,9 @@ class Client(BaseClient[V]):
         return self._run(read_usage(self._calls, prefix, separator, limit, read))
 
     def disk_usage(self) -> DiskUsage:
-        """Return what fills the disk of the node that answers. This needs the right "metrics"."""
+        """Return the disk usage of whichever node answers, broken down by kind of data. The token needs the "metrics"
+        permission.
+        """
         return self._run(read_disk_usage(self._calls))
 
     # Writing.

@@ -15,7 +15,9 @@ from vaultdb.errors import BadRequest
 V = TypeVar("V")
 
 _PLACEHOLDER = "\ud800"
-"""A string that no stored document contains, because it has no UTF-8."""
+"""The string that stands in for a Decimal while JSON is encoded. No stored document can contain it, because it cannot
+be encoded in UTF-8.
+"""
 _FIXED_POINT_EXPONENTS = range(-100, 1)
 
 
@@ -91,7 +93,9 @@ def _encode_json(value: Any) -> bytes:
 
 
 def _encode_decimal_json(value: Any) -> bytes:
-    """The json module cannot write a number from text, so it writes placeholders, which are then replaced."""
+    """Encode a value as JSON, keeping the exact digits of each Decimal. The json module cannot do that, so it writes a
+    placeholder for each Decimal, which is then replaced with the digits.
+    """
     numbers: list[str] = []
 
     def placeholder(item: object) -> str:

@@ -53,7 +53,9 @@ class BaseConsumer(Generic[V]):
         self._key = key_of(f"{_POSITIONS}{name}/{prefix}")
         self._lock_options = owner or whoami(), ttl_s, wait_s
         self._stored_revision = 0
-        """The revision of the stored position, or 0 until this process is active."""
+        """The revision of the key that stores this consumer's position, or 0 until this process has acquired the
+        consumer's lock.
+        """
         self._is_committing = False
         """Whether a commit has begun whose outcome is not known."""
         self._is_undecided = False
@@ -67,7 +69,9 @@ class BaseConsumer(Generic[V]):
         return f"the consumer {self.name!r} of {self.prefix!r}"
 
     def _activate(self) -> Steps[Lock]:
-        """Wait for the lock, and read the stored position. It is created if necessary, so that the lag is reported."""
+        """Acquire the consumer's lock, waiting if necessary, and read its stored position. A missing position is stored
+        as 0, so that `consumers` lists the new consumer and its lag.
+        """
         lock = yield from acquire_lock(self._calls, self._key, *self._lock_options, None)
         key = Key(self._key, codec=BYTES)
         # Reading the last number fails at once if the token or the cluster's version does not allow consuming.
@@ -175,7 +179,9 @@ class BaseConsumer(Generic[V]):
             raise Lost(f"{self} is no longer active in this process")
 
     def _end(self) -> None:
-        """Stop reading. If another thread or task is waiting for entries, it closes the connection itself."""
+        """Stop reading entries, and close the watch connection. If another thread or task is waiting for entries,
+        closing the connection is left to that thread or task.
+        """
         self._is_closed = True
         if self._stored_revision and not self._is_polling:
             self._reader.close()

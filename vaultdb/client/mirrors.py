@@ -29,8 +29,9 @@ from vaultdb.runtime.clock import NS_PER_S
 V = TypeVar("V")
 
 _CHECKS_PER_BOUND = 5
-"""How many times per `max_staleness_s` a mirror asks for the cluster's revision, and for a progress event. Waiting for
-the next of each takes up to two fifths of that time, which leaves the rest for delays.
+"""How many times per `max_staleness_s` a mirror (a local copy of a key range) reads the cluster's revision and receives
+a progress event from its watch. Confirming that it is fresh needs both, so waiting for them takes up to two fifths of
+`max_staleness_s`. The rest is left for delays.
 """
 _PROGRESS_MS_MAX = 100
 """The longest interval between progress events. It limits how long `wait` takes for a write outside the range."""
@@ -235,8 +236,11 @@ class MirrorState(Generic[V]):
 
     @contextmanager
     def waiting(self, revision: int, timeout_s: float | None, wake: Callable[[], object]) -> Iterator[float]:
-        """Call `wake` once the data has reached `revision` or the updates have ended. The `with` block waits for that
-        call, for at most the seconds that it is given. Raises the errors of `Mirror.wait`.
+        """Register a caller that waits for the mirror to reach `revision`. `wake` is called once the mirror has reached
+        it, or has stopped updating.
+
+        The context manager yields the timeout in seconds, and the `with` block must wait for `wake` for at most that
+        long. Raises TooStale or Lost afterwards if the revision was not reached.
         """
         if isinstance(revision, bool):
             raise BadRequest(f"{revision} is not a revision; to wait for a deletion, use `txn(…).revision`")

@@ -46,8 +46,8 @@ class Usage:
 
 @dataclass(frozen=True, slots=True)
 class DiskUsage:
-    """The space that one node takes. Data, history and retained changes are the uncompressed parts of the database, and
-    the other sizes are those of files.
+    """The disk usage of one node. `data_bytes`, `history_bytes` and `retained_bytes` are the sizes of the parts of its
+    database before compression. The other sizes are measured on the disk.
     """
 
     node: str

@@ -139,7 +139,9 @@ class RevertPreview(Generic[V]):
     differences: Sequence[Difference[V]]
     """The keys that would change from `after`, their current state, back to `before`."""
     had_ttl: Sequence[str]
-    """Those of the keys that had a ttl or a lease. They would be restored without it, and never expire."""
+    """The keys in `differences` that had a ttl or a lease in their earlier state. They would be restored without it,
+    and never expire.
+    """
     _stored: Sequence[Difference[bytes]] = field(repr=False)
 
     def steps(self) -> list[RevertPreview[V]]:
@@ -222,8 +224,8 @@ class Outcome(_Tuple):
 
     succeeded: bool
     results: Sequence[Any]
-    """One result for each executed operation: the revision for a put, the sum for an increment, the number for an
-    append, the Entry for a get, and for a delete whether the key existed.
+    """One result for each executed operation. A put returns the revision, an increment the new value, an append the new
+    entry's number, a get an Entry, and a delete whether the key existed.
     """
     revision: int
     if TYPE_CHECKING:

@@ -44,7 +44,7 @@ class Desk:
         self.numbers: list[int] = []
         """The number that each trade got on the tape."""
         self.traded: Counter[str] = Counter()
-        """The positions by the strategy's own count."""
+        """The net number of shares traded in each symbol, as counted by the strategy itself."""
 
     @contextmanager
     def trading(self) -> Iterator[None]:
@@ -78,7 +78,7 @@ class Desk:
             self._is_strategy_over.set()
 
     def _try_to_trade(self, quotes: Mirror[str]) -> bool:
-        """Trade on the current quotes, and return True, unless they may be too old."""
+        """Trade on the current quotes and return True, or return False without trading if the quotes may be too old."""
         self.reads += 1
         try:
             prices = quotes.snapshot().values

@@ -20,7 +20,9 @@ class TradingDay(NamedTuple):
     """The closing price of each symbol, as written in the file."""
 
     def pairs(self) -> dict[str, str]:
-        """Return the day's keys and the keys of the latest prices, with their values."""
+        """Return the keys and values to write for this day: each symbol's price under its dated key, and again under
+        the key for its latest price.
+        """
         pairs = {DAY_KEY.format(symbol=symbol, date=self.date): price for symbol, price in self.prices.items()}
         return pairs | {LATEST_KEY.format(symbol=symbol): price for symbol, price in self.prices.items()}
 

@@ -34,7 +34,9 @@ _LETTERS_OF_VALUES = re.compile(
 )
 _SAMPLE_ROWS = 100
 _FULL_ROWS_SHARE = 0.8
-"""Leading rows are taken for a title only if at least this share of the rows after them have several cells."""
+"""The share of a table's rows that must have several cells before single-cell rows above it are treated as a title
+rather than as data.
+"""
 
 
 def name_of(delimiter: str) -> str:

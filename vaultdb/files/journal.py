@@ -42,7 +42,9 @@ class ImportJournal:
     is_expired: bool = False
     """Whether the idempotency keys may have expired, so that resuming could write the next group a second time."""
     is_saved: bool = True
-    """Whether the last save succeeded; the directory may be read-only or full. An outdated file is harmless."""
+    """Whether the progress was last saved successfully. Saving fails if the directory is read-only or full, which is
+    harmless because a resumed import can start from older progress.
+    """
 
     @classmethod
     def find(cls, directory: Path, cluster: str, fingerprint: str) -> Self | None:

@@ -64,7 +64,7 @@ class TableLayout:
     columns: tuple[str, ...]
     keys: tuple[int, ...]
     values: tuple[int, ...]
-    """The indexes of the value columns, as `keys` has those of the key columns."""
+    """The indexes of the columns that make up the value."""
     is_object: bool
     """Whether each value is a JSON object made from several columns."""
     separator: str = "/"
@@ -116,7 +116,7 @@ def detect(path: Path, coding: TextEncoding, options: ImportOptions) -> TableLay
 
 
 def detect_in_sheet(sheet: WorkbookSheet, options: ImportOptions) -> TableLayout:
-    """Return the layout of a workbook's sheet, like `detect`."""
+    """Return the layout of a workbook's sheet, using its first rows to detect whatever the options do not specify."""
     rows = ((number - options.skip, row) for number, row in sheet.rows() if number > options.skip and any(row))
     numbered = list(islice(rows, _SAMPLE_LINES))
     width = max((len(row) for _, row in numbered), default=0)

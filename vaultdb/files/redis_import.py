@@ -33,7 +33,7 @@ EXPIRING_FIELDS = "a hash with fields that expire"
 _MOVED = ("MOVED ", "ASK ", "TRYAGAIN ")
 _MOVING = "a key that is moving to another node of its cluster"
 _PERMANENT_ERRORS = ("ERR ", "WRONGTYPE ", "NOPERM ")
-"""Errors that would occur again if the same request were repeated."""
+"""The prefixes of Redis error replies that a retry would not fix."""
 
 
 class CopyProgress(NamedTuple):

@@ -21,7 +21,7 @@ class InMemoryAuthenticator(Authenticator):
         self._table = token_table.TokenTable()
         self._secrets: dict[str, str] = {}
         self.headers: set[bytes] = set()
-        """The `authorization` headers that hold one of these tokens."""
+        """The value of the HTTP Authorization header for each token that this authenticator has created."""
 
     @property
     def is_fresh(self) -> bool:

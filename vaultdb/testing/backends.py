@@ -36,7 +36,9 @@ _NO_LIMIT = 1 << 62
 
 
 class InMemoryLink:
-    """The gateway's connection to a backend. The backend receives a message in the next iteration of the event loop."""
+    """An in-process replacement for the API's connection to the consensus or storage process. Each message is delivered
+    in the next iteration of the event loop.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, handler: Callable[[Any], None]) -> None:
         self._loop = loop

@@ -75,7 +75,7 @@ class MemoryNode:
             self._api, self._api.readiness, lambda: self._consensus.clock_ms * NS_PER_MS
         )
         self._token_handler = HttpHandler(self._api, NoPage(), ApiCounters(), self._tokens)
-        """The handler for requests with a token from `token`."""
+        """The HTTP handler for requests that carry a token created by `MemoryNode.token`."""
         self._connections = HttpConnections(
             self._handle, settings, ApiCounters(), request_cache=self._handler.request_cache
         )

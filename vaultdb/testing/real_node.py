@@ -34,7 +34,9 @@ class RealNode:
         http_port, peer_port, native_port = _free_ports(3)
         self.address = f"http://{_HOST}:{http_port}"
         self.redis_address = (_HOST, native_port)
-        """The host and port for Redis clients. It is also that of a Sentinel, whose master is named "local"."""
+        """The host and port for Redis clients. The same address also answers as a Redis Sentinel, whose master is named
+        "local".
+        """
         self._data = directory / "data"
         self._configuration = directory / "node.toml"
         self._configuration.write_text(

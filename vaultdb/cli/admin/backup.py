@@ -31,7 +31,9 @@ _ELSEWHERE = "Later writes may exist on other nodes."
 
 
 class _Target(NamedTuple):
-    """Where a backup goes. If that is an object store, `directory` is temporary."""
+    """The destination of a backup. For an object store, `directory` is a temporary directory from which the backup is
+    uploaded.
+    """
 
     directory: Path
     store: Store | None
@@ -49,7 +51,9 @@ class _Target(NamedTuple):
 
 @contextlib.contextmanager
 def _target_at(location: str) -> Iterator[_Target]:
-    """Raises VaultError if the location cannot be used, before anything is downloaded."""
+    """Yield the destination for a backup to `location`, which is a directory or the URL of an object store. Raises
+    VaultError if the location cannot be used, before anything is downloaded.
+    """
     if not is_url(location):
         backup.check_target(Path(location))
         yield _Target(Path(location), None)

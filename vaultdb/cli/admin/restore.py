@@ -75,7 +75,9 @@ def restore_backup(
 def _backup_from_archive(
     configuration: Config, location: str, moment: int | datetime | None, name: str | None, bump: int
 ) -> Iterator[Path]:
-    """Yield a temporary backup of the moment. It is on the disk of the data, because TMPDIR is often too small."""
+    """Replay an archive up to the revision or time `moment`, and yield the temporary backup directory that results. It
+    is created on the same disk as the nodes' data, because TMPDIR is often too small.
+    """
     until = replay.until_of(moment)
     timeline = replay.choose_timeline(open_store(location), until, name)
     with replay.temporary_directory(nearest_existing(configuration.data_path)) as scratch:

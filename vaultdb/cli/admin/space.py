@@ -129,7 +129,7 @@ def _compact_node(node: ClusterAdmin) -> str:
 
 
 def _size_bytes(node: ClusterAdmin) -> int | None:
-    """Return the size of the node's database and log, or None if the token may not know it."""
+    """Return the size of the node's database and log, or None if the token lacks permission to read it."""
     try:
         disk = node.disk()
     except Forbidden:

@@ -69,7 +69,9 @@ def _limit_options(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def _limit_changes(given: dict[str, int | str | None]) -> dict[str, int | str | None]:
-    """Return the body of the request for the options of `_limit_options`. Raises UsageError if none is given."""
+    """Convert the limit options that the user gave, such as --reads, to the body of a request that changes those
+    limits. Raises UsageError if no such option was given.
+    """
     changes = {name: None if value == _NO_LIMIT else value for name, value in given.items() if value is not None}
     if not changes:
         raise click.UsageError(f"Name at least one of {', '.join(_LIMITS)}.")

@@ -212,7 +212,9 @@ def revert(
 
 
 def _revert_in_steps(client: Client[bytes], steps: list[RevertPreview[bytes]]) -> int | None:
-    """Execute the steps in order, and return the last revision. If one fails, say how many keys were restored."""
+    """Apply the parts of a large revert in order, each as one atomic write, and return the last revision. If a part
+    fails, print how many keys were restored.
+    """
     from vaultdb.maintenance import progress
 
     total, done, revision = sum(len(step.differences) for step in steps), 0, None

@@ -26,8 +26,8 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 STALENESS_MS = 500
 """The staleness bound of the workload `get-bounded`."""
 IN_FLIGHT_MAX = 900
-"""The maximum number of concurrent calls in an open loop, because select() handles only 1,024 sockets. Further calls
-wait, but are still timed from when they were due.
+"""The maximum number of concurrent calls when calls start at a fixed rate. The limit exists because select() handles
+only 1,024 sockets. Further calls wait, but are still timed from when they were due.
 """
 _WARM_UP_SHARE = 0.2
 _WARM_UP_S_MAX = 1.0
@@ -207,8 +207,8 @@ class BenchRunner:
         return BenchResult(kinds, took_s, (_cpu_time_s() - used_s) / took_s)
 
     def _mix(self, name: str) -> tuple[dict[str, str], OperationMix]:
-        """Return the name in the report of each kind of operation in a workload, and the sequence of operations
-        to run.
+        """Prepare the workload `name`. Return a dictionary that maps each kind of operation to its label in the report,
+        and the sequence of operations to run.
         """
         if name in workloads.WORKLOADS:
             workload = workloads.WORKLOADS[name]

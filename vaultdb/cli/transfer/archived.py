@@ -27,7 +27,9 @@ def exported(
     options: ClusterOptions, nodes: str | None, cacert: str | None, archive: str, timeline: str | None,
     moment: int | datetime | None, prefix: str,
 ) -> Iterator[tuple[int, Iterator[tuple[str, bytes]]]]:  # fmt: skip
-    """Yield a revision, and its keys and values without those purged since. The cluster need not be running."""
+    """Read the keys under `prefix` from an archive, as of the revision or time `moment`. Yield that revision and an
+    iterator of (key, value) pairs, which leaves out values that were purged later. The cluster need not be running.
+    """
 
     def rows() -> Iterator[tuple[str, bytes]]:
         for one in keys:
@@ -50,7 +52,9 @@ def preview_revert(
     client: Client[bytes], options: ClusterOptions, nodes: str | None, cacert: str | None, archive: str,
     timeline: str | None, moment: int | datetime, prefix: str,
 ) -> RevertPreview[bytes]:  # fmt: skip
-    """Compare the keys in the archive with the current ones. Keys that were purged since stay as they are."""
+    """Return the changes that would restore the keys under `prefix` to their archived state at `moment`. A key whose
+    archived value was purged later is left unchanged.
+    """
     differences, had_ttl = [], []
     with (
         exit_on_termination(),

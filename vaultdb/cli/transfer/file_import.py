@@ -75,8 +75,8 @@ def _write(
     resume: bool,
     restart: bool,
 ) -> None:
-    """Write the records, starting or resuming a journal. `report` gets the number of written records, even after an
-    interruption.
+    """Write the source's records to the cluster, and save the progress so that an interrupted import can be resumed.
+    The number of written records is stored in `report`, even after an interruption.
     """
     journal_dir = journal.default_directory()
     before = None if restart else ImportJournal.find(journal_dir, cluster_id, checked.fingerprint)

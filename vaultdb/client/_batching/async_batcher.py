@@ -66,7 +66,9 @@ class AsyncWriteOrder(WriteOrder):
 
 
 class _AsyncCall(Ticket):
-    """A call that is batched. If it has to wait for an earlier write, `on_wake` queues it afterwards."""
+    """A call that is sent in a batch. If it has to wait for an earlier write, `on_wake` adds it to the batch queue once
+    that write has ended.
+    """
 
     on_wake: Callable[[_AsyncQueue, _AsyncCall], None]
     queue: _AsyncQueue
@@ -93,8 +95,8 @@ class _AsyncQueue(BatchQueue[_AsyncCall]):
     started = 0
     """The number of requests started so far. The timer uses it to detect a stalled queue."""
     recent_batch_size = 1
-    """An estimate of the number of calls in recent batches. While it is 1, a call is sent without waiting for
-    others.
+    """An estimate of the number of calls in recent batches. While the estimate is 1, the load is low, so a call is sent
+    without waiting for other calls to join it.
     """
     is_flush_scheduled = False
     """Whether the queued calls are scheduled to be sent in the next iteration of the event loop."""
@@ -102,7 +104,7 @@ class _AsyncQueue(BatchQueue[_AsyncCall]):
 
     @property
     def is_idle(self) -> bool:
-        """Whether a call is sent without being queued."""
+        """Whether the load is so low that a new call is sent immediately instead of being queued for a batch."""
         return self.recent_batch_size == 1 and self.in_flight < IN_FLIGHT_MAX
 
 
@@ -110,7 +112,9 @@ class AsyncBatcher:
     """Executes the calls of an AsyncClient, batching those that are concurrent."""
 
     def __init__(self, executor: RequestExecutor, transport: Any, *, joint_puts: bool = False) -> None:
-        """With `joint_puts`, concurrent plain puts may be merged into one transaction."""
+        """Create a batcher. With `joint_puts`, concurrent puts that have no ttl, lease or condition may be merged into
+        one transaction.
+        """
         self._executor = executor
         executor.write_order = LoopLocal(partial(AsyncWriteOrder, executor.now_ns)).get
         self._transport = transport

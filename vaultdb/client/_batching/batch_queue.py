@@ -44,8 +44,8 @@ DELAY_S_MAX = 0.2
 _DELAY_DIVISOR = 20
 """A call spends at most its timeout divided by this number in the queue."""
 QUEUES_MAX = 100
-"""The maximum number of cached queues. There is one per kind and timeout, and a program may use a different timeout for
-every call. Calls in an evicted queue are still executed.
+"""The maximum number of batch queues that a client caches. Each combination of request kind and timeout has its own
+queue, and a program may use a different timeout for every call. Calls in an evicted queue are still executed.
 """
 _BATCH_CALLS_MAX = 500
 _BYTES_MAX = 1 << 20
@@ -108,10 +108,11 @@ class BatchQueue(Generic[C]):
         return calls
 
     def _candidates(self, taken: Sequence[C]) -> Iterator[C]:
-        """Dequeue the waiting calls one by one, and then yield the later writes to the keys of the calls in `taken`.
+        """Yield the calls that may join the next batch: first the queued calls, which are removed from the queue, and
+        then the writes that wait for a call in `taken` because they have the same key.
 
-        A batch of puts that is merged into one transaction cannot include such later writes, so it takes them only if
-        they are the majority.
+        A batch with two writes to one key cannot be merged into one transaction. If puts are being merged, the waiting
+        writes are therefore yielded only if they outnumber the calls in `taken`.
         """
         while self.waiting:
             yield self.waiting.popleft()

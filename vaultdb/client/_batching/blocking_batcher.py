@@ -86,8 +86,11 @@ class _BlockingQueue(BatchQueue[_BlockingCall]):
         self._lock = threading.Lock()
 
     def enqueue(self, call: _BlockingCall, thread: int) -> bool:
-        """Queue a call and return True. Returns False instead if the queue is empty and the thread may send its request
-        immediately. A write that had to wait for an earlier one is always queued, so that it takes later ones along.
+        """Queue a call and return True, or return False if the queue is empty and the thread may send its request
+        immediately.
+
+        A write that had to wait for an earlier write to its key is always queued, so that later writes to that key can
+        join its batch.
         """
         with self._lock:
             self.in_flight.pop(thread, None)  # an interrupt may have left a stale entry
@@ -152,7 +155,9 @@ class BlockingBatcher:
     """Executes the calls of a Client, batching those that are concurrent."""
 
     def __init__(self, executor: RequestExecutor, transport: Transport, *, joint_puts: bool = False) -> None:
-        """With `joint_puts`, concurrent plain puts may be merged into one transaction."""
+        """Create a batcher. With `joint_puts`, concurrent puts that have no ttl, lease or condition may be merged into
+        one transaction.
+        """
         self._executor = executor
         self._transport = transport
         self._joint_puts = joint_puts

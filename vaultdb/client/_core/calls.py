@@ -129,8 +129,8 @@ class ClientCalls(Generic[V]):
         return Put(key_of(key), self.encode(value), ttl_ms_of(ttl_s), lease_of(lease), revision_of(if_revision))
 
     def increment(self, key: str, by: int, min: int | None, max: int | None) -> Increment:
-        """Build an increment. Raises BadRequest for invalid arguments, or if the codec could not read the decimal
-        result.
+        """Build an increment request. Raises BadRequest if an argument is invalid, or if the codec cannot decode the
+        decimal text in which nodes store the sum.
         """
         if not reads_decimal_text(self.codec):
             raise BadRequest(
@@ -207,8 +207,8 @@ class ClientCalls(Generic[V]):
         return outcome
 
     def _for_key(self, key: str) -> ClientCalls[Any]:
-        """Return a ClientCalls that uses the codec of `key`, a key in a transaction, or `self` if the key has
-        no codec.
+        """Return the ClientCalls that encodes and decodes the values of `key` in a transaction. That is `self`, unless
+        the key was created with its own codec, as in `Key(name, codec=JSON)`.
         """
         return ClientCalls(self.executor, key.codec) if isinstance(key, NameWithCodec) else self
 

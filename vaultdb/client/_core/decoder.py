@@ -46,7 +46,7 @@ class ValueDecoder(Generic[V]):
 
 
 def separate_unreadable(event: Event[V]) -> Event[V]:
-    """Return the event with the errors that a ValueDecoder left in its `changes` moved to `unreadable`."""
+    """Return the event with the keys whose values could not be decoded moved from `changes` to `unreadable`."""
     errors = {key: value for key, value in event.changes.items() if isinstance(value, Unreadable)}
     if errors:
         event = event._replace(changes={key: value for key, value in event.changes.items() if key not in errors})

@@ -80,8 +80,9 @@ _NODE_WRITES_MAX = 4
 """The number of concurrent writes that go to the preferred node before other nodes get any. _NODE_READS_MAX is the same
 limit for linearizable reads.
 
-Followers forward writes to the leader, and each node that answers linearizable reads needs a lease or asks the leader.
-Reads at other levels are spread immediately, so they continue while one node hangs.
+These requests stay on one node at first because spreading them has a cost: a follower must forward writes to the
+leader, and needs a read lease or the leader's confirmation for linearizable reads. Reads at other levels are spread
+immediately, so they continue while one node hangs.
 """
 _DISCOVERY_TIMEOUT_S = 0.5
 _TIMEOUT_S_MIN = 0.001
@@ -137,7 +138,9 @@ class RequestExecutor:
         return ReadLevel(read, self.revision if read == "session" else 0)
 
     def prefer_leader(self) -> None:
-        """Make the next call ask for the leader, as a client otherwise does only after several calls."""
+        """Make the next call find out which node is the leader, so that requests go there. A client otherwise does this
+        only after several calls.
+        """
         self._calls = max(self._calls, _CALLS_BEFORE_DISCOVERY)
 
     def read(self, request: ReadRequest | KeepLease | RevokeLease | Txn, timeout_s: float) -> Steps[NodeReply]:
@@ -225,7 +228,7 @@ class RequestExecutor:
         self, request: Request, write_id: WriteId | None, budget: RetryBudget, *, is_final: bool = False
     ) -> Steps[NodeReply]:
         """Send the request to one node after another until it succeeds, fails permanently, or time runs out. With
-        `is_final`, it is not retried once it may have happened.
+        `is_final`, the request is not retried after an attempt whose outcome is unknown.
         """
         now_ns, router = self.now_ns, self._process_state().read_router
         started_ns = now_ns()
@@ -319,7 +322,9 @@ class RequestExecutor:
 
 
 def _spill_threshold(request: Request, write_id: WriteId | None) -> int:
-    """Return how many calls like this may be in flight at one node before the next node is used."""
+    """Return how many calls may be in flight at the preferred node before this request is sent to the next node
+    instead.
+    """
     if write_id is not None:
         return _NODE_WRITES_MAX
     if isinstance(request, Get | GetMany | ScanPage) and request.level != LINEARIZABLE:
@@ -328,8 +333,10 @@ def _spill_threshold(request: Request, write_id: WriteId | None) -> int:
 
 
 def _reserve_s(node_error: VaultError | None) -> float:
-    """Return the least time that another attempt needs. A busy node delays its answer, and an attempt that timed out
-    meanwhile would turn a refused write into an undecided one.
+    """Return the seconds that must be left until the deadline for a retry to be made after `node_error`.
+
+    A busy node delays its refusal. If the retry timed out during that delay, a write that is known to have been refused
+    would get an unknown outcome.
     """
     return 2 * limits.THROTTLE_MS / 1000 if isinstance(node_error, Busy) else 0.0
 
@@ -340,8 +347,8 @@ def _sequence_count(request: WriteRequest) -> int:
 
 
 def _has_written(request: WriteRequest, answer: NodeReply) -> bool:
-    """Return whether a reply shows that the state machine has executed a command. In the reply to a batch, only the
-    result of a successful write is an int.
+    """Return whether a reply proves that the state machine has executed a write of the request. For a batch, this
+    requires at least one successful write, which is recognized by its result being an int.
     """
     results: Any = answer.result
     return type(request) is not Batch or any(isinstance(one, int) for one in results)
@@ -363,8 +370,8 @@ def _raise_if_retryable(answer: NodeReply) -> None:
 
 
 def _with_refusals_undecided(batch: Batch, answer: NodeReply, unknown: Unknown) -> NodeReply:
-    """Replace Forbidden by Undecided for the writes of a retried batch. The token may have had the right when an
-    earlier attempt arrived.
+    """Return the reply to a retried batch with each write's Forbidden error replaced by Undecided. The write may have
+    taken effect in an earlier attempt, before the token lost its permission.
     """
     results: Any = answer.result
     return answer._replace(

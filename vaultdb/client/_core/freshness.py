@@ -1,8 +1,9 @@
-"""Proofs of freshness, which the watches and mirrors of a client share. This module does no I/O.
+"""Lets the watches and mirrors (local copies of key ranges) of a client find out how up to date they are. This module
+does no I/O.
 
 A linearizable read of a missing key returns a revision that includes every write acknowledged before the read was sent.
-So a copy that has reached that revision is no older than the request, however late the reply arrives and whichever node
-sends it.
+That revision and the time of sending are called a proof. A copy that has reached the revision is no older than the
+request, however late the reply arrives and whichever node sends it.
 """
 
 from __future__ import annotations
@@ -19,11 +20,13 @@ _MISSING_KEY = f"vaultdb:none:{os.urandom(8).hex()}"
 
 
 class FreshnessProofs:
-    """The latest revisions that a client has read, each with the time at which it asked. Threads can share it."""
+    """The cluster revisions that a client has read recently, each with the time at which the read was sent. They show
+    how stale a local copy of the data can be. Threads can share an instance.
+    """
 
     def __init__(self, now_ns: Callable[[], int]) -> None:
         self.now_ns = now_ns
-        """The clock by which ages are measured."""
+        """The clock, in nanoseconds, that measures how stale a local copy of the data is."""
         self.asked_ns = 0
         """When the client last asked for the cluster's current revision. The reply may still be outstanding."""
         self.prefix = ""
@@ -44,8 +47,8 @@ class FreshnessProofs:
         self._proofs.append((asked_ns, revision))
 
     def fresh_ns(self, revision: int) -> int:
-        """Return a time such that the state at `revision` includes all writes that were acknowledged before it, or 0 if
-        no proof shows one.
+        """Return the latest time at which a copy of the data at `revision` is known to have been up to date, meaning
+        that it includes every write acknowledged before then. Return 0 if no such time is known.
         """
         for asked_ns, needed in reversed(self._proofs.copy()):  # another thread may add one
             if needed <= revision:

@@ -71,10 +71,11 @@ class HistoryCalls(Generic[V]):
         return self._calls.pages(span, limit, keys_only=keys_only, at=moment_parameter(moment, "at_revision", "at"))
 
     def values(self, keys: Iterable[str], moment: Moment) -> Steps[dict[str, V]]:
-        """Return the values of those keys that existed, all at one revision. This takes one request per key.
+        """Return the values that the keys had at `moment`, leaving out keys that did not exist. All values are from one
+        revision. This takes one request per key.
 
-        A node may resolve one time to different revisions for different keys, since it only guarantees the state of the
-        requested key. The latest of these revisions is correct for all keys.
+        If `moment` is a time, a node may resolve it to a different revision for each key, because it only guarantees
+        the state of the requested key. The latest of these revisions is correct for all keys.
         """
         states = {}
         for key in dict.fromkeys(keys_of(keys)):
@@ -88,8 +89,8 @@ class HistoryCalls(Generic[V]):
         return self._decoder.checked(found)
 
     def _state(self, key: str, moment: Moment) -> Steps[tuple[int, list[Any]]]:
-        """Return the revision that `moment` resolves to, and a list that has the key's value if the key existed
-        then.
+        """Return the revision that `moment` resolves to, and a list with the key's value at that revision. The list is
+        empty if the key did not exist then.
         """
         pages = self.pages(KeyRange.of_key(key), moment, 1, keys_only=False)
         rows = (yield from pages.next()).rows

@@ -108,8 +108,9 @@ class WriteOrder:
     def __init__(self, now_ns: Callable[[], int]) -> None:
         self.lock = threading.RLock()
         self.calling_threads: set[int] = set()
-        """The ids of the threads that are inside a call. Another call in such a thread comes from a signal handler or
-        finalizer. It gets no ticket, because the call that it would wait for cannot continue.
+        """The ids of the threads that are inside a client call. A second call in such a thread can only come from a
+        signal handler or finalizer. That call does not wait for earlier writes, because the interrupted call cannot
+        finish until it returns.
         """
         self._now_ns = now_ns
         self._tickets: dict[str | None, list[Ticket]] = {}
@@ -157,8 +158,8 @@ class WriteOrder:
             return is_next
 
     def _add_ranges(self, keys: Sequence[Any]) -> None:
-        """For each key that has no queue of writes yet, start one with the unfinished range deletions that cover the
-        key, so that the new write waits for them.
+        """Make a new write to `keys` wait for the unfinished range deletions that cover them. Each such deletion is
+        added to the write queue of every covered key that has no queue yet.
         """
         new_keys = [key for key in keys if key not in self._tickets]
         for ticket in self._tickets[RANGES]:

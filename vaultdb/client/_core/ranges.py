@@ -22,8 +22,8 @@ _PAGE_ATTEMPTS = 3
 CHECK_S = 1.0
 """The interval at which a watch asks for the cluster's revision."""
 _PATIENCE_S_MIN = 1.0
-"""A watch leaves a node that sends nothing for this long, or that is behind and makes no progress. The time doubles
-while no node does better, so that a watch also gets through on an overloaded cluster.
+"""The initial time after which a watch switches to another node, if its node sends nothing or is behind and makes no
+progress. The time doubles with each switch until a node delivers, so that a watch also works on an overloaded cluster.
 """
 _PATIENCE_S_MAX = 15.0
 """The longest that a watch waits for a silent or stuck node before it switches to another. Nodes of earlier releases
@@ -103,7 +103,7 @@ class ResumingWatcher:
     """
 
     def __init__(self, executor: RequestExecutor, watch: WatchRequest, timeout_s: float) -> None:
-        """`timeout_s` is how long to keep trying while no node serves."""
+        """Create a watcher. `timeout_s` is how long it keeps trying to connect while no node accepts the watch."""
         self._executor = executor
         self._proofs = executor.proofs
         self._generation = forks.generation
@@ -117,7 +117,9 @@ class ResumingWatcher:
         self._previous: int | None = None
         self._buffered: Sequence[RawEvent] = ()
         self._probe_from_ns = self._proofs.now_ns()
-        """The next request for the cluster's revision is due no earlier than one interval after this time."""
+        """The time from which the interval until this watch's next read of the cluster's revision is counted, unless
+        the client has sent such a read more recently.
+        """
         self._patience_s = _PATIENCE_S_MIN
         self._has_heartbeats = True
         """Whether the node has accepted the request for frequent progress events."""
@@ -125,9 +127,11 @@ class ResumingWatcher:
         self._heard_ns = 0
         """When data last arrived from the node."""
         self._target: int | None = None
-        """A revision that the cluster has reached and the watch has not, or None if none is known."""
+        """A revision that the cluster is known to have reached, but that this watch has not received yet. It is None if
+        the watch is not known to be behind.
+        """
         self._behind_ns = 0
-        """Since when the watch has been waiting for `_target` on this node."""
+        """The time at which the watch began to wait for its current node to deliver the revision `_target`."""
         self._advanced_ns = 0
         """When the watch last advanced, or received a part of a large event."""
         self.stream: EventStream | None = None
@@ -160,8 +164,9 @@ class ResumingWatcher:
         self._previous = None if watch.from_revision is None else watch.from_revision - 1
 
     def next(self) -> Steps[Sequence[RawEvent]]:
-        """Return the events that have arrived, including those that only report progress. If none arrives within
-        `take_s` or before the next probe, return an empty sequence. Raises Compacted, and the same errors as `open`.
+        """Return the events that have arrived, including those that only report progress. Return an empty sequence if
+        none arrives within `take_s`, or before it is time to read the cluster's revision again. Raises Compacted, and
+        the same errors as `open`.
         """
         if self._generation != forks.generation:  # the parent still reads from the same connection
             self._generation = forks.generation
@@ -277,8 +282,8 @@ class ResumingWatcher:
         return events
 
     def until_probe_s(self, interval_s: float) -> float:
-        """Return the time until the cluster's revision should be read again. A read by any watch of the client
-        counts.
+        """Return the seconds until the cluster's revision should be read again, which is `interval_s` after any watch
+        of this client last read it.
         """
         return interval_s - (self._proofs.now_ns() - max(self._proofs.asked_ns, self._probe_from_ns)) / NS_PER_S
 
@@ -305,8 +310,8 @@ class ResumingWatcher:
                 proofs.add(asked_ns, answer.revision)
 
     def _read_anywhere(self, request: Get) -> Steps[NodeReply]:
-        """Read from the watched node or, if that fails, from any. The watch leaves its node only if another one
-        answers, so that it survives an outage of the whole cluster, however long.
+        """Send a read to the node that serves the watch or, if that fails, to any node. The watch switches nodes only
+        if a different node answers, so it survives an outage of the whole cluster, however long.
         """
         executor, stream, node, started_ns = self._executor, self.stream, self._node, self._executor.now_ns()
         assert node is not None

@@ -32,7 +32,9 @@ _NEAR_MARGIN_NS = 500 * NS_PER_US
 """A node is near if its round trip takes at most _NEAR_FACTOR times as long as the shortest one, plus this margin."""
 _SLOW_NS = 100 * NS_PER_MS
 SLOW_READS_MAX = 3
-"""A node lags if this many consecutive reads of one key each take _SLOW_NS longer than the longest round trip."""
+"""A node is considered to lag if this many consecutive single-key reads are slow. A read is slow if it takes _SLOW_NS
+longer than the round trip to the most distant node.
+"""
 REPLICATION_NS = 100 * NS_PER_MS
 """How long after a write the followers may still lack it."""
 _ROUTED = (Get, GetMany, ScanPage)
@@ -46,9 +48,11 @@ class ReadRouter:
         self._shuffled = generator.sample(nodes.all, len(nodes.all))
         self._now_ns = now_ns
         self._round_trips_ns: dict[NodeEndpoint, int] = {}
-        """The distance to each node that is believed to work and to keep up."""
+        """The measured round-trip time to each node, leaving out nodes that have failed or are lagging."""
         self._near: Sequence[NodeEndpoint] = ()
-        """The near nodes. The first is the one that this client reads from."""
+        """The nodes whose round-trip time is close to the shortest one measured. The client reads from the first of
+        them.
+        """
         self._order: Sequence[NodeEndpoint] | None = None
         self._has_leases = False
         self._next_survey_ns = 0
@@ -57,9 +61,11 @@ class ReadRouter:
         self._replicated_ns = 0
 
     def order(self, request: Request, now_ns: int) -> Sequence[NodeEndpoint] | None:
-        """Return the nodes in order of preference for a request, or None if it should go where writes go.
+        """Return the nodes in order of preference for a request, or None to use the default order, which begins with
+        the leader.
 
-        Right after a write, a read at a weaker level prefers a near leader, which already has that write.
+        Right after a write, a read that is not linearizable goes to the leader if the leader is nearby, because the
+        followers may not have that write yet.
         """
         if self._order is None or not isinstance(request, _ROUTED):
             return None
@@ -77,7 +83,9 @@ class ReadRouter:
             yield SpawnStep(self._survey(candidates))
 
     def answered(self, node: NodeEndpoint, request: Request, started_ns: int) -> None:
-        """Record that a node has executed a request, and leave the node if it lags."""
+        """Record that a node has answered a request. After several slow reads in a row, the client stops preferring
+        that node.
+        """
         if self._order is None:
             return
         if type(request) is Get or (type(request) is GetMany and len(request.keys) == 1):
@@ -101,7 +109,9 @@ class ReadRouter:
         self._reorder({node: time_ns for node, time_ns in round_trips_ns.items() if node not in nodes})
 
     def _survey(self, nodes: Sequence[NodeEndpoint]) -> Steps[None]:
-        """Measure the distance to those of the nodes that can answer a linearizable read."""
+        """Measure the round-trip time to each of `nodes` that can answer a linearizable read, and update the order of
+        preference.
+        """
         round_trips_ns = {}
         for node in nodes:
             times_ns = []
@@ -117,7 +127,10 @@ class ReadRouter:
         self._reorder(round_trips_ns)
 
     def _reorder(self, round_trips_ns: dict[NodeEndpoint, int]) -> None:
-        """Put the near nodes first, beginning with the one in use, then the distant ones, and then all others."""
+        """Rebuild the order in which nodes are preferred for reads from their round-trip times. The nearest nodes come
+        first, beginning with the node in use if it is among them. The more distant nodes follow, and the unmeasured
+        nodes come last.
+        """
         self._round_trips_ns = round_trips_ns
         if not round_trips_ns or not self._has_leases:
             self._near, self._order = (), None

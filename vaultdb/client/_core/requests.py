@@ -68,8 +68,8 @@ class Get(NamedTuple):
 
 
 class GetMany(NamedTuple):
-    """Reads several keys independently. The reply has at least the first value, and as many more as fit. The read is
-    faster if `with_revisions` is false.
+    """A request that reads several keys independently. The reply has the value of the first key, and of as many
+    following keys as fit into it. The read is faster if `with_revisions` is false.
     """
 
     keys: Sequence[str]
@@ -293,8 +293,8 @@ class TxnReply(NamedTuple):
 
 
 Result = KeyState | int | bool
-"""The result of one operation: a KeyState for a get, the revision for a put, the sum for an increment, the number for
-an append or a Last, and for a delete whether the key existed.
+"""The result of one operation. A get returns a KeyState, a put the revision, and an increment the new value. An Append
+or Last returns the number of the newest entry under its prefix. A delete returns whether the key existed.
 """
 
 
@@ -416,8 +416,8 @@ def increment_of(key: object, by: SupportsIndex, min: SupportsIndex | None, max:
 
 
 def integer_of(what: str, given: SupportsIndex, least: int | None = None) -> int:
-    """Validate and return an integer, which may be a NumPy one. Raises BadRequest with a message that begins with
-    `what`.
+    """Validate and return an integer, which may have a NumPy type. Raises BadRequest, with a message that begins with
+    `what`, if it is not an integer or is below `least`.
     """
     try:
         number = index(given)
@@ -429,8 +429,8 @@ def integer_of(what: str, given: SupportsIndex, least: int | None = None) -> int
 
 
 def seconds_of(what: str, seconds: object, *, least: str = "above 0") -> float:
-    """Validate and return a number of seconds, which may be a NumPy one. `least` is "above 0" or "from 0 on". Raises
-    BadRequest.
+    """Validate and return a number of seconds, which may have a NumPy type. Zero is rejected if `least` is "above 0",
+    and accepted if it is "from 0 on". Raises BadRequest.
     """
     number = seconds if isinstance(seconds, int | float) else float(seconds) if isinstance(seconds, Real) else -1
     if 0 <= number < float("inf") and (number or least != "above 0"):

@@ -31,8 +31,9 @@ def preview(calls: ClientCalls[V], prefix: str, moment: Moment) -> Steps[RevertP
 
 
 def revert(calls: ClientCalls[Any], target: str | RevertPreview[Any], moment: Moment | None) -> Steps[int | None]:
-    """Make the changes that `target` lists if it is a RevertPreview, or else revert the prefix `target` to `moment`.
-    Return the revision, or None if nothing differs.
+    """Restore keys to an earlier state, and return the new revision, or None if no key had to change. `target` is
+    either a RevertPreview, which lists the changes to make, or a key prefix to restore to the revision or time
+    `moment`.
 
     The stored bytes are written back, so the codec plays no part.
     """

@@ -48,7 +48,9 @@ class SessionPool:
     """The write sessions of one client in one process. A forked child creates its own pool."""
 
     def __init__(self, client: str) -> None:
-        """`client` must be a globally unique id."""
+        """Create an empty pool. `client` is a globally unique id, from which the idempotency keys for opening sessions
+        are derived.
+        """
         self._client = client
         self._lock = threading.RLock()
         self._is_claiming = False
@@ -57,8 +59,9 @@ class SessionPool:
         self._private_count = itertools.count()
         self._released: deque[WriteId] = deque()
         self._abandoned: dict[str, dict[str | None, int]] = {}
-        """For each session, the keys of the writes that were abandoned with an unknown outcome. Each key maps to the
-        value of `lowest` that a later command must carry to make the nodes refuse that write.
+        """The writes that the client gave up on without learning their outcome, by session and then by key. The value
+        is the sequence number that follows the write. Nodes refuse the write once the session has executed a command
+        whose `WriteId.lowest` is at least that number.
         """
 
     def claim(self, count: int = 1) -> WriteId | str:
@@ -113,8 +116,11 @@ class SessionPool:
                 ends[key] = max(end, ends.get(key, 0))
 
     def needed_fence(self, request: WriteRequest, write_id: WriteId | None) -> tuple[str, int] | None:
-        """Check whether a write must be preceded by a fence, a command that makes the nodes refuse earlier, abandoned
-        writes to its keys. Return the session and the `lowest` for that fence, or None if no fence is needed.
+        """Check whether an earlier write to the keys of `request`, whose outcome is unknown, could still take effect
+        after it. If so, the client must first send a fence, a command that makes the nodes refuse the earlier write.
+
+        Return the session of the fence and the sequence number below which it must refuse writes, or None if no fence
+        is needed.
         """
         if not self._abandoned:
             return None

@@ -76,9 +76,9 @@ class SleepStep(NamedTuple):
 
 
 class WaitStep(NamedTuple):
-    """Pauses a write until the same client's earlier writes to its keys have ended, so that writes take effect in the
-    order in which they were made. It also ends after `timeout_s`. `wait` blocks, or in AsyncClient returns an
-    awaitable.
+    """An I/O operation that pauses a write until the same client's earlier writes to its keys have ended, or for at
+    most `timeout_s`. This keeps writes in the order of their calls. The function `wait` blocks in Client, and returns
+    an awaitable in AsyncClient.
     """
 
     wait: Callable[[float], Any]

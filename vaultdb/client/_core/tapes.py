@@ -55,8 +55,8 @@ class TapeReader:
         return self._watcher is not None and self._pages is None
 
     def receive(self, wait_s: float) -> Steps[None]:
-        """Start reading, fetch the next page of the scan, or wait at most `wait_s` for the watch, whichever is next.
-        Any entries received are added to `entries`.
+        """Do the next piece of work, and add any received entries to `entries`. The first call starts reading. Later
+        calls fetch one page of the stored entries each and, once all are fetched, wait up to `wait_s` for new entries.
         """
         try:
             if self._watcher is None:

@@ -31,7 +31,9 @@ from vaultdb.net.tokens import NO_TOKEN, TokenSource
 from vaultdb.runtime import clock
 
 NATIVE_CONNECTIONS_MAX = 4
-"""The maximum number of connections to one Redis protocol ("native") port in each pool (see `pool_of`)."""
+"""The maximum number of connections to one node's Redis protocol port. The limit applies separately to writes, stale
+reads and other reads, which do not share connections.
+"""
 HTTP_CALLS_MAX = 256
 """The maximum number of concurrent calls over HTTP, each on its own connection. Further calls wait."""
 _UNREAD_BYTES_MAX = 1 << 20
@@ -55,8 +57,8 @@ class AsyncConnection(asyncio.Protocol):
         self._is_draining = False
         """True once the connection accepts no new calls."""
         self._is_streaming = False
-        """True during the initial handshake and in a watch. Incoming data then only wakes the task in `wait_for_data`.
-        Otherwise, each complete reply is handed to the oldest waiting call.
+        """Whether the connection is in its initial handshake or carries a watch. If so, incoming data only wakes the
+        task in `wait_for_data`. Otherwise, each complete reply is handed to the oldest waiting call.
         """
         self._reader: asyncio.Future[None] | None = None
         self._unread_bytes = 0

@@ -93,9 +93,10 @@ def encode_request(request: Request, write_id: WriteId | None, host: str, token:
 
 
 def _wire_form(request: Request) -> Request:
-    """Return the equivalent request that HTTP has a route for.
+    """Convert a request to an equivalent one for which the HTTP API has a route.
 
-    Some read levels allow only one key per request. A GetMany then reads just its first key.
+    At the levels `stale` and `bounded`, HTTP can read only one key per request, so a GetMany is reduced to its first
+    key.
     """
     if type(request) is GetMany and (len(request.keys) == 1 or request.level.read not in _BATCH_LEVELS):
         request = Get(request.keys[0], request.level)
@@ -282,7 +283,9 @@ def _member_list(document: Document) -> MemberList:
 
 
 def _original_result(request: Request, result: Any) -> object:
-    """Convert the result of the request that `_wire_form` substituted into the result of the original request."""
+    """Convert `result` to the type that the caller of `request` expects. This is needed when the request had no HTTP
+    route of its own, so that an equivalent request was sent instead.
+    """
     if isinstance(result, PageRows):
         result = KeyState(*result.rows[0][1:]) if result.rows else KeyState(None, 0)
     if type(request) is GetMany:

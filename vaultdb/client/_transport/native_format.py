@@ -101,8 +101,8 @@ def _watch(request: WatchRequest) -> Words:
 
 
 def _operation(one: Operation) -> Words:
-    """Return the words of an operation in a transaction or batch. With the prefix `VAULT.`, they are also a standalone
-    command.
+    """Return the Redis protocol arguments that encode one operation of a transaction or batch. Prefixing the first
+    argument with `VAULT.` turns them into a standalone command.
     """
     if type(one) is Put:
         key, value, ttl_ms, lease, if_revision = one

@@ -41,7 +41,9 @@ class HttpWire:
         self._host = port.node.name
         self._login = login
         self._name = client_name()
-        """The client's name, until it has been sent. A node takes it from the first request of a connection."""
+        """The client's name, or "" once it has been sent. A node reads the name only from the first request on a
+        connection.
+        """
         self._events = http_format.SseParser()
         self.begin()
 
@@ -157,7 +159,9 @@ class PlainHttpWire(HttpWire):
             raise BadResponse(f"the answer is longer than {self._bytes_max} bytes")
 
     def response_at_close(self) -> http_format.RawResponse | None:
-        """Return the response if closing the connection completes it, because it declares no length. Otherwise None."""
+        """Handle the server closing the connection. Return the response if its headers declared no length, so that the
+        close marks its end. Otherwise return None, because the response is incomplete.
+        """
         has_length = b"content-length" in self._headers or b"transfer-encoding" in self._headers
         return self._response() if self._has_headers and not has_length else None
 
