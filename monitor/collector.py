@@ -163,8 +163,8 @@ class Collector:
         self.nodes = [TrackedNode(address) for address in config.nodes]
         self.version = 0
         self.nodes_version = 0
-        """The value of `version` when the list of nodes last changed. A client with an older version needs a full
-        report, because the charts have one column per node.
+        """The value of the update counter `version` when the list of nodes last changed. A browser that was last
+        updated before then needs a full report, because the chart data has one column per node.
         """
         self.leader: LeaderInfo | None = None
         self.leaderless_since_ns: int | None = None

@@ -73,8 +73,8 @@ ALERTS_GATHER_ENDS_MS = 2_000
 problems.
 """
 ALERTS_TOGETHER_MS = 6_000
-"""The age that the newest problem in an alert must reach before the alert is sent. One failure can cause several
-problems that are reported with different delays, and they should share one message.
+"""An alert is delayed until the newest problem in it has lasted this long. One failure can cause several problems that
+are detected at different times, and they should share one message.
 """
 ALERTS_QUEUED_MAX = 100
 """The most messages that are queued for one receiver. When the queue is full, the oldest is dropped."""

@@ -342,8 +342,8 @@ def _machine_checks(config: Config, here: Sequence[NodeObservation]) -> Iterator
 
 
 def _clocks(others: Sequence[ProbedNode], observer: Observer) -> DoctorCheck:
-    """Return the result of the clock check for the case that the health rules found no difference between clocks. The
-    result is a warning if the cluster has other machines, but none of their nodes answered.
+    """Return the result to show for the clock check when no difference between clocks was found. It is a warning if the
+    cluster has nodes on other machines and none of them answered, because the clocks could not be compared.
     """
     answering = [view.node for view in others if view.answer is not None]
     if answering or not others:

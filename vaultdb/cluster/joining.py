@@ -207,8 +207,8 @@ def _choose_address(
     config: Config, name: str, wanted: Mapping[str, Any], document: Document, existing: Mapping[str, Any] | None
 ) -> NodeAddress:
     """Return the new node's address. Fields that the operator did not set in `wanted` are taken from `existing`, the
-    address that is already known for this name. If there is none, the default host and the next free id and ports are
-    used.
+    address that is already known for this name. If `existing` is None, they default to DEFAULT_HOST and the next free
+    id and ports.
     """
     defaults = existing
     if defaults is None:

@@ -45,7 +45,9 @@ class ProbedNode:
     failure: str | None = None
     """The error with which the node exited, according to the status file that it left behind."""
     processes: list[dict[str, Any]] = field(default_factory=list)
-    """The node's processes, from the supervisor's status file or else from `error`."""
+    """The node's processes, as listed in the supervisor's status file. If that lists none, they are taken from the
+    node's error response to /status.
+    """
     exited_with_damage: bool = False
     """True if `failure` was caused by damaged data."""
     error: NoAnswer | None = None

@@ -60,8 +60,9 @@ class Finding:
     """Whether to show how long the problem has lasted. False if `what` contains a time itself, or is a prediction."""
 
     topic: str = ""
-    """A name shared by several codes that describe the same problem. A change between these codes, such as from "down"
-    to "not answering", does not count as a recovery. If the name is empty, `code` takes its place.
+    """An identifier that problems with different codes share if they are forms of the same problem, such as "down" and
+    "not answering". A change from one form to another then does not count as a recovery. If this field is empty, `code`
+    identifies the problem.
     """
     witnesses: tuple[str, ...] = ()
     """The names of the nodes, besides `node`, that must answer before the problem can count as resolved."""

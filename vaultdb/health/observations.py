@@ -146,10 +146,11 @@ class ClusterObservation:
         return max(claims + named_leaders, default=None, key=lambda one: (one.term, one in claims))
 
     def _may_lead(self, leader_id: int, reporter: NodeStatus) -> bool:
-        """Return whether to believe the status `reporter`, which names the node `leader_id` as the leader.
+        """Return whether to believe a node's claim that the node `leader_id` is the leader. `reporter` is the status of
+        the node that makes the claim.
 
-        If the named node answered, its own status decides. Otherwise the claim is believed unless the reporting node
-        has lost its connection to the named node.
+        If the supposed leader answered, its own status decides. Otherwise the claim is believed unless the reporting
+        node has lost its connection to the supposed leader.
         """
         if leader_id in self.statuses:
             return self.statuses[leader_id].leads

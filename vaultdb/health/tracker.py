@@ -32,8 +32,8 @@ _SELF_REPORTED = {
     machines.CLOCK_OFF,
     machines.CERTIFICATE,
 }
-"""The codes of the problems that a node reports in its own status, and that continue to be shown while that node does
-not answer. The node's other problems stay unresolved during that time, but are not shown.
+"""The codes of the problems that are still shown while the affected node does not answer. The node reported them in its
+own status, and they probably persist. Its other problems are hidden during that time, but do not count as resolved.
 """
 _MEMBER_STATES = (
     {members.DOWN, members.SILENT, members.UNREACHED},

@@ -71,9 +71,9 @@ class Rebuild:
     def __init__(
         self, config: Config, name: str, cluster: RebuildTarget, notify: Notify, check: RemovalCheck | None = None
     ) -> None:
-        """`name` is the node to rebuild. `check` raises Unavailable if the node must not be removed from the cluster.
-        The default check does so if the other voters would have no quorum, or if the node is the leader and the rebuild
-        is not forced.
+        """Prepare to rebuild the node `name`. `check` raises Unavailable if the node must not be removed from the
+        cluster. By default, removal is refused if the other voters would have no quorum, or if the node is the leader
+        and the rebuild is not forced.
         """
         self._config = config
         self._name = name

@@ -209,7 +209,9 @@ class StorageProcess:
         self._subscribe_due = False
         self._report_due = False
         self._reported_index = self._reported_due_ms = 0
-        """The applied index and the next expiry time in the last report to consensus."""
+        """The applied index, and the time of the next expiry of a key, lease or session, as they were last reported to
+        the consensus process.
+        """
         self._unreported_bytes = 0
         self._next_report_ns = 0
         self._next_resubscribe_ns = 0

@@ -31,7 +31,9 @@ class RebuildScheduler:
         self._rejoin = rejoin
         self._log = logs.logger("supervisor")
         self._is_replaced = False
-        """Whether the data has been replaced, and the node has not finished rejoining since."""
+        """True from the moment the node's damaged data has been moved aside until the node has caught up with the
+        cluster again.
+        """
         self._last_message: str | None = None
 
     def resume(self, now_ns: int) -> None:

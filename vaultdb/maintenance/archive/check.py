@@ -56,7 +56,9 @@ def restored_hash(config: Config, timeline: Timeline, index: int, scratch: Path,
 
 
 def state_hash(timeline: Timeline, index: int, settings: StorageSettings, scratch: Path) -> str:
-    """Like `restored_hash`, in this process."""
+    """Restore the archived history `timeline` up to the log index `index` in the directory `scratch`, and return the
+    hash of the resulting state. The work is done in the calling process.
+    """
     with replay.replayed(timeline, Until(index=index), settings, scratch, _no_display) as (restored, _):
         digest = StateDigest(restored.engine)
         with contextlib.closing(digest):

@@ -23,7 +23,9 @@ class LogShipper:
     """Uploads one segment at a time. Other threads may read its attributes."""
 
     def __init__(self, source: ClusterSource, timeline: TimelineWriter, renew: Callable[[], object]) -> None:
-        """`renew` renews the archiver's lease."""
+        """Create a shipper that copies log entries from the cluster `source` to the archive `timeline`. Calling `renew`
+        renews the lease that makes this archiver the active one.
+        """
         self._source = source
         self._timeline = timeline
         self._renew = renew
@@ -37,7 +39,9 @@ class LogShipper:
         can be restored without a new base backup.
         """
         self.is_interrupted = False
-        """Set this after a failure. The cluster may have been down, and have come back with older disks."""
+        """Set by the caller after a failure, so that the next upload first checks that the cluster's log still
+        continues the archived log. The cluster may have been restarted from older disks meanwhile.
+        """
         self._last: Segment | None = None
 
     def ship(self) -> bool:

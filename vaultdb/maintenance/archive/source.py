@@ -32,7 +32,9 @@ _DIGEST_TIMEOUT_S = 630.0
 class LogPage(NamedTuple):
     entries: list[bytes]
     head: Position
-    """The cluster's position, which covers every write that was acknowledged before its time."""
+    """The cluster's current log index and revision, with a timestamp. The log up to that index contains every write
+    that was acknowledged before the timestamp.
+    """
     timeline: str | None
     cluster_id: str
 
@@ -61,9 +63,10 @@ class ClusterSource:
         self._clients: dict[tuple[Address, float], NodeHttpClient] = {}
 
     def claim(self, owner: str, new_timeline: str, abandon: str | None) -> tuple[str | None, str | None]:
-        """Take or renew the lease, and return its holder and, if that is `owner`, the cluster's timeline.
+        """Take or renew the lease that makes `owner` the active archiver. Return the holder of the lease, and the name
+        of the timeline (archived history) to write to. The name is None if another archiver holds the lease.
 
-        The timeline becomes `new_timeline` if the cluster has none, or has the one named `abandon`.
+        The cluster switches to `new_timeline` if it has no timeline yet, or if its timeline is named `abandon`.
         """
         query = {"owner": owner, "timeline": new_timeline} | ({"abandon": abandon} if abandon else {})
         found = json.loads(self._request("PUT", f"/cluster/archiver?{urlencode(query)}").body)

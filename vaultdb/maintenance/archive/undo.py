@@ -59,8 +59,10 @@ class ArchivedKeys:
     """The keys of a prefix at one revision."""
 
     def __init__(self, engine: Engine, prefix: str, purges: list[_Purges], cluster: Cluster | None) -> None:
-        """`purges` holds the purges recorded in the archive. If those may be incomplete, `cluster` is the running
-        cluster, which is then asked about each key. Otherwise `cluster` is None.
+        """Read the keys with `prefix` from the restored database `engine`.
+
+        `purges` holds the archive's records of purges, which are requests to erase a key's old values. If those records
+        may be incomplete, pass the running cluster as `cluster`, and it is asked about each key. Otherwise pass None.
         """
         self.revision = engine.position().revision
         self._engine, self._prefix, self._purges, self._cluster = engine, prefix, purges, cluster
@@ -134,8 +136,9 @@ class _Purges:
 
 
 def _timelines_from(timeline: Timeline) -> list[Timeline]:
-    """Return `timeline` and those that end later, in the order of their ends. A cluster that was restored from it may
-    have purged keys. Of the timelines that are a single backup, only the last is needed.
+    """Return `timeline` (an archived cluster history), followed by the timelines that end later, sorted by their end
+    times. The later timelines matter because a cluster that was restored from `timeline` may have purged keys. A
+    timeline that consists of a single backup is left out unless it ends last.
     """
     others = [one for one in replay.restorable_timelines(timeline.store) if one.name != timeline.name]
     ends = {one: replay.end_of(one) for one in (timeline, *others)} if others else {}

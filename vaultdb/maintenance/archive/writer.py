@@ -51,7 +51,9 @@ class TimelineWriter(Timeline):
         return base
 
     def add_segment(self, payloads: Sequence[bytes], end: Position) -> None:
-        """Upload consecutive log entries, of which the last has the index `end.index`. `Segment` explains `end`."""
+        """Upload consecutive log entries as one object. `end` has the index of the last entry, and a revision and time
+        up to which the archived log is then complete.
+        """
         assert 0 < len(payloads) <= fmt.SEGMENT_ENTRIES_MAX
         self._create(fmt.LOG, fmt.segment_name(Segment(end.index - len(payloads) + 1, end)), msgpack.packb(payloads))
 

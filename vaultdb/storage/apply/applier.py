@@ -60,8 +60,8 @@ class Applier:
         self._read_bytes = 0
         self._backlog: deque[tuple[int, bytes]] = deque()
         self.is_at_hash_point = False
-        """Whether the state is due to be hashed, because the last entry moved the replicated clock into a new hour. The
-        batch ends with that entry, so that every node hashes the same state.
+        """Whether the state is due to be hashed, because the timestamp of the last log entry is the first in a new
+        hour. The batch ends with that entry, so that every node hashes the same state.
         """
         self.latencies = Histogram()
         """The latency of the commands that this node proposed, from the start of their batch until the batch was

@@ -36,7 +36,9 @@ class DecodedEntry(NamedTuple):
     stamp_ms: int
     proposals: list[DecodedProposal]
     behind_ms: int | None = None
-    """How far the replicated clock is behind the wall clock, or None if the entry does not say."""
+    """How far the cluster's clock, by which keys expire, is behind the wall clock. None if the entry does not record
+    that.
+    """
 
 
 def decode_entry(index: int, payload: bytes) -> DecodedEntry:

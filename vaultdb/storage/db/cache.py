@@ -50,13 +50,15 @@ class ValueCache:
         self._reader = CacheReader(self._memory)
         self._state = AppliedPosition()
         self._next = self._segment_end = 0
-        """The positions at which the next record starts, and at which the current segment ends."""
+        """The positions in the cache's ring buffer at which the next record starts, and at which the current segment of
+        the buffer ends.
+        """
         self._segment = 0
         self._records = [0] * SEGMENTS
         """The number of value records in each segment."""
         self._used_bytes = 0
-        """The total size of the segments that writing has entered so far. A segment is counted again each time it is
-        reused.
+        """The total size of the ring buffer's segments that have been written to so far. A segment is counted again
+        each time it is reused.
         """
         self.hits = 0
         self.misses = 0
@@ -162,7 +164,7 @@ class ValueCache:
         self._state = state
 
     def _begin_segment(self) -> None:
-        """Evict the records of the next segment, and continue there."""
+        """Move on to the next segment of the cache's ring buffer, and evict the records that it holds."""
         reader = self._reader
         start = self._segment_end
         if start % reader.lap_bytes == 0:

@@ -237,7 +237,7 @@ class Engine:
             self._retention.commit(retention_update)
 
     def finish_purge(self, purge: PurgeRequest) -> None:
-        """Remove a finished purge from the pending ones."""
+        """Remove a finished purge (a request to erase a key's old values) from the list of pending purges."""
         purges = tuple(one for one in self.purges if one != purge)
         self.amend({PURGES_KEY: pack(purges) if purges else None})
         self.purges = purges
@@ -284,7 +284,9 @@ class Engine:
         return self._view(BOOKKEEPING)
 
     def view_with_history(self) -> DatabaseView:
-        """Return a read-only snapshot of the current data and its history, without the index by revision."""
+        """Return a read-only snapshot of the current data and its history. The snapshot omits the index that orders
+        past changes by revision.
+        """
         return self._view(TIME_SAMPLES_END)
 
     def scan(self) -> ViewCursor:

@@ -1,8 +1,8 @@
 """Stores the events of the latest revisions without gaps, so that an interrupted watch can resume.
 
-Consecutive events are packed into one RocksDB record, a "row". Each write of the state machine brings the events since
-the previous write. They go into the same batch as the data, and so does the removal of the oldest rows that exceed a
-limit. After a crash, the history therefore ends exactly where the state does. Anything else that moves the revision,
+Consecutive events are packed into one RocksDB record. Each write of the state machine supplies the events since the
+previous write. They go into the same batch as the data, and so does the removal of the oldest records that exceed a
+limit. After a crash, the history therefore ends exactly where the state does. Anything else that changes the revision,
 such as a restore, clears the history.
 """
 
@@ -227,7 +227,9 @@ def _erase_value(flat: Sequence[Any], key: bytes) -> list[Any]:
 
 
 def _drop_erased(flat: Sequence[Any]) -> list[Any]:
-    """Return [key, value, ...] without erased values. Watchers do not need them, because a later change follows."""
+    """Return an event's list [key, value, ...] without the pairs whose values were purged. Watchers do not need those
+    pairs, because a later change of the same key follows.
+    """
     pairs = zip(flat[::2], flat[1::2], strict=True)
     return [part for key, value in pairs if value is not ERASED for part in (key, value)]
 

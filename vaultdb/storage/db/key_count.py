@@ -28,7 +28,9 @@ NAME_BYTES_MAX = 256
 
 class KeyCount:
     def __init__(self, *, is_complete: bool) -> None:
-        """Pass True for `is_complete` if the database is empty."""
+        """Create a count of zero keys. Pass True for `is_complete` if the database is empty, so that no existing keys
+        remain to be counted.
+        """
         self.is_complete = is_complete
         """Whether all keys have been counted."""
         self.wanted_until_ns = 0

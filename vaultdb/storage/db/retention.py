@@ -1,10 +1,10 @@
 """Stores the changes of the keys that retention rules cover (kv/retention.py), indexed by key.
 
-They can outlive the event history. Each change is one row, written in the same batch as the data. So a row is never
-ahead of the state, and an entry that is applied again after a crash writes the same rows. revision_index.py orders the
-same changes by revision.
+These changes can outlive the event history. Each is one RocksDB record, written in the same batch as the data. A record
+is therefore never ahead of the state, and a log entry that is applied again after a crash writes the same records.
+revision_index.py orders the same changes by revision.
 
-history/retention_worker.py copies the values that predate a rule, and removes the rows that a rule no longer keeps.
+history/retention_worker.py copies the values that predate a rule, and removes the changes that a rule no longer keeps.
 """
 
 from __future__ import annotations
@@ -52,7 +52,9 @@ next retained change (layout.py).
 ROW_WEIGHT = 128
 """The fixed cost of reading or writing one RocksDB record, expressed as a number of bytes to add to its size."""
 TIME_SAMPLE_INTERVAL_MS = 1_000
-"""The time of a revision is stored, as a "time sample", if it is at least this much later than the last stored time."""
+"""The minimum interval between two revisions whose times are stored for history queries. The times of the revisions in
+between are not stored.
+"""
 
 
 class _Database(Protocol):
@@ -113,7 +115,9 @@ class RetentionStore:
     """Writes the retained changes, and tracks the rules and the size of what they retain."""
 
     def __init__(self, db: _Database, rules: bytes | None) -> None:
-        """`rules` is the value stored under RETENTION_KEY, if there is one."""
+        """Load the retention state from `db`. `rules` is the encoded list of retention rules, or None if none is
+        stored.
+        """
         self._db = db
         self._pack = packer()
         extent, complete, indexed = db.rows((RETAINED_EXTENT_KEY, COMPLETE_KEY, INDEXED_KEY))
@@ -178,7 +182,9 @@ class RetentionStore:
     def _add_changes(
         self, rows: dict[bytes, bytes | None], events: Sequence[Event], prefixes: tuple[bytes, ...]
     ) -> dict[bytes, bytes]:
-        """Store the changes of the keys with these `prefixes` in `rows`, and return their rows for the index."""
+        """Add to `rows` a RocksDB record for each change in `events` whose key starts with one of `prefixes`. Return
+        the records that index those changes by revision.
+        """
         index_rows: dict[bytes, bytes] = {}
         pack_change, index_row = self._pack, self.index.new_row
         for event in events:
@@ -328,11 +334,12 @@ def _prefixes(rules: RetentionState) -> tuple[bytes, ...]:
 
 
 def _normalised(complete: dict[bytes, int | None], prefixes: Collection[bytes]) -> dict[bytes, int | None]:
-    """Return `complete`, which maps prefixes to the revisions at which their history starts, without the entries that
-    are no longer needed.
+    """Return a copy of `complete` without the entries that are no longer needed. `complete` maps each key prefix to the
+    revision at which its retained history starts.
 
-    `prefixes` are those of the active rules. Any other prefix is kept only if an active rule covers its keys, and their
-    history starts at a different revision than that of the enclosing prefix.
+    `prefixes` lists the prefixes of the active retention rules, whose entries are always kept. The entry of a removed
+    rule is kept only if an active rule still covers its keys, and their history starts at a different revision than the
+    history of the enclosing prefix.
     """
     found = {prefix: complete[prefix] for prefix in prefixes}
     for prefix in sorted(complete.keys() - found.keys()):

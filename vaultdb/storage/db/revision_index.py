@@ -1,12 +1,13 @@
-"""An index of the retained changes (retention.py) by revision, so that a range's changes can be read in order.
+"""An index of the changes that retention rules keep (retention.py), so that the changes of a key range can be read in
+the order of their revisions.
 
-Each retained row has one index row, which is written and deleted in the same batch. The index has a section for each
-rule, so that a quiet prefix is not read together with a busy one. A key is indexed in the section with its longest
-prefix at that time, and is not moved when the rules change. Readers therefore merge all sections that overlap their
-range.
+Each change has one index record, which is written and deleted in the same batch as the change. The index has a section
+for each rule, so that a quiet prefix is not read together with a busy prefix. A change is indexed in the section of the
+longest prefix that matches its key, and is not moved when the rules change. Readers therefore merge all sections that
+overlap their range.
 
-Release 0.2.0 ignores the index, and changes retained rows without it. So each batch also records the state that the
-index belongs to. If that is not the state of the database when it is opened, the index is built again.
+Release 0.2.0 adds and removes changes without updating the index. Each batch therefore also records which state of the
+database the index describes. If the database is in another state when it is opened, the index is built again.
 """
 
 from __future__ import annotations
@@ -146,10 +147,11 @@ class RevisionIndex:
     # Reading.
 
     def entries(self, start: bytes, end: bytes, after: int, until: int) -> Iterator[tuple[int, bytes]]:
-        """Yield (revision, key) for the retained changes in (after, until], in that order.
+        """Yield (revision, key) for the retained changes with revisions in (after, until], sorted by revision and key.
 
-        These are all changes of the keys in [start, end), but also those of other keys in the same sections, so that
-        the caller can limit its work. A change may have been removed by the time that it is yielded.
+        The result has all changes of the keys in [start, end). It also has the changes of other keys that were read
+        along with them, so that the caller can count that work and limit it. A change may have been removed by the time
+        that it is yielded.
         """
         merged = heapq.merge(*(self._read(section, after, until) for section in self._overlapping(start, end)))
         for entry, _ in groupby(merged):

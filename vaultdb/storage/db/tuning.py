@@ -41,8 +41,9 @@ _TABLE_BYTES = 64 * limits.MIB
 MERGE_BYTES = 11 * _TABLE_BYTES
 """The size of a compaction below the first two levels: one table, and about ten that it overlaps in the next level."""
 MANUAL_MERGE_BYTES = 2 * 25 * _TABLE_BYTES
-"""The size of a requested compaction below the first two levels, which is larger if the upper level is sparse. RocksDB
-adds input files until they total 25 tables, and lets one file overlap as many again in the next level.
+"""The most bytes that a manually requested compaction merges at once, below RocksDB's first two levels. RocksDB adds
+input files until their size equals that of 25 table files, and one input file may overlap another 25 in the next level.
+The limit is approached when the upper level is sparse.
 """
 _DELETIONS_MAX = 24_576
 _DELETIONS_WINDOW = 32_768

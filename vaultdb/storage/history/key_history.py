@@ -93,8 +93,11 @@ class KeyHistory:
         return since if revision < since and type(state) is not int else state
 
     def state_if_retained(self, key: bytes, revision: int, unknown: int) -> KeyState:
-        """Return the state of `key` at `revision`, or the argument `unknown` if no retention rule covered the key then.
-        True is appended to the state if the value had a TTL or lease.
+        """Return the state of `key` at `revision`: [value, revision of that value], or None if the key did not exist.
+        The list has True as a third item if the value had a TTL or lease.
+
+        If no retention rule covered the key at `revision`, return the argument `unknown`. If the state was pruned or
+        purged, return the next revision at which it is known.
         """
         since = self.complete_since(key, key + b"\x00")
         return unknown if since is None or revision < since else self.mark_if_bound(key, self._find(key, revision))

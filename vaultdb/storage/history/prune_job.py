@@ -28,8 +28,8 @@ from vaultdb.storage.db.layout import (
 from vaultdb.storage.db.retention import RetainedExtent, is_deletion
 
 _Range = tuple[bytes, bytes, PrefixRule | None, int]
-"""A range of RocksDB keys to prune: (low, high, rule, cutoff). States from before the revision `cutoff` are not
-retained. If `rule` is None, the whole range is removed.
+"""A range of RocksDB keys to prune, as (low, high, rule, cutoff). `rule` is the retention rule for the range, or None
+if everything in it is to be removed. `cutoff` is the oldest revision that must remain readable.
 """
 
 
@@ -41,8 +41,8 @@ class PruneJob:
     def __init__(self, engine: Engine, slice_rows: int, slice_bytes: int, first: bytes = b"") -> None:
         """Prepare a pass that reads at most `slice_rows` records and `slice_bytes` bytes at a time.
 
-        It starts at the RocksDB key `first`, the `resume_key` of an earlier pass, and wraps around to the keys before
-        it.
+        The pass starts at the RocksDB key `first`, where an earlier pass was interrupted. After the last key, it wraps
+        around to the keys before `first`.
         """
         self._engine = engine
         self._slice = slice_rows, slice_bytes
@@ -93,11 +93,11 @@ class PruneJob:
         """Do nothing: the job holds no resources."""
 
     def _note_progress(self, last_row: bytes | None) -> None:
-        """Update `resume_key`. `last_row` is the last RocksDB key that was just read, or None if the current range has
-        ended.
+        """Update `resume_key`, the position from which a new job continues if this job is abandoned. `last_row` is the
+        last RocksDB key that was read, or None if the current range has ended.
 
-        A job that resumes starts over with the data key that `last_row` belongs to. If this job also started with that
-        data key, the next job skips it, so that one long history cannot hold up all other keys.
+        The new job normally starts over with the client key whose changes were being read. If this job started with
+        that same key, the new job skips it, so that one key with a long history cannot hold up all others.
         """
         if self._high > RETAINED_END:  # the time samples
             self.resume_key = self.resume_key if last_row else b""

@@ -1,9 +1,9 @@
-"""Executes the oldest pending purge (db/purge.py), a limited number of rows at a time: first in the event history, then
-in the changes that retention rules keep.
+"""Executes the oldest pending purge (db/purge.py), which erases the old values of a key. It works on a limited number
+of RocksDB records at a time: first in the event history, then in the changes that retention rules keep.
 
 Erasing is idempotent, so a purge that a restart interrupts simply starts again.
 
-Among the retained changes, each run of erased values is replaced by one UNKNOWN row at the revision where the run
+Among the retained changes, each run of erased values is replaced by one UNKNOWN record at the revision where the run
 began. Deletions stay, so the times at which the key did not exist remain readable.
 """
 

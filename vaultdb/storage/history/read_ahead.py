@@ -60,7 +60,9 @@ class ReadAhead:
         self, view: DatabaseView, query: HistoryQuery, until: int, oldest: int, read_current: ReadCurrent,
         page: PageSearch,
     ) -> HistorySearch:  # fmt: skip
-        """Return the search for a KEYS or DIFFERENCES query."""
+        """Return the search for one page of a query that lists the keys at an earlier revision, or the differences
+        between two revisions. The search reuses the changes that were found for an earlier page, if there are any.
+        """
         is_diff = query.kind == ipc.DIFFERENCES
         identity = (query.end, query.revision, until if is_diff else None, read_current(limits.PURGE_KEY))
         for scan in self._scans:
@@ -80,8 +82,10 @@ class ReadAhead:
 
 
 class _ScanPage:
-    """The search for one page of a scan. If `ahead` is given, that search runs first, and finds the changed keys for
-    many pages. The scan is removed from `scans` once its pages have passed all those keys.
+    """The search for one page of a paginated history query.
+
+    `ahead`, if given, is a search that runs first and finds the changed keys for many pages. They are cached in `scan`,
+    which is removed from the list `scans` when no further page can use them.
     """
 
     def __init__(self, scans: list[_Scan], scan: _Scan, ahead: DiffSearch | None, page: PageSearch) -> None:

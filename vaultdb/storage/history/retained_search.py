@@ -52,8 +52,8 @@ class RetainedVersionsSearch:
         self.complete_from = before + 1 if changes and is_truncated else 0
         """The revision of the oldest listed change if the change before it was removed or erased, or else 0."""
         self.unknown_until = before if is_truncated else -1
-        """The revision up to which the key's changes are no longer retained, or -1 if the list ends for another
-        reason.
+        """The revision up to which the key's changes have been pruned or purged, if that is what ends the result.
+        Otherwise -1.
         """
 
     def advance(self) -> bool:
@@ -64,7 +64,9 @@ class RetainedRangeSearch:
     """Lists the retained keys that existed at a revision, or those that differ between it and `until`."""
 
     def __init__(self, retained: KeyHistory, query: HistoryQuery, until: int | None, read_current: ReadCurrent) -> None:
-        """With `until` None, the search lists keys. Otherwise it lists differences."""
+        """Prepare the search. If `until` is None, it lists the keys that existed at `query.revision`. Otherwise it
+        lists the keys that differ between that revision and the revision `until`.
+        """
         self.result = SearchResult()
         self._retained = retained
         self._query = query
@@ -98,8 +100,8 @@ class RetainedRangeSearch:
 
     @staticmethod
     def _key_row(key: bytes, state: KeyState) -> list[Any] | int | None:
-        """Return the result row [key, value, revision] if the key existed. Otherwise return `state`, which is None if
-        the key did not exist, and a revision if its state is unknown.
+        """Return the result item [key, value, revision] if `state` holds a value. Otherwise return `state` unchanged:
+        None if the key did not exist, or a revision number if the key's state is unknown before that revision.
         """
         return [key, *state] if type(state) is list else state
 

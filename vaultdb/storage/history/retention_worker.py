@@ -1,14 +1,15 @@
 """Schedules the background jobs for retention rules (db/retention.py) and purges (purge_job.py).
 
-A new rule needs the current values of its keys, which are their states before their first retained change. These are
-copied from a view that was opened after the rule took effect. Once all are copied, the rule is complete from the
-revision of that view. After a restart, the copy starts again with a new view. Changes that rules no longer keep are
-removed in passes (prune_job.py). If an earlier release has run on the data, the index by revision is built again first.
+A new rule needs the current values of its keys, which are their states before their first retained change. These values
+are copied from a snapshot of the database that was taken after the rule took effect. Once all are copied, the rule's
+history is complete from the revision of that snapshot. After a restart, the copy starts again with a new snapshot.
+Changes that rules no longer keep are removed in pruning passes (prune_job.py). If an earlier release has run on the
+data, the index by revision is built again first.
 
-Jobs run in slices of a few milliseconds, and those that no query waits for take at most a twentieth of the time. That
-alone would let fast writers fill the disk. So after each write, a pass also reads _READ_FACTOR times as much as the
-write has added. The pass then ends before the rows have grown by a third, and they never take much more than twice the
-space of what the rules keep.
+Jobs run for a few milliseconds at a time, and those that no query waits for take at most a twentieth of the time. That
+limit alone would let fast writers fill the disk. So after each write, a pruning pass also reads _READ_FACTOR times as
+much as the write has added. The pass then ends before the stored changes have grown by a third, and they never take
+much more than twice the space of what the rules keep.
 """
 
 from __future__ import annotations

@@ -127,7 +127,9 @@ class RecordedTimes:
     def __init__(self, view: DatabaseView) -> None:
         self._view = view
         self._first = limits.MIB << 40
-        """The first revision to which the cached clock offset in `_row` applies."""
+        """The first revision to which `_row` applies. `_row` caches the offset between the wall clock and the clock by
+        which keys expire.
+        """
         self._row: rows.TimeRow | None = None
 
     def recorded_ms(self, revision: int, clock_ms: int) -> int:
@@ -162,7 +164,9 @@ class _StatePair:
     """
     after: KeyState
     was_bound: bool = False
-    """Whether the earlier value was written with a TTL or lease, or the oldest change seen so far is its expiry."""
+    """Whether the key's value at the earlier revision had a TTL or lease. This is true if the value was written with
+    either, or if the oldest change seen so far is the key's expiry.
+    """
 
 
 @dataclass(slots=True)
@@ -199,10 +203,11 @@ class DiffSearch:
         known: ChangedKeys | None = None,
         bytes_max: int = ANSWER_BYTES_MAX,
     ) -> None:
-        """`read_retained` supplies states that are older than the history.
+        """Prepare a search for the keys that changed between `query.revision` and `until`.
 
-        Without `include_later`, only the states at the earlier revision are collected. `known` is what an earlier
-        search has found for this range, so that only later changes are left to be read.
+        `read_retained` looks up states that are older than the event history. If `include_later` is false, only the
+        states at `query.revision` are collected. `known` holds the changed keys that an earlier search found in this
+        range, so that only newer changes have to be read.
         """
         self.result = SearchResult()
         self._read_current = read_current
@@ -372,10 +377,12 @@ class VersionsSearch:
         read_current: ReadCurrent,
         first: KeyState = None,
     ) -> None:
-        """`first` is the state of the key when its retention rule began."""
+        """Prepare a search for the changes of the key `query.start`. `first` is the state that the key had when a
+        retention rule began to cover it, or None if there is no such rule or the key did not exist then.
+        """
         self._older: list[_Change] = []
-        """A list of at most one change: the one that wrote the key's value at the start of its retention rule, if that
-        change is older than the event history.
+        """The change that wrote the value which the key had when its retention rule began, as a list of one item. The
+        list is empty if there is no such change, or if the event history contains it.
         """
         if type(first) is list and first[REVISION_FIELD] < oldest:
             self._older.append((first[REVISION_FIELD], 0, query.start, first[VALUE_FIELD], None, False))

@@ -37,8 +37,9 @@ class TimeSearch:
     def __init__(
         self, engine: Engine, view: DatabaseView, query: HistoryQuery, until: int, retained: KeyHistory | None
     ) -> None:
-        """`retained` reads the changes that retention rules keep, whose times may go back further than the event
-        history. It is None if there are no rules.
+        """Prepare a search for the time in `query`, among the revisions up to `until`. `retained` reads the changes
+        that retention rules keep, whose times may go back further than the event history. It is None if there are no
+        rules.
         """
         oldest = engine.history.extent.oldest
         self.result = SearchResult()

@@ -141,7 +141,9 @@ class _RunningScan:
         return ended
 
     def _fill(self) -> bool:
-        """Add the next rows to the page, unfiltered. Return True when the range is exhausted or the page is full."""
+        """Add the next keys and values to the page, without filtering. Return True when the range is exhausted or the
+        page is full.
+        """
         wanted = self.scan.keys_max - len(self.rows)
         rows, ended = self._take(min(wanted, _SLICE_KEYS_MAX), PAGE_BYTES - self._rows_bytes)
         is_full = len(rows) == wanted or len(rows) < _SLICE_KEYS_MAX
@@ -157,9 +159,10 @@ class _RunningScan:
         return ended or is_full
 
     def _filter(self, now_ns: int) -> bool:
-        """Add the matching rows, or only their keys, to the page. Return whether the page is finished.
+        """Add the next keys that pass the scan's revision filter to the page, with their values unless only keys were
+        requested. Return whether the page is finished.
 
-        If the time limit passes, the page ends with few rows or none, and `more` is set.
+        If the time limit passes, the page ends with few keys or none, and `more` is set.
         """
         if self._filter_until_ns is None:
             self._filter_until_ns = min(now_ns + _FILTER_NS, (now_ns + self.scan.deadline_ns) // 2)

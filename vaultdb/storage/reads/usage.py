@@ -28,13 +28,14 @@ _BYTES_PER_WORK = 1 * limits.KIB
 _EXACT_WORK = 15_000
 _WORK_MAX = 30_000
 _SLICE_KEYS = 100
-"""The number of keys that are read at a time. Once a query has done _EXACT_WORK units of work, it skips the rest of any
-folder (keys with the same next path segment) that fills such a read.
+"""The number of keys that are read at a time. Once a query has exceeded its budget for exact counting (_EXACT_WORK), it
+skips the rest of a folder if this many consecutive keys belong to it. A folder is a group of keys with the same next
+path segment.
 """
 _SLICE_BYTES = _SLICE_KEYS * _BYTES_PER_WORK
 _SAMPLES_MIN = 4
-"""The number of a folder's keys that must be in the random sample of keys for the folder to be listed, if the query did
-not read any of its keys.
+"""The minimum number of sampled keys from which the size of a folder (a group of keys with a common path prefix) is
+estimated. A folder that the query has skipped entirely is not listed if the random sample has fewer of its keys.
 """
 _SLICE_NAMES = 500
 """The number of sampled keys, or of candidates for the list of the largest folders and keys, that are examined before
@@ -76,7 +77,9 @@ def parse_usage(sender: bytes, message: Any) -> UsageQuery | None:
 
 
 class _Tally:
-    """The progress of one query. A *name* is a folder's prefix, or a key that is directly under the query's prefix."""
+    """The progress of one query that adds up the keys under a prefix, and their sizes. Totals are kept by *name*: keys
+    with the same next path segment share the name of their folder, and any other key is its own name.
+    """
 
     def __init__(self, engine: Engine, query: UsageQuery) -> None:
         self.query = query

@@ -22,8 +22,8 @@ from vaultdb.storage.snapshots.inspection import link_database, open_read_only
 from vaultdb.storage.snapshots.installation import confirm
 
 _NO_NODE = -1
-"""The node id under which a log is replayed. The applier collects only the results of its own node's proposals, so with
-this id it collects none.
+"""A node id that no real node has, used when replaying a log. Command results are collected only for the node that
+proposed the commands, so with this id none are collected.
 """
 
 
