@@ -171,8 +171,9 @@ class _AsyncService:
 
 
 def _execute_blocking(service: Service, plan: Plan, body: bytes) -> HttpResponse | BlockingStream:
-    """Execute a parsed request on a blocking service, and return its response. Requests for which `Service` and `Node`
-    have different methods are handled here, and all others by `dispatch.execute`.
+    """Execute a parsed request on a blocking service, and return its response. Most requests are passed to
+    `dispatch.execute`, with the service wrapped to look like a `Node`. Batches, scans, watches, history reads, token
+    requests and backups are handled here, because `Service` has different methods for them.
     """
     match plan:
         case BatchPlan():

@@ -226,8 +226,8 @@ class ApiProcess:
         }
 
     def _on_loop_exception(self, _loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        """Handle an uncaught exception. One that concerns a single connection is only logged. One from our own
-        callbacks is a bug, and stops the process.
+        """Handle an exception that reached the event loop. If it concerns only a single connection, it is just logged.
+        If it was raised by one of this process's own callbacks, it is a bug, and stops the process.
         """
         error = context.get("exception")
         is_internal = isinstance(error, Exception) and not any(

@@ -207,8 +207,8 @@ class Authenticator:
         return principal
 
     def current_principal(self, principal: Principal) -> Principal | None:
-        """Look up the token of `principal` in the cached tokens again, and return its principal, whose rights differ if
-        the token's role has changed. Return None if the token has been revoked or has expired.
+        """Return the up-to-date `Principal` for the same token as `principal`, according to the cached tokens. Its
+        rights may differ if the token's role has changed. Return None if the token has been revoked or has expired.
         """
         found = self._principals.get(principal.token.sha256)
         return None if found is None or found.is_expired(wall_ms) else found

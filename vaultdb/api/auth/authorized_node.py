@@ -58,8 +58,8 @@ class Principal:
     def scope_idempotency_key(self, key: bytes) -> bytes:
         """Return an idempotency key that is derived from `key` and private to this token.
 
-        Clients with other tokens then cannot get the write's stored result, use up its key, or guess the lease and
-        session ids that are derived from the key. An invalid key is returned unchanged.
+        A client with another token then cannot get the write's stored result, use up the idempotency key, or guess the
+        lease and session ids that are derived from it. An invalid key is returned unchanged.
         """
         if not idempotency.is_valid_key(key):
             return key

@@ -33,11 +33,13 @@ class Limits(NamedTuple):
     """The limits of a token or role on each node. None stands for no limit, and 0 allows nothing."""
 
     reads: int | None = None
-    """The keys that are read per second. A scan page, a history query and the start of a watch count as well."""
+    """The maximum number of keys read per second. A page of a scan, a history query and the start of a watch also count
+    as reads.
+    """
     writes: int | None = None
-    """The keys that are written or deleted per second."""
+    """The maximum number of keys written or deleted per second."""
     written_bytes: int | None = None
-    """The bytes of the keys and values that are written per second."""
+    """The maximum number of bytes of keys and values written per second."""
     connections: int | None = None
 
     def falling_back_to(self, defaults: Limits) -> Limits:

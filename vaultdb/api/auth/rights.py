@@ -43,7 +43,9 @@ def channel_of(key: bytes) -> bytes:
 
 
 class Rights(NamedTuple):
-    """The key prefixes that a token may read, write and purge, and in `may` its rights to cluster operations."""
+    """The rights of a token. `read`, `write` and `purge` list the key prefixes for which each action is allowed, and
+    `may` names the allowed cluster operations.
+    """
 
     read: tuple[bytes, ...] = ()
     """The prefixes of the keys that may be read. b"" allows every key."""

@@ -81,7 +81,9 @@ class AccessToken:
     """The role that `rights` come from, or "" if the token has its own rights."""
     own_limits: Limits = dataclasses.field(default=NO_LIMITS, compare=False)
     role_limits: Limits = dataclasses.field(default=NO_LIMITS, compare=False)
-    """Limits are not compared, because a token stays the same when they change: its watches continue."""
+    """The limits that the token inherits from its role. Both limit fields are ignored when tokens are compared, so that
+    a change of limits does not end the token's watches.
+    """
 
     @property
     def limits(self) -> Limits:
@@ -99,7 +101,7 @@ class AccessRole(NamedTuple):
     name: str
     rights: Rights
     limits: Limits = NO_LIMITS
-    """The limits of each of its tokens, except where a token has its own."""
+    """The limits that apply to each token with this role, unless the token overrides them."""
 
     def document(self) -> dict[str, Any]:
         return {"name": self.name} | _document(self.rights, self.limits)

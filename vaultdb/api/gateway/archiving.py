@@ -46,8 +46,9 @@ async def execute(node: ArchiveSource, request: AdminRequest) -> Fields:
 
 
 async def _claim(node: ArchiveSource, wanted: ArchiverClaim) -> Fields:
-    """Take or renew the lease that lets one archiver at a time copy the log. Return its holder and, if that is the
-    caller, the name of the cluster's timeline (its history of writes in the archive).
+    """Take or renew the lease that lets one archiver at a time copy the log. Return the name of the lease's holder. If
+    the caller holds the lease, also return the name under which the archive stores this cluster's history of writes
+    (its "timeline").
     """
     key, owner = limits.ARCHIVER_KEY, wanted.owner.encode()
     take: Op = (commands.PUT, key, owner, limits.ARCHIVER_LEASE_MS, 0)
@@ -75,8 +76,8 @@ async def _release(node: ArchiveSource, owner: str) -> Fields:
 
 async def _read_log(node: ArchiveSource, after: int | None) -> Fields:
     """Return the first few log entries after the index `after`, together with the current time and this node's applied
-    index. That index covers every write that was acknowledged before that time, and no returned entry lies beyond it.
-    Raises Compacted.
+    index. The applied index covers every write that was acknowledged before the returned time, and no returned entry
+    has a higher index. Raises Compacted if this node no longer has the entries.
     """
     time_ms = wall_ms()
     state = await node.probe(limits.TIMELINE_KEY)

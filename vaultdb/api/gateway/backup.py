@@ -62,8 +62,8 @@ class CheckpointQuery(IpcQuery[CheckpointInfo]):
     """Asks storage for a checkpoint. If the storage process restarts, the query is repeated with a new name."""
 
     def __init__(self, name: str, deadline_ns: int) -> None:
-        """The checkpoint's directory is called `name` followed by a number. Parts of it may be left behind if the
-        future fails with Unavailable.
+        """The checkpoint's directory is called `name` followed by a number. If the query fails with Unavailable, an
+        incomplete directory may be left behind.
         """
         super().__init__(deadline_ns, ipc.CHECKPOINT, (name,), _parse_checkpoint, _checkpoint_timed_out)
 

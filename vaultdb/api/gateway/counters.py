@@ -57,7 +57,9 @@ class ApiCounters:
     resent: int = 0
     """The number of queries that were resent because the consensus or storage process died or did not reply."""
     stray: int = 0
-    """The number of messages for an earlier instance of this process, or for requests that had already completed."""
+    """The number of replies from consensus or storage that were ignored, because they were addressed to an earlier
+    instance of this process or their request had already completed.
+    """
     write_times: Histogram = field(default_factory=Histogram)
     """The latency of writes, including failed ones."""
     read_times: dict[str, Histogram] = field(default_factory=lambda: {name: Histogram() for name in LEVELS})

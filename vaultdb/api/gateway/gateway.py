@@ -95,17 +95,17 @@ class Gateway(AwaitableKeys):
         lease: SharedLease | None = None,
         commands_in_use: Callable[[], int] = lambda: FIRST.commands,
     ) -> None:
-        """`applied` tells consensus that clients read here. `cache` lets reads skip storage, and `lease` lets
-        linearizable reads skip consensus while this node holds a lease. `commands_in_use` returns the version of the
-        command format that the cluster uses.
+        """`applied` is the table in shared memory through which the other processes learn that clients are reading from
+        this node. `cache` lets reads skip storage, and `lease` lets linearizable reads skip consensus while this node
+        holds a lease. `commands_in_use` returns the version of the command format that the cluster uses.
         """
         self._commands_in_use = commands_in_use
         self.instance_id = instance_id
         self._applied = applied
         self._reads_seen = 0
-        """The value of the read counter at the last `sweep`. If the counter differs at the next `sweep`, storage is
-        told that clients are reading. Scans, watches and history reads do not advance the counter, so they set this to
-        -1 instead.
+        """The number of key reads counted up to the last `sweep`. If the count has changed by the next `sweep`, the
+        gateway records in shared memory that clients are reading. Scans, watches and history reads are not counted, so
+        they set this attribute to -1 to have the same effect.
         """
         self._operations_max = limits.API_REQUESTS_MAX
         """The current limit on operations in flight. It drops when writes are slow (`_adapt_limits`)."""
@@ -360,8 +360,8 @@ class Gateway(AwaitableKeys):
         """Lower the limits on operations and bytes in flight if the last write took longer than API_WAIT_MS, and
         otherwise restore them.
 
-        If the write took twice that time, for example, the limits become half of the current load. Without a leader no
-        write completes, so the limits do not change.
+        For example, if the write took twice that time, each limit is set to half of the amount now in flight. Without a
+        leader no write completes, so the limits do not change.
         """
         operations, size_bytes = self.operations, self._writes.size_bytes
         wait_ms = self._writes.last_wait_ns // NS_PER_MS
@@ -419,8 +419,9 @@ class Gateway(AwaitableKeys):
             batch.on_reply(*fields)
 
     def _on_queued(self, number: int, accepted: bool) -> None:
-        """Handle a QUEUED message, which says whether the leader has accepted a batch of `ack=queued` writes. The batch
-        stays pending, because if it was not accepted, its results follow after the commit.
+        """Handle a QUEUED message, which says whether the leader has accepted a batch of `ack=queued` writes without
+        waiting for their commit. The batch is not removed from the pending messages here: if `accepted` is false, its
+        writes are committed normally and their results arrive later.
         """
         proposal = self._consensus.peek(number)
         self._counters.stray += proposal is None

@@ -66,7 +66,9 @@ class HistoryClient:
         return spec.revision, found, index
 
     async def _changes(self, spec: HistorySpec) -> HistoryResult:
-        """Read one page of the changes in a range. A period may begin before the oldest change that is kept."""
+        """Read one page of the changes to a range of keys. If the requested period begins before the oldest change that
+        is still kept, no error is raised; the result's `missing_before` reports the gap.
+        """
         after, until, first_timed = spec.revision, spec.until, 0
         if spec.time_ms is not None:
             try:

@@ -56,8 +56,8 @@ class Readiness:
         """The monotonic time at which the last successful linearizable test read began."""
 
     def probe(self) -> asyncio.Future[Any]:
-        """Start a linearizable test read, unless one is in flight, and return its future. When that is done,
-        `not_ready` has the result.
+        """Start a linearizable test read, unless such a read is already in flight, and return its future. Once the
+        future is done, `not_ready` reports the outcome.
         """
         if self._running is None:
             self._started_ns = monotonic_ns()

@@ -45,15 +45,16 @@ that waits for a revision is resent only if storage dies, because otherwise ever
 INDEX_QUERY_WAIT_NS = 2 * NS_PER_MS
 """The longest time that new reads wait for an earlier read index query to finish before they send their own."""
 UNCOMMITTED_WAIT_NS = 100 * NS_PER_MS
-"""How long a read waits for an uncommitted entry that its lease reports, before it asks the leader for a read index. A
-new leader may have replaced that entry, and an idle log would then never reach its index.
+"""How long a read waits for a log entry to be committed, when the read index taken from the node's lease points to an
+uncommitted entry. After this time, the read asks the leader for a read index instead. A new leader may have discarded
+the entry, and without further writes the log would never reach that index.
 """
 READY_KEY = b"\x00ready"
 """A key that is read, and never written, to check that reads work."""
 READY_TIMEOUT_MS = 1_000
 REJECTION_MARGIN_NS = 200 * NS_PER_MS
-"""How much earlier than a readiness check its read index query times out in the consensus process. The rejection from
-consensus, which gives the reason, then arrives before the check itself times out.
+"""The consensus process gives up on the read index query of a readiness check this long before the check's own
+deadline. Its rejection, which states the reason, then arrives before the check times out.
 """
 
 _UNCONFIRMED = "no leader confirmed the read in time"
@@ -144,22 +145,25 @@ class ReadBatcher:
         index.
         """
         self._waiting: defaultdict[int, list[ClientRead]] = defaultdict(list)
-        """The reads that need a read index, by their staleness bound."""
+        """The reads that are waiting to request a read index, grouped by their `max_staleness_ms`."""
         self._wait_until_ns: dict[int, int] = {}
-        """For each staleness bound, the time until which new reads are held back because a read index query is already
-        in flight. The reads that were held back share the next query, so batches grow with the load.
+        """For each value of `max_staleness_ms`, the time until which new reads are held back because a read index query
+        is already in flight. The reads that were held back share the next query, so batches grow with the load.
         """
         self._retry_is_scheduled = False
         self._stalled_commit = -1
-        """The commit index at which a read last gave up waiting for an uncommitted entry. Until it rises, later reads
-        do not wait for such an entry, because the disks of a majority may be full.
+        """The commit index at the time when a read last gave up waiting for a log entry to be committed. Until the
+        commit index rises above this value, later reads ask consensus at once instead of waiting, because commits may
+        be stalled, for example by full disks on a majority of nodes.
         """
         self.in_flight = 0
         self.failed = 0
         self.cached = 0
         """The number of keys that were served from the cache."""
         self.local = 0
-        """The number of keys of linearizable reads for which the lease made it unnecessary to ask consensus."""
+        """The number of keys that were read linearizably without asking the consensus process, because this node held a
+        lease.
+        """
 
     # Called by front ends, scans and history reads.
 
@@ -332,10 +336,11 @@ class ReadBatcher:
         fail: Callable[[_ErrorFactory], None],
         margin_ns: int = 0,
     ) -> None:
-        """Like `_query_consensus`, but take the index from the lease if it is committed.
+        """Get a read index and call `callback` with it, or call `fail`. A linearizable read takes the index from the
+        node's lease if that index is committed. In all other cases the consensus process is asked.
 
-        Bounded reads do not use the lease here. It has the newest index, which storage may not have reached yet,
-        whereas consensus may know an older one that is fresh enough.
+        Reads with bounded staleness do not use the lease here. The lease gives the newest index, which storage may not
+        have reached yet, whereas consensus may know an older index that is fresh enough.
         """
         if staleness_ms == NO_BOUND and (index := self._leased_index()) is not None and index.is_committed:
             callback(index)
@@ -366,8 +371,9 @@ class ReadBatcher:
         )
 
     def _serve(self, reads: Sequence[ClientRead], index: ReadIndex, deadline_ns: int) -> None:
-        """Complete the reads whose keys are all cached at the read index `index`. The others go to storage with all
-        their keys, so that each gets the values of one state.
+        """Complete those reads whose keys are all in the cache and up to date as of the read index `index`. Every other
+        read is sent to storage with all its keys, even the cached ones, so that its values come from one consistent
+        state.
         """
         hits: list[tuple[ClientRead, ReadValues]] = []
         misses = []

@@ -80,8 +80,8 @@ class SpaceManager:
         }
 
     async def _begin_compaction(self) -> None:
-        """Start a compaction that covers every write and purge that was acknowledged before the call. It replaces a
-        running one, which might not cover them.
+        """Start a compaction that covers every write and purge that was acknowledged before the call. A compaction that
+        is already running is replaced, because it might not cover the latest of those changes.
         """
         disk = await self._query(self._storage, ipc.DISK)
         if disk["free_bytes"] < disk["reserve_bytes"]:
@@ -113,8 +113,9 @@ class SpaceManager:
             logger("api").info("compaction finished", index=index)
 
     async def _await_log(self, index: int, field: str, message: str) -> int:
-        """Send ROLL_LOG until `field` of the reply has reached `index`, and return its value. Raises Unavailable with
-        `message` after LOG_WAIT_MS.
+        """Repeatedly ask the consensus process to start a new log segment (ROLL_LOG), until the log index in the
+        reply's field `field` has reached `index`. Return that log index. Raises Unavailable with `message` after
+        LOG_WAIT_MS.
         """
         deadline_ns = deadline_after_ms(LOG_WAIT_MS)
         while (reached := (await self._query(self._consensus, ipc.ROLL_LOG, index))[field]) < index:

@@ -48,8 +48,8 @@ class ProposeMessage:
     requests: list[int]
     open_requests: int
     complete: Callable[[list[int], Callable[[], WriteOutcome]], None]
-    """A function that completes those of the given requests that are still in flight. It calls its second argument to
-    create the outcome of each.
+    """A function that takes a list of request numbers and completes each of those requests that is still in flight. Its
+    second argument is a function, which is called once per request to create the result or error.
     """
     started_ns: int
     number: int = 0
@@ -87,7 +87,7 @@ class _PendingWrite:
     """The commands of one call of `propose`. If they fit into one message, they are all committed or none is."""
 
     first: int
-    """The request number of the first command. The others have the following numbers."""
+    """The request number of the first command. The remaining commands are numbered consecutively after it."""
     requests: list[bytes]
     """The encoded commands. The list is emptied once they have been put into a proposal."""
     size_bytes: int

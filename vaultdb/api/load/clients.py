@@ -70,7 +70,9 @@ class ConnectionLoad:
         """
         self.is_closed = False
         self.must_throttle = False
-        """Whether a request was refused as busy, and the connection has yet to be held up for `limits.THROTTLE_MS`."""
+        """Whether the connection must be paused for `limits.THROTTLE_MS`, because one of its requests was refused with
+        Busy.
+        """
         self._reset()
 
     @property
@@ -82,8 +84,9 @@ class ConnectionLoad:
         self.name = name[:_NAME_BYTES_MAX].partition(b" ")[0].decode("ascii", "replace")
 
     def log_in(self, token: str, connections_max: int | None, request_bytes: int = 0) -> bool:
-        """Attribute the current request and all later ones to `token`. Return False if the token has `connections_max`
-        other connections already. `request_bytes` of the received bytes are known to belong to the current request.
+        """Attribute the current request and all later requests on this connection to `token`. Return False if the token
+        already has `connections_max` other connections. `request_bytes` is the size of the current request: these bytes
+        have already been counted as received, and are now charged to `token` instead of the previous client.
         """
         if token != self.token and self.requests:
             request_bytes = min(request_bytes, self.received_bytes)

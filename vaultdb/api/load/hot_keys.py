@@ -21,7 +21,9 @@ INTERVAL_MIN = 32
 SAMPLES_MAX = 256
 """The maximum number of sampled keys that are kept for each second."""
 SMALL_COMMAND_BYTES_MAX = 512
-"""Commands up to this size have few keys, and are sampled as a whole. Larger ones are sampled key by key."""
+"""The size up to which a command is assumed to have few keys. Such a command counts as one item when sampling, and all
+its keys are recorded if it is chosen. For a larger command, each key counts as a separate item.
+"""
 _SAMPLES_MIN = 2
 """The minimum number of times that a key or a prefix must be sampled to be reported as frequent. Any key may be sampled
 once by chance.
@@ -36,7 +38,9 @@ class _Second(NamedTuple):
     keys: Counter[bytes]
     prefixes: Counter[bytes]
     interval: int
-    """The number of keys that each sample stands for."""
+    """The average distance between two samples, in key accesses. Multiplying a sample count by it estimates the real
+    count.
+    """
 
 
 class KeySampler:
@@ -52,7 +56,7 @@ class KeySampler:
         """The number of keys that are skipped before the next sample."""
         self._random = random.Random(0)
         self._scale = 1
-        """The factor by which the current interval exceeds INTERVAL_MIN."""
+        """The current average distance between two sampled keys, as a multiple of INTERVAL_MIN."""
         self._samples: list[bytes] = []
         self._seconds: deque[_Second] = deque(maxlen=limits.LOAD_WINDOW_S)
 

@@ -23,13 +23,15 @@ ANY_MEMBER = -1
 
 
 class UsageSpec(NamedTuple):
-    """The argument of USAGE: which keys to add up, and which of the sums to list."""
+    """The parameters of GET /usage, which sums up the number and size of the keys under `prefix`, grouped by their next
+    path segment.
+    """
 
     prefix: bytes
     start: bytes
     separator: bytes
     by_name: bool
-    """Whether to list the first entries in key order, instead of the largest."""
+    """Whether to list the groups of keys in key order. If false, the largest groups are listed."""
     limit: int
     level: ConsistencyLevel
 

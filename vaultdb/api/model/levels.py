@@ -34,8 +34,8 @@ class ConsistencyLevel(NamedTuple):
     max_staleness_ms: int = NO_BOUND
     min_revision: int = 0
     covers_all_keys: bool = False
-    """Whether the whole state must be fresh, because the caller uses its revision. Otherwise the state may lack writes
-    of keys that were not read.
+    """Whether the read must reflect recent writes to all keys, because the caller uses the store's revision from the
+    result. If false, only the keys that are read need to be up to date.
     """
 
     @property

@@ -78,8 +78,9 @@ class KeyAccess(Protocol):
         ...
 
     def reserve_reads(self, count: int) -> KeyAccess:
-        """Charge `count` reads to the client's limit, and return an interface whose reads that limit does not refuse. A
-        request that needs several reads is thus refused as a whole, or not at all. Raises Busy.
+        """Charge `count` reads to the client's rate limit in advance, and return a `KeyAccess` whose reads are not
+        checked against that limit again. A request that needs several reads is thus either refused as a whole or not
+        refused at all. Raises Busy if the limit is exceeded.
         """
         ...
 

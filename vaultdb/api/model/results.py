@@ -49,7 +49,7 @@ class ReadResult(NamedTuple):
     revision: int
     """The store's revision at `applied_index`."""
     staleness_ms: int | None = None
-    """The maximum age of the state when the read was admitted, or None if it is unknown."""
+    """An upper bound on how stale the data was when the read was admitted, or None if no bound is known."""
     deadline_ms: int = 0
     """The time from which the key may expire, by the cluster's replicated clock, or 0 if it does not expire by
     itself.
@@ -77,7 +77,7 @@ class ReadValues(NamedTuple):
     """The store's revision at `applied_index`."""
     applied_index: int
     staleness_ms: int | None = None
-    """The maximum age of the state when the read was admitted, or None if it is unknown."""
+    """An upper bound on how stale the data was when the read was admitted, or None if no bound is known."""
 
     def result(self, position: int = 0, *, with_lease: bool = True) -> ReadResult:
         """Return the result for the key at `position`. Its lease is hidden unless `with_lease` is set."""

@@ -42,8 +42,8 @@ class ScanSpec(NamedTuple):
     time_ms: int | None = None
     """A wall-clock time that selects the revision, instead of `revision`."""
     is_monitoring: bool = False
-    """Whether the keys are counted only for statistics. Such a count is not reported to storage as client activity, so
-    the node may keep batching its commits as it does while no client reads.
+    """Whether the scan only counts keys for monitoring, as for INFO. Such a scan is not recorded as a client's read, so
+    it does not stop the node from batching its commits, which the node does while no client is reading.
     """
 
 

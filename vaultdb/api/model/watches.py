@@ -28,8 +28,9 @@ class WatchSpec(NamedTuple):
 
 
 ChangeEvent = tuple[int, int, list[bytes | None], Author | None]
-"""The changes of one revision: its number, its time in ms by the cluster's replicated clock, [key, value or None if
-deleted, …], and its author if known (kv/store.py).
+"""The changes of one revision, as a tuple of four items: the revision, its time in ms by the cluster's replicated
+clock, a flat list of alternating keys and values, and the author if known (kv/store.py). A value of None means that the
+key was deleted.
 """
 
 EncodeBody = Callable[[int, list[bytes | None], bool, Author | None], bytes]

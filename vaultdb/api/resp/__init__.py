@@ -1,15 +1,16 @@
-"""The native port, which serves the keys of this store over the Redis protocol (RESP).
+"""The Redis protocol (RESP) server, which listens on `native_port`.
 
 An HSET passes through these files, in this order:
 
     connection.py        receives the bytes, which parser.py turns into a request
-    dispatcher.py        looks the command up, and begins a transaction because HSET is a KeyCommand without a plan
+    dispatcher.py        looks the command up, and begins a transaction because HSET must read before it writes
     txn/coordinator.py   makes it wait, and merges it with others, if a write to the same key is in flight
     txn/optimistic.py    reads the key, runs the handler on a buffer (txn/buffer.py), and commits if it is unchanged
     commands/hashes.py   has that handler
     replies.py           encodes the reply, which the dispatcher sends through writer.py
 
-GET and SET have a plan (plans.py), so they need no transaction and are batched instead (pipeline.py).
+GET and SET translate to a single read or write (plans.py), so they need no transaction and are batched instead
+(pipeline.py).
 
     command.py, usage.py, arguments.py   how a command is defined and its arguments are parsed
     commands/, native/                   the commands of Redis, and VaultDB's own
@@ -17,5 +18,5 @@ GET and SET have a plan (plans.py), so they need no transaction and are batched 
     sentinel.py                          directs Sentinel clients to a node that works
     server.py, budget.py                 the listening sockets; fairness between connections
     session.py, login.py                 the state of one connection
-    patterns.py, key_listing.py          glob patterns, and the keys that match one
+    patterns.py, key_listing.py          glob patterns, and the keys that match a pattern
 """

@@ -41,8 +41,8 @@ NodeHandler = Callable[[Node, RedisSession, Arguments], Awaitable[Reply]]
 Planner = Callable[[Arguments], CommandPlan | None]
 
 KEYLESS_CALL = CommandCall((), False, lambda: None, None)
-"""A call in a transaction that uses no keys and does nothing. It is the template for commands without keys, which copy
-it and set `before` or `after` to the function that runs before or after the transaction.
+"""A placeholder for a command in MULTI that uses no keys; by itself it does nothing. Such commands copy it, and set
+`before` or `after` to a function that EXEC calls before or after the transaction.
 """
 
 
@@ -182,7 +182,9 @@ class NodeCommand(RedisCommand):
 
     @classmethod
     def with_variant(cls, handler: NodeHandler, *, in_transaction: SessionCommand | KeyCommand) -> NodeCommand:
-        """Return a command with the syntax of `in_transaction` that runs `handler` outside of transactions."""
+        """Return a command that has two implementations: `handler` runs outside of transactions, and the command
+        `in_transaction` runs inside them. The syntax is copied from `in_transaction`.
+        """
         return cls(
             in_transaction.usage,
             in_transaction.summary,

@@ -89,7 +89,9 @@ class CommandDispatcher:
         self._started_ns = 0
         """The time at which the running operation began."""
         self._first_request: RespRequest = _NO_REQUEST
-        """The first request of the running operation, by which it is listed if it is slow."""
+        """The first request of the batch or command in flight. The slow request log lists the operation under this
+        request's command name and key.
+        """
         self._node: Node | None = node
         """The node, restricted to the rights of the connection's token. It is None while a required login is missing,
         or the token cannot be checked.

@@ -53,7 +53,7 @@ class RespParser:
     def __init__(self) -> None:
         self._hiredis = hiredis.Reader(notEnoughData=_INCOMPLETE)
         self._unfinished_bytes = 0
-        """The bytes received of an incomplete array, or 0 between requests."""
+        """The number of bytes received so far of a RESP array that is still incomplete, or 0 between requests."""
         self._partial = b""
         """The beginning of an inline command or a header whose rest has not arrived yet."""
 

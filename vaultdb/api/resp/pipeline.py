@@ -36,8 +36,9 @@ KEYS_MAX = 64
 to 64 MiB.
 """
 READS_BETWEEN_MAX = 7
-"""The maximum number of reads that are proposed with the writes of a batch. Together, such reads in one log entry may
-read at most 16 MiB. Each value counts twice toward that limit, once for being read and once for being returned.
+"""The maximum number of pipelined reads between the writes of a batch that go through the log together with those
+writes. Such reads may read at most 16 MiB per log entry, and each value counts twice toward that limit: once for being
+read and once for being returned.
 """
 _READ_BYTES_MAX = message_bytes(commands.txn([], [commands.op_get(b"k" * limits.KEY_BYTES_MAX)]))
 _WRITE_BYTES_MAX = limits.BATCH_BYTES_MAX - READS_BETWEEN_MAX * _READ_BYTES_MAX
@@ -124,11 +125,12 @@ class PipelineBatch:
             self._callback(self.replies)
 
     def _begin_reads(self, written_revision: int) -> None:
-        """Begin one read for each level. `written_revision` is the revision after the batch's writes, or 0 if unknown.
+        """Start the reads that follow the batch's writes, with one request for each consistency level.
+        `written_revision` is the store's revision after those writes, or 0 if unknown.
 
-        The reads arrived before those writes were proposed, so that revision includes every write that was acknowledged
-        before the reads began. A state that has reached it is therefore fresh enough for a linearizable read, which
-        then needs neither the leader nor a lease, and does not wait for the later writes of other clients.
+        The reads arrived before the writes were proposed, so that revision includes every write that was acknowledged
+        before the reads began. A state that has reached the revision is therefore fresh enough for a linearizable read.
+        Such a read needs neither the leader nor a lease, and does not wait for the later writes of other clients.
         """
         by_level: defaultdict[ConsistencyLevel, list[_PlannedRead]] = defaultdict(list)
         session_level = self._session.level

@@ -22,7 +22,7 @@ class ReadPlan(NamedTuple):
     keys: Sequence[bytes]
     make_reply: Callable[[ReadValues], Reply]
     level: ConsistencyLevel | None = None
-    """The read level, or None for that of the connection."""
+    """The consistency level of the read, or None to use the connection's level."""
 
     @property
     def idempotency_key(self) -> None:

@@ -26,7 +26,9 @@ REDIS_VERSION = "7.0.0"
 """The version of Redis whose replies are imitated. Clients use it to decide which commands they may send."""
 SUPPRESS_ALL = -1
 DATABASES = ("linearizable", "session", "stale")
-"""The read level of each database. All databases have the same keys."""
+"""The consistency level of reads in each Redis database, by the number given to SELECT. All databases have the same
+keys.
+"""
 
 
 def parse_database(text: bytes) -> int:
@@ -104,7 +106,9 @@ class RedisSession:
     watched: dict[bytes, KeyState] = field(default_factory=dict)
     """The watched keys, with their state at the time of WATCH."""
     batch_status: int = 200
-    """The HTTP status under which the running VAULT.BATCH is counted, although its reply is not an error."""
+    """The HTTP status under which the request counters record the running VAULT.BATCH. The reply to a batch is not an
+    error even if its operations fail, so the status cannot be derived from the reply.
+    """
     has_quit: bool = False
     """Whether the connection closes after the outstanding replies, as after QUIT."""
     replies_to_suppress: int = 0

@@ -25,8 +25,8 @@ DISK_SAMPLES = 360
 """The number of samples of free disk space that are kept. At one every 10 s, they cover an hour."""
 DISK_SAMPLES_MIN = 6
 FORECAST_FACTOR = 20
-"""Limits the forecast of a full disk to this many times the period that the samples cover. One minute of samples says
-nothing about tomorrow.
+"""The disk is forecast to become full only if that would happen within this many times the period that the samples
+cover. For example, one minute of samples is too little to predict tomorrow's free space.
 """
 _HYSTERESIS_FACTOR = 2
 """Once the disk has been forecast to fill up, the limit on how far ahead a forecast may reach is multiplied by this

@@ -22,8 +22,8 @@ class TickBatcher:
         self._loop = loop
         self._flush = flush
         self._calls = self._calls_before = 0
-        """The number of `schedule` calls since the last flush, and what that number was one event loop iteration
-        earlier.
+        """`_calls` is the number of calls of `schedule` since the last flush. `_calls_before` is the value that
+        `_calls` had in the previous iteration of the event loop.
         """
         self._until_ns = 0
 
@@ -34,8 +34,9 @@ class TickBatcher:
             self._loop.call_soon(self._flush_or_wait)
 
     def _flush_or_wait(self) -> None:
-        """Flush the batch, or wait for another iteration of the event loop if the last one added requests. A burst is
-        then still arriving, and sending it in one message saves all nodes more than the wait costs.
+        """Flush the batch, unless the last iteration of the event loop added requests to it. In that case a burst is
+        probably still arriving, so wait for another iteration: sending the whole burst in one message saves work on
+        every node, which outweighs the short delay.
         """
         if self._calls_before < self._calls < BATCH_CALLS_MAX and monotonic_ns() < self._until_ns:
             self._calls_before = self._calls

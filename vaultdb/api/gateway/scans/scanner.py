@@ -191,7 +191,9 @@ class Scanner:
         return HistoricalScan(self._history, begin, spec.level, spec.time_ms, spec.limit)
 
     def _stream_slot(self) -> ConcurrencyLimit:
-        """Return the limit that a stream or count must enter. Raises Unavailable if the node is stopping."""
+        """Return the context manager that limits the number of concurrent streamed scans and key counts. Raises
+        Unavailable if the node is stopping.
+        """
         if self.stopping:
             raise Unavailable("this node is stopping")
         return self._stream_limit

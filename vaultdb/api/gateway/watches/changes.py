@@ -33,8 +33,8 @@ FETCHES_MAX = 4
 """The maximum number of concurrent queries for older changes, for all watches together."""
 _TIMEOUT_MARGIN_MS = 2_000
 _RETAINED_CHANGES = 400
-"""The number of retained changes requested in one query. They are not cached, so it is about what fits into one chunk
-of a watch.
+"""The number of changes requested in one query when a watch reads old changes that only retention rules still keep. The
+results are not cached, so this is roughly as many changes as a watch sends to its client in one chunk.
 """
 _BUSY_PAUSE_S = 0.2
 
@@ -79,11 +79,12 @@ class ChangeReader:
             return changes
 
     async def retained_page(self, watched: Range, first: int, last: int) -> ChangesReply | None:
-        """Return a page of the events of a range from revision `first` on, and at most up to `last`, from what
-        retention rules keep. Returns None if storage does not reply.
+        """Return a page of the changes to the range `watched`, read from the history that retention rules keep. The
+        page starts at revision `first`, and ends at revision `last` or earlier. Returns None if storage does not reply
+        or is busy.
 
-        The page has no events if a change may be missing. Otherwise it begins and ends with an empty event, for the
-        first and the last revision that it covers.
+        The page has no events if a change may be missing. Otherwise its first and last events contain no keys, and only
+        mark the first and last revision that the page covers.
         """
         async with self._retained_slots:
             fields = (

@@ -20,8 +20,8 @@ from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.store import EVENT_AUTHOR, EVENT_CHANGES, EVENT_CLOCK_MS, EVENT_REVISION
 
 LARGE_BYTES = 16 * limits.KIB
-"""The size above which a change is sent to a watch's client in several chunks. A smaller change hardly exceeds one
-chunk, even if JSON escapes every character.
+"""The size above which a change is sent to a watch's client in several chunks. A smaller change is sent in one piece,
+which is at most slightly larger than a normal chunk even if JSON escapes every character.
 """
 PART_BYTES = 16
 """The approximate number of bytes that JSON adds to a key or a value."""
@@ -39,7 +39,7 @@ class MatchedChange:
         self.event = event
         self.revision = event[EVENT_REVISION]
         self.parts = (len(event[EVENT_CHANGES]) if end is None else end) - begin
-        """The number of keys and values."""
+        """The number of keys plus the number of values in this change, that is, twice the number of keys."""
         self.watch_filter = watch_filter
         self.encoded: bytes | None = None
         """The encoded change, or None if it is not cached. `EncodedChanges` accounts for its memory."""

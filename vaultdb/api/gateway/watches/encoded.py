@@ -16,7 +16,9 @@ from vaultdb.api.gateway.watches.channel import MatchedChange, Waiter
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
 SLICE_MS = 5
-"""The time budget for encoding. Once it is spent, large changes wait for a later iteration of the event loop."""
+"""How long changes may be encoded for watches without a break. After this time, large changes are not encoded until a
+later iteration of the event loop, so that other requests can run.
+"""
 PAUSE_FACTOR = 4
 PAUSE_MAX_S = 0.5
 """The longest pause in the encoding of large changes. While other requests are in flight, encoding pauses for

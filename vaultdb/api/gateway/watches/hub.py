@@ -72,7 +72,9 @@ class WatchHub:
         this queue is empty, it is refilled with the watches of the next range in `_dirty`.
         """
         self._progress_due: OrderedDict[WatchStream, None] = OrderedDict()
-        """The watches that are due for a progress event. They take turns with those that have new changes."""
+        """The watches that are due to send a progress event. They are woken alternately with the watches that have new
+        changes.
+        """
         self._timers = ProgressTimers(loop, self._report_new_revisions)
         self._slice: asyncio.Handle | None = None
 

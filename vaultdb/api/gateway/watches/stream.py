@@ -157,8 +157,9 @@ class WatchStream:
         self.idle_ns = idle_ms * NS_PER_MS
         """After this long without an event, the watch sends a progress event even if the revision is the same."""
         self.timer_ms = progress_ms if progress_ms is not None and progress_ms < idle_ms else 0
-        """The interval at which the watch sends a progress event if writes outside its range have advanced the
-        revision. It is 0 unless the client has asked for an interval shorter than `idle_ns`.
+        """The interval at which the watch reports the store's revision in a progress event, provided that writes to
+        other keys have advanced the revision. It is 0, which disables these reports, unless the client has asked for an
+        interval shorter than `idle_ns`.
         """
         self._progress_position = position
 
@@ -318,8 +319,9 @@ class WatchStream:
         return text
 
     async def _older_page(self) -> ChangesReply | None:
-        """Fetch the next events from the event history or, if they have left it, from what retention rules keep.
-        Published messages are never retained.
+        """Fetch the next events for a watch that is catching up. They come from storage's history of recent events or,
+        if that no longer has them, from the older changes that retention rules keep. A watch that may match pub/sub
+        messages cannot use those older changes, because messages are never retained.
         """
         reader, first = self._hub.changes, self.position + 1
         page = await reader.page(first)

@@ -95,7 +95,7 @@ def plan_report(_: bytes, query: bytes, headers: Headers) -> AdminPlan:
 
 
 def parse_report(body: bytes) -> AdminRequest:
-    """Raises BadRequest, naming the wrong field."""
+    """Parse the JSON body of the archiver's status report. Raises BadRequest, naming the invalid field."""
     try:
         return AdminRequest(ARCHIVER_REPORT, _Report.model_validate_json(body).model_dump())
     except ValidationError as error:

@@ -29,7 +29,9 @@ _CSV_HEADERS: HeaderList = [API_HEADER, (b"content-type", b"text/csv; charset=ut
 
 
 def parse_spec(given: Mapping[str, str], listed: Range, limit: int) -> HistorySpec:
-    """Return the query for the period in the parameters. Both of its ends are inclusive. Raises BadRequest."""
+    """Return the history query for the changes to the keys in `listed`, during the period that the query parameters
+    `given` specify. The period includes both its start and its end. Raises BadRequest.
+    """
     (first, first_ms), (last, last_ms) = (
         parse_revision_or_time(given, f"{name}_revision", name) for name in ("from", "to")
     )
@@ -56,10 +58,10 @@ def page_response(page: HistoryResult) -> HttpResponse:
 
 
 def csv_response(node: Node, first: HistoryResult) -> ResponseStream:
-    """Return the stream of all changes, beginning with the page `first`.
+    """Return a response that streams all requested changes as CSV, beginning with the page `first`.
 
-    The stream is aborted if changes are pruned before it has sent them, unless its headers have already reported them
-    as missing.
+    The stream is aborted if changes are removed from the history before they have been sent, unless the response's
+    Vaultdb-Missing-Before header already covers those changes.
     """
 
     async def chunks() -> AsyncIterator[bytes]:

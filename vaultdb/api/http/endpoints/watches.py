@@ -80,8 +80,9 @@ async def respond(node: Node, plan: WatchPlan) -> HttpResponse | ResponseStream:
 
 
 def _position(given: Mapping[str, str], last: bytes) -> int | None:
-    """Return the revision after which a watch starts, or None for the current one. Last-Event-ID takes precedence,
-    because a reconnecting browser sends it together with the original URL.
+    """Return the revision after which a watch starts, or None to start at the current revision. `last` is the
+    Last-Event-ID header. It takes precedence over the parameter `from_revision`, because a reconnecting browser sends
+    the header together with the original URL.
     """
     if last:
         return parse_number("Last-Event-ID", last.decode("latin-1"), 0, REVISION_MAX)

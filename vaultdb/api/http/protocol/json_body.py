@@ -170,8 +170,8 @@ def parse_body_fields(members: Members, parsers: FieldParsers, operations_max: i
 
 
 def parse_fields(members: Any, parsers: FieldParsers) -> dict[str, Any]:
-    """Convert the fields of a JSON object with their parsers. Raises WrongType if it is not an object, BadRequest or
-    TooLarge.
+    """Convert the fields of a JSON object with their parsers. Raises WrongType if `members` is not a JSON object, and
+    BadRequest or TooLarge if a field is invalid.
     """
     if type(members) is not tuple:
         raise WrongType("a JSON object")

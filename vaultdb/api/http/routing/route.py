@@ -59,8 +59,9 @@ class Endpoint(NamedTuple):
     """The path pattern. `<id>` and `<name>` match one segment, and `<key>` matches all the rest of the path."""
     plan: Planner
     right: str
-    """The right that the documentation names for this endpoint. The server uses only PUBLIC, which lets requests
-    through without a token. All other rights are enforced in api/auth, regardless of this field.
+    """The access right that the documentation lists as required for this endpoint. The server only checks whether this
+    field is PUBLIC, in which case no token is needed. All other rights are enforced in api/auth, regardless of this
+    field.
     """
     summary: str
     """A description for users. It is empty if another route has the same endpoint and documents it."""

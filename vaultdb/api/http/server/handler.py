@@ -96,8 +96,9 @@ class HttpHandler:
             await asyncio.wait(self._tasks, timeout=_DRAIN_TIMEOUT_S)
 
     def read_cached(self, load: ConnectionLoad, key: bytes, cached_plan: CachedPlan) -> HttpAnswer | None:
-        """Answer a read that was found in the request cache, if its value is cached too and the connection has already
-        been authenticated. Otherwise return None, and the request must go to `handle`.
+        """Answer a read of one key entirely from caches. The parsed request, `cached_plan`, comes from the request
+        cache. Return None if the key's value is not cached or the connection has not been authenticated yet; the
+        request must then be passed to `handle`.
         """
         node, plan = self._node, cached_plan.plan
         assert isinstance(plan, HttpReadPlan), "only reads have a template"
@@ -257,10 +258,12 @@ class HttpHandler:
             request.connection.reply(request, answer)
 
     def _complete(self, request: HttpRequest, answer: HttpAnswer) -> HttpAnswer | None:
-        """Count a response and return it. If the client must be throttled, return None and send the response later.
+        """Add a response to the request counters and return it. If the client must be throttled, return None and send
+        the response after a delay.
 
-        The response is delayed, and not the next request, because a proxy may use the connection for another client.
-        In a pipeline only the last request is delayed, so that a keepalive does not wait for each one before it.
+        Throttling delays this response instead of the next request, because a proxy may reuse the connection for
+        another client. Of pipelined requests only the last is delayed, so that a lease keepalive does not wait once for
+        every refused request ahead of it.
         """
         load = request.connection.load
         self._counted(load, answer, request.path)

@@ -26,7 +26,9 @@ def _rights(session: RedisSession) -> Rights:
 
 
 def _sessions(session: RedisSession, *rights: str) -> list[RedisSession]:
-    """Return all sessions if the client has one of these rights, and otherwise those of its own token."""
+    """Return the sessions of all Redis connections if the client has any of `rights`. Otherwise return only the
+    sessions that use the same token as the client.
+    """
     sees_all = not _rights(session).may.isdisjoint(rights)
     return [one for one in session.server.sessions() if sees_all or one.user == session.user]
 
@@ -61,7 +63,9 @@ def client_list(session: RedisSession, arguments: Arguments) -> Reply:
 
 
 def client_kill(session: RedisSession, arguments: Arguments) -> Reply:
-    """Close the connections that match all filters, and return their number. The older form has only an address."""
+    """Execute CLIENT KILL: close the connections that match all filters, and return their number. In the older syntax,
+    the only argument is a client's address, and the reply is OK.
+    """
     if len(arguments) == 1:
         if not client_kill(session, [b"ADDR", arguments[0], b"SKIPME", b"NO"]):
             raise CommandError("ERR No such client")

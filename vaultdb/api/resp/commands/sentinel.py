@@ -19,7 +19,9 @@ from vaultdb.errors import Unavailable
 
 
 async def _confirmed_sentinel(session: RedisSession, arguments: Arguments) -> Sentinel:
-    """Return the sentinel if the name is the cluster's and the node is ready. Raises CommandError or Unavailable."""
+    """Return the node's `Sentinel`, after checking that the master name in the first argument is the cluster's name and
+    that this node is ready. Raises CommandError for another name, and Unavailable if the node is not ready.
+    """
     sentinel = session.server.sentinel
     if arguments[0] != sentinel.cluster.encode():
         raise CommandError(f"ERR No such master with that name; this cluster is named '{sentinel.cluster}'")
@@ -61,16 +63,16 @@ def _describe_master(session: RedisSession, flags: str) -> Reply:
 
 
 async def _master(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
-    """SENTINEL MASTER. A node that is not ready must fail, because the flag s_down would make node-redis ask the same
-    sentinel again.
+    """Execute SENTINEL MASTER. If this node is not ready, the reply must be an error instead of a master flagged
+    `s_down`, because that flag would make the node-redis client ask the same sentinel again.
     """
     await _confirmed_sentinel(session, arguments)
     return _describe_master(session, "master")
 
 
 async def _masters(_: Node, session: RedisSession, __: Arguments) -> Reply:
-    """SENTINEL MASTERS. A node that is not ready must not fail, because older versions of redis-py ask the next
-    sentinel only if they get the flag s_down.
+    """Execute SENTINEL MASTERS. If this node is not ready, the reply must be a master flagged `s_down` instead of an
+    error, because older versions of redis-py try the next sentinel only when they see that flag.
     """
     try:
         await session.server.sentinel.confirm()

@@ -28,14 +28,15 @@ _COUNT_PAUSE_FACTOR = 20
 """The pause after counting all keys, as a multiple of the time that the count took."""
 _COUNT_WAIT_S = 0.1
 _EVENTS, _EVENTS_WITHOUT_EXPIRED = "g$xKE", "g$KE"
-"""The supported classes of keyspace notifications in Redis' notation: set, del and expired, by key and by event.
-`expired` is missing until the cluster uses the format in which events record why a key was deleted.
+"""The supported classes of keyspace notifications, in the notation of Redis's `notify-keyspace-events`: the events set,
+del and expired, on both keyspace and keyevent channels. The second string lacks `expired`, and applies until the
+cluster is upgraded to a format that records why a key was deleted.
 """
 
 
 class CachedKeyCount:
-    """The number of keys for INFO. Some clients send INFO whenever they connect, so it waits only briefly for a count,
-    and counts are spaced out so that they never keep storage busy.
+    """Caches the number of keys that INFO reports. Some clients send INFO whenever they connect, so INFO waits only
+    briefly for the keys to be counted, and a pause after each count keeps storage from being occupied with counting.
     """
 
     def __init__(self) -> None:

@@ -57,7 +57,9 @@ def format_number(number: float) -> bytes:
 
 
 def to_reply(value: Any, protocol: int, script_protocol: int, depth: int = 0) -> Reply:
-    """Convert a script's result. `protocol` is the client's, and `script_protocol` the one chosen with `setresp`."""
+    """Convert the value that a Lua script returned to a Redis reply. `protocol` is the client's RESP version, and
+    `script_protocol` is the version that the script chose with `setresp`.
+    """
     if type(value) is bytes:
         return value
     if type(value) is bool:
@@ -102,7 +104,9 @@ def to_reply(value: Any, protocol: int, script_protocol: int, depth: int = 0) ->
 
 
 def one_line(text: bytes) -> bytes:
-    """Make a status or an error message fit the protocol. As in Valkey, it ends at a zero byte."""
+    """Return a status or error message as a single line, with line breaks replaced by spaces. As in Valkey, the text is
+    cut off at the first NUL byte.
+    """
     return text.partition(b"\0")[0].translate(_LINE_ENDS)
 
 

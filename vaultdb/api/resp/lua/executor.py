@@ -120,8 +120,8 @@ class _RunningJob:
         self.protocol = job.protocol
         self.is_read_only = False
         self.missing = _MISSING_TIME
-        """The data that the job lacked when it was aborted. It defaults to the cluster's clock time, because a job that
-        lacks the time is aborted by LogTimeNeeded without setting this attribute.
+        """The data that the job lacked when it was aborted. The initial value asks for the time of the cluster's clock,
+        because that is the only case in which a job is aborted (by LogTimeNeeded) without this attribute being set.
         """
         self._listed = dict(job.listed)
         self._seed = job.seed

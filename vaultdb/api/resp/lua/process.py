@@ -39,8 +39,8 @@ _STUCK_S = 10 * _CPU_S
 value from Python.
 """
 _TIMER_REUSE_NS = NS_PER_MS
-"""A job that begins within this time after the time limit timers were set reuses them, because setting the timers takes
-longer than running some scripts.
+"""If the timers that limit a job's run time were started less than this long ago, the next job does not restart them.
+Restarting them takes longer than running some scripts.
 """
 _RECURSION_MAX = 10_000
 """The recursion limit, which suffices for the deepest documents that cjson accepts."""

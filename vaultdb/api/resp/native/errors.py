@@ -25,8 +25,8 @@ def native_command(usage: str, summary: str, handler: NodeHandler | None = None,
 
 
 def native_error_reply(exception: Exception, **details: str) -> EncodedReply:
-    """Encode the error of a native command. `details` are added to its JSON. A CommandError stays a plain Redis error
-    without JSON.
+    """Encode the error reply of a VAULT.* command: a message, followed by a tab and a JSON object that includes
+    `details`. A CommandError is encoded as a plain Redis error without JSON.
     """
     if isinstance(exception, CommandError):
         return error_reply(exception)

@@ -35,7 +35,9 @@ _TIME_SLICE_MS = 5
 _RETRY_S = 0.2
 _CACHED_CHANNELS_MAX = 10_000
 _NEVER = 1 << 63
-"""The starting revision of a subscription to a channel of Sentinel, so that it gets no message from the history."""
+"""A revision that is never reached. Subscriptions to Sentinel channels start at it, so that they never receive a
+message that was published through the replicated store.
+"""
 
 
 class Subscriber:

@@ -98,8 +98,8 @@ class TxnAttempt:
         fetched.
         """
         self.replies: list[Reply] | None = None
-        """The replies of an attempt that read possibly stale values and changed nothing, or None. They are sent only
-        after a fresh read has shown that those values are still up to date.
+        """The replies that were computed from possibly stale values by an attempt that changed no key. They are held
+        here until a fresh read confirms those values, and are sent only then. None if no replies are being held.
         """
 
     def job(self, *, has_subscribers: bool) -> ScriptJob:
@@ -169,7 +169,9 @@ def refusal_command(reply: bytes) -> commands.Txn:
 
 
 def stored_reply(result: WriteResult) -> EncodedReply | None:
-    """Return the reply contained in a result, or None if the attempt had a conflict and did nothing."""
+    """Return the Redis reply that `with_stored_reply` or `refusal_command` embedded in a transaction's result. Return
+    None if the transaction did nothing because another write had changed its keys.
+    """
     if not result.op_results:
         return None
     *_, (reply, _), _ = result.op_results

@@ -59,14 +59,14 @@ _BACKOFF_DOUBLINGS_MAX = 5
 _MERGED_MAX = 64
 """The maximum number of transactions that commit with one command."""
 _RUNS_PER_EXPLORATION = 5
-"""A script that keeps needing keys that were not read for it gets a trial run after every this many ordinary runs. A
-trial run fetches keys on demand, and so finds all of them. Ordinary runs share their messages with other transactions,
-so they are cheaper for scripts that lack only a few keys.
+"""If a script keeps using keys that were not read in advance, every this many reruns one is made a trial run, which
+fetches keys on demand and so finds all of them. The other reruns abort at the first missing key, but they are batched
+with other transactions, so they are cheaper for scripts that lack only a few keys.
 """
 _RUNS_BEFORE_WAITING = 20
-"""The number of ordinary runs after which a script queues for a trial run, which finds all the keys that it uses. Only
-one trial run can be in progress at a time, and below this number a script continues with ordinary runs instead of
-waiting.
+"""Only one script at a time can have a trial run, which finds all the keys that the script uses. While another script
+has one, a script is simply rerun with the missing keys found so far. After this many reruns, it waits for its own trial
+run instead.
 """
 _TOO_LARGE = f"ERR the keys have over {limits.REDIS_ANSWER_BYTES_MAX} bytes together; take fewer"
 
@@ -123,8 +123,8 @@ class OptimisticExecutor:
             self._spawn(self._run_round(attempts))
 
     async def _run_round(self, attempts: list[TxnAttempt]) -> None:
-        """Read the keys of all attempts, execute them, and propose their commits. All use the same node and read
-        level.
+        """Read the keys of all these transaction attempts, execute the attempts, and propose their commits. The
+        attempts must have the same `Node` object and the same consistency level.
         """
         if self._broker.pending_subscriptions:
             await self._broker.wait_for_subscriptions()
@@ -156,8 +156,9 @@ class OptimisticExecutor:
         self._propose_commits()
 
     def _store_values(self, attempt: TxnAttempt, values: Iterable[Versioned | None], parts: list[ReadValues]) -> bool:
-        """Give an attempt the values that were read for it. Return True if it need not be executed, because a watched
-        key has changed or its earlier replies are still valid.
+        """Store the values that were read for a transaction attempt. Return True if the attempt need not be executed:
+        either a key named in WATCH has changed, or the values are the same as those from which the attempt has already
+        computed its replies.
         """
         before, attempt.found = attempt.found, dict(zip(attempt.keys, values, strict=False))
         watched = attempt.transaction.watched
