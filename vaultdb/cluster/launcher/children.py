@@ -62,7 +62,7 @@ class LaunchedNode:
         self._started_ns = 0
         self._kill_at_ns: int | None = None
         self._log_offset = 0
-        self._exit_pipe: ExitMessage | None = None
+        self._exit_message: ExitMessage | None = None
         self._reason: str | None = None
 
     def start(self, release: Callable[[], None]) -> None:
@@ -84,22 +84,22 @@ class LaunchedNode:
             die_with_parent(signal.SIGTERM)
             if os.getppid() != launcher_pid:
                 return ExitCode.ORPHANED
-            return supervisor.run(self.node, self._mains, words.write)
+            return supervisor.run(self.node, self._mains, exit_message.write)
 
-        words = ExitMessage()
+        exit_message = ExitMessage()
         # Block stop signals until the supervisor has installed its handlers.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
         try:
             bound: dict[str, str | int] = {"node": self.node.name, "process": "supervisor"}
-            self.pid = fork(in_child, words, self.node.config.logging, bound)
+            self.pid = fork(in_child, exit_message, self.node.config.logging, bound)
         except OSError as error:
-            words.close()
+            exit_message.close()
             raise IoFailed(f"{self.node.name} cannot be forked: {error.strerror}") from error
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         self.stopping, self.exit_code, self._kill_at_ns = False, None, None
         self.is_left_down, self.restart_at_ns, self._started_ns = False, None, monotonic_ns()
-        self._exit_pipe, self._reason = words, None
+        self._exit_message, self._reason = exit_message, None
 
     def stop(self) -> None:
         """Request a clean stop. `poll` kills the node if it misses the deadline."""
@@ -156,14 +156,14 @@ class LaunchedNode:
         """Find out why the supervisor failed, from its exit message or else its log, and record that for `vaultdb
         status`.
         """
-        words, self._exit_pipe = self._exit_pipe, None
+        exit_message, self._exit_message = self._exit_message, None
         if self.exit_code is not None and self.exit_code > 0:
-            reported = words.read() if words is not None else None
+            reported = exit_message.read() if exit_message is not None else None
             self._reason = reported or logfiles.last_error(self.node.log_file, self._log_offset)
             if view.read_node_files(self.node).failure is None:
                 view.record_failure(self.node, self._reason or describe(self.exit_code))
-        if words is not None:
-            words.close()
+        if exit_message is not None:
+            exit_message.close()
 
     @property
     def has_ended(self) -> bool:
@@ -179,8 +179,8 @@ class LaunchedNode:
 
     def describe_exit(self) -> str:
         assert self.exit_code is not None
-        words = f"{self.node.name} {describe(self.exit_code)}"
-        return f"{words}: {self._reason}" if self._reason else words
+        exit_message = f"{self.node.name} {describe(self.exit_code)}"
+        return f"{exit_message}: {self._reason}" if self._reason else exit_message
 
 
 class LaunchedService:

@@ -130,7 +130,7 @@ class Admission:
             level="error",
         )
         self._foreign_condition = LoggedCondition(
-            "cluster ID mismatch with a peer that has the same cluster name; check the configuration",
+            "a peer has the same cluster name but a different cluster ID; check the configuration",
             "no longer receiving messages with a mismatched cluster ID",
             level="error",
         )
