@@ -39,19 +39,27 @@ from vaultdb.errors import VaultError
 
 _THREADS = 64
 _LIMITED_CLIENT, _SENTINEL_CLIENT = 50, 51
-"""The ids of the client with a limit and of the client that uses Sentinel, counted from the first id of a process."""
+"""The ids of two special clients, as offsets from the first client id of their process: the client whose token has a
+rate limit, and the client that finds its node through Sentinel.
+"""
 _CONSUMER_CLIENT = 60
-"""The id of the client that consumes the tape, counted from the first id of its process."""
+"""The id of the client that consumes the tape (a sequence of appended entries), as an offset from the first client id
+of its process.
+"""
 _MIRROR_IDS = 90
-"""The client ids of a process's mirrors begin this far above its first id."""
+"""The first client id for reads of mirrors (client-side copies of a key range), as an offset from the first client id
+of the process.
+"""
 _HOT_KEY_IDS = 80
-"""The ids of a process's clients of hot keys begin this far above its first id."""
+"""The first id of the clients that read and write hot keys, as an offset from the first client id of their process."""
 _FEED_CLIENT = 70
 """The id of the client that publishes quotes, counted from the first id of its process."""
 _CATCH_UP_S = 120.0
 """How long watchers may take to catch up once the cluster is healed."""
 _FINISH_S = 120.0
-"""How long requests in flight may take to finish. After a short run, the process may not even have started yet."""
+"""How long to wait for a client process to finish its requests in flight. The limit is generous, because after a short
+run the process may still be starting.
+"""
 
 
 class ClientProcessSpec(NamedTuple):
@@ -66,7 +74,9 @@ class ClientProcessSpec(NamedTuple):
     seed: int
     addresses: Sequence[MachineAddress]
     limited_token: str = ""
-    """The token of one more client, which has a low limit. It is empty if the cluster has no tokens."""
+    """The token for an additional client whose writes exceed the token's rate limit. It is empty if the cluster does
+    not use tokens.
+    """
     is_control: bool = False
     """Whether to plant violations that the checkers must find."""
 
@@ -169,7 +179,9 @@ class _ClientWorker:
         addresses: Sequence[MachineAddress],
         generate: Callable[[WorkloadState], WorkloadOp],
     ) -> None:
-        """Sends the requests of one client, one at a time. `number` is counted from the first id of the process."""
+        """Sends the requests of one client, one at a time. The client's id is the first client id of the process plus
+        `number`.
+        """
         spec, rng = self._spec, random.Random(self._generator.random())
         transport = kind(addresses, rng)
         if spec.is_control:

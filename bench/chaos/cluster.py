@@ -57,7 +57,9 @@ class OperatedCluster(MachineCluster):
         self.lease_holders: set[int] = set()
         """The nodes that have reported a read lease while they were not the leader."""
         self._local_reads: dict[tuple[int, int], int] = {}
-        """The last count of local reads that each api process reported, by node and instance id."""
+        """The number of reads that each api process has answered without asking the leader, as last reported. The key
+        is the node and the process's instance id, which changes with each restart.
+        """
 
     def start(self) -> None:
         """Creates the cluster and waits until it serves.
@@ -89,7 +91,9 @@ class OperatedCluster(MachineCluster):
         super().close()
 
     def probe(self, node: int) -> dict[str, Any] | None:
-        """Also records what the status says about local reads. Released versions do not have these fields."""
+        """Returns the node's /status, or None if the node does not answer. Also records whether the node holds a read
+        lease, and how many reads it has answered without asking the leader. Released versions report neither.
+        """
         status = super().probe(node)
         if status is not None and "api" in status:
             self._local_reads[node, status["api"]["incarnation"]] = status["api"].get("local_reads", 0)
@@ -100,7 +104,7 @@ class OperatedCluster(MachineCluster):
     @property
     def local_reads(self) -> int:
         """The number of linearizable reads that nodes have answered without asking the leader. It is a lower bound,
-        because a killed process takes with it the reads since it was last probed.
+        because the reads that a process answers between its last status request and being killed are not counted.
         """
         return sum(self._local_reads.values())
 
@@ -125,5 +129,7 @@ class OperatedCluster(MachineCluster):
         return [*self.operator.failures, *self.bugs()]
 
     def _environment(self, node: int) -> dict[str, str]:
-        """Adds the root token, if there is one, for the operator's commands."""
+        """Returns the environment for the node's processes. If the cluster has a root token, it is included for the
+        operator's commands.
+        """
         return super()._environment(node) | ({tokens.VARIABLE: self.token} if self.token else {})

@@ -73,8 +73,8 @@ PLANTED_BUGS: Mapping[str, type[_BuggyTransport]] = {
     "native": DoubleIncrements,
     "threads": WrongHistory,
 }
-"""Maps a transport's name to the wrapper that plants a bug in it. The transport "client" has none: its bug is planted
-after the run, by `drop_watch_event`.
+"""Maps a transport's name to the wrapper that plants a bug in that transport. The transport "client" has no wrapper,
+because its bug is planted after the run, by `drop_watch_event`.
 """
 _EXPECTED_MESSAGES = {
     "stale reads": "had been seen before it began",

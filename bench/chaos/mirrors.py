@@ -1,5 +1,8 @@
-"""Reads mirrors throughout a run. Each accepted read is recorded as a scan of the registers that may be as old as the
-mirror claims to be, so the checkers compare its values with its revision, and its age with all acknowledgements.
+"""Reads mirrors (client-side copies of a key range) throughout a run.
+
+Each successful read is recorded as a scan of the register keys that may be as stale as the mirror reported. The
+checkers then verify that the values match the mirror's revision, and that the read lacks no write that was acknowledged
+longer ago than that staleness.
 """
 
 from __future__ import annotations
@@ -16,10 +19,14 @@ from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 KIND = "Mirror"
 BOUNDS_S = (0.1, 1.0)
-"""Each process with the Python client has a mirror with each of these bounds."""
+"""The staleness limits of the mirrors, in seconds. Each process that uses the Python client has one mirror for each
+limit.
+"""
 _PAUSE_S = 0.1
 _READS_PER_MIRROR = 300
-"""A mirror is replaced after this many reads, so that mirrors are also loaded during faults."""
+"""The number of reads after which a mirror is closed and a new one is opened, so that the initial loading of a mirror
+is also tested during faults.
+"""
 
 
 def record_read(mirror: Mirror[str], bound_s: float, client_id: int, record: ClientRecord) -> None:

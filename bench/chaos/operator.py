@@ -47,7 +47,9 @@ class ChaosOperator:
     def __init__(self, cluster: MachineCluster) -> None:
         self._cluster = cluster
         self._changes: dict[int, MembershipCommand] = {}
-        """Maps each node whose membership is being changed to the running command that makes the change."""
+        """Maps each node whose membership is being changed to the running `vaultdb` command that adds, removes or
+        rebuilds it.
+        """
         self.failures: list[str] = []
         """A message for each node that exited with an error that a restart cannot fix."""
 

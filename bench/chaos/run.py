@@ -66,17 +66,21 @@ class ChaosRun:
     revision: int = 0
     """The final revision, the same on all members."""
     silent_revisions: int = 0
-    """The maximum number of revisions that changed only internal keys, which watchers do not see."""
+    """An upper bound on the number of revisions that changed only internal keys, such as tokens and retention rules.
+    Watchers receive no event for such a revision.
+    """
     records: list[ClientRecord] = field(default_factory=list)
     events: Sequence[NemesisEvent] = ()
     problems: list[str] = field(default_factory=list)
     """Problems that were found during the run."""
     unsupported: Collection[str] = ()
-    """The kinds of requests that this cluster must refuse."""
+    """The kinds of requests that this cluster must refuse, because they need newer data formats than it uses."""
     local_reads: int = 0
     """The number of linearizable reads that nodes answered without asking the leader."""
     lease_holders: int | None = None
-    """The number of followers that were seen with a read lease, or None if the cluster's formats have no leases."""
+    """The number of followers that were seen with a read lease, or None if the cluster uses the data formats of an
+    earlier release, which do not support read leases.
+    """
 
     @property
     def operations(self) -> list[RecordedOp]:
@@ -199,8 +203,11 @@ def _for_each_process(
 
 
 async def _probe(transports: Sequence[str], addresses: Sequence[MachineAddress]) -> ClientRecord:
-    """Writes and reads through each member, over each transport. An election may still occur, so a member is tried
-    again until the time is up. The record has examples of only those errors that remained.
+    """Checks the healed cluster by writing and reading through each member, over each transport, and returns the record
+    of these requests.
+
+    An election may still occur, so failed requests are retried until a time limit. The record's `examples` contains
+    only errors that still occurred when the time was up.
     """
     record, rng = ClientRecord("probe"), random.Random(0)
     deadline_ns = deadline_after_ms(_PROBE_TIMEOUT_MS)

@@ -173,7 +173,9 @@ class _PendingOps:
                     del self._by_key[key][operation.command]
 
     def touching(self, key: str) -> Iterator[tuple[ModelCommand, Iterable[RecordedOp]]]:
-        """Yields the commands that may write the key, including the appends to a tape whose entry it may be."""
+        """Yields each pending command that may write `key`, together with the operations that sent it. If the key could
+        be an entry of a tape (a sequence of numbered keys), the appends to that tape are included.
+        """
         appends = self._by_key[key[:-TAPE_NUMBER_DIGITS]]
         for command, operations in (*self._by_key[key].items(), *appends.items()):
             yield command, operations.values()

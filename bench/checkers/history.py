@@ -25,7 +25,9 @@ class ModelCommand(Protocol):
 
     @property
     def keys(self) -> frozenset[str]:
-        """Every key that the command may read or change. An append gives the prefix of its tape instead."""
+        """Every key that the command may read or change. For an append to a tape, whose key is not known in advance,
+        the set contains the tape's prefix.
+        """
         ...
 
     def step(self, state: State) -> tuple[object, Changes]:
@@ -68,7 +70,9 @@ class RecordedOp:
     revision_min: int = 0
     """The lowest revision that a read may see."""
     versions: Mapping[str, int] = field(default_factory=dict)
-    """Key → revision of its value, for the keys whose revision the reply reported."""
+    """Maps a key to the revision that last wrote it. Only keys for which the reply reported that revision are
+    included.
+    """
     renews: ModelLease | None = None
     """The lease whose time to live this operation starts or resets: by a grant, a keepalive, or a write with a time to
     live.
@@ -130,7 +134,9 @@ class RangeHistoryResult:
     changes: Sequence[tuple[int, str, str | None]]
     """The revision, key and new value of each change."""
     missing_before: int | None = None
-    """The revision before which the store says that changes may be missing."""
+    """The revision before which, according to the store, the list of changes may be incomplete. None if the store
+    reported it as complete.
+    """
 
 
 HistoryResult = KeyHistoryResult | DiffResult | RangeHistoryResult

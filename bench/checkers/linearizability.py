@@ -149,7 +149,7 @@ class _Frontier(NamedTuple):
 
     until_ns: int
     keys: set[frozenset[str]]
-    """The keys of each completed operation that may come next."""
+    """The set of keys of each operation that got a reply and may be linearized next."""
 
 
 class _LinearizationSearch:

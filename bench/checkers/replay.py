@@ -40,8 +40,9 @@ class HistoryReplay:
     violations: list[ConsistencyViolation] = field(default_factory=list)
 
     def may_lag(self, operation: RecordedOp) -> bool:
-        """Returns whether the revision that an operation reported may lack acknowledged writes of other keys. That is
-        allowed only for a linearizable point read whose keys all exist, and have no lease or time to live.
+        """Returns whether the operation is allowed to report an outdated revision, one that precedes acknowledged
+        writes to other keys. That is allowed only for a linearizable read of individual keys that all exist and have no
+        lease or time to live.
         """
         if not operation.is_point_read or operation.age_ns_max != 0 or operation.revision is None:
             return False

@@ -68,7 +68,10 @@ class VersionedState:
         return {row: value for row, value in rows if value is not None}
 
     def change_points(self, keys: Iterable[str], first: int, last: int) -> Iterator[int]:
-        """Yields one revision for each state that these keys had between `first` and `last`, the latest first."""
+        """Yields the revisions after `first`, up to and including `last`, at which any of these keys changed, the
+        latest first. Finally yields `first`. Together these revisions cover every state that the keys had in that
+        range.
+        """
         latest_first = []
         for key in keys:
             revisions = self._rows.get(key, ((), ()))[0]

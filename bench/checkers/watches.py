@@ -83,7 +83,7 @@ class WatchTrace:
     end: str
     segments: list[WatchSegment]
     history: Mapping[int, Changes] = field(default_factory=dict)
-    """Everything that was written, by revision."""
+    """The changes that each revision really made, against which the received events are checked."""
 
     def matching(self, changes: Changes) -> Changes:
         return {key: value for key, value in changes.items() if key >= self.start and (not self.end or key < self.end)}

@@ -133,7 +133,9 @@ class NodeFlips:
         self.ledger = Ledger(cluster, self._generator, writers=3, pause_s=0.01)
         self.rebuilt: Counter[str] = Counter()
         self.vague_refusals = 0
-        """The number of refusals that did not name the damaged file."""
+        """The number of times that a node refused to run with an error message that named neither the damaged file nor
+        its directory.
+        """
 
     def prepare(self) -> None:
         """Write the keys that are read back after each flipped byte. There are enough of them to end up in the log and
@@ -265,7 +267,8 @@ class NodeFlips:
             sleep_ms(_POLL_MS)
 
     async def _read_all(self, node: int, violations: list[str]) -> None:
-        """Read every key from the node, and append a message to `violations` for each wrong value.
+        """Read from the node every key that was written at the start of the run, and append a message to `violations`
+        for each wrong value.
 
         Raises Unavailable or Unknown if the node stops serving.
         """
@@ -301,7 +304,9 @@ class NodeFlips:
         self._cluster.digests(within_ms=_SETTLES_WITHIN_MS)
 
     def _check(self) -> list[str]:
-        """Check between two flips that every write acknowledged in the meantime is there."""
+        """Check that no write that was acknowledged since the previous check is lost. Return a message for each lost
+        write, and for each wrong value that was read in the meantime.
+        """
         self.ledger.nodes = list(range(self._cluster.nodes))
         violations = [*self.ledger.violations, *self.ledger.check()]
         self.ledger.violations = []

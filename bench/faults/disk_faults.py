@@ -38,7 +38,9 @@ from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns, ms
 HANDOVER_WITHIN_MS = STALLED_MS + 1_000
 """The time limit for another node to become leader after the leader's disk has stalled."""
 STALL_TIMEOUT_MS = 25_000
-"""The time after which a process with a stalled disk exits. It is long, so that the handover is seen first."""
+"""The time after which a process with a stalled disk exits. It is long, so that the test can observe the leader handing
+over its leadership before the process exits.
+"""
 SETTINGS = {
     "storage.flush_interval_ms": "1000",
     "log.memory_bytes": str(64 * KIB),
@@ -63,7 +65,7 @@ class DiskFaultOutcome(NamedTuple):
     """The measurements and violations of one scenario."""
 
     exit_code: int | None
-    """The exit code of the consensus process that had the fault."""
+    """The exit code of the process into which the fault was injected, or None if it did not exit by itself."""
     gap_ms: float
     """The longest time without an acknowledged write."""
     new_leader_ms: float | None

@@ -50,7 +50,9 @@ class TradingLoad:
     def __init__(
         self, cluster: LocalCluster, rng: random.Random, *, increments: int, orders: int, drop: float, keyed: bool
     ) -> None:
-        """Without `keyed`, increments have no idempotency key or session, so a retry may count twice."""
+        """`increments` and `orders` are the amounts of work, and `drop` is the share of replies that are lost. If
+        `keyed` is false, increments have no idempotency key or session, so a retry may count twice.
+        """
         self._proxies = [
             LossyProxy(cluster.base_port + node, drop, random.Random(rng.random())) for node in range(cluster.nodes)
         ]
@@ -123,7 +125,7 @@ class TradingLoad:
             self.values.append(int(answer["value"]))
 
     def _next_increment(self) -> int | None:
-        """Return the number of an increment that is still to be done, or None."""
+        """Claim the next increment and return its number, or return None if all have been claimed."""
         self._next += 1
         return self._next if self._next <= self._increments else None
 

@@ -37,7 +37,7 @@ FOUNDERS = 5
 GROWN = 7
 KEPT = 3
 SPARE = 7
-"""The machine that replaces one that died."""
+"""The number of the spare machine, which replaces a machine that has lost its power."""
 SMALL_DISK = 2
 """The machine whose disk fills up."""
 DISK_BYTES = 1_024 * MIB
@@ -103,7 +103,9 @@ class OperatorRun:
         return self.writer.given_up + self.reader.given_up + self.reader.stale
 
     def lost(self) -> list[str]:
-        """Return the writes that were acknowledged so far and are missing."""
+        """Return the keys whose writes were acknowledged so far, but which a scan does not show with the written
+        value.
+        """
         acknowledged = dict(self.writer.acknowledged)
         found = _rows(self.cluster.request(self.members[0], "GET", _SCAN, headers=_SCAN_HEADERS).body)
         return [key for key, value in acknowledged.items() if found.get(key) != value]

@@ -249,7 +249,7 @@ class PowerCuts:
         kill_now(self._cluster.pids(self._cluster.leader()), self._log_writer)
 
     def _has_failed(self) -> bool:
-        """Return whether the start has failed with an error message."""
+        """Return whether the most recent launcher command, which starts the nodes, has exited with an error."""
         return self._commands[-1].poll() not in (None, 0)
 
     def _snapshots_received(self) -> int:

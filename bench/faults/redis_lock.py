@@ -50,7 +50,7 @@ class LockWorker:
         token = uuid.uuid4().hex
         while not self._try(lambda client: client.lock(LOCK).acquire(blocking=False, token=token)):
             if self._retry(lambda client: client.get(LOCK)) == token.encode():
-                break  # an attempt that got no reply has acquired the lock
+                break  # an earlier attempt acquired the lock, but its reply was lost
             sleep_ms(_PAUSE_MS)
         value = int(self._retry(lambda client: client.get(COUNTER)) or 0)
         self._retry(lambda client: client.set(COUNTER, value + 1))
@@ -60,7 +60,7 @@ class LockWorker:
     def _release(client: redis.Redis, token: str) -> bool:
         lock = client.lock(LOCK)
         lock.local.token = token.encode()
-        # an attempt that got no reply has released the lock
+        # If the lock is no longer ours, an earlier attempt released it, but its reply was lost.
         with contextlib.suppress(redis.exceptions.LockNotOwnedError):
             lock.release()
         return True

@@ -196,7 +196,9 @@ class WatcherGroup:
         self.is_over = True
 
     async def _sleep(self) -> None:
-        """Sleep until `sleep_revisions` more revisions are written, or the writer is done."""
+        """Sleep until the writer has written another `_sleep_revisions` revisions, or is done. This lets the history
+        that the sleeping watcher needs get compacted.
+        """
         until = len(self._writer.history) + self._sleep_revisions
         while len(self._writer.history) < until and not self._writer.is_done.is_set():
             await asyncio.sleep(0.05)

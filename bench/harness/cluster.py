@@ -91,7 +91,9 @@ def is_alive(pid: int | None) -> bool:
 
 
 def is_still_starting(error: Unavailable) -> bool:
-    """Return whether the launcher's `start` or `restart` has merely stopped waiting for nodes that are running."""
+    """Return whether `error`, from the launcher's `start` or `restart` command, only means that the command timed out
+    while the nodes were running but not serving yet.
+    """
     return "is running in the background" in str(error) or "still does not serve" in str(error)
 
 
@@ -283,8 +285,10 @@ class LocalCluster(Cluster):
         self._launch_and_wait([node], "restart", f"node{node}")
 
     def _launch_and_wait(self, nodes: Sequence[int], *arguments: str) -> None:
-        """Run a launcher command that starts `nodes`. It waits for them for only 15 s, which a node that has to catch
-        up may exceed on a busy machine. So if the command has given up on running nodes, keep waiting here.
+        """Run a launcher command that starts `nodes`, and wait until they serve.
+
+        The command itself waits for only 15 s, and on a busy machine a node may need longer to catch up. If the command
+        times out while the nodes are running, this method keeps waiting.
         """
         try:
             self.launch(*arguments)

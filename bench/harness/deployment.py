@@ -99,7 +99,9 @@ class Deployment(HostCluster):
         return self.vaultdb(node, *arguments, "--config", str(self.config_of(node)), is_checked=is_checked)
 
     def rebuild(self, node: int) -> None:
-        """Rebuild the node, and start its service when the command asks for that."""
+        """Run `vaultdb rebuild`, which replaces the node's data with a copy from the cluster. Start the node's service
+        when the command prints the instruction to do so.
+        """
         command = self.spawn_vaultdb(node, "rebuild", f"node{node}", "--config", str(self.config_of(node)))
         assert command.stdout is not None
         output = ""

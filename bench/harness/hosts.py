@@ -57,7 +57,9 @@ class HostCluster(StandaloneCluster):
         return f"vault{node}.internal"
 
     def machine_of(self, node: int) -> int:
-        """Return the node's host number in the network: the node's own number, until it is moved."""
+        """Return the number of the host on which the node runs. It equals the node's number unless `move` has changed
+        it.
+        """
         return self._machines.get(node, node)
 
     def move(self, node: int, machine: int) -> None:
@@ -82,7 +84,9 @@ class HostCluster(StandaloneCluster):
         self._programs[node] = program
 
     def write_etc_hosts(self, node: int, **other: str) -> None:
-        """Write the /etc/hosts of the node. `other` overrides the addresses of some hosts, by the name `vault<id>`."""
+        """Write the /etc/hosts file of the node's host. Each keyword argument, such as `vault2="10.0.0.9"`, overrides
+        the address of one host name.
+        """
         found = {f"vault{host}": self.network.address(self.machine_of(host)) for host in range(self.nodes)} | other
         lines = [f"{address} {name}.internal\n" for name, address in found.items()]
         (self.etc(node) / "hosts").write_text("127.0.0.1 localhost\n" + "".join(lines), encoding="ascii")

@@ -78,7 +78,9 @@ class StandaloneCluster(LocalCluster):
         wait_until(self._is_formed, "the cluster is formed", _START_TIMEOUT_MS)
 
     def run(self, node: int, *options: str) -> None:
-        """Start the process of a node and return at once. `options` replace its configuration file and id."""
+        """Start the process of a node and return at once. If `options` are given, they are passed on the command line
+        instead of the default `--config` and `--id` options.
+        """
         arguments = options or ("--config", str(self.config_of(node)), "--id", str(node))
         launcher = self.program_of(node) / "launcher.py"
         command = [sys.executable, *self._relay_prefix(node), str(launcher), "node", *arguments, *self._settings]
@@ -129,7 +131,9 @@ class StandaloneCluster(LocalCluster):
         return False
 
     def _is_formed(self) -> bool:
-        """Return whether the Raft log of every initial member records that all initial members have registered."""
+        """Return whether the cluster has finished forming: each initial member's own copy of the member list shows an
+        instance id for every member.
+        """
         for node in self.founders:
             reply = self.request(node, "GET", "/cluster/members?consistency=stale")
             if reply.status != 200 or not all(row["incarnation"] for row in reply.json["members"]):

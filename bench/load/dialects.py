@@ -45,7 +45,7 @@ class Dialect(Protocol):
     """Encodes requests as bytes for one protocol, and provides the text that a correct reply contains."""
 
     protocol: str
-    """The protocol, as `RequestTape` names it."""
+    """The name of the protocol for the load generator: "http", "grpc" or "redis"."""
     greeting: str
     """A command that is sent first on each connection, or an empty string."""
 

@@ -59,7 +59,7 @@ def classify_redis(answer: bytes) -> str | None:
 
 
 class LoadStats:
-    """The outcomes of the requests of one load."""
+    """The outcomes and latencies of the requests that one call of `PacedClients.offer` sent."""
 
     def __init__(self, seconds: float) -> None:
         self.seconds = seconds
@@ -68,7 +68,7 @@ class LoadStats:
         self.slowest_ms = 0.0
         """The longest time from sending a request to its answer."""
         self.late_s = 0.0
-        """The time from the last scheduled request to the last answer."""
+        """The time from the scheduled end of the load until the last reply arrived or was given up on."""
         self.ended: list[dict[str, array[float]]] = [{}]
         """The latencies in ms of the requests that ended in each second, by outcome."""
 

@@ -204,7 +204,9 @@ class Writer(SteadyLoad):
 
 
 class Reader(SteadyLoad):
-    """Sends linearizable reads. Each checks the last write of `writer` that was acknowledged before it started."""
+    """Sends linearizable reads. Each read fetches the key that `writer` had most recently written successfully when the
+    read started, and checks its value.
+    """
 
     def __init__(
         self,

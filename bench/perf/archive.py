@@ -49,7 +49,9 @@ COLUMNS = (
 
 @contextlib.contextmanager
 def archiving(cluster: LocalCluster, location: str) -> Iterator[subprocess.Popen[bytes]]:
-    """Run an archiver during the block, which begins once it has caught up and passed a check."""
+    """Run an archiver process during the block. The block begins once the archiver has caught up with the cluster's log
+    and has reported a check of the archive.
+    """
     index = cluster.status(0)["commit_index"]
 
     def has_caught_up() -> bool:
@@ -97,7 +99,10 @@ def measure_cost(tape: RequestTape, location: str, seconds: float, turns: int, m
 
 
 def measure_loss(tape: RequestTape, location: str, seconds: float) -> float:
-    """Return the seconds from the first acknowledged write that the archive lacks until the loss of the cluster."""
+    """Destroy a cluster and its archiver after `seconds` of load, restore from the archive, and return how many seconds
+    of writes were lost. That is the time from the first acknowledged write that the archive lacks until the
+    destruction.
+    """
     acknowledged: list[tuple[int, int]] = []
 
     def load(ports: list[int]) -> None:

@@ -25,7 +25,7 @@ from vaultdb.net import tokens
 P99_RATIO_MAX = 1.5
 ORDINARY_PER_S = 400
 _ORDINARY_CONNECTIONS = 4
-"""The number of ordinary connections to each node."""
+"""The number of connections that the ordinary clients, whose latency is measured, have to each node."""
 _FLOOD_CONNECTIONS = 16
 _KEYS = 100
 _VALUE = b"x" * 100
@@ -97,7 +97,12 @@ def measure(nodes: int, seconds: int, rounds: int, rate: int, limit: int) -> res
 def evaluate(
     ordinary: dict[str, list[LoadStats]], flooded: dict[str, Counter[str]], limit: int
 ) -> results.CampaignResult:
-    """Compare the rounds of the ordinary clients with and without a flood, and check the outcomes of the floods."""
+    """Return the figures and violations of a run.
+
+    `ordinary` has the statistics of the ordinary clients, measured alone and during a flood of writes over each
+    protocol. `flooded` counts the outcomes of the flood's own writes, by protocol. `limit` is the number of writes per
+    second that the flood's token is allowed.
+    """
     figures: dict[str, float] = {}
     faults = []
     for name, rounds in ordinary.items():

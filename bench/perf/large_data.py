@@ -108,8 +108,8 @@ def restarts(cluster: LocalCluster, configuration: Config, rounds: int) -> Itera
 
 
 def random_reads(cluster: LocalCluster, keys: int, value_bytes: int) -> tuple[list[float], float]:
-    """Read random keys from one node with one client, and check them. Return the sorted latencies of single reads in
-    ms, and the keys per second of reads of many.
+    """Read random keys from one node with one client. Return the sorted latencies of single-key reads in ms, and the
+    throughput of multi-key reads in keys per second. The values of the single-key reads are checked.
     """
     source, latencies = random.Random(), []
     with Client(f"{cluster.host}:{cluster.ports(_NODE)['http']}") as client:
@@ -132,7 +132,9 @@ def seconds_of(cluster: LocalCluster, *arguments: str) -> float:
 
 
 def measure(cluster: LocalCluster, keys: int, value_bytes: int, rounds: int) -> Iterator[str]:
-    """Yield the figure for each of COLUMNS after the first."""
+    """Load the cluster with `keys` keys, run all measurements, and yield the formatted table cell for each of COLUMNS
+    except the first.
+    """
     configuration, backup = config.load(cluster.config_path, environment={}), cluster.directory / "backup"
     begun_ns = monotonic_ns()
     load(cluster, keys, value_bytes)

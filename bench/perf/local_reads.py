@@ -45,7 +45,7 @@ _AFTER_FAULT_MS = 500
 
 
 class Sample(NamedTuple):
-    """The result of one round."""
+    """The result of one repetition of a measurement, and the baseline that it is compared with, if it has one."""
 
     value: float
     baseline: float | None = None
@@ -59,7 +59,9 @@ class _UniqueWriter(Writer):
 
 
 class LocalReadsBenchmark:
-    """Measures single rounds on a running cluster. Each public method leaves all nodes running."""
+    """Measures reads under read leases on a running cluster. Each public method performs one repetition of one
+    measurement, and leaves all nodes running.
+    """
 
     def __init__(self, cluster: LocalCluster, player: Path, seconds: float, keys: int) -> None:
         """`seconds` is the length of a timed round, and `keys` is the number of keys that `new_keys` writes."""
@@ -78,11 +80,15 @@ class LocalReadsBenchmark:
             self._play(warm_up, [port])
 
     def lone(self) -> Sample:
-        """Return the median latency of linearizable and of stale reads."""
+        """Return the median latency of linearizable reads at a follower over one connection, with that of stale reads
+        as the baseline.
+        """
         return Sample(*(played.kinds[0].p50_ms for played in self._read_at_follower(1)))
 
     def concurrent(self) -> Sample:
-        """Return the rate of linearizable and of stale reads."""
+        """Return the throughput of linearizable reads at a follower over 32 connections, with that of stale reads as
+        the baseline.
+        """
         return Sample(*(played.per_second for played in self._read_at_follower(32)))
 
     def new_keys(self) -> Sample:
@@ -163,7 +169,9 @@ def _reads(keys: Sequence[str], dialect: Dialect) -> list[TapeRequest]:
 
 
 class Row(NamedTuple):
-    """A row of the table."""
+    """The definition of one row of the result table: its title, how it is measured, and how its values are
+    formatted.
+    """
 
     title: str
     measure: Callable[[LocalReadsBenchmark], Sample]

@@ -50,7 +50,9 @@ _FEED_PAUSE_S = 0.001
 
 
 class Quote(NamedTuple):
-    """An acknowledged write. Its value is its `number`."""
+    """An acknowledged write of a price quote. `symbol` identifies the key, and `number`, the quote's sequence number,
+    is the value that was written.
+    """
 
     number: int
     symbol: int
@@ -59,7 +61,9 @@ class Quote(NamedTuple):
 
 
 class MirrorRead(NamedTuple):
-    """An accepted read: when it began, the number of the quote that it returned, and the mirror's revision."""
+    """A successful read of a mirror: when it began, which key (`symbol`) it read, the sequence number of the quote that
+    it returned, and the mirror's revision.
+    """
 
     at_ns: int
     symbol: int
@@ -84,13 +88,17 @@ class FirstAcknowledged:
         self._earliest_ns = [*accumulate((at_ns for _, at_ns in reversed(ordered)), min)][::-1]
 
     def age_ns(self, position: int, at_ns: int) -> int:
-        """Return for how long a state that ends at `position` has lacked an acknowledged write."""
+        """Return how stale a state is at the time `at_ns` if it contains the writes up to `position`. That is the time
+        since the first acknowledgement of a later write, or 0 if none had been acknowledged yet.
+        """
         index = bisect_right(self._positions, position)
         return max(at_ns - self._earliest_ns[index], 0) if index < len(self._positions) else 0
 
 
 def ages_ms(quotes: Sequence[Quote], reads: Iterable[MirrorRead]) -> list[float]:
-    """Return the age of each read, judged both by the mirror's revision and by the value that it returned."""
+    """Return the staleness of each read in ms: the time since the first acknowledgement of a write that the read
+    missed. It is computed both from the mirror's revision and from the returned value, and the larger result counts.
+    """
     by_revision = FirstAcknowledged((quote.revision, quote.acknowledged_ns) for quote in quotes)
     of_symbol = defaultdict(list)
     for quote in quotes:
@@ -129,7 +137,9 @@ async def _feed(nodes: str, options: argparse.Namespace) -> list[Quote]:
 
 
 def _read(nodes: str, options: argparse.Namespace, parent: Connection) -> None:
-    """Read a mirror until the parent sends the last revision, and then send it the log."""
+    """Read random keys from a mirror until the parent process sends the final revision. Then wait for the mirror to
+    reach that revision, and send the parent a MirrorLog of the reads.
+    """
     reads: list[MirrorRead] = []
     applied_ns: dict[int, int] = {}
     refused = 0

@@ -137,7 +137,9 @@ class SimulatedDays:
         self._first = self._unseen = storage.machine.revision + 1
         self._random = random.Random(2)
         self._watched: Counter[int] = Counter()
-        """The sum of the checksums of the changes that the watch has seen, for each hour."""
+        """Maps each simulated hour to the sum of the checksums of its changes, computed as they happened, as a watch
+        would receive them.
+        """
 
     def apply_batch(self) -> None:
         storage = self._storage

@@ -87,7 +87,9 @@ def main() -> None:
 
 
 def measure_space(storage: StorageUnderTest) -> None:
-    """Print the latency of reads alone, beside usage queries, and beside a compaction."""
+    """Print the latency of reads in three situations: on an idle store, during disk usage queries (`vaultdb du`), and
+    during a compaction.
+    """
 
     def show(title: str, reads_ms: list[float], other: str = "") -> None:
         p50, p99 = (statistics.quantiles(reads_ms, n=100, method="inclusive")[at] for at in (49, 98))
@@ -160,7 +162,7 @@ class StorageUnderTest:
             self._receive_report(TIMEOUT_MS)
 
     def load(self, keys_count: int, value_bytes: int) -> None:
-        """Write all keys once, in random order, and flush them."""
+        """Write all keys once, in random order, and wait until the storage process has applied them."""
         self._keys_count = keys_count
         numbers = random.Random(1).sample(range(keys_count), keys_count)
         for first in range(0, keys_count, KEYS_PER_ENTRY):
@@ -213,7 +215,9 @@ class StorageUnderTest:
                 return
 
     def ask(self, kind: int, fields: list[Any], reads_ms: list[float]) -> dict[str, Any]:
-        """Send a query about space, and read keys until it is answered. Return the answer."""
+        """Send the storage process a disk usage or compaction request of this `kind`, and return its answer. While
+        waiting, read keys and append their latencies to `reads_ms`.
+        """
         self._answer = None
         self._api.send(pack([kind, 1, 0, *fields]))
         self.read_while(lambda: self._answer is None, reads_ms)

@@ -75,7 +75,9 @@ def quantity_of(trade: int) -> int:
 
 
 def _write(nodes: str, trades: range) -> dict[int, int]:
-    """Append the ids of these trades, and return the number that each got."""
+    """Append the id of each trade to the tape, and return a map from each id to the entry number that its append
+    returned.
+    """
     logging.getLogger("vaultdb.client").setLevel(logging.ERROR)  # it warns of every failover
     numbers: dict[int, int] = {}
     waiting = iter(trades)
@@ -115,7 +117,7 @@ class _Consumers:
         self._processes: dict[str | None, BaseProcess] = {}
 
     def start(self) -> None:
-        """Replace a killed process, and wait until one of the two is active."""
+        """Start consumer processes until there are two, and wait until one of them is the active consumer."""
         while len(self._processes) < 2:
             process = _SPAWN.Process(target=_consume, args=(self._nodes, os.getpid()), daemon=True)
             process.start()
@@ -126,7 +128,9 @@ class _Consumers:
         return next((one.owner for one in self._client.consumers(TRADES) if one.owner in self._processes), None)
 
     def kill(self, owner: str | None) -> bool:
-        """Kill the process with this name, and return whether there was one."""
+        """Kill the consumer process whose owner name (its pid as a string) is `owner`, and return whether there was
+        such a process.
+        """
         if (process := self._processes.pop(owner, None)) is not None:
             process.kill()
             process.join()
@@ -138,7 +142,11 @@ class _Consumers:
 
 
 def tape_faults(numbers: Mapping[int, int], stored: Mapping[str, str], sums: Mapping[str, str]) -> list[str]:
-    """Compare the number that each trade got with the stored entries and the consumer's sums."""
+    """Return a message for each way in which the tape or the consumer's results are wrong.
+
+    `numbers` maps each trade to the entry number that its append returned. `stored` has the tape's keys and values, and
+    `sums` has the totals that the consumer wrote.
+    """
     faults = []
     if sorted(numbers.values()) != list(range(1, len(numbers) + 1)):
         faults.append(f"the appends did not return each number from 1 to {len(numbers):,} once")
@@ -215,7 +223,9 @@ class TapeBenchmark:
             yield self._compare(title, partial(self._play_beside, setup, reads, beside), *writes)
 
     def _compare(self, title: str, measure: Callable[[T], float], appends: T, puts: T) -> Row:
-        """Measure with appends and with puts, which take turns to go first."""
+        """Call `measure` repeatedly with `appends` and with `puts`, alternating which goes first. Return a table row
+        with both median rates and their median ratio.
+        """
         rates = []
         for number in range(self._rounds):
             order = -1 if number % 2 else 1
@@ -224,7 +234,9 @@ class TapeBenchmark:
         return title, *medians, f"{statistics.median(one / other for one, other in rates):.2f}"
 
     def _writes(self, setup: ClientSetup, number: int) -> tuple[RequestTape, RequestTape]:
-        """Return prepared appends and puts."""
+        """Return two prepared request sequences of `number` requests each: one of appends, and one of puts to distinct
+        keys.
+        """
         keys = [f"puts/{position:020}" for position in range(number)]
         if setup.protocol == "http":
             append = http_request("POST", "/append?prefix=tape/", _VALUE)
@@ -255,7 +267,9 @@ class TapeBenchmark:
         return rate
 
     async def _client_rate(self, is_append: bool) -> float:
-        """Return the rate of the Python client, whose writes are exactly-once."""
+        """Return the writes per second that the Python client achieves with appends, or with puts if `is_append` is
+        false. The client makes each write exactly-once.
+        """
         calls = count()
 
         async def write(client: AsyncClient[str], seconds: float) -> None:

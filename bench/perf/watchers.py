@@ -137,8 +137,10 @@ def _wait_for(cluster: LocalCluster, node: int, watches: int) -> None:
 
 
 async def _hold(port: int, count: int, matching: float) -> None:
-    """Read `count` watches. For each line of input, print the number of changes so far, and how old the last change
-    of the slowest watch was when it arrived.
+    """Open `count` watches and read their events. The share `matching` of them watches the keys that are written.
+
+    When a line arrives on standard input, print the number of changes received so far and the largest lag of any watch,
+    which is how old its last change was on arrival.
     """
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(count + 100, 1_024), resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
     events = 0

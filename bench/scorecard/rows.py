@@ -26,7 +26,7 @@ class ScorecardRow(NamedTuple):
     """The row's title, for a reader who is choosing a store."""
     target: str
     minutes: int
-    """The expected duration of the full run, for each store."""
+    """The expected duration of this target's campaigns on one store, without --quick."""
     runs: tuple[CampaignRun, ...]
     """The campaigns, which run one after another. Figures of the same name are added up."""
     figure: str

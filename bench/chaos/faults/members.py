@@ -79,8 +79,8 @@ def other_release(scope: FaultScope) -> Iterator[str]:
 
 @fault(ALL, lasts_s=(0.0, 0.0), disables_nodes=False)
 def changed_retention(scope: FaultScope) -> Iterator[str]:
-    """Sets or removes a retention rule for keys whose history the clients read. The nodes then have to copy values or
-    discard changes.
+    """Sets or removes a retention rule for keys whose history the clients read. The nodes then have to copy the values
+    that a new rule covers, or discard the history that is no longer retained.
     """
     cluster = scope.vaultdb
     if not cluster.is_new:
@@ -94,7 +94,9 @@ def changed_retention(scope: FaultScope) -> Iterator[str]:
 
 @fault(LEADER, FOLLOWER, lasts_s=(0.0, 0.0), disables_nodes=False)
 def compaction(scope: FaultScope) -> Iterator[str]:
-    """Starts to compact a member, which rewrites its database and cuts its log while the next faults occur."""
+    """Starts a compaction on a member. The member rewrites its database and truncates its log while the next faults
+    occur.
+    """
     reply = scope.vaultdb.request(scope.nodes[0], "POST", "/compact", timeout_s=_REQUEST_TIMEOUT_S)
     yield f"POST /compact is answered with {reply.status}"
 

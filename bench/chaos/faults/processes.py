@@ -11,9 +11,13 @@ from bench.chaos.faults.registry import ALL, FOLLOWER, LEADER, TWO, FaultScope, 
 from vaultdb.errors import Unavailable
 
 _BRIEF_PAUSES_MS = (10, 30, 50, 70, 100, 150, 250)
-"""The lengths of pauses on both sides of a read lease, which lasts about 60 ms. All are below the election timeout."""
+"""The possible lengths of a brief pause. Some are shorter and some longer than a read lease, which lasts about 60 ms.
+All are below the election timeout.
+"""
 _BETWEEN_PAUSES_MS = (50, 400)
-"""The range of times between two brief pauses. After most of them, the node holds a read lease again."""
+"""The shortest and longest time between two brief pauses. In most cases this is long enough for the node to acquire a
+read lease again.
+"""
 
 
 @fault(LEADER, FOLLOWER, TWO, lasts_s=(0.5, 2.0))
@@ -68,7 +72,9 @@ def paused_node(scope: FaultScope) -> Iterator[str]:
 
 @fault(LEADER, FOLLOWER, TWO, lasts_s=(2.0, 8.0))
 def brief_pauses(scope: FaultScope) -> Iterator[str]:
-    """Pauses one process or all of them again and again, each time for less or a little more than a read lease."""
+    """Repeatedly pauses one or all of a node's processes. Some pauses are shorter than a read lease, and others outlast
+    it.
+    """
     processes = [entry for node in scope.nodes for entry in scope.cluster.pids(node).items()]
     is_over = threading.Event()
 

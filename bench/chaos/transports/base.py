@@ -37,7 +37,7 @@ class OpResult(NamedTuple):
     revision: int | None = None
     """The revision of the state that was read, or that the write created."""
     versions: Mapping[str, int] = {}
-    """Key → revision of its value."""
+    """Maps each key in the reply to the revision that last wrote it, or to 0 if the key does not exist."""
     lease_name: str = ""
     """The name of the lease that was granted."""
 

@@ -14,7 +14,9 @@ from vaultdb.errors import Rejected, Unavailable, VaultError
 
 
 class WrongMaster(Rejected):
-    """A sentinel has named another address than its own. The checkers report this as a wrong output."""
+    """Raised when a node, asked as a sentinel, names a master other than itself. The checkers report this as a wrong
+    output.
+    """
 
     code = "wrong_master"
 

@@ -61,7 +61,9 @@ class WorkloadState:
         """Key → the value and revision that the client saw last."""
         self.lease: HeldLease | None = None
         self.revert: WorkloadOp | None = None
-        """The revert to the client's last booking, unless it has been sent."""
+        """A prepared request that reverts the booking keys to the state after this client's last booking (see
+        bookings.py). It is None before the first booking, and once the request has been sent.
+        """
         self._count = 0
 
     def value(self) -> str:
@@ -103,9 +105,9 @@ class WorkloadOp(ABC):
     is_read = False
     """Whether the request is read-only."""
     is_point_read = False
-    """Whether it only reads the current values of keys that it names."""
+    """Whether the request only reads the current values of individual keys, unlike a scan or a transaction."""
     level = ReadConsistency()
-    """The consistency level, if it is a read."""
+    """The consistency level of the request. It matters only for reads."""
 
     @property
     @abstractmethod

@@ -63,7 +63,9 @@ class BookingOp(WorkloadOp):
 
 @dataclass(frozen=True)
 class RevertOp(BookingOp):
-    """Reverts to `revision`, at which this booking was written. The output is whether anything differed."""
+    """Reverts the booking keys to `revision`, at which a booking wrote this `price` and `note`. The output is whether
+    any key had to be changed.
+    """
 
     revision: int
 
@@ -83,8 +85,9 @@ class RevertOp(BookingOp):
 
 
 def generate(workload: WorkloadState) -> WorkloadOp:
-    """Returns a new booking, or a revert to the client's last one. No booking is restored twice, because the second
-    revert would write the values that are stored already, which the model takes for no change.
+    """Returns a request that writes a new booking, or that reverts the keys to the client's last booking. No booking is
+    restored twice, because the second revert would write values that are already stored, and the model would treat that
+    as no change.
     """
     if workload.revert is not None and workload.rng.random() < _REVERT_CHANCE:
         revert, workload.revert = workload.revert, None

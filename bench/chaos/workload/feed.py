@@ -55,7 +55,9 @@ async def publish(
 
 
 def violations(operations: Iterable[RecordedOp], traces: Iterable[WatchTrace]) -> list[ConsistencyViolation]:
-    """Returns a violation for each quote that watchers saw replace a quote whose put was called later."""
+    """Checks that the puts of each key took effect in the order in which the client called them. Returns a violation
+    for each put that, according to the watch events, overwrote the value of a put that was called later.
+    """
     quotes = {(op.command.key, op.command.value): op for op in operations if isinstance(op.command, QuoteOp)}
     changes = {frame.revision: frame.changes for trace in traces for frame in trace.change_events}
     stored: dict[str, RecordedOp] = {}

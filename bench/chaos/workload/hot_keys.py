@@ -23,7 +23,7 @@ KEYS = ("hot/0", "hot/1")
 KINDS = ("HotRead", "HotPut")
 """The names under which reports count these operations."""
 _READ_INTERVAL_S = 0.05
-"""The mean time after which a node gets its next read if no write is acknowledged sooner."""
+"""The mean time between two reads at one node. An acknowledged write triggers the next read sooner."""
 _WRITE_INTERVAL_S = 0.25
 """The mean time between two writes through one node."""
 _READ_MANY_CHANCE = 0.1
@@ -41,7 +41,7 @@ class HotPutOp(PutOp):
 
 @dataclass
 class HotKeyNode:
-    """The client of one node."""
+    """The state of the client that reads and writes hot keys through one node."""
 
     connect: Callable[[], OpTransport]
     """Returns a new transport to the node."""
@@ -92,7 +92,9 @@ class HotKeyLoad:
         await asyncio.gather(*in_flight)
 
     def _next_read(self, workload: WorkloadState) -> WorkloadOp:
-        """Returns a read of the last written key, or of all counters, which other clients change in transactions."""
+        """Returns the next read request. Usually it reads the hot key that was written last. Sometimes it reads all
+        counters instead, which other clients change in transactions.
+        """
         if workload.rng.random() < _READ_MANY_CHANCE:
             return ReadManyOp([HotReadOp(key) for key in COUNTERS])
         return HotReadOp(self._last_written)

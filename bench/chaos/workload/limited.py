@@ -1,7 +1,8 @@
-"""Puts with a token whose limit refuses most of them.
+"""Puts that are sent with a rate-limited token, so that most of them are refused.
 
-They need no checker of their own. A refused put is not recorded, so if it takes effect, nobody has asked for its unique
-value. That also happens if a refused retry hides an earlier attempt whose outcome is unknown.
+They need no checker of their own. A refused put is not recorded, so if it takes effect anyway, the checkers report a
+value that no operation wrote. They report the same if the client is told that a retry was refused although an earlier
+attempt was executed.
 """
 
 from __future__ import annotations
@@ -18,7 +19,9 @@ from vaultdb.client import AsyncClient
 KIND = "LimitedPut"
 """The name under which reports count these operations."""
 _TIMEOUT_S = 1.5
-"""The Python client gives up on a silent node after a second, so it has time for a few retries that may be refused."""
+"""The time limit of a put with the Python client. The client abandons an unresponsive node after a second, so this
+leaves time for a few retries, which the rate limit may refuse.
+"""
 
 
 @dataclass(frozen=True)
@@ -28,7 +31,9 @@ class LimitedPutOp(PutOp):
 
 
 def create_token(cluster: LocalCluster, writes: int = 1) -> str:
-    """Returns a new token that may put this many registers per second on each node."""
+    """Creates and returns a token that may write the register keys, limited to `writes` writes per second on each
+    node.
+    """
     names = (f"limited{number}" for number in itertools.count())
     token = ""
 

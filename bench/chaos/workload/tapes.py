@@ -20,7 +20,7 @@ from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 
 TAPE = "tape/"
 CONSUMED = "consumed"
-"""The key in which consumers count the entries that they have passed."""
+"""The key that counts the tape entries that consumers have committed, including entries that were reported as gaps."""
 _NAME = "chaos"
 _POSITION = f"consumer/{_NAME}/{TAPE}"
 _LOCK = f"lock/{_POSITION}"
@@ -68,7 +68,9 @@ class AppendOp(SingleKeyOp):
 
 @dataclass(frozen=True)
 class CreatePositionOp:
-    """Stores the position 0, unless there is a position."""
+    """Creates the key that stores the consumer's position in the tape, with the value 0, unless that key exists. The
+    output is whether it was created.
+    """
 
     keys = frozenset((_POSITION,))
 
@@ -78,7 +80,9 @@ class CreatePositionOp:
 
 @dataclass(frozen=True)
 class CommitOp:
-    """Commits the entries after the number `after`. The output is True, or else what makes the commit wrong."""
+    """A consumer's commit of the tape entries that follow entry number `after`. The output is True if the commit is
+    valid, and otherwise a string with the reason why it is not.
+    """
 
     owner: str
     after: int
@@ -105,7 +109,9 @@ class CommitOp:
 
 
 class ConsumerClient:
-    """A client that becomes the active consumer again and again, and records what that writes."""
+    """A client that repeatedly competes to become the tape's active consumer and commits some entries. It records the
+    writes that this causes, for the checkers.
+    """
 
     def __init__(self, client: AsyncClient[str], workload: WorkloadState, record: ClientRecord) -> None:
         self._client = client

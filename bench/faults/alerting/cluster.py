@@ -87,8 +87,8 @@ class MonitoredCluster(MachineCluster):
     """A secured cluster with a monitor. The hosts share one directory of keys, from which each node reads its own."""
 
     def __init__(self, *, quiet_s: float, is_released: bool) -> None:
-        """`quiet_s` is the length of the scenario in which nothing fails and no alert may come. With `is_released`, the
-        nodes start with an earlier release.
+        """`quiet_s` is the duration of the fault-free scenario, during which any alert is a false alarm. With
+        `is_released`, the nodes start with an earlier release.
         """
         super().__init__(spares=0, disk_bytes=DISK_BYTES, is_secure=True)
         self.quiet_s = quiet_s

@@ -21,7 +21,9 @@ from bench.harness.isolation import SKIPPED
 from bench.harness.machines import missing_requirement
 
 COLUMNS = ("fault", "time to alert (s)", "time to clear (s)")
-"""The headings of the summary table. Its times are those of the slowest of the places that report health problems."""
+"""The headings of the summary table. Each time in the table is the longest among the sources that report health
+problems: the health command, the HTTP endpoint, the monitor and the webhook.
+"""
 
 
 def main() -> int:

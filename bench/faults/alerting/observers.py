@@ -43,7 +43,7 @@ class Observers:
     def __init__(self, cluster: MonitoredCluster) -> None:
         self._cluster = cluster
         self.messages: list[str] = []
-        """Every message that any of the polled places has reported."""
+        """Every health message that polling has returned, from any source, since the list was last cleared."""
         self._sources: dict[str, Callable[[int], list[str]]] = {
             HEALTH: self._from_command,
             CLUSTER: self._from_route,

@@ -15,7 +15,9 @@ from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns, ms_
 REPORTED_WITHIN_S = 10.0
 QUIET_S = 45.0
 _GRACE_S = 60.0
-"""How much longer to wait for a report that is already late."""
+"""How long to keep waiting for a health report after its time limit has passed, so that a late report can be told from
+a missing one.
+"""
 _POLL_MS = 200
 _BEFORE_FILLING = ("upgrade", "quiet")
 """The scenarios that run before the disk of FILLING_NODE starts to be filled."""

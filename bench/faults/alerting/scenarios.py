@@ -37,7 +37,9 @@ _NO_LEADER = ("There is no leader", "There is no quorum", "No node ")
 _STARTED_S = 20
 """The time limit for reporting a fault that is only detected when a node starts."""
 _DOWN_S = 5
-"""The downtime after which it is correct to report a node as down."""
+"""The time for which a restarting node must be unavailable before a report that it is down no longer counts as a false
+alarm.
+"""
 _KILL_EVERY_MS = 20_000
 _KILLS = 6
 

@@ -54,7 +54,9 @@ _SEED = 42
 _LEASES_END_MS = 1_500
 """The time after the last linearizable read by which no node holds a read lease."""
 _FIXED_RATE_FACTOR = 7
-"""How many times longer a round at a fixed rate is. By default it then has the 1,000 writes that p99.9 needs."""
+"""The factor by which a measurement at a fixed rate lasts longer than one at full speed. With the default duration, it
+then includes the 1,000 writes that are needed to compute the 99.9th percentile.
+"""
 
 
 def operations(row: YcsbRow, keys: int, new: int) -> list[WorkloadOperation]:
@@ -109,8 +111,9 @@ class YcsbBenchmark:
         return found
 
     def _warm_up(self) -> None:
-        """Make every node of VaultDB read the records that it may not have cached. Each reads at least one, because a
-        node applies writes later if it has had no readers for a while. Raises OSError if a read fails.
+        """Fill the caches by making every VaultDB node read the records that it may not have cached. Each node reads at
+        least one record, because a node that has had no readers for a while delays applying writes. Raises OSError if a
+        read fails.
         """
         reads = [TapeRequest(0, RespDialect().read(key)) for key in sorted({key_of(0), *self._uncached})]
         tape = RequestTape(self._player, "redis", reads, connections=min(_LOADERS, len(reads)), pipeline=64)
@@ -203,8 +206,11 @@ def sync_p50_ms() -> float:
 def start(
     stack: ExitStack, directory: Path, other: str | None, protocols: Collection[str], *, is_kept: bool = False
 ) -> list[SystemUnderTest]:
-    """Start VaultDB, and either the commit `other` or the stores that it is compared with on these protocols. Closing
-    `stack` stops them.
+    """Start VaultDB and the systems that it is compared with, and return them all. Closing `stack` stops them.
+
+    If `other` names a commit, that version of VaultDB is the only other system. Otherwise etcd is started if
+    `protocols` includes "http", and Redis if it includes "redis". With `is_kept`, VaultDB retains the history of all
+    keys.
     """
     begun = [vaultdb(is_kept=is_kept)]
     if other:

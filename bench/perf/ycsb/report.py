@@ -14,7 +14,9 @@ from bench.perf.ycsb.rows import YcsbRow
 from vaultdb.cli.data.workloads import READ, SCAN, UPDATE
 
 HEADING, COMPARISON_HEADING = "YCSB", "Compared with the previous release"
-"""The sections of the page that hold the comparison with other stores, and with another version."""
+"""The headings of two sections on the benchmark page. The first holds the comparison with etcd and Redis, and the
+second the comparison with another version of VaultDB.
+"""
 CHART = "benchmarks-ycsb.svg"
 """The file name of the chart, which is stored beside the page."""
 LOAD_COLUMNS = ("system", "load rate with 100 keys per request (keys/s)")
@@ -47,7 +49,9 @@ def columns(names: Sequence[str]) -> list[str]:
 
 
 def tables(found: YcsbResults, names: Sequence[str]) -> str:
-    """Return the tables. `names` are those of the systems, with VaultDB first."""
+    """Return the result tables as Markdown, one for HTTP and one for the Redis protocol. `names` lists the measured
+    systems, with VaultDB first.
+    """
     texts = []
     for protocol, peer in _PEERS.items():
         present = [names[0], peer] if peer in names else [names[0]]

@@ -25,17 +25,19 @@ _TIMEOUT_MS = 10_000
 
 
 class SystemUnderTest(NamedTuple):
-    """A running store, with its ports and the dialect for each protocol that it speaks."""
+    """A running store, with its ports and the request encoder (`Dialect`) for each protocol that it speaks."""
 
     name: str
     version: str
     ports: Mapping[str, list[int]]
     dialects: Mapping[str, type[Dialect]]
-    """The request encoding for the rows of each protocol, "http" or "redis". For etcd, "http" means gRPC."""
+    """Maps the protocol of a benchmark case, "http" or "redis", to the class that encodes its requests for this store.
+    For etcd, the "http" cases are sent over gRPC.
+    """
     pids: list[int]
     """The pids of all processes that serve."""
     program: Path | None = None
-    """The checkout that VaultDB runs from."""
+    """The source tree from which VaultDB runs, or None if the store is etcd or Redis."""
 
 
 @contextmanager
