@@ -211,7 +211,7 @@ def test_a_file_is_read_as_editors_on_windows_write_it(tmp_path: Path) -> None:
         ("pre_vote = True  # “as ever”", "true and false are written in small letters"),
     ],
 )
-def test_a_slip_of_the_pen_is_named_with_its_line(tmp_path: Path, line: str, hint: str) -> None:
+def test_a_syntax_error_is_reported_with_its_line(tmp_path: Path, line: str, hint: str) -> None:
     (fault,) = faults(tmp_path, f"data_dir = 'd'\n{line}\n")
     assert fault.startswith("is not TOML: ")
     assert fault.endswith(f"(at line 2, column {fault.partition('column ')[2].partition(')')[0]}): {line}; {hint}")
@@ -304,7 +304,7 @@ def test_a_directory_may_have_any_name(tmp_path: Path, monkeypatch: pytest.Monke
     assert load(tmp_path, NODE, environment={"VAULTDB_DATA_DIR": path}).data_path == expected
 
 
-def test_what_is_no_text_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_values_that_are_not_valid_text_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Python represents bytes that are not UTF-8 as surrogates, and RocksDB does not accept such paths."""
     path = "/srv/\udcff"
     assert faults(tmp_path, NODE, f"data_dir={path}") == [f"--set data_dir={path}: is not UTF-8"]
@@ -328,7 +328,7 @@ def test_only_own_environment_variables_count(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("service", ["VAULTDB", "VAULTDB_NODE0", "VAULTDB_RAFT"])
-def test_the_variables_of_a_service_in_kubernetes_are_passed_over(tmp_path: Path, service: str) -> None:
+def test_kubernetes_service_variables_are_ignored(tmp_path: Path, service: str) -> None:
     """Kubernetes sets these variables in every container, so a Service named vaultdb would otherwise prevent all nodes
     from starting.
     """
@@ -345,25 +345,27 @@ def test_the_variables_of_a_service_in_kubernetes_are_passed_over(tmp_path: Path
     assert load(tmp_path, NODE, environment={**made, "VAULTDB_MONITOR__PORT": "11200"}).monitor.port == 11200
 
 
-def test_the_variables_of_the_client_are_passed_over(tmp_path: Path) -> None:
+def test_client_variables_are_ignored(tmp_path: Path) -> None:
     """These variables may be set for all programs on a machine, including the nodes."""
     assert load(tmp_path, NODE, environment={"VAULTDB_NODES": "10.0.0.1,10.0.0.2"}).nodes
 
 
-def test_what_only_resembles_a_variable_of_kubernetes_is_a_fault(tmp_path: Path) -> None:
+def test_a_variable_that_only_resembles_a_kubernetes_one_is_an_error(tmp_path: Path) -> None:
     """A user who tries to set a port this way must get an error, because the variable has no effect."""
     assert faults(tmp_path, NODE, environment={"VAULTDB_PORT": "11000"}) == [
         "port: unknown field (value 11000), from VAULTDB_PORT"
     ]
 
 
-def test_the_first_nodes_are_kept(tmp_path: Path) -> None:
+def test_nodes_max_keeps_the_first_nodes(tmp_path: Path) -> None:
     assert [node.id for node in load(tmp_path, NODE + SECOND, nodes_max=1).nodes] == [0]
     assert faults(tmp_path, NODE + SECOND, nodes_max=3) == ["--nodes 3: the file has 2 nodes"]
     assert faults(tmp_path, NODE + SECOND, nodes_max=0) == ["--nodes 0: the file has 2 nodes"]
 
 
-def test_relative_data_directory_counts_from_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_relative_data_directory_is_resolved_against_the_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A command finds the same data from any working directory. A path in an override is relative to the working
     directory.
     """
@@ -408,7 +410,7 @@ key_file = "/etc/keys/{name}.key"
 """
 
 
-def test_files_of_keys_count_from_the_configuration_and_have_the_name_of_the_node(tmp_path: Path) -> None:
+def test_key_files_are_relative_to_the_configuration_and_named_after_the_node(tmp_path: Path) -> None:
     security = load(tmp_path, SECURITY + NODE).security
     assert security.cert_of("node0") == (f"{tmp_path}/keys/node0.crt", "/etc/keys/node0.key")
     assert security.http_scheme == "https"
@@ -423,7 +425,7 @@ def test_half_of_a_secure_configuration_is_refused(tmp_path: Path) -> None:
     ]
 
 
-def test_variables_of_clients_are_no_settings(tmp_path: Path) -> None:
+def test_client_variables_are_not_treated_as_settings(tmp_path: Path) -> None:
     environment = {"VAULTDB_CACERT": "ca.crt", "VAULTDB_CERT": "me.pem", "VAULTDB_NODES": "a"}
     assert load(tmp_path, NODE, environment=environment) == load(tmp_path, NODE)
 
@@ -477,7 +479,7 @@ def test_the_receivers_of_the_documentation_are_valid(tmp_path: Path) -> None:
     assert shown.heartbeat.url
 
 
-def test_only_the_file_says_who_is_told(tmp_path: Path) -> None:
+def test_alert_receivers_can_be_set_only_in_the_file(tmp_path: Path) -> None:
     """Promise: someone who can only set environment variables or flags cannot redirect alerts."""
     environment = {"VAULTDB_MONITOR__HEARTBEAT__URL": "https://example.com"}
     assert faults(tmp_path, NODE, 'monitor.mail.to=["a@b.c"]', environment=environment) == [

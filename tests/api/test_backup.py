@@ -70,7 +70,7 @@ def test_files_of_every_size_are_padded_right(fake_frontend: Frontend, size_byte
         assert content.read() == b"x" * size_bytes
 
 
-def test_sizes_beyond_what_old_tars_can_say() -> None:
+def test_sizes_beyond_the_limit_of_the_old_tar_format() -> None:
     """A file of 64 GiB has a header of one block like any other."""
     huge = checkpoint.ManifestFile("000001.sst", 1 << 36, "0" * 64)
     manifest = Manifest(cluster="local", node=0, index=1, revision=1, clock_ms=1, files=(huge,))
@@ -96,7 +96,7 @@ def test_sizes_beyond_what_old_tars_can_say() -> None:
         ("DELETE", "/cluster/backup", {}, b"", 405, "POST"),
     ],
 )
-def test_nonsense_is_refused(
+def test_invalid_requests_are_refused(
     frontend: Frontend, method: str, target: str, headers: dict[str, str], body: bytes, status: int, phrase: str
 ) -> None:
     reply = frontend.request(method, target, headers, body)
@@ -109,7 +109,7 @@ def test_options_names_the_method(frontend: Frontend) -> None:
     assert (reply.status, reply.headers["allow"]) == (204, "OPTIONS, POST")
 
 
-def test_errors_before_the_stream_are_problems(fake_frontend: Frontend) -> None:
+def test_errors_before_the_stream_are_problem_documents(fake_frontend: Frontend) -> None:
     fake_frontend.store.failure = Busy("2 backups are in progress")
     reply = fake_frontend.request("POST", "/cluster/backup")
     assert (reply.status, reply.json["detail"]) == (429, "2 backups are in progress")
@@ -159,7 +159,7 @@ async def test_the_checkpoint_is_asked_for_after_a_confirmed_read(node: Scripted
 
 
 @scripted
-async def test_a_stale_one_asks_nobody_else(node: ScriptedNode) -> None:
+async def test_a_stale_backup_contacts_only_storage(node: ScriptedNode) -> None:
     """Promise: a stale backup works without a quorum."""
     task = await ask(node, is_stale=True)
     assert node.consensus.sent == []
@@ -191,7 +191,7 @@ async def test_a_failed_checkpoint_says_why(node: ScriptedNode) -> None:
 
 
 @scripted
-async def test_a_new_storage_process_is_asked_under_another_name(node: ScriptedNode) -> None:
+async def test_a_new_storage_process_gets_a_new_checkpoint_name(node: ScriptedNode) -> None:
     task = await ask(node)
     await confirm(node, 7)
     _, first = node.storage.take(ipc.CHECKPOINT)
@@ -258,7 +258,7 @@ def wait_until_only(directory: Path, *names: str) -> None:
     wait_until(lambda: names_in(directory) == sorted(names), f"{directory} holds {names} only")
 
 
-def test_the_manifest_says_where_it_comes_from(source: Source) -> None:
+def test_the_manifest_records_its_origin(source: Source) -> None:
     async def test() -> None:
         made = await BackupManager(source, source.directory, 0).begin()
         assert made.manifest.cluster_id == "ab" * 16
@@ -269,7 +269,7 @@ def test_the_manifest_says_where_it_comes_from(source: Source) -> None:
     run(test())
 
 
-def test_two_at_a_time_and_a_place_is_free_when_its_directory_is_gone(source: Source) -> None:
+def test_two_backups_at_a_time_and_deleting_the_directory_frees_a_slot(source: Source) -> None:
     async def test() -> None:
         owner = BackupManager(source, source.directory, 0)
         first, second = await owner.begin(), await owner.begin()
@@ -289,7 +289,7 @@ def test_two_at_a_time_and_a_place_is_free_when_its_directory_is_gone(source: So
     run(test())
 
 
-def test_leftovers_are_deleted_at_the_start_and_what_is_not_ours_stays(source: Source) -> None:
+def test_startup_deletes_leftovers_but_not_unrelated_files(source: Source) -> None:
     for name in ("backup-0123-4", "peer-2", "making.backup-77-1"):
         source.store.make_checkpoint(source.directory / name)
 
@@ -332,7 +332,7 @@ def test_nothing_is_left_of_a_backup_that_could_not_begin(source: Source, fault:
     run(test())
 
 
-def test_what_is_finished_when_nobody_waits_for_it_is_deleted_soon(source: Source) -> None:
+def test_an_abandoned_checkpoint_is_deleted_soon_after_it_finishes(source: Source) -> None:
     """Promise: an abandoned checkpoint is deleted soon, and not only at the next backup, which may be a day later.
 
     Planted bug: only `begin` looks for leftover checkpoints.
@@ -369,7 +369,7 @@ def sealed(directory: Path, size_bytes: int) -> tuple[Manifest, list[str]]:
     return store.make_checkpoint(directory), []
 
 
-def test_a_file_that_lost_its_end_is_not_padded(tmp_path: Path) -> None:
+def test_a_truncated_file_is_not_padded(tmp_path: Path) -> None:
     """Promise: a file that is shorter than its manifest entry causes an error, instead of being padded."""
     manifest, _ = sealed(tmp_path / "made", 5_000)
     (tmp_path / "made" / "000001.sst").write_bytes(b"x" * 4_999)
@@ -380,7 +380,7 @@ def test_a_file_that_lost_its_end_is_not_padded(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("rate_bytes_per_s", "is_sent"), [(2 * limits.MIB, True), (limits.BACKUP_RATE_BYTES_MIN // 2, False)]
 )
-def test_a_client_that_hardly_takes_anything_is_given_up(
+def test_a_very_slow_client_is_dropped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rate_bytes_per_s: int, is_sent: bool
 ) -> None:
     """Promise: a client cannot keep a checkpoint forever by reading very slowly.
@@ -452,7 +452,7 @@ def test_a_broken_read_leaves_the_response_incomplete(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("ending", ["whole", "gone", "never read", "broken"])
-def test_flask_gives_the_checkpoint_up_however_it_ends(tmp_path: Path, ending: str) -> None:
+def test_flask_always_releases_the_checkpoint(tmp_path: Path, ending: str) -> None:
     """Promise: the checkpoint is released under any WSGI server, since it must call close() on the response (PEP
     3333).
     """
@@ -473,7 +473,7 @@ def test_flask_gives_the_checkpoint_up_however_it_ends(tmp_path: Path, ending: s
     assert service.closed
 
 
-def test_a_client_that_hangs_up_while_the_checkpoint_is_made_ends_that() -> None:
+def test_a_client_disconnect_cancels_the_checkpoint_in_progress() -> None:
     """Planted bug: an abandoned checkpoint continues for many minutes, and occupies one of the two backup slots."""
     ended: list[str] = []
 
@@ -546,11 +546,11 @@ class TestRealServer:
         assert len(names_in(server.node.checkpoints_dir)) >= 1
         return client
 
-    def test_a_client_that_vanishes_leaves_nothing(self, own: ApiServer) -> None:
+    def test_a_client_that_vanishes_leaves_nothing_behind(self, own: ApiServer) -> None:
         self.begin(own).close()
         wait_until_only(own.node.checkpoints_dir)
 
-    def test_a_client_that_does_not_read_delays_nobody(self, own: ApiServer) -> None:
+    def test_a_client_that_does_not_read_does_not_delay_others(self, own: ApiServer) -> None:
         """Promise: memory is limited to the connection's buffer, and the event loop is not blocked."""
         with self.begin(own), self.begin(own):
             refused = own.request("POST", "/cluster/backup")
@@ -566,7 +566,7 @@ class TestRealServer:
         own.siblings.store.reset()  # The next backup is small, so that its client is not cut off too.
         wait_until(lambda: own.request("POST", "/cluster/backup").status == 200, "the places are free again")
 
-    def test_a_stop_ends_it_and_the_next_process_clears_away(self, own: ApiServer) -> None:
+    def test_a_shutdown_ends_the_backup_and_leaves_no_checkpoint(self, own: ApiServer) -> None:
         with self.begin(own):
             assert own.stop() == 0
         wait_until_only(own.node.checkpoints_dir)

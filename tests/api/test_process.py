@@ -52,7 +52,7 @@ def test_sigterm_ends_it_cleanly(own: ApiServer) -> None:
         assert idle.recv(65536) == b""
 
 
-def test_a_connection_without_a_request_ends_after_the_time_that_is_set() -> None:
+def test_an_idle_connection_is_closed_after_the_configured_timeout() -> None:
     """Promise: the default idle timeout exceeds those of the AWS load balancers (at most 350 s by default), so they
     close the connection first. Otherwise a request that they send just as the server closes it would be lost.
     """
@@ -69,7 +69,7 @@ def test_a_connection_without_a_request_ends_after_the_time_that_is_set() -> Non
 
 
 @pytest.mark.parametrize("is_stalled", [False, True])
-def test_requests_under_way_get_an_answer_when_it_stops(own: ApiServer, is_stalled: bool) -> None:
+def test_requests_in_flight_are_answered_on_shutdown(own: ApiServer, is_stalled: bool) -> None:
     """Promise: when the process stops, a write that was already proposed gets an unknown outcome. This holds even if
     the process is suspended until its stop deadline has passed.
     """
@@ -90,7 +90,7 @@ def test_requests_under_way_get_an_answer_when_it_stops(own: ApiServer, is_stall
         assert writer.recv(65536).startswith(b"HTTP/1.1 504 ")
 
 
-def test_clients_that_do_not_read_do_not_hold_up_the_end(own: ApiServer) -> None:
+def test_clients_that_do_not_read_do_not_delay_shutdown(own: ApiServer) -> None:
     """Promise: the process exits whatever its clients do. Planted bugs: it waits for the timeout of a connection that
     is blocked on writing, or of one that is closing with unsent bytes.
     """
@@ -121,7 +121,7 @@ def test_a_restart_takes_the_same_port_at_once(own: ApiServer) -> None:
         successor.close()
 
 
-def test_a_taken_port_is_one_sentence_and_its_own_exit_code() -> None:
+def test_a_port_in_use_gives_a_one_line_error_and_its_own_exit_code() -> None:
     """Promise: the exit code is ADDRESS_TAKEN, and the message names the address."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
@@ -146,7 +146,7 @@ def test_ctrl_c_is_left_to_the_launcher(own: ApiServer) -> None:
         assert own.request("GET", "/health/live").status == 200
 
 
-def test_without_siblings_it_is_alive_not_ready_and_tells_status() -> None:
+def test_without_siblings_it_is_alive_not_ready_and_reports_status() -> None:
     """Promise: the api degrades gracefully. /status has nulls and names the missing processes, and reads and writes get
     503.
     """

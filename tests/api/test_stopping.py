@@ -67,7 +67,7 @@ def answers_of(
     return asyncio.run(serve())
 
 
-def test_a_request_on_a_connection_that_nobody_has_accepted_yet_is_answered() -> None:
+def test_a_request_on_a_connection_not_yet_accepted_is_answered() -> None:
     """Planted bug: the listener is closed, so the kernel resets the connections in its backlog."""
 
     async def story(port: int, stop: Callable[[], Coroutine[Any, Any, None]]) -> bytes:
@@ -81,7 +81,7 @@ def test_a_request_on_a_connection_that_nobody_has_accepted_yet_is_answered() ->
     assert b"connection: close" in answer
 
 
-def test_a_request_that_meets_the_stop_on_an_idle_connection_is_answered() -> None:
+def test_a_request_on_an_idle_connection_during_shutdown_is_answered() -> None:
     """Planted bug: idle connections are closed immediately. Pipelined requests are answered too, and only the last
     response closes the connection.
     """
@@ -101,7 +101,7 @@ def test_a_request_that_meets_the_stop_on_an_idle_connection_is_answered() -> No
     assert answer.count(b"connection: close") == 1
 
 
-def test_a_client_that_meets_the_stop_in_its_handshake_is_answered(tmp_path: Path) -> None:
+def test_a_client_in_its_handshake_during_shutdown_is_answered(tmp_path: Path) -> None:
     """Planted bug: the shutdown waits only for established connections. With TLS 1.3, the client sends its request
     before it can learn that the server will not accept it.
     """

@@ -34,7 +34,7 @@ def test_every_frontend_of_http_answers(tls_server: ApiServer) -> None:
     assert tls_server.request("PUT", "/key/a", {"Content-Length": "99999999"}, b"x").status == 413
 
 
-def test_the_clients_are_told_whom_to_believe(tls_server: ApiServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clients_can_be_given_a_ca_bundle(tls_server: ApiServer, monkeypatch: pytest.MonkeyPatch) -> None:
     cacert, address = tls_server.node.config.security.ca_file, f"127.0.0.1:{tls_server.port}"
     with Client(address, cacert=cacert) as client:
         client.put("b", b"1")
@@ -53,7 +53,7 @@ def test_the_clients_are_told_whom_to_believe(tls_server: ApiServer, monkeypatch
         stranger.get("b")
 
 
-def test_a_certificate_counts_for_its_hosts_only(tls_server: ApiServer) -> None:
+def test_a_certificate_is_valid_only_for_its_hosts(tls_server: ApiServer) -> None:
     context = Trust(tls_server.node.config.security.ca_file).context()
     with (
         socket.create_connection(("127.0.0.1", tls_server.port), PATIENCE_S) as plain,
@@ -62,7 +62,7 @@ def test_a_certificate_counts_for_its_hosts_only(tls_server: ApiServer) -> None:
         context.wrap_socket(plain, server_hostname="elsewhere.example")
 
 
-def test_who_speaks_plainly_is_told_so_at_once(tls_server: ApiServer) -> None:
+def test_a_plaintext_client_gets_an_immediate_error(tls_server: ApiServer) -> None:
     plain = http.client.HTTPConnection("127.0.0.1", tls_server.port, timeout=PATIENCE_S)
     plain.request("PUT", "/key/a", b"x" * 100_000)
     response = plain.getresponse()
@@ -74,7 +74,7 @@ def test_who_speaks_plainly_is_told_so_at_once(tls_server: ApiServer) -> None:
 
 
 @pytest.mark.filterwarnings("ignore:.*TLSv1_1 is deprecated")
-def test_nothing_older_than_tls_1_2_is_spoken(tls_server: ApiServer) -> None:
+def test_versions_older_than_tls_1_2_are_refused(tls_server: ApiServer) -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.set_ciphers("ALL:@SECLEVEL=0")
@@ -131,12 +131,12 @@ def test_certificates_are_renewed_while_the_node_runs(own: ApiServer, keys: Path
         assert client.get("a") == b"1"
 
 
-def test_who_has_no_certificate_gets_nowhere_where_they_are_required(own: ApiServer, keys: Path) -> None:
+def test_a_client_without_a_required_certificate_is_rejected(own: ApiServer, keys: Path) -> None:
     with pytest.raises(Unavailable), Client(f"127.0.0.1:{own.port}", cacert=f"{keys}/ca.crt", timeout_s=0.5) as client:
         client.get("a")
 
 
-def test_a_key_that_does_not_fit_is_named_at_the_start(keys: Path) -> None:
+def test_a_mismatched_key_is_reported_at_startup(keys: Path) -> None:
     files = made_certificates(keys)
     os.replace(keys / "client.key", keys / "node0.key")
     server = ApiServer(security=files)
@@ -147,7 +147,7 @@ def test_a_key_that_does_not_fit_is_named_at_the_start(keys: Path) -> None:
         server.close()
 
 
-def test_faults_of_the_files_name_them(tmp_path: Path) -> None:
+def test_errors_name_the_faulty_file(tmp_path: Path) -> None:
     (tmp_path / "empty").touch()
     with pytest.raises(ConfigInvalid, match=r"empty.*must hold certificates in PEM"):
         Trust(str(tmp_path / "empty"))
@@ -155,7 +155,7 @@ def test_faults_of_the_files_name_them(tmp_path: Path) -> None:
         Trust(str(tmp_path / "missing"))
 
 
-def test_how_long_callers_accept_a_certificate_is_known(tmp_path: Path) -> None:
+def test_the_expiry_of_a_certificate_is_known(tmp_path: Path) -> None:
     """The node uses this to warn about a certificate that is about to expire or was signed by another CA."""
     made_certificates(tmp_path)
     files = security_in(tmp_path)

@@ -81,7 +81,7 @@ def test_a_figure_that_a_harness_did_not_give_is_not_zero(monkeypatch: pytest.Mo
     assert (cells.figure, cells.verdict) == ("aborted: the disk is gone", "missed")
 
 
-def test_a_harness_that_dies_is_no_result() -> None:
+def test_a_crashed_harness_gives_no_result() -> None:
     runner = scorecard.ScorecardRunner(is_quick=False, seed=None)
     with pytest.raises(scorecard.Unmeasured, match="no result"):
         runner.measure(ROW._replace(runs=(CampaignRun("bench no-such-campaign"),)))

@@ -54,7 +54,7 @@ def test_a_ttl_and_a_timeout_are_durations(run: Run, node: MemoryNode) -> None:
     assert run("get", "a").exit_code != 0
 
 
-def test_a_prefix_does_nothing_to_the_terminal(run: Run) -> None:
+def test_a_prefix_cannot_inject_terminal_escapes(run: Run) -> None:
     run("retention", "set", "\x1b[2J", "--all")
     assert run("retention", "list").stdout == "\\x1b[2J\tall\n"
 
@@ -68,7 +68,7 @@ def test_a_prefix_does_nothing_to_the_terminal(run: Run) -> None:
         (("remove", "x"), 'no rule for the prefix "x"'),
     ],
 )
-def test_a_mistake_is_named(run: Run, words: tuple[str, ...], reason: str) -> None:
+def test_a_mistake_is_reported(run: Run, words: tuple[str, ...], reason: str) -> None:
     failed = run("retention", *words)
     assert failed.exit_code != 0
     assert reason in failed.output

@@ -36,12 +36,12 @@ DRAWS = 100_000
         ("F", {READ: 0.5, MODIFY: 0.5}),
     ],
 )
-def test_operations_have_their_shares(name: str, expected: dict[str, float]) -> None:
+def test_operations_occur_in_their_proportions(name: str, expected: dict[str, float]) -> None:
     drawn = Counter(islice(operation_kinds(WORKLOADS[name], Random(1)), DRAWS))
     assert {kind: count / DRAWS for kind, count in drawn.items()} == pytest.approx(expected, abs=0.01)
 
 
-def test_ranks_are_as_popular_as_zipf_says() -> None:
+def test_popularity_follows_a_zipf_distribution() -> None:
     """Planted bug: the exponent is 1.1, or ranks begin at 1."""
     ranks = 1_000
     zipfian = Zipfian(Random(2), ranks)
@@ -53,7 +53,7 @@ def test_ranks_are_as_popular_as_zipf_says() -> None:
         assert sum(drawn[rank] for rank in range(first, end)) / DRAWS == pytest.approx(share, rel=0.1)
 
 
-def test_popular_records_lie_anywhere() -> None:
+def test_popular_records_are_scattered() -> None:
     """Among YCSB's ten billion records, the most popular gets 3.8 % of the draws, and the second gets half as many."""
     choose = record_chooser(WORKLOADS["A"], "zipfian", Random(3))
     drawn = Counter(choose(100_000) for _ in range(DRAWS))

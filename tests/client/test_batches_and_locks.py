@@ -23,7 +23,7 @@ TTL_S = 3_600
 """A TTL that expires only if a test advances the clock."""
 
 
-def test_a_batch_has_an_outcome_for_each(client: Any) -> None:
+def test_a_batch_has_an_outcome_for_each_operation(client: Any) -> None:
     client.put("a", b"1")
     with client.batch() as batch:
         value, missing = batch.get("a"), batch.get("none")
@@ -48,7 +48,7 @@ def test_a_deletion_that_a_read_has_seen_advances_the_session(client: Any) -> No
             assert client._calls.executor.level("session").min_revision >= deleted
 
 
-def test_a_batch_is_as_large_as_you_like(client: Any) -> None:
+def test_a_batch_can_be_any_size(client: Any) -> None:
     with client.batch() as batch:
         for number in range(2_100):
             batch.increment("n")
@@ -58,7 +58,7 @@ def test_a_batch_is_as_large_as_you_like(client: Any) -> None:
     assert len(client.snapshot("large/").values) == 7
 
 
-def test_a_batch_tells_what_failed_when_the_rest_is_done(client: Any) -> None:
+def test_a_batch_reports_failures_after_the_rest_is_done(client: Any) -> None:
     client.put("a", b"1")
     batch = client.batch()
     operations = batch.__enter__()
@@ -69,7 +69,7 @@ def test_a_batch_tells_what_failed_when_the_rest_is_done(client: Any) -> None:
     assert client.entry("b").revision == done.value
 
 
-def test_a_batch_tells_each_operation_what_became_of_it(client: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_batch_reports_the_outcome_of_each_operation(client: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """The batch needs three requests. The second one is lost, so the third is never sent. One value is not valid
     JSON.
     """
@@ -109,7 +109,7 @@ def test_a_batch_that_is_not_finished_is_not_sent(client: Any) -> None:
     assert client.get("c") is None
 
 
-def test_a_batch_takes_nothing_that_it_would_not_send(client: Any) -> None:
+def test_a_batch_rejects_operations_that_it_would_not_send(client: Any) -> None:
     with client.batch() as batch:
         batch.put("c", b"")
     with pytest.raises(errors.BadRequest, match="has been sent"):
@@ -158,7 +158,7 @@ def test_a_lease_is_kept_until_the_end(client: Any) -> None:
     assert not lease.is_held
 
 
-def test_a_lock_is_held_by_one_at_a_time(client: Any) -> None:
+def test_a_lock_has_one_holder_at_a_time(client: Any) -> None:
     with beside(client) as other:
         with client.lock("nightly", owner="ann") as lock:
             assert client.get("lock/nightly") == b"ann"
@@ -170,7 +170,7 @@ def test_a_lock_is_held_by_one_at_a_time(client: Any) -> None:
             assert not client.txn(lock.held, then=[Key("report").put(b"late")])
 
 
-def test_who_waits_gets_the_lock_when_it_is_free(address: str) -> None:
+def test_a_waiter_gets_the_lock_when_it_is_released(address: str) -> None:
     with Client(address) as ann, Client(address) as bob:
         tokens: list[int] = []
 
@@ -186,7 +186,7 @@ def test_who_waits_gets_the_lock_when_it_is_free(address: str) -> None:
 
 
 @pytest.mark.usefixtures("renewal_pauses")
-def test_a_lock_tells_its_loss(client: Any) -> None:
+def test_a_lost_lock_is_reported(client: Any) -> None:
     told: list[bool] = []
     with client.lock("nightly", ttl_s=TTL_S, on_lost=lambda: told.append(True)) as lock:
         with beside(client) as other:
@@ -198,7 +198,7 @@ def test_a_lock_tells_its_loss(client: Any) -> None:
         assert not client.txn(lock.held, then=[Key("report").put(b"late")])
 
 
-def test_an_election_is_seen_by_everybody(client: Any) -> None:
+def test_an_election_is_visible_to_all_clients(client: Any) -> None:
     with client.watch(key="lock/election/desk") as changes:
         with client.elect("desk", "ann") as leadership:
             assert client.entry("lock/election/desk")[1:] == (b"ann", leadership.token)
@@ -206,6 +206,6 @@ def test_an_election_is_seen_by_everybody(client: Any) -> None:
         assert next(changes).deleted == {"lock/election/desk"}
 
 
-def test_a_time_that_is_none_is_refused(client: Any) -> None:
+def test_a_lease_ttl_of_zero_is_refused(client: Any) -> None:
     with pytest.raises(errors.BadRequest, match="seconds above 0"), client.lease(0):
         pass

@@ -22,7 +22,7 @@ from vaultdb.errors import Unavailable
 from vaultdb.runtime.clock import NS_PER_MS
 
 
-def test_percentiles_are_of_all_calls() -> None:
+def test_percentiles_cover_all_calls() -> None:
     durations = CallLatencies()
     for ms in range(1, 1001):
         durations.add(ms * NS_PER_MS)
@@ -88,7 +88,7 @@ def test_an_open_loop_counts_from_when_a_call_was_due(monkeypatch: pytest.Monkey
     assert durations.percentile_ms(75) >= 49
 
 
-def test_what_could_not_begin_has_failed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_calls_that_could_not_start_count_as_failed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         load_generator, "_LATE_NS_MAX", 600_000 * NS_PER_MS
     )  # A busy machine must still begin 900 calls.
@@ -163,7 +163,7 @@ def test_a_cluster_is_measured_and_left_as_it_was(address: str, monkeypatch: pyt
     assert run("bench", "--size", "1000000").exit_code == 2
 
 
-def test_without_a_cluster_there_is_one_sentence() -> None:
+def test_without_a_cluster_it_prints_a_one_line_error() -> None:
     result = run("bench", "--nodes", "127.0.0.1:1", "--timeout", "0.1")
     assert (result.exit_code, result.stdout, result.stderr.count("\n")) == (1, "", 1)
 
@@ -171,7 +171,7 @@ def test_without_a_cluster_there_is_one_sentence() -> None:
 @pytest.mark.system
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("loop", [[], ["--rate", "500"]], ids=["closed", "open"])
-def test_who_breaks_it_off_finds_nothing_left(address: str, number: signal.Signals, loop: list[str]) -> None:
+def test_an_interrupted_run_leaves_nothing_behind(address: str, number: signal.Signals, loop: list[str]) -> None:
     """Planted bug: the calls in flight keep running while the keys are deleted."""
     command = [sys.executable, "-m", "vaultdb.cli", "bench", "put", "--seconds", "600", "--nodes", address, *loop]
     with Client(address) as client, subprocess.Popen(command, stdout=subprocess.PIPE) as process:

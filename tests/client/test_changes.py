@@ -98,7 +98,7 @@ def test_an_unreadable_value_does_not_end_the_list(vault: Client[bytes]) -> None
     assert [one.value for one in changes] == [1]
 
 
-def test_all_ways_export_the_same_csv(
+def test_all_interfaces_export_the_same_csv(
     node: ListeningNode, vault: Client[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("vaultdb.api.http.endpoints.history.ROWS_MAX", 2)

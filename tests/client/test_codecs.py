@@ -40,7 +40,7 @@ def test_decimals_keep_their_digits(text: str) -> None:
 
 
 @pytest.mark.parametrize("stored", [b"", b"NaN", b" 1", b"1_000", b"\xff"])
-def test_decimal_reads_only_what_nodes_take_for_a_number(stored: bytes) -> None:
+def test_decimal_reads_only_what_nodes_accept_as_a_number(stored: bytes) -> None:
     with pytest.raises(Unreadable, match="not a decimal number"):
         calls(DECIMAL).decode("k", stored)
 
@@ -80,7 +80,7 @@ def test_a_key_checks_and_keeps_its_codec() -> None:
     assert pickle.loads(pickle.dumps(Key("a", codec=DECIMAL).get())).key.codec is DECIMAL
 
 
-def test_json_takes_keys_of_several_types() -> None:
+def test_json_accepts_keys_of_several_types() -> None:
     assert calls(JSON).encode({"a": {1: 2, "b": None}}) == b'{"a":{"1":2,"b":null}}'
 
 
@@ -107,7 +107,7 @@ def test_a_value_that_could_not_be_read_is_refused(codec: Codec[Any], value: Any
         calls(codec).encode(value)
 
 
-def test_a_price_that_is_a_number_is_sent_to_a_codec_that_takes_it() -> None:
+def test_the_error_for_a_numeric_price_suggests_a_suitable_codec() -> None:
     for codec in (BYTES, TEXT):
         with pytest.raises(BadRequest, match=r"str\(value\).*codec=|codec=JSON.*str\(value\)"):
             calls(codec).encode(100.5)
@@ -115,7 +115,7 @@ def test_a_price_that_is_a_number_is_sent_to_a_codec_that_takes_it() -> None:
         calls(BYTES).encode("100.5")
 
 
-def test_msgpack_that_is_not_installed_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_msgpack_package_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """The error is raised when the client is created. Catches: the missing package made every value look unreadable."""
     monkeypatch.setitem(sys.modules, "msgpack", None)
     with pytest.raises(BadRequest, match="-m pip install msgpack"):
@@ -128,7 +128,7 @@ def test_an_unreadable_value_names_its_key() -> None:
     assert unreadable.value.about == {"key": "price"}
 
 
-def test_codecs_and_errors_travel_between_processes() -> None:
+def test_codecs_and_errors_can_be_passed_between_processes() -> None:
     """Catches: an error class with its own constructor arguments could not be unpickled."""
     for codec in (BYTES, TEXT, JSON, MSGPACK, DECIMAL, DECIMAL_JSON):
         assert pickle.loads(pickle.dumps(codec)) is codec
@@ -139,7 +139,7 @@ def test_codecs_and_errors_travel_between_processes() -> None:
     assert pickle.loads(pickle.dumps(ConfigInvalid("a.toml", ["is empty"]))).faults == ["is empty"]
 
 
-def test_what_a_transaction_cannot_do_is_told_as_it_was_given() -> None:
+def test_an_invalid_transaction_operation_is_reported_as_given() -> None:
     client = Client("127.0.0.1")
     with pytest.raises(BadRequest, match=r"not in a list"):
         client.txn([Key("a").missing], then=Key("a").delete())  # type: ignore[arg-type]

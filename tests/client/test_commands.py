@@ -45,7 +45,7 @@ def output_of(*arguments: str, **options: Any) -> str:
     return result.stdout
 
 
-def test_a_value_goes_in_and_comes_out(client: Client[bytes]) -> None:
+def test_a_value_round_trips(client: Client[bytes]) -> None:
     revision = int(output_of("put", "price", "187.44"))
     assert client.entry("price") == ("price", b"187.44", revision)
     assert output_of("get", "price") == "187.44\n"
@@ -62,7 +62,7 @@ def test_bytes_pass_unchanged(client: Client[bytes]) -> None:
     assert json.loads(output_of("scan", "--json"))["value_base64"].startswith("AAEC")
 
 
-def test_values_come_and_go_in_hexadecimal(client: Client[bytes]) -> None:
+def test_values_can_be_written_and_read_in_hexadecimal(client: Client[bytes]) -> None:
     output_of("put", "k", "0xff00 0a", "--hex")
     assert client.get("k") == b"\xff\x00\x0a"
     output_of("put", "k", "--hex", input="ff00\n0b\n")
@@ -77,7 +77,7 @@ def test_values_come_and_go_in_hexadecimal(client: Client[bytes]) -> None:
 
 
 @pytest.mark.usefixtures("terminal")
-def test_a_terminal_is_told_that_nothing_was_found(client: Client[bytes]) -> None:
+def test_an_empty_result_is_reported_on_a_terminal(client: Client[bytes]) -> None:
     """Planted bug: a table header is printed without any rows."""
     client.put("found/a", b"1")
     nothing, one = run("scan", "nothing/"), run("scan", "found/", "--limit", "1")
@@ -86,7 +86,7 @@ def test_a_terminal_is_told_that_nothing_was_found(client: Client[bytes]) -> Non
     assert one.stderr == ""
 
 
-def test_numbers_below_zero_are_values(client: Client[bytes]) -> None:
+def test_negative_numbers_are_values(client: Client[bytes]) -> None:
     """Planted bug: every argument that starts with a dash is parsed as an option, so negative values cannot be set from
     a shell.
     """
@@ -109,7 +109,9 @@ def test_numbers_below_zero_are_values(client: Client[bytes]) -> None:
     assert client.get("a") == b"-x"
 
 
-def test_who_must_type_the_value_is_told_so(client: Client[bytes], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reading_the_value_from_a_terminal_prints_a_hint(
+    client: Client[bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Planted bug: the command waits for input from the terminal without showing a prompt."""
     assert run("put", "k", input="piped").stderr == ""
     monkeypatch.setattr(keys, "is_interactive", lambda: True)
@@ -118,7 +120,7 @@ def test_who_must_type_the_value_is_told_so(client: Client[bytes], monkeypatch: 
 
 
 @pytest.mark.usefixtures("terminal")
-def test_a_terminal_is_safe_from_what_is_stored(client: Client[bytes]) -> None:
+def test_stored_data_cannot_inject_terminal_escapes(client: Client[bytes]) -> None:
     """A stored escape sequence could change the window title, or falsify the output of later commands."""
     client.put("k\x1b", b"two\nlines \x1b]0;title\x07\xff")
     assert output_of("get", "k\x1b") == "two\nlines \\x1b]0;title\\x07\\xff\n"
@@ -128,7 +130,7 @@ def test_a_terminal_is_safe_from_what_is_stored(client: Client[bytes]) -> None:
 
 
 @pytest.mark.usefixtures("client")
-def test_exit_statuses_tell_a_no_from_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exit_statuses_distinguish_a_negative_result_from_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     missing = run("get", "none")
     assert (missing.exit_code, missing.stdout, missing.stderr) == (EXIT_NO, "", "Error: there is no key 'none'\n")
     output_of("put", "k", "1", "--if-revision", "0")
@@ -174,7 +176,7 @@ def test_a_scan_is_a_table_on_a_terminal(client: Client[bytes]) -> None:
     assert "k/100" in output_of("scan", "k/", "--limit", "101")
 
 
-def test_a_watch_tells_changes(client: Client[bytes]) -> None:
+def test_a_watch_prints_changes(client: Client[bytes]) -> None:
     first = client.put("w/1", b"x")
     client.delete("w/1")
     assert output_of("watch", "w/", "--from-revision", str(first), "--limit", "2") == (
@@ -191,7 +193,7 @@ def test_keys_are_deleted(client: Client[bytes]) -> None:
     assert list(client.scan()) == []
 
 
-def test_a_range_is_deleted_by_who_means_it(client: Client[bytes], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deleting_a_range_requires_confirmation(client: Client[bytes], monkeypatch: pytest.MonkeyPatch) -> None:
     client.put_many({"a/1": b"", "a/2": b"", "b": b""})
     refused = run("del", "--prefix", "a/")
     assert (refused.exit_code, "--yes" in refused.stderr) == (2, True)
@@ -209,7 +211,7 @@ def test_a_range_is_deleted_by_who_means_it(client: Client[bytes], monkeypatch: 
     assert client.get("b") is None
 
 
-def test_without_a_cluster_it_says_so_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_a_cluster_it_fails_immediately(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the hint suggests `start` without `--data`, which would start a different cluster in the default
     data directory.
     """
@@ -219,7 +221,7 @@ def test_without_a_cluster_it_says_so_at_once(tmp_path: Path, monkeypatch: pytes
     assert f" start --data {tmp_path}`, or name a node" in result.stderr
 
 
-def test_nodes_of_other_machines_are_not_to_be_started_here(tmp_path: Path) -> None:
+def test_starting_a_cluster_is_not_suggested_for_remote_nodes(tmp_path: Path) -> None:
     """Planted bug: the hint suggests `start`, which cannot listen on another machine's address. The host 127.1 is
     local, but is treated as the name of another machine.
     """

@@ -51,7 +51,7 @@ def test_a_key_of_the_greatest_length_is_watched_and_read_in_the_past(client: An
 
 
 @pytest.mark.parametrize("read", ["linearizable", "session", "stale", Bounded(500)])
-def test_every_level_reads(client: Any, read: Any) -> None:
+def test_reads_work_at_every_consistency_level(client: Any, read: Any) -> None:
     """With a single node, every read level sees the latest write."""
     client.put("a", b"1")
     assert client.get("a", read=read) == b"1"
@@ -61,7 +61,7 @@ def test_every_level_reads(client: Any, read: Any) -> None:
 
 
 @pytest.mark.parametrize(("codec", "value"), [(TEXT, "naïve"), (JSON, {"a": [1, None]}), (MSGPACK, {"a": [1.5, b"x"]})])
-def test_a_codec_is_for_all_that_a_client_does(client: Any, codec: Any, value: Any) -> None:
+def test_a_codec_applies_to_all_client_operations(client: Any, codec: Any, value: Any) -> None:
     other = client.using(codec=codec)
     with client.watch("k") as changes:
         other.put("k", value)
@@ -130,7 +130,7 @@ def test_a_scan_shows_one_state_whatever_is_written_meanwhile(client: Any) -> No
     assert scan.revision == entries[0].revision
 
 
-def test_large_values_come_in_as_many_answers_as_they_need(client: Any) -> None:
+def test_large_values_are_split_across_responses(client: Any) -> None:
     values = {f"large/{number}": b"%d" % number * 1_000_000 for number in range(9)}
     for key, value in values.items():
         client.put(key, value)
@@ -157,14 +157,14 @@ def test_a_transaction_is_made_of_expressions(client: Any) -> None:
     assert client.get("order/8") is None
 
 
-def test_a_transaction_that_reads_much_is_sent_without_a_name(client: Any) -> None:
+def test_a_transaction_with_a_large_result_requires_once_false(client: Any) -> None:
     client.put("large", b"x" * 100_000)
     with pytest.raises(errors.AnswerTooLarge):
         client.txn(then=[Key("large").get()])
     assert len(client.txn(then=[Key("large").get()], once=False).results[0].value) == 100_000
 
 
-def test_a_watch_begins_where_it_was_asked_for(client: Any) -> None:
+def test_a_watch_starts_at_the_requested_revision(client: Any) -> None:
     with client.watch("w/") as changes:
         client.put("x", b"")
         client.put("w/1", b"1")
@@ -178,7 +178,7 @@ def test_a_watch_begins_where_it_was_asked_for(client: Any) -> None:
         assert next(changes).changes == {"w/2": b"2"}
 
 
-def test_a_watch_tells_that_its_beginning_is_gone(client: Any, node: LocalCluster) -> None:
+def test_a_watch_reports_that_its_start_revision_is_gone(client: Any, node: LocalCluster) -> None:
     # While any watch is open, the node retains more changes than the configured history.
     wait_until(lambda: node.status(0)["api"]["watches"] == 0, "the watches of other tests have ended")
     first = client.put("w", b"")
@@ -189,7 +189,7 @@ def test_a_watch_tells_that_its_beginning_is_gone(client: Any, node: LocalCluste
     assert compacted.value.about["oldest_revision"] > first
 
 
-def test_a_watch_goes_on_behind_a_value_that_cannot_be_read(client: Any) -> None:
+def test_a_watch_continues_after_an_unreadable_value(client: Any) -> None:
     with client.watch("w", from_revision=client.put("w", b"1")) as changes:
         readable = client.using(codec=JSON).watch("w", from_revision=next(changes).revision)
         client.put("w", b"{")
@@ -201,7 +201,7 @@ def test_a_watch_goes_on_behind_a_value_that_cannot_be_read(client: Any) -> None
             assert next(values).changes == {"w": 3}
 
 
-def test_a_key_goes_after_its_time(client: Any) -> None:
+def test_a_key_expires_after_its_ttl(client: Any) -> None:
     with client.watch("quote") as changes:
         client.put("quote", b"1", ttl_s=0.05)
         assert [next(changes).changes, next(changes).changes] == [{"quote": b"1"}, {"quote": None}]
@@ -243,14 +243,14 @@ def test_bad_arguments_are_named(
         getattr(client, method)(*arguments, **named)
 
 
-def test_a_refused_write_names_no_batch(client: Any) -> None:
+def test_the_error_of_a_refused_write_does_not_mention_a_batch(client: Any) -> None:
     """The client may send a single write as a batch, but the error must not reveal that."""
     with pytest.raises(errors.BadRequest, match=r"^ttl_ms") as refused:
         client.put("k", b"1", ttl_s=10**12)
     assert "operation" not in refused.value.about
 
 
-def test_numbers_can_be_those_of_numpy(client: Any) -> None:
+def test_numpy_numbers_are_accepted(client: Any) -> None:
     """NumPy integers are not `int`s but have `__index__`, and NumPy floats are registered as `numbers.Real`. `Integer`
     and `Fraction` imitate them here.
     """
@@ -272,12 +272,12 @@ class Integer:
         return self._value
 
 
-def test_comparisons_are_not_joined_in_python() -> None:
+def test_comparisons_cannot_be_combined_with_python_operators() -> None:
     with pytest.raises(errors.BadRequest, match="each one by itself"):
         _ = Key("a").missing and Key("b").missing
 
 
-def test_what_another_codec_wrote_is_refused_with_its_key(client: Any) -> None:
+def test_a_value_of_another_codec_raises_an_error_with_its_key(client: Any) -> None:
     client.put("k", b"{")
     other = client.using(codec=JSON)
     with pytest.raises(errors.Unreadable, match="the value of 'k' is nothing that JSON can read"):

@@ -19,7 +19,7 @@ from vaultdb.testing import MemoryNode
 pytestmark = pytest.mark.system
 
 
-def test_a_key_as_it_was(client: Any) -> None:
+def test_reading_a_key_at_a_past_revision(client: Any) -> None:
     first = client.put("a b?", b"\xff")
     second = client.put("a b?", b"2")
     client.delete("a b?")
@@ -31,7 +31,7 @@ def test_a_key_as_it_was(client: Any) -> None:
         client.at(second + 9).get("a b?")
 
 
-def test_a_range_and_many_keys_as_they_were(client: Any) -> None:
+def test_reading_a_range_and_many_keys_at_a_past_revision(client: Any) -> None:
     first = client.put_many({"r/a": b"1", "r/b": b"1", "r/c": b"1"})
     client.put_many({"r/a": b"2", "r/c": b"2"})
     client.delete("r/b")
@@ -90,7 +90,7 @@ def test_the_changes_of_a_key_and_the_oldest_that_is_kept(client: Any) -> None:
     assert client.history("a")[0].deleted
 
 
-def test_a_key_as_it_was_at_a_time_of_day(client: Any) -> None:
+def test_reading_a_key_at_a_past_time(client: Any) -> None:
     """Times come from the leader's clock, which here is this machine's clock."""
     client.put("timed", b"1")
     (change,) = client.history("timed", limit=1)
@@ -105,7 +105,7 @@ def test_a_key_as_it_was_at_a_time_of_day(client: Any) -> None:
     assert caught.value.about["oldest_time"]
 
 
-def test_the_keys_that_differ(client: Any) -> None:
+def test_a_diff_lists_the_changed_keys(client: Any) -> None:
     client.put_many({"r/a": b"1", "r/b": b"1", "r/c": b"1"})
     begun = client.put("other", b"1")
     changed = client.put_many({"r/a": b"2", "r/d": b"2", "r/c": b"1", "other": b"2"})
@@ -124,7 +124,7 @@ def test_the_keys_that_differ(client: Any) -> None:
     assert client.diff(start="r/a", end="r/b", from_revision=begun)[0].bound
 
 
-def test_the_commands_tell_the_past(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_commands_show_history(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("VAULTDB_NODES", address)
     first = int(output_of("put", "shown/a", "1"))
     output_of("put", "shown/a", "\x1b[2J")

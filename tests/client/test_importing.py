@@ -9,7 +9,7 @@ from pathlib import Path
 PROJECT = Path(__file__).parents[2]
 
 
-def test_a_python_without_the_packages_is_told_where_they_are() -> None:
+def test_an_import_without_the_dependencies_says_where_they_are() -> None:
     """Planted bug: Python's own error is raised. It names a package that the program never imported, and suggests no
     fix.
     """
@@ -20,7 +20,7 @@ def test_a_python_without_the_packages_is_told_where_they_are() -> None:
     assert ".venv/bin/python" in last
 
 
-def test_the_tab_key_finds_what_is_loaded_later() -> None:
+def test_tab_completion_finds_lazily_loaded_names() -> None:
     """Catches: dir(vaultdb) did not list Client, which is imported lazily."""
     program = "import vaultdb, vaultdb.client; print(*dir(vaultdb), *dir(vaultdb.client))"
     done = subprocess.run([sys.executable, "-c", program], cwd=PROJECT, capture_output=True, text=True, check=True)

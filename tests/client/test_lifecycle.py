@@ -31,7 +31,7 @@ def silent() -> Iterator[str]:
         yield f"127.0.0.1:{listener.getsockname()[1]}"
 
 
-def test_parent_and_child_go_on_after_a_fork(address: str) -> None:
+def test_parent_and_child_keep_working_after_a_fork(address: str) -> None:
     """Planted bug: the child keeps the parent's session, and so receives the stored results of the parent's writes."""
     client = Client(address)
     client.increment("n")
@@ -59,7 +59,7 @@ print(blocking.increment("n"), blocking.get("price"), *asyncio.run(main()))
 """
 
 
-def test_a_client_works_in_a_process_that_is_no_fork(address: str) -> None:
+def test_a_client_works_in_a_spawned_process(address: str) -> None:
     """Catches: "cannot pickle '_thread.RLock' object"."""
     client = Client(address, codec=JSON)
     client.put("price", {"of": "a"})
@@ -85,7 +85,7 @@ def test_a_client_that_an_earlier_release_pickled_can_be_loaded() -> None:
     assert pickle.loads(b"cvaultdb.tls\nTrust\n.") is Trust  # a client with TLS refers to this too
 
 
-def test_a_child_takes_nothing_from_its_parent(address: str) -> None:
+def test_a_forked_child_does_not_release_its_parents_lock_or_watch(address: str) -> None:
     """Planted bug: when the child leaves the `with` block, it releases the parent's lock and closes the parent's
     watch.
     """
@@ -145,7 +145,7 @@ def test_an_interrupt_ends_a_call(silent: str) -> None:
         signal.signal(signal.SIGALRM, before)
 
 
-def test_a_silent_node_is_left_for_another_one(silent: str, address: str) -> None:
+def test_the_client_fails_over_from_an_unresponsive_node(silent: str, address: str) -> None:
     for _ in range(3):  # The client picks its first node at random.
         with Client([silent, address]) as client:
             assert client.increment("n") > 0
@@ -190,7 +190,7 @@ def test_a_cancelled_call_leaves_the_others_alone(silent: str, address: str) -> 
     asyncio.run(main())
 
 
-def test_a_client_that_was_idle_for_long_goes_on(address: str, node: LocalCluster) -> None:
+def test_a_client_still_works_after_a_long_idle_period(address: str, node: LocalCluster) -> None:
     """The test simulates a long idle period by ending the client's session."""
     with Client(address) as client:
 
@@ -219,7 +219,7 @@ print("done")
 """
 
 
-def test_a_program_that_closes_nothing_ends(address: str) -> None:
+def test_a_program_exits_without_closing_the_client(address: str) -> None:
     done = subprocess.run(
         [sys.executable, "-X", "dev", "-c", PROGRAM, address],
         cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE_S,
@@ -234,7 +234,7 @@ del os.fork, os.register_at_fork, select.poll, time.clock_gettime_ns, time.CLOCK
 """Removes the functions and constants that Windows lacks."""
 
 
-def test_the_client_needs_nothing_of_linux(address: str) -> None:
+def test_the_client_does_not_depend_on_linux(address: str) -> None:
     done = subprocess.run(
         [sys.executable, "-X", "dev", "-c", ELSEWHERE + PROGRAM, address],
         cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE_S,

@@ -33,7 +33,7 @@ from vaultdb.client.mirrors import Mirror, MirrorState
 pytestmark = pytest.mark.system
 
 
-def test_a_mirror_follows(client: Any) -> None:
+def test_a_mirror_follows_changes(client: Any) -> None:
     client.put_many({"c/a": b"1", "c/b": b"2", "d": b""})
     told: list[Event[bytes]] = []
     with client.mirror("c/", on_change=told.append) as mirror:
@@ -54,7 +54,7 @@ def test_every_port_accepts_the_interval_of_progress_events(client: Any) -> None
         assert mirror._state._watcher._has_heartbeats
 
 
-def test_it_goes_on_where_history_is_gone(address: str, node: LocalCluster) -> None:
+def test_a_mirror_recovers_when_history_is_gone(address: str, node: LocalCluster) -> None:
     """The mirror reloads its keys, and reports the differences to its callback."""
     told: list[Event[bytes]] = []
     with Client(address) as client:
@@ -71,7 +71,7 @@ def test_it_goes_on_where_history_is_gone(address: str, node: LocalCluster) -> N
         assert told[0].changes == {"c/a": b"3", "c/b": None}
 
 
-def test_its_age_is_told_and_bounded(address: str) -> None:
+def test_the_age_of_a_mirror_is_reported_and_bounded(address: str) -> None:
     with Client(address) as client, client.mirror("c/", max_staleness_s=3_600) as mirror:
         client.put("c/a", b"1")
         wait_until(lambda: mirror.get("c/a") and mirror.staleness_s < 2, "it knows that it is fresh")
@@ -80,7 +80,7 @@ def test_its_age_is_told_and_bounded(address: str) -> None:
             _ = mirror["c/a"]
 
 
-def test_a_fork_has_none(address: str) -> None:
+def test_a_mirror_is_unusable_in_a_forked_child(address: str) -> None:
     with Client(address, codec=TEXT) as client, client.mirror("c/") as mirror:
         child = os.fork()
         if child == 0:
@@ -92,7 +92,7 @@ def test_a_fork_has_none(address: str) -> None:
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
 
 
-def test_one_that_is_let_go_of_ends(address: str) -> None:
+def test_an_unreferenced_mirror_stops(address: str) -> None:
     """Planted bug: the mirror has no `__del__`, so its thread runs forever."""
 
     def followers() -> int:

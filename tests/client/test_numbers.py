@@ -50,7 +50,7 @@ def test_equality_bytes_and_missing_keys_compare_as_bytes(client: Any) -> None:
     assert holds(client.using(codec=TEXT), POSITION.value < "500")
 
 
-def test_a_value_that_is_no_number_fails_the_transaction(client: Any) -> None:
+def test_a_non_numeric_value_fails_the_transaction(client: Any) -> None:
     client.put("position", b"flat")
     with pytest.raises(NotANumber, match=r"compare\[0\].*position.*flat"):
         client.txn(POSITION.value < 500, then=Key("order").put(b"1"), otherwise=Key("order").put(b"2"))

@@ -27,7 +27,7 @@ def loaded(*arguments: str, **variables: str) -> set[str]:
 
 
 @pytest.mark.parametrize("words", [("put", "price", "100.50"), ("get", "price")], ids=["put", "get"])
-def test_a_command_for_keys_loads_little(words: tuple[str, ...], node: LocalCluster, tmp_path: Path) -> None:
+def test_a_key_command_imports_few_modules(words: tuple[str, ...], node: LocalCluster, tmp_path: Path) -> None:
     """Planted bug: every invocation parses the configuration and queries all nodes, and imports the modules for
     that.
     """
@@ -42,7 +42,7 @@ def test_a_command_for_keys_loads_little(words: tuple[str, ...], node: LocalClus
 
 
 @pytest.mark.parametrize("option", ["--help", "--version"])
-def test_the_program_describes_itself_without_its_parts(option: str) -> None:
+def test_the_program_describes_itself_without_importing_subcommands(option: str) -> None:
     found = loaded(PROGRAM, str(PROJECT), option)
     assert {name for name in found if name.startswith("vaultdb.")} <= {
         "vaultdb.cli", "vaultdb.cli.commit", "vaultdb.cli.completion", "vaultdb.cli.console",

@@ -48,7 +48,7 @@ def test_a_fill_is_booked_once(client: Client[bytes]) -> None:
     assert client.get("positions/AAPL") == b"100"
 
 
-def test_lines_are_arguments_too(client: Client[bytes]) -> None:
+def test_lines_can_be_given_as_arguments(client: Client[bytes]) -> None:
     revision = client.put("limit", b"400")
     held = ("if exists limit", f"if revision limit = {revision}", "if value limit > 300", "if revision limit != 0")
     assert (
@@ -59,7 +59,7 @@ def test_lines_are_arguments_too(client: Client[bytes]) -> None:
     assert client.get("limit") is not None
 
 
-def test_json_is_that_of_the_server(client: Client[bytes], node: LocalCluster) -> None:
+def test_the_json_format_is_the_same_as_the_servers(client: Client[bytes], node: LocalCluster) -> None:
     """A JSON document gives the same result through the command as over HTTP."""
     documents = [
         {
@@ -112,7 +112,7 @@ def test_json_is_that_of_the_server(client: Client[bytes], node: LocalCluster) -
         ("put a xx --hex", "not in hexadecimal"),
     ],
 )
-def test_a_fault_names_its_line(text: str, fault: str) -> None:
+def test_an_error_reports_its_line(text: str, fault: str) -> None:
     result = run("txn", "--nodes", NOBODY, input=text)
     assert result.exit_code == 2
     assert fault in result.stderr
@@ -140,17 +140,17 @@ def test_a_fault_names_its_line(text: str, fault: str) -> None:
         ('{"compare": [{"exists": true}]}', "compare[0]: "),
     ],
 )
-def test_a_fault_of_json_names_its_place(text: str, fault: str) -> None:
+def test_a_json_error_reports_its_position(text: str, fault: str) -> None:
     result = run("txn", "--nodes", NOBODY, input=text)
     assert result.exit_code == 2
     assert fault in result.stderr
 
 
-def test_words_of_one_line_want_quotes() -> None:
+def test_an_operation_must_be_quoted_as_a_single_argument() -> None:
     assert "a single argument: 'put KEY VALUE'" in run("txn", "put", "a", "1", "--nodes", NOBODY).stderr
 
 
-def test_both_forms_are_one() -> None:
+def test_both_forms_are_equivalent() -> None:
     lines = txn_text.parse("if value a > 1\nif exists b\nput a 'x y'\nput b -7\nelse\nincr n -5 --min 0")
     assert lines == txn_json.parse(
         '{"compare": [{"key": "a", "number": 1, "relation": ">"}, {"key": "b", "exists": true}],'

@@ -97,7 +97,7 @@ def test_a_trial_restore_does_not_hide_a_purge(desk: Desk) -> None:
     assert "r/secret" not in desk.export("--at", "1", "--timeline", desk.archived.timeline.name)[0]
 
 
-def test_a_revert_from_an_archive_ends_no_ttl_unnoticed(desk: Desk) -> None:
+def test_a_revert_from_an_archive_does_not_silently_drop_a_ttl(desk: Desk) -> None:
     revision = desk.archived.write(commands.put([(b"r/lock", b"1")], ttl_ms=60_000))
     arguments = ("revert", "r/", "--to", str(revision), "--archive", desk.archive, "--yes")
     assert "'r/lock' had a ttl" in run(*arguments).stderr

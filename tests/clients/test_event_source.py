@@ -26,7 +26,7 @@ WATCH = """(from) => new Promise((resolve) => {
 """JavaScript that returns the events of a watch once the EventSource has closed itself or received five events."""
 
 
-def test_a_watch_of_what_is_gone_ends(node: LocalCluster, watched_page: WatchedPage) -> None:
+def test_a_watch_of_compacted_revisions_ends(node: LocalCluster, watched_page: WatchedPage) -> None:
     """Promise: an EventSource receives `compacted` once, and does not keep reconnecting."""
     # While any watch is open, the node retains more changes than the configured history.
     wait_until(lambda: node.status(0)["api"]["watches"] == 0, "the watches of other tests have ended")

@@ -33,7 +33,7 @@ def ask(node: LocalCluster, request: str, until: bytes | None = None) -> tuple[s
     return head.decode(), body
 
 
-def test_streams_come_as_they_are(node: LocalCluster) -> None:
+def test_streams_are_sent_without_chunking(node: LocalCluster) -> None:
     revision = node.request(0, "PUT", "/key/old/a", b"v").json["revision"]
     _, scan = ask(node, "GET /keys?prefix=old/ HTTP/1.0\r\nAccept: application/x-ndjson")
     assert [json.loads(line) for line in scan.splitlines()] == [

@@ -40,7 +40,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     return made
 
 
-def test_a_process_that_stood_still_gives_the_peer_time_to_answer(context: sockets.Context, clock: Clock) -> None:
+def test_a_paused_process_gives_the_peer_time_to_answer(context: sockets.Context, clock: Clock) -> None:
     """Planted bug: the timeout starts at the connect, so the probe is sent and times out in the same iteration."""
     place = PeerAddress("127.0.0.1", free_ports(1))
     listener = sockets.bind_router(context, place.endpoint)
@@ -55,7 +55,7 @@ def test_a_process_that_stood_still_gives_the_peer_time_to_answer(context: socke
     assert inquiry.answered == {place}
 
 
-def test_a_place_where_nobody_answers_is_given_up_for_the_next(context: sockets.Context, clock: Clock) -> None:
+def test_an_unresponsive_address_is_abandoned_for_the_next(context: sockets.Context, clock: Clock) -> None:
     silent, good = (PeerAddress("127.0.0.1", free_ports(1)) for _ in range(2))
     listener = sockets.bind_router(context, good.endpoint)
     inquiry = AddressProbe(context, ME, 1, [silent, good])
@@ -69,9 +69,7 @@ def test_a_place_where_nobody_answers_is_given_up_for_the_next(context: sockets.
     assert inquiry.answered == {good}
 
 
-def test_a_peer_that_lost_the_question_while_it_started_is_asked_there_again(
-    context: sockets.Context, clock: Clock
-) -> None:
+def test_a_probe_lost_during_peer_startup_is_resent_to_the_same_address(context: sockets.Context, clock: Clock) -> None:
     """A node that is still founding its cluster receives frames but does not reply. That must not make the probe
     permanently abandon the address that the operator has configured.
 

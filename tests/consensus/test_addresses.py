@@ -15,7 +15,7 @@ FOUR = RosterMember("node4", "roster", 1, 2, 3)
 ROSTER = Roster("ab", 5, {1: RosterMember("node1", "roster", 1, 2, 3), 4: FOUR}, ())
 
 
-def test_the_own_configuration_is_tried_before_the_roster(tmp_path: Path) -> None:
+def test_the_local_configuration_is_tried_before_the_roster(tmp_path: Path) -> None:
     book = AddressBook(config(3, tmp_path).node(0))
     book.membership_changed(Membership((0, 1, 2), learners=(4,)), ROSTER, ())
     both = (PeerAddress("127.0.0.1", 2001), PeerAddress("roster", 2))
@@ -23,14 +23,14 @@ def test_the_own_configuration_is_tried_before_the_roster(tmp_path: Path) -> Non
     assert book.ambiguous == [1]
 
 
-def test_a_node_that_waits_to_be_told_is_connected_to_those_it_was_started_with(tmp_path: Path) -> None:
+def test_a_node_awaiting_its_membership_connects_to_its_initial_peers(tmp_path: Path) -> None:
     whole = Config(nodes=(address(0), address(1), address(4)), data_dir=str(tmp_path))
     book = AddressBook(whole.node(4, joins=True))
     book.membership_changed(NOBODY_YET, UNFORMED, ())
     assert sorted(book.all) == [0, 1]
 
 
-def test_a_node_that_joined_was_told_addresses_once_and_tries_the_roster_before_them(tmp_path: Path) -> None:
+def test_a_joined_node_tries_the_roster_before_its_join_addresses(tmp_path: Path) -> None:
     whole = Config(nodes=(address(0), address(1), address(4)), data_dir=str(tmp_path))
     book = AddressBook(whole.node(4, joins=True))
     book.membership_changed(Membership((0, 1), learners=(4,)), ROSTER, ())
@@ -40,7 +40,7 @@ def test_a_node_that_joined_was_told_addresses_once_and_tries_the_roster_before_
     }
 
 
-def test_a_leader_that_this_log_does_not_know_yet_is_answered_where_it_says_it_listens(tmp_path: Path) -> None:
+def test_an_unknown_leader_is_answered_at_its_announced_address(tmp_path: Path) -> None:
     """Planted bug: replying only to members. The new leader could then never bring this node up to date."""
     book = AddressBook(config(3, tmp_path).node(0))
     book.membership_changed(Membership((0, 1, 2)), UNFORMED, ())
@@ -52,7 +52,7 @@ def test_a_leader_that_this_log_does_not_know_yet_is_answered_where_it_says_it_l
     assert book.all[4] == (PeerAddress("roster", 2),)
 
 
-def test_a_member_is_looked_for_where_it_says_it_listens_too(tmp_path: Path) -> None:
+def test_the_announced_address_of_a_member_is_tried_too(tmp_path: Path) -> None:
     """The announced address survives a membership change.
 
     Planted bug: trusting the address that a wiped node announces under the member's id.
@@ -94,7 +94,7 @@ def test_a_wrong_address_is_named_with_the_file_that_has_it(tmp_path: Path) -> N
     assert book.faults({1: (*listed, ELSEWHERE)}) == book.faults({1: ()}) == {}
 
 
-def test_others_are_told_where_a_member_says_it_listens_if_that_is_true(tmp_path: Path) -> None:
+def test_the_announced_address_of_a_member_is_shared_if_it_is_correct(tmp_path: Path) -> None:
     """Planted bug: publishing an address that works only from this node, such as the local end of a tunnel."""
     book = AddressBook(config(3, tmp_path).node(0))
     book.membership_changed(Membership((0, 1, 2)), UNFORMED, ())
@@ -115,14 +115,14 @@ def test_a_removed_node_stays_connected_while_it_lives_and_no_longer(tmp_path: P
     assert book.all == {}
 
 
-def test_strangers_are_bounded(tmp_path: Path) -> None:
+def test_unknown_peers_are_bounded(tmp_path: Path) -> None:
     book = AddressBook(config(1, tmp_path).node(0))
     for n in range(1, NON_MEMBERS_MAX + 4):
         book.on_hello(n, PeerAddress("h", n))
     assert list(book.all) == list(range(4, NON_MEMBERS_MAX + 4))
 
 
-def test_a_stranger_is_believed_only_where_it_says_a_host(tmp_path: Path) -> None:
+def test_an_unknown_peer_must_announce_a_valid_host(tmp_path: Path) -> None:
     """The announced host is validated because it becomes part of a ZeroMQ endpoint, whose syntax is permissive."""
     book = AddressBook(config(1, tmp_path).node(0))
     for host in ("", "*", "[::1]", "h:1", "fe80::1%eth0", "h\n"):

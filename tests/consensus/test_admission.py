@@ -79,13 +79,13 @@ def types(items: list[PeerItem]) -> list[type[PeerItem]]:
     return [type(item) for item in items]
 
 
-def test_a_member_with_the_disk_that_it_is_known_by_is_heard_in_everything() -> None:
+def test_a_member_with_its_registered_disk_is_fully_trusted() -> None:
     made = admission()
     assert heard(made, sender(1), ASSERTIONS + REQUESTS) == types(ASSERTIONS + REQUESTS)
     assert made.notice_for(sender(1), 0, is_committed=True) is None
 
 
-def test_a_member_with_another_disk_may_ask_and_lead_but_asserts_nothing() -> None:
+def test_a_member_with_another_disk_may_ask_and_lead_but_not_vote_or_ack() -> None:
     """The sender may have been readmitted by a membership that this node has not seen yet, and may even be the leader.
 
     Planted bug: comparing only node ids. The vote of a wiped node then elects a leader that lacks the entries on the
@@ -101,7 +101,7 @@ def test_a_member_with_another_disk_may_ask_and_lead_but_asserts_nothing() -> No
     assert (notice.instance_id, notice.index, notice.reason) == (LIFE, INDEX, ExclusionReason.WIPED)
 
 
-def test_nothing_of_an_old_copy_counts_not_even_its_candidacy() -> None:
+def test_a_stale_disk_copy_is_ignored_even_as_a_candidate() -> None:
     """It may have forgotten a vote, and could then vote for itself in the same term."""
     durable_positions = PositionTable()
     durable_positions.record(101, LIFE, 5, 60)
@@ -112,7 +112,7 @@ def test_nothing_of_an_old_copy_counts_not_even_its_candidacy() -> None:
     assert heard(made, sender(1), ASSERTIONS) == types(ASSERTIONS)
 
 
-def test_a_removed_disk_is_not_heard_but_answered() -> None:
+def test_a_removed_disk_is_ignored_but_gets_a_reply() -> None:
     made = admission(roster(retired=(104,)))
     removed = sender(4)
     assert heard(made, removed, ASSERTIONS + REQUESTS) == []
@@ -121,7 +121,7 @@ def test_a_removed_disk_is_not_heard_but_answered() -> None:
     assert "not a member of the cluster any more" in notice.message
 
 
-def test_a_node_that_came_later_than_this_log_may_ask_and_lead() -> None:
+def test_a_node_newer_than_the_local_log_may_send_requests_and_lead() -> None:
     """Planted bug: accepting only members, which strands a lagging follower if a new member leads."""
     made = admission()
     newer = sender(5)
@@ -129,7 +129,7 @@ def test_a_node_that_came_later_than_this_log_may_ask_and_lead() -> None:
     assert made.notice_for(newer, 0, is_committed=True) is None
 
 
-def test_another_clusters_frames_mean_nothing_and_are_not_answered() -> None:
+def test_frames_of_another_cluster_are_ignored_without_a_reply() -> None:
     made = admission()
     foreign = sender(1, cluster="cd" * 16)
     assert heard(made, foreign, [*ASSERTIONS, *REQUESTS, Hello("h", 1)]) == []
@@ -138,14 +138,14 @@ def test_another_clusters_frames_mean_nothing_and_are_not_answered() -> None:
     assert made.foreign(60 * NS_PER_S) == [], "it is gone, or is one of us now"
 
 
-def test_who_has_not_been_told_the_clusters_id_yet_is_judged_by_its_disk() -> None:
+def test_a_peer_without_the_cluster_id_yet_is_judged_by_its_disk() -> None:
     made = admission()
     assert made.trust_of(sender(1, cluster="")) is PeerTrust.MEMBER
     assert made.trust_of(sender(1, cluster="", disk=999)) is PeerTrust.IGNORED
 
 
 @pytest.mark.parametrize("known", [UNFORMED, roster()])
-def test_a_stranger_without_a_cluster_may_not_even_ask(known: Roster) -> None:
+def test_an_unknown_peer_without_a_cluster_may_not_send_requests(known: Roster) -> None:
     """It cannot be this cluster's leader, and its log is unrelated.
 
     Planted bug: accepting its messages, which makes this process exit with "two leaders".
@@ -154,18 +154,18 @@ def test_a_stranger_without_a_cluster_may_not_even_ask(known: Roster) -> None:
 
 
 @pytest.mark.parametrize("membership", [NOBODY_YET, MEMBERS])
-def test_before_the_cluster_is_formed_everybody_who_could_belong_is_heard(membership: Membership) -> None:
+def test_before_the_cluster_is_formed_all_possible_members_are_accepted(membership: Membership) -> None:
     made = admission(UNFORMED, membership)
     assert made.trust_of(sender(1)) is PeerTrust.MEMBER
 
 
-def test_a_member_that_is_not_bound_yet_is_heard_and_remembered_for_the_binding() -> None:
+def test_an_unbound_member_is_accepted_and_remembered_for_binding() -> None:
     made = admission(roster(unbound=(1,)))
     assert made.trust_of(sender(1, disk=999)) is PeerTrust.MEMBER
     assert made.log_ids == {0: log_id_text(100), 1: log_id_text(999)}
 
 
-def test_a_membership_changes_the_judgement_of_the_same_sender() -> None:
+def test_a_membership_change_reclassifies_the_same_sender() -> None:
     """Planted bug: keeping the cached decision from the previous membership."""
     made = admission(roster(unbound=(1,)))
     assert made.trust_of(sender(1, disk=999)) is PeerTrust.MEMBER
@@ -173,7 +173,7 @@ def test_a_membership_changes_the_judgement_of_the_same_sender() -> None:
     assert made.trust_of(sender(1, disk=999)) is PeerTrust.REQUESTS_ONLY
 
 
-def test_notices_are_sent_once_a_second_and_not_for_what_may_be_taken_back() -> None:
+def test_notices_are_sent_once_a_second_and_not_for_revocable_changes() -> None:
     made = admission()
     wiped = sender(1, disk=999)
     made.trust_of(wiped)
@@ -186,7 +186,7 @@ def test_notices_are_sent_once_a_second_and_not_for_what_may_be_taken_back() -> 
 # How a node reacts to a notice.
 
 
-def test_who_is_taken_for_too_old_hears_it_at_once_and_says_again_what_it_understands() -> None:
+def test_a_peer_deemed_too_old_is_notified_and_resends_its_versions() -> None:
     """A delayed frame from the sender's previous process makes the sender look too old.
 
     Planted bug: withholding the notice until the newest membership is committed, which may require this same node.
@@ -216,7 +216,7 @@ def told(
     return made
 
 
-def test_a_node_that_is_not_listened_to_neither_stands_nor_votes_but_follows() -> None:
+def test_a_silenced_node_follows_but_neither_campaigns_nor_votes() -> None:
     made = told(admission())
     assert made.is_silenced
     assert made.notice == "the sentence"
@@ -224,14 +224,14 @@ def test_a_node_that_is_not_listened_to_neither_stands_nor_votes_but_follows() -
     assert heard(made, sender(1), both) == [Append, Heartbeat]
 
 
-def test_a_notice_to_a_predecessor_or_of_an_older_membership_says_nothing() -> None:
+def test_a_notice_for_a_predecessor_or_an_older_membership_is_ignored() -> None:
     """A lagging follower may not know yet that this disk was admitted. Planted bug: accepting every notice."""
     assert not told(admission(), instance_id=LIFE - 1).is_silenced
     assert not told(admission(), index=INDEX).is_silenced
     assert told(admission(), index=INDEX, reason=ExclusionReason.OLD_COPY).is_silenced
 
 
-def test_a_later_membership_that_knows_the_disk_well_ends_it() -> None:
+def test_a_later_membership_that_accepts_the_disk_unsilences_the_node() -> None:
     """Planted bug: the node stays silenced forever."""
     made = told(admission())
     made.membership_changed(MEMBERS, INDEX + 5, roster())
@@ -240,7 +240,7 @@ def test_a_later_membership_that_knows_the_disk_well_ends_it() -> None:
     assert not made.is_silenced
 
 
-def test_an_old_copy_stays_one_while_the_process_lives() -> None:
+def test_a_disk_stays_marked_as_an_old_copy_until_the_process_exits() -> None:
     made = told(admission(), reason=ExclusionReason.OLD_COPY)
     made.membership_changed(MEMBERS, INDEX + 6, roster())
     told(made, index=INDEX + 9)
@@ -248,7 +248,7 @@ def test_an_old_copy_stays_one_while_the_process_lives() -> None:
     assert made.is_silenced
 
 
-def test_a_node_that_its_own_log_removes_goes_on_until_that_is_said_to_be_committed() -> None:
+def test_a_node_is_not_silenced_until_its_removal_is_known_to_be_committed() -> None:
     """Until the removal is committed, the other nodes may need its log (thesis §4.2.2).
 
     Planted bug: silencing the node immediately. If the entry is then truncated, it stays silenced forever.
@@ -263,7 +263,7 @@ def test_a_node_that_its_own_log_removes_goes_on_until_that_is_said_to_be_commit
     assert made.is_silenced
 
 
-def test_a_node_that_its_own_committed_log_removes_needs_nobody_to_tell_it() -> None:
+def test_a_node_detects_its_committed_removal_from_its_own_log() -> None:
     """After a restart, it may never receive a notice. Planted bug: only a notice silences a node."""
     made = admission()
     made.membership_changed(Membership((1, 2)), INDEX + 1, roster()._replace(retired=(log_id_text(100),)))
@@ -271,7 +271,7 @@ def test_a_node_that_its_own_committed_log_removes_needs_nobody_to_tell_it() -> 
     assert "not a member" in str(made.notice)
 
 
-def test_an_old_copy_is_unmasked_by_a_promise_that_is_heard_of_later() -> None:
+def test_an_old_copy_is_detected_by_a_position_learned_later() -> None:
     """Planted bug: the decision made for its first frame is never revised."""
     table = PositionTable()
     made = admission(durable_positions=table)
@@ -281,7 +281,7 @@ def test_an_old_copy_is_unmasked_by_a_promise_that_is_heard_of_later() -> None:
     assert made.trust_of(old) is PeerTrust.IGNORED
 
 
-def test_a_removal_that_was_taken_back_silences_nobody() -> None:
+def test_a_rolled_back_removal_silences_no_node() -> None:
     made = admission()
     without_me = roster()._replace(retired=(log_id_text(100),))
     made.membership_changed(Membership((1, 2)), INDEX + 1, without_me, roster())
@@ -291,7 +291,7 @@ def test_a_removal_that_was_taken_back_silences_nobody() -> None:
     assert not made.is_silenced
 
 
-def test_a_node_finds_in_its_own_log_that_its_disk_is_another_one() -> None:
+def test_a_node_detects_from_its_own_log_that_its_disk_was_replaced() -> None:
     """Otherwise, it could vote for itself in a term in which it voted for another node before the disk was replaced."""
     made = admission()
     known = roster()
@@ -300,7 +300,7 @@ def test_a_node_finds_in_its_own_log_that_its_disk_is_another_one() -> None:
     assert made.is_silenced
 
 
-def test_invented_senders_take_no_memory() -> None:
+def test_forged_senders_use_bounded_memory() -> None:
     made = admission()
     for src in range(10_000):
         made.trust_of(sender(src))

@@ -43,7 +43,7 @@ def test_a_quiet_node_gets_the_commits_of_a_step_at_once() -> None:
     assert harness.sent == [13]
 
 
-def test_who_waits_gets_it_at_once_and_the_next_commit_waits_again() -> None:
+def test_a_waiter_gets_its_commit_at_once_and_the_next_one_is_paced() -> None:
     harness = PacerHarness()
     harness.commit(11, at_ns=1)
     harness.steps.expedite(12)
@@ -64,7 +64,7 @@ def test_a_read_index_that_is_not_committed_here_yet_is_sent_when_it_is() -> Non
     assert harness.sent == [12, 13]
 
 
-def test_where_clients_read_nothing_waits() -> None:
+def test_commits_are_not_delayed_on_a_node_that_serves_reads() -> None:
     harness = PacerHarness()
     harness.is_read = True
     harness.commit(11, at_ns=1)
@@ -72,7 +72,7 @@ def test_where_clients_read_nothing_waits() -> None:
     assert harness.sent == [11, 12]
 
 
-def test_what_storage_had_no_room_for_follows_without_another_step() -> None:
+def test_entries_that_storage_had_no_room_for_follow_without_another_step() -> None:
     """Planted bug: the remaining entries are delayed again, so that a replay after a crash takes minutes."""
     harness = PacerHarness(window_bytes=1_000)
     harness.commit(100, at_ns=0)

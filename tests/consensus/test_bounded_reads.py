@@ -38,7 +38,7 @@ def ask(member: Member, batch: int, max_staleness_ms: int) -> list[list[Any]]:
     return member.answers_to(batch)
 
 
-def test_the_first_waits_for_a_leader_and_the_next_are_answered_alone(cluster: PartitionedCluster) -> None:
+def test_the_first_read_waits_for_a_leader_and_later_ones_are_local(cluster: PartitionedCluster) -> None:
     cluster.elect()
     follower = cluster.follower()
     follower.propose(1)
@@ -88,7 +88,7 @@ def test_a_node_that_is_cut_off_answers_until_its_last_confirmation_is_too_old(
     assert last <= 40
 
 
-def test_a_refusal_comes_as_soon_as_an_answer_could_not_help_any_more(cluster: PartitionedCluster) -> None:
+def test_a_read_is_refused_as_soon_as_a_reply_would_be_too_late(cluster: PartitionedCluster) -> None:
     leader = cluster.elect()
     cluster.isolated = {leader.node.id}
     assert ask(leader, 1, 100) == []
@@ -102,7 +102,7 @@ def test_without_a_known_leader_it_is_refused_at_once(cluster: PartitionedCluste
     assert (kind, code) == (ipc.REJECTED, "too_stale")
 
 
-def test_a_suspended_machine_is_not_young(cluster: PartitionedCluster) -> None:
+def test_time_spent_suspended_counts_towards_staleness(cluster: PartitionedCluster) -> None:
     """The node's tick clock stopped during the suspend, while the clocks of the other nodes kept running."""
     cluster.elect()
     follower = cluster.follower()
@@ -112,7 +112,7 @@ def test_a_suspended_machine_is_not_young(cluster: PartitionedCluster) -> None:
     assert ask(follower, 2, 500) == []
 
 
-def test_while_they_come_in_the_index_is_renewed_and_nobody_waits(cluster: PartitionedCluster) -> None:
+def test_steady_reads_renew_the_index_and_never_wait(cluster: PartitionedCluster) -> None:
     cluster.elect()
     follower = cluster.follower()
     ask(follower, 1, 200)
@@ -126,7 +126,7 @@ def test_while_they_come_in_the_index_is_renewed_and_nobody_waits(cluster: Parti
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
-def test_no_answer_is_older_than_it_says(tmp_path: Path, seed: int) -> None:
+def test_staleness_is_never_understated(tmp_path: Path, seed: int) -> None:
     """The read index covers every entry that was committed anywhere longer ago than the reported age.
 
     The test partitions any leader into a minority, alone or with a follower, and delivers delayed frames.
@@ -166,7 +166,7 @@ def test_no_answer_is_older_than_it_says(tmp_path: Path, seed: int) -> None:
     cluster.close()
 
 
-def test_questions_nobody_waits_for_are_not_asked_while_another_is_open() -> None:
+def test_no_background_refresh_is_sent_while_a_request_is_in_flight() -> None:
     questions = PendingReads(wait_ms=100, retry_ms=30, first_context=1)
     questions.refresh()
     assert questions.wants_context

@@ -27,7 +27,7 @@ def plan(*argument: Any) -> changes.PlannedChange:
     return changes.plan(list(argument), MEMBERSHIP, ROSTER)
 
 
-def test_a_node_of_the_leaders_configuration_is_added_as_it_stands_there() -> None:
+def test_a_node_in_the_leaders_configuration_is_added_as_configured() -> None:
     """Otherwise, the leader would report success and then immediately revert to the address in its configuration.
 
     Planted bug: ignoring the configuration.
@@ -49,7 +49,7 @@ def test_a_new_node_becomes_a_learner_under_an_id_that_was_never_used() -> None:
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "127.9.9.9", "::1", "localhost"])
-def test_a_node_that_only_its_own_machine_reaches_joins_none_of_other_machines(host: str) -> None:
+def test_a_loopback_node_cannot_join_a_cluster_on_other_machines(host: str) -> None:
     """This happens with `node --join` without --host. Caught: the node became a learner that no leader could reach."""
     with pytest.raises(BadRequest, match="--host"):
         plan({**ADD, "host": host})
@@ -58,12 +58,12 @@ def test_a_node_that_only_its_own_machine_reaches_joins_none_of_other_machines(h
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "[0::0]"])
-def test_every_address_is_none_at_which_a_node_is_reached(host: str) -> None:
+def test_a_wildcard_address_is_refused(host: str) -> None:
     with pytest.raises(BadRequest, match="no address at which the others could reach it"):
         plan({**ADD, "host": host})
 
 
-def test_several_changes_go_together() -> None:
+def test_several_changes_can_be_combined() -> None:
     other = {**ADD, "name": "node8", "http_port": 18, "peer_port": 28, "native_port": 38}
     planned = plan(
         {"change": "promote", "id": 2}, {"change": "demote", "id": 1}, ADD, other, {"change": "remove", "id": 0}
@@ -115,7 +115,7 @@ def test_a_removed_members_id_may_be_given_again_and_its_old_disk_is_retired() -
         ([ADD, ADD], ChangeRefused, "node 4"),
     ],
 )
-def test_what_makes_no_sense_is_refused_with_the_reason(argument: Any, error: type[VaultError], sentence: str) -> None:
+def test_invalid_changes_are_refused_with_a_reason(argument: Any, error: type[VaultError], sentence: str) -> None:
     with pytest.raises(error, match=sentence):
         changes.plan(argument, MEMBERSHIP, ROSTER)
 

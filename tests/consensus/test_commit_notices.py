@@ -33,7 +33,7 @@ def other(cluster: Cluster, asked: Member) -> Member:
     return next(member for member in cluster.members if member not in (asked, cluster.leader()))
 
 
-def test_the_node_whose_client_waits_hears_at_once_and_the_others_within_5_ms(cluster: Cluster, asked: Member) -> None:
+def test_a_waiting_node_is_notified_at_once_and_the_others_within_5_ms(cluster: Cluster, asked: Member) -> None:
     """Planted bugs: all followers are notified immediately; the other followers wait for a heartbeat."""
     leader, patient = cluster.leader(), other(cluster, asked)
     assert leader is not None
@@ -46,7 +46,7 @@ def test_the_node_whose_client_waits_hears_at_once_and_the_others_within_5_ms(cl
     assert patient.committed_batches() == [(asked.node.id, 1)]
 
 
-def test_the_next_entries_tell_it_sooner(cluster: Cluster, asked: Member) -> None:
+def test_the_next_entries_deliver_the_commit_index_sooner(cluster: Cluster, asked: Member) -> None:
     asked.propose(2)
     cluster.step(0)
     assert other(cluster, asked).committed_batches() == [(asked.node.id, 1)]

@@ -33,7 +33,7 @@ def test_one_line_when_it_begins_and_one_with_its_duration_when_it_ends() -> Non
     ]
 
 
-def test_what_is_soon_over_is_worth_no_line_and_what_lasts_is_counted_from_its_beginning() -> None:
+def test_brief_conditions_are_not_logged_and_long_ones_count_from_the_start() -> None:
     condition = LoggedCondition("it rains", "it is dry", grace_ms=2_000)
     with capture_logs() as lines:
         for now_ms, is_so in [(0, True), (1_900, True), (1_950, False), (3_000, True), (4_999, True), (5_000, True)]:
@@ -42,7 +42,7 @@ def test_what_is_soon_over_is_worth_no_line_and_what_lasts_is_counted_from_its_b
     assert lines == [line("it rains", "warning"), line("it is dry", "info", lasted_s=3.5)]
 
 
-def test_what_is_not_heard_of_any_more_is_over() -> None:
+def test_a_condition_ends_when_it_is_no_longer_reported() -> None:
     condition = LoggedCondition("it rains", "it is dry")
     with capture_logs() as lines:
         condition.report(True, 0, 1)
@@ -54,7 +54,7 @@ def test_what_is_not_heard_of_any_more_is_over() -> None:
     assert lines[-1]["lasted_s"] == 11.0
 
 
-def test_invented_subjects_take_no_memory() -> None:
+def test_the_number_of_logged_subjects_is_bounded() -> None:
     condition = LoggedCondition("it rains", "it is dry")
     with capture_logs() as lines:
         for subject in range(SUBJECTS_MAX + 9):

@@ -66,7 +66,7 @@ def refusals(member: Member, batch: int) -> list[str]:
     return [answer[3] for answer in member.answers_to(batch) if answer[0] == ipc.REJECTED]
 
 
-def test_a_full_leader_lets_another_one_lead(cluster: Cluster) -> None:
+def test_a_leader_with_a_full_disk_transfers_leadership(cluster: Cluster) -> None:
     """Writes through other nodes wait for the new leader, while the full node immediately refuses its own writes.
 
     Planted bug: transferring leadership to a full node.
@@ -87,7 +87,7 @@ def test_a_full_leader_lets_another_one_lead(cluster: Cluster) -> None:
     assert refusals(other, 1) != ["unavailable"]
 
 
-def test_without_room_anywhere_writes_are_refused_and_reads_go_on(cluster: Cluster) -> None:
+def test_with_all_disks_full_writes_are_refused_and_reads_continue(cluster: Cluster) -> None:
     """Reads also work after the leader has died. Writes resume automatically once there is space.
 
     Planted bugs: a full follower also rejects empty entries, so the next leader never commits in its term and serves no
@@ -146,7 +146,7 @@ def test_a_full_follower_falls_behind_and_comes_back(cluster: Cluster) -> None:
     assert leader.raft.term == term
 
 
-def test_a_leader_does_not_propose_what_too_few_have_room_for(cluster: Cluster) -> None:
+def test_a_leader_does_not_propose_if_too_few_nodes_have_space(cluster: Cluster) -> None:
     """The outcome of such a write would be unknown. Planted bug: the leader checks only its own disk."""
     leader = cluster.leader()
     assert leader is not None
@@ -165,7 +165,7 @@ def test_a_leader_does_not_propose_what_too_few_have_room_for(cluster: Cluster) 
     assert leader.committed_batches() == [(leader.node.id, 2)]
 
 
-def test_what_is_full_is_known_on_a_new_connection(cluster: Cluster) -> None:
+def test_a_full_disk_is_announced_on_a_new_connection(cluster: Cluster) -> None:
     follower = cluster.follower()
     follower.disk_free_bytes = 0
     follower.kill()
@@ -183,7 +183,7 @@ def test_what_is_full_is_known_on_a_new_connection(cluster: Cluster) -> None:
     assert refusals(leader, 1) == ["insufficient_storage"]
 
 
-def test_what_waits_while_a_full_leader_hands_over_is_written_by_the_next(
+def test_writes_pending_during_a_handover_are_written_by_the_next_leader(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bugs: returning the proposal to its origin, which forwards it repeatedly; refusing it for lack of space
@@ -211,7 +211,7 @@ def test_what_waits_while_a_full_leader_hands_over_is_written_by_the_next(
     assert other.committed_batches() == [(leader.node.id, 0), (other.node.id, 1)]
 
 
-def test_a_full_leader_that_nobody_can_follow_decides(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_leader_without_a_successor_refuses_proposals(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The only voter with free space does not catch up.
 
     Planted bug: always replying that another node should be tried. The proposal then bounces back and forth in every
@@ -240,7 +240,7 @@ def test_a_full_leader_that_nobody_can_follow_decides(cluster: Cluster, monkeypa
     assert forwards.total <= 60
 
 
-def test_who_is_not_known_to_match_is_no_successor(cluster: Cluster) -> None:
+def test_a_follower_not_known_to_match_is_not_chosen_as_successor(cluster: Cluster) -> None:
     """Planted bug: attempting a transfer to that node, which delays proposals needlessly."""
     leader = cluster.leader()
     assert leader is not None
@@ -257,7 +257,7 @@ def test_who_is_not_known_to_match_is_no_successor(cluster: Cluster) -> None:
     assert refusals(slow, 1) == ["insufficient_storage"]
 
 
-def test_a_leader_that_takes_nothing_is_not_asked_in_every_turn(
+def test_a_stalled_leader_is_not_retried_in_every_loop_iteration(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The leader's disk has stalled, and no other node can take over.
@@ -282,7 +282,7 @@ def test_a_leader_that_takes_nothing_is_not_asked_in_every_turn(
     assert 0 < forwards.total <= wait_ms // 100 + 5
 
 
-def test_a_word_that_got_lost_is_said_again(cluster: Cluster) -> None:
+def test_a_lost_space_report_is_resent(cluster: Cluster) -> None:
     """Planted bug: a node reports its disk space only when the state changes."""
     leader, follower = cluster.leader(), cluster.follower()
     assert leader is not None
@@ -301,7 +301,7 @@ def test_a_word_that_got_lost_is_said_again(cluster: Cluster) -> None:
     assert leader.committed_batches() == [(leader.node.id, 1)]
 
 
-def test_what_a_peer_said_is_forgotten_with_its_connection(cluster: Cluster) -> None:
+def test_the_space_report_of_a_peer_is_dropped_with_its_connection(cluster: Cluster) -> None:
     leader = cluster.leader()
     assert leader is not None
     gone, full = (member for member in cluster.members if member is not leader)
@@ -315,7 +315,7 @@ def test_what_a_peer_said_is_forgotten_with_its_connection(cluster: Cluster) -> 
     assert leader.driver._disk_space.full == {full.node.id}
 
 
-def test_reads_go_on_after_a_leader_of_full_nodes_was_replaced(cluster: Cluster) -> None:
+def test_reads_continue_after_a_leader_change_among_full_nodes(cluster: Cluster) -> None:
     """The leader has space, but the entries that its followers dropped precede its no-op.
 
     Planted bug: a full node accepts no commands at all.
@@ -342,7 +342,7 @@ def test_reads_go_on_after_a_leader_of_full_nodes_was_replaced(cluster: Cluster)
     assert leader.raft.commit_index > last_index
 
 
-def test_reads_go_on_at_a_node_that_was_the_first_to_see_the_full_disk(cluster: Cluster) -> None:
+def test_reads_continue_on_the_first_node_to_see_the_full_disk(cluster: Cluster) -> None:
     """A disk shared by all nodes fills up while writes are in flight. The node that notices first drops entries that
     the others commit, and receives them once the cluster refuses new writes.
 
@@ -366,7 +366,7 @@ def test_reads_go_on_at_a_node_that_was_the_first_to_see_the_full_disk(cluster: 
     assert index <= max(first.entries)
 
 
-def test_a_full_node_that_the_others_leave_behind_says_so_at_once(cluster: Cluster) -> None:
+def test_a_full_node_that_falls_behind_reports_it_immediately(cluster: Cluster) -> None:
     """Planted bug: making storage wait for an index that it cannot reach."""
     leader, full = cluster.leader(), cluster.follower()
     assert leader is not None
@@ -386,7 +386,7 @@ def test_a_full_node_that_the_others_leave_behind_says_so_at_once(cluster: Clust
     assert [answer[0] for answer in full.answers_to(4)] == [ipc.READ_STATE]
 
 
-def test_what_is_taken_while_nobody_writes_leaves_as_much_to_the_others(cluster: Cluster) -> None:
+def test_each_node_uses_only_its_share_of_space_between_disk_checks(cluster: Cluster) -> None:
     """Until the next disk check, each of the three nodes may use a third of the space above 1/16 of the reserve."""
     member = cluster.members[0]
     voters = (tuple(other.node.id for other in cluster.members),)
@@ -402,7 +402,7 @@ def test_what_is_taken_while_nobody_writes_leaves_as_much_to_the_others(cluster:
     assert lowest.trim_to_fit(lot, voters) is None
 
 
-def test_what_a_full_disk_takes(cluster: Cluster) -> None:
+def test_which_entries_a_full_node_accepts(cluster: Cluster) -> None:
     """A full node accepts commands of earlier terms while a quarter of the reserve is free.
 
     An append is truncated at the first entry that the node does not accept.
@@ -420,7 +420,7 @@ def test_what_a_full_disk_takes(cluster: Cluster) -> None:
     assert kinds(lowest.trim_to_fit(append(3, (3, noop), (3, command)))) == [(3, noop)]
 
 
-def test_a_state_that_is_here_already_is_installed(cluster: Cluster) -> None:
+def test_an_already_received_snapshot_is_installed(cluster: Cluster) -> None:
     """Installing a snapshot frees space, and only fetching another one would use more. Planted bug: dropping both."""
     low = disk_space_of(cluster.members[0], 0)
     done = InstallSnapshot(1, 0, 3, 1000, 3, b"")
@@ -429,7 +429,7 @@ def test_a_state_that_is_here_already_is_installed(cluster: Cluster) -> None:
     assert low.trim_to_fit(Offer(*done, "a-1", manifest)) is None
 
 
-def test_the_status_tells_of_it(cluster: Cluster) -> None:
+def test_the_status_reports_a_full_disk(cluster: Cluster) -> None:
     member = cluster.members[0]
     assert not member.driver.status()["disk_full"]
     member.disk_free_bytes = 5

@@ -37,7 +37,7 @@ class Disk:
         return wanted
 
 
-def test_a_slow_disk_is_named_with_the_time_at_which_it_began() -> None:
+def test_a_slow_disk_is_reported_with_the_time_it_became_slow() -> None:
     disk = Disk()
     disk.run(2_000, 3)
     assert disk.speed.stats() == {"typical_ms": 3, "since_ms": None}
@@ -54,7 +54,7 @@ def test_a_slow_disk_is_named_with_the_time_at_which_it_began() -> None:
 
 
 @pytest.mark.parametrize("times_ms", [(3, 3, 3, 900), (99, 99, 99, 99), (300, 300, 3, 3, 3)])
-def test_some_slow_syncs_make_no_slow_disk(times_ms: tuple[int, ...]) -> None:
+def test_a_few_slow_syncs_do_not_mark_the_disk_as_slow(times_ms: tuple[int, ...]) -> None:
     disk = Disk()
     for _ in range(30):
         for took_ms in times_ms:
@@ -62,7 +62,7 @@ def test_some_slow_syncs_make_no_slow_disk(times_ms: tuple[int, ...]) -> None:
             assert not disk.speed.is_slow
 
 
-def test_a_disk_between_slow_and_quick_stays_what_it_was_called() -> None:
+def test_a_disk_between_the_thresholds_keeps_its_classification() -> None:
     disk = Disk()
     disk.run(10_000, 70)
     assert not disk.speed.is_slow
@@ -71,7 +71,7 @@ def test_a_disk_between_slow_and_quick_stays_what_it_was_called() -> None:
     assert disk.speed.is_slow
 
 
-def test_a_write_that_does_not_end_makes_the_disk_slow_at_once() -> None:
+def test_a_hung_write_marks_the_disk_as_slow_immediately() -> None:
     disk = Disk()
     disk.run(1_000, 1)
     disk.run(100, busy_ms=1_200)
@@ -149,7 +149,7 @@ def test_leadership_does_not_return_to_a_slow_disk_when_its_successor_stops(clus
     assert leader.raft.leader not in (leader.node.id, successor.node.id)
 
 
-def test_a_leader_leaves_again_only_after_a_pause(cluster: Cluster) -> None:
+def test_leadership_is_transferred_again_only_after_a_pause(cluster: Cluster) -> None:
     leader = cluster.elect()
     leader.sync_ms = 300
     write(cluster, 9_000, until=other_leads(cluster, leader))

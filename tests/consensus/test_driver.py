@@ -47,7 +47,7 @@ def test_a_proposal_of_any_node_reaches_every_storage_with_its_origin(cluster: C
         assert sorted(member.committed_batches()) == sorted([(leader.node.id, 1), (follower.node.id, 2)])
 
 
-def test_all_that_waits_becomes_one_entry(cluster: Cluster) -> None:
+def test_all_pending_proposals_become_one_entry(cluster: Cluster) -> None:
     leader = cluster.elect()
     before = leader.raft.last_index
     for batch in range(50):
@@ -90,7 +90,7 @@ def test_without_a_quorum_proposals_and_reads_are_refused_in_bounded_time(cluste
     assert leader.committed_batches() == []
 
 
-def test_a_node_that_no_leader_speaks_to_says_what_to_do(cluster: Cluster) -> None:
+def test_a_node_without_leader_contact_reports_what_to_do(cluster: Cluster) -> None:
     """The node was removed before it received any entries. Planted bug: it reports an election in progress forever."""
     cluster.elect()
     stranger = cluster.join(3)
@@ -135,7 +135,7 @@ def test_a_proposal_that_the_dead_leader_had_replicated_is_not_sent_again(cluste
     assert follower.committed_batches() == [(follower.node.id, 1)]
 
 
-def test_what_a_snapshot_may_have_brought_is_not_sent_again(cluster: Cluster) -> None:
+def test_a_proposal_that_a_snapshot_may_contain_is_not_resent(cluster: Cluster) -> None:
     """The log entries that would show the outcome are gone. Caught: the proposal was resent to the next leader."""
     leader = cluster.elect()
     follower = cluster.follower()
@@ -147,7 +147,7 @@ def test_what_a_snapshot_may_have_brought_is_not_sent_again(cluster: Cluster) ->
     assert len(placement) == 0
 
 
-def test_a_deposed_leader_proposes_its_lost_entries_anew(cluster: Cluster) -> None:
+def test_a_deposed_leader_proposes_its_lost_entries_again(cluster: Cluster) -> None:
     leader = cluster.elect()
     cluster.isolated = {leader.node.id}
     leader.propose(1)
@@ -216,7 +216,7 @@ def test_a_leader_that_slept_through_its_term_refuses_in_the_term_of_the_forward
 
 
 @pytest.mark.parametrize("verdict", [REFUSED_BUSY, REFUSED_LEADER])
-def test_a_late_refusal_of_an_earlier_term_says_nothing(tmp_path: Path, verdict: int) -> None:
+def test_a_late_refusal_from_an_earlier_term_is_ignored(tmp_path: Path, verdict: int) -> None:
     """Planted bug: BUSY is accepted from any term, so the client gets a refusal for a write that then commits."""
     cluster = Cluster(3, tmp_path)
     old, follower, _ = wake_after_election(cluster)
@@ -249,7 +249,7 @@ def test_a_node_that_does_not_lead_refuses_forwards_at_once_and_in_their_term(cl
     assert ForwardAnswer(refuser.raft.term, [[1, 77, REFUSED_LEADER]]) in answers
 
 
-def test_a_forward_that_did_not_leave_is_sent_again_in_the_same_term(cluster: Cluster) -> None:
+def test_an_unsent_forward_is_retried_in_the_same_term(cluster: Cluster) -> None:
     """The send queue to the leader was full.
 
     Planted bug: the proposal stays marked as sent, so the client gets no reply until its deadline.
@@ -264,7 +264,7 @@ def test_a_forward_that_did_not_leave_is_sent_again_in_the_same_term(cluster: Cl
     assert follower.committed_batches() == [(follower.node.id, 1)]
 
 
-def test_a_leader_whose_disk_hangs_hands_over_and_takes_no_proposals(cluster: Cluster) -> None:
+def test_a_leader_whose_disk_hangs_hands_over_and_accepts_no_proposals(cluster: Cluster) -> None:
     """Within half a second after the stall is detected, another node is the leader and commits the waiting proposal.
 
     Planted bug: a stalled leader keeps its role until its process gives up on the disk.
@@ -280,7 +280,7 @@ def test_a_leader_whose_disk_hangs_hands_over_and_takes_no_proposals(cluster: Cl
     assert leader.committed_batches() == [(leader.node.id, 1)]
 
 
-def test_a_node_alone_with_a_disk_that_hangs_says_so(tmp_path: Path) -> None:
+def test_a_single_node_reports_a_hung_disk(tmp_path: Path) -> None:
     """No other node can take over, so waiting writes are refused with the reason, and none has an unknown outcome."""
     cluster = Cluster(1, tmp_path)
     leader = cluster.elect()
@@ -309,7 +309,7 @@ def test_a_leader_whose_disk_is_slower_than_the_others_says_busy(cluster: Cluste
     assert {answer[3] for answer in leader.answers if answer[0] == ipc.REJECTED} == {"busy"}
 
 
-def test_a_storage_that_is_away_does_not_grow_the_logs_memory(tmp_path: Path) -> None:
+def test_unavailable_storage_does_not_grow_the_logs_memory(tmp_path: Path) -> None:
     cluster = Cluster(3, tmp_path)
     leader = cluster.elect()
     follower = cluster.follower()
@@ -351,7 +351,7 @@ def test_a_new_connection_begins_with_a_probe(cluster: Cluster) -> None:
     assert any(packet[:2] == (leader.node.id, follower.node.id) for packet in cluster.network)
 
 
-def test_status_tells_since_when_a_peer_is_away(cluster: Cluster) -> None:
+def test_status_reports_since_when_a_peer_is_disconnected(cluster: Cluster) -> None:
     """Promise: commands can show how long a node has been down.
 
     No duration is reported for a peer that is connected or has never been connected.
@@ -469,7 +469,7 @@ def test_storage_that_holds_what_the_log_lacks_is_refused(cluster: Cluster) -> N
 
 
 @pytest.mark.parametrize("message", [[], [99], [ipc.PROPOSE, 1, 2], "text", None, [ipc.READ_INDEX, "a", 1, 2]])
-def test_nonsense_from_the_local_processes_is_a_bad_request(cluster: Cluster, message: list[object]) -> None:
+def test_invalid_messages_from_local_processes_are_bad_requests(cluster: Cluster, message: list[object]) -> None:
     with pytest.raises(BadRequest):
         cluster.members[0].driver.on_api(message, 0)
     with pytest.raises(BadRequest):
@@ -533,7 +533,7 @@ def say(member: Member, src: Member, *items: PeerItem) -> None:
     member.driver.on_frame(PeerFrame(src.sender, member.node.id, list(items)), member.cluster.now_ns)
 
 
-def test_a_quiet_node_applies_in_steps_and_nobody_who_waits_is_kept_waiting(cluster: Cluster) -> None:
+def test_a_quiet_node_applies_in_steps_without_delaying_waiters(cluster: Cluster) -> None:
     """Planted bug: the driver never calls `expedite`, so every write waits for the batching delay."""
     for member in cluster.members:
         member.is_read = False

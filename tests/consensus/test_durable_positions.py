@@ -30,12 +30,12 @@ def test_a_process_that_starts_below_a_known_position_runs_on_an_old_copy() -> N
     assert not durable_positions.is_ahead_of(sender(SECOND, 3, 100))
 
 
-def test_a_log_that_a_later_term_shortened_is_no_old_copy() -> None:
+def test_a_log_shortened_by_a_later_term_is_not_an_old_copy() -> None:
     """Planted bug: comparing only the index, which excludes every node whose log tail was overwritten."""
     assert not table().is_ahead_of(sender(SECOND, 4, 60))
 
 
-def test_the_process_that_asserted_it_started_from_less_and_that_is_right() -> None:
+def test_a_process_is_not_compared_with_its_own_later_positions() -> None:
     """Planted bug: comparing a running process's start position with the positions that it has acknowledged since."""
     durable_positions = table()
     durable_positions.record(DISK, FIRST, 3, 50)
@@ -46,7 +46,7 @@ def test_another_disk_has_no_position() -> None:
     assert not table().is_ahead_of(sender(SECOND, 0, 0, OTHER_DISK))
 
 
-def test_positions_only_grow_whoever_tells_them_and_in_whatever_order() -> None:
+def test_positions_only_grow_regardless_of_source_and_order() -> None:
     rows = [(DISK, FIRST, 3, 100), (DISK, FIRST, 3, 40), (DISK, SECOND, 3, 120), (DISK, SECOND, 4, 10)]
     for seed in range(20):
         durable_positions = PositionTable()
@@ -54,7 +54,7 @@ def test_positions_only_grow_whoever_tells_them_and_in_whatever_order() -> None:
         assert durable_positions.rows() == [(DISK, SECOND, 4, 10)]
 
 
-def test_notes_are_read_back_and_a_restart_knows_who_asserted_it() -> None:
+def test_notes_are_reloaded_with_the_process_that_reported_each_position() -> None:
     """Planted bug: not storing the instance id. A peer that is still running started below its recorded position."""
     durable_positions = PositionTable(table().notes())
     assert durable_positions.rows() == table().rows()
@@ -65,11 +65,11 @@ def test_notes_are_read_back_and_a_restart_knows_who_asserted_it() -> None:
 @pytest.mark.parametrize(
     "notes", [b"", b"\xc1", b"\x92\x63\x90", b"\x92\x01\x91\x01", b"\x92\x01\x91\x94\x01\x02\x03\xa1x"]
 )
-def test_notes_of_another_release_say_nothing(notes: bytes) -> None:
+def test_notes_of_another_release_are_ignored(notes: bytes) -> None:
     assert PositionTable(notes).rows() == []
 
 
-def test_only_news_are_worth_a_note_and_former_members_are_forgotten() -> None:
+def test_only_changes_are_persisted_and_former_members_are_forgotten() -> None:
     durable_positions = table()
     assert durable_positions.is_changed
     durable_positions.notes()

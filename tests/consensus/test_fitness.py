@@ -76,7 +76,7 @@ def test_a_bad_link_to_one_follower_is_no_reason_to_leave(cluster: Cluster) -> N
     assert cluster.leader() is leader
 
 
-def test_leadership_leaves_a_node_that_is_started_again_and_again(cluster: Cluster) -> None:
+def test_leadership_leaves_a_node_that_keeps_restarting(cluster: Cluster) -> None:
     leader = cluster.elect()
     run(cluster, 20)
     for member in (*[one for one in cluster.members if one is not leader], leader):
@@ -89,7 +89,7 @@ def test_leadership_leaves_a_node_that_is_started_again_and_again(cluster: Clust
 
 
 @pytest.mark.long
-def test_leadership_does_not_go_to_and_fro_between_a_slow_disk_and_a_node_that_restarts(cluster: Cluster) -> None:
+def test_leadership_does_not_flap_between_a_slow_disk_and_a_restarting_node(cluster: Cluster) -> None:
     """Planted bug: each rule avoids only its own fault, and so picks a node that has the other fault."""
     leader = cluster.elect()
     for member in cluster.members:
@@ -114,7 +114,7 @@ def test_a_rather_slow_disk_hides_no_other_fault(cluster: Cluster) -> None:
     assert cluster.leader() is not leader
 
 
-def test_leadership_leaves_a_disk_that_hangs_although_nobody_has_shown_how_quick_it_is(cluster: Cluster) -> None:
+def test_leadership_leaves_a_hung_disk_even_if_peer_disk_speeds_are_unknown(cluster: Cluster) -> None:
     leader = cluster.elect()
     run(cluster, 3)
     for member in cluster.members:

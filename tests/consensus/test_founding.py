@@ -26,7 +26,7 @@ def frame(src: int, item: PeerItem = HELLO, cluster_id: str = "", entries: int =
     return PeerFrame(Sender("local", cluster_id, src, 7, 7, min(1, entries), entries), 0, [item])
 
 
-def test_all_answer_and_none_has_a_cluster() -> None:
+def test_a_cluster_is_founded_when_all_nodes_answer_and_none_has_one() -> None:
     """The nodes found the cluster immediately. Planted bug: they always wait for the timeout."""
     three = founding(3)
     three.on_frame(frame(1), 1)
@@ -47,7 +47,7 @@ def test_a_majority_does_not_wait_for_ever(others: list[int]) -> None:
     assert decided == (Membership((0, 1, 2, 3, 4)) if len(others) == 2 else None)
 
 
-def test_a_node_that_was_just_heard_begins_the_patience_anew() -> None:
+def test_a_newly_seen_node_restarts_the_wait() -> None:
     """Nodes that boot slowly may know of an existing cluster."""
     five = founding(5)
     five.on_frame(frame(1), 0)
@@ -56,7 +56,7 @@ def test_a_node_that_was_just_heard_begins_the_patience_anew() -> None:
     assert five.decide(2 * PATIENCE_NS) is not None
 
 
-def test_a_founder_is_followed_at_once() -> None:
+def test_a_vote_request_from_a_founder_ends_the_wait() -> None:
     """A vote request ends the wait, but founding still requires a majority."""
     five = founding(5)
     stands = VoteRequest(1, 0, 1, 0, 0, False, True)
@@ -67,7 +67,7 @@ def test_a_founder_is_followed_at_once() -> None:
 
 
 @pytest.mark.parametrize("src", [1, 9])
-def test_nothing_is_founded_beside_a_cluster(src: int) -> None:
+def test_no_cluster_is_founded_if_a_peer_already_has_one(src: int) -> None:
     """Any node can report the existing cluster, including one that joined later.
 
     Planted bug: the node founds a new cluster after the timeout.
@@ -80,7 +80,7 @@ def test_nothing_is_founded_beside_a_cluster(src: int) -> None:
     assert "`vaultdb add node0`" in three.description
 
 
-def test_nothing_is_founded_beside_a_node_that_has_entries() -> None:
+def test_no_cluster_is_founded_if_a_peer_has_log_entries() -> None:
     """The peer stopped before it recorded that its cluster id was committed, so it cannot report the id yet."""
     three = founding(3)
     three.on_frame(frame(1, entries=2), 1)
@@ -98,7 +98,7 @@ def test_a_member_begins_with_what_its_leader_sends() -> None:
     assert three.decide(2) == NOBODY_YET
 
 
-def test_a_cluster_that_was_given_up_holds_nobody_back() -> None:
+def test_an_abandoned_cluster_does_not_block_founding() -> None:
     """The only node that reported the cluster has been wiped, and is now as empty as the others."""
     three = founding(3)
     three.on_frame(frame(1, cluster_id=THERE), 1)
@@ -107,7 +107,7 @@ def test_a_cluster_that_was_given_up_holds_nobody_back() -> None:
     assert three.decide(2) == Membership((0, 1, 2))
 
 
-def test_strangers_without_a_cluster_are_not_counted() -> None:
+def test_unknown_peers_without_a_cluster_are_not_counted() -> None:
     three = founding(3)
     for stranger in (7, 8):
         three.on_frame(frame(stranger), 1)
@@ -115,13 +115,13 @@ def test_strangers_without_a_cluster_are_not_counted() -> None:
     assert three.silent == ["node1", "node2"]
 
 
-def test_a_program_that_lacks_the_formats_of_the_cluster_ends() -> None:
+def test_a_node_exits_if_it_does_not_support_the_formats_of_the_cluster() -> None:
     """Planted bug: the node drops all other messages, and so waits forever to be added."""
     with pytest.raises(WrongRelease, match="peers 9"):
         founding(3).on_frame(frame(1, VersionAnnouncement("9.0", [("peers", 9, 9)]), THERE), 1)
 
 
-def test_a_node_without_data_beside_others_without_data_is_told_of_the_way_without_a_majority() -> None:
+def test_an_empty_node_among_empty_peers_suggests_recovery_without_quorum() -> None:
     """Adding a node requires a quorum, which the cluster may have lost.
 
     Planted bug: suggesting `vaultdb recover` when only one disk was wiped.

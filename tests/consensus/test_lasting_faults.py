@@ -65,7 +65,9 @@ def events(lines: list[Any], event: str) -> list[Any]:
 
 
 @pytest.mark.parametrize("was_rebuilt", [False, True], ids=["founder", "rebuilt"])
-def test_a_wrong_address_in_the_leaders_file_cuts_nobody_off_and_is_named(tmp_path: Path, was_rebuilt: bool) -> None:
+def test_a_wrong_address_in_the_leaders_file_is_reported_and_isolates_no_node(
+    tmp_path: Path, was_rebuilt: bool
+) -> None:
     """Planted bugs: trusting only the configuration file; publishing its wrong address to all nodes."""
     wrong = with_port(config(3, tmp_path), MISPLACED, 9)
     with running(tmp_path, {LEADER: wrong}) as (cluster, lines):
@@ -108,7 +110,7 @@ def test_nodes_move_to_other_ports_one_after_the_other(tmp_path: Path) -> None:
         assert [lives(member)["address_faults"] for member in cluster.members] == [[], [], []]
 
 
-def test_a_lost_quorum_and_a_lost_member_have_two_lines(tmp_path: Path) -> None:
+def test_a_lost_quorum_and_a_lost_member_each_log_two_lines(tmp_path: Path) -> None:
     with running(tmp_path) as (cluster, lines):
         leader = formed(cluster)
         lost = [member for member in cluster.members if member is not leader]
@@ -130,7 +132,7 @@ def test_a_lost_quorum_and_a_lost_member_have_two_lines(tmp_path: Path) -> None:
         assert len(events(lines, "a member is reachable again or was removed")) == 2
 
 
-def test_a_removed_node_that_goes_on_running_is_told_of_once_by_each(tmp_path: Path) -> None:
+def test_each_member_logs_a_still_running_removed_node_once(tmp_path: Path) -> None:
     """Planted bug: logging a line every second for as long as the removed node runs."""
     with running(tmp_path) as (cluster, lines):
         leader = formed(cluster)
@@ -145,7 +147,7 @@ def test_a_removed_node_that_goes_on_running_is_told_of_once_by_each(tmp_path: P
         assert len(events(lines, "no longer receiving messages from an excluded node")) == len(told)
 
 
-def test_where_a_majority_was_wiped_nobody_is_told_to_change_members(tmp_path: Path) -> None:
+def test_no_membership_change_is_suggested_after_a_majority_was_wiped(tmp_path: Path) -> None:
     """A membership change would require a quorum."""
     with running(tmp_path) as (cluster, _):
         leader = formed(cluster)

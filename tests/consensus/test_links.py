@@ -15,7 +15,7 @@ from vaultdb.wire.sockets import PacketCounts, packet_counts, parse_tcp_info
 
 
 @pytest.mark.parametrize(("family", "host"), [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")])
-def test_the_kernel_tells_of_a_connection(family: socket.AddressFamily, host: str) -> None:
+def test_the_kernel_reports_connection_statistics(family: socket.AddressFamily, host: str) -> None:
     with (
         socket.create_server((host, 0), family=family) as server,
         socket.create_connection(server.getsockname()[:2]) as connection,
@@ -29,7 +29,7 @@ def test_the_kernel_tells_of_a_connection(family: socket.AddressFamily, host: st
         assert 0 < after.round_trip_us < 10 * 1_000_000
 
 
-def test_what_arrived_late_was_not_lost() -> None:
+def test_late_packets_do_not_count_as_lost() -> None:
     """Promise: a busy machine is not reported as a bad link. Planted bug: counting every retransmission as a loss."""
     info = bytearray(240)
     for at, count in ((68, 500), (100, 9), (156, 300), (216, 7)):
@@ -73,7 +73,7 @@ class LinkScenario:
         return None if bad_ms is None else self.now_s - bad_ms // 1000
 
 
-def test_a_link_that_loses_packets_is_bad_until_it_has_been_well_for_long() -> None:
+def test_a_lossy_link_stays_bad_until_it_has_long_been_healthy() -> None:
     story = LinkScenario()
     assert story.look(10) is None
     assert story.look(1, lost=10) == 51
@@ -102,7 +102,7 @@ def test_a_link_whose_round_trip_swings_stays_bad() -> None:
         assert story.look(1, round_trip_ms=105) == 1
 
 
-def test_single_losses_on_a_quiet_link_say_nothing() -> None:
+def test_isolated_losses_on_a_quiet_link_are_ignored() -> None:
     """Planted bug: reporting 20% loss because one of five packets was retransmitted."""
     story = LinkScenario()
     assert story.look(1, sent=5, lost=1) is None

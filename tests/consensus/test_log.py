@@ -86,7 +86,7 @@ def test_reads_are_bounded_by_bytes_and_return_at_least_one(harness: Harness) ->
     assert [e.index for e in harness.log.entries(3, 9, 10_000)] == list(range(3, 10))
 
 
-def test_reading_outside_the_log_is_a_bug_and_says_so(harness: Harness) -> None:
+def test_reading_outside_the_log_is_reported_as_a_bug(harness: Harness) -> None:
     harness.append(entry(1))
     with pytest.raises(BrokenInvariant, match=r"index 2 is outside \(0, 1\]"):
         harness.log.entries(2, 2, 100)
@@ -398,7 +398,9 @@ def test_a_newest_segment_of_zeros_is_damage_if_it_held_records(
     assert not loginspect.verify(harness.directory).is_clean
 
 
-def test_opening_a_log_beats_at_every_record_and_piece(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_opening_a_log_sends_a_heartbeat_at_every_record_and_chunk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The supervisor kills a process that sends no heartbeats.
 
     Caught: no heartbeat was sent until the whole log had been read, so a node with 1 GiB of small writes could never
@@ -449,7 +451,7 @@ def test_memberships_are_recovered_in_their_place(harness: Harness) -> None:
     assert harness.log.restored.memberships == expected
 
 
-def test_an_overwritten_membership_is_taken_back(harness: Harness) -> None:
+def test_an_overwritten_membership_is_rolled_back(harness: Harness) -> None:
     """Overwriting a membership entry reverts the membership (paper §6). Planted bug: keeping the overwritten one."""
     harness.append(entry(1), change(2, GROWN), entry(3), change(4, SHRUNK))
     harness.append(entry(3, term=2))
@@ -495,7 +497,7 @@ def test_cut_keeps_the_membership_in_force_at_the_new_base(harness: Harness) -> 
     assert harness.log.memberships == ((base, GROWN), (above, SHRUNK))
 
 
-def test_a_segment_begun_over_a_membership_that_was_taken_back_never_begins_the_log(harness: Harness) -> None:
+def test_a_segment_begun_over_a_rolled_back_membership_never_starts_the_log(harness: Harness) -> None:
     """The segment's header names a membership that is not in the log. Planted bug: ignoring `overwrites_base`."""
     harness.append(entry(1), entry(2), change(3, SHRUNK))
     harness.begin_segment()
@@ -510,7 +512,7 @@ def test_a_segment_begun_over_a_membership_that_was_taken_back_never_begins_the_
     assert harness.log.memberships == ((base, GROWN),)
 
 
-def test_an_entry_that_is_no_membership_is_refused_before_it_is_written(harness: Harness) -> None:
+def test_an_invalid_membership_entry_is_refused_before_it_is_written(harness: Harness) -> None:
     """If the entry were written, the log could no longer be opened."""
     with pytest.raises(CorruptData, match="no membership"):
         harness.append(Entry(1, 1, EntryKind.MEMBERSHIP, b"{}"))
@@ -518,7 +520,7 @@ def test_an_entry_that_is_no_membership_is_refused_before_it_is_written(harness:
     assert harness.log.last_index == 0
 
 
-def test_replacing_what_was_committed_is_a_bug_and_says_so(harness: Harness) -> None:
+def test_replacing_committed_entries_is_reported_as_a_bug(harness: Harness) -> None:
     """The tail does not track memberships below the commit index, so it could not revert one."""
     harness.append(change(1, GROWN), entry(2), entry(3), hard_state=HardState(1, 1, 3))
     harness.begin_segment()
@@ -544,7 +546,7 @@ def test_the_newest_notes_survive_new_segments_and_cuts(harness: Harness) -> Non
     assert harness.log.notes == b"second"
 
 
-def test_the_log_id_is_drawn_once_for_all_segments(harness: Harness) -> None:
+def test_the_log_id_is_generated_once_for_all_segments(harness: Harness) -> None:
     for _ in range(3):
         harness.begin_segment()
     harness.cut(harness.log.last_index)
@@ -555,7 +557,7 @@ def test_the_log_id_is_drawn_once_for_all_segments(harness: Harness) -> None:
     harness.open()
 
 
-def test_two_logs_draw_two_ids(tmp_path: Path) -> None:
+def test_two_logs_get_different_ids(tmp_path: Path) -> None:
     """A wiped node must be distinguishable from the same node before the wipe."""
     first, second = (WriteAheadLog(tmp_path / name, "test", 3, VOTERS) for name in ("a", "b"))
     assert 0 <= first.log_id < 1 << 64
@@ -582,7 +584,7 @@ def test_segments_of_two_logs_are_refused(harness: Harness, tmp_path: Path) -> N
 # Snapshots.
 
 
-def test_a_snapshot_empties_the_log_and_begins_it_anew(harness: Harness) -> None:
+def test_a_snapshot_empties_and_restarts_the_log(harness: Harness) -> None:
     """Conflicting entries after the snapshot are discarded too."""
     harness.append(change(1, SHRUNK), hard_state=HardState(1, 2, 1), notes=b"kept")
     for index in range(2, 31):
@@ -603,7 +605,7 @@ def test_a_snapshot_empties_the_log_and_begins_it_anew(harness: Harness) -> None
     assert harness.log.memberships == ((20, GROWN), (22, SHRUNK))
 
 
-def test_the_log_goes_on_and_is_cut_after_a_snapshot(harness: Harness) -> None:
+def test_the_log_can_be_appended_to_and_cut_after_a_snapshot(harness: Harness) -> None:
     harness.append(entry(1))
     harness.append(snapshot=Snapshot(20, 4, GROWN))
     harness.append(snapshot=Snapshot(30, 4, SHRUNK))
@@ -637,7 +639,7 @@ def test_a_torn_segment_that_would_have_begun_the_log_leaves_the_old_one(harness
     assert harness.log.hard_state == HardState(1, 2, 0)
 
 
-def test_what_stands_before_a_segment_that_begins_the_log_is_neither_read_nor_kept(harness: Harness) -> None:
+def test_segments_before_the_start_of_the_log_are_neither_read_nor_kept(harness: Harness) -> None:
     """Some of the older segments may already have been deleted.
 
     Planted bug: ignoring `begins`, so that recovery reports missing segments or restores the old entries.
@@ -707,7 +709,7 @@ def test_the_size_is_that_of_the_files(harness: Harness) -> None:
 
 
 @pytest.mark.parametrize("overwritten", [False, True])
-def test_a_cut_that_keeps_bytes_keeps_so_many_and_no_segment_more(harness: Harness, *, overwritten: bool) -> None:
+def test_a_cut_keeps_the_requested_bytes_and_no_extra_segment(harness: Harness, *, overwritten: bool) -> None:
     """Planted bug: too little is kept if an overwritten segment has a higher base index than a later segment."""
     for index in range(1, 31):
         harness.append(entry(index))

@@ -99,7 +99,7 @@ def test_killed_while_a_segment_is_begun(scene: CrashScenario, point: str) -> No
     "point",
     ["log.segment.closed", "log.segment.written", "log.segment.created", "log.anew.durable", "log.void.removed"],
 )
-def test_killed_while_the_log_is_begun_anew(scene: CrashScenario, point: str, occurrence: int) -> None:
+def test_killed_while_the_log_is_reset(scene: CrashScenario, point: str, occurrence: int) -> None:
     """Recovery finds either the old or the new log, intact, and no file of the other.
 
     A new segment that has only its header counts as the new log, without entries.
@@ -194,7 +194,7 @@ def test_killed_while_a_cluster_is_founded(
     found.close()
 
 
-def test_a_point_of_the_log_ends_a_real_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_crash_point_in_the_log_kills_a_real_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A failpoint name used above exists in the code, and the action that the environment arms kills a real process."""
     token = tmp_path / "token"
     token.touch()

@@ -37,7 +37,7 @@ def flipped(data: bytes, position: int) -> bytes:
     return data[:position] + bytes([data[position] ^ (1 << position % 8)]) + data[position + 1 :]
 
 
-def test_no_flipped_byte_is_passed_over_by_recovery(harness: Harness, tmp_path: Path) -> None:
+def test_recovery_misses_no_flipped_byte(harness: Harness, tmp_path: Path) -> None:
     """Flips a bit in every byte of every file. The log must either have all acknowledged data or refuse to open.
 
     It opens only if the flip is after the last record, in the mark or the zeros, which hold no acknowledged data.
@@ -164,7 +164,7 @@ def test_the_scrub_reports_damage_to_the_loop(harness: Harness) -> None:
     scrub.close()
 
 
-def test_the_scrub_does_not_mind_that_segments_are_cut_off_meanwhile(harness: Harness) -> None:
+def test_the_scrub_tolerates_segments_being_removed_meanwhile(harness: Harness) -> None:
     """A segment may be deleted before or while the scrub reads it. Planted bug: reporting a deleted file as damage."""
     reading = check_segment(harness.files[0], 1)
     numbers = len(harness.files)
@@ -178,14 +178,14 @@ def test_the_scrub_does_not_mind_that_segments_are_cut_off_meanwhile(harness: Ha
     scrub.close()
 
 
-def test_a_rate_of_nothing_means_never(harness: Harness) -> None:
+def test_a_rate_of_zero_disables_the_scrub(harness: Harness) -> None:
     scrub = LogScrub(harness.directory, 0)
     assert not scrub._worker.is_alive()
     scrub.check()
     scrub.close()
 
 
-def test_the_rate_is_kept(harness: Harness) -> None:
+def test_the_scrub_respects_its_rate(harness: Harness) -> None:
     """Reading about 1,000 bytes at one byte a second takes many minutes, and `close` does not wait for it."""
     scrub = LogScrub(harness.directory, 1)
     assert scrub.passes_total == 0

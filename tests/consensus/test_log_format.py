@@ -47,7 +47,7 @@ def test_worked_example_is_what_the_code_writes() -> None:
     assert locations == [fmt.Location(2, EntryKind.COMMAND, 100 + len(record) - 4, 2, fmt.crc_of(b"hi"))]
 
 
-def test_a_record_reads_back() -> None:
+def test_a_record_round_trips() -> None:
     entries = [Entry(3, 9, EntryKind.NOOP, b""), Entry(3, 10, EntryKind.COMMAND, b"x" * 1000)]
     record, locations = fmt.encode_write(HardState(3, -1, 8), entries, b"notes", segment=5, start=7)
     framed = fmt.decode_record(b"1234567" + record, 5, 7)
@@ -75,7 +75,7 @@ def test_every_truncation_is_noticed(length: int) -> None:
     assert decode_example(worked_example()[:length]) is None
 
 
-def test_counts_that_do_not_add_up_are_refused() -> None:
+def test_inconsistent_counts_are_refused() -> None:
     """A record with a valid checksum but inconsistent contents comes from a bug, not from a torn write."""
     record, _ = fmt.encode_write(HardState(2, 3, 7), [Entry(2, 8, EntryKind.COMMAND, b"hi")], b"ok", segment=1, start=0)
     for position, count in ((32, 9), (36, 3), (36, 1)):
@@ -97,7 +97,7 @@ def forged_value(size: int, offset: int) -> bytes:
 
 
 @pytest.mark.parametrize("is_followed", [False, True])
-def test_a_value_full_of_what_looks_like_records_is_searched_in_linear_time(
+def test_a_value_full_of_fake_records_is_searched_in_linear_time(
     monkeypatch: pytest.MonkeyPatch, *, is_followed: bool
 ) -> None:
     """The cost is measured in checksummed bytes. Even a linear search takes seconds, so it must send heartbeats.
@@ -123,7 +123,7 @@ def test_a_value_full_of_what_looks_like_records_is_searched_in_linear_time(
     assert summed < len(data) + len(value) // 17 * 3 * 4096
 
 
-def test_a_range_is_summed_up_like_its_bytes() -> None:
+def test_a_range_checksum_equals_the_crc_of_its_bytes() -> None:
     rng = random.Random(5)
     data = rng.randbytes(100_000)
     sums = RangeChecksums(data)
@@ -133,7 +133,7 @@ def test_a_range_is_summed_up_like_its_bytes() -> None:
         assert sums.crc(start, end, before) == crc32c.crc32c(data[start:end], before), (start, end)
 
 
-def test_what_is_inside_a_torn_record_is_not_searched() -> None:
+def test_the_body_of_a_torn_record_is_not_searched() -> None:
     """The search starts after the torn record, unless the record's length may be wrong."""
     record, _ = fmt.encode_write(
         HardState(2, 3, 7), [Entry(2, 8, EntryKind.COMMAND, b"x" * 900)], b"ok", segment=1, start=100
@@ -169,7 +169,7 @@ def test_a_header_is_what_the_specification_says() -> None:
     assert fmt.decode_segment(framed[1]) == HEADER
 
 
-def test_a_header_of_version_1_is_known() -> None:
+def test_a_version_1_header_is_decoded() -> None:
     header = fmt.decode_segment(memoryview(pack([1, "local", 0, 7, 20, 4, 5, -1, 19])))
     assert header == fmt.SegmentHeader(1, "local", 0, 0, 7, 20, 4, 5, -1, 19, b"", b"", False)
 
@@ -192,7 +192,7 @@ def test_a_header_of_another_version_is_unknown(fields: object) -> None:
     assert fmt.decode_segment(memoryview(b"\xc1")) is None
 
 
-def test_a_header_of_a_later_version_is_no_damage() -> None:
+def test_a_header_of_a_later_version_is_not_treated_as_damage() -> None:
     """Planted bug: advising the operator to rebuild a node that merely runs an old release."""
     with pytest.raises(WrongRelease, match="format version 99, and this program knows 2: install the release"):
         fmt.decode_segment(memoryview(pack([99, *HEADER[1:], "more"])))

@@ -65,7 +65,7 @@ def test_a_dump_has_every_segment_record_and_entry(harness: Harness) -> None:
     assert [row["state"] for row in rows if row["row"] == "end"] == ["whole"] * len(headers)
 
 
-def test_a_place_in_a_dump_is_where_the_payload_stands(harness: Harness) -> None:
+def test_an_offset_in_a_dump_points_to_the_payload(harness: Harness) -> None:
     for row in rows_of(harness.directory):
         for one in row.get("entries", []):
             data = segment_path(harness.directory, row["segment"]).read_bytes()
@@ -73,7 +73,7 @@ def test_a_place_in_a_dump_is_where_the_payload_stands(harness: Harness) -> None
                 assert data[one["offset"] : one["offset"] + one["bytes"]] == entry(one["index"]).payload
 
 
-def test_a_dump_for_humans_says_the_same(harness: Harness) -> None:
+def test_the_human_readable_dump_has_the_same_content(harness: Harness) -> None:
     text = run("dump", harness.directory).output
     assert "segment 1  0000000000000001.log" in text
     assert "version 2, node 3 of cluster 'test', incarnation fedcba9876543210, after index 0 (term 0)" in text
@@ -84,13 +84,13 @@ def test_a_dump_for_humans_says_the_same(harness: Harness) -> None:
     assert text.splitlines()[-1].endswith("end: whole")
 
 
-def test_the_names_of_the_kinds_are_those_of_the_core() -> None:
+def test_entry_kind_names_match_the_raft_core() -> None:
     assert [loginspect._kind(kind) for kind in EntryKind] == ["no-op", "command", "membership"]
     assert loginspect._kind(9) == "kind 9"
 
 
 @pytest.mark.parametrize("where", ["data", "log", "file"])
-def test_a_whole_log_of_a_running_node_is_clean(harness: Harness, where: str) -> None:
+def test_an_intact_log_of_a_running_node_is_clean(harness: Harness, where: str) -> None:
     """The log is open, so it ends with the mark and zeros."""
     path = {"data": harness.directory.parent, "log": harness.directory, "file": harness.files[-1]}[where]
     before = content_of(harness.directory)
@@ -101,7 +101,7 @@ def test_a_whole_log_of_a_running_node_is_clean(harness: Harness, where: str) ->
     assert content_of(harness.directory) == before
 
 
-def test_a_torn_tail_is_no_damage_and_is_left_as_it_is(harness: Harness) -> None:
+def test_a_torn_tail_is_not_damage_and_is_left_unchanged(harness: Harness) -> None:
     harness.close()
     with harness.files[-1].open("ab") as newest:
         newest.write(b"VLR1torn")
@@ -115,7 +115,7 @@ def test_a_torn_tail_is_no_damage_and_is_left_as_it_is(harness: Harness) -> None
     harness.open()
 
 
-def test_a_segment_that_was_being_begun_is_no_damage(harness: Harness) -> None:
+def test_a_partly_created_segment_is_not_damage(harness: Harness) -> None:
     segment_path(harness.directory, len(harness.files) + 1).write_bytes(b"VLR")
     verified = run("verify", harness.directory)
     assert verified.exit_code == 0
@@ -123,7 +123,7 @@ def test_a_segment_that_was_being_begun_is_no_damage(harness: Harness) -> None:
 
 
 @pytest.mark.parametrize("number", [1, 2, -1])
-def test_damage_is_told_with_its_place_and_what_to_do(harness: Harness, number: int) -> None:
+def test_damage_is_reported_with_its_location_and_a_remedy(harness: Harness, number: int) -> None:
     damaged = harness.files[number - 1 if number > 0 else number]
     data = bytearray(damaged.read_bytes())
     data[250] ^= 1
@@ -155,7 +155,7 @@ def test_verify_agrees_with_recovery_on_every_flipped_byte(harness: Harness) -> 
     harness.open()
 
 
-def test_a_missing_segment_and_a_foreign_one_are_told(harness: Harness, tmp_path: Path) -> None:
+def test_missing_and_foreign_segments_are_reported(harness: Harness, tmp_path: Path) -> None:
     middle = harness.files[1]
     data = middle.read_bytes()
     middle.unlink()
@@ -182,7 +182,7 @@ def test_a_log_that_is_shorter_than_its_commit_is_damaged(harness: Harness) -> N
     harness.append(entry(13), hard_state=HardState(1, 2, 12))
 
 
-def test_what_stands_before_a_segment_that_begins_the_log_does_not_count(harness: Harness) -> None:
+def test_segments_before_the_start_of_the_log_are_ignored(harness: Harness) -> None:
     void = harness.files[0], b"damaged"
     harness.append(snapshot=Snapshot(50, 1, GROWN))
     void[0].write_bytes(void[1])
@@ -198,9 +198,7 @@ def test_a_log_of_version_1_is_read(tmp_path: Path) -> None:
     assert rows_of(tmp_path)[0]["header"]["version"] == 1
 
 
-def test_a_record_that_is_being_written_while_it_is_read_is_no_damage(
-    harness: Harness, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_record_written_during_the_read_is_not_damage(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     """The first read sees a partly written record followed by complete ones.
 
     Planted bug: not reading the file again.
@@ -221,7 +219,7 @@ def test_a_record_that_is_being_written_while_it_is_read_is_no_damage(
 
 @pytest.mark.parametrize("command", ["dump", "verify"])
 @pytest.mark.parametrize("kind", ["nothing", "empty", "file", "data"])
-def test_nonsense_gets_a_sentence(tmp_path: Path, command: str, kind: str) -> None:
+def test_an_invalid_path_is_reported_without_a_traceback(tmp_path: Path, command: str, kind: str) -> None:
     path = tmp_path / "thing"
     if kind == "file":
         path.write_text("no log")

@@ -276,7 +276,7 @@ def test_a_random_history_with_a_power_cut_at_every_step(
     history.harness.close()
 
 
-def test_a_power_cut_at_any_step_of_beginning_a_segment(
+def test_a_power_cut_at_any_step_of_creating_a_segment(
     harness: Harness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bug: the full segment is truncated to its last record without a sync. The truncated bytes reappear after

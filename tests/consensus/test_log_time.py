@@ -55,7 +55,7 @@ def test_a_new_cluster_begins_at_its_wall_clock() -> None:
     assert time.now_ms(NS_PER_S + 7 * NS_PER_MS) == WALL_MS + 7
 
 
-def test_it_goes_on_from_what_storage_reported_whatever_the_wall_clock_says() -> None:
+def test_log_time_resumes_from_storage_regardless_of_the_wall_clock() -> None:
     time = running(5_000)
     time.update(NS_PER_S, WALL_MS)
     assert time.now_ms(3 * NS_PER_S) == 8_000
@@ -67,7 +67,7 @@ def test_a_follower_counts_from_the_arrival_of_the_newest_entry() -> None:
     assert time.now_ms(11 * NS_PER_S) == 10_000
 
 
-def test_reports_of_what_is_in_the_log_do_not_turn_it_back() -> None:
+def test_storage_reports_of_logged_entries_do_not_set_log_time_back() -> None:
     """Planted bug: rebasing on storage's reports loses the latency of each entry, so the leader's clock runs slow."""
     time = running(5_000)
     for second in range(1, 100):
@@ -78,7 +78,7 @@ def test_reports_of_what_is_in_the_log_do_not_turn_it_back() -> None:
     assert time.now_ms(100 * NS_PER_S) == 105_000
 
 
-def test_a_leaders_own_stamps_cost_it_nothing() -> None:
+def test_a_leaders_own_timestamps_cause_no_drift() -> None:
     """Planted bug: rebasing on each of the leader's own entries loses up to a millisecond each time."""
     time = running(5_000)
     for n in range(1, 1000):
@@ -113,7 +113,7 @@ class Node:
     time: LogTime = field(default_factory=LogTime)
 
 
-def test_never_early_along_any_log() -> None:
+def test_log_time_never_runs_ahead_for_any_log() -> None:
     """Between any two entries of a log, log time advances by no more than the real time that has elapsed.
 
     Leaders change and lose the end of their log, entries are delayed, and nodes restart.
@@ -169,7 +169,7 @@ def _replicate(leader: Node, follower: Node, now_ns: int, rng: random.Random) ->
 # Entries that only advance the clock.
 
 
-def test_an_entry_is_due_when_something_expires_and_once() -> None:
+def test_an_expiry_entry_is_due_once_when_something_expires() -> None:
     time = running(5_000)
     time.reported(1, 5_000, 6_000)
     time.update(1, WALL_MS)
@@ -184,7 +184,7 @@ def test_an_entry_is_due_when_something_expires_and_once() -> None:
     assert time.due_ns() == 4 * NS_PER_S
 
 
-def test_while_more_is_due_than_one_entry_may_expire_the_next_follows_at_once() -> None:
+def test_an_expiry_backlog_makes_the_next_entry_due_at_once() -> None:
     time = running(5_000)
     time.marked(2)
     time.appended([command(2, 6_000)], 1, NS_PER_S)
@@ -194,14 +194,14 @@ def test_while_more_is_due_than_one_entry_may_expire_the_next_follows_at_once() 
     assert due_ns <= NS_PER_S
 
 
-def test_an_entry_on_its_way_that_is_late_enough_makes_another_superfluous() -> None:
+def test_an_entry_in_flight_past_the_deadline_makes_another_unnecessary() -> None:
     time = running(5_000)
     time.reported(1, 5_000, 6_000)
     time.appended([command(2, 6_100)], 1, NS_PER_S + 100 * NS_PER_MS)
     assert time.due_ns() is None
 
 
-def test_what_was_cut_off_the_log_does_not_hold_the_next_one_up() -> None:
+def test_a_truncated_entry_does_not_delay_the_next_expiry_entry() -> None:
     time = running(5_000)
     time.reported(1, 5_000, 6_000)
     time.marked(2)
@@ -210,7 +210,7 @@ def test_what_was_cut_off_the_log_does_not_hold_the_next_one_up() -> None:
     assert time.due_ns() is not None
 
 
-def test_time_is_written_down_while_something_is_to_expire() -> None:
+def test_log_time_is_recorded_while_an_expiry_is_pending() -> None:
     """This limits how far the clock of a newly started successor can lag."""
     time = running(5_000)
     assert time.due_ns() is None
@@ -225,7 +225,7 @@ def test_the_stamp_is_found_without_unpacking(stamp_ms: int) -> None:
 
 
 @pytest.mark.parametrize("payload", [b"", b"\x92", b"\x92\xcf", b"text", pack([-1, []]), pack(["a", []])])
-def test_other_bytes_have_no_stamp(payload: bytes) -> None:
+def test_other_payloads_have_no_timestamp(payload: bytes) -> None:
     assert stamp_of(payload) == 0
 
 
@@ -317,7 +317,7 @@ def test_three_changes_of_leader_neither_reset_nor_shorten_a_ttl(cluster: Cluste
     assert max(times) <= TTL_MS + 100
 
 
-def test_restarted_leaders_add_their_absence_and_the_time_since_the_newest_entry_at_most(cluster: Cluster) -> None:
+def test_leader_restarts_extend_a_ttl_by_at_most_downtime_plus_idle_time(cluster: Cluster) -> None:
     """All nodes restart at once, so none of them knows how old its entries are."""
     leader = cluster.elect()
     leader.propose(1)
@@ -350,7 +350,7 @@ def test_no_entry_is_made_without_a_quorum_or_while_leadership_is_handed_over(cl
     assert leader.raft.last_index == last
 
 
-def test_the_newest_command_of_a_log_is_found_behind_what_is_none(cluster: Cluster) -> None:
+def test_the_newest_command_is_found_behind_non_command_entries(cluster: Cluster) -> None:
     leader = cluster.elect()
     leader.propose(1)
     cluster.run(100)
@@ -365,7 +365,7 @@ def test_the_newest_command_of_a_log_is_found_behind_what_is_none(cluster: Clust
     assert found.stamp_ms == stamp_of(other.entries[index])
 
 
-def test_what_a_node_tells_of_the_log_time_is_not_ahead_of_the_leader(cluster: Cluster) -> None:
+def test_a_nodes_reported_log_time_is_not_ahead_of_the_leader(cluster: Cluster) -> None:
     """Promise: a TTL that is computed from the reported log time does not end early.
 
     Planted bug: counting from the start of the process.

@@ -47,7 +47,7 @@ def directory(tmp_path: Path) -> Path:
     return restore(VERSION_1, tmp_path / "log")
 
 
-def test_it_opens_with_all_that_it_held(directory: Path) -> None:
+def test_an_old_log_opens_with_all_its_contents(directory: Path) -> None:
     log = open_log(directory)
     assert log.restored == (HardState(2, 3, 2), 0, 0, 4, 2, ((0, VOTERS),))
     assert image_of(log).entries == ENTRIES
@@ -55,7 +55,7 @@ def test_it_opens_with_all_that_it_held(directory: Path) -> None:
     log.close()
 
 
-def test_it_is_given_a_log_id_that_lasts(directory: Path) -> None:
+def test_an_old_log_gets_a_persistent_log_id(directory: Path) -> None:
     """Planted bug: the new log id is not written to disk, so it changes after a restart."""
     for drawn in (LOG_ID, 7):
         log = open_log(directory, log_id=drawn)
@@ -64,7 +64,7 @@ def test_it_is_given_a_log_id_that_lasts(directory: Path) -> None:
         log.close()
 
 
-def test_the_membership_that_it_was_given_first_lasts(directory: Path) -> None:
+def test_an_old_log_keeps_the_first_membership_it_was_given(directory: Path) -> None:
     """Planted bug: a later edit of the configuration changes the membership."""
     for given in (VOTERS, OTHERS):
         log = open_log(directory, given)
@@ -72,7 +72,7 @@ def test_the_membership_that_it_was_given_first_lasts(directory: Path) -> None:
         log.close()
 
 
-def test_it_is_written_and_cut(directory: Path) -> None:
+def test_an_old_log_can_be_written_and_compacted(directory: Path) -> None:
     log = open_log(directory)
     tail = log.tail()
     log.written(tail.write(None, [entry(5, term=2), change(6, OTHERS, term=2)], 1))
@@ -89,7 +89,7 @@ def test_it_is_written_and_cut(directory: Path) -> None:
     log.close()
 
 
-def test_a_torn_tail_is_cut_before_the_new_segment_is_begun(directory: Path) -> None:
+def test_a_torn_tail_is_truncated_before_the_new_segment_is_created(directory: Path) -> None:
     newest = segment_path(directory, 3)
     newest.write_bytes(newest.read_bytes() + b"VLR1torn")
     log = open_log(directory)
@@ -101,7 +101,7 @@ def test_a_torn_tail_is_cut_before_the_new_segment_is_begun(directory: Path) -> 
     log.close()
 
 
-def test_damage_in_it_is_refused(directory: Path) -> None:
+def test_a_damaged_old_log_is_refused(directory: Path) -> None:
     path = segment_path(directory, 2)
     damaged = bytearray(path.read_bytes())
     damaged[-1] ^= 1
@@ -110,7 +110,7 @@ def test_damage_in_it_is_refused(directory: Path) -> None:
         open_log(directory)
 
 
-def test_a_power_cut_at_any_step_of_its_first_opening(
+def test_a_power_cut_at_any_step_of_first_opening_an_old_log(
     directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No data is lost, and the log id does not change once it may have been sent to another node."""
@@ -130,7 +130,7 @@ def test_a_power_cut_at_any_step_of_its_first_opening(
         log.close()
 
 
-def test_a_segment_is_of_the_version_in_use_when_it_is_begun(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_new_segment_uses_the_active_format_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: a new format version is written before the upgrade is committed, which prevents a downgrade."""
     monkeypatch.setattr(versions, "NEWEST", NEWER)
     roster = Roster("ab", 4, {}, (), NEWER)

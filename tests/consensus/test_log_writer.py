@@ -31,7 +31,7 @@ def harness(tmp_path: Path) -> Iterator[Harness]:
 
 
 @pytest.mark.sources
-def test_whatever_ends_the_log_writers_thread_is_reported(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_any_failure_of_the_writer_thread_is_reported(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the thread dies of an unexpected error, and the leader keeps its role but commits nothing."""
     writer = LogWriter(harness.log.tail(), SMALL_SEGMENT_BYTES)
 
@@ -45,7 +45,7 @@ def test_whatever_ends_the_log_writers_thread_is_reported(harness: Harness, monk
     writer.close()
 
 
-def test_the_writer_tells_how_long_its_disk_has_been_busy(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_writer_reports_how_long_its_disk_has_been_busy(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     release, syncing = threading.Event(), threading.Event()
 
     def slow(_fd: int) -> None:
@@ -124,7 +124,7 @@ def test_notes_alone_are_written(harness: Harness) -> None:
     assert harness.log.notes == b"promises"
 
 
-def test_a_snapshot_among_other_writes_voids_the_entries_before_it_and_nothing_else(
+def test_a_snapshot_in_a_batch_discards_only_the_entries_before_it(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Earlier entries must not end up after the snapshot, but the earlier hard state and notes must still be written.

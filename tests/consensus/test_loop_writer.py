@@ -62,13 +62,13 @@ def harness(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[WriterH
     harness.close()
 
 
-def test_a_quick_disk_is_written_by_the_loop(harness: WriterHarness) -> None:
+def test_the_loop_writes_directly_to_a_fast_disk(harness: WriterHarness) -> None:
     assert {harness.write() for _ in range(5)} == {threading.current_thread().name}
     assert harness.writer.inline_writes_total == 5
     assert harness.writer.write_pending() == []
 
 
-def test_a_disk_that_is_slow_on_average_is_left_to_the_thread_until_it_is_quick(harness: WriterHarness) -> None:
+def test_the_thread_writes_to_a_slow_disk_until_it_is_fast_again(harness: WriterHarness) -> None:
     harness.sync_ns = 4 * FAST_NS
     while harness.write() != THREAD:
         pass
@@ -77,7 +77,7 @@ def test_a_disk_that_is_slow_on_average_is_left_to_the_thread_until_it_is_quick(
         pass
 
 
-def test_a_disk_that_hung_once_silences_the_loop_no_second_time(harness: WriterHarness) -> None:
+def test_a_disk_that_hung_once_does_not_block_the_loop_again(harness: WriterHarness) -> None:
     """Planted bug: only the average sync time counts, so the loop blocks again each time a failing disk stalls."""
     harness.write()
     harness.sync_ns = HUNG_NS + NS_PER_MS
@@ -89,7 +89,7 @@ def test_a_disk_that_hung_once_silences_the_loop_no_second_time(harness: WriterH
     assert harness.write() == threading.current_thread().name
 
 
-def test_where_a_disk_may_hang_for_longer_than_a_loop_the_thread_has_it(harness: WriterHarness) -> None:
+def test_the_thread_writes_if_the_disk_timeout_exceeds_the_loop_timeout(harness: WriterHarness) -> None:
     """Planted bug: a sync within `log.stall_timeout_ms` blocks heartbeats for so long that the process is killed."""
     harness.writer = harness.with_patience(disk_ms=30_000, loop_ms=5_000)
     assert {harness.write() for _ in range(5)} == {THREAD}
@@ -103,9 +103,7 @@ def reported_up_to(harness: WriterHarness, number: int) -> None:
         numbers += [completion.number for completion in harness.thread.completions()]
 
 
-def test_while_the_thread_is_writing_it_gets_what_follows(
-    harness: WriterHarness, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_writes_go_to_the_thread_while_it_is_busy(harness: WriterHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the loop and the thread write to the log at the same time."""
     release = threading.Event()
     synced = harness.fdatasync
@@ -125,9 +123,7 @@ def test_while_the_thread_is_writing_it_gets_what_follows(
     reported_up_to(harness, 2)
 
 
-def test_notes_that_the_thread_writes_are_in_the_way_too(
-    harness: WriterHarness, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_notes_only_write_also_keeps_the_thread_busy(harness: WriterHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """A write of notes alone reuses the number of the previous write.
 
     Planted bug: that number has already been reported, so the loop considers the thread idle, and both write to the

@@ -46,7 +46,7 @@ def roster(config: Config) -> Roster:
     return Roster("ab", 2, {address.id: member_of(address) for address in config.nodes}, (), NEWEST)
 
 
-def test_the_leader_takes_in_what_members_say_and_retires_what_gave_way(config: Config, roster: Roster) -> None:
+def test_the_leader_records_announced_keys_and_retires_replaced_ones(config: Config, roster: Roster) -> None:
     """Planted bug: the old key remains valid."""
 
     def said(before: Roster, *keys: int) -> Roster:
@@ -70,7 +70,7 @@ def test_a_key_that_several_nodes_share_outlives_one_of_them(roster: Roster) -> 
     assert not rosters.is_retired(rosters.without_member(roster, 1), key(1))
 
 
-def test_a_removed_node_is_out_whatever_the_file_says(config: Config, roster: Roster) -> None:
+def test_a_removed_node_is_rejected_even_if_in_the_peers_file(config: Config, roster: Roster) -> None:
     """Planted bug: the removed node's line in the peers file is still accepted."""
     keys = PeerKeys(config.node(0))
     own, other = read_keys(Path(config.security.peers_file)).values()
@@ -85,7 +85,7 @@ def test_a_removed_node_is_out_whatever_the_file_says(config: Config, roster: Ro
     assert keys.owner(own[0]) == "node0"
 
 
-def test_a_new_member_is_in_without_a_line_in_the_file(config: Config, roster: Roster) -> None:
+def test_a_new_member_is_accepted_without_a_line_in_the_peers_file(config: Config, roster: Roster) -> None:
     keys = PeerKeys(config.node(0))
     added = changes.plan([{"change": "add", **ADDRESS, "public_key": key(7)}], NODES, roster).roster
     assert keys.owner(raw(7)) is None
@@ -96,7 +96,7 @@ def test_a_new_member_is_in_without_a_line_in_the_file(config: Config, roster: R
         changes.plan([{"change": "add", **ADDRESS, "public_key": "short"}], NODES, roster)
 
 
-def test_who_adds_a_node_again_lets_its_old_key_count_again(roster: Roster) -> None:
+def test_re_adding_a_node_reinstates_its_old_key(roster: Roster) -> None:
     """The key is either given in the request or read from the leader's peers file."""
     gone = rosters.without_member(rosters.with_keys(roster, 1, [key(1)]), 1)
     again = {"change": "add", **ADDRESS, "name": "node1"}
@@ -138,7 +138,7 @@ def test_a_node_whose_log_lags_behind_learns_of_newer_members(config: Config, ro
     assert behind.owner(raw(7)) is None, "its own log has come further"
 
 
-def test_what_was_said_before_the_membership_changed_is_not_taken_in(config: Config, roster: Roster) -> None:
+def test_keys_announced_before_a_membership_change_are_ignored(config: Config, roster: Roster) -> None:
     """Planted bug: a leader that was partitioned in the meantime retires the key that a member is about to use."""
     exchange = KeyExchange(0, Inbox(), PeerKeys(config.node(0)))  # type: ignore[arg-type]
     exchange.membership_changed(3, roster, None)
@@ -150,7 +150,7 @@ def test_what_was_said_before_the_membership_changed_is_not_taken_in(config: Con
     assert exchange.announced[1] == [key(1), key(2)]
 
 
-def test_a_new_key_in_the_file_is_told_before_it_is_used(config: Config, roster: Roster) -> None:
+def test_a_new_key_in_the_file_is_announced_before_it_is_used(config: Config, roster: Roster) -> None:
     peers, keys = Inbox(), PeerKeys(config.node(0))
     exchange = KeyExchange(0, peers, keys)  # type: ignore[arg-type]
     exchange.membership_changed(3, roster, None)
@@ -162,7 +162,7 @@ def test_a_new_key_in_the_file_is_told_before_it_is_used(config: Config, roster:
     assert peers.sent[-1] == PublicKeys(3, [(0, encode_key(before.public)), (0, new)])
 
 
-def test_a_node_that_joins_makes_its_keys_and_takes_those_of_the_others(tmp_path: Path) -> None:
+def test_a_joining_node_generates_its_keys_and_learns_the_peers_keys(tmp_path: Path) -> None:
     config = configured(tmp_path)
     with pytest.raises(
         ConfigInvalid, match="does not have the keys of the other nodes; copy the file from another node"

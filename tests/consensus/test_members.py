@@ -24,14 +24,14 @@ def formed(tmp_path: Path, **heard: str) -> Roster:
     return rosters.reconciled(UNFORMED, EVERYBODY, config(3, tmp_path).nodes, spoken, CLUSTER_ID)
 
 
-def test_the_first_leader_names_the_cluster_and_binds_whom_it_has_heard(tmp_path: Path) -> None:
+def test_the_first_leader_sets_the_cluster_id_and_binds_known_log_ids(tmp_path: Path) -> None:
     roster = formed(tmp_path, n0=A, n2=C)
     assert (roster.cluster_id, roster.next_id, roster.retired) == (CLUSTER_ID, 3, ())
     assert roster.members[1] == RosterMember("node1", "127.0.0.1", 1001, 2001, 3001, "")
     assert [member.log_id for member in roster.members.values()] == [A, "", C]
 
 
-def test_the_context_comes_back_equal_and_is_the_same_for_the_same_facts(tmp_path: Path) -> None:
+def test_the_context_round_trips_and_is_deterministic(tmp_path: Path) -> None:
     roster = formed(tmp_path, n0=A)
     assert rosters.parse(rosters.render(roster)) == roster
     backwards = roster._replace(members=dict(reversed(list(roster.members.items()))))
@@ -56,12 +56,12 @@ def test_the_context_comes_back_equal_and_is_the_same_for_the_same_facts(tmp_pat
         '"peer_port":2,"native_port":3,"incarnation":""}}}',
     ],
 )
-def test_what_is_no_roster_is_said_to_be_none(context: str) -> None:
+def test_an_invalid_roster_is_recognized_as_invalid(context: str) -> None:
     with pytest.raises(CorruptData, match="roster"):
         rosters.parse(context)
 
 
-def test_a_log_id_is_bound_once_and_never_comes_back(tmp_path: Path) -> None:
+def test_a_log_id_is_bound_once_and_never_reused(tmp_path: Path) -> None:
     """Planted bugs: binding the most recently seen log id; binding a removed member's log to a new one with its id."""
     roster = rosters.with_log_id(formed(tmp_path), 0, A)
     assert rosters.with_log_id(roster, 0, B) == roster
@@ -72,7 +72,7 @@ def test_a_log_id_is_bound_once_and_never_comes_back(tmp_path: Path) -> None:
     assert rosters.with_log_id(anew, 0, B).members[0].log_id == B
 
 
-def test_ids_are_never_given_twice(tmp_path: Path) -> None:
+def test_ids_are_never_reused(tmp_path: Path) -> None:
     roster = formed(tmp_path)
     grown = rosters.with_member(roster, 7, roster.members[0])
     assert rosters.without_member(grown, 7).next_id == 8
@@ -87,7 +87,7 @@ def test_retired_log_ids_are_bounded(tmp_path: Path) -> None:
     assert roster.retired[-1] == f"{rosters.RETIRED_MAX + 4:016x}"
 
 
-def test_a_leader_corrects_addresses_that_its_own_configuration_knows_better(tmp_path: Path) -> None:
+def test_a_leader_corrects_addresses_from_its_own_configuration(tmp_path: Path) -> None:
     """The log id stays bound. Planted bug: replacing the whole member record with the configured one."""
     roster = formed(tmp_path, n0=A)
     whole = config(3, tmp_path)
@@ -116,7 +116,7 @@ def test_only_an_address_at_which_a_member_was_found_is_published(tmp_path: Path
     assert moved == roster.members[0]._replace(host="elsewhere", peer_port=7)
 
 
-def test_who_is_a_member_no_more_is_retired_and_who_is_leaving_stays_until_then(tmp_path: Path) -> None:
+def test_a_leaving_member_is_retired_only_after_the_joint_membership(tmp_path: Path) -> None:
     """A joint membership still needs the address of an old voter. Planted bug: pruning by the new voters."""
     roster = formed(tmp_path, n0=A, n1=B, n2=C)
     joint = Membership((0, 1), outgoing=(0, 1, 2), auto_leave=True)
@@ -133,7 +133,7 @@ def test_roles_while_joint_and_after() -> None:
     assert rosters.role_of(3, Membership((0, 3))) == "voter"
 
 
-def test_the_members_document_says_who_is_connected_and_how_far(tmp_path: Path) -> None:
+def test_the_members_document_shows_connectivity_and_progress(tmp_path: Path) -> None:
     progress = Progress(101)
     progress.match_index = 90
     progress.become_replicate()

@@ -103,7 +103,7 @@ def test_the_cluster_keeps_its_id_over_leaders_and_restarts(cluster: Cluster) ->
     assert lives(leader)["admitted"]
 
 
-def test_when_nothing_is_to_be_corrected_the_log_stays_as_it_is(cluster: Cluster) -> None:
+def test_nothing_is_appended_when_the_roster_needs_no_correction(cluster: Cluster) -> None:
     """Planted bug: a leader that writes its roster again and again."""
     leader = formed(cluster)
     before = leader.raft.last_index
@@ -114,7 +114,7 @@ def test_when_nothing_is_to_be_corrected_the_log_stays_as_it_is(cluster: Cluster
 # Growing and shrinking.
 
 
-def test_a_node_is_added_catches_up_and_is_promoted_by_way_of_a_follower(cluster: Cluster) -> None:
+def test_a_node_is_added_catches_up_and_is_promoted_via_a_follower(cluster: Cluster) -> None:
     formed(cluster)
     cluster.members[0].propose(1)
     follower = cluster.follower()
@@ -135,7 +135,7 @@ def test_a_node_is_added_catches_up_and_is_promoted_by_way_of_a_follower(cluster
     assert joiner.committed_batches() == [(0, 1), (3, 2)]
 
 
-def test_who_hears_of_a_new_member_cuts_nothing_that_it_lacks(cluster: Cluster) -> None:
+def test_no_node_compacts_entries_that_a_new_member_needs(cluster: Cluster) -> None:
     """A follower may be the leader by the time the new member needs the log.
 
     Planted bug: the leader sends the new compaction floor late, and followers use the old one until then.
@@ -177,7 +177,7 @@ def test_several_voters_change_together_by_way_of_a_joint_membership(cluster: Cl
 
 
 @pytest.mark.parametrize("asks", ["leader", "follower"])
-def test_a_leader_removes_itself_and_whoever_asked_hears_that_it_was_done(cluster: Cluster, asks: str) -> None:
+def test_a_leader_removes_itself_and_the_caller_gets_a_success_reply(cluster: Cluster, asks: str) -> None:
     """The reply does not depend on the removed leader."""
     leader = formed(cluster)
     asker = leader if asks == "leader" else cluster.follower()
@@ -204,7 +204,7 @@ def test_two_changes_at_once_are_made_one_after_the_other(cluster: Cluster) -> N
     assert roster_of(leader).next_id == 5
 
 
-def test_a_change_that_its_leader_took_with_it_is_made_by_the_next_and_answered_once(cluster: Cluster) -> None:
+def test_a_change_lost_with_its_leader_is_made_by_the_next_and_answered_once(cluster: Cluster) -> None:
     """The change was in flight, or proposed but not replicated. Planted bug: waiting for the dead leader."""
     leader = formed(cluster)
     follower = cluster.follower()
@@ -239,7 +239,7 @@ def test_a_change_whose_answer_was_lost_is_answered_and_not_made_twice(cluster: 
     assert list(roles(document)).count(3) == 1
 
 
-def test_an_addition_that_comes_again_is_not_made_again_after_the_node_was_removed(cluster: Cluster) -> None:
+def test_a_retried_add_is_not_repeated_after_the_node_was_removed(cluster: Cluster) -> None:
     """The first reply was lost, so the outcome stays unknown.
 
     Planted bug: the retry adds a learner whose log id is retired, so its messages are never accepted.
@@ -282,7 +282,7 @@ def test_a_learner_that_has_not_caught_up_is_not_promoted(cluster: Cluster) -> N
     assert leader.raft.membership.voters == (0, 1, 2)
 
 
-def test_a_learner_that_is_said_to_have_caught_up_is_promoted(cluster: Cluster) -> None:
+def test_a_learner_reported_as_caught_up_is_promoted(cluster: Cluster) -> None:
     """Planted bug: reporting "caught_up" as soon as it replicates, although promotion needs its log id to be bound."""
     leader = formed(cluster)
     asked(cluster, leader, 10, CHANGE, [add_of(3)])
@@ -294,7 +294,7 @@ def test_a_learner_that_is_said_to_have_caught_up_is_promoted(cluster: Cluster) 
     assert roles(asked(cluster, leader, next(batches), CHANGE, [{"change": "promote", "id": 3}]))[3] == "voter"
 
 
-def test_a_promotion_waits_a_moment_for_a_learner_that_is_not_heard_yet(cluster: Cluster) -> None:
+def test_a_promotion_waits_briefly_for_a_learner_that_has_not_replied_yet(cluster: Cluster) -> None:
     """A new leader may not know yet what the old leader has reported. Planted bug: refusing immediately."""
     leader = formed(cluster)
     asked(cluster, leader, 10, CHANGE, [add_of(3)])
@@ -308,7 +308,7 @@ def test_a_promotion_waits_a_moment_for_a_learner_that_is_not_heard_yet(cluster:
     assert roles(answer[3])[3] == "voter"
 
 
-def test_a_node_is_added_although_the_log_was_cut(cluster: Cluster) -> None:
+def test_a_node_can_be_added_after_log_compaction(cluster: Cluster) -> None:
     """The new node will receive a snapshot (see tests/system/test_snapshots.py)."""
     leader = formed(cluster)
     for batch in range(20):
@@ -318,7 +318,7 @@ def test_a_node_is_added_although_the_log_was_cut(cluster: Cluster) -> None:
     assert roles(asked(cluster, leader, 100, CHANGE, [add_of(3)]))[3] == "learner"
 
 
-def test_without_a_quorum_questions_about_the_members_are_refused_and_the_own_view_is_given(cluster: Cluster) -> None:
+def test_without_a_quorum_member_requests_fail_but_the_local_view_works(cluster: Cluster) -> None:
     leader = formed(cluster)
     for member in cluster.members:
         if member is not leader:
@@ -345,7 +345,7 @@ def test_requests_about_the_members_are_bounded_and_unknown_ones_are_refused(clu
 # Disks that were wiped or restored from an old copy.
 
 
-def test_a_wiped_node_neither_votes_nor_stands_until_it_is_admitted_anew(cluster: Cluster) -> None:
+def test_a_wiped_node_neither_votes_nor_campaigns_until_it_is_readmitted(cluster: Cluster) -> None:
     """Planted bug: admission ignores the log id. The wiped node and the lagging node then elect a leader that lacks
     acknowledged entries.
     """
@@ -431,7 +431,7 @@ def test_an_old_copy_of_a_disk_is_recognised_by_the_leader_and_by_its_successor(
         cluster.until(lambda: other.raft.leader != NOBODY and leader.raft.leader == other.raft.leader)
 
 
-def test_an_old_copy_stays_one_in_its_next_life(cluster: Cluster, tmp_path: Path) -> None:
+def test_an_old_disk_copy_is_still_detected_after_a_restart(cluster: Cluster, tmp_path: Path) -> None:
     """The node has followed the leader in the meantime, so its next process starts at the leader's term, above the
     position that it had acknowledged. The simulation found that its vote then elected a leader that lacked a committed
     entry.
@@ -461,7 +461,7 @@ def test_an_old_copy_stays_one_in_its_next_life(cluster: Cluster, tmp_path: Path
     assert "old copy" in lives(old)["notice"]
 
 
-def test_promises_outlive_the_processes_that_heard_them(cluster: Cluster) -> None:
+def test_promises_survive_process_restarts(cluster: Cluster) -> None:
     """The acknowledged positions are stored in the log. Planted bug: keeping them only in memory."""
     leader = formed(cluster)
     for batch in range(30):
@@ -476,7 +476,7 @@ def test_promises_outlive_the_processes_that_heard_them(cluster: Cluster) -> Non
     assert len(follower.log.notes) > 50
 
 
-def test_a_healthy_node_is_never_told_off_however_often_processes_restart(cluster: Cluster) -> None:
+def test_restarts_never_get_a_healthy_node_rejected(cluster: Cluster) -> None:
     """Planted bug: comparing a long-running process's start position with the positions it has acknowledged since."""
     formed(cluster)
     for number in range(12):
@@ -492,7 +492,7 @@ def test_a_healthy_node_is_never_told_off_however_often_processes_restart(cluste
     assert all(lives(member)["counters"]["inadmissible_items_total"] == 0 for member in cluster.members)
 
 
-def test_a_follower_that_missed_the_arrival_of_its_leader_is_brought_up_to_date_by_it(cluster: Cluster) -> None:
+def test_a_follower_that_missed_its_leader_joining_is_caught_up_by_it(cluster: Cluster) -> None:
     """The follower's log has neither the leader nor its address, and one append is not enough to reach that entry.
 
     Planted bugs: replying only to members; not sending HELLO.
@@ -523,7 +523,7 @@ def test_a_follower_that_missed_the_arrival_of_its_leader_is_brought_up_to_date_
 # Leadership transfer.
 
 
-def test_leadership_goes_where_it_was_asked_to_go_and_the_asker_hears_of_it(cluster: Cluster) -> None:
+def test_leadership_moves_to_the_requested_node_and_the_caller_is_notified(cluster: Cluster) -> None:
     leader = formed(cluster)
     first, second = (member for member in cluster.members if member is not leader)
     document = asked(cluster, second, 10, TRANSFER, first.node.id)
@@ -538,7 +538,7 @@ def test_leadership_goes_where_it_was_asked_to_go_and_the_asker_hears_of_it(clus
     assert "node 9" in sentence
 
 
-def test_a_transfer_to_a_node_that_does_not_take_over_is_said_to_have_failed(cluster: Cluster) -> None:
+def test_a_transfer_to_a_node_that_does_not_take_over_reports_failure(cluster: Cluster) -> None:
     leader = formed(cluster)
     target = cluster.follower()
     target.syncs = False
@@ -590,7 +590,7 @@ def test_a_leader_that_is_stopped_hands_over_first(cluster: Cluster) -> None:
     assert cluster.leader() is not None
 
 
-def test_followers_and_nodes_alone_stop_at_once_and_nobody_waits_for_ever(cluster: Cluster, tmp_path: Path) -> None:
+def test_followers_and_single_nodes_stop_at_once_and_no_stop_hangs(cluster: Cluster, tmp_path: Path) -> None:
     leader = formed(cluster)
     assert cluster.follower().driver.may_stop(cluster.now_ns)
     for member in cluster.members:
@@ -625,7 +625,7 @@ def test_the_log_is_kept_for_a_learner_that_lags(cluster: Cluster) -> None:
     assert leader.log.base_index > 0
 
 
-def test_a_leader_of_another_cluster_of_the_same_name_is_not_heard(cluster: Cluster) -> None:
+def test_a_leader_of_another_cluster_with_the_same_name_is_ignored(cluster: Cluster) -> None:
     """The other cluster is either not formed yet or has a different id.
 
     Planted bug: accepting its messages, which makes this process exit with "two leaders".
@@ -677,7 +677,7 @@ def test_a_change_that_is_slow_to_commit_is_not_refused_and_then_made(cluster: C
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_voter_that_lags_behind_the_change_elects_a_new_one(cluster: Cluster, restarts: bool) -> None:
+def test_a_voter_that_missed_the_change_votes_for_a_new_member(cluster: Cluster, restarts: bool) -> None:
     """Node 1 is partitioned while node 3 is added and node 0 is removed. Then nodes 0 and 2 die. {1, 3} is a quorum of
     {1, 2, 3}, so node 1 must reply to a candidate that is not in its own log, even if that candidate has restarted.
 

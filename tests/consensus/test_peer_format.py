@@ -17,7 +17,7 @@ from vaultdb.wire.codec import pack, unpack
 HEAD = [3, *SENDER[:-1], 1]
 
 
-def test_every_kind_of_raft_message_is_tried_here() -> None:
+def test_every_raft_message_kind_is_covered() -> None:
     """The exception is InstallSnapshot. It is sent only inside an Offer, because the receiver needs the data first."""
     assert {type(item) for item in PEER_ITEMS} >= set(KINDS) - {raft.InstallSnapshot}
     alone = raft.InstallSnapshot(0, 1, 2, 5, 2, b"membership")
@@ -25,14 +25,14 @@ def test_every_kind_of_raft_message_is_tried_here() -> None:
         peer_format.decode(peer_format.encode(SENDER, 1, [alone]))
 
 
-def test_every_item_comes_back_equal_and_of_its_type() -> None:
+def test_every_item_round_trips_with_its_type() -> None:
     sender, dst, items = peer_format.decode(peer_format.encode(SENDER, 1, [*PEER_ITEMS]))
     assert (sender, dst) == (SENDER, 1)
     assert [type(item) for item in items] == [type(item) for item in PEER_ITEMS]
     assert pack(items) == pack(PEER_ITEMS)
 
 
-def test_the_version_in_use_stands_first_and_what_is_for_every_program_in_the_first_one() -> None:
+def test_frames_carry_the_active_version_but_notices_use_the_oldest() -> None:
     newer = SENDER._replace(version=4)
     assert unpack(peer_format.encode(newer, 1, [Floor(2, 100)]))[0] == 4
     for item in (Notice(1, 7, 4, "too old"), VersionAnnouncement("0.1.0", [("peers", 4, 4)])):
@@ -70,7 +70,7 @@ def test_the_version_in_use_stands_first_and_what_is_for_every_program_in_the_fi
         [*HEAD, [[50, 7, [["node0", "key"]]]]],
     ],
 )
-def test_what_does_not_fit_is_refused(envelope: list[Any]) -> None:
+def test_malformed_frames_are_refused(envelope: list[Any]) -> None:
     with pytest.raises(BadRequest):
         peer_format.decode(pack(envelope))
 

@@ -95,7 +95,7 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
     made.close()
 
 
-def test_nodes_that_know_each_others_keys_speak(nodes: Nodes) -> None:
+def test_nodes_that_know_each_others_keys_can_communicate(nodes: Nodes) -> None:
     for node in range(2):
         nodes.start(node)
     nodes.until_connected(0, 1)
@@ -105,7 +105,7 @@ def test_nodes_that_know_each_others_keys_speak(nodes: Nodes) -> None:
     assert nodes.received(1) == [(0, Floor(3, 7))]
 
 
-def test_a_node_with_a_key_of_its_own_making_is_turned_away_by_name(
+def test_a_node_with_an_unknown_key_is_rejected_and_named(
     nodes: Nodes, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """The node knows the others' public keys, and its own peers file lists it as one of them.
@@ -127,7 +127,7 @@ def test_a_node_with_a_key_of_its_own_making_is_turned_away_by_name(
     assert "127.0.0.1" in told
 
 
-def test_who_has_no_key_is_not_heard(
+def test_a_peer_without_a_key_is_ignored(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(authenticator, "_RECONNECT_GRACE_NS", 0)
@@ -148,7 +148,7 @@ def test_who_has_no_key_is_not_heard(
     assert "it does not speak CURVE" in capfd.readouterr().err
 
 
-def test_a_frozen_peer_is_not_said_to_have_another_key(
+def test_a_frozen_peer_is_not_reported_as_a_key_mismatch(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """The peer's machine accepts connections, but the process does not respond.
@@ -184,7 +184,7 @@ def _is_open(connection: socket.socket) -> bool:
         return False
 
 
-def test_a_key_gives_way_to_a_new_one_while_the_others_run(nodes: Nodes) -> None:
+def test_a_key_is_rotated_while_the_other_nodes_run(nodes: Nodes) -> None:
     """The public key is distributed first, and then the node is restarted with the new secret key.
 
     Planted bug: the keys are read only once.
@@ -202,7 +202,7 @@ def test_a_key_gives_way_to_a_new_one_while_the_others_run(nodes: Nodes) -> None
     assert before.listener_curve != after.listener_curve
 
 
-def test_new_keys_that_were_made_twice_do_not_shut_out_a_node_that_still_runs_with_its_old_one(nodes: Nodes) -> None:
+def test_generating_keys_twice_does_not_lock_out_a_node_on_its_old_key(nodes: Nodes) -> None:
     """If the membership has no keys, other nodes rely on the peers file. Planted bug: it keeps only the last two."""
     for node in range(2):
         nodes.start(node)
@@ -220,7 +220,7 @@ def test_the_file_keeps_the_last_keys_of_each_node(nodes: Nodes, tmp_path: Path)
     assert PeerKeys(nodes.config.node(1)).listener_curve.public == read_keys(tmp_path / "peers")["node1"][-1]
 
 
-def test_faults_of_the_files_name_them(nodes: Nodes, tmp_path: Path) -> None:
+def test_key_file_errors_name_the_file(nodes: Nodes, tmp_path: Path) -> None:
     peers, secret = tmp_path / "peers", tmp_path / "node0.peer-key"
     right = peers.read_text()
     peers.write_text(right.replace("node0 ", "node9 "))
@@ -239,6 +239,6 @@ def test_faults_of_the_files_name_them(nodes: Nodes, tmp_path: Path) -> None:
         PeerKeys(nodes.config.node(0))
 
 
-def test_a_secret_is_not_shown_where_it_might_be(nodes: Nodes) -> None:
+def test_secret_keys_are_not_leaked(nodes: Nodes) -> None:
     keys = PeerKeys(nodes.config.node(0))
     assert str(keys.listener_curve.secret) not in repr([keys.listener_curve, *keys.curves_for(1)])

@@ -119,7 +119,7 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
     made.close()
 
 
-def test_what_a_turn_collected_arrives_in_order_and_in_one_message(pair: Pair) -> None:
+def test_items_of_one_loop_iteration_arrive_in_order_in_one_message(pair: Pair) -> None:
     assert pair.change(0) == ConnectionChange(1, True)
     for floor in range(5):
         pair.buses[0].send(1, Floor(3, floor))
@@ -145,7 +145,7 @@ def test_the_packets_to_a_peer_are_counted(pair: Pair) -> None:
     assert pair.buses[0].packets(7) is None
 
 
-def test_what_is_for_every_program_has_a_frame_of_its_own(pair: Pair) -> None:
+def test_version_independent_items_get_their_own_frame(pair: Pair) -> None:
     """The first release drops a whole frame if it contains an unknown item."""
     assert pair.change(0) == ConnectionChange(1, True)
     spoken = VersionAnnouncement("0.2.0", [])
@@ -173,7 +173,7 @@ def test_nodes_reach_each_other_over_ipv6(tmp_path: Path) -> None:
 
 
 @needs_ipv6
-def test_a_node_with_an_address_of_ipv4_reaches_one_that_has_none(pair: Pair) -> None:
+def test_an_ipv4_node_reaches_a_node_without_ipv4(pair: Pair) -> None:
     port = free_ports(1)
     bound = bind_router(pair.contexts[1], f"tcp://[::1]:{port}")
     pair.buses[0].set_members({7: (PeerAddress("::1", port),)}, sender(0))
@@ -193,7 +193,7 @@ def test_every_address_of_a_name_is_tried(pair: Pair) -> None:
     bound.close()
 
 
-def test_a_silent_dns_server_holds_up_nothing(pair: Pair) -> None:
+def test_an_unresponsive_dns_server_blocks_nothing(pair: Pair) -> None:
     """Planted bug: resolving names in the event loop."""
     peer, port = pair.config.nodes[1], free_ports(1)
     pair.dns["silent"] = ["127.0.0.1"]
@@ -211,7 +211,7 @@ def test_a_silent_dns_server_holds_up_nothing(pair: Pair) -> None:
     bound.close()
 
 
-def test_a_peer_that_moved_is_followed_and_one_whose_name_is_lost_is_where_it_was(pair: Pair) -> None:
+def test_a_moved_peer_is_followed_and_an_unresolvable_one_keeps_its_address(pair: Pair) -> None:
     """Planted bugs: resolving a name only once; forgetting an address when a lookup fails."""
     port = free_ports(1)
     pair.dns["moving"] = ["127.0.0.1"]
@@ -228,7 +228,7 @@ def test_a_peer_that_moved_is_followed_and_one_whose_name_is_lost_is_where_it_wa
     bound.close()
 
 
-def test_without_a_connection_nothing_is_kept(pair: Pair) -> None:
+def test_nothing_is_queued_without_a_connection(pair: Pair) -> None:
     """Messages queued for a dead peer would reach its next process late. Planted bug: queuing while disconnected."""
     pair.buses[0].send(1, Floor(3, 1))
     assert pair.change(0) == ConnectionChange(1, True)
@@ -238,14 +238,14 @@ def test_without_a_connection_nothing_is_kept(pair: Pair) -> None:
     assert pair.received(1) == [(0, Floor(3, 2))]
 
 
-def test_a_peers_end_is_noticed(pair: Pair) -> None:
+def test_a_peer_disconnect_is_detected(pair: Pair) -> None:
     assert pair.change(0) == ConnectionChange(1, True)
     pair.contexts[1].destroy(linger=0)
     assert pair.change(0) == ConnectionChange(1, False)
     assert pair.buses[0].connected == set()
 
 
-def test_what_a_full_queue_refused_is_handed_back(pair: Pair) -> None:
+def test_items_refused_by_a_full_queue_are_returned(pair: Pair) -> None:
     """The driver must know that a forward was not sent. Planted bug: not reporting dropped items."""
     assert pair.change(0) == ConnectionChange(1, True)
     forward = Forward(3, [(7, 1, False, b"x" * 100_000)])
@@ -257,7 +257,7 @@ def test_what_a_full_queue_refused_is_handed_back(pair: Pair) -> None:
     assert pair.buses[0].dropped_total == 1
 
 
-def test_strangers_and_nonsense_are_dropped_and_counted(pair: Pair) -> None:
+def test_unknown_senders_and_malformed_frames_are_dropped_and_counted(pair: Pair) -> None:
     """The frames have a wrong cluster, a wrong receiver, an impossible sender, or undecodable bytes."""
     listener = pair.config.node(1).me
     dealer = connect_dealer(pair.contexts[0], f"tcp://{listener.peer_address}")
@@ -278,7 +278,7 @@ def test_strangers_and_nonsense_are_dropped_and_counted(pair: Pair) -> None:
     assert pair.buses[1].malformed_total == len(nonsense)
 
 
-def test_a_peer_that_is_left_out_is_left_alone_and_one_that_comes_back_is_connected_again(pair: Pair) -> None:
+def test_a_removed_peer_is_disconnected_and_reconnects_when_re_added(pair: Pair) -> None:
     """Planted bug: removing a peer does not reset its connection state, so later messages are silently lost."""
     assert pair.change(0) == ConnectionChange(1, True)
     pair.buses[0].send(1, Floor(3, 1))
@@ -293,7 +293,7 @@ def test_a_peer_that_is_left_out_is_left_alone_and_one_that_comes_back_is_connec
     assert pair.received(1) == [(0, Floor(3, 3))]
 
 
-def test_a_connection_whose_address_stays_is_not_touched_when_others_come_and_go(pair: Pair) -> None:
+def test_adding_and_removing_peers_leaves_other_connections_alone(pair: Pair) -> None:
     """A membership change does not interrupt existing connections. Planted bug: reconnecting to all peers."""
     assert pair.change(0) == ConnectionChange(1, True)
     peer = pair.config.nodes[1]
@@ -307,7 +307,7 @@ def test_a_connection_whose_address_stays_is_not_touched_when_others_come_and_go
     assert pair.received(1) == [(0, Floor(3, 1))]
 
 
-def test_a_peer_with_another_address_is_connected_there(pair: Pair) -> None:
+def test_a_peer_is_reconnected_when_its_address_changes(pair: Pair) -> None:
     assert pair.change(0) == ConnectionChange(1, True)
     bound = bind_router(pair.contexts[1], "tcp://127.0.0.1:*")
     endpoint = bound.getsockopt(zmq.LAST_ENDPOINT)
@@ -336,7 +336,7 @@ def test_a_peer_is_found_at_the_address_where_it_answers(pair: Pair) -> None:
     somebody.close()
 
 
-def test_every_address_is_tried_and_one_that_leads_to_the_same_place_is_not_wrong(pair: Pair) -> None:
+def test_every_address_is_tried_and_an_equivalent_one_is_not_flagged(pair: Pair) -> None:
     """Planted bug: comparing host names with IP addresses."""
     peer = pair.config.nodes[1]
     pair.dns["named"], pair.dns["nowhere"] = [peer.host], []

@@ -50,7 +50,9 @@ def test_a_lease_is_shorter_than_the_promise_it_rests_on(promise_ms: int, tick_m
 
 
 @pytest.mark.sources
-def test_time_is_told_before_what_arrived_during_it(node: ConsensusProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_time_advances_before_incoming_messages_are_handled(
+    node: ConsensusProcess, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The process is delayed for 80 ms while heartbeats wait in its socket.
 
     Caught: it read the clock before the delay, so the 80 ms counted against its promise not to elect another node. The

@@ -23,14 +23,14 @@ def parked_keys(proposals: ProposalTable) -> list[tuple[int, int]]:
     return [proposal.key for proposal in proposals.parked(1 << 30)]
 
 
-def test_parked_ones_leave_in_order_and_in_bounded_batches() -> None:
+def test_parked_proposals_are_sent_in_order_in_bounded_batches() -> None:
     proposals = table(A, B, C)
     assert [p.key for p in proposals.parked(20)] == [A, B]
     assert [p.key for p in proposals.parked(1)] == [A]
     assert proposals.parked_bytes == 30
 
 
-def test_a_sent_one_is_sent_again_only_when_its_term_is_over_and_it_was_not_committed() -> None:
+def test_a_proposal_is_resent_only_if_its_term_ended_without_a_commit() -> None:
     """Planted bug: parking a proposal on any leader change, before a later term has committed, duplicates a write."""
     proposals = table(A, B)
     proposals.sent(proposals.parked(100), term=3)
@@ -43,7 +43,7 @@ def test_a_sent_one_is_sent_again_only_when_its_term_is_over_and_it_was_not_comm
     assert proposals.resent_total == 1
 
 
-def test_a_leaders_refusal_parks_again_but_only_for_the_term_it_was_sent_in() -> None:
+def test_a_refusal_parks_a_proposal_again_only_for_the_term_it_was_sent_in() -> None:
     """A late refusal of an earlier attempt does not apply to the later one."""
     proposals = table(A)
     proposals.sent(proposals.parked(100), term=3)
@@ -54,7 +54,7 @@ def test_a_leaders_refusal_parks_again_but_only_for_the_term_it_was_sent_in() ->
     assert parked_keys(proposals) == []
 
 
-def test_what_a_snapshot_may_hold_leaves_silently() -> None:
+def test_proposals_that_a_snapshot_may_contain_are_dropped_silently() -> None:
     """The proposal will never appear in the log. Planted bug: keeping it, so that it is resent in a later term."""
     proposals = table(A, B)
     proposals.sent([p for p in proposals.parked(100) if p.key == A], term=3)
@@ -64,7 +64,7 @@ def test_what_a_snapshot_may_hold_leaves_silently() -> None:
     assert len(proposals) == 1
 
 
-def test_parked_ones_are_refused_when_the_wait_is_over() -> None:
+def test_parked_proposals_are_refused_on_timeout() -> None:
     proposals = table(A)
     assert proposals.expire((WAIT_MS - 1) * NS_PER_MS) == []
     assert [p.key for p in proposals.expire(WAIT_MS * NS_PER_MS)] == [A]
@@ -72,7 +72,7 @@ def test_parked_ones_are_refused_when_the_wait_is_over() -> None:
     assert proposals.parked_bytes == 0
 
 
-def test_sent_ones_are_never_refused_for_time_they_leave_silently_at_their_deadline() -> None:
+def test_sent_proposals_are_dropped_at_their_deadline_and_never_refused() -> None:
     """Their outcome is unknown, so the node must not report that they had no effect."""
     proposals = table(A)
     proposals.sent(proposals.parked(100), term=3)
@@ -82,7 +82,7 @@ def test_sent_ones_are_never_refused_for_time_they_leave_silently_at_their_deadl
     assert len(proposals) == 0
 
 
-def test_parked_again_waits_anew_but_not_past_the_clients_deadline() -> None:
+def test_parking_again_restarts_the_wait_up_to_the_clients_deadline() -> None:
     proposals = table(A, deadline_ms=150)
     proposals.sent(proposals.parked(100), term=3)
     proposals.term_committed(4, now_ns=90 * NS_PER_MS)
@@ -90,7 +90,7 @@ def test_parked_again_waits_anew_but_not_past_the_clients_deadline() -> None:
     assert [p.key for p in proposals.expire(150 * NS_PER_MS)] == [A]
 
 
-def test_parking_space_is_bounded() -> None:
+def test_parked_proposals_are_bounded() -> None:
     proposals = ProposalTable(WAIT_MS, parked_bytes_max=20)
     proposals.add(A, b"x" * 20, queued=False, deadline_ns=1, now_ns=0)
     with pytest.raises(Busy, match="limit is 20"):

@@ -18,7 +18,7 @@ def batches(found: list[ReadIndexRequest]) -> list[int]:
     return [question.batch for question in found]
 
 
-def test_all_that_wait_share_one_context() -> None:
+def test_all_waiting_reads_share_one_context() -> None:
     reads = questions()
     reads.add(7, 1, 10**12, 0)
     reads.add(7, 2, 10**12, 0)
@@ -28,7 +28,7 @@ def test_all_that_wait_share_one_context() -> None:
     assert len(reads) == 0
 
 
-def test_a_later_question_is_not_answered_by_an_earlier_context() -> None:
+def test_a_later_read_is_not_answered_by_an_earlier_context() -> None:
     """Planted bug: a retry reuses its context, so an old confirmation can answer it."""
     reads = questions()
     reads.add(7, 1, 10**12, 0)
@@ -44,7 +44,7 @@ def test_a_later_question_is_not_answered_by_an_earlier_context() -> None:
     assert batches(reads.confirmed(third)) == [2]
 
 
-def test_an_unanswered_context_is_given_up_and_asked_again() -> None:
+def test_an_unanswered_context_is_abandoned_and_retried() -> None:
     reads = questions()
     reads.add(7, 1, 10**12, 0)
     lost = reads.open_context(0)
@@ -53,7 +53,7 @@ def test_an_unanswered_context_is_given_up_and_asked_again() -> None:
     assert reads.confirmed(lost) == []
 
 
-def test_a_question_is_refused_when_its_time_is_up() -> None:
+def test_a_read_is_refused_on_timeout() -> None:
     reads = questions()
     reads.add(7, 1, 10**12, 0)
     reads.add(7, 2, 50 * NS_PER_MS, 0)
@@ -61,7 +61,7 @@ def test_a_question_is_refused_when_its_time_is_up() -> None:
     assert batches(reads.expire(100 * NS_PER_MS)) == [1]
 
 
-def test_the_number_of_questions_is_bounded() -> None:
+def test_the_number_of_pending_reads_is_bounded() -> None:
     reads = questions()
     for batch in range(limits.READS_WAITING_MAX):
         reads.add(7, batch, 10**12, 0)

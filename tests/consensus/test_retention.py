@@ -69,7 +69,7 @@ def test_log_is_kept_for_the_archiver_up_to_retain_bytes(role: Role, archived: i
     assert node.base() == base
 
 
-def test_what_everybody_has_goes_but_nothing_that_storage_has_not_flushed() -> None:
+def test_fully_replicated_entries_are_compacted_only_once_flushed() -> None:
     node = Node(n1=(LAST, True), n2=(1_990, True))
     assert node.base() == 1_990
     node = Node(n1=(LAST, True), n2=(1_990, True))
@@ -77,7 +77,7 @@ def test_what_everybody_has_goes_but_nothing_that_storage_has_not_flushed() -> N
     assert node.base() == 70
 
 
-def test_for_a_member_that_is_away_no_more_than_retain_bytes_is_kept() -> None:
+def test_at_most_retain_bytes_is_kept_for_an_offline_member() -> None:
     """Planted bug: the log keeps growing while the member is down."""
     assert Node(n1=(LAST, True), n2=(1_900, False)).base() == 1_900
     assert Node(n1=(LAST, True), n2=(10, False)).base() == LAST - 256
@@ -92,7 +92,7 @@ def test_for_a_member_that_is_catching_up_more_is_kept_within_bounds() -> None:
     assert Node(n1=(LAST, True), n2=(10, True)).base() == LAST - 1024 + 64
 
 
-def test_for_a_snapshot_under_way_what_follows_it_is_kept_within_bounds() -> None:
+def test_the_log_after_a_snapshot_in_flight_is_kept_within_bounds() -> None:
     node = Node(n1=(LAST, True), n2=(10, False))
     node.log.base_index = 500
     node.snapshots.needed_index = 1_300
@@ -103,7 +103,7 @@ def test_for_a_snapshot_under_way_what_follows_it_is_kept_within_bounds() -> Non
     assert node.base() == LAST - 1024 + 64
 
 
-def test_what_many_segments_hold_goes_a_step_a_turn_and_then_there_is_peace() -> None:
+def test_many_segments_are_compacted_one_step_per_iteration_until_done() -> None:
     """When a retention hold ends, many segments must be deleted.
 
     Planted bugs: deleting them all in one iteration; deleting one a second, which is slower than clients can write.
@@ -121,7 +121,7 @@ def test_what_many_segments_hold_goes_a_step_a_turn_and_then_there_is_peace() ->
 
 
 @pytest.mark.parametrize("role", [Role.FOLLOWER, Role.CANDIDATE])
-def test_who_does_not_lead_keeps_what_the_leader_says_or_retain_bytes(role: Role) -> None:
+def test_a_follower_keeps_the_log_from_the_leaders_floor_or_retain_bytes(role: Role) -> None:
     node = Node(role)
     node.snapshots.needed_index = 5
     assert node.base() == LAST - 256

@@ -35,7 +35,7 @@ def lease_of(cluster: Cluster) -> Member:
     return leader
 
 
-def test_nobody_hears_of_a_commit_before_the_api(cluster: Cluster) -> None:
+def test_a_commit_is_published_to_the_api_first(cluster: Cluster) -> None:
     """Planted bug: the lease is published only at the end of the loop iteration."""
     leader = lease_of(cluster)
     for batch in range(50):
@@ -47,14 +47,14 @@ def test_nobody_hears_of_a_commit_before_the_api(cluster: Cluster) -> None:
     assert leader.compared > 100
 
 
-def test_it_is_withdrawn_before_another_node_may_lead(cluster: Cluster) -> None:
+def test_the_lease_is_withdrawn_before_another_node_may_lead(cluster: Cluster) -> None:
     leader = lease_of(cluster)
     leader.administer(1, TRANSFER, NOBODY)
     cluster.until(lambda: cluster.leader() not in (None, leader))
     assert leader.shown_index() is None
 
 
-def test_what_a_dead_process_has_shown_ends_before_another_node_leads(cluster: Cluster) -> None:
+def test_the_lease_of_a_dead_process_expires_before_another_node_leads(cluster: Cluster) -> None:
     """The api keeps using the dead process's lease.
 
     Planted bug: a follower's promise not to elect another node ends when the connection closes.
@@ -66,7 +66,7 @@ def test_what_a_dead_process_has_shown_ends_before_another_node_leads(cluster: C
     assert leader.shown_index() is None
 
 
-def test_a_process_that_starts_withdraws_what_the_last_one_has_shown(cluster: Cluster) -> None:
+def test_a_starting_process_withdraws_its_predecessors_lease(cluster: Cluster) -> None:
     """Planted bug: the old lease is not withdrawn until the first loop iteration."""
     leader = lease_of(cluster)
     leader.kill()
@@ -74,7 +74,7 @@ def test_a_process_that_starts_withdraws_what_the_last_one_has_shown(cluster: Cl
     assert leader.shown_index() is None
 
 
-def test_it_ends_with_the_reads_and_with_the_answers_of_the_others(cluster: Cluster) -> None:
+def test_the_lease_ends_when_reads_or_peer_replies_stop(cluster: Cluster) -> None:
     leader = lease_of(cluster)
     cluster.isolated = {member.node.id for member in cluster.members if member is not leader}
     for batch in range(20):
@@ -87,7 +87,7 @@ def test_it_ends_with_the_reads_and_with_the_answers_of_the_others(cluster: Clus
     assert leader.shown_index() is None
 
 
-def test_a_node_alone_shows_one_too_and_no_longer_than_others(tmp_path: Path) -> None:
+def test_a_single_node_also_publishes_a_lease_of_no_greater_length(tmp_path: Path) -> None:
     """Planted bug: a single node needs no confirmation, so its lease never expires, even after the process has died."""
     cluster = Cluster(1, tmp_path)
     try:
@@ -98,7 +98,7 @@ def test_a_node_alone_shows_one_too_and_no_longer_than_others(tmp_path: Path) ->
         cluster.close()
 
 
-def test_storage_gets_what_the_api_may_ask_it_for_without_a_step(cluster: Cluster) -> None:
+def test_storage_is_sent_all_entries_up_to_the_published_index(cluster: Cluster) -> None:
     """Caught: the first reads after an idle period, which bypass consensus, waited for up to 20 ms."""
     leader = lease_of(cluster)
     leader.is_read = False

@@ -79,7 +79,9 @@ def content(path: Path) -> dict[str, bytes]:
     return {file.name: file.read_bytes() for file in path.iterdir() if file.name != checkpoint.MANIFEST_NAME}
 
 
-def test_a_state_arrives_whole_and_only_then_the_message(sending: SendingNode, receiving: ReceivingNode) -> None:
+def test_the_raft_message_is_delivered_only_after_the_whole_snapshot(
+    sending: SendingNode, receiving: ReceivingNode
+) -> None:
     name = offered(sending, receiving)
     until(lambda: receiving.messages, sending, receiving)
     assert receiving.names() == [name]
@@ -94,7 +96,7 @@ def test_a_state_arrives_whole_and_only_then_the_message(sending: SendingNode, r
     assert not receiving.received.install(51, 60)
 
 
-def test_a_state_arrives_between_nodes_with_keys(config: Config, tmp_path: Path) -> None:
+def test_a_snapshot_is_transferred_between_nodes_with_keys(config: Config, tmp_path: Path) -> None:
     """Planted bug: the dedicated snapshot connection is not encrypted."""
     secure = replace(config, security=security_in(tmp_path / "keys"))
     credentials.generate(secure)
@@ -108,7 +110,7 @@ def test_a_state_arrives_between_nodes_with_keys(config: Config, tmp_path: Path)
         sending.close()
 
 
-def test_what_storage_has_is_deleted_on_both_sides(sending: SendingNode, receiving: ReceivingNode) -> None:
+def test_an_installed_snapshot_is_deleted_on_both_sides(sending: SendingNode, receiving: ReceivingNode) -> None:
     """No files are left behind. Planted bug: also deleting a snapshot that storage has not installed yet."""
     name = offered(sending, receiving)
     until(lambda: receiving.messages, sending, receiving)
@@ -127,7 +129,7 @@ def test_what_storage_has_is_deleted_on_both_sides(sending: SendingNode, receivi
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_a_receiver_goes_on_where_it_was_stopped(
+def test_an_interrupted_receiver_resumes(
     sending: SendingNode, receiving: ReceivingNode, config: Config, is_killed: bool
 ) -> None:
     """A new receiver resumes in the same directory after a clean stop or a kill. Planted bug: starting over."""
@@ -158,7 +160,7 @@ def test_a_receiver_goes_on_where_it_was_stopped(
         again.close()
 
 
-def test_what_was_lost_on_the_way_is_asked_for_again(
+def test_lost_chunks_are_requested_again(
     sending: SendingNode, receiving: ReceivingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bug: waiting forever for a piece whose request was lost."""
@@ -170,7 +172,7 @@ def test_what_was_lost_on_the_way_is_asked_for_again(
     assert content(receiving.node.received_dir / name) == FILES
 
 
-def test_another_offer_takes_the_place_of_the_one_before(sending: SendingNode, receiving: ReceivingNode) -> None:
+def test_a_new_offer_replaces_the_previous_one(sending: SendingNode, receiving: ReceivingNode) -> None:
     """The second offer follows quickly, and identical files are not fetched again.
 
     Planted bug: running two transfers at once.
@@ -192,7 +194,7 @@ def test_another_offer_takes_the_place_of_the_one_before(sending: SendingNode, r
     assert len(sending.snapshots.transfers()) == 1
 
 
-def test_after_another_offer_nothing_of_the_one_before_is_sent(config: Config) -> None:
+def test_nothing_of_a_replaced_offer_is_sent(config: Config) -> None:
     """Planted bug: on a slow link, 2 MiB of obsolete prefetched pieces are sent first."""
     sending, receiving = SendingNode(config, bytes_per_s=4 * limits.MIB), ReceivingNode(config)
     try:
@@ -207,7 +209,7 @@ def test_after_another_offer_nothing_of_the_one_before_is_sent(config: Config) -
         receiving.close()
 
 
-def test_the_same_offer_again_is_answered_by_what_is_there(sending: SendingNode, receiving: ReceivingNode) -> None:
+def test_a_repeated_offer_reuses_the_received_snapshot(sending: SendingNode, receiving: ReceivingNode) -> None:
     offered(sending, receiving)
     until(lambda: receiving.messages, sending, receiving)
     sending.fetches.clear()
@@ -217,7 +219,7 @@ def test_the_same_offer_again_is_answered_by_what_is_there(sending: SendingNode,
     assert sending.fetches == []
 
 
-def test_a_state_that_was_complete_before_a_crash_is_not_fetched_again(
+def test_a_snapshot_completed_before_a_crash_is_not_fetched_again(
     sending: SendingNode, receiving: ReceivingNode, config: Config
 ) -> None:
     """The receiver is killed after renaming the snapshot, but before notifying the Raft core.
@@ -245,7 +247,7 @@ def test_a_state_that_was_complete_before_a_crash_is_not_fetched_again(
         again.close()
 
 
-def test_what_storage_has_by_now_is_not_fetched_any_more(sending: SendingNode, receiving: ReceivingNode) -> None:
+def test_fetching_stops_once_storage_has_caught_up(sending: SendingNode, receiving: ReceivingNode) -> None:
     """This happens if a new leader's log still has the missing entries."""
     sending.before_piece = lambda fetch: fetch.offset < limits.MIB
     offered(sending, receiving)
@@ -264,9 +266,7 @@ def test_what_storage_has_by_now_is_not_fetched_any_more(sending: SendingNode, r
     assert receiving.received.failure is None
 
 
-def test_a_file_that_was_damaged_while_it_lay_there_is_fetched_again(
-    sending: SendingNode, receiving: ReceivingNode
-) -> None:
+def test_a_received_file_damaged_on_disk_is_fetched_again(sending: SendingNode, receiving: ReceivingNode) -> None:
     """The checksum also covers data that is already on disk. Planted bug: trusting that data."""
     name = offered(sending, receiving)
     partial = receiving.node.received_dir / f"{name}.partial"
@@ -276,7 +276,7 @@ def test_a_file_that_was_damaged_while_it_lay_there_is_fetched_again(
     assert content(receiving.node.received_dir / name) == FILES
 
 
-def test_a_state_that_is_damaged_at_its_sender_is_never_taken(sending: SendingNode, receiving: ReceivingNode) -> None:
+def test_a_snapshot_damaged_at_the_sender_is_never_accepted(sending: SendingNode, receiving: ReceivingNode) -> None:
     name = offered(sending, receiving)
     (sending.node.checkpoints_dir / f"peer-{name}" / "000012.sst").write_bytes(bytes(len(FILES["000012.sst"])))
     until(lambda: receiving.received.failure, sending, receiving)
@@ -309,9 +309,7 @@ def test_a_checkpoint_that_was_damaged_since_it_was_made_is_not_offered_again(
     until(names_the_damage, sending, receiving)
 
 
-def test_who_breaks_off_behind_a_whole_file_is_offered_another_one(
-    sending: SendingNode, receiving: ReceivingNode
-) -> None:
+def test_an_abort_at_a_file_boundary_leads_to_a_new_checkpoint(sending: SendingNode, receiving: ReceivingNode) -> None:
     """The checkpoint is not damaged. The receiver may simply have been killed at the end of a file."""
     name = offered(sending, receiving)
     until(lambda: receiving.messages, sending, receiving)
@@ -334,7 +332,7 @@ def test_a_file_that_its_sender_cannot_read_ends_the_transfer(sending: SendingNo
     assert sending.snapshots.transfers() == []
 
 
-def test_a_disk_without_room_is_left_as_it_is(sending: SendingNode, config: Config) -> None:
+def test_a_disk_without_enough_space_is_left_untouched(sending: SendingNode, config: Config) -> None:
     """The receiver reports the failure without filling the log's disk. Planted bug: fetching until the disk is full."""
     receiving = ReceivingNode(config, reserve_bytes=1 << 60)
     try:
@@ -346,7 +344,7 @@ def test_a_disk_without_room_is_left_as_it_is(sending: SendingNode, config: Conf
         receiving.close()
 
 
-def test_a_disk_that_fills_up_on_the_way_is_left_its_reserve(
+def test_a_disk_that_fills_up_during_a_transfer_keeps_its_reserve(
     sending: SendingNode, receiving: ReceivingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Other processes also write to the disk.
@@ -369,7 +367,7 @@ def test_a_disk_that_fills_up_on_the_way_is_left_its_reserve(
 
 
 @pytest.mark.parametrize("failing", ["000012.sst", "received"])
-def test_after_a_failed_sync_nothing_that_came_is_believed(
+def test_after_a_failed_sync_no_received_data_is_trusted(
     sending: SendingNode, receiving: ReceivingNode, monkeypatch: pytest.MonkeyPatch, failing: str
 ) -> None:
     """The failed sync is that of a file, or that of the directory after the snapshot was renamed.
@@ -396,7 +394,7 @@ def test_after_a_failed_sync_nothing_that_came_is_believed(
     assert content(receiving.node.received_dir / name) == FILES
 
 
-def test_what_failed_to_sync_is_gone_before_the_loop_hears_of_it(
+def test_unsynced_data_is_deleted_before_the_failure_reaches_the_loop(
     sending: SendingNode, receiving: ReceivingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Caught: the event loop deleted the files later. Until then, a newly offered snapshot or a restarted process could
@@ -417,7 +415,7 @@ def test_what_failed_to_sync_is_gone_before_the_loop_hears_of_it(
     assert receiving.received.failure is None
 
 
-def test_what_a_predecessor_made_in_received_is_durable_before_it_counts(
+def test_snapshots_received_by_a_previous_process_are_synced_before_use(
     receiving: ReceivingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This covers the directory itself, and a snapshot that was renamed just before the previous process died.
@@ -432,7 +430,7 @@ def test_what_a_predecessor_made_in_received_is_durable_before_it_counts(
     assert synced == [directory, directory.parent]
 
 
-def test_a_start_on_a_full_disk_deletes_what_can_be_had_again(tmp_path: Path) -> None:
+def test_starting_on_a_full_disk_deletes_data_that_can_be_fetched_again(tmp_path: Path) -> None:
     """The files are deleted synchronously, because opening the log may need the space. Complete snapshots are kept."""
     received, checkpoints = tmp_path / "received", tmp_path / "checkpoints"
     for path in (received / "1f-1.partial", received / "1f-2", received / "1f-3.gone",
@@ -469,13 +467,13 @@ def test_a_process_makes_room_before_it_opens_its_log(
     assert seen == [(not is_full, supervision.heartbeat)]
 
 
-def test_a_disk_that_does_not_answer_is_an_io_failure(tmp_path: Path) -> None:
+def test_a_failed_free_space_query_is_an_io_failure(tmp_path: Path) -> None:
     """IoFailed ends the process with the matching exit code. Planted bug: an OSError escapes from the event loop."""
     with pytest.raises(IoFailed, match="does not answer"):
         DataDisk(tmp_path / "missing").free_bytes()
 
 
-def test_a_start_does_not_wait_for_deleting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_startup_does_not_wait_for_deletions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Deleting can take longer than the timeout for the first heartbeat. Planted bug: deleting in the constructor."""
     threads = []
 
@@ -491,7 +489,7 @@ def test_a_start_does_not_wait_for_deleting(tmp_path: Path, monkeypatch: pytest.
     assert sorted(threads) == [("1f-1.gone", False), ("peer-1f-2.gone", False)]
 
 
-def test_one_checkpoint_serves_those_who_need_one_at_the_same_time(sending: SendingNode) -> None:
+def test_concurrent_receivers_share_one_checkpoint(sending: SendingNode) -> None:
     assert sending.snapshots.prepare(RECEIVER)
     assert sending.snapshots.prepare(7)
     assert sending.snapshots.needed_index == 0
@@ -505,7 +503,7 @@ def test_one_checkpoint_serves_those_who_need_one_at_the_same_time(sending: Send
 
 
 @pytest.mark.long
-def test_who_does_not_ask_for_a_while_is_given_up(sending: SendingNode, receiving: ReceivingNode) -> None:
+def test_an_idle_receiver_times_out(sending: SendingNode, receiving: ReceivingNode) -> None:
     sending.before_piece = lambda _fetch: False
     offered(sending, receiving)
     until(lambda: sending.fetches, sending, receiving)
@@ -536,7 +534,7 @@ def given_up(sending: SendingNode) -> int:
     raise AssertionError("it is never offered one again")
 
 
-def test_a_full_or_slow_peer_is_offered_the_same_checkpoint_again_and_later_each_time(sending: SendingNode) -> None:
+def test_a_full_or_slow_peer_is_offered_the_same_checkpoint_with_backoff(sending: SendingNode) -> None:
     """Each checkpoint costs a flush and a read of the whole database.
 
     Planted bugs: an idle checkpoint is deleted, so a new one is made every minute; there is no backoff; the log is
@@ -557,7 +555,7 @@ def test_a_full_or_slow_peer_is_offered_the_same_checkpoint_again_and_later_each
 
 
 @pytest.mark.parametrize("why", ["log", "role", "time"])
-def test_a_checkpoint_that_nobody_fetches_goes_when_it_is_of_no_use_any_more(sending: SendingNode, why: str) -> None:
+def test_an_unfetched_checkpoint_is_deleted_once_it_is_obsolete(sending: SendingNode, why: str) -> None:
     assert sending.snapshots.prepare(RECEIVER)
     path = sending.answer_checkpoint(50, FILES)
     sending.now_ns += snapshot_sender.IDLE_NS + 2 * NS_PER_S
@@ -573,7 +571,7 @@ def test_a_checkpoint_that_nobody_fetches_goes_when_it_is_of_no_use_any_more(sen
     assert not path.exists()
 
 
-def test_a_lost_answer_of_storage_is_not_waited_for_for_ever(sending: SendingNode) -> None:
+def test_waiting_for_a_lost_storage_reply_times_out(sending: SendingNode) -> None:
     """Planted bug: there is no timeout, so no peer ever gets a snapshot, and the log is retained indefinitely."""
     assert sending.snapshots.prepare(RECEIVER)
     sending.now_ns += snapshot_sender.CHECKPOINT_TIMEOUT_NS
@@ -604,7 +602,7 @@ def test_storage_that_fails_or_is_restarted_is_not_waited_for(sending: SendingNo
     assert not late.exists(), "nobody waits for it any more"
 
 
-def test_only_pieces_of_what_is_there_are_read(sending: SendingNode) -> None:
+def test_out_of_range_chunk_requests_are_not_served(sending: SendingNode) -> None:
     """The requests are at and just past each limit."""
     assert sending.snapshots.prepare(RECEIVER)
     name = sending.answer_checkpoint(50, FILES).name.removeprefix(CHECKPOINT_PREFIX)
@@ -620,7 +618,7 @@ def test_only_pieces_of_what_is_there_are_read(sending: SendingNode) -> None:
         assert sending.snapshots.transfers()[0]["bytes_done"] == offset
 
 
-def test_answers_that_fit_no_format_are_refused() -> None:
+def test_malformed_replies_are_refused() -> None:
     header = snapshot_format.piece_header("1f-1", 0, 0, 7)
     assert snapshot_format.decode_answer([header, b"data"]) == snapshot_format.Piece("1f-1", 0, 0, 7, b"data")
     assert snapshot_format.decode_answer([snapshot_format.gone("1f-1")]) == snapshot_format.SnapshotGone("1f-1")
@@ -630,12 +628,12 @@ def test_answers_that_fit_no_format_are_refused() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "..", "1f-1/..", "1f", "1F-1", "1f-1.partial", "x" * 200])
-def test_no_other_name_becomes_a_directory(name: str) -> None:
+def test_an_invalid_name_never_becomes_a_directory(name: str) -> None:
     assert not snapshot_format.is_snapshot_name(name)
     assert snapshot_format.is_snapshot_name(snapshot_format.snapshot_name((1 << 62) - 1, 10**12 - 1))
 
 
-def test_the_limit_holds_for_all_together(config: Config) -> None:
+def test_a_transfer_respects_the_rate_limit(config: Config) -> None:
     """The test sends 4 MiB at 8 MiB/s. Planted bug: no rate limit."""
     sending, receiving = SendingNode(config, bytes_per_s=8 * limits.MIB), ReceivingNode(config)
     try:

@@ -129,7 +129,7 @@ def left_behind(cluster: Cluster) -> tuple[SnapshotMember, SnapshotMember]:
     return leader, follower
 
 
-def test_a_peer_that_needs_what_was_cut_gets_a_state_and_goes_on_from_there(cluster: Cluster) -> None:
+def test_a_peer_behind_the_compacted_log_catches_up_from_a_snapshot(cluster: Cluster) -> None:
     """Planted bugs: streaming entries to the old state; searching the replaced entries for the node's own proposals."""
     leader, follower = left_behind(cluster)
     follower.start()
@@ -147,7 +147,7 @@ def test_a_peer_that_needs_what_was_cut_gets_a_state_and_goes_on_from_there(clus
     assert follower.committed_batches() == leader.committed_batches()
 
 
-def test_an_order_to_storage_that_was_lost_is_repeated(cluster: Cluster) -> None:
+def test_a_lost_request_to_storage_is_resent(cluster: Cluster) -> None:
     """A full queue drops the install request. Storage receives no entries in the meantime, and would wait forever.
 
     Planted bug: sending the request only once.
@@ -161,7 +161,7 @@ def test_an_order_to_storage_that_was_lost_is_repeated(cluster: Cluster) -> None
 
 
 @pytest.mark.parametrize("what", ["can_make", "can_carry"])
-def test_what_cannot_be_done_now_is_tried_again(cluster: Cluster, what: str) -> None:
+def test_temporary_failures_are_retried(cluster: Cluster, what: str) -> None:
     """Planted bug: the failure is not reported to the Raft core, which then waits forever."""
     leader, follower = left_behind(cluster)
     setattr(leader, what, False)
@@ -200,7 +200,7 @@ def test_late_and_duplicate_offers_change_nothing(cluster: Cluster) -> None:
     assert [offer.index for offer in follower.offers] == [follower.raft.commit_index + 5]
 
 
-def test_storage_takes_a_state_only_once_the_log_begins_after_it(cluster: Cluster) -> None:
+def test_storage_installs_a_snapshot_only_once_the_log_begins_after_it(cluster: Cluster) -> None:
     """Until the log's new base is durable, storage gets neither the install request nor any entries,
     even if it resubscribes. If the node is killed before it sends the request, it sends it when storage subscribes
     below the log's base.
@@ -230,7 +230,7 @@ def test_storage_takes_a_state_only_once_the_log_begins_after_it(cluster: Cluste
     cluster.until(lambda: follower.committed_batches() == leader.committed_batches())
 
 
-def test_storage_below_a_log_without_a_state_that_fits_is_corrupt(cluster: Cluster) -> None:
+def test_storage_behind_the_log_without_a_matching_snapshot_is_corrupt(cluster: Cluster) -> None:
     leader, follower = left_behind(cluster)
     follower.start()
     cluster.until(lambda: follower.log.base_index > 0)
@@ -243,7 +243,7 @@ def test_storage_below_a_log_without_a_state_that_fits_is_corrupt(cluster: Clust
     assert leader.is_up
 
 
-def test_a_state_below_the_log_is_not_offered(cluster: Cluster) -> None:
+def test_a_snapshot_older_than_the_log_start_is_not_offered(cluster: Cluster) -> None:
     """The log was compacted past the snapshot in the meantime. Planted bug: BrokenInvariant crashes the leader."""
     leader, follower = left_behind(cluster)
     leader.is_slow = True

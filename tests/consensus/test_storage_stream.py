@@ -38,7 +38,7 @@ def test_nothing_is_sent_before_storage_subscribes() -> None:
     assert storage.received == []
 
 
-def test_everything_committed_is_sent_in_order_from_where_storage_stands() -> None:
+def test_committed_entries_are_sent_in_order_from_storages_position() -> None:
     storage = Storage()
     stream = StorageStream(storage.send)
     stream.subscribed(9, applied_index=10, flushed_index=5)
@@ -56,7 +56,7 @@ def test_a_noop_travels_as_an_empty_payload() -> None:
     assert [payload for *_, payloads in storage.received for payload in payloads][:2] == [b"", b"p" * 100]
 
 
-def test_the_window_bounds_what_is_not_applied_and_reports_open_it() -> None:
+def test_the_window_bounds_unapplied_entries_and_reports_reopen_it() -> None:
     """Planted bug: applied messages do not free their bytes in the window, so the stream stalls forever."""
     storage = Storage()
     stream = StorageStream(storage.send, window_bytes=1000)
@@ -87,7 +87,7 @@ def test_a_restarted_storage_is_served_again_from_its_own_position() -> None:
     assert stream.applied_index == 3
 
 
-def test_what_could_not_be_sent_is_sent_later() -> None:
+def test_a_failed_send_is_retried() -> None:
     storage = Storage()
     stream = StorageStream(storage.send)
     stream.subscribed(9, 0, 0)
@@ -98,7 +98,7 @@ def test_what_could_not_be_sent_is_sent_later() -> None:
     assert storage.indexes == list(range(1, 101))
 
 
-def test_a_storage_that_has_more_than_it_subscribed_from_is_not_sent_the_same_again() -> None:
+def test_entries_that_storage_already_has_are_not_resent() -> None:
     """After subscribing, storage applied entries that it had received on the old connection.
 
     Planted bug: streaming from the subscribed index fills the window with entries that storage skips, and the stream
@@ -112,7 +112,7 @@ def test_a_storage_that_has_more_than_it_subscribed_from_is_not_sent_the_same_ag
     assert storage.indexes[0] == 51
 
 
-def test_a_state_that_is_being_replaced_is_sent_nothing_until_the_new_one_subscribes() -> None:
+def test_nothing_is_sent_during_a_snapshot_install_until_storage_resubscribes() -> None:
     """Planted bug: entries that follow the snapshot are sent to the old state."""
     storage = Storage()
     stream = StorageStream(storage.send)

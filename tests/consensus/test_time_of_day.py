@@ -6,12 +6,12 @@ from vaultdb.consensus.requests.time_of_day import TOLERANCE_MS, TimeOfDay
 from vaultdb.versions import FIRST, NEWEST
 
 
-def test_it_is_not_told_before_all_understand_it() -> None:
+def test_the_time_of_day_is_not_recorded_before_all_nodes_support_it() -> None:
     """Planted bug: writing an entry that the previous release treats as corrupt."""
     assert TimeOfDay().behind_ms(FIRST, 1, 1_000, 5_000) is None
 
 
-def test_a_leader_tells_it_first_and_when_it_has_changed() -> None:
+def test_a_leader_records_the_time_of_day_initially_and_on_change() -> None:
     time = TimeOfDay()
     assert time.behind_ms(NEWEST, 1, 1_000, 5_000) == 4_000
     assert time.behind_ms(NEWEST, 1, 1_000, 5_001) == 4_001, "no entry has told it yet"

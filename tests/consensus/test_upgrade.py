@@ -75,7 +75,7 @@ def test_clients_learn_of_read_leases_only_after_the_upgrade(cluster: Cluster) -
     assert asked(cluster, cluster.follower(), 801, MEMBERS_HERE)["read_leases"] is True
 
 
-def test_one_node_after_the_other_there_and_back(cluster: Cluster) -> None:
+def test_rolling_upgrade_and_downgrade(cluster: Cluster) -> None:
     """No new format is sent or written in the meantime, whichever node is the leader."""
     steps = [(0, NEXT), (1, NEXT), (2, NEXT), (2, SAME), (0, RELEASED), (1, RELEASED), (2, RELEASED)]
     for batch, (n, program) in enumerate(steps):
@@ -86,7 +86,7 @@ def test_one_node_after_the_other_there_and_back(cluster: Cluster) -> None:
     assert in_use(cluster) == [FIRST] * 3
 
 
-def test_newer_formats_are_switched_on_once_all_members_were_heard(cluster: Cluster) -> None:
+def test_newer_formats_are_enabled_once_all_members_have_reported(cluster: Cluster) -> None:
     """Planted bug: assuming that an unreachable member supports all formats."""
     node(cluster, 0).becomes(NEXT)
     node(cluster, 1).becomes(NEXT)
@@ -110,7 +110,7 @@ def test_newer_formats_are_switched_on_once_all_members_were_heard(cluster: Clus
     assert {version for n in range(3) for version in node(cluster, n).sent} == {NEWER.peers}
 
 
-def test_learners_must_understand_them_too(cluster: Cluster) -> None:
+def test_learners_must_support_the_newer_formats_too(cluster: Cluster) -> None:
     renew(cluster)
     asked(cluster, cluster.members[0], 20, CHANGE, [add_of(3)])
     assert "node3 is not heard" in asked(cluster, cluster.members[0], 21, UPGRADE)[1]
@@ -121,7 +121,7 @@ def test_learners_must_understand_them_too(cluster: Cluster) -> None:
     assert asked(cluster, cluster.members[0], 23, UPGRADE)["in_use"] == NEWER._asdict()
 
 
-def test_what_is_in_use_outlasts_leaders_and_restarts_and_reaches_who_joins(cluster: Cluster) -> None:
+def test_active_formats_survive_elections_and_restarts_and_reach_new_nodes(cluster: Cluster) -> None:
     upgrade(cluster)
     cluster.elect().kill()
     cluster.elect()
@@ -139,7 +139,7 @@ def test_what_is_in_use_outlasts_leaders_and_restarts_and_reaches_who_joins(clus
     cluster.until(lambda: is_bound(joiner) and in_use(cluster) == [NEWER] * 4)
 
 
-def test_storage_hears_of_it_among_the_entries(cluster: Cluster) -> None:
+def test_storage_learns_of_the_upgrade_through_the_entry_stream(cluster: Cluster) -> None:
     """Planted bug: the state machine goes on refusing new commands, on this node alone."""
     upgrade(cluster)
     check_writes(cluster, 35)
@@ -151,7 +151,7 @@ def test_storage_hears_of_it_among_the_entries(cluster: Cluster) -> None:
     assert switches == [switches[0]] * 3
 
 
-def test_entries_tell_the_time_of_day_from_then_on(cluster: Cluster) -> None:
+def test_entries_carry_the_time_of_day_after_the_upgrade(cluster: Cluster) -> None:
     """Planted bug: the next release writes such entries while other nodes would still treat them as corrupt."""
 
     def telling() -> list[int]:
@@ -168,7 +168,7 @@ def test_entries_tell_the_time_of_day_from_then_on(cluster: Cluster) -> None:
         assert len(telling()) == 1, "it has not changed"
 
 
-def test_an_older_program_that_waits_to_be_added_hears_of_it_too(cluster: Cluster) -> None:
+def test_an_older_release_waiting_to_be_added_learns_of_the_upgrade(cluster: Cluster) -> None:
     """Planted bug: the node keeps running, cannot decode any message, and never reports why."""
     renew(cluster)
     cluster.join(3, member=SameNode)
@@ -187,7 +187,7 @@ def test_upgrading_again_changes_nothing(cluster: Cluster) -> None:
     assert cluster.elect().raft.last_index == before
 
 
-def test_an_older_program_does_not_start_on_the_log(cluster: Cluster) -> None:
+def test_an_older_release_does_not_start_on_an_upgraded_log(cluster: Cluster) -> None:
     upgrade(cluster)
     cluster.members[1].kill()
     node(cluster, 1).program = SAME
@@ -209,7 +209,7 @@ def miss_the_switch(cluster: Cluster, program: Program) -> tuple[Node, Member]:
     return away, leader
 
 
-def test_a_released_program_that_missed_the_switch_is_told_and_counts_for_nothing(cluster: Cluster) -> None:
+def test_a_released_version_that_missed_the_upgrade_is_notified_and_ignored(cluster: Cluster) -> None:
     """Planted bug: its votes are counted, although it drops everything that the leader sends."""
     away, leader = miss_the_switch(cluster, RELEASED)
     cluster.until(lambda: away.driver.status()["notice"] is not None)
@@ -220,13 +220,13 @@ def test_a_released_program_that_missed_the_switch_is_told_and_counts_for_nothin
     assert (leader.node.id, 51) not in leader.committed_batches()
 
 
-def test_an_older_program_that_missed_the_switch_ends(cluster: Cluster) -> None:
+def test_an_older_release_that_missed_the_upgrade_exits(cluster: Cluster) -> None:
     away, _ = miss_the_switch(cluster, SAME)
     cluster.until(lambda: away.ended is not None)
     assert isinstance(away.ended, WrongRelease)
 
 
-def test_an_introduction_that_got_lost_is_asked_for(cluster: Cluster) -> None:
+def test_a_lost_version_announcement_is_requested_again(cluster: Cluster) -> None:
     """Planted bug: the node stays excluded until it reconnects."""
     upgrade(cluster)
     speaker, listener = cluster.members[0], cluster.members[1]
@@ -238,7 +238,7 @@ def test_an_introduction_that_got_lost_is_asked_for(cluster: Cluster) -> None:
     assert listener.driver._admission.peer_versions.get(0) == speaker.driver._admission.peer_versions.get(0)
 
 
-def test_a_new_cluster_begins_with_the_newest(tmp_path: Path) -> None:
+def test_a_new_cluster_starts_with_the_newest_formats(tmp_path: Path) -> None:
     cluster = Cluster(3, tmp_path, member=NextNode)
     formed(cluster)
     check_writes(cluster, 70)
@@ -246,7 +246,7 @@ def test_a_new_cluster_begins_with_the_newest(tmp_path: Path) -> None:
     cluster.close()
 
 
-def test_a_new_cluster_of_two_releases_begins_with_what_both_understand(tmp_path: Path) -> None:
+def test_a_new_mixed_release_cluster_starts_with_formats_both_support(tmp_path: Path) -> None:
     class Mixed(Node):
         def start(self) -> None:
             self.program = RELEASED if self.node.id == 1 else NEXT

@@ -54,7 +54,7 @@ def test_an_entry_is_timed_until_it_is_durable_and_until_it_is_committed(clock: 
     assert stages.stats()["write_replicated"]["sum_ns"] == 160 * NS_PER_MS
 
 
-def test_a_deposed_leader_counts_nothing_more(clock: Clock, stages: WriteLatencies) -> None:
+def test_a_deposed_leader_records_no_more_latencies(clock: Clock, stages: WriteLatencies) -> None:
     """Another leader may have put other entries at the same indexes."""
     stages.proposed(5, [pack([1])])
     clock.now_ms = 9_000
@@ -78,5 +78,5 @@ def test_items_are_counted_without_decoding(size: int) -> None:
     assert array_length(pack([0] * size)) == size
 
 
-def test_what_is_no_array_has_no_items() -> None:
+def test_a_non_array_has_no_items() -> None:
     assert [array_length(data) for data in (b"", pack(5), pack(b"x"), pack({1: 2}))] == [0, 0, 0, 0]

@@ -15,18 +15,18 @@ QUICK = ("docs/developing/writes.md", "docs/developing/exactly-once.md")
 """The pages that `make test` runs. They must not need redis-cli, which only `make test-long` installs."""
 
 ELSEWHERE = {
-    "hosts=10.0.0.1,": ("packaging/test_package.py", "test_three_secure_hosts_as_the_documentation_has_it"),
+    "hosts=10.0.0.1,": ("packaging/test_package.py", "test_three_secure_hosts_set_up_as_documented"),
     **dict.fromkeys(
         ("import java.", "package main", "import { randomUUID }"),
         ("documentation/test_languages.py", "test_the_program_fails_over_and_increments_once"),
     ),
-    "docker compose -f ": ("packaging/test_container.py", "test_the_services_are_the_nodes_of_the_configuration"),
-    "hosts=vaultdb-0.": ("packaging/test_container.py", "test_the_stateful_set_fits_the_nodes"),
+    "docker compose -f ": ("packaging/test_container.py", "test_the_services_match_the_configured_nodes"),
+    "hosts=vaultdb-0.": ("packaging/test_container.py", "test_the_stateful_set_matches_the_nodes"),
     "vaultdb config keys --config production.toml\nkubectl ": (
         "packaging/test_kubernetes.py",
         "test_pods_start_renew_their_keys_and_are_restarted",
     ),
-    "python3 -m venv ~/vaultdb": ("launcher/test_installed.py", "test_an_installed_package_does_the_main_job"),
+    "python3 -m venv ~/vaultdb": ("launcher/test_installed.py", "test_an_installed_package_works_end_to_end"),
     "sudo mv /var/lib/vaultdb/node4 ": (
         "system/test_recover.py",
         "test_a_cluster_that_lost_its_majority_goes_on_from_the_best_survivor",
@@ -36,7 +36,10 @@ ELSEWHERE = {
         "test_on_machines_of_their_own_nodes_wait_to_be_added",
     ),
     "vaultdb export friday.csv ": ("client/test_undo.py", "test_an_archive_undoes_what_the_history_no_longer_has"),
-    "$ vaultdb archive list s3:": ("launcher/test_restore_archive.py", "test_a_moment_is_restored_like_a_backup"),
+    "$ vaultdb archive list s3:": (
+        "launcher/test_restore_archive.py",
+        "test_a_point_in_time_is_restored_like_a_backup",
+    ),
     "vaultdb token create desk7": ("system/test_tokens.py", "test_the_commands_of_the_documentation"),
     "vaultdb token limit desk7": ("system/test_load.py", "test_a_flood_is_found_and_limited"),
     "vaultdb role set trader": ("system/test_tokens.py", "test_the_commands_for_roles_of_the_documentation"),
@@ -48,7 +51,7 @@ ELSEWHERE = {
             "vaultdb config keys node",
             "vaultdb config keys --new-authority ",
         ),
-        ("packaging/test_package.py", "test_three_secure_hosts_as_the_documentation_has_it"),
+        ("packaging/test_package.py", "test_three_secure_hosts_set_up_as_documented"),
     ),
     "from vaultdb import Client\nfrom vaultdb.client import Key\n": (
         "testing/test_plugin.py",
@@ -73,7 +76,7 @@ ELSEWHERE = {
     "vaultdb import-redis redis://": ("resp/test_import.py", "test_the_keys_of_a_redis_are_copied"),
     "$ vaultdb status\n…\nnode3 is down": ("health/rules/test_members.py", "test_the_example_of_the_documentation"),
     "$ vaultdb monitor --test-alert": ("monitor/alerts/test_monitor.py", "test_each_receiver_is_tried"),
-    "$ vaultdb silence": ("monitor/alerts/test_silence_command.py", "test_nobody_is_told_of_a_node_in_maintenance"),
+    "$ vaultdb silence": ("monitor/alerts/test_silence_command.py", "test_no_alert_is_sent_for_a_node_in_maintenance"),
     "[Service]\nEnvironment=https_proxy=": ("monitor/alerts/test_proxies.py", "test_https_is_tunnelled"),
     "[[monitor.webhook]]": ("test_config.py", "test_the_receivers_of_the_documentation_are_valid"),
     "[monitor.": ("test_config.py", "test_the_receivers_of_the_documentation_are_valid"),
@@ -125,7 +128,7 @@ def test_no_block_is_left_out() -> None:
             )
 
 
-def test_what_runs_elsewhere_is_there() -> None:
+def test_commands_that_run_elsewhere_exist() -> None:
     every = [block for page in PAGES for block in blocks(page)]
     for beginning in ELSEWHERE:
         assert any(block.text.startswith(beginning) for block in every), (

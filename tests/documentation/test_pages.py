@@ -52,7 +52,7 @@ def anchors(page: str) -> set[str]:
 
 
 @pytest.mark.parametrize("page", [*PAGES, "CHANGELOG.md", *(f"docs/{name}" for name in generate.FORWARDED)])
-def test_links_lead_somewhere(page: str) -> None:
+def test_links_resolve(page: str) -> None:
     for target in re.findall(r"\]\(([^)\s]+)\)", text_of(page)):
         if "://" in target:
             continue
@@ -88,7 +88,7 @@ def vaultdb_lines(page: str) -> set[str]:
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_the_program_takes_every_command_line(page: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_cli_accepts_every_documented_command_line(page: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each command line is parsed as usual, but not executed."""
     monkeypatch.setattr(click.Command, "invoke", lambda _self, _context: None)
     for line in vaultdb_lines(page):
@@ -99,7 +99,7 @@ def test_the_program_takes_every_command_line(page: str, monkeypatch: pytest.Mon
                 pytest.fail(f"{page}: {line}: {error.format_message()}")
 
 
-def test_every_make_target_is_there() -> None:
+def test_every_documented_make_target_exists() -> None:
     named = {text for page in PAGES for text in code_in_text(page) | lines(page) if text.startswith("make ")}
     assert len(named) > 5
     makefile = text_of("Makefile")
@@ -111,7 +111,7 @@ def test_every_make_target_is_there() -> None:
             assert re.search(set_here, makefile, re.MULTILINE), f"{text}: no such variable"
 
 
-def test_every_module_that_is_run_takes_its_options() -> None:
+def test_every_documented_module_accepts_its_options() -> None:
     command = re.compile(r"\S*python3? -m (\w+\.|bench [a-z])")
     named = {text for page in PAGES for text in code_in_text(page) | lines(page) if command.match(text)}
     assert len(named) > 3
@@ -128,7 +128,7 @@ def test_every_module_that_is_run_takes_its_options() -> None:
             assert not option.startswith("--") or f'"{option}"' in source, f"{text}: no option {option}"
 
 
-def test_a_command_stands_in_a_block_for_a_shell() -> None:
+def test_commands_appear_in_shell_code_blocks() -> None:
     """A command in any other kind of block would not be tested."""
     for page in PAGES:
         for block in blocks(page):
@@ -145,7 +145,7 @@ def test_a_command_stands_in_a_block_for_a_shell() -> None:
 # Files, routes and settings.
 
 
-def test_every_file_is_there() -> None:
+def test_every_mentioned_file_exists() -> None:
     """A file may be named by its path in the project or in vaultdb/, or by its name alone if the text gives the
     folder.
     """
@@ -160,7 +160,7 @@ def test_every_file_is_there() -> None:
                 assert (PROJECT / text).exists(), f"{page}: {text}"
 
 
-def test_every_step_in_the_architecture_is_there() -> None:
+def test_every_step_in_the_architecture_exists() -> None:
     """Each `Class.method` must exist in the `file.py` that was mentioned last before it."""
     text = " ".join((PROJECT / "ARCHITECTURE.md").read_text(encoding="utf-8").split())
     file = ""
@@ -182,7 +182,7 @@ def test_the_generated_pages_are_up_to_date() -> None:
         assert text_of(page) == text, "run `make docs`"
 
 
-def test_every_route_is_there() -> None:
+def test_every_documented_route_exists() -> None:
     for page in PAGES:
         for method, path in re.findall(r"\b(GET|POST|PUT|DELETE) (/[\w/<>-]*(?:\.json)?)", text_of(page)):
             routes = [
@@ -193,7 +193,7 @@ def test_every_route_is_there() -> None:
             assert any(method in route.methods.split(", ") for route in routes), f"{page}: {method} {path}"
 
 
-def test_every_setting_is_there() -> None:
+def test_every_documented_setting_exists() -> None:
     sections = {name: set(getattr(kind, "__dataclass_fields__", ())) for name, kind in get_type_hints(Config).items()}
     fields = {*sections, *get_type_hints(NodeAddress)}.union(*sections.values())
     for page in PAGES:
@@ -207,7 +207,7 @@ def test_every_setting_is_there() -> None:
                 assert tomllib.loads(text).keys() <= fields, f"{page}: {text}"
 
 
-def test_the_manifest_of_a_backup_has_these_fields() -> None:
+def test_the_documented_backup_manifest_fields_match() -> None:
     (shown,) = re.findall(r"^ +(\{.*\})$", checkpoint.__doc__ or "", re.MULTILINE | re.DOTALL)
     assert json.loads(shown.replace(", ...", "")).keys() == {
         "format",

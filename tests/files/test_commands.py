@@ -53,7 +53,7 @@ def commands(cluster: LocalCluster, tmp_path: Path) -> Commands:
     return Commands(cluster, tmp_path)
 
 
-def test_a_spreadsheet_comes_in_and_goes_out(commands: Commands) -> None:
+def test_a_spreadsheet_is_imported_and_exported(commands: Commands) -> None:
     sheet = "symbol;price;note\r\nMünchen;100,50;=1+1\r\nBonn;7,00;007\r\n".encode("cp1252")
     (commands.place / "sheet.csv").write_bytes(sheet)
     output, errors = commands.run("import", "sheet.csv", "--header", "--prefix", "sheet/")
@@ -69,7 +69,7 @@ def test_a_spreadsheet_comes_in_and_goes_out(commands: Commands) -> None:
 
 
 @pytest.mark.parametrize("way", ["option", "variable"])
-def test_a_machine_without_a_configuration_names_the_nodes(
+def test_nodes_can_be_specified_without_a_configuration(
     commands: Commands, way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bug: only the configuration file is used, so `put` and `import` in the same shell reach different
@@ -91,7 +91,7 @@ def test_a_machine_without_a_configuration_names_the_nodes(
     assert again == "-: there was nothing to write, because an earlier import has written all rows.\n"
 
 
-def test_nothing_is_written_before_the_whole_file_is_good(commands: Commands) -> None:
+def test_nothing_is_written_until_the_whole_file_is_validated(commands: Commands) -> None:
     text = b"key,value\nbad/a,1\nbad/b\nbad/c,3\n"
     _, errors = commands.run("import", "-", stdin=text, status=1)
     assert "-, line 3: 1 column instead of 2" in errors
@@ -109,7 +109,7 @@ def test_nothing_is_written_before_the_whole_file_is_good(commands: Commands) ->
     assert commands.cluster.get(0, "bad/a") == "9"
 
 
-def test_bytes_travel_as_json_lines_and_as_files(commands: Commands) -> None:
+def test_binary_data_round_trips_as_json_lines_and_as_files(commands: Commands) -> None:
     commands.cluster.request(0, "PUT", "/key/raw/a", b"\xff\x00")
     commands.cluster.request(0, "PUT", "/key/raw/b", "é".encode())
     _, errors = commands.run("export", "raw.csv", "--prefix", "raw/", status=1)
@@ -129,7 +129,7 @@ def test_bytes_travel_as_json_lines_and_as_files(commands: Commands) -> None:
 
 
 @pytest.mark.long
-def test_an_interrupted_import_goes_on_and_writes_nothing_twice(commands: Commands) -> None:
+def test_an_interrupted_import_resumes_and_writes_nothing_twice(commands: Commands) -> None:
     groups = 100
     rows = [f"many/{number},{number}\n" for number in range(groups * GROUP_RECORDS)]
     (commands.place / "many.csv").write_text("key,value\n" + "".join(rows))

@@ -57,7 +57,7 @@ def test_a_table_is_the_same_however_it_was_saved(path: Path, text: bytes) -> No
 
 
 @pytest.mark.parametrize("end", ["\r\n", "\r"])
-def test_line_ends_divide_rows_and_stay_in_cells(path: Path, end: str) -> None:
+def test_line_endings_separate_rows_and_are_preserved_in_cells(path: Path, end: str) -> None:
     assert pairs(read(path, f'key,value{end}a,"1{end}2"{end}b,3{end}')) == {"a": f"1{end}2", "b": "3"}
 
 
@@ -77,7 +77,7 @@ def test_the_delimiter_is_found(path: Path, text: str, delimiter: str) -> None:
     assert sources.inspect(path, None, ImportOptions(header=False)).document()["delimiter"] == delimiter
 
 
-def test_spaces_behind_every_delimiter_belong_to_it(path: Path) -> None:
+def test_spaces_after_every_delimiter_are_part_of_the_delimiter(path: Path) -> None:
     assert pairs(read(path, 'key, value\na, 1\nb, "x, y"\n')) == {"a": "1", "b": "x, y"}
     assert pairs(read(path, "key,value\na, 1\n")) == {"a": " 1"}
 
@@ -85,11 +85,11 @@ def test_spaces_behind_every_delimiter_belong_to_it(path: Path) -> None:
 @pytest.mark.parametrize(
     "value", ["=1+1", "+49 89", "-5", "@x", "007", "2024-01-02", "1.50", "1e5", "'=x", " spaced ", "TRUE", "1,5"]
 )
-def test_a_value_stays_the_text_that_it_is(path: Path, value: str) -> None:
+def test_values_are_kept_verbatim(path: Path, value: str) -> None:
     assert pairs(read(path, f'key;value\na;"{value}"\n')) == {"a": value}
 
 
-def test_a_header_or_none_can_be_told(path: Path) -> None:
+def test_the_presence_of_a_header_can_be_specified(path: Path) -> None:
     rows = {"SAP": "1", "BMW": "2"}
     assert pairs(read(path, "symbol,price\nSAP,1\nBMW,2\n", header=True)) == rows
     assert pairs(read(path, "SAP,1\nBMW,2\n", header=False)) == rows
@@ -123,7 +123,7 @@ def test_a_header_or_none_can_be_told(path: Path) -> None:
     ],
 )
 @pytest.mark.parametrize("columns", [(), ("a", "b"), ("a", "b", "c")])
-def test_what_may_be_a_header_or_a_row_is_never_guessed(path: Path, text: str, columns: tuple[str, ...]) -> None:
+def test_an_ambiguous_header_is_never_guessed(path: Path, text: str, columns: tuple[str, ...]) -> None:
     with pytest.raises(UnreadableFile, match="use --header or --no-header"):
         read(path, text, columns=columns)
 
@@ -157,7 +157,7 @@ def test_columns_may_take_the_place_of_a_header(path: Path) -> None:
         read(path, text, columns=columns, keys=("sym",))
 
 
-def test_the_name_of_a_column_tells_of_a_header(path: Path) -> None:
+def test_selecting_a_column_by_name_implies_a_header(path: Path) -> None:
     text = "name,city\nAnna,Bonn\n"
     assert pairs(read(path, text, header=True)) == {"Anna": "Bonn"}
     assert pairs(read(path, text, header=False)) == {"name": "city", "Anna": "Bonn"}
@@ -188,7 +188,7 @@ def test_a_key_may_be_made_of_several_columns(path: Path) -> None:
         read(path, text, keys=("symbol", "time", "price"))
 
 
-def test_a_column_may_be_named_in_another_letter_case(path: Path) -> None:
+def test_column_names_are_case_insensitive(path: Path) -> None:
     text = "Symbol,Price,price,PE\nSAP,1,2,3\n"
     assert pairs(read(path, text, keys=("symbol",), values=("pe", "price"))) == {"SAP": '{"PE": "3", "price": "2"}'}
     with pytest.raises(UnreadableFile, match='2 columns are named "PRICE"; choose one by its number: 2 or 3'):
@@ -200,7 +200,7 @@ def test_a_column_may_be_named_in_another_letter_case(path: Path) -> None:
 @pytest.mark.parametrize(
     "again", ["key,value\n", "\ufeffkey,value\n", "Key, Value\n", '\ufeff"key","value"\n', "key,value,\n"]
 )
-def test_the_header_of_a_joined_file_is_no_row(path: Path, again: str) -> None:
+def test_a_repeated_header_in_concatenated_files_is_reported_as_an_error(path: Path, again: str) -> None:
     """Such a file results from `cat mon.csv tue.csv`."""
     first, fault, last = read(path, f"key,value\nAAPL,187.5\n{again}MSFT,415.1\n")
     assert str(fault) == "line 3: the header is repeated, as in files that were joined"
@@ -212,12 +212,12 @@ def test_joined_files_with_their_columns_in_another_order_are_refused(path: Path
         read(path, "symbol,bid,ask\nSAP,1,2\nsymbol,ask,bid\nSAP,2,1\n", header=True)
 
 
-def test_joined_files_without_a_header_have_a_mark_between_them(path: Path) -> None:
+def test_concatenated_headerless_files_may_have_a_bom_between_them(path: Path) -> None:
     text = '\ufeff"SAP",1\n\ufeff"BMW",2\n\ufeffVW,3\n'
     assert pairs(read(path, text, header=False)) == {"SAP": "1", "BMW": "2", "VW": "3"}
 
 
-def test_a_column_beside_key_and_value_is_not_dropped_unasked(path: Path) -> None:
+def test_an_extra_column_is_not_dropped_silently(path: Path) -> None:
     text = "value,a note,key\n1,x,a\n"
     with pytest.raises(
         UnreadableFile, match="--value value, or all as a JSON object with --value value --value 'a note'"
@@ -227,12 +227,12 @@ def test_a_column_beside_key_and_value_is_not_dropped_unasked(path: Path) -> Non
     assert pairs(read(path, text, values=("value", "a note"))) == {"a": '{"value": "1", "a note": "x"}'}
 
 
-def test_empty_columns_before_the_table_are_no_key(path: Path) -> None:
+def test_leading_empty_columns_are_not_used_as_the_key(path: Path) -> None:
     assert pairs(read(path, ",,symbol,price\n,,SAP,1\n,,BMW,2\n", header=True)) == {"SAP": "1", "BMW": "2"}
     assert pairs(read(path, ",SAP,1\n,BMW,2\n", header=False)) == {"SAP": "1", "BMW": "2"}
 
 
-def test_a_title_above_the_table_is_named(path: Path) -> None:
+def test_a_title_above_the_table_is_reported(path: Path) -> None:
     text = "Prices of today,,\n\nsymbol,price,size\nSAP,1,2\nBMW,1,2\n"
     with pytest.raises(UnreadableFile, match=r'"Prices of today,," seems to be above the table; .*--skip 2'):
         read(path, text)
@@ -255,26 +255,26 @@ def test_a_title_above_the_table_is_named(path: Path) -> None:
         ("key,value\na,ä\n".encode("utf-16") + b"x", 3, "1 column"),
     ],
 )
-def test_a_bad_line_is_named_with_the_reason(path: Path, text: str | bytes, location: int, reason: str) -> None:
+def test_a_bad_line_is_reported_with_the_reason(path: Path, text: str | bytes, location: int, reason: str) -> None:
     (fault,) = [one for one in read(path, text) if isinstance(one, RecordError)]
     assert fault.location == location
     assert reason in fault.reason
 
 
-def test_a_quotation_mark_that_nothing_closes_costs_one_row(path: Path) -> None:
+def test_an_unclosed_quote_affects_only_one_row(path: Path) -> None:
     found = read(path, 'key,value\na,"1\nb,2\nc,3\n')
     assert [one.location for one in found] == [2, 3, 4]
     assert isinstance(found[0], RecordError)
     assert pairs(found[1:]) == {"b": "2", "c": "3"}
 
 
-def test_a_bad_header_does_not_cost_the_row_below(path: Path) -> None:
+def test_a_bad_header_does_not_affect_the_next_row(path: Path) -> None:
     fault, row = read(path, 'key,"val"ue\na,1\n')
     assert isinstance(fault, RecordError)
     assert pairs([row]) == {"a": "1"}
 
 
-def test_the_largest_key_and_value_are_taken(path: Path) -> None:
+def test_the_largest_key_and_value_are_accepted(path: Path) -> None:
     key, value = "k" * limits.KEY_BYTES_MAX, "v" * limits.VALUE_BYTES_MAX
     assert pairs(read(path, f"key,value\n{key},{value}\n")) == {key: value}
     assert csv.field_size_limit() > limits.VALUE_BYTES_MAX
@@ -294,19 +294,19 @@ def test_the_largest_key_and_value_are_taken(path: Path) -> None:
         ("imię;miasto\nŁukasz;Łódź\n".encode("cp1250"), "--encoding, such as cp1250"),
     ],
 )
-def test_what_cannot_be_read_is_refused_with_the_way_out(path: Path, text: bytes, sentence: str) -> None:
+def test_an_unreadable_file_is_refused_with_a_remedy(path: Path, text: bytes, sentence: str) -> None:
     with pytest.raises(UnreadableFile, match=sentence):
         read(path, text)
 
 
-def test_a_coding_can_be_told(path: Path) -> None:
+def test_the_encoding_can_be_specified(path: Path) -> None:
     text = "key;value\nŁukasz;Łódź\n".encode("cp1250")
     assert pairs(read(path, text, encoding="cp1250")) == {"Łukasz": "Łódź"}
     with pytest.raises(UnreadableFile, match="unknown encoding 'cp9999'"):
         read(path, text, encoding="cp9999")
 
 
-def test_the_sentence_tells_what_the_file_is_taken_for(path: Path) -> None:
+def test_the_description_shows_the_detected_format(path: Path) -> None:
     path.write_bytes("symbol;price;note\nMünchen;1,5;x\nBonn;2,5;y\n".encode("cp1252"))
     assert sources.inspect(path, None, ImportOptions(values=("price",))).describe() == (
         'CSV in windows-1252 (a guess from "München"), separated by semicolons, with a header; key: symbol; value:'

@@ -91,12 +91,12 @@ def test_a_stopped_export_leaves_nothing(
     assert heard == [number], "afterwards the signal does what it did before"
 
 
-def test_an_export_goes_on_without_a_total(cluster: Cluster) -> None:
+def test_an_export_continues_without_a_total(cluster: Cluster) -> None:
     cluster.total = None
     assert "2 keys" in run("export", "keys.jsonl").stdout
 
 
-def test_a_stopped_import_tells_how_far_it_came(cluster: Cluster, heard: list[int]) -> None:
+def test_a_stopped_import_reports_its_progress(cluster: Cluster, heard: list[int]) -> None:
     cluster.on_put = lambda: os.kill(os.getpid(), signal.SIGTERM)
     result = run("import", "-", "--json", stdin="key,value\na,1\n", status=128 + signal.SIGTERM)
     told = json.loads(result.stdout)
@@ -113,7 +113,7 @@ def test_a_stopped_import_tells_how_far_it_came(cluster: Cluster, heard: list[in
         ("key,value\na\n", "1 invalid row"),
     ],
 )
-def test_a_program_gets_its_document_however_early_a_file_is_refused(cluster: Cluster, text: str, reason: str) -> None:
+def test_json_output_is_printed_however_early_a_file_is_refused(cluster: Cluster, text: str, reason: str) -> None:
     Path("rows.csv").write_text(text)
     told = json.loads(run("import", "rows.csv", "--json", status=1).stdout)
     assert (told["file"], told["written"], told["revision"]) == ("rows.csv", 0, None)
@@ -122,7 +122,7 @@ def test_a_program_gets_its_document_however_early_a_file_is_refused(cluster: Cl
 
 
 @pytest.mark.usefixtures("cluster")
-def test_a_program_gets_a_document_about_what_is_not_there() -> None:
+def test_json_output_is_printed_for_missing_input() -> None:
     assert "none.csv" in json.loads(run("import", "none.csv", "--json", status=1).stdout)["error"]
     Path("keys.csv").write_text("")
     told = json.loads(run("export", "keys.csv", "--json", status=1).stdout)
@@ -145,7 +145,7 @@ def age_journals(tmp_path: Path, hours: int) -> None:
         os.utime(path, ns=(then, then))
 
 
-def test_a_late_resume_writes_nothing_over_newer_values(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_late_resume_does_not_overwrite_newer_values(cluster: Cluster, tmp_path: Path) -> None:
     break_off(cluster)
     age_journals(tmp_path, hours=25)
     for options in ([], ["--resume"]):
@@ -159,13 +159,13 @@ def test_a_late_resume_writes_nothing_over_newer_values(cluster: Cluster, tmp_pa
     assert len(cluster.written) == 1, "a complete one is complete for longer"
 
 
-def test_an_early_resume_goes_on(cluster: Cluster) -> None:
+def test_an_early_resume_continues_the_import(cluster: Cluster) -> None:
     break_off(cluster)
     run("import", "rows.csv", "--resume")
     assert len(cluster.written) == 1
 
 
-def test_a_resume_of_nothing_that_is_known_writes_nothing(cluster: Cluster) -> None:
+def test_resuming_an_unknown_import_writes_nothing(cluster: Cluster) -> None:
     Path("rows.csv").write_text("key,value\na,1\n")
     assert "leave out --resume" in run("import", "rows.csv", "--resume", status=1).stderr
     assert not cluster.written
@@ -183,7 +183,7 @@ def test_without_a_cluster_an_import_ends_before_it_reads(monkeypatch: pytest.Mo
     run("import", "-", "--check", stdin="key,value\na,1\n")
 
 
-def test_an_export_tells_of_a_column_that_no_value_has(cluster: Cluster) -> None:
+def test_an_export_reports_a_column_that_no_value_has(cluster: Cluster) -> None:
     cluster.value = b'{"price": 1}'
     result = run("export", "keys.csv", "--columns", "price,Size", "--one-way", "--key", "symbol")
     assert 'no value has a field "Size"' in result.stderr
@@ -191,7 +191,9 @@ def test_an_export_tells_of_a_column_that_no_value_has(cluster: Cluster) -> None
 
 
 @pytest.mark.parametrize("target", ["keys.csv", "keys.jsonl", "keys/", "-"])
-def test_a_full_disk_is_named(cluster: Cluster, target: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_full_disk_is_reported(
+    cluster: Cluster, target: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
 
     def fill() -> None:

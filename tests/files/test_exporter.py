@@ -14,7 +14,7 @@ from vaultdb.files.csv_writer import CsvWriter
 from vaultdb.files.records import UnreadableFile
 
 
-def test_what_breaks_off_leaves_the_old_file_and_nothing_else(tmp_path: Path) -> None:
+def test_an_aborted_export_leaves_only_the_old_file(tmp_path: Path) -> None:
     target = tmp_path / "keys.jsonl"
     target.write_text("old")
 
@@ -34,7 +34,7 @@ def test_what_breaks_off_leaves_the_old_file_and_nothing_else(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("mode", [0o600, 0o640, 0o444])
-def test_the_new_file_has_the_rights_of_the_old_one(tmp_path: Path, mode: int) -> None:
+def test_the_new_file_keeps_the_permissions_of_the_old_one(tmp_path: Path, mode: int) -> None:
     target = tmp_path / "keys.jsonl"
     target.write_text("old")
     target.chmod(mode)
@@ -45,7 +45,7 @@ def test_the_new_file_has_the_rights_of_the_old_one(tmp_path: Path, mode: int) -
     assert target.stat().st_mode & 0o777 == mode
 
 
-def test_an_empty_directory_stays_the_same_one(tmp_path: Path) -> None:
+def test_an_empty_directory_is_filled_in_place(tmp_path: Path) -> None:
     before = tmp_path.stat().st_ino
     rows = [("%1", b"1"), ("a", b"2"), ("b/c", b"3")]
     with exporter.atomic_directory(tmp_path) as place:
@@ -54,7 +54,7 @@ def test_an_empty_directory_stays_the_same_one(tmp_path: Path) -> None:
     assert sorted(path.name for path in tmp_path.iterdir()) == ["%251", "a", "b"]
 
 
-def test_what_breaks_off_leaves_an_empty_directory_empty(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_aborted_export_leaves_an_empty_directory_empty(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     rename = Path.rename
 
     def fails_at_b(path: Path, target: Path) -> Path:
@@ -68,20 +68,20 @@ def test_what_breaks_off_leaves_an_empty_directory_empty(tmp_path: Path, monkeyp
     assert not list(tmp_path.iterdir())
 
 
-def test_what_others_put_in_the_place_of_a_new_file_stays(tmp_path: Path) -> None:
+def test_a_file_created_concurrently_at_the_target_is_kept(tmp_path: Path) -> None:
     target = tmp_path / "keys.jsonl"
     with pytest.raises(UnreadableFile, match="--force"), exporter.atomic_file(target):
         target.write_text("theirs")
     assert [path.read_text() for path in tmp_path.iterdir()] == ["theirs"]
 
 
-def test_what_others_put_into_the_directory_meanwhile_stays(tmp_path: Path) -> None:
+def test_files_added_concurrently_to_the_directory_are_kept(tmp_path: Path) -> None:
     with pytest.raises(UnreadableFile, match="something else"), exporter.atomic_directory(tmp_path):
         (tmp_path / "a").write_text("theirs")
     assert [path.read_text() for path in tmp_path.iterdir()] == ["theirs"]
 
 
-def test_nothing_is_replaced_unasked(tmp_path: Path) -> None:
+def test_nothing_is_overwritten_unless_requested(tmp_path: Path) -> None:
     target = tmp_path / "keys.csv"
     target.write_text("old")
     with pytest.raises(UnreadableFile, match="--force"):
@@ -93,7 +93,7 @@ def test_nothing_is_replaced_unasked(tmp_path: Path) -> None:
         exporter.check_target(tmp_path, is_directory=True, is_forced=True)
 
 
-def test_a_key_that_is_the_prefix_cannot_lose_it() -> None:
+def test_the_prefix_cannot_be_stripped_from_a_key_equal_to_it() -> None:
     assert list(exporter.without_prefix([("p/a", b"")], "p/")) == [("a", b"")]
     with pytest.raises(UnreadableFile, match="--strip-prefix"):
         list(exporter.without_prefix([("p/", b"")], "p/"))

@@ -52,7 +52,7 @@ def journal(directory: Path, fingerprint: str) -> ImportJournal:
 
 
 @pytest.mark.parametrize("broken", [{"breaks_before": 2}, {"breaks_after": 0}, {"breaks_after": 3}])
-def test_it_goes_on_and_writes_nothing_twice(tmp_path: Path, broken: dict[str, int]) -> None:
+def test_a_resumed_import_writes_nothing_twice(tmp_path: Path, broken: dict[str, int]) -> None:
     opened = source(tmp_path / "rows.csv")
     checked = importer.check(opened)
     assert (checked.records, checked.faults) == (ROWS, ())
@@ -67,7 +67,7 @@ def test_it_goes_on_and_writes_nothing_twice(tmp_path: Path, broken: dict[str, i
     assert importer.write(opened, checked, cluster, again, lambda _more: None) is None
 
 
-def test_the_same_rows_are_known_in_another_file(tmp_path: Path) -> None:
+def test_the_same_rows_are_recognized_in_another_file(tmp_path: Path) -> None:
     first = importer.check(source(tmp_path / "a.csv", "key,value\na,1\nb,2\n"))
     same = importer.check(source(tmp_path / "b.csv", "\ufeffkey;value\r\na;1\r\nb;2"))
     other = importer.check(source(tmp_path / "c.csv", "key,value\na,1\nb,3\n"))
@@ -81,7 +81,7 @@ def test_a_file_that_changes_meanwhile_is_noticed(tmp_path: Path) -> None:
         importer.write(changed, checked, Cluster(), journal(tmp_path / "j", checked.fingerprint), lambda _more: None)
 
 
-def test_a_key_that_comes_twice_is_a_fault_with_both_lines(tmp_path: Path) -> None:
+def test_a_duplicate_key_is_an_error_that_names_both_lines(tmp_path: Path) -> None:
     opened = source(tmp_path / "rows.csv", "key,value\na,1\nb,2\na,3\n")
     checked = importer.check(opened)
     assert [str(fault) for fault in checked.faults] == ['line 4: the key "a" is already in line 2']
@@ -101,7 +101,7 @@ def test_a_key_that_comes_twice_is_a_fault_with_both_lines(tmp_path: Path) -> No
         ("SKU1E+12", ""),
     ],
 )
-def test_keys_that_are_hardly_meant_are_told(tmp_path: Path, key: str, note: str) -> None:
+def test_suspicious_keys_are_reported(tmp_path: Path, key: str, note: str) -> None:
     """A space is invisible in a spreadsheet, and a program that looks up the key without it finds nothing."""
     checked = importer.check(source(tmp_path / "rows.csv", f"key,value\nBMW,1\n{key},2\nVW,3\n"))
     assert checked.notes == () if not note else checked.notes[0].startswith(note)
@@ -109,19 +109,19 @@ def test_keys_that_are_hardly_meant_are_told(tmp_path: Path, key: str, note: str
 
 
 @pytest.mark.parametrize("key", ["Total", "prices/Grand total", "SUMME"])
-def test_a_row_of_sums_at_the_end_is_told(tmp_path: Path, key: str) -> None:
+def test_a_trailing_totals_row_is_reported(tmp_path: Path, key: str) -> None:
     checked = importer.check(source(tmp_path / "rows.csv", f"key,value\nBMW,1\nVW,3\n{key},4\n"))
     assert checked.notes == (f'line 4, the last one, looks like a row of sums: "{key}"',)
     assert importer.check(source(tmp_path / "rows.csv", f"key,value\n{key},4\nVW,3\n")).notes == ()
 
 
-def test_of_many_faults_the_first_are_named_and_all_counted(tmp_path: Path) -> None:
+def test_the_first_errors_are_listed_and_all_are_counted(tmp_path: Path) -> None:
     checked = importer.check(source(tmp_path / "rows.csv", "key,value\na,1\n" + "x\n" * 100))
     assert [fault.location for fault in checked.faults] == list(range(3, 3 + importer.FAULTS_SHOWN))
     assert checked.faults_all == 100
 
 
-def test_without_a_place_for_its_journal_an_import_goes_on(tmp_path: Path) -> None:
+def test_an_import_continues_if_its_journal_cannot_be_written(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     opened = source(tmp_path / "rows.csv", "key,value\na,1\n")
     checked = importer.check(opened)
@@ -131,7 +131,7 @@ def test_without_a_place_for_its_journal_an_import_goes_on(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize(("hours", "is_late"), [(0, False), (20, False), (25, True), (100, True), (-30, True)])
-def test_a_journal_is_late_when_the_cluster_forgets_names(tmp_path: Path, hours: int, is_late: bool) -> None:
+def test_a_journal_expires_with_the_clusters_idempotency_keys(tmp_path: Path, hours: int, is_late: bool) -> None:
     then = clock.wall_ns() - hours * 3600 * clock.NS_PER_S
     os.utime(ImportJournal.begin(tmp_path, "c1", "rows").path, ns=(then, then))
     found = ImportJournal.find(tmp_path, "c1", "rows")
@@ -139,7 +139,7 @@ def test_a_journal_is_late_when_the_cluster_forgets_names(tmp_path: Path, hours:
     assert found.is_expired == is_late
 
 
-def test_old_journals_go(tmp_path: Path) -> None:
+def test_old_journals_are_deleted(tmp_path: Path) -> None:
     old, young = ImportJournal.begin(tmp_path, "c1", "old"), ImportJournal.begin(tmp_path, "c1", "young")
     ten_days_ago = clock.wall_ns() - 10 * 24 * 3600 * clock.NS_PER_S
     os.utime(old.path, ns=(ten_days_ago, ten_days_ago))

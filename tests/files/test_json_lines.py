@@ -29,7 +29,7 @@ def test_text_and_bytes(path: Path) -> None:
 
 
 @pytest.mark.parametrize("literal", ["1.50", "12345678901234567890.10", '{"b": 1.0,  "a": [ ]}', "true"])
-def test_what_is_no_string_stays_the_text_that_it_is(path: Path, literal: str) -> None:
+def test_non_string_values_are_kept_verbatim(path: Path, literal: str) -> None:
     assert read(path, f'{{"key": "a", "value": {literal} }}') == [ImportRecord(1, "a", literal.encode())]
 
 
@@ -40,7 +40,7 @@ def test_a_scan_that_curl_has_saved(path: Path) -> None:
     assert isinstance(read(path, broken_off)[-1], RecordError)
 
 
-def test_other_objects_need_the_name_of_the_key(path: Path) -> None:
+def test_other_objects_need_the_key_field_to_be_specified(path: Path) -> None:
     line = '{"symbol": "SAP", "price": 1.50, "size": "3"}'
     assert read(path, line, keys=("symbol",)) == [ImportRecord(1, "SAP", b'{"price": 1.50, "size": "3"}')]
     assert read(path, line, keys=("symbol",), values=("price",), prefix="p/") == [ImportRecord(1, "p/SAP", b"1.50")]
@@ -63,7 +63,7 @@ def test_other_objects_need_the_name_of_the_key(path: Path) -> None:
         ('"a"', "must start with {"),
     ],
 )
-def test_a_bad_line_is_named_with_the_reason(path: Path, line: str, reason: str) -> None:
+def test_a_bad_line_is_reported_with_the_reason(path: Path, line: str, reason: str) -> None:
     good = '{"key": "good", "value": ""}'
     first, fault, last = read(path, f"{good}\n{line}\n{good}\n")
     assert isinstance(first, ImportRecord)
@@ -109,7 +109,7 @@ def test_json_gives_the_same_records_in_every_form(path: Path, text: str, ending
     assert [one[1:] for one in found] == [one[1:] for one in SAME]
 
 
-def test_the_objects_of_a_document_are_named_by_their_first_line(path: Path) -> None:
+def test_objects_in_a_document_are_identified_by_their_first_line(path: Path) -> None:
     text = '[\n  {"key": "a",\n   "value": "1"},\n  7,\n  {"key": "b"},\n  {\n  "key": "c", "value": "2"}\n]\n'
     good, number, bad, last = read(path, text)
     assert (good, last) == (ImportRecord(2, "a", b"1"), ImportRecord(6, "c", b"2"))
@@ -118,7 +118,7 @@ def test_the_objects_of_a_document_are_named_by_their_first_line(path: Path) -> 
 
 
 @pytest.mark.parametrize("end", [2, 20, 40, 60, -1])
-def test_a_document_without_its_end_is_refused(path: Path, end: int) -> None:
+def test_a_truncated_document_is_refused(path: Path, end: int) -> None:
     text = json.dumps([{"key": "a", "value": "1"}, {"key": "b", "value": "2"}], indent=1)
     with pytest.raises(UnreadableFile, match="the JSON document is incomplete"):
         read(path, text[:end])

@@ -9,7 +9,7 @@ from rich.console import Console
 from vaultdb.maintenance import progress
 
 
-def test_without_a_total_a_line_comes_whenever_twice_as_much_is_done() -> None:
+def test_without_a_total_a_line_is_printed_whenever_progress_doubles() -> None:
     output = io.StringIO()
     with progress.display("export", None, "keys", Console(file=output)) as advance:
         for _ in range(50):

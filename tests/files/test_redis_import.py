@@ -50,7 +50,7 @@ def copied(source: Source, *, persist_fields: bool = False) -> tuple[CopyProgres
     return step, target.asked
 
 
-def test_a_key_in_its_last_millisecond_does_not_stay_for_ever() -> None:
+def test_a_key_in_its_last_millisecond_does_not_become_permanent() -> None:
     assert copied(Source(PTTL=0)) == (CopyProgress(0, 0, []), [])
     assert copied(Source(PTTL=1))[1] == [["SET", b"a", b"1", "NX", "PX", 1]]
     assert copied(Source())[1] == [["SET", b"a", b"1", "NX"]]
@@ -65,7 +65,7 @@ def test_a_key_in_its_last_millisecond_does_not_stay_for_ever() -> None:
         ("NOPERM No permissions to access a key", "NOPERM No permissions to access a key"),
     ],
 )
-def test_a_key_that_is_not_returned_is_named_with_the_reason(command: str, error: str, reason: str) -> None:
+def test_a_key_that_is_not_returned_is_reported_with_the_reason(command: str, error: str, reason: str) -> None:
     assert copied(Source(**{command: hiredis.ReplyError(error)})) == (CopyProgress(0, 0, [(b"a", reason)]), [])
 
 

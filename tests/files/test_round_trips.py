@@ -103,7 +103,7 @@ def test_columns_of_json_objects() -> None:
 @given(
     st.dictionaries(KEYS, st.tuples(TEXTS, TEXTS), min_size=1, max_size=4), st.sampled_from(["price", "value", "key"])
 )
-def test_objects_of_text_come_back_from_their_columns(rows: dict[str, tuple[str, str]], name: str) -> None:
+def test_objects_of_strings_round_trip_through_columns(rows: dict[str, tuple[str, str]], name: str) -> None:
     values = {key: json.dumps({name: one, "note": other}, ensure_ascii=False) for key, (one, other) in rows.items()}
     with tempfile.TemporaryDirectory() as place:
         target = Path(place) / "exported"
@@ -119,7 +119,7 @@ def test_objects_of_text_come_back_from_their_columns(rows: dict[str, tuple[str,
     assert {one.key: one.value.decode() for one in found if isinstance(one, ImportRecord)} == values
 
 
-def test_the_columns_of_a_key_come_back(tmp_path: Path) -> None:
+def test_the_columns_of_a_key_round_trip(tmp_path: Path) -> None:
     writer = CsvWriter(keys=("symbol", "time"), columns=("bid", "ask"))
     rows = {f"SAP/{time}": b'{"bid": "1", "ask": "2"}' for time in ("9:30", "9:31")}
     exported(rows, "csv", tmp_path / "a.csv", writer, "utf-8")
@@ -142,13 +142,13 @@ def test_the_columns_of_a_key_come_back(tmp_path: Path) -> None:
         ('{"price":"1.5","note":""}', ("price", "note")),
     ],
 )
-def test_what_would_come_back_as_something_else_is_refused(value: str, columns: tuple[str, ...]) -> None:
+def test_data_that_would_not_round_trip_is_refused(value: str, columns: tuple[str, ...]) -> None:
     with pytest.raises(UnreadableFile, match=r'the value of "SAP".*--one-way'):
         CsvWriter(columns=columns).line("SAP", value.encode())
     assert CsvWriter(columns=columns, is_one_way=True).line("SAP", value.encode()).startswith("SAP,1.5")
 
 
-def test_keys_lead_to_no_place_outside(tmp_path: Path) -> None:
+def test_keys_cannot_escape_the_target_directory(tmp_path: Path) -> None:
     top = tmp_path / "top"
     for key in ("..", "../a", "/etc/b", "x/../../c"):
         directory.write(top, key, b"")
@@ -156,6 +156,6 @@ def test_keys_lead_to_no_place_outside(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["50%.txt", "a%20b", "100%25 sure%", "plain"])
-def test_names_from_elsewhere_are_taken_as_they_are(tmp_path: Path, name: str) -> None:
+def test_foreign_file_names_are_imported_verbatim(tmp_path: Path, name: str) -> None:
     (tmp_path / name).write_bytes(b"x")
     assert list(directory.read(tmp_path)) == [ImportRecord(f'"{name}"', name, b"x")]

@@ -64,7 +64,7 @@ def save(path: Path, *rows: list[Any], formats: dict[str, str] | None = None, me
         ("1899-05-01", "yyyy-mm-dd", "1899-05-01"),
     ],
 )
-def test_a_cell_is_text_that_says_the_same(path: Path, value: object, form: str, text: str) -> None:
+def test_a_cell_is_converted_to_equivalent_text(path: Path, value: object, form: str, text: str) -> None:
     save(path, ["key", "value"], ["a", value], formats={"B2": form})
     assert pairs(read(path)) == {"a": text}
 
@@ -82,7 +82,7 @@ def test_a_sheet_is_read_like_csv(path: Path) -> None:
         read(path, encoding="cp1250")
 
 
-def test_what_has_no_value_is_named_by_its_cell(path: Path) -> None:
+def test_a_cell_without_a_value_is_reported_by_its_address(path: Path) -> None:
     save(
         path,
         ["key", "value", "x"],
@@ -137,7 +137,7 @@ def test_one_of_several_sheets_is_chosen(path: Path) -> None:
     assert pairs(read(path)) == {"Prices": "1"}, "empty and hidden ones are no choice"
 
 
-def test_without_the_extra_it_is_named(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_xlsx_extra_is_reported(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     save(path, ["key", "value"], ["a", 1])
     monkeypatch.setitem(sys.modules, "openpyxl", None)
     with pytest.raises(UnreadableFile, match=r"the extra xlsx is missing: .* -m pip install openpyxl`"):

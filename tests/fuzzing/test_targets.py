@@ -31,7 +31,7 @@ GROWTH_MAX = 2 * MANY // FEW
 
 
 @pytest.mark.parametrize("name", sorted(TARGETS))
-def test_no_input_breaks_a_promise(name: str) -> None:
+def test_no_input_violates_an_invariant(name: str) -> None:
     target = TARGETS[name]
     rng = random.Random(1)
     edited_ones = (mutate(rng, target.seeds, (*SPECIAL_BYTES, *target.words)) for _ in range(INPUTS * target.weight))

@@ -64,13 +64,13 @@ def test_a_healthy_answer_is_read_in_full() -> None:
     assert (storage.name, storage.pid, storage.memory_bytes, storage.restarts) == ("storage", 4022, 6_200_000, 0)
 
 
-def test_hits_in_the_cache_of_the_api_count_too() -> None:
+def test_api_cache_hits_are_counted_too() -> None:
     answer = status(2, leader_id=2, term=7)
     answer["api"]["cached_reads"] = 25
     assert parse_status(answer).cache_hits == 1_000
 
 
-def test_the_share_of_local_reads_is_that_of_the_linearizable_ones() -> None:
+def test_the_local_read_share_is_relative_to_linearizable_reads() -> None:
     answer = status(2, leader_id=2, term=7)
     assert parse_status(answer).local_reads_percent is None
     counts = [40] + [0] * len(BOUNDS_US)
@@ -79,7 +79,7 @@ def test_the_share_of_local_reads_is_that_of_the_linearizable_ones() -> None:
 
 
 @pytest.mark.long
-def test_no_field_of_any_type_breaks_the_reading() -> None:
+def test_no_field_of_any_type_breaks_parsing() -> None:
     """Guards: a null or invalid field becomes None instead of raising, and the result is finite UTF-8 JSON."""
     for path in places(with_members(status(1), member(1), member(5, role="learner"))):
         for odd in ODD:
@@ -95,7 +95,7 @@ def test_no_field_of_any_type_breaks_the_reading() -> None:
 
 
 @pytest.mark.parametrize("answer", [None, [], "ok", 3, {}, {"hello": 1}])
-def test_what_is_no_status_is_refused(answer: object) -> None:
+def test_an_invalid_status_is_refused(answer: object) -> None:
     """Guards: another server on a node's port is not mistaken for a healthy node."""
     with pytest.raises(ValueError, match="not a node's status"):
         parse_status(answer)
@@ -116,7 +116,7 @@ def test_a_membership_is_read_whole_or_not_at_all() -> None:
         assert (parse_status(answer).membership is not None) == known
 
 
-def test_parts_that_are_null_are_told_apart_from_parts_that_serve() -> None:
+def test_null_components_are_distinguished_from_serving_ones() -> None:
     """Guards: a node whose consensus process is down still responds, but does not count as participating."""
     read = parse_status(status(1, consensus=None, storage=None, api=None, processes=None))
     assert not read.consensus_serves
@@ -130,7 +130,7 @@ def test_memory_falls_back_to_the_resident_set() -> None:
     assert read.processes[0].memory_bytes == 41_000_000
 
 
-def test_the_last_words_of_a_process_are_told_with_its_end() -> None:
+def test_a_process_exit_is_reported_with_its_last_error() -> None:
     read = parse_status(status(1, processes=[process("api", 5, last_exit=-9, last_words="it was silent for 5.0 s")]))
     assert read.processes[0].last_exit == "killed by SIGKILL: it was silent for 5.0 s"
 
@@ -148,6 +148,6 @@ def test_the_last_words_of_a_process_are_told_with_its_end() -> None:
         ({}, None),
     ],
 )
-def test_exits_are_told_in_words(last_exit: object, words: str | None) -> None:
+def test_exits_are_described_in_words(last_exit: object, words: str | None) -> None:
     """Guards: operators see the signal's name or the exit code's meaning, not just a number."""
     assert describe_exit(last_exit) == words

@@ -92,7 +92,7 @@ def test_the_commands_for_each_service(service: Service, restart: str, logs: str
         (replace(PLAIN, container=Container(DOCKER, "3f2a")), ""),
     ],
 )
-def test_a_node_that_is_down_is_run_like_the_others(service: Service, command: str) -> None:
+def test_a_down_node_is_assumed_to_be_run_like_the_others(service: Service, command: str) -> None:
     leader = reporting(0, service, consensus={"peers": disconnected_peers(0, 2)})
     assert findings_by_code(leader, observed(2, REFUSED, host="vault-2.db"))["node_down"].remedy.command == command
 
@@ -109,7 +109,7 @@ def test_without_any_answer() -> None:
     assert advice(REFUSED, "vault", Observer(is_packaged=True)) == "sudo systemctl restart vaultdb"
 
 
-def test_a_wiped_node_is_advised_rebuild_where_that_works() -> None:
+def test_rebuild_is_advised_for_a_wiped_node_where_it_works() -> None:
     lost = {"admitted": False, "lost_data": True}
     assert (
         findings_by_code(reporting(2, PLAIN, consensus=lost))["not_admitted"].remedy.command
@@ -124,7 +124,7 @@ def test_a_wiped_node_is_advised_rebuild_where_that_works() -> None:
     assert "cluster.auto_rebuild = true" in in_container["not_admitted"].effect
 
 
-def test_a_node_that_waits_for_a_secure_cluster_is_advised_add() -> None:
+def test_add_is_advised_for_a_node_waiting_for_a_secure_cluster() -> None:
     waiting = observed(2, "it cannot check tokens", refuses_status=True, awaits_cluster=True)
     assert findings_by_code(waiting)["not_a_member"].remedy.command == "vaultdb add node2"
 

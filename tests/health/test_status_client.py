@@ -58,7 +58,7 @@ def test_a_closed_connection_is_opened_again_within_the_same_poll(node: FakeNode
     ask(node, story)
 
 
-def test_nobody_listens(node: FakeNode) -> None:
+def test_a_refused_connection(node: FakeNode) -> None:
     """Guards: a killed node is distinguished from a slow one."""
 
     async def story(client: StatusClient) -> None:
@@ -71,7 +71,7 @@ def test_nobody_listens(node: FakeNode) -> None:
     ask(node, story)
 
 
-def test_a_hanging_node_is_given_up_in_time_and_asked_anew(node: FakeNode) -> None:
+def test_a_hanging_node_times_out_and_is_polled_again(node: FakeNode) -> None:
     """Guards: a stopped process does not block polling, and its late response is not mistaken for the next one."""
 
     async def story(client: StatusClient) -> None:
@@ -86,7 +86,7 @@ def test_a_hanging_node_is_given_up_in_time_and_asked_anew(node: FakeNode) -> No
     ask(node, story, timeout_ms=2000)
 
 
-def test_a_pause_of_the_observer_is_no_silence_of_the_node(node: FakeNode) -> None:
+def test_an_observer_pause_is_not_counted_as_a_node_timeout(node: FakeNode) -> None:
     """Planted bug: an observer that was paused on a busy machine reports that the nodes do not respond."""
 
     async def story(client: StatusClient) -> None:
@@ -108,7 +108,7 @@ def test_a_pause_of_the_observer_is_no_silence_of_the_node(node: FakeNode) -> No
         ((200, b" " * (STATUS_BYTES_MAX + 1)), "longer than 1048576 bytes"),
     ],
 )
-def test_answers_that_are_no_status(node: FakeNode, answer: tuple[int, bytes], reason: str) -> None:
+def test_replies_that_are_not_a_status(node: FakeNode, answer: tuple[int, bytes], reason: str) -> None:
     """Guards: a failed, malformed, deeply nested or oversized response raises NoAnswer, and the next poll works."""
 
     async def story(client: StatusClient) -> None:

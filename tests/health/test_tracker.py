@@ -26,7 +26,7 @@ def test_a_finding_begins_once_and_ends_once() -> None:
     assert lasting.resolved == []
 
 
-def test_the_end_is_told_in_the_words_of_the_beginning() -> None:
+def test_a_resolved_finding_keeps_its_original_wording() -> None:
     """Planted bug: the resolution quotes the latest value, and so reports a disk that takes 0 ms per sync."""
     lasting = FindingTracker()
     for now_ms, what in ((1_000, "takes 300 ms"), (2_000, "takes 0 ms")):
@@ -35,7 +35,7 @@ def test_the_end_is_told_in_the_words_of_the_beginning() -> None:
     assert [one.message for one in lasting.resolved] == ["Resolved after 1s: takes 300 ms"]
 
 
-def test_what_comes_and_goes_is_one_finding() -> None:
+def test_a_flapping_condition_is_one_finding() -> None:
     """Planted bug: a new alert after each short gap."""
     lasting = FindingTracker()
     begun = ended = 0
@@ -45,7 +45,7 @@ def test_what_comes_and_goes_is_one_finding() -> None:
     assert (begun, ended) == (1, 0)
 
 
-def test_a_node_that_is_silent_has_not_got_well() -> None:
+def test_an_unresponsive_node_is_not_treated_as_recovered() -> None:
     """Planted bug: a node that is killed repeatedly causes an alert for each start and each exit."""
     lasting = FindingTracker()
     often = Finding(code="flapping", severity=Severity.WARNING, what="node1 was started 3 times", node="node1")
@@ -59,7 +59,7 @@ def test_a_node_that_is_silent_has_not_got_well() -> None:
     assert {one.finding.code for one in lasting.resolved} == {"flapping", "node_down"}
 
 
-def test_an_election_is_no_finding() -> None:
+def test_an_election_is_not_a_finding() -> None:
     lasting = FindingTracker()
     lasting.update([LEADERLESS], 0)
     lasting.update([LEADERLESS], 1_000)
@@ -80,7 +80,7 @@ def test_a_clock_that_is_set_back_hides_nothing() -> None:
     assert [one.since_ms for one in lasting.current] == [1_000_000]
 
 
-def test_what_will_happen_has_not_lasted() -> None:
+def test_a_future_event_has_no_duration() -> None:
     """Planted bug: showing a duration for a future event, as in "ends in 5 days (for 54s)"."""
     lasting = FindingTracker()
     ends = Finding(code="certificate", severity=Severity.WARNING, what="It ends in 5 days", has_duration=False)
@@ -89,7 +89,7 @@ def test_what_will_happen_has_not_lasted() -> None:
     assert [one.message(90_000) for one in lasting.current] == ["The disk is full (for 1m29s)", "It ends in 5 days"]
 
 
-def test_the_nodes_know_better_since_when() -> None:
+def test_a_start_time_reported_by_a_node_takes_precedence() -> None:
     """A monitor that has just started still reports the full duration."""
     lasting = FindingTracker()
     told = Finding(code=NO_LEADER, severity=Severity.CRITICAL, what="There is no leader", since_ms=1_000)

@@ -24,7 +24,7 @@ def makers(node: Node) -> list[object]:
     return [event[3] if len(event) == 4 else None for event in node.store.events]
 
 
-def test_a_name_stands_for_the_requests_behind_it(node: Node) -> None:
+def test_an_author_applies_to_the_requests_that_follow_it(node: Node) -> None:
     node.do(commands.session_open(b"S", 10_000))
     node.entry(
         [1, put(b"a")],
@@ -40,7 +40,7 @@ def test_a_name_stands_for_the_requests_behind_it(node: Node) -> None:
     assert makers(node) == [None, "ada", "ada", "ada", "bob", None]
 
 
-def test_it_ends_with_its_proposal(node: Node) -> None:
+def test_an_author_applies_only_within_its_proposal(node: Node) -> None:
     """Planted bug: the next client's writes in the same entry are attributed to the previous client."""
     machine = node.machine
     machine.begin(1, 0)
@@ -51,7 +51,7 @@ def test_it_ends_with_its_proposal(node: Node) -> None:
     assert makers(node) == ["ada", "ada", None]
 
 
-def test_keys_say_why_they_went(node: Node) -> None:
+def test_automatic_deletions_record_their_cause(node: Node) -> None:
     node.do(commands.lease_grant(1, 100))
     node.do(commands.lease_grant(2, 100))
     for key, bound in ((b"a", {"lease": 1}), (b"b", {"ttl_ms": 100}), (b"c", {"lease": 2}), (b"d", {"ttl_ms": 90})):
@@ -65,7 +65,7 @@ def test_keys_say_why_they_went(node: Node) -> None:
     ]
 
 
-def test_nothing_is_named_before_it_is_switched_on() -> None:
+def test_no_author_is_recorded_before_the_feature_is_enabled() -> None:
     node = Node(in_use=FIRST._replace(commands=COMMANDS_WITH_AUTHORS - 1))
     node.do(commands.lease_grant(1, 100))
     node.entry("ada", [1, put(b"a", lease=1)], [2, put(b"b", ttl_ms=100)])

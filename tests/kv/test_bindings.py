@@ -85,7 +85,7 @@ def a_few_are_bound(node: Node) -> None:
 
 
 @pytest.mark.parametrize("before", [revoked, expired_with_its_lease, freed, expired, deleted, a_few_are_bound])
-def test_a_range_costs_what_is_bound_and_not_what_is_removed(before: Callable[[Node], None]) -> None:
+def test_range_delete_cost_depends_on_bound_keys_not_removed_keys(before: Callable[[Node], None]) -> None:
     """Promise: deleting many keys needs no lookup for each key, even if a lease or TTL is or was in use.
 
     Planted bugs: the first lease sets a flag that is never cleared; a row is looked up for each key.
@@ -102,7 +102,7 @@ def test_a_range_costs_what_is_bound_and_not_what_is_removed(before: Callable[[N
     ],
     ids=["delete", "transaction"],
 )
-def test_what_is_gone_costs_nothing(before: Callable[[Node], None], command: commands.Command) -> None:
+def test_removed_bindings_cost_nothing(before: Callable[[Node], None], command: commands.Command) -> None:
     """Promise: once the last lease and TTL are gone, commands cost as little as before the first. Sessions and
     idempotency keys add no cost to other commands.
     """
@@ -124,7 +124,7 @@ def rows_seen_by(before: Callable[[Node], None], command: commands.Command) -> i
 @pytest.mark.parametrize("is_written", [True, False], ids=["written", "unwritten"])
 @pytest.mark.parametrize("bound", [range(100), range(0, 100, 9), range(90, 100), range(1), range(0)], ids=repr)
 @pytest.mark.parametrize("removed", [range(100), range(40, 60), range(99, 100), range(0)], ids=repr)
-def test_bindings_are_found_however_they_lie(removed: range, bound: range, is_written: bool) -> None:
+def test_bindings_are_found_in_any_layout(removed: range, bound: range, is_written: bool) -> None:
     """Promise: exactly the remaining bound keys still have bookkeeping rows."""
     node = Node()
     node.do(commands.lease_grant(1, 5_000))

@@ -50,7 +50,7 @@ def codes(results: list[list[Any]]) -> list[str]:
     return ["" if result[1] == DONE else result[4][0] for result in results]
 
 
-def test_ranges_of_one_entry_remove_so_many_keys_and_the_rest_comes_again(
+def test_range_deletes_per_entry_are_limited_and_the_rest_is_retried(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bugs: there is no limit, so an entry of many small commands blocks a replica for minutes; the budget is
@@ -66,7 +66,7 @@ def test_ranges_of_one_entry_remove_so_many_keys_and_the_rest_comes_again(
     assert len(node.store.data) == 20
 
 
-def test_a_range_that_is_over_costs_no_work(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_range_delete_over_budget_does_no_work(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the keys are looked up before the budget is checked, so the budget does not limit the work."""
     monkeypatch.setattr(limits, "ENTRY_REMOVALS_MAX", 1_000)
     assert isinstance(node.store, CountingStore)
@@ -75,7 +75,7 @@ def test_a_range_that_is_over_costs_no_work(node: Node, monkeypatch: pytest.Monk
     assert node.store.ranges == 5
 
 
-def test_whatever_is_bound_ranges_are_removed_and_keys_put_without_reading_values(node: Node) -> None:
+def test_range_deletes_and_puts_read_no_values_regardless_of_bindings(node: Node) -> None:
     """Planted bug: if any key has a TTL, deleting a range of 10,000 large values reads them all. That exceeds the
     heartbeat timeout, so every replica is killed again and again.
     """
@@ -98,7 +98,7 @@ READS: dict[str, Callable[[bytes], commands.Command]] = {
 
 
 @pytest.mark.parametrize("kind", READS)
-def test_commands_of_one_entry_read_so_much(node: Node, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bytes_read_per_entry_are_limited(node: Node, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: only the returned bytes are counted. GET_REVISION returns just a number, but may read 1 MiB."""
     monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 250)
     assert isinstance(node.store, CountingStore)
@@ -126,7 +126,7 @@ def test_only_the_origin_executes_gets_and_all_replicas_still_agree(monkeypatch:
     assert codes(released.machine.apply(requests, is_origin=False)[3:]) == ["too_much_at_once"], "as on older nodes"
 
 
-def test_what_is_too_much_for_an_entry_of_its_own_says_so(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_command_too_large_for_any_entry_gets_a_permanent_error(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the client is asked to retry a command that can never succeed."""
     monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 250)
     fill(node, 9, b"v" * 100)
@@ -139,7 +139,7 @@ def test_what_is_too_much_for_an_entry_of_its_own_says_so(node: Node, monkeypatc
 
 
 @pytest.mark.parametrize("once", [by_key(b"order-1"), by_session(b"S", 1)], ids=["key", "session"])
-def test_it_is_not_kept_for_a_retry(node: Node, once: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_budget_error_is_not_stored_for_retries(node: Node, once: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the error is stored as the result, so the retry that it asks for always fails."""
     monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 150)
     node.do(commands.session_open(b"S", 60_000))
@@ -151,7 +151,7 @@ def test_it_is_not_kept_for_a_retry(node: Node, once: Any, monkeypatch: pytest.M
     assert node.entry(add)[0][1:] == [DONE, 2, 1, 2, True]
 
 
-def test_replays_of_large_answers_count(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replays_of_large_replies_count_against_the_budget(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: all replayed results of an entry, up to 64 KiB each, are held in memory at once."""
     fill(node, 1, b"v" * 100)
     get = [1, READS["get"](b"000"), by_key(b"k")]
@@ -160,7 +160,7 @@ def test_replays_of_large_answers_count(node: Node, monkeypatch: pytest.MonkeyPa
     assert codes(node.entry(*[get] * 5)) == ["", "", "too_much_at_once", "too_much_at_once", "too_much_at_once"]
 
 
-def test_revoking_leases_counts(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_revoking_leases_counts_against_the_budget(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "ENTRY_REMOVALS_MAX", 5)
     for lease in (1, 2):
         node.do(commands.lease_grant(lease, 60_000))
@@ -176,7 +176,7 @@ def test_revoking_leases_counts(node: Node, monkeypatch: pytest.MonkeyPatch) -> 
     assert codes(node.entry(revokes[1])) == [""], "the first always fits, however large"
 
 
-def test_it_is_the_same_however_entries_are_grouped(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_budget_does_not_depend_on_how_entries_are_batched(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: values in the write buffer are not counted, because reading them is free."""
     monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 250)
     lazy = StateMachine(MemoryStore())

@@ -92,7 +92,7 @@ def test_the_end_of_a_prefix(prefix: bytes, end: bytes) -> None:
 
 
 @given(st.binary(max_size=3), st.binary(max_size=4))
-def test_a_prefix_and_its_end_hold_exactly_what_begins_with_it(prefix: bytes, key: bytes) -> None:
+def test_a_prefix_range_contains_exactly_the_keys_with_that_prefix(prefix: bytes, key: bytes) -> None:
     end = commands.end_of_prefix(prefix)
     assert (prefix <= key and (not end or key < end)) == key.startswith(prefix)
 

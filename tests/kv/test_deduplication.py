@@ -19,14 +19,14 @@ def node() -> Node:
     return Node()
 
 
-def test_twice_sent_is_once_done(node: Node) -> None:
+def test_a_command_sent_twice_is_executed_once(node: Node) -> None:
     assert node.do(ADD, once=by_key(b"order-1")) == [DONE, 1, 1, 1, False]
     node.restart()
     assert node.do(ADD, once=by_key(b"order-1")) == [DONE, 1, 1, 1, True]
     assert node.do(ADD, once=by_key(b"order-2")) == [DONE, 2, 1, 2, False]
 
 
-def test_the_answer_is_in_the_write_of_its_effect() -> None:
+def test_the_reply_is_stored_in_the_same_write_as_its_effect() -> None:
     """If they were written separately, a crash in between would let the retry execute again.
 
     Planted bug: the bookkeeping rows of one write are stored with the next write.
@@ -54,7 +54,7 @@ def test_a_failure_is_kept_for_a_retry(node: Node) -> None:
     assert node.value(b"n") == b"-5"
 
 
-def test_keys_live_a_day_of_log_time(node: Node) -> None:
+def test_idempotency_keys_expire_after_a_day_of_log_time(node: Node) -> None:
     node.do(ADD, once=by_key(b"order-1"), at=1_000)
     assert node.machine.next_due_ms == 1_000 + DAY_MS
     assert node.do(ADD, once=by_key(b"order-1"), at=1_000 + DAY_MS - 1)[4] is True
@@ -62,7 +62,7 @@ def test_keys_live_a_day_of_log_time(node: Node) -> None:
     assert node.machine.next_due_ms == 1_000 + 2 * DAY_MS, "a retry does not prolong"
 
 
-def test_when_there_are_too_many_the_oldest_goes(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_oldest_key_is_evicted_when_there_are_too_many(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the newest key is evicted, or none is."""
     monkeypatch.setattr(limits, "IDEMPOTENCY_KEYS_MAX", 3)
     for number, key in enumerate([b"z", b"y", b"x", b"w", b"v"]):
@@ -74,7 +74,7 @@ def test_when_there_are_too_many_the_oldest_goes(node: Node, monkeypatch: pytest
     assert node.do(ADD, once=by_key(b"z"))[4] is False
 
 
-def test_large_answers_count_for_more(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_replies_count_more_toward_the_limit(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: a million idempotency keys can each store a result of 64 KiB."""
     monkeypatch.setattr(limits, "IDEMPOTENCY_KEYS_MAX", 10)
     node.do(commands.put([(b"large", b"x" * 4_000)]))
@@ -87,7 +87,7 @@ def test_large_answers_count_for_more(node: Node, monkeypatch: pytest.MonkeyPatc
     assert node.store.bookkeeping == {b"\x02ck": bytes(8)}, "and go with what they counted for"
 
 
-def test_a_refusal_that_asks_for_another_try_is_not_kept(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_retryable_error_is_not_stored(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: a client that retries as instructed gets the same stored error for a day."""
     monkeypatch.setattr(limits, "LEASES_MAX", 1)
     node.do(commands.lease_grant(1, 5_000))
@@ -97,7 +97,7 @@ def test_a_refusal_that_asks_for_another_try_is_not_kept(node: Node, monkeypatch
     assert node.do(grant, once=by_key(b"again"))[0] == DONE
 
 
-def test_eviction_counts_what_is_not_written_yet(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_eviction_counts_unwritten_replies(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "IDEMPOTENCY_KEYS_MAX", 2)
     node.entry(*([number, ADD, by_key(b"%d" % number)] for number in range(9)))
     kept = {key for key in node.store.bookkeeping if key.startswith(b"\x02k")}
@@ -133,7 +133,7 @@ def test_eviction_counts_what_is_not_written_yet(node: Node, monkeypatch: pytest
     ],
     ids=repr,
 )
-def test_a_malformed_name_is_refused(node: Node, once: object) -> None:
+def test_a_malformed_idempotency_key_is_refused(node: Node, once: object) -> None:
     node.do(commands.session_open(b"s", 10_000))
     rows = dict(node.store.bookkeeping)
     assert node.entry([1, ADD, once]) == [[1, REFUSED, 0, 0]]
@@ -145,7 +145,7 @@ def test_a_malformed_command_is_refused_and_not_kept(node: Node) -> None:
     assert node.store.bookkeeping == {}
 
 
-def test_an_answer_that_is_kept_has_a_limit(node: Node) -> None:
+def test_a_stored_reply_has_a_size_limit(node: Node) -> None:
     """The size of a stored result is limited. This tests the limit and one byte more."""
     size = limits.ANSWER_BYTES_MAX
     node.do(commands.put([(b"a", bytes(size)), (b"b", bytes(size + 1))]))
@@ -155,7 +155,7 @@ def test_an_answer_that_is_kept_has_a_limit(node: Node) -> None:
     assert node.do(too_much)[0] == DONE, "without a key the answer is not kept, and has another limit"
 
 
-def test_of_a_failure_the_code_is_kept_and_the_sentence_looked_up(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failure_stores_its_code_and_the_message_is_looked_up(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the error message is stored, so two versions of the program write different bytes."""
     bounded = commands.increment(b"n", 1, None, 0)
     first = node.do(bounded, once=by_key(b"order-1"))

@@ -38,7 +38,7 @@ def test_a_key_lives_until_its_deadline_and_not_longer(node: Node) -> None:
     assert node.store.bookkeeping == {}
 
 
-def test_what_is_due_is_gone_before_the_commands_of_its_entry(node: Node) -> None:
+def test_due_keys_expire_before_the_entrys_commands_run(node: Node) -> None:
     node.do(put(b"k", 500), at=1_000)
     results = node.entry([1, commands.txn([commands.compare_exists(b"k")], [])], [2, put(b"k")], at=2_000)
     assert results == [[1, DONE, 2, 0, [False, []], False], [2, DONE, 3, 1]]
@@ -111,7 +111,7 @@ def test_a_delete_forgets_the_deadline(node: Node) -> None:
     assert (node.store.bookkeeping, node.machine.next_due_ms) == ({}, 0)
 
 
-def test_expiry_is_bounded_for_each_entry_and_goes_on(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expiry_is_bounded_per_entry_and_continues_in_the_next(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: next_due_ms keeps its value from before the expiry. The remaining keys then never trigger an expiry,
     or keys that are already gone do.
     """
@@ -134,7 +134,7 @@ def test_expiry_is_bounded_for_each_entry_and_goes_on(node: Node, monkeypatch: p
     assert [revision for revision, _, _ in node.store.events[-3:]] == [9, 10, 11], "one revision for each entry"
 
 
-def test_units_go_whole_and_the_first_goes_however_large_it_is(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_units_expire_atomically_and_the_first_regardless_of_size(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "EXPIRIES_PER_ENTRY", 3)
     node.do(commands.lease_grant(1, 100), at=1_000)
     node.do(commands.put([(b"%d" % number, b"") for number in range(5)], lease=1))
@@ -145,7 +145,7 @@ def test_units_go_whole_and_the_first_goes_however_large_it_is(node: Node, monke
     assert node.store.data == {}, "it is larger than the bound, but the first"
 
 
-def test_the_deadlines_are_there_after_a_restart(node: Node) -> None:
+def test_deadlines_survive_a_restart(node: Node) -> None:
     node.do(put(b"k", 500), at=1_000)
     node.restart()
     assert node.machine.next_due_ms == 1_500
@@ -153,7 +153,7 @@ def test_the_deadlines_are_there_after_a_restart(node: Node) -> None:
     assert node.value(b"k") is None
 
 
-def test_what_was_not_written_and_taken_back_leaves_no_deadline(node: Node) -> None:
+def test_a_rolled_back_write_leaves_no_deadline(node: Node) -> None:
     node.do(put(b"k", 500), at=1_000)
     node.machine.begin(2, 1_000)
     node.machine.apply(as_decoded([[1, put(b"x", 10)], [2, commands.delete([b"k"])]]))
@@ -163,7 +163,7 @@ def test_what_was_not_written_and_taken_back_leaves_no_deadline(node: Node) -> N
     assert node.value(b"k") is None
 
 
-def test_the_longest_ttl_fits_behind_the_latest_log_time(node: Node) -> None:
+def test_the_longest_ttl_does_not_overflow_at_the_latest_log_time(node: Node) -> None:
     """Planted bug: deadlines are limited to 63 bits, so the state machine would crash on every replica."""
     latest = 2**63 - 1
     node.entry(at=latest)
@@ -203,7 +203,7 @@ def test_replaying_a_mass_expiry_in_one_write_takes_linear_time() -> None:
     assert store.data == {}
 
 
-def test_one_entry_reads_so_much_of_what_expires(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bytes_read_for_expiry_are_limited_per_entry(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bugs: one entry reads a thousand values of 1 MiB; a key or lease that exceeds the limit by itself never
     expires.
     """

@@ -58,7 +58,7 @@ class Client:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_what_is_remembered_of_sessions_changes_nothing(seed: int) -> None:
+def test_the_session_cache_does_not_change_results(seed: int) -> None:
     """Planted bugs: the window does not advance; a sequence number is treated as new after a higher one; a use of the
     session is not stored; results remain when many are acknowledged at once; the cache survives a revert.
     """

@@ -57,7 +57,7 @@ def test_plain_puts_leave_one_stale_row_at_most(node: Node) -> None:
     assert sum(row.startswith((b"\x03d", b"\x02m")) for row in node.store.bookkeeping) == 1
 
 
-def test_keeping_moves_the_deadline_of_this_lease_only(node: Node) -> None:
+def test_a_keepalive_extends_only_its_own_lease(node: Node) -> None:
     """Planted bug: a keep-alive extends the deadline of another lease."""
     node.do(commands.lease_grant(1, 500), at=1_000)
     node.do(commands.lease_grant(2, 500), at=1_000)
@@ -88,12 +88,12 @@ def test_a_lease_without_keys_expires_without_a_revision(node: Node) -> None:
     ],
     ids=repr,
 )
-def test_without_the_lease_nothing_happens(node: Node, command: commands.Command) -> None:
+def test_a_command_with_a_missing_lease_changes_nothing(node: Node, command: commands.Command) -> None:
     assert node.code(command) == "lease_not_found"
     assert node.store.bookkeeping == {}
 
 
-def test_a_name_is_granted_once_and_again_after_its_end(node: Node) -> None:
+def test_a_lease_id_can_be_granted_again_only_after_the_lease_ends(node: Node) -> None:
     node.do(commands.lease_grant(1, 500), at=1_000)
     assert node.code(commands.lease_grant(1, 9_000)) == "lease_exists"
     node.do(put(b"a", lease=1))
@@ -126,7 +126,7 @@ def test_increments_keep_the_lease(node: Node) -> None:
     assert node.do(commands.lease_revoke(1))[2] == 2
 
 
-def test_a_full_lease_takes_no_more_keys_but_its_own(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_lease_accepts_only_keys_that_it_already_has(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LEASE_KEYS_MAX", 3)
     node.do(commands.lease_grant(1, 5_000))
     node.do(put(b"a", b"b", b"c", lease=1))
@@ -140,7 +140,7 @@ def test_a_full_lease_takes_no_more_keys_but_its_own(node: Node, monkeypatch: py
     assert node.code(put(b"a", lease=1)) == "lease_full"
 
 
-def test_what_plain_puts_freed_does_not_keep_a_lease_full(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_detached_by_plain_puts_do_not_keep_a_lease_full(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the stale member rows that plain puts leave behind count towards the limit forever."""
     monkeypatch.setattr(limits, "LEASE_KEYS_MAX", 3)
     node.do(commands.lease_grant(1, 5_000))
@@ -168,7 +168,7 @@ def test_there_is_a_limit_on_leases(node: Node, monkeypatch: pytest.MonkeyPatch)
     assert node.do(commands.lease_grant(3, 5_000), at=1_500)[0] == DONE, "the first has expired"
 
 
-def test_leases_go_on_after_a_restart(node: Node) -> None:
+def test_leases_survive_a_restart(node: Node) -> None:
     """Planted bug: a new state machine does not check for existing lease members, so deletes leave their rows
     behind.
     """
@@ -201,7 +201,7 @@ def test_the_values_of_a_lease_have_a_limit(node: Node, monkeypatch: pytest.Monk
     assert rows_left(node) == {}
 
 
-def test_the_sum_over_a_lease_is_that_of_its_members(node: Node) -> None:
+def test_a_leases_total_is_the_sum_over_its_keys(node: Node) -> None:
     """Planted bug: the members' sizes are not written if their sum is unchanged."""
     node.do(commands.lease_grant(1, 5_000))
     for sizes in ((3, 5), (5, 3), (1, 1)):

@@ -47,7 +47,7 @@ def test_a_key_named_twice_in_a_put_takes_the_last_value_and_counts_once() -> No
     assert store.data == {b"a": (b"2", 1)}
 
 
-def test_delete_of_missing_keys_changes_nothing_and_names_the_current_revision() -> None:
+def test_deleting_missing_keys_is_a_noop_and_returns_the_current_revision() -> None:
     store = MemoryStore()
     replica = StateMachine(store)
     apply_one(replica, [1, commands.put([(b"a", b"1")])])
@@ -94,7 +94,7 @@ def test_an_entry_out_of_order_is_a_broken_invariant_and_changes_nothing(index: 
     assert (replica.applied_index, replica.clock_ms) == (1, 0)
 
 
-def test_a_new_machine_goes_on_where_the_store_stands() -> None:
+def test_a_new_machine_resumes_from_the_stores_position() -> None:
     store = MemoryStore()
     apply_one(StateMachine(store), [1, commands.put([(b"a", b"1")])], stamp_ms=8)
     successor = StateMachine(store)
@@ -111,7 +111,7 @@ def test_nothing_is_stored_before_write() -> None:
     assert (store.data, store.at) == ({}, AppliedPosition())
 
 
-def test_what_was_not_written_can_be_taken_back() -> None:
+def test_unwritten_changes_can_be_rolled_back() -> None:
     """A reverted entry is applied again later, and must not take effect twice."""
     store = MemoryStore()
     replica = StateMachine(store)
@@ -177,7 +177,7 @@ def test_an_unknown_or_malformed_command_is_refused_and_changes_nothing(command:
 @pytest.mark.parametrize(
     "requests", [None, 7, b"x", "x", {}, [[]], [7], [[1]], [[1, 2, 3, 4]], [[b"id", [1, [b"k", b"v"]]]]]
 )
-def test_what_is_no_request_is_passed_over(requests: Any) -> None:
+def test_an_invalid_request_is_skipped(requests: Any) -> None:
     store = MemoryStore()
     replica = StateMachine(store)
     replica.begin(1, 0)
@@ -192,7 +192,7 @@ def test_a_refused_command_does_not_stop_those_after_it() -> None:
     assert apply_one(replica, [1, [99, []]], "no pair", [2, good]) == [[1, REFUSED, 0, 0], [2, DONE, 1, 1]]
 
 
-def test_limits_are_the_doors_business() -> None:
+def test_the_state_machine_leaves_limit_checks_to_the_api() -> None:
     """A replica of an older version must apply commands that a newer version with higher limits has accepted."""
     store = MemoryStore()
     key, value = b"k" * (limits.KEY_BYTES_MAX + 1), b"v" * (limits.VALUE_BYTES_MAX + 1)
@@ -200,7 +200,7 @@ def test_limits_are_the_doors_business() -> None:
     assert store.data == {key: (value, 1)}
 
 
-def test_outcomes_are_those_of_the_wire() -> None:
+def test_outcome_codes_match_the_wire_protocol() -> None:
     assert (machine.DONE, machine.REFUSED) == (ipc.DONE, ipc.REFUSED)
 
 

@@ -180,7 +180,7 @@ def nearly_whole(draw: st.DrawFn) -> Any:
 
 @given(st.one_of(nearly_whole(), nearly_whole(), st.lists(VALUES, max_size=4), VALUES))
 @example([7, [c.TXN, [[b"old", c.VALUE, c.LESS, b""]], [], []]])
-def test_nothing_that_can_be_decoded_stops_a_replica_or_is_half_done(request: Any) -> None:
+def test_no_decodable_input_crashes_a_replica_or_is_partly_applied(request: Any) -> None:
     """Planted bugs: an unchecked relation; a bool as a TTL; a 65-bit number in a row. Each raised an exception here."""
     check(request)
 
@@ -210,6 +210,6 @@ def check(request: Any) -> None:
 
 
 @pytest.mark.parametrize("request_", WHOLE, ids=repr)
-def test_what_the_mutations_begin_with_is_whole(request_: Any) -> None:
+def test_the_unmutated_seed_requests_are_valid(request_: Any) -> None:
     ((_, outcome, *_),) = a_node().entry(request_)
     assert outcome == DONE

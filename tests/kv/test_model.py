@@ -344,7 +344,7 @@ def test_replicas_agree_with_the_model_and_each_other(examples: int) -> None:
 
 
 @pytest.mark.parametrize("examples", [25, pytest.param(200, marks=pytest.mark.long)])
-def test_they_agree_with_the_newest_commands(examples: int) -> None:
+def test_replicas_agree_with_the_model_on_the_newest_commands(examples: int) -> None:
     _run(WithNewestCommands, examples)
 
 
@@ -354,7 +354,7 @@ def test_replicas_agree_while_expiry_is_behind(monkeypatch: pytest.MonkeyPatch, 
     _run(SlowExpiry, examples)
 
 
-def test_a_key_that_is_renewed_and_then_written_has_the_place_of_its_renewal() -> None:
+def test_a_key_renewed_and_then_written_keeps_the_order_of_its_renewal() -> None:
     """This concerns the order of keys in the transaction's event. Random commands rarely produce this case."""
     replicas = WithNewestCommands()
     replicas.start()

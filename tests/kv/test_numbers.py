@@ -49,12 +49,12 @@ def test_digits_beyond_floating_point_count() -> None:
     assert outcomes(node, b"1") == [False, True, False, True]
 
 
-def test_a_missing_key_is_only_unequal() -> None:
+def test_a_missing_key_satisfies_only_not_equal() -> None:
     assert outcomes(Node(in_use=NEWEST), b"0") == [False, True, False, False]
 
 
 @pytest.mark.parametrize("text", NOT_NUMBERS, ids=range(len(NOT_NUMBERS)))
-def test_other_text_is_neither_operand_nor_value(text: bytes) -> None:
+def test_non_numeric_text_is_invalid_as_operand_and_as_value(text: bytes) -> None:
     node = Node(in_use=NEWEST)
     node.do(c.put([(b"k", text)]))
     assert node.code(order_if(c.LESS, b"500")) == "not_a_number"
@@ -63,7 +63,7 @@ def test_other_text_is_neither_operand_nor_value(text: bytes) -> None:
     assert node.do([c.TXN, [[b"k", c.NUMBER, c.LESS, text]], [], []])[0] == REFUSED
 
 
-def test_it_is_refused_until_the_cluster_is_upgraded() -> None:
+def test_numeric_comparison_is_refused_until_the_cluster_is_upgraded() -> None:
     """Nodes of the previous release refuse the comparison, so all nodes must."""
     node = Node(in_use=NEWEST._replace(commands=COMMANDS_WITH_NUMBERS - 1))
     assert node.do(order_if(c.NOT_EQUAL, b"1")) == [REFUSED, 0, 0]

@@ -42,11 +42,11 @@ def one_by_one(requests: list[Any]) -> list[Any]:
 
 
 @given(st.lists(ITEMS, max_size=8))
-def test_runs_hold_what_came(requests: list[Any]) -> None:
+def test_runs_preserve_the_original_requests(requests: list[Any]) -> None:
     assert repr(one_by_one(requests)) == repr(requests)
 
 
-def test_a_run_ends_where_anything_else_begins() -> None:
+def test_a_run_ends_at_any_other_kind_of_request() -> None:
     def put(number: int, session: bytes = b"S", lowest: int = 1) -> list[Any]:
         return [7, PUT, by_session(session, number, lowest)]
 
@@ -57,7 +57,7 @@ def test_a_run_ends_where_anything_else_begins() -> None:
 
 
 @pytest.mark.parametrize("path", PATHS)
-def test_one_among_many_is_judged_as_if_it_came_alone(path: tuple[int, ...]) -> None:
+def test_a_put_in_a_run_is_validated_like_a_single_put(path: tuple[int, ...]) -> None:
     """Planted bugs: a fingerprint of any length is accepted; True is treated as 1; a lowest sequence number of 0, or a
     number beyond 64 bits, is accepted.
     """
@@ -81,7 +81,7 @@ def check_together(requests: list[Any]) -> None:
     assert alone.store.__dict__ == together.store.__dict__
 
 
-def test_what_is_out_of_the_window_is_refused_one_by_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_puts_outside_the_window_are_refused_individually(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "SESSION_WINDOW", 3)
     node = Node()
     node.do(commands.session_open(b"S", 80_000))
@@ -91,7 +91,7 @@ def test_what_is_out_of_the_window_is_refused_one_by_one(monkeypatch: pytest.Mon
     assert outcomes == [DONE, DONE, DONE]
 
 
-def test_a_number_has_64_bits() -> None:
+def test_a_sequence_number_has_64_bits() -> None:
     node = Node()
     node.do(commands.session_open(b"S", 80_000))
     last = 2**63 - 1
@@ -99,7 +99,7 @@ def test_a_number_has_64_bits() -> None:
     assert [result[1] for result in node.entry(*requests)] == [DONE, REFUSED]
 
 
-def test_puts_behind_too_many_reads_are_to_be_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_puts_after_too_many_reads_must_be_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     """Like every deduplicated command in the entry, they must read an earlier result, which the exhausted budget
     forbids.
 

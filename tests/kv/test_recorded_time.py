@@ -47,7 +47,7 @@ def test_a_revision_has_the_time_of_its_entry() -> None:
     assert node.times() == [0, 1_020, 1_030, 1_030]
 
 
-def test_it_stands_still_where_a_clock_was_set_back() -> None:
+def test_recorded_time_stands_still_when_a_clock_is_set_back() -> None:
     """Planted bug: a new leader whose clock is behind gives later revisions earlier times."""
     node = Node()
     node.entry(100, 1_000)
@@ -58,7 +58,7 @@ def test_it_stands_still_where_a_clock_was_set_back() -> None:
     assert node.times() == [1_100, 1_100, 1_100, 1_400, 1_400]
 
 
-def test_what_expires_at_the_first_entry_after_a_stop_has_the_new_time() -> None:
+def test_keys_expiring_in_the_first_entry_after_downtime_get_the_new_time() -> None:
     """Planted bug: the new clock offset is recorded after the expiry, which then appears to predate the downtime."""
     node = Node()
     node.entry(100, 0, ttl_ms=50)
@@ -84,7 +84,7 @@ def test_entries_that_change_nothing_take_no_room() -> None:
     assert sum(key[:2] == b"\x02t" for key in node.store.bookkeeping) == 1
 
 
-def test_it_is_the_same_after_a_restart_and_for_what_is_applied_again() -> None:
+def test_recorded_time_is_the_same_after_a_restart_and_on_replay() -> None:
     node = Node()
     node.entry(1, 100)
     node.machine.write()

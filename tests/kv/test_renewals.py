@@ -21,7 +21,7 @@ def expire(ttl_ms: int, key: bytes = b"k") -> c.Command:
     return c.txn([], [c.op_expire(key, ttl_ms)])
 
 
-def test_the_key_lives_on_and_is_the_same(node: Node) -> None:
+def test_a_renewal_extends_the_ttl_without_changing_the_key(node: Node) -> None:
     assert node.do(expire(100), at=1_050) == [DONE, 1, 0, [True, [1]], False]
     node.entry(at=1_149)
     assert node.store.data[b"k"] == (b"v", 1, 1_150, 0)
@@ -30,7 +30,7 @@ def test_the_key_lives_on_and_is_the_same(node: Node) -> None:
     assert node.store.data == {}
 
 
-def test_it_can_live_for_ever(node: Node) -> None:
+def test_a_renewal_can_make_a_key_permanent(node: Node) -> None:
     node.do(expire(0))
     assert (node.store.data[b"k"], node.machine.next_due_ms) == ((b"v", 1), 0)
 
@@ -40,7 +40,7 @@ def test_a_missing_key_stays_missing(node: Node) -> None:
     assert list(node.store.data) == [b"k"]
 
 
-def test_it_leaves_its_lease(node: Node) -> None:
+def test_a_renewal_detaches_the_key_from_its_lease(node: Node) -> None:
     node.do(c.lease_grant(7, 50))
     node.do(c.put([(b"leased", b"v")], lease=7))
     node.do(expire(500, b"leased"))
@@ -48,13 +48,13 @@ def test_it_leaves_its_lease(node: Node) -> None:
     assert list(node.store.data) == [b"leased"]
 
 
-def test_what_is_written_with_it_is_a_change(node: Node) -> None:
+def test_a_write_combined_with_a_renewal_is_a_change(node: Node) -> None:
     node.do(c.txn([], [c.op_put(b"a", b"1"), c.op_expire(b"a", 50), c.op_expire(b"k", 50)]))
     assert node.store.data == {b"a": (b"1", 2, 1_050, 0), b"k": (b"v", 1, 1_050, 0)}
     assert node.store.events[-1][2] == [b"a", b"1"]
 
 
-def test_a_comparison_tells_that_the_ttl_is_another(node: Node) -> None:
+def test_a_comparison_detects_a_changed_ttl(node: Node) -> None:
     """Planted bug: a transaction that read the TTL before a concurrent renewal writes the old TTL back."""
     command = [c.TXN, [[b"k", c.STATE, c.EQUAL, [1, 1_100, 0]]], [c.op_get(b"k")], []]
     assert node.do(command)[3][0]
@@ -62,7 +62,7 @@ def test_a_comparison_tells_that_the_ttl_is_another(node: Node) -> None:
     assert not node.do(command)[3][0]
 
 
-def test_older_programs_refuse_it_so_all_do_until_it_is_switched_on() -> None:
+def test_renewals_are_refused_until_the_cluster_is_upgraded() -> None:
     node = Node()
     node.do(c.put([(b"k", b"v")]))
     assert node.do(expire(100)) == [REFUSED, 1, 0]

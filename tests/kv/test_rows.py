@@ -44,13 +44,13 @@ ITEMS = st.recursive(
 
 
 @given(st.lists(ITEMS, max_size=4), st.none() | st.integers(0, 2**64 - 1))
-def test_an_answer_is_read_as_it_was_written(result: list[object], deadline_ms: int | None) -> None:
+def test_a_stored_reply_round_trips(result: list[object], deadline_ms: int | None) -> None:
     packed = rows.pack_answer(F, result, deadline_ms)
     assert rows.parse_answer(packed, has_deadline=deadline_ms is not None) == (F, deadline_ms or 0, result)
 
 
 @given(st.lists(ITEMS, max_size=3), st.data())
-def test_a_damaged_answer_is_corrupt_data_and_nothing_else(result: list[object], data: st.DataObject) -> None:
+def test_a_damaged_reply_raises_only_corrupt_data(result: list[object], data: st.DataObject) -> None:
     packed = bytearray(rows.pack_answer(F, result))
     if data.draw(st.booleans()):
         del packed[data.draw(st.integers(0, len(packed) - 1)) :]
@@ -68,7 +68,7 @@ def test_rows_of_a_wrong_size_are_corrupt_data() -> None:
 
 
 @given(st.binary(min_size=1, max_size=64), st.binary(min_size=1, max_size=64), st.integers(0, 2**64 - 1))
-def test_no_row_of_a_session_lies_among_another_ones_answers(one: bytes, other: bytes, sequence: int) -> None:
+def test_a_sessions_rows_never_sort_among_another_sessions_replies(one: bytes, other: bytes, sequence: int) -> None:
     """One session name may be a prefix of another. Planted bug: the keys of stored results lack the name's length
     prefix.
     """

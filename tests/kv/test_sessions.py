@@ -29,7 +29,7 @@ def is_open(node: Node, session: bytes = b"S") -> bool:
     return b"\x02s" + session in node.store.bookkeeping
 
 
-def test_a_second_try_gets_the_first_answer(node: Node) -> None:
+def test_a_retry_gets_the_original_reply(node: Node) -> None:
     """Planted bugs: the retry is executed again; the result is not stored in the same write as its effect, and so is
     lost at the restart.
     """
@@ -43,13 +43,13 @@ def test_a_second_try_gets_the_first_answer(node: Node) -> None:
     assert node.value(b"n") == b"6"
 
 
-def test_a_second_try_within_one_entry_gets_the_first_answer(node: Node) -> None:
+def test_a_retry_within_one_entry_gets_the_original_reply(node: Node) -> None:
     add = commands.increment(b"n", 5)
     results = node.entry([1, add, by_session(b"S", 1)], [2, add, by_session(b"S", 1)])
     assert results == [[1, DONE, 1, 1, 5, False], [2, DONE, 1, 1, 5, True]]
 
 
-def test_a_short_answer_says_that_it_is_replayed(node: Node) -> None:
+def test_a_short_reply_is_marked_as_replayed(node: Node) -> None:
     assert node.do(PUT, once=by_session(b"S", 1)) == [DONE, 1, 1]
     assert node.do(PUT, once=by_session(b"S", 1)) == [DONE, 1, 1, None, True]
 
@@ -60,7 +60,7 @@ def test_sequence_numbers_may_come_in_any_order(node: Node) -> None:
     assert node.value(b"n") == b"3"
 
 
-def test_what_was_acknowledged_is_forgotten_and_not_executed_again(node: Node) -> None:
+def test_acknowledged_requests_are_forgotten_and_not_executed_again(node: Node) -> None:
     """A delayed request must have no effect. Planted bug: a sequence number below the lowest open one is executed."""
     add = commands.increment(b"n", 1)
     for sequence in (1, 2, 3):
@@ -73,7 +73,7 @@ def test_what_was_acknowledged_is_forgotten_and_not_executed_again(node: Node) -
     assert node.value(b"n") == b"4"
 
 
-def test_a_lowest_above_the_number_itself_is_not_open(node: Node) -> None:
+def test_a_sequence_number_below_its_own_lowest_is_refused(node: Node) -> None:
     assert node.code(PUT, once=by_session(b"S", 5, lowest=6)) == "sequence_not_open"
     assert node.do(PUT, once=by_session(b"S", 5))[0] == DONE, "and has acknowledged nothing"
 
@@ -90,7 +90,9 @@ def test_the_window_is_bounded(node: Node, monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @pytest.mark.parametrize("restarts", [True, False])
-def test_a_jump_costs_what_was_kept(node: Node, monkeypatch: pytest.MonkeyPatch, restarts: bool) -> None:
+def test_the_cost_of_a_sequence_jump_depends_on_the_stored_replies(
+    node: Node, monkeypatch: pytest.MonkeyPatch, restarts: bool
+) -> None:
     """Planted bugs: if timestamps are used as sequence numbers, each write causes a thousand deletions; the range read
     begins at 0, and so steps over everything that was ever deleted.
     """
@@ -115,7 +117,7 @@ def test_a_jump_costs_what_was_kept(node: Node, monkeypatch: pytest.MonkeyPatch,
         assert sum(key.startswith(b"\x02a") for key in node.store.bookkeeping) == 1
 
 
-def test_another_command_under_a_number_is_a_mismatch(node: Node) -> None:
+def test_another_command_with_the_same_sequence_number_is_a_mismatch(node: Node) -> None:
     node.do(PUT, once=by_session(b"S", 1))
     other = by_session(b"S", 1, fingerprint=b"g" * 16)
     assert node.code(commands.delete([b"k"]), once=other) == "idempotency_mismatch"
@@ -132,7 +134,7 @@ def test_another_command_under_a_number_is_a_mismatch(node: Node) -> None:
     ],
     ids=repr,
 )
-def test_a_failure_is_an_answer_that_is_kept(node: Node, command: commands.Command, code: str) -> None:
+def test_a_failure_is_stored_for_retries(node: Node, command: commands.Command, code: str) -> None:
     """The failure is replayed even if the command would now succeed. Planted bug: only successful results are
     stored.
     """
@@ -145,7 +147,7 @@ def test_a_failure_is_an_answer_that_is_kept(node: Node, command: commands.Comma
     assert (outcome, revision, count, body[0], replayed) == (2, 1, 0, code, True)
 
 
-def test_a_failed_comparison_is_an_answer_that_is_kept(node: Node) -> None:
+def test_a_failed_comparison_is_stored_for_retries(node: Node) -> None:
     """The retry of a failed compare-and-set must not succeed later."""
     take = commands.txn([commands.compare_exists(b"lock", False)], [commands.op_put(b"lock", b"me")])
     node.do(commands.put([(b"lock", b"other")]))
@@ -155,13 +157,13 @@ def test_a_failed_comparison_is_an_answer_that_is_kept(node: Node) -> None:
     assert node.value(b"lock") is None
 
 
-def test_refusals_about_the_session_are_not_kept(node: Node) -> None:
+def test_session_errors_are_not_stored(node: Node) -> None:
     assert node.code(PUT, once=by_session(b"T", 1)) == "session_not_found"
     node.do(commands.session_open(b"T", TTL_MS))
     assert node.do(PUT, once=by_session(b"T", 1)) == [DONE, 1, 1]
 
 
-def test_a_session_without_use_expires_never_early_and_at_most_an_eighth_late(node: Node) -> None:
+def test_an_idle_session_expires_never_early_and_at_most_an_eighth_late(node: Node) -> None:
     node.do(PUT, once=by_session(b"S", 1), at=1_000)
     node.entry(at=1_000 + TTL_MS)
     assert is_open(node)
@@ -172,7 +174,7 @@ def test_a_session_without_use_expires_never_early_and_at_most_an_eighth_late(no
 
 
 @pytest.mark.parametrize("idle_ms", [0, SLACK_MS, SLACK_MS + 1, TTL_MS])
-def test_every_use_lets_it_live_for_its_whole_ttl_again(node: Node, idle_ms: int) -> None:
+def test_every_use_renews_the_sessions_full_ttl(node: Node, idle_ms: int) -> None:
     """The time of the last use is not always stored. Planted bug: there is no grace period, so the session expires
     early if its last use was not stored.
     """
@@ -186,13 +188,13 @@ def test_every_use_lets_it_live_for_its_whole_ttl_again(node: Node, idle_ms: int
     assert not is_open(node)
 
 
-def test_uses_close_to_each_other_write_no_row_of_the_session(node: Node) -> None:
+def test_uses_in_quick_succession_do_not_rewrite_the_session_row(node: Node) -> None:
     before = node.store.bookkeeping[b"\x02sS"]
     node.do(PUT, once=by_session(b"S", 1), at=1_000 + SLACK_MS)
     assert node.store.bookkeeping[b"\x02sS"] == before
 
 
-def test_a_replay_is_a_use_and_acknowledges(node: Node) -> None:
+def test_a_replay_renews_the_session_and_acknowledges_replies(node: Node) -> None:
     node.do(PUT, once=by_session(b"S", 1), at=1_000)
     node.do(PUT, once=by_session(b"S", 2), at=1_000)
     assert node.do(PUT, once=by_session(b"S", 2, lowest=2), at=1_000 + TTL_MS)[4] is True
@@ -201,7 +203,7 @@ def test_a_replay_is_a_use_and_acknowledges(node: Node) -> None:
     assert node.code(PUT, once=by_session(b"S", 1)) == "sequence_not_open"
 
 
-def test_keeping_and_closing(node: Node) -> None:
+def test_keepalive_and_close(node: Node) -> None:
     node.do(PUT, once=by_session(b"S", 1))
     node.do(commands.session_keep(b"S"), at=50_000)
     node.entry(at=50_000 + TTL_MS)
@@ -227,7 +229,7 @@ def test_there_is_a_limit_on_sessions(node: Node, monkeypatch: pytest.MonkeyPatc
     assert node.do(commands.session_open(b"U", TTL_MS))[0] == DONE
 
 
-def test_sessions_with_one_name_in_front_of_the_other_share_nothing(node: Node) -> None:
+def test_sessions_are_isolated_when_one_id_is_a_prefix_of_the_other(node: Node) -> None:
     node.do(commands.session_open(b"SS", TTL_MS))
     node.do(PUT, once=by_session(b"SS", 1))
     node.do(commands.session_close(b"S"))

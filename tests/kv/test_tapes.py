@@ -93,13 +93,13 @@ def test_a_busy_tape_notices_keys_that_are_put_in_its_way(node: Node) -> None:
     assert [node.value(entry_key(TAPE, number)) for number in (4, 7, 8)] == [b"put", b"put", b"v"]
 
 
-def test_a_long_run_takes_any_prefix(node: Node) -> None:
+def test_a_long_run_accepts_any_prefix(node: Node) -> None:
     append(node, b"%d%")
     node.entry(*[[7, commands.append(b"%d%", b"")]] * 20)
     assert list(node.store.data) == [entry_key(b"%d%", number) for number in range(1, 22)]
 
 
-def test_the_numbers_end(node: Node) -> None:
+def test_tape_numbers_have_an_upper_limit(node: Node) -> None:
     put_entries(node, limits.TAPE_NUMBER_MAX)
     assert node.code(ONE) == "out_of_range"
 

@@ -105,7 +105,7 @@ def test_a_failing_op_fails_the_whole_transaction(
     assert (node.store.bookkeeping, node.machine.next_due_ms) == (rows, 0)
 
 
-def test_reads_and_lost_comparisons_take_no_revision(node: Node) -> None:
+def test_reads_and_failed_comparisons_create_no_revision(node: Node) -> None:
     for command in (
         commands.txn([], [commands.op_get(b"a"), commands.op_delete(b"none")]),
         commands.txn([commands.compare_exists(b"none")], [commands.op_put(b"x", b"")]),
@@ -114,14 +114,14 @@ def test_reads_and_lost_comparisons_take_no_revision(node: Node) -> None:
     assert len(node.store.events) == 2
 
 
-def test_what_a_transaction_wrote_and_took_back_is_a_revision(node: Node) -> None:
+def test_a_write_undone_within_its_transaction_still_creates_a_revision(node: Node) -> None:
     """The transaction's reads have returned that revision, so no other command may reuse it."""
     ops = [commands.op_put(b"x", b""), commands.op_get(b"x"), commands.op_delete(b"x")]
     assert node.do(commands.txn([], ops)) == [DONE, 3, 1, [True, [None, [b"", 3], 1]], False]
     assert node.store.events[-1] == (3, 0, [b"x", None])
 
 
-def test_the_last_word_on_a_key_binds_it(node: Node) -> None:
+def test_the_last_op_on_a_key_determines_its_ttl_and_lease(node: Node) -> None:
     node.do(commands.lease_grant(1, 5_000), at=1_000)
     ops = [
         commands.op_put(b"x", b"", lease=1),
@@ -198,11 +198,11 @@ def test_a_range_is_deleted_in_one_revision_and_in_key_order(node: Node) -> None
     assert node.store.data == {}
 
 
-def test_a_range_of_exactly_the_limit_leaves_no_more(node: Node) -> None:
+def test_a_range_of_exactly_the_limit_reports_no_more_keys(node: Node) -> None:
     assert node.do(commands.delete_range(b"a", b"", 2)) == [DONE, 3, 2, False, False]
 
 
-def test_a_range_covers_what_is_not_written_yet(node: Node) -> None:
+def test_a_range_includes_buffered_writes(node: Node) -> None:
     """Planted bug: the range is read only from the store."""
     results = node.entry(
         [1, commands.put([(b"aa", b""), (b"c", b"")])],
@@ -243,7 +243,7 @@ def test_reads_of_one_transaction_have_a_limit(node: Node) -> None:
     assert node.do(commands.txn([], [*reads, commands.op_get(b"a")]))[0] == FAILED
 
 
-def test_a_look_tells_the_revision_without_the_value(node: Node) -> None:
+def test_get_revision_returns_the_revision_without_the_value(node: Node) -> None:
     """Promise: the revision that makes a conditional write fail is reported however large its value is, even in a
     result that is stored for retries.
 
@@ -264,7 +264,7 @@ def test_a_look_tells_the_revision_without_the_value(node: Node) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_many_puts_have_a_short_way_that_does_the_same(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
+def test_the_fast_path_for_many_puts_gives_the_same_result(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """Promise: replicas with and without the fast path agree, including their bookkeeping rows and their history."""
     rng = random.Random(seed)
 

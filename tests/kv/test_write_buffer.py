@@ -18,7 +18,7 @@ STEPS = st.lists(
 
 @patch("vaultdb.kv.write_buffer._PAGE_MIN", 3)
 @given(st.dictionaries(KEYS, st.integers(10, 19)), STEPS)
-def test_ranges_are_those_of_the_sum(
+def test_ranges_merge_stored_and_buffered_keys(
     stored: dict[bytes, int], steps: list[tuple[dict[bytes, int | None], bytes, bytes, int]]
 ) -> None:
     """Planted bugs: only one page of stored keys is read, so deletions hide the keys after them; keys added after the
@@ -42,7 +42,7 @@ def test_ranges_are_those_of_the_sum(
     assert unwritten.merged_range(pages, b"", b"", 1_000_000) == sorted(stored.items())
 
 
-def test_what_is_removed_and_not_written_is_passed_over_once() -> None:
+def test_buffered_deletes_are_skipped_only_once() -> None:
     """Planted bugs: every query steps over all earlier deletions, so many small deletes of one range take quadratic
     time when applied in one write; once some stored pairs turn out to be deleted, further pairs are fetched one at a
     time.
@@ -68,7 +68,7 @@ def test_what_is_removed_and_not_written_is_passed_over_once() -> None:
     assert (listed < 150_000, questions < 400) == (True, True), (listed, questions)
 
 
-def test_between_two_ranges_that_were_walked_over_there_may_be_keys() -> None:
+def test_keys_between_two_scanned_ranges_are_found() -> None:
     """Planted bug: the two ranges and the keys between them are treated as one covered range."""
     stored = [(b"%02d" % number, number) for number in range(100)]
 

@@ -234,7 +234,7 @@ def test_pruning_does_not_take_log_time_for_the_age_of_a_base(
     assert [base.index for base in cluster.timeline.bases()] == [3, 4, 5]
 
 
-def test_a_full_store_is_pruned_up_to_the_last_checked_base(cluster: Cluster) -> None:
+def test_a_full_store_is_pruned_up_to_the_last_verified_base(cluster: Cluster) -> None:
     archiver = SteppedArchiver(cluster)
     for _ in range(3):
         cluster.now_ms += 7 * HOUR_MS

@@ -26,7 +26,7 @@ def replace(config: Config, cluster: Members) -> None:
         lock.release()
 
 
-def test_the_two_steps_do_what_the_command_does(config: Config, cluster: Members) -> None:
+def test_the_two_steps_are_equivalent_to_the_rebuild_command(config: Config, cluster: Members) -> None:
     replace(config, cluster)
     assert [change["change"] for change in cluster.asked] == ["remove", "add"]
     assert not config.node(2).log_dir.exists()
@@ -34,7 +34,7 @@ def test_the_two_steps_do_what_the_command_does(config: Config, cluster: Members
     assert_rebuilt(config, cluster)
 
 
-def test_nothing_is_left_to_do_for_a_node_that_is_well(config: Config, cluster: Members) -> None:
+def test_nothing_is_left_to_do_for_a_healthy_node(config: Config, cluster: Members) -> None:
     auto_rebuild.rejoin(config.node(2), cluster, lambda _: None)
     assert cluster.asked == []
 
@@ -46,13 +46,13 @@ def assert_refused(config: Config, cluster: Members, why: str) -> None:
     assert config.node(2).log_dir.exists()
 
 
-def test_the_others_must_all_be_well(config: Config, cluster: Members) -> None:
+def test_all_other_nodes_must_be_healthy(config: Config, cluster: Members) -> None:
     """Planted bug: a quorum of the other nodes is considered enough, as it is for the `rebuild` command."""
     cluster.rows.append(dict(cluster.rows[1]) | {"id": 3, "name": "node3", "role": "learner", "caught_up": False})
     assert_refused(config, cluster, "node3 must be up and caught up first")
 
 
-def test_it_happens_once_a_day(config: Config, cluster: Members) -> None:
+def test_auto_rebuild_runs_at_most_once_a_day(config: Config, cluster: Members) -> None:
     """Planted bug: a node whose disk corrupts every new copy of the data is rebuilt over and over."""
     now_s = clock.wall_ms() // 1000
     (config.data_path / f"node2.damaged-{now_s - 3600}").mkdir()
@@ -62,7 +62,9 @@ def test_it_happens_once_a_day(config: Config, cluster: Members) -> None:
     assert cluster.asked
 
 
-def test_there_must_be_room_for_both(config: Config, cluster: Members, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_there_must_be_disk_space_for_the_old_and_the_new_data(
+    config: Config, cluster: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Planted bug: the new data fills the disk, because the damaged data is kept."""
     free = config.disk.reserve_bytes + 1_000_000
 

@@ -122,7 +122,7 @@ def tables_of(directory: Path) -> list[Path]:
 # Receiving.
 
 
-def test_what_is_received_is_what_was_sent(original: Path, tmp_path: Path) -> None:
+def test_the_received_backup_matches_the_sent_one(original: Path, tmp_path: Path) -> None:
     """Promise: the complete directory appears with no temporary one left, and the progress adds up to the total
     size.
     """
@@ -135,7 +135,7 @@ def test_what_is_received_is_what_was_sent(original: Path, tmp_path: Path) -> No
     assert [path.name for path in (tmp_path / "new").iterdir()] == ["b"]
 
 
-def test_an_empty_directory_may_be_there(original: Path, tmp_path: Path) -> None:
+def test_the_target_may_be_an_empty_directory(original: Path, tmp_path: Path) -> None:
     (tmp_path / "b").mkdir(mode=0o755)
     received(tar_of(original), tmp_path / "b")
     assert content_of(tmp_path / "b") == content_of(original)
@@ -194,7 +194,7 @@ def test_a_backup_in_place_has_no_manifest_until_it_is_complete(
         assert set(os.listdir(existing)) == before
 
 
-def test_a_volume_without_permissions_takes_a_backup(
+def test_a_backup_works_on_a_volume_without_permission_support(
     original: Path, existing: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def chmod(*_: object) -> None:
@@ -351,7 +351,7 @@ def test_a_flipped_byte_is_noticed_or_does_not_matter(original: Path, tmp_path: 
     assert noticed > len(positions) // 2
 
 
-def test_a_damaged_file_is_named(source: Path, tmp_path: Path) -> None:
+def test_a_damaged_file_is_reported_by_name(source: Path, tmp_path: Path) -> None:
     [table, *_] = tables_of(source)
     flip(table)
     with pytest.raises(CorruptData, match=table.name):
@@ -419,14 +419,14 @@ GOOD = ("000001.sst", b"table")
         tar_header(MANIFEST_NAME, -(1 << 40)),
     ],
 )
-def test_what_is_no_backup_is_refused_in_one_sentence(tmp_path: Path, data: bytes) -> None:
+def test_an_invalid_backup_is_refused_and_leaves_no_files(tmp_path: Path, data: bytes) -> None:
     with pytest.raises((CorruptData, Unavailable)):
         received(data, tmp_path / "b")
     assert_nothing_is_left(tmp_path / "b")
     assert not (tmp_path / "escape").exists()
 
 
-def test_a_taken_target_is_refused_and_stays(original: Path, tmp_path: Path) -> None:
+def test_an_occupied_target_is_refused_and_left_unchanged(original: Path, tmp_path: Path) -> None:
     (tmp_path / "full").mkdir()
     (tmp_path / "full" / "mine").write_text("mine")
     (tmp_path / "file").write_text("mine")
@@ -513,7 +513,7 @@ def test_every_damaged_file_is_named_by_verify_and_by_restore(original: Path, tm
 
 
 @pytest.mark.parametrize("field", ["index", "revision", "clock_ms"])
-def test_a_manifest_that_tells_another_position_is_refused(source: Path, config: Config, field: str) -> None:
+def test_a_manifest_with_the_wrong_position_is_refused(source: Path, config: Config, field: str) -> None:
     manifest = checkpoint.load(source)
     checkpoint.write(source, dataclasses.replace(manifest, **{field: getattr(manifest, field) + 1}))
     with pytest.raises(CorruptData, match="manifest"):
@@ -524,13 +524,13 @@ def test_a_manifest_that_tells_another_position_is_refused(source: Path, config:
 
 
 @pytest.mark.parametrize("text", ["", "{}", "null", "[1]", "[" * 99_000, '{"format": 1, "files": 3}'])
-def test_a_manifest_of_nonsense_is_refused(source: Path, text: str) -> None:
+def test_a_malformed_manifest_is_refused(source: Path, text: str) -> None:
     (source / MANIFEST_NAME).write_text(text)
     with pytest.raises(CorruptData):
         verify.load(source)
 
 
-def test_what_is_no_backup_at_all(tmp_path: Path) -> None:
+def test_a_path_that_is_not_a_backup_is_refused(tmp_path: Path) -> None:
     with pytest.raises(Unavailable, match="there is no backup"):
         verify.load(tmp_path / "nowhere")
     with pytest.raises(CorruptData, match=MANIFEST_NAME):
@@ -630,7 +630,7 @@ def test_a_restored_cluster_has_none_of_the_tokens(source: Path, config: Config)
 
 
 @pytest.mark.usefixtures("_quiet_logs")
-def test_what_happened_after_the_backup_is_not_told(config: Config, tmp_path: Path) -> None:
+def test_history_after_the_backup_is_reported_as_unknown(config: Config, tmp_path: Path) -> None:
     """Promise: a restored cluster reports the history after the backup as unknown, even if a retention rule keeps all
     changes.
 
@@ -695,7 +695,7 @@ def test_the_cluster_id_follows_from_what_is_restored_and_how(original: Path, co
 
 @pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
-def test_what_root_restores_belongs_to_the_owner_of_the_data(original: Path, config: Config) -> None:
+def test_files_restored_by_root_belong_to_the_data_owner(original: Path, config: Config) -> None:
     """Promise: the service user can start a node on the data. Planted bug: root owns all of it, with mode 0700."""
     config.data_path.mkdir()
     os.chown(config.data_path, 4711, 4712)
@@ -705,7 +705,7 @@ def test_what_root_restores_belongs_to_the_owner_of_the_data(original: Path, con
     assert {(one.st_uid, one.st_gid) for one in found} == {(4711, 4712)}
 
 
-def test_existing_data_is_refused_and_stays(original: Path, config: Config) -> None:
+def test_existing_data_is_refused_and_left_unchanged(original: Path, config: Config) -> None:
     mine = config.node(2).data_dir / "mine"
     mine.parent.mkdir(parents=True)
     mine.write_text("mine")
@@ -724,7 +724,7 @@ def test_a_running_cluster_is_refused(original: Path, config: Config) -> None:
         lock.release()
 
 
-def test_too_little_room_is_known_before_anything_is_made(original: Path, config: Config) -> None:
+def test_insufficient_space_is_detected_before_anything_is_created(original: Path, config: Config) -> None:
     huge = dataclasses.replace(verify.load(original), files=(checkpoint.ManifestFile("000001.sst", 1 << 60, "0" * 64),))
     with pytest.raises(IoFailed, match="bytes free"):
         restore.restore(config, original, huge, 10, ignore)
@@ -732,7 +732,7 @@ def test_too_little_room_is_known_before_anything_is_made(original: Path, config
 
 
 @pytest.mark.parametrize("point", ["restore.begun", "restore.made", "restore.placed"])
-def test_a_killed_restore_is_refused_by_whoever_meets_it(original: Path, config: Config, point: str) -> None:
+def test_an_interrupted_restore_is_refused_wherever_it_is_found(original: Path, config: Config, point: str) -> None:
     """Promise: no node starts on a partly restored cluster. Otherwise, the empty nodes could elect a leader that lacks
     the data.
 
@@ -761,7 +761,7 @@ def test_a_killed_restore_is_refused_by_whoever_meets_it(original: Path, config:
     preflight.check(config)
 
 
-def test_a_single_node_does_not_start_on_half_a_restore(config: Config) -> None:
+def test_a_single_node_does_not_start_on_a_partial_restore(config: Config) -> None:
     """This also holds for the `node` command, which otherwise checks only the node's own directory."""
     restoring_dir(config.data_path).mkdir(parents=True)
 
@@ -774,7 +774,7 @@ def test_a_single_node_does_not_start_on_half_a_restore(config: Config) -> None:
     assert "was interrupted; delete" in done.output
 
 
-def test_what_a_peer_brings_is_private_too(tmp_path: Path) -> None:
+def test_data_received_from_a_peer_is_private_too(tmp_path: Path) -> None:
     received_states = ReceivedSnapshots(tmp_path / "received")
     partial = received_states.begin(
         "1f-1", Manifest(cluster="c", node=0, index=1, revision=1, clock_ms=1), last_index=9
@@ -785,7 +785,7 @@ def test_what_a_peer_brings_is_private_too(tmp_path: Path) -> None:
 # Progress reports.
 
 
-def test_progress_is_a_line_now_and_then_where_there_is_no_terminal() -> None:
+def test_progress_is_printed_as_occasional_lines_without_a_terminal() -> None:
     output = io.StringIO()
     with progress.display("copy", 1_000_000, console=Console(file=output)) as advance:
         for _ in range(1_000):
@@ -802,7 +802,7 @@ def test_progress_is_a_bar_on_a_terminal() -> None:
 
 
 @pytest.mark.parametrize("total", [0, 1])
-def test_progress_of_next_to_nothing(total: int) -> None:
+def test_progress_with_a_tiny_total(total: int) -> None:
     output = io.StringIO()
     with progress.display("copy", total, console=Console(file=output)) as advance:
         advance(total)
@@ -831,7 +831,7 @@ def test_verify_prints_the_state_and_its_exit_status(source: Path, config: Confi
     assert f"{tables_of(source)[0].name} is damaged" in bad.output
 
 
-def test_a_verified_backup_is_noted_for_the_nodes(source: Path, config: Config) -> None:
+def test_a_verified_backup_is_recorded_for_the_nodes(source: Path, config: Config) -> None:
     """Planted bugs: a damaged backup is recorded as verified; record files are written in directories that no node
     monitors.
     """
@@ -846,7 +846,7 @@ def test_a_verified_backup_is_noted_for_the_nodes(source: Path, config: Config) 
     assert verified_backups.newest(source.parent) == (1_767_323_045_000, None)
 
 
-def test_restore_tells_what_to_do_next(original: Path, config: Config) -> None:
+def test_restore_prints_the_next_steps(original: Path, config: Config) -> None:
     done = command(config, "restore", str(original))
     assert done.exit_code == 0, done.output
     assert "The next revision is 1000000040. You can start the new cluster now" in done.output
@@ -855,7 +855,7 @@ def test_restore_tells_what_to_do_next(original: Path, config: Config) -> None:
     assert "there is data already" in again.output
 
 
-def test_restore_refuses_what_was_damaged_before_it_was_backed_up(
+def test_restore_refuses_data_that_was_damaged_before_the_backup(
     original: Path, config: Config, tmp_path: Path
 ) -> None:
     """Regression: only file checksums were compared, and all restored nodes exited when they read the damaged block."""
@@ -874,7 +874,7 @@ class Answer(io.BytesIO):
         return len(self.getvalue())
 
 
-def test_a_backup_that_was_damaged_before_it_was_made_is_not_kept(
+def test_a_backup_of_already_damaged_data_is_not_kept(
     original: Path, config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Regression: the backup was reported as complete, and the damage was found only when it was restored."""
@@ -891,7 +891,7 @@ def test_a_backup_that_was_damaged_before_it_was_made_is_not_kept(
     assert "500 keys" in done.output
 
 
-def test_a_backup_that_was_damaged_here_is_not_blamed_on_its_node(
+def test_a_backup_damaged_locally_is_not_blamed_on_its_node(
     original: Path, config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Regression: a read error on the backup's disk led to the advice to rebuild a healthy node."""
@@ -976,21 +976,23 @@ def test_each_machine_restores_its_own_node(original: Path, config: Config) -> N
         (("rebuild", "../../etc"), 1, "no node answers"),
     ],
 )
-def test_wrong_commands_are_one_sentence(config: Config, arguments: tuple[str, ...], status: int, phrase: str) -> None:
+def test_invalid_commands_report_a_one_line_error(
+    config: Config, arguments: tuple[str, ...], status: int, phrase: str
+) -> None:
     done = command(config, *arguments)
     assert (done.exit_code, phrase in done.output) == (status, True), done.output
     assert not isinstance(done.exception, VaultError)
     assert "Traceback" not in done.output
 
 
-def test_any_fault_of_the_system_is_one_sentence(capsys: pytest.CaptureFixture[str]) -> None:
+def test_any_os_error_is_reported_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended, report_errors():
         raise PermissionError(13, "Permission denied", "/root/b")
     assert ended.value.code == 1
     assert capsys.readouterr().err == "Error: /root/b: Permission denied\n"
 
 
-def test_a_whole_backup_is_a_success_whatever_the_look_into_it_says(
+def test_a_complete_backup_succeeds_even_if_inspecting_it_fails(
     original: Path, config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Promise: the exit status depends only on the backup. A full /tmp that prevents inspecting it is not a failure."""
@@ -1042,7 +1044,7 @@ def test_a_follower_that_has_caught_up_is_asked_first(
     assert asked == order
 
 
-def test_a_token_that_is_refused_is_said_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_refused_token_is_reported_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the same error is repeated for each node, after "no node makes a backup now"."""
 
     def refuse(*_: object) -> dict[str, Any]:

@@ -51,7 +51,7 @@ def test_status_without_a_cluster_fails(run: Run) -> None:
     assert [(node["node"], node["role"]) for node in record["nodes"]] == [(f"node{i}", "down") for i in range(3)]
 
 
-def test_the_data_directory_is_taken_as_it_is_written(cluster: LaunchedCluster, run: Run) -> None:
+def test_the_data_directory_is_used_verbatim(cluster: LaunchedCluster, run: Run) -> None:
     """Planted bug: a path with an emoji is turned into a different path under the current directory."""
     data = cluster.directory / "\N{GRINNING FACE}"
     assert f"Nothing is running on {data} on" in run("status", "--data", str(data)).stdout
@@ -103,7 +103,7 @@ def looked_at(cluster: LaunchedCluster, members: list[dict[str, Any]], *serving:
         ([row(0, "node0", 1), row(1, "node1", 1), row(2, "node2", 1, role="learner")], (0, 2), False, False),
     ],
 )
-def test_a_quorum_is_one_of_the_voters(
+def test_only_voters_count_toward_the_quorum(
     cluster: LaunchedCluster, members: list[dict[str, Any]], serving: tuple[int, ...], serves: bool, serves_fully: bool
 ) -> None:
     """Promise: `status` counts all voters, including nodes that joined later, but not removed nodes or learners."""
@@ -125,7 +125,7 @@ def test_a_node_that_joined_may_lead(cluster: LaunchedCluster) -> None:
     assert (seen.leader_name, seen.serves) == (None, False)
 
 
-def test_a_leader_that_has_not_named_itself_yet_leads(cluster: LaunchedCluster) -> None:
+def test_a_leader_is_recognized_before_it_reports_itself_as_leader(cluster: LaunchedCluster) -> None:
     """Planted bug: `start` crashes with a traceback, because no node yet names the leader in its status."""
     loaded = config.load(cluster.directory / "config.toml", environment={})
     answer = {"role": "leader", "term": 2, "consensus": {"membership": {"members": [row(0, "node0", 1)]}}}
@@ -133,7 +133,7 @@ def test_a_leader_that_has_not_named_itself_yet_leads(cluster: LaunchedCluster) 
     assert (seen.leader_name, [member["name"] for member in seen.members]) == ("node0", ["node0"])
 
 
-def test_voters_are_missing_only_when_no_node_starts_any_more(cluster: LaunchedCluster) -> None:
+def test_voters_are_reported_missing_only_when_no_node_is_still_starting(cluster: LaunchedCluster) -> None:
     """Planted bug: `start` gives up after three seconds on a node that is still reading a long log."""
     loaded = config.load(cluster.directory / "config.toml", environment={})
     membership = {"index": 1, "members": [row(i, f"node{i}", 1) for i in range(3)]}
@@ -144,7 +144,7 @@ def test_voters_are_missing_only_when_no_node_starts_any_more(cluster: LaunchedC
     assert view.ClusterView([first, view.ProbedNode(loaded.node(1), None, None)]).lacks_quorum
 
 
-def test_addresses_of_ipv6_are_shown_whole(cluster: LaunchedCluster) -> None:
+def test_ipv6_addresses_are_shown_in_full(cluster: LaunchedCluster) -> None:
     """Planted bug: rich parses the addresses as markup, in which [fd00::a:b:5] is a style and :b: is an emoji."""
     loaded = config.load(cluster.directory / "config.toml", environment={})
     nodes = [dataclasses.replace(address, host="fd00::a:b:5") for address in loaded.nodes]
@@ -157,7 +157,7 @@ def test_addresses_of_ipv6_are_shown_whole(cluster: LaunchedCluster) -> None:
         assert "[fd00::a:b:5]:" in console.file.getvalue()  # type: ignore[attr-defined]
 
 
-def test_stop_without_a_cluster_is_no_error(run: Run) -> None:
+def test_stop_without_a_cluster_is_not_an_error(run: Run) -> None:
     stopped = run("stop")
     assert (stopped.exit_code, stopped.stdout) == (0, "Nothing is running here.\n")
 
@@ -189,7 +189,7 @@ def test_addresses_can_be_copied_from_a_terminal_of_80_columns(cluster: Launched
 
 
 @pytest.mark.parametrize("command", ["start", "start --detach", "status", "stop", "logs", "kill node0", "node --id 0"])
-def test_a_bad_configuration_is_refused_with_all_its_faults(cluster: LaunchedCluster, run: Run, command: str) -> None:
+def test_a_bad_configuration_is_refused_with_all_its_errors(cluster: LaunchedCluster, run: Run, command: str) -> None:
     """Every command exits with status 2, prints one line that lists all errors, and starts nothing."""
     path = cluster.directory / "config.toml"
     path.write_text(path.read_text().replace("id = 1", 'id = "1"') + '\n[raft]\ntick_ms = "10"\n')
@@ -227,7 +227,7 @@ def test_wrong_usage_exits_with_2(run: Run, command: str, sentence: str) -> None
         ("/proc/x", "cannot be made: the file system of /proc takes no new directories"),
     ],
 )
-def test_an_impossible_data_directory_is_one_sentence(run: Run, command: str, data: str, sentence: str) -> None:
+def test_an_unusable_data_directory_reports_a_one_line_error(run: Run, command: str, data: str, sentence: str) -> None:
     refused = run(*command.split(), "--data", data)
     assert refused.exit_code == (ExitCode.IO_FAILED if command.startswith("node") else 1)
     assert refused.stderr.startswith(f"Error: the directory {data}")
@@ -236,7 +236,7 @@ def test_an_impossible_data_directory_is_one_sentence(run: Run, command: str, da
 
 
 @pytest.mark.parametrize("command", ["start", "start --detach", "node --id 0"])
-def test_a_start_without_room_is_one_sentence(
+def test_starting_on_a_full_disk_reports_a_one_line_error(
     cluster: LaunchedCluster, run: Run, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
     monkeypatch.setattr(ownership, "START_BYTES_MIN", 1 << 60)
@@ -274,7 +274,7 @@ def test_the_process_table_fits_80_columns(cluster: LaunchedCluster, seconds: fl
         ("kill node1 storage", "storage of node1 is not running"),
     ],
 )
-def test_orders_that_cannot_be_carried_out(run: Run, command: str, sentence: str) -> None:
+def test_commands_that_cannot_be_executed(run: Run, command: str, sentence: str) -> None:
     refused = run(*command.split())
     assert refused.exit_code == 1
     assert refused.stderr == f"Error: {sentence}\n"
@@ -291,7 +291,9 @@ def test_logs_of_one_node_and_of_all(cluster: LaunchedCluster, run: Run) -> None
     assert every == [f"{name:8} | {name} says 29" for name in logfiles.paths(loaded)]
 
 
-def test_a_terminal_shows_logs_for_people(cluster: LaunchedCluster, run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_logs_are_human_readable_on_a_terminal(
+    cluster: LaunchedCluster, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Planted bug: a terminal shows raw JSON, with the message buried in the middle. Piped output must remain JSON."""
     path = logfiles.paths(config.load(cluster.directory / "config.toml", environment={}))["node1"]
     path.parent.mkdir(parents=True)
@@ -333,7 +335,7 @@ def test_the_last_error_prefers_the_process_to_its_supervisor(cluster: LaunchedC
     assert logfiles.last_error(path, offset) == "consensus: record 7 is damaged"
 
 
-def test_a_follower_goes_over_a_rotation(cluster: LaunchedCluster) -> None:
+def test_following_a_log_survives_rotation(cluster: LaunchedCluster) -> None:
     """A partial line is held back until it is complete. A file that has shrunk is read again from the start."""
     path = cluster.directory / "node0.log"
     path.write_text("old\n")

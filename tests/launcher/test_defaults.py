@@ -76,7 +76,7 @@ def test_a_configuration_in_the_folder_is_used(run: Run, tmp_path: Path) -> None
     assert "config/local.toml: cannot be read" in run("status").stderr
 
 
-def test_a_user_without_a_home_is_told_what_to_do(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_home_directory_is_reported_with_a_remedy(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """Service accounts often have no home directory."""
     monkeypatch.setenv("HOME", "/nonexistent")
     for refused in (run("start", "--detach"), run("status"), run("config", "init", "a.toml")):
@@ -89,7 +89,7 @@ def test_a_user_without_a_home_is_told_what_to_do(run: Run, monkeypatch: pytest.
     assert "/srv/b" in run("config", "init").stdout
 
 
-def test_config_init_writes_what_a_start_without_it_uses(run: Run, home: Path) -> None:
+def test_config_init_writes_the_default_configuration(run: Run, home: Path) -> None:
     """Promise: the written file points to the same data as the default configuration, and keeps all its comments."""
     written = run("config", "init")
     assert written.exit_code == 0, written.stderr
@@ -108,7 +108,7 @@ def test_config_init_writes_any_path(run: Run, monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.parametrize("hosts", [[], ["--hosts", "a,b,c"]], ids=["here", "hosts"])
-def test_config_init_overwrites_nothing_unless_told_to(run: Run, hosts: list[str]) -> None:
+def test_config_init_overwrites_nothing_unless_forced(run: Run, hosts: list[str]) -> None:
     """This applies to a file, a dangling symlink and a directory."""
     path = Path("my cluster.toml")
     path.write_text("mine")
@@ -124,7 +124,7 @@ def test_config_init_overwrites_nothing_unless_told_to(run: Run, hosts: list[str
     assert run("config", "init", ".", "--force", *hosts).exit_code == 1
 
 
-def test_config_init_for_hosts_has_productions_settings(run: Run) -> None:
+def test_config_init_for_hosts_uses_production_settings(run: Run) -> None:
     written = run("config", "init", "--hosts", "vault0.internal, 10.0.0.7,[fd00::7]")
     assert written.exit_code == 0, written.stderr
     assert written.stdout.splitlines()[1:] == [
@@ -178,7 +178,7 @@ def test_config_init_makes_keys_for_this_machine(run: Run) -> None:
     preflight.check_keys(loaded.node(4))
 
 
-def test_config_keys_refuses_what_it_cannot_do(run: Run) -> None:
+def test_config_keys_refuses_invalid_requests(run: Run) -> None:
     assert "does not name all the files" in run("config", "keys").stderr
     assert run("config", "init", "--secure").exit_code == 0
     assert "has no node 'node9'; name its host with --host" in run("config", "keys", "node9").stderr
@@ -188,7 +188,7 @@ def test_config_keys_refuses_what_it_cannot_do(run: Run) -> None:
     assert "are not a certificate and its key in PEM" in run("config", "keys").stderr
 
 
-def test_another_authority_is_believed_beside_the_first(run: Run) -> None:
+def test_a_second_ca_is_trusted_alongside_the_first(run: Run) -> None:
     """Certificates from both authorities are valid during the changeover."""
     assert run("config", "init", "--secure").exit_code == 0
     ca_file, before = Path("config/keys/ca.crt"), Path("config/keys/node0.crt").read_text()
@@ -202,7 +202,7 @@ def test_another_authority_is_believed_beside_the_first(run: Run) -> None:
 
 
 @pytest.mark.parametrize("hosts", ["", "a,", "a,b,a", "http://a", "a:11000", 'a",b'])
-def test_config_init_refuses_hosts_that_cannot_be(run: Run, hosts: str) -> None:
+def test_config_init_refuses_invalid_hosts(run: Run, hosts: str) -> None:
     refused = run("config", "init", "--hosts", hosts)
     assert refused.exit_code == 2
     assert refused.stderr.startswith("Error: --hosts: ")

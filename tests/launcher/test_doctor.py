@@ -70,7 +70,7 @@ def closed(cluster: LaunchedCluster, path: Path) -> Iterator[None]:
         path.chmod(mode)
 
 
-def test_a_machine_with_everything_passes(cluster: LaunchedCluster, config: Config) -> None:
+def test_a_fully_equipped_machine_passes(cluster: LaunchedCluster, config: Config) -> None:
     """Promise: each check prints one line, and no files are left behind."""
     assert config.nodes
     before = sorted(cluster.directory.rglob("*"))
@@ -97,7 +97,7 @@ def test_a_sync_is_measured_and_leaves_nothing(tmp_path: Any, monkeypatch: pytes
     assert synced == [[]] * doctor.SYNCS
 
 
-def test_what_is_wrong_is_named_with_its_cure(
+def test_each_problem_is_reported_with_a_remedy(
     config: Config, examine: Examine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Promise: only errors change the exit status."""
@@ -147,7 +147,7 @@ def test_clocks_and_releases_are_compared_with_the_other_nodes(config: Config, e
         assert "behind" in checks["clocks"]["text"]
 
 
-def test_a_node_of_another_user_is_not_taken_for_stopped(
+def test_a_node_of_another_user_is_not_mistaken_for_stopped(
     cluster: LaunchedCluster, config: Config, examine: Examine
 ) -> None:
     """Planted bug: the node's own ports are reported as taken."""
@@ -164,7 +164,7 @@ def test_a_node_of_another_user_is_not_taken_for_stopped(
     assert checks["ports"]["command"].startswith(f"sudo -u {owner} ")
 
 
-def test_a_closed_data_directory_is_one_of_the_checks(
+def test_an_inaccessible_data_directory_is_reported_as_a_check(
     cluster: LaunchedCluster, config: Config, examine: Examine
 ) -> None:
     """Planted bug: the permission error aborts the whole command."""
@@ -197,7 +197,9 @@ def test_a_missing_directory_of_backups_is_reported(cluster: LaunchedCluster, ex
     subprocess.run(["sh", "-c", check["command"]], check=True, capture_output=True)
 
 
-def test_a_closed_directory_of_backups_is_reported(cluster: LaunchedCluster, config: Config, examine: Examine) -> None:
+def test_an_inaccessible_backup_directory_is_reported(
+    cluster: LaunchedCluster, config: Config, examine: Examine
+) -> None:
     """Planted bug: only this user's permissions are checked, and the error that a running node reports is ignored."""
     directory = cluster.directory / "kept" / "backups"
     directory.mkdir(parents=True)

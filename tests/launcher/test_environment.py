@@ -55,7 +55,7 @@ def made(_made: Checkout, tmp_path: Path) -> Checkout:
 
 
 @pytest.mark.long
-def test_an_environment_that_is_there_is_used_and_not_talked_about(made: Checkout) -> None:
+def test_an_existing_environment_is_used_silently(made: Checkout) -> None:
     """Promise: the launcher re-executes itself there with the same pid and arguments, and exits with the program's
     status.
     """
@@ -64,7 +64,7 @@ def test_an_environment_that_is_there_is_used_and_not_talked_about(made: Checkou
 
 
 @pytest.mark.long
-def test_the_environment_knows_the_project(made: Checkout, tmp_path: Path) -> None:
+def test_the_project_is_importable_in_the_environment(made: Checkout, tmp_path: Path) -> None:
     """Promise: with `.venv/bin` on the PATH, the `vaultdb` command and `import vaultdb` work in any directory.
 
     Planted bug: neither is set up. The commands in the documentation are then not found, and a program outside the
@@ -89,7 +89,7 @@ def test_the_environment_knows_the_project(made: Checkout, tmp_path: Path) -> No
 
 @pytest.mark.long
 @pytest.mark.skipif(shutil.which("make") is None, reason="make is missing")
-def test_make_and_the_launcher_do_not_do_each_others_work_again(made: Checkout) -> None:
+def test_make_and_the_launcher_do_not_repeat_each_others_work(made: Checkout) -> None:
     """Planted bug: the launcher writes a stamp file that make considers out of date."""
 
     def make(*arguments: str) -> int:
@@ -152,7 +152,7 @@ def is_made_anew(checkout: Checkout) -> bool:
 
 @pytest.mark.long
 @pytest.mark.parametrize("damage", ["the system's Python was replaced", "its configuration is lost", "no Python"])
-def test_an_environment_that_does_not_work_is_made_anew(made: Checkout, damage: str) -> None:
+def test_a_broken_environment_is_recreated(made: Checkout, damage: str) -> None:
     if damage == "no Python":
         (made.environment / "bin" / "python").unlink()
         (made.environment / "bin" / "python").symlink_to("/nowhere/python3")
@@ -191,7 +191,7 @@ def break_off(checkout: Checkout) -> None:
 
 
 @pytest.mark.long
-def test_what_ctrl_c_leaves_is_repaired(made: Checkout) -> None:
+def test_an_environment_left_incomplete_by_ctrl_c_is_repaired(made: Checkout) -> None:
     """Promise: an environment in which an interrupted pip has half removed a package is recreated."""
     made.lock("2.0")
     break_off(made)
@@ -211,7 +211,7 @@ def no_network() -> Iterator[dict[str, str]]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("python", ["another", "its own"])
-def test_without_network_packages_that_fit_will_do(made: Checkout, no_network: dict[str, str], python: str) -> None:
+def test_compatible_installed_packages_suffice_offline(made: Checkout, no_network: dict[str, str], python: str) -> None:
     """Promise: a changed requirements.lock does not prevent an offline start if the installed packages are suitable.
     The launcher prints one notice, and updates them once the network is back.
     """
@@ -245,7 +245,7 @@ def test_ctrl_c_while_packages_are_fetched_changes_nothing(made: Checkout, no_ne
 
 
 @pytest.mark.long
-def test_without_network_it_is_told_which_packages_are_missing(made: Checkout, no_network: dict[str, str]) -> None:
+def test_missing_packages_are_listed_when_offline(made: Checkout, no_network: dict[str, str]) -> None:
     """Promise: the launcher prints one error message, and leaves the environment intact."""
     made.lock("2.0")
     (made.directory / "pyproject.toml").write_text('[project]\ndependencies = ["needle>=2"]\n')
@@ -256,7 +256,7 @@ def test_without_network_it_is_told_which_packages_are_missing(made: Checkout, n
 
 
 @pytest.mark.long
-def test_what_pip_refuses_is_told(made: Checkout) -> None:
+def test_pip_errors_are_reported(made: Checkout) -> None:
     """Here, pip rejects a package whose hash differs from the one in the lock file."""
     made.lock("2.0")
     lock = made.directory / "requirements.lock"
@@ -277,7 +277,7 @@ def start_changed(checkout: Checkout, change: str) -> tuple[int, str]:
 
 
 @pytest.mark.parametrize("module", ["venv", "ensurepip"])
-def test_a_python_without_venv_is_told_its_cure(fresh: Checkout, module: str) -> None:
+def test_a_python_without_venv_is_reported_with_a_remedy(fresh: Checkout, module: str) -> None:
     """Debian ships these modules in a separate package."""
     code, said = start_changed(fresh, f"sys.modules[{module!r}] = None")
     assert (code, said.count("\n")) == (1, 1)
@@ -285,7 +285,7 @@ def test_a_python_without_venv_is_told_its_cure(fresh: Checkout, module: str) ->
 
 
 @pytest.mark.parametrize("version", [(3, 10, 13), (2, 7, 18)], ids=["3.10", "2.7"])
-def test_an_old_python_is_named(fresh: Checkout, version: tuple[int, ...]) -> None:
+def test_an_old_python_is_reported(fresh: Checkout, version: tuple[int, ...]) -> None:
     code, said = start_changed(fresh, old(version))
     assert (code, said.count("\n")) == (1, 1)
     needed = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["requires-python"].removeprefix(">=")
@@ -294,7 +294,7 @@ def test_an_old_python_is_named(fresh: Checkout, version: tuple[int, ...]) -> No
 
 
 @pytest.mark.long
-def test_an_old_python_goes_on_in_an_environment_that_is_there(made: Checkout) -> None:
+def test_an_old_python_switches_to_an_existing_environment(made: Checkout) -> None:
     """Promise: once the environment exists (see `make run PYTHON=...`), the launcher also works with an old system
     Python.
     """
@@ -305,7 +305,7 @@ def old(version: tuple[int, ...]) -> str:
     return f"sys.version_info = {version}; sys.version = '{'.'.join(map(str, version))} (main)'"
 
 
-def test_old_pythons_can_read_what_tells_them() -> None:
+def test_old_pythons_can_parse_the_version_check() -> None:
     """Python 3.7 is the oldest syntax checked here. launcher.py avoids annotations and f-strings so that Python 2 can
     parse it.
     """

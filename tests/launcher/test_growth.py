@@ -45,7 +45,7 @@ def seen(cluster: FakeMembers, waiting: list[int]) -> ClusterView:
     return ClusterView(nodes)
 
 
-def test_they_are_added_and_promoted_once_they_have_caught_up(tmp_path: Path) -> None:
+def test_new_nodes_are_added_and_promoted_once_they_have_caught_up(tmp_path: Path) -> None:
     """Planted bugs: a node is promoted before it has any data; an existing member is added again."""
     cluster, said = FakeMembers(row(0, "node0", 100)), list[str]()
     growth = growth_in(tmp_path, cluster, said.append)
@@ -66,7 +66,7 @@ def test_they_are_added_and_promoted_once_they_have_caught_up(tmp_path: Path) ->
     assert len(said) == 4
 
 
-def test_what_is_refused_is_tried_again_and_told_if_it_stays_so(tmp_path: Path) -> None:
+def test_a_refused_change_is_retried_and_reported_if_it_keeps_failing(tmp_path: Path) -> None:
     cluster, said = FakeMembers(row(0, "node0", 100)), list[str]()
     growth = growth_in(tmp_path, cluster, said.append)
     for _ in range(25):
@@ -78,7 +78,7 @@ def test_what_is_refused_is_tried_again_and_told_if_it_stays_so(tmp_path: Path) 
     assert [change["id"] for change in cluster.asked] == [1]
 
 
-def test_one_that_is_refused_does_not_hold_up_the_others(tmp_path: Path) -> None:
+def test_a_refused_node_does_not_block_the_others(tmp_path: Path) -> None:
     """Planted bug: the first node, whose address belongs to another member, is retried forever and blocks the rest."""
     cluster = FakeMembers(row(0, "node0", 100))
     growth = growth_in(tmp_path, cluster)
@@ -89,7 +89,7 @@ def test_one_that_is_refused_does_not_hold_up_the_others(tmp_path: Path) -> None
     assert [change["id"] for change in cluster.asked] == [2]
 
 
-def test_one_that_was_added_before_a_stop_gets_its_vote_after_it(tmp_path: Path) -> None:
+def test_a_node_added_before_a_stop_is_promoted_after_the_restart(tmp_path: Path) -> None:
     """Planted bug: a restarted launcher forgets which nodes it has added, so they are never promoted."""
     cluster = FakeMembers(row(0, "node0", 100))
     growth_in(tmp_path, cluster).step(seen(cluster, [1]))
@@ -138,7 +138,7 @@ def test_a_node_that_has_not_heard_of_the_cluster_yet_is_waited_for(
     assert [change["change"] for change in cluster.asked] == ["add", "promote"]
 
 
-def test_a_learner_that_was_there_before_stays_one(tmp_path: Path) -> None:
+def test_an_existing_learner_is_not_promoted(tmp_path: Path) -> None:
     """An operator may have made it a learner on purpose."""
     cluster = FakeMembers(row(0, "node0", 100), row(1, "node1", 101, role="learner"))
     growth = growth_in(tmp_path, cluster)

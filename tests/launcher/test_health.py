@@ -83,7 +83,7 @@ def test_members_are_found_from_any_node(config: Config, start: Nodes) -> None:
     assert names(config) == {"node0": False, "node1": True, "node5": True}
 
 
-def test_members_are_remembered_when_all_first_nodes_are_gone(config: Config, start: Nodes) -> None:
+def test_members_are_remembered_when_all_initial_nodes_are_gone(config: Config, start: Nodes) -> None:
     """Promise: the commands keep working, but ignore a node that now belongs to another cluster.
 
     Planted bugs: the members are not cached; any node that responds at a cached address is trusted.
@@ -158,7 +158,7 @@ def test_health_says_what_a_node_lacks(
     assert run("status").exit_code == 0
 
 
-def test_a_node_that_cannot_serve_is_not_well(config: Config, start: Nodes, run: Run) -> None:
+def test_a_node_that_cannot_serve_is_unhealthy(config: Config, start: Nodes, run: Run) -> None:
     """Promise: the node's own readiness check counts, and the report shows how far the node is behind."""
     run_here(config, 1)
     nodes = [start(one, membership(config.nodes)) for one in config.nodes]
@@ -178,7 +178,7 @@ def test_a_node_that_cannot_serve_is_not_well(config: Config, start: Nodes, run:
     assert (row["ready"], row["not_ready_reason"], row["not_ready_ms"]) == (False, "storage did not answer", 205_000)
 
 
-def test_nodes_that_do_not_serve_are_no_quorum(config: Config, start: Nodes, run: Run) -> None:
+def test_nodes_that_do_not_serve_do_not_count_toward_the_quorum(config: Config, start: Nodes, run: Run) -> None:
     """Promise: `status` counts only the nodes whose /health/ready succeeds.
 
     Planted bug: it counts every node that responds and knows a leader.
@@ -210,21 +210,21 @@ def test_why_and_since_when_a_node_is_down(config: Config, start: Nodes, run: Ru
     assert run("status").exit_code == 0
 
 
-def test_nothing_here_to_judge(run: Run) -> None:
+def test_no_local_nodes_to_check(run: Run) -> None:
     refused = run("health")
     assert refused.exit_code == 1
     assert "no member has its data in" in refused.stderr
     assert "--all" in refused.stderr
 
 
-def test_nodes_of_other_machines_are_asked_in_any_case(config: Config) -> None:
+def test_nodes_on_other_machines_are_always_queried(config: Config) -> None:
     """Promise: `status` works on a machine where no node runs."""
     assert not discovery.may_run_elsewhere(config)
     far = [replace(one, host="vault.internal") for one in config.nodes]
     assert discovery.may_run_elsewhere(configuration.with_nodes(config, far, "here"))
 
 
-def test_what_needs_attention_is_shown_and_does_not_make_a_node_unwell(config: Config, start: Nodes, run: Run) -> None:
+def test_warnings_are_shown_and_do_not_make_a_node_unhealthy(config: Config, start: Nodes, run: Run) -> None:
     """Promise: a warning does not block scripts that wait for healthy members between restarts."""
     run_here(config, 1)
     nodes = [start(one, membership(config.nodes)) for one in config.nodes]

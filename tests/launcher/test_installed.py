@@ -70,7 +70,7 @@ def get(url: str) -> str:
     return text
 
 
-def test_an_installed_package_does_the_main_job(
+def test_an_installed_package_works_end_to_end(
     vaultdb: Callable[..., str], installed: Environment, tmp_path: Path
 ) -> None:
     """Promise: `vaultdb start` works without a checkout or a configuration. A write on one node can be read on another,

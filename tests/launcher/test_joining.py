@@ -81,7 +81,7 @@ def test_nodes_of_the_configuration_do_not_join(config: Config) -> None:
     assert not config.node(1).joins
 
 
-def test_started_again_it_asks_for_nothing(config: Config, cluster: FakeMembers) -> None:
+def test_a_restarted_node_sends_no_join_request(config: Config, cluster: FakeMembers) -> None:
     """Promise: repeating the command restarts the node. Planted bug: it is added without checking for a stored
     identity.
     """
@@ -107,7 +107,7 @@ def test_a_host_may_be_written_as_in_a_url(config: Config, cluster: FakeMembers)
     assert joining.join(config, "extra", wanted, cluster).me.host == "::1"
 
 
-def test_where_it_listens_is_remembered(config: Config, cluster: FakeMembers) -> None:
+def test_the_listen_address_is_remembered(config: Config, cluster: FakeMembers) -> None:
     """Promise: --listen is needed only once, is not sent to the cluster, and can be changed on any start. The identity
     file remains readable by the first release.
     """
@@ -139,7 +139,7 @@ def test_an_identity_that_was_edited_elsewhere_is_read(config: Config, cluster: 
 
 
 @pytest.mark.parametrize("failure", [Unavailable("nobody answers"), Unavailable("no leader"), Unknown("silence")])
-def test_started_again_it_needs_no_cluster(config: Config, cluster: FakeMembers, failure: VaultError) -> None:
+def test_a_restarted_node_needs_no_running_cluster(config: Config, cluster: FakeMembers, failure: VaultError) -> None:
     """Promise: after the whole cluster loses power, no node needs another node's HTTP port in order to start."""
     first = joining.join(config, "extra", wanted_ports(), cluster)
     cluster.failure = failure
@@ -184,7 +184,7 @@ def test_ports_of_a_member_are_refused(config: Config, cluster: FakeMembers) -> 
         ("extra", {"http_port": 0}, "http_port: must be greater than"),
     ],
 )
-def test_what_is_no_address_is_refused(
+def test_an_invalid_address_is_refused(
     config: Config, cluster: FakeMembers, name: str, wanted: dict[str, int], sentence: str
 ) -> None:
     with pytest.raises(ConfigInvalid, match=sentence):
@@ -203,7 +203,7 @@ def test_a_name_that_another_member_has_is_refused(config: Config, cluster: Fake
     assert cluster.asked == []
 
 
-def test_a_join_that_broke_off_is_finished(config: Config, cluster: FakeMembers) -> None:
+def test_an_interrupted_join_is_completed(config: Config, cluster: FakeMembers) -> None:
     """Promise: if the node was added but the reply was lost, repeating the command does not add it twice."""
     ports = wanted_ports()
     cluster.failure_after = Unknown("no answer came in time")
@@ -240,14 +240,14 @@ def test_a_cluster_that_is_being_formed_is_refused(config: Config, cluster: Fake
         joining.join(config, "extra", {}, cluster)
 
 
-def test_a_member_of_unknown_address_is_passed_over(config: Config, cluster: FakeMembers) -> None:
+def test_a_member_with_an_unknown_address_is_skipped(config: Config, cluster: FakeMembers) -> None:
     unknown = dict.fromkeys(("name", *joining.ADDRESS_FIELDS))
     cluster.rows.append(row(4, "", 1) | unknown)
     node = joining.join(config, "extra", wanted_ports(), cluster)
     assert [address.id for address in node.config.nodes] == [0, 1, 2, 5]
 
 
-def test_an_identity_is_held_against_what_is_said(config: Config, cluster: FakeMembers) -> None:
+def test_the_stored_identity_is_validated_against_the_options(config: Config, cluster: FakeMembers) -> None:
     node = joining.join(config, "extra", wanted_ports(), cluster)
     with pytest.raises(ConfigInvalid, match="http_port 1 is not"):
         joining.join(config, "extra", {"http_port": 1}, cluster)

@@ -34,7 +34,7 @@ pytestmark = pytest.mark.system
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-def test_a_cluster_in_the_foreground_comes_and_goes(cluster: LaunchedCluster, number: signal.Signals) -> None:
+def test_a_foreground_cluster_starts_and_stops(cluster: LaunchedCluster, number: signal.Signals) -> None:
     """`start` announces a serving cluster. After Ctrl-C, SIGTERM or a closed terminal, it exits with status 0 and
     leaves no processes or runtime files.
     """
@@ -47,7 +47,7 @@ def test_a_cluster_in_the_foreground_comes_and_goes(cluster: LaunchedCluster, nu
     assert not cluster.runtime_files
 
 
-def test_without_a_command_it_starts(cluster: LaunchedCluster) -> None:
+def test_start_is_the_default_command(cluster: LaunchedCluster) -> None:
     launcher = cluster.announced(cluster.launch())
     assert cluster.finish(launcher, signal.SIGINT)[0] == 0
 
@@ -60,7 +60,7 @@ def test_every_process_has_a_name(cluster: LaunchedCluster) -> None:
     assert titles == ["vaultdb launcher", "vaultdb monitor", *expected]
 
 
-def test_fewer_nodes_and_the_other_commands_know_it(cluster: LaunchedCluster) -> None:
+def test_other_commands_respect_a_reduced_node_count(cluster: LaunchedCluster) -> None:
     """After --nodes 2, `status` and `stop` act on the running nodes, not on all nodes in the configuration file."""
     launcher = cluster.start("--nodes", "2")
     record = cluster.status()
@@ -74,7 +74,7 @@ def test_fewer_nodes_and_the_other_commands_know_it(cluster: LaunchedCluster) ->
     assert not cluster.runtime_files
 
 
-def test_status_tells_nodes_and_processes(cluster: LaunchedCluster) -> None:
+def test_status_lists_nodes_and_processes(cluster: LaunchedCluster) -> None:
     """The tables show role, term, commit index, applied index, pid, uptime, restarts and memory. The exit status shows
     whether the cluster serves.
     """
@@ -126,7 +126,7 @@ def pipes_and_sockets(pid: int) -> Counter[str]:
     return Counter(kind for kind in kinds if kind in ("pipe", "socket"))
 
 
-def test_detached_start_tells_why_it_failed(cluster: LaunchedCluster) -> None:
+def test_detached_start_reports_why_it_failed(cluster: LaunchedCluster) -> None:
     cluster.behave({"node1 consensus": "corrupt", "node2 consensus": "corrupt"})
     started = cluster.command("start", "--detach")
     assert started.returncode == 1
@@ -162,7 +162,7 @@ def test_a_single_node_and_a_cluster_do_not_share_data(cluster: LaunchedCluster)
     assert not cluster.runtime_files
 
 
-def test_a_stale_record_with_a_live_stranger(cluster: LaunchedCluster) -> None:
+def test_a_stale_record_whose_pid_belongs_to_another_process(cluster: LaunchedCluster) -> None:
     """After a crash, the recorded pids may have been reused by other processes. `stop` and `kill` do not signal
     those.
     """
@@ -189,7 +189,7 @@ def test_a_stale_record_with_a_live_stranger(cluster: LaunchedCluster) -> None:
 
 
 @pytest.mark.parametrize("how", [[], ["--detach"]])
-def test_taken_ports_are_all_named_and_nothing_starts(cluster: LaunchedCluster, how: list[str]) -> None:
+def test_ports_in_use_are_all_reported_and_nothing_starts(cluster: LaunchedCluster, how: list[str]) -> None:
     """One message gives the operating system's error for each port, and no directory, lock or log is left behind."""
     with socket.create_server(("127.0.0.1", cluster.ports[0])), socket.create_server(("127.0.0.1", cluster.ports[7])):
         started = cluster.command("start", *how)
@@ -247,7 +247,7 @@ def test_the_reason_of_a_failed_start_needs_no_log(cluster: LaunchedCluster) -> 
     assert "ended with exit code 65 (CORRUPT_DATA): storage: record 17 of node" in started.stderr
 
 
-def test_status_does_not_take_a_stranger_for_its_cluster(cluster: LaunchedCluster, tmp_path: Path) -> None:
+def test_status_does_not_mistake_a_foreign_node_for_its_cluster(cluster: LaunchedCluster, tmp_path: Path) -> None:
     """For another data directory with the same ports, `status` reports nothing running, although nodes respond
     there.
     """

@@ -67,14 +67,14 @@ def test_the_log_level_is_set_at_each_node(run: Run) -> None:
     assert run("log-level", "loud").exit_code == 2
 
 
-def test_what_is_not_known_yet_is_a_dash(run: Run, members: FakeMembers) -> None:
+def test_unknown_values_are_shown_as_a_dash(run: Run, members: FakeMembers) -> None:
     unknown = dict.fromkeys(("name", "host", "connected", "match_index", "state", "caught_up"))
     members.rows.append(row(9, "", 1) | unknown)
     lines = [line.replace("│", " ").split() for line in run("members").stdout.splitlines()]
     assert ["9", "-", "-", "voter", "-", "-", "-", "-"] in lines
 
 
-def test_versions_are_shown_and_what_stands_in_the_way(run: Run, members: FakeMembers) -> None:
+def test_versions_and_upgrade_blockers_are_shown(run: Run, members: FakeMembers) -> None:
     newer, older = {"peers": 3, "commands": 3}, {"peers": 3, "commands": 2}
     members.versions["members"] = [
         {"id": 0, "name": "node0", "release": "0.2.0", "newest": newer},
@@ -101,7 +101,7 @@ def test_newer_formats_are_switched_on(run: Run, members: FakeMembers) -> None:
     assert "upgrade" not in run("cluster", "version").stdout
 
 
-def test_a_node_of_a_release_that_knows_nothing_of_versions_is_passed_over(run: Run, members: FakeMembers) -> None:
+def test_cluster_version_fails_if_the_release_has_no_version_support(run: Run, members: FakeMembers) -> None:
     members.failure = NotFound("there is no such route")
     failed = run("cluster", "version")
     assert failed.exit_code == 1
@@ -130,14 +130,14 @@ def test_the_leadership_is_handed_over(run: Run, members: FakeMembers) -> None:
     assert members.asked == [2, -1]
 
 
-def test_a_refusal_is_the_clusters_own_sentence(run: Run, members: FakeMembers) -> None:
+def test_a_refusal_shows_the_clusters_error_message(run: Run, members: FakeMembers) -> None:
     members.rows[3]["incarnation"] = ""
     refused = run("promote", "extra")
     assert (refused.exit_code, refused.stderr) == (1, "Error: extra lacks 900 entries\n")
 
 
 @pytest.mark.parametrize("command", ["members", "promote node1", "remove node1", "transfer"])
-def test_without_a_cluster_it_is_one_sentence(
+def test_a_missing_cluster_reports_a_one_line_error(
     cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(cluster.directory))
@@ -160,7 +160,7 @@ class TestAsking:
             api.close()
 
     @pytest.mark.parametrize("failure", [Unavailable("it is stopping"), NotLeader("no leader")])
-    def test_where_nothing_happened_the_next_is_asked(
+    def test_a_request_that_had_no_effect_is_retried_on_the_next_node(
         self, pair: tuple[ClusterAdmin, FakeMembers, FakeMembers], failure: VaultError
     ) -> None:
         admin, first, second = pair
@@ -169,7 +169,7 @@ class TestAsking:
         assert (len(first.asked), len(second.asked)) == (0, 1)
 
     @pytest.mark.parametrize("failure", [Unknown("silence"), ChangeRefused("a change is in progress")])
-    def test_where_it_may_have_happened_or_was_refused_nobody_else_is(
+    def test_a_refused_or_indeterminate_request_is_not_retried_elsewhere(
         self, pair: tuple[ClusterAdmin, FakeMembers, FakeMembers], failure: VaultError
     ) -> None:
         """Promise: no change is requested twice. Planted bug: the next node is tried after an unknown outcome."""
@@ -179,7 +179,9 @@ class TestAsking:
             admin.change({"change": "remove", "id": 1})
         assert (len(first.asked), len(second.asked)) == (1, 0)
 
-    def test_the_reason_of_who_answered_is_told(self, pair: tuple[ClusterAdmin, FakeMembers, FakeMembers]) -> None:
+    def test_a_nodes_error_is_preferred_to_a_connection_error(
+        self, pair: tuple[ClusterAdmin, FakeMembers, FakeMembers]
+    ) -> None:
         """Promise: one node's "no leader" error is reported in preference to another node's connection error."""
         admin, first, second = pair
         (port,) = free_ports(1)
@@ -195,14 +197,14 @@ def test_a_url_of_a_node(url: str) -> None:
     assert address_of(url) == ("10.0.0.1", 11000)
 
 
-def test_a_url_of_a_node_with_an_address_of_ipv6() -> None:
+def test_a_node_url_with_an_ipv6_address() -> None:
     assert address_of("http://[::1]:11000") == address_of("[::1]:11000") == ("::1", 11000)
     with pytest.raises(ConfigInvalid, match=r"'::1:11000': an IPv6 address stands in brackets"):
         address_of("::1:11000")
 
 
 @pytest.mark.parametrize("url", ["", "http://10.0.0.1", "ftp://h:1", "http://h:1/members", "http://h:x", "h:70000"])
-def test_what_is_no_url_of_a_node(url: str) -> None:
+def test_an_invalid_node_url_is_refused(url: str) -> None:
     with pytest.raises(ConfigInvalid, match="the URL of a node"):
         address_of(url)
 
@@ -217,7 +219,7 @@ def test_what_is_no_url_of_a_node(url: str) -> None:
         "node --id 0 --join 127.0.0.1:1 --name extra",
     ],
 )
-def test_options_that_do_not_go_together(run: Run, command: str) -> None:
+def test_conflicting_options(run: Run, command: str) -> None:
     refused = run(*command.split())
     assert refused.exit_code == 2
     assert "--join" in refused.stderr

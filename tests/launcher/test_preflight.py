@@ -63,7 +63,7 @@ def test_a_node_can_do_without_its_native_port(config: Config) -> None:
         preflight.check_node(config.node(0))
 
 
-def test_who_has_a_port_that_is_needed_is_named(config: Config) -> None:
+def test_the_owner_of_a_required_port_is_reported(config: Config) -> None:
     me = f"{psutil.Process().name()} (pid {os.getpid()})"
     for port, use in [
         (config.nodes[0].http_port, "node0 http"),
@@ -75,14 +75,14 @@ def test_who_has_a_port_that_is_needed_is_named(config: Config) -> None:
         assert str(caught.value) == f"cannot listen on 127.0.0.1:{port} ({use}): Address already in use by {me}"
 
 
-def test_connections_of_a_server_that_has_ended_do_not_hold_up_the_next(config: Config) -> None:
+def test_connections_of_an_exited_server_do_not_block_the_next_start(config: Config) -> None:
     """Planted bug: the check binds without SO_REUSEADDR, which all VaultDB servers set."""
     for port in (config.nodes[0].http_port, config.nodes[0].peer_port, config.monitor.port):
         leave_in_time_wait(port, reuses=True)
     preflight.check_ports_free(config)
 
 
-def test_a_connection_of_another_program_that_has_ended_is_told(config: Config) -> None:
+def test_a_port_in_time_wait_from_another_program_is_reported(config: Config) -> None:
     """The servers could not bind this port either, but the condition is temporary."""
     port = config.nodes[0].http_port
     leave_in_time_wait(port, reuses=False)
@@ -90,7 +90,7 @@ def test_a_connection_of_another_program_that_has_ended_is_told(config: Config) 
         preflight.check_ports_free(config)
 
 
-def test_a_host_of_another_machine_is_told(config: Config) -> None:
+def test_a_non_local_host_is_reported(config: Config) -> None:
     elsewhere = Config(nodes=config.nodes, data_dir=config.data_dir, monitor=MonitorSettings(host="192.0.2.1"))
     with pytest.raises(AddressTaken, match=r"192.0.2.1:11100 \(monitor\): Cannot assign requested address"):
         preflight.check_ports_free(elsewhere)

@@ -23,7 +23,7 @@ URL = "http://127.0.0.1:11000"
 OPTIONS = ClusterOptions("cluster.toml")
 
 
-def test_the_list_of_commands_says_what_each_says_itself() -> None:
+def test_the_command_list_matches_each_commands_own_help() -> None:
     context = click.Context(cli)
     listed = {name: summary for section in SECTIONS.values() for name, (_, summary) in section.items()}
     assert cli.list_commands(context) == [*listed]
@@ -43,7 +43,7 @@ def test_no_command_is_missing_from_the_list() -> None:
 
 
 @pytest.mark.parametrize(("typed", "meant"), [("set", "put"), ("delete", "del"), ("stauts", "status"), ("x9", None)])
-def test_a_wrong_name_leads_to_the_right_one(typed: str, meant: str | None) -> None:
+def test_a_wrong_command_name_suggests_the_right_one(typed: str, meant: str | None) -> None:
     refused = CliRunner().invoke(cli, [typed, "a"], obj=Setting())
     hint = f" Did you mean '{meant}'?" if meant else ""
     assert refused.exit_code == 2
@@ -71,7 +71,7 @@ def way(nodes: list[str]) -> ClusterEndpoints:
 
 
 @pytest.mark.usefixtures("_elsewhere")
-def test_the_way_to_a_node_of_this_machine_is_known_while_its_supervisor_runs(
+def test_a_local_endpoint_is_cached_while_its_supervisor_runs(
     supervisor: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bug: only the address is cached, so writes go to another cluster that later takes over the port."""
@@ -89,7 +89,7 @@ def test_the_way_to_a_node_of_this_machine_is_known_while_its_supervisor_runs(
 
 
 @pytest.mark.usefixtures("_elsewhere")
-def test_the_way_to_other_machines_is_known_for_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_remote_endpoints_are_cached_for_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
     near, far = DiscoveredNode(URL, "127.0.0.1", None), DiscoveredNode("http://vault0:11000", "vault0", None)
     endpoint_cache.save([near, far], way([near.url, far.url]), OPTIONS, None)
     assert endpoint_cache.load(OPTIONS, None) == way([far.url]), "who has the port here is not known"

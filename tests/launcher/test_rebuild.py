@@ -116,7 +116,7 @@ def assert_rebuilt(config: Config, cluster: Members) -> None:
     assert list(config.data_path.glob("*.rebuild.*")) == []
 
 
-def test_the_steps_in_their_order(config: Config, cluster: Members) -> None:
+def test_the_steps_run_in_order(config: Config, cluster: Members) -> None:
     """Promise: the damaged data is kept, and the node becomes a voter again with the same id and addresses."""
     said = run(config, cluster)
     added = {"change": "add", "id": 2, **{k: v for k, v in as_row(config.nodes[2]).items() if k in ADDED_FIELDS}}
@@ -151,7 +151,7 @@ def test_a_node_that_never_becomes_ready_is_reported(config, cluster, monkeypatc
 ADDED_FIELDS = ("name", "host", "http_port", "peer_port", "native_port")
 
 
-def test_a_rebuilt_node_waits_to_be_told_its_members(config: Config, cluster: Members) -> None:
+def test_a_rebuilt_node_waits_to_receive_its_membership(config: Config, cluster: Members) -> None:
     """Promise: when the node is started from the configuration, it does not consider itself a voter with an empty log.
 
     Planted bug: `joins` is set only by `node --join`.
@@ -164,7 +164,7 @@ def test_a_rebuilt_node_waits_to_be_told_its_members(config: Config, cluster: Me
 
 @pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
-def test_what_root_rebuilds_belongs_to_the_owner_of_the_data(config: Config, cluster: Members) -> None:
+def test_files_rebuilt_by_root_belong_to_the_data_owner(config: Config, cluster: Members) -> None:
     """Promise: the service user can open the new data directory, and delete the data that was moved aside."""
     os.chown(config.data_path, 4711, 4712)
     run(config, cluster)
@@ -184,7 +184,7 @@ def test_discard_deletes_the_damaged_data_at_the_end(config: Config, cluster: Me
     assert config.node(2).identity_path.exists()
 
 
-def test_a_learner_becomes_a_learner(config: Config, cluster: Members) -> None:
+def test_a_learner_is_rebuilt_as_a_learner(config: Config, cluster: Members) -> None:
     cluster.rows[2]["role"] = "learner"
     run(config, cluster)
     assert PROMOTED not in cluster.asked
@@ -205,7 +205,7 @@ def test_a_node_that_joined_gets_the_id_that_the_cluster_gives(config: Config, c
 
 
 @pytest.mark.skipif(not os.path.isdir("/dev/shm"), reason="there is no second file system to write to")
-def test_data_that_cannot_be_moved_aside_is_no_reason_to_remove_the_node(config: Config, cluster: Members) -> None:
+def test_the_node_is_not_removed_if_its_data_cannot_be_moved_aside(config: Config, cluster: Members) -> None:
     """Planted bug: the problem is found only after the node has been removed, and the node is never added again."""
     with tempfile.TemporaryDirectory(dir="/dev/shm") as disk:
         if os.stat(disk).st_dev == os.stat(config.data_path).st_dev:
@@ -232,7 +232,7 @@ def test_data_that_cannot_be_moved_aside_is_no_reason_to_remove_the_node(config:
         ((True, False, False, True, False), "vvvvv", False),
     ],
 )
-def test_the_others_must_be_a_quorum(connected: tuple[bool, ...], roles: str, is_possible: bool) -> None:
+def test_the_other_nodes_must_form_a_quorum(connected: tuple[bool, ...], roles: str, is_possible: bool) -> None:
     words = {"v": "voter", "l": "learner"}
     rows = [
         {"id": i, "name": f"node{i}", "connected": connected[i], "role": words[role]} for i, role in enumerate(roles)
@@ -281,16 +281,14 @@ def test_a_leader_is_rebuilt_by_force_only(config: Config, cluster: Members, mon
 
 
 @pytest.mark.parametrize("name", ["node9", "", "../../etc/passwd", "NODE2", "2", "nöde", "-"])
-def test_who_is_no_member_is_not_rebuilt(config: Config, cluster: Members, name: str) -> None:
+def test_a_non_member_is_not_rebuilt(config: Config, cluster: Members, name: str) -> None:
     with pytest.raises(VaultError):
         run(config, cluster, name)
     assert cluster.asked == []
     assert asides(config) == []
 
 
-def test_data_that_somebody_holds_is_not_moved(
-    config: Config, cluster: Members, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_locked_data_is_not_moved(config: Config, cluster: Members, monkeypatch: pytest.MonkeyPatch) -> None:
     """For example, systemd may have just restarted the node."""
     monkeypatch.setattr(rebuild, "_STOP_GRACE_MS", 50)
     lock = DataLock.acquire(config.node(2).lock_path)
@@ -304,7 +302,7 @@ def test_data_that_somebody_holds_is_not_moved(
     assert cluster.asked[-1] == PROMOTED
 
 
-def test_a_node_that_does_not_come_up_is_not_waited_for_for_ever(config: Config, cluster: Members) -> None:
+def test_waiting_for_a_node_that_does_not_come_up_times_out(config: Config, cluster: Members) -> None:
     apply = cluster._apply
 
     def added_and_never_heard_of(change: Document) -> None:
@@ -320,7 +318,7 @@ def test_a_node_that_does_not_come_up_is_not_waited_for_for_ever(config: Config,
     assert_rebuilt(config, cluster)
 
 
-def test_somebody_who_removes_it_meanwhile_ends_it(config: Config, cluster: Members) -> None:
+def test_a_concurrent_removal_of_the_node_ends_the_rebuild(config: Config, cluster: Members) -> None:
     def remove() -> None:
         cluster.rows = [row for row in cluster.rows if row["name"] != "node2"]
 
@@ -333,14 +331,14 @@ def test_somebody_who_removes_it_meanwhile_ends_it(config: Config, cluster: Memb
 
 
 @pytest.mark.parametrize("text", ["", "nonsense", "{}", '{"me": 3, "aside": "x", "votes": true}', "[" * 9_000])
-def test_a_plan_of_nonsense_is_one_sentence(config: Config, cluster: Members, text: str) -> None:
+def test_a_malformed_plan_reports_a_one_line_error(config: Config, cluster: Members, text: str) -> None:
     (config.data_path / "node2.rebuild.json").write_text(text)
     with pytest.raises(Unavailable, match="is no plan of a rebuild"):
         run(config, cluster)
     assert cluster.asked == []
 
 
-def test_a_plan_names_no_place_elsewhere(config: Config, cluster: Members) -> None:
+def test_a_plan_cannot_name_a_path_outside_the_data_directory(config: Config, cluster: Members) -> None:
     plan = a_plan(config, aside="../outside")
     (config.data_path / "node2.rebuild.json").write_text(json.dumps(plan))
     with pytest.raises(Unavailable, match="is no plan of a rebuild"):
@@ -371,7 +369,7 @@ POINTS = ["planned", "removed", "emptied", "moved", "added", "identified", "caug
 
 
 @pytest.mark.parametrize("point", POINTS)
-def test_the_command_given_again_goes_on(config: Config, cluster: Members, point: str) -> None:
+def test_rerunning_the_command_resumes_the_rebuild(config: Config, cluster: Members, point: str) -> None:
     """Promise: after a kill at any point, repeating the command completes the rebuild, and never moves good data aside.
 
     Planted bugs: the plan is not written before the first step; the data is moved aside twice.
@@ -394,7 +392,7 @@ def test_the_command_given_again_goes_on(config: Config, cluster: Members, point
     assert kinds == ["remove", "add", "promote"][: len(kinds)] or point == "caught_up"
 
 
-def test_an_answer_that_is_lost_anywhere_does_no_harm(config: Config) -> None:
+def test_a_lost_reply_at_any_step_is_harmless(config: Config) -> None:
     """Each request in turn gets no reply, and the command is repeated until it succeeds."""
     for number in range(1, 12):
         for path in config.data_path.iterdir():
@@ -431,7 +429,7 @@ def test_a_node_that_runs_elsewhere_is_not_removed(
     assert not (config.data_path / "node2.rebuild.json").exists()
 
 
-def test_what_was_stopped_is_removed_once_the_others_have_noticed(
+def test_a_stopped_node_is_not_removed_while_the_others_see_it_connected(
     config: Config, cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The local node is stopped, but it is not removed while a node with the same name is connected from elsewhere."""
@@ -473,7 +471,7 @@ def leave_plan(config: Config, **fields: Any) -> None:
 
 
 @pytest.mark.parametrize("moved", [True, False])
-def test_a_plan_of_an_earlier_damage_is_made_anew(config: Config, cluster: Members, moved: bool) -> None:
+def test_a_plan_from_earlier_damage_is_recreated(config: Config, cluster: Members, moved: bool) -> None:
     """Promise: if a rebuild gave up and its node was promoted manually, the next rebuild still removes the node and
     moves its data aside.
 
@@ -487,7 +485,7 @@ def test_a_plan_of_an_earlier_damage_is_made_anew(config: Config, cluster: Membe
     assert_rebuilt(config, cluster)
 
 
-def test_a_plan_whose_node_is_well_is_only_ended(config: Config, cluster: Members) -> None:
+def test_a_plan_for_a_healthy_node_is_just_closed(config: Config, cluster: Members) -> None:
     """The previous command was killed after promoting the node. Promise: good data is not moved aside."""
     leave_plan(config, incarnation="00ee")
     cluster.rows[2]["connected"] = True
@@ -540,7 +538,7 @@ def test_damaged_data_that_was_deleted_by_hand_is_not_moved_again(config: Config
     assert [change["change"] for change in cluster.asked] == ["remove", "add", "promote"]
 
 
-def test_what_cannot_be_deleted_is_one_sentence(
+def test_a_failed_deletion_reports_a_one_line_error(
     config: Config, cluster: Members, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(path: Path) -> None:
@@ -556,7 +554,7 @@ def test_what_cannot_be_deleted_is_one_sentence(
 
 
 @pytest.mark.parametrize("point", ["removed", "emptied", "moved", "added"])
-def test_nobody_else_begins_on_the_data_meanwhile(config: Config, cluster: Members, point: str) -> None:
+def test_no_other_process_can_use_the_data_during_a_rebuild(config: Config, cluster: Members, point: str) -> None:
     """Promise: a supervisor that systemd restarts is refused while the command runs. If the command is killed, the
     supervisor finds the damaged data or an identity file, but never an empty directory in which it would found a
     cluster.
@@ -580,7 +578,7 @@ def test_nobody_else_begins_on_the_data_meanwhile(config: Config, cluster: Membe
     assert_rebuilt(config, cluster)
 
 
-def test_what_was_begun_in_a_half_emptied_directory_is_moved_too(config: Config, cluster: Members) -> None:
+def test_new_files_in_a_half_emptied_directory_are_moved_too(config: Config, cluster: Members) -> None:
     (config.data_path / "node2.rebuild.json").write_text(json.dumps(a_plan(config, moved=False)))
     moved = config.data_path / "node2.damaged-1" / "log"
     moved.mkdir(parents=True)

@@ -74,7 +74,7 @@ def asides(config: Config) -> list[Path]:
     return list(config.data_path.glob("*.old-*"))
 
 
-def test_a_survivor_becomes_a_new_cluster_with_all_that_it_had(config: Config) -> None:
+def test_a_survivor_becomes_a_new_cluster_with_all_its_data(config: Config) -> None:
     """Promise: all entries in the survivor's log are kept, even those not known to be committed. New revisions are
     higher than the old ones, and the old data is preserved.
 
@@ -120,7 +120,7 @@ def test_a_retry_of_a_write_of_the_old_cluster_is_answered_and_not_executed(conf
     engine.close()
 
 
-def test_the_worse_survivor_is_refused(config: Config) -> None:
+def test_the_less_up_to_date_survivor_is_refused(config: Config) -> None:
     """Logs are compared by term and then by index, because a longer log with an older term may hold uncommitted
     entries.
     """
@@ -151,7 +151,7 @@ def test_a_survivor_in_another_place_is_compared_too(config: Config, tmp_path: P
     assert [path.name.partition(".")[0] for path in asides(config)] == ["node3"]
 
 
-def test_a_majority_that_is_left_is_not_given_up(config: Config) -> None:
+def test_recovery_is_refused_while_a_majority_survives(config: Config) -> None:
     """Planted bug: a cluster that was merely stopped is recovered as a smaller one."""
     for node in range(3):
         source = leave(config, node, LOG, applied=60)
@@ -172,7 +172,7 @@ def test_a_second_cluster_is_not_recovered_beside_the_first(config: Config) -> N
 
 
 @pytest.mark.parametrize("typed", ["", "y", "yes", "the others are lost?"])
-def test_nothing_happens_without_the_words(config: Config, typed: str) -> None:
+def test_nothing_happens_without_the_confirmation_phrase(config: Config, typed: str) -> None:
     source = leave(config, 3, LOG, applied=40)
     before = content_of(source)
     refused = recover(config, source, typed=typed)
@@ -219,7 +219,7 @@ def test_a_running_node_is_refused(config: Config) -> None:
     assert asides(config) == []
 
 
-def test_wrong_directories_are_refused_in_one_sentence(config: Config, tmp_path: Path) -> None:
+def test_wrong_directories_are_refused_with_a_one_line_error(config: Config, tmp_path: Path) -> None:
     source = leave(config, 3, LOG, applied=40)
     leave(config, 2, LOG[:9], applied=3)
     (tmp_path / "log").mkdir()
@@ -247,7 +247,7 @@ def seen(config: Config, node: int, **consensus: Any) -> ProbedNode:
     return ProbedNode(config.node(node), {"consensus": {"membership": membership, **consensus}}, None)
 
 
-def test_survivors_that_run_are_asked(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_running_survivors_are_queried(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: recovery is refused if a cluster of this name is serving, whatever its members, or if a running node has
     a more up-to-date log.
     """
@@ -286,7 +286,7 @@ def assert_recovered(config: Config, source: Path, before: dict[str, bytes]) -> 
     preflight.check(config)
 
 
-def test_a_recovery_that_was_killed_begins_anew(config: Config, tmp_path: Path) -> None:
+def test_a_killed_recovery_starts_over(config: Config, tmp_path: Path) -> None:
     """Promise: until the new data is complete, the old data stays in place and its node can be started."""
     source = leave(config, 3, LOG, applied=40)
     before = content_of(source)
@@ -310,9 +310,7 @@ class Killed(BaseException):
 
 
 @pytest.mark.parametrize("point", ["recover.planned", "recover.moved", "recover.placed"])
-def test_a_recovery_that_was_killed_at_its_end_goes_on(
-    config: Config, monkeypatch: pytest.MonkeyPatch, point: str
-) -> None:
+def test_a_recovery_killed_near_its_end_resumes(config: Config, monkeypatch: pytest.MonkeyPatch, point: str) -> None:
     """Promise: no node starts until the command has been run again.
 
     Planted bug: a node finds its directory empty, and founds a new cluster.
@@ -334,7 +332,7 @@ def test_a_recovery_that_was_killed_at_its_end_goes_on(
 
 @pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
-def test_what_root_recovers_belongs_to_the_owner_of_the_data(config: Config) -> None:
+def test_files_recovered_by_root_belong_to_the_data_owner(config: Config) -> None:
     """Promise: the service user can start a node on the recovered data."""
     source = leave(config, 3, LOG, applied=40)
     os.chown(config.data_path, 4711, 4712)
@@ -372,7 +370,7 @@ def test_a_snapshot_that_was_about_to_be_installed_counts(config: Config) -> Non
 
 
 @pytest.mark.parametrize("is_listed", [False, True])
-def test_a_node_that_joined_is_recovered_as_one(config: Config, is_listed: bool) -> None:
+def test_a_joined_node_is_recovered_as_a_joined_node(config: Config, is_listed: bool) -> None:
     """Promise: the node gets an identity file for the new cluster, because it is still started with `node --join`."""
     joined = config.nodes[4] if is_listed else NodeAddress(7, "node7", "127.0.0.1", *free_ports(3))
     grown = config if is_listed else configuration.with_nodes(config, (*config.nodes, joined), "test")
@@ -399,7 +397,7 @@ def test_data_of_a_release_is_recovered(config: Config, release: Path, tmp_path:
     assert found == keys
 
 
-def test_what_was_overwritten_is_not_kept(config: Config) -> None:
+def test_overwritten_log_entries_are_not_replayed(config: Config) -> None:
     """After a log conflict, only the entries that replaced the conflicting ones are replayed."""
     replaced: list[Entry] = [*LOG[:30], *[entry(index, term=3) for index in range(25, 41)]]
     source = leave(config, 3, replaced, applied=20)
@@ -470,7 +468,7 @@ def test_a_local_backup_that_cannot_be_made_leaves_nothing(config: Config, tmp_p
     assert list(tmp_path.glob("b*")) == []
 
 
-def test_a_running_node_is_asked_for_what_it_has(
+def test_a_running_node_is_asked_for_its_local_state(
     config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Promise: this works without a leader, and the output says that the node's log may have later entries."""

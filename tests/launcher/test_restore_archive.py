@@ -64,7 +64,7 @@ def value_at(archive: Path, until: Until) -> int:
 @pytest.mark.parametrize(
     ("at", "revision"), [((), 8), (("--at", "5"), 5), (("--at", replay.time_text(START_MS + 1_999)), 2)]
 )
-def test_a_moment_is_restored_like_a_backup(original: Path, config: Config, at: tuple[str, ...], revision: int) -> None:  # noqa: F811
+def test_a_point_in_time_is_restored_like_a_backup(original, config, at, revision):  # noqa: F811
     done = command(config, "restore", str(original), *at, "--node", "node1")
     assert done.exit_code == 0, done.output
     with open_read_only(config.node(1).database_dir) as engine:
@@ -113,7 +113,7 @@ def test_a_time_before_an_upgrade_is_refused(tmp_path: Path) -> None:
     assert value_at(tmp_path / "archive", Until(time_ms=START_MS + 4_000)) == 2
 
 
-def test_a_damaged_segment_is_named_with_the_last_moment_before_it(archive: Path) -> None:
+def test_a_damaged_segment_is_reported_with_the_last_restorable_time(archive: Path) -> None:
     last = objects(archive, "log")[-1]
     flip_byte(last, 100)
     with pytest.raises(CorruptData, match=f"{last.name} is damaged.* can be restored is revision 6 "):
@@ -121,7 +121,7 @@ def test_a_damaged_segment_is_named_with_the_last_moment_before_it(archive: Path
     assert value_at(archive, Until(revision=6)) == 6
 
 
-def test_a_gap_is_listed_and_only_its_moments_are_lost(archive: Path) -> None:
+def test_a_gap_is_listed_and_only_its_time_range_is_lost(archive: Path) -> None:
     objects(archive, "log")[1].unlink()
     with pytest.raises(CorruptData, match=r"lacks the entries 4 to 4\. .* is revision 2 "):
         value_at(archive, Until(revision=3))

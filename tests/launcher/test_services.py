@@ -41,7 +41,7 @@ def test_a_node_with_another_runtime_directory_is_found(
     assert "consensus of node1" in cluster.command("kill", "node1", "consensus").stdout
 
 
-def test_stop_names_what_it_stopped(cluster: LaunchedCluster, service: subprocess.Popen[str]) -> None:
+def test_stop_reports_what_it_stopped(cluster: LaunchedCluster, service: subprocess.Popen[str]) -> None:
     """Promise: `stop` does not claim that the cluster is stopped when it has stopped only this machine's nodes."""
     stopped = cluster.command("stop")
     assert (stopped.returncode, stopped.stdout) == (0, "Stopped on this machine: node1.\n")
@@ -49,7 +49,7 @@ def test_stop_names_what_it_stopped(cluster: LaunchedCluster, service: subproces
     assert cluster.command("stop").stdout == "Nothing is running here.\n"
 
 
-def test_logs_that_are_elsewhere_are_named(cluster: LaunchedCluster, service: subprocess.Popen[str]) -> None:
+def test_the_location_of_external_logs_is_reported(cluster: LaunchedCluster, service: subprocess.Popen[str]) -> None:
     """Promise: if there is no log file, `logs` fails and explains why, instead of printing nothing with status 0."""
     assert service.poll() is None
     refused = cluster.command("logs", "node1")

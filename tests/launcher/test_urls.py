@@ -59,7 +59,7 @@ def test_a_usage_error_does_not_repeat_a_password(arguments: list[str]) -> None:
 @pytest.mark.parametrize(
     "url", ["http://me:secret@host", "me:secret@host:x", "http://me:secret/1@host", "me:secret,1@a"]
 )
-def test_an_invalid_address_of_a_node_is_not_quoted_with_its_password(url: str) -> None:
+def test_an_invalid_node_address_is_reported_without_its_password(url: str) -> None:
     for parse in (Client, address_of):
         with pytest.raises(ConfigInvalid, match="a user name or password") as raised:
             parse(url)

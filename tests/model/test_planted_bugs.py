@@ -130,7 +130,7 @@ def find(bug: Bug, monkeypatch: pytest.MonkeyPatch, first_seed: int = 1) -> Fail
     pytest.fail(f"{len(SEEDS)} seeds did not find the bug")
 
 
-def test_a_node_that_refuses_all_reads_of_the_past_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_that_refuses_all_historical_reads_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     failure = find(Bug("get_at", history._check, "0 <= spec.revision < found.oldest - 1", "True"), monkeypatch)
     assert "the node must still know this" in str(failure)
     assert "python -m tests.model --seed 1 --steps 200 --without get " in str(failure)

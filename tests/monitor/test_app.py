@@ -116,7 +116,7 @@ def test_page_is_self_contained() -> None:
         ("/api/state", "POST", 405, "method_not_allowed"),
     ],
 )
-def test_refusals_are_problems(target: str, method: str, code: int, name: str) -> None:
+def test_errors_are_problem_documents(target: str, method: str, code: int, name: str) -> None:
     """Errors are returned as problem+json with a stable code."""
 
     async def story(stage: AppUnderTest) -> None:

@@ -88,13 +88,13 @@ def script() -> ScriptedCluster:
     return ScriptedCluster()
 
 
-def test_before_the_first_answer_nothing_is_claimed(script: ScriptedCluster) -> None:
+def test_nothing_is_reported_before_the_first_reply(script: ScriptedCluster) -> None:
     """A monitor that has just started reports that it is waiting, not that the cluster is down."""
     assert script.summary()["condition"] == "starting"
     assert [node["contact"] for node in script.report()["nodes"]] == ["unknown"] * 5
 
 
-def test_nodes_that_start_are_not_called_down(script: ScriptedCluster) -> None:
+def test_starting_nodes_are_not_reported_as_down(script: ScriptedCluster) -> None:
     """A monitor that starts together with its cluster reports no outages. A node that does not come up is reported as
     down after a grace period.
     """
@@ -258,7 +258,7 @@ def test_reused_pid_is_a_restart(script: ScriptedCluster) -> None:
     assert script.poll() == ["node2: api restarted, pid 4023 → 4023, restart 1"]
 
 
-def test_whole_node_started_anew_is_one_event(script: ScriptedCluster) -> None:
+def test_a_whole_node_restart_is_one_event(script: ScriptedCluster) -> None:
     """A node restart produces a single event, not one per process."""
     script.poll()
     script.answers[1] = "refused"
@@ -300,14 +300,14 @@ def test_a_node_that_answers_and_does_not_serve_is_not_up(script: ScriptedCluste
     assert (script.summary()["nodes_up"], script.summary()["condition"]) == (5, "serving")
 
 
-def test_a_program_that_does_not_say_whether_it_serves_is_judged_by_its_leader(script: ScriptedCluster) -> None:
+def test_a_node_that_omits_its_serving_state_is_judged_by_its_leader(script: ScriptedCluster) -> None:
     """Nodes of the first release do not report readiness. They count as up if they know a leader."""
     script.answers[2] = status(2, leader_id=None)
     script.poll()
     assert [node["up"] for node in script.report()["nodes"]] == [True, True, False, True, True]
 
 
-def test_candidates_and_stepping_down_are_told(script: ScriptedCluster) -> None:
+def test_candidacies_and_step_downs_are_reported(script: ScriptedCluster) -> None:
     """Significant role changes are reported, but a candidate's return to follower is not."""
     script.poll()
     script.answers[4] = status(4, role="candidate", term=9, leader_id=None)
@@ -450,7 +450,7 @@ def test_a_node_that_was_removed_is_gone(script: ScriptedCluster) -> None:
     assert (script.summary()["condition"], script.summary()["quorum"]) == ("serving", 3)
 
 
-def test_the_membership_at_the_start_is_no_event(script: ScriptedCluster) -> None:
+def test_the_initial_membership_is_not_an_event(script: ScriptedCluster) -> None:
     """A monitor that starts late does not report earlier membership changes as events."""
     script.tell(*FIVE[:3], member(7), index=40)
     assert script.poll() == ["node0 leads in term 3"]
@@ -469,7 +469,7 @@ def test_an_older_membership_changes_nothing(script: ScriptedCluster) -> None:
     assert script.names()[-1] == "node5"
 
 
-def test_a_change_that_was_taken_back_is_taken_back(script: ScriptedCluster) -> None:
+def test_a_reverted_membership_change_is_reverted_in_the_monitor(script: ScriptedCluster) -> None:
     """A membership takes effect as soon as it is in the log, and is reverted if a new leader discards that entry."""
     script.tell(*FIVE, index=1)
     script.poll()
@@ -495,7 +495,7 @@ def test_a_joined_node_may_lead(script: ScriptedCluster) -> None:
 
 
 @pytest.mark.parametrize("told_by", ["both", "one"])
-def test_two_clusters_of_one_name(script: ScriptedCluster, told_by: str) -> None:
+def test_two_clusters_with_the_same_name(script: ScriptedCluster, told_by: str) -> None:
     """The page must not show "Serving" while nodes hold different data. A report from a single node is enough, because
     the monitor may be showing only the members of that node's cluster.
     """
@@ -511,7 +511,7 @@ def test_two_clusters_of_one_name(script: ScriptedCluster, told_by: str) -> None
     assert script.summary()["headline"] == "There are 2 clusters with the same name but different data"
 
 
-def test_learners_make_no_quorum(script: ScriptedCluster) -> None:
+def test_learners_do_not_count_toward_the_quorum(script: ScriptedCluster) -> None:
     """With three of five voters down, two additional learners do not restore the quorum. Planted bug: learners are
     counted.
     """

@@ -33,7 +33,7 @@ class HistoryFeeder:
         return describe_availability(self.history.availability(self.now_ms)).removeprefix("Writes accepted: ")
 
 
-def test_an_outage_counts_from_its_first_look_to_its_last() -> None:
+def test_an_outage_counts_from_its_first_poll_to_its_last() -> None:
     watch = HistoryFeeder()
     watch.see(1_800_000)
     watch.see(36_000, accepts=False)
@@ -44,7 +44,7 @@ def test_an_outage_counts_from_its_first_look_to_its_last() -> None:
     assert watch.words() == "last hour 99 %"
 
 
-def test_time_without_a_monitor_is_no_time_in_which_writes_were_accepted() -> None:
+def test_unmonitored_time_does_not_count_as_write_availability() -> None:
     """Unmonitored time counts as neither available nor unavailable. Planted bug: an observation counts until the next
     one, however long the gap is.
     """
@@ -59,7 +59,7 @@ def test_time_without_a_monitor_is_no_time_in_which_writes_were_accepted() -> No
     assert describe_availability(ChartHistory(1_000).availability(BEGIN_MS)).endswith("last hour not watched")
 
 
-def test_a_hundred_percent_means_always() -> None:
+def test_a_hundred_percent_means_no_downtime_at_all() -> None:
     """Planted bug: 99.9996 % is rounded to 100 %."""
     watch = HistoryFeeder()
     watch.see(2 * HOUR_MS, every_ms=5_000)
@@ -76,7 +76,7 @@ def test_slow_polls_fill_all_steps_between_them() -> None:
     assert history.availability(BEGIN_MS + HOUR_MS)[0].watched_ms == HOUR_MS
 
 
-def test_steps_have_the_mean_of_what_is_known() -> None:
+def test_steps_hold_the_mean_of_the_known_samples() -> None:
     history = ChartHistory(1_000)
     for second in range(30):
         history.add_sample(
@@ -101,7 +101,7 @@ def test_the_size_is_bounded_and_a_clock_that_was_ahead_does_no_harm() -> None:
 
 
 @pytest.mark.parametrize(("age_ms", "step_ms"), [(HOUR_MS, 15_000), (DAY_MS, 300_000), (30 * DAY_MS, 300_000)])
-def test_a_chart_has_the_finest_steps_that_go_back_so_far(age_ms: int, step_ms: int) -> None:
+def test_a_chart_uses_the_finest_resolution_that_covers_its_range(age_ms: int, step_ms: int) -> None:
     history = ChartHistory(1_000)
     history.add_sample(one(BEGIN_MS))
     assert history.since(BEGIN_MS - age_ms).step_ms == step_ms

@@ -74,7 +74,7 @@ class KeyBrowser:
 @pytest.mark.parametrize(
     "path", ["/api/keys?prefix=", "/api/key?key=a", "/api/key/history?key=a", "/api/key/usage", "/api/key/token"]
 )
-def test_a_node_gets_the_token_of_the_visitor_and_no_other(
+def test_only_the_users_own_token_is_forwarded_to_a_node(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
     """Promise: users cannot read keys with the monitor's own rights. Planted bug: the monitor sends its own token."""
@@ -89,7 +89,7 @@ def test_a_node_gets_the_token_of_the_visitor_and_no_other(
     assert node.requests == asked
 
 
-def test_the_words_of_a_node_are_passed_on(node: FakeNode, silent_port: int) -> None:
+def test_a_nodes_error_message_is_passed_through(node: FakeNode, silent_port: int) -> None:
     """Promise: a node's error responses are forwarded unchanged, and an unreachable node is skipped."""
     problem = json.dumps({"detail": "this token may not read all keys"}).encode()
     for code in (401, 403, 503):
@@ -111,7 +111,7 @@ def test_the_words_of_a_node_are_passed_on(node: FakeNode, silent_port: int) -> 
         {"sec_fetch_site": "same-site"},
     ],
 )
-def test_pages_of_other_sites_get_nothing(node: FakeNode, has_login: bool, headers: dict[str, str]) -> None:
+def test_cross_site_requests_are_refused(node: FakeNode, has_login: bool, headers: dict[str, str]) -> None:
     """Promise: a page from another site, or from another port of this machine, can neither use the user's session nor
     access a cluster that requires no tokens.
     """
@@ -122,7 +122,7 @@ def test_pages_of_other_sites_get_nothing(node: FakeNode, has_login: bool, heade
     assert visitor.ask("GET", "/api/key?key=a", origin="http://127.0.0.1:11100", sec_fetch_site="same-origin")[0] == 200
 
 
-def test_an_open_cluster_is_shown_on_the_machine_of_the_monitor_only(node: FakeNode) -> None:
+def test_an_open_cluster_is_shown_only_to_local_clients(node: FakeNode) -> None:
     """Promise: giving remote users access to the monitor's statistics does not expose keys and values to them."""
     assert KeyBrowser(node.port, has_login=False, address="10.0.0.9").ask("GET", "/api/keys?prefix=")[0] == 403
     visitor = KeyBrowser(node.port, has_login=False)
@@ -145,12 +145,12 @@ def test_an_open_cluster_is_shown_on_the_machine_of_the_monitor_only(node: FakeN
         ("WATCH.desk:11100", 200),
     ],
 )
-def test_an_open_cluster_is_shown_at_known_names_only(node: FakeNode, host: str, expected: int) -> None:
+def test_an_open_cluster_is_shown_only_for_known_host_names(node: FakeNode, host: str, expected: int) -> None:
     """Promise: if no login is required, a site whose name resolves to this machine (DNS rebinding) cannot read keys."""
     assert KeyBrowser(node.port, has_login=False).ask("GET", "/api/keys?prefix=", host=host)[0] == expected
 
 
-def test_the_load_names_keys_only_to_those_who_may_see_them(node: FakeNode, silent_port: int) -> None:
+def test_the_load_view_shows_keys_only_to_authorized_users(node: FakeNode, silent_port: int) -> None:
     client = {"token": None, "address": "10.0.0.7", "name": "feed"}
     slow = {"id": 1, "time_ms": 1, "duration_ms": 900, "protocol": "redis", "request": "SET", "status": 200, **client}
     rates = {"reads_per_s": 0, "writes_per_s": 80}
@@ -195,7 +195,7 @@ def test_a_change_without_an_answer_is_not_sent_to_another_node(node: FakeNode, 
     assert (answered, told["code"], told["outcome"]) == (504, "unknown_outcome", "unknown")
 
 
-def test_a_ttl_is_told_or_the_key_is_not_shown(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_key_is_not_shown_if_its_ttl_is_unknown(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: editing a key never removes its TTL. Planted bug: an unknown TTL is treated as no TTL."""
     told = b'{"consensus": {"log_time_ms": 1000}}'
 
@@ -211,5 +211,5 @@ def test_a_ttl_is_told_or_the_key_is_not_shown(node: FakeNode, monkeypatch: pyte
 @pytest.mark.parametrize(
     "query", ["", "key=", "key=a&key=b", "key=%ff", "&".join(["key=a", *("b=c" for _ in range(9))])]
 )
-def test_a_key_must_be_named_once(node: FakeNode, query: str) -> None:
+def test_a_key_must_be_specified_exactly_once(node: FakeNode, query: str) -> None:
     assert KeyBrowser(node.port).ask("GET", f"/api/key?{query}")[0] == 400

@@ -185,7 +185,7 @@ def test_the_history_shows_when_and_by_whom_a_key_was_purged(desk: Desk, watched
     assert "leaked" not in shown
 
 
-def test_changes_are_made_to_what_was_shown(desk: Desk, watched_page: WatchedPage) -> None:
+def test_edits_are_conditional_on_the_displayed_revision(desk: Desk, watched_page: WatchedPage) -> None:
     """Promise: users cannot overwrite or delete a value that they have not seen, and every deletion must be
     confirmed.
     """
@@ -232,7 +232,7 @@ def test_changes_are_made_to_what_was_shown(desk: Desk, watched_page: WatchedPag
     watched_page.wait_for_text(".key-note", "this token may not")
 
 
-def test_the_page_of_keys_is_for_everybody(desk: Desk, watched_page: WatchedPage) -> None:
+def test_the_keys_page_is_accessible(desk: Desk, watched_page: WatchedPage) -> None:
     """Promise: the page works by keyboard, on phones and in dark mode, and axe-core finds no violations."""
     page, axe = watched_page.page, Axe()
     desk.client.put("orders/2", b'{"a": 1}')

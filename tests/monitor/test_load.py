@@ -33,7 +33,7 @@ def test_latencies_are_those_of_the_last_seconds_on_all_nodes() -> None:
     assert stages == [None] * 4
 
 
-def test_all_levels_of_reads_are_one_and_stages_have_their_own() -> None:
+def test_read_levels_are_merged_and_stages_are_reported_separately() -> None:
     meter = LoadMeter()
     before = {"times": times(read_stale=[], read_linearizable=[])}
     after = {"times": times(read_stale=[0.05] * 3, read_linearizable=[40.0])}
@@ -80,7 +80,7 @@ def test_quantiles() -> None:
     assert quantile_ms([*[0] * 15, 4], 0.99) == 5000
 
 
-def test_what_a_node_calls_a_refusal() -> None:
+def test_only_valid_unserved_requests_count_as_refusals() -> None:
     """Only valid requests that the node could not serve count as refusals. A missing key or a failed precondition does
     not.
     """

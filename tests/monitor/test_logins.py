@@ -54,7 +54,7 @@ class LoginApp:
         return status, headers.get("set-cookie", "")
 
 
-def test_figures_are_for_those_who_have_logged_in() -> None:
+def test_the_data_of_the_monitor_page_requires_a_login() -> None:
     """Promise: anyone can load the page, but its data requires a login. Logging out ends the session."""
 
     async def story() -> None:
@@ -76,7 +76,7 @@ def test_figures_are_for_those_who_have_logged_in() -> None:
     asyncio.run(story())
 
 
-def test_a_token_is_judged_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_token_is_revalidated_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: a revoked token soon loses access, but unreachable nodes do not end a session."""
 
     async def story() -> None:

@@ -15,7 +15,7 @@ DARK = "() => getComputedStyle(document.body).backgroundColor"
 
 
 @pytest.mark.system
-def test_page_tells_leader_changes_and_lost_nodes(
+def test_page_shows_leader_changes_and_lost_nodes(
     cluster: FakeCluster, free_port: int, watched_page: WatchedPage
 ) -> None:
     """Promise: changes in the cluster appear on the page promptly, without console errors."""
@@ -80,7 +80,9 @@ def test_page_tells_leader_changes_and_lost_nodes(
 
 @pytest.mark.long
 @pytest.mark.system
-def test_page_by_keyboard_and_in_the_dark(cluster: FakeCluster, free_port: int, watched_page: WatchedPage) -> None:
+def test_page_works_by_keyboard_and_in_dark_mode(
+    cluster: FakeCluster, free_port: int, watched_page: WatchedPage
+) -> None:
     """The page works without a mouse, remembers its settings, has a light and a dark theme, and fits on a phone."""
     page = watched_page.page
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250) as monitor:
@@ -126,7 +128,7 @@ def test_page_by_keyboard_and_in_the_dark(cluster: FakeCluster, free_port: int, 
 
 
 @pytest.mark.system
-def test_page_says_that_it_lost_the_monitor_and_finds_it_again(
+def test_page_reports_a_lost_monitor_connection_and_reconnects(
     cluster: FakeCluster, free_port: int, watched_page: WatchedPage
 ) -> None:
     """Stale figures are never presented as current, and the page reconnects without a reload."""
@@ -144,7 +146,7 @@ def test_page_says_that_it_lost_the_monitor_and_finds_it_again(
 
 @pytest.mark.long
 @pytest.mark.system
-def test_page_polls_where_no_stream_gets_through(
+def test_page_falls_back_to_polling_when_streaming_is_blocked(
     cluster: FakeCluster, free_port: int, watched_page: WatchedPage
 ) -> None:
     """The page stays up to date if something such as a proxy breaks event streams. Planted bug: there is no fallback to

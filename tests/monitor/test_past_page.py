@@ -15,7 +15,7 @@ from tests.monitor.waiting import eventually
 
 
 @pytest.mark.system
-def test_charts_events_and_silences_are_there_after_sigkill(
+def test_charts_events_and_silences_survive_sigkill(
     cluster: FakeCluster, free_port: int, watched_page: WatchedPage, tmp_path: Path
 ) -> None:
     """Planted bug: the restarted monitor shows an empty page."""

@@ -52,7 +52,7 @@ def lives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MonitorRuns:
     return MonitorRuns(tmp_path, monkeypatch)
 
 
-def test_charts_and_events_are_there_again(lives: MonitorRuns) -> None:
+def test_charts_and_events_survive_a_restart(lives: MonitorRuns) -> None:
     lives.watch(20)
     lives.elect(2, 9)
     lives.watch(20)
@@ -70,7 +70,7 @@ def test_charts_and_events_are_there_again(lives: MonitorRuns) -> None:
     assert lives.collector.history.availability(lives.wall_ms)[0].watched_ms == 39_000
 
 
-def test_a_finding_that_goes_on_is_no_news(lives: MonitorRuns) -> None:
+def test_an_ongoing_finding_is_not_announced_again(lives: MonitorRuns) -> None:
     """Planted bug: the first responses of the other nodes resolve the finding, because node3 might still be
     starting.
     """
@@ -95,7 +95,7 @@ def test_a_finding_that_ended_meanwhile_is_resolved(lives: MonitorRuns) -> None:
     assert lives.watch(20) == []
 
 
-def test_a_new_leader_is_told_and_an_old_one_is_not(lives: MonitorRuns) -> None:
+def test_a_new_leader_is_announced_and_an_unchanged_one_is_not(lives: MonitorRuns) -> None:
     lives.watch(5)
     lives.restart()
     assert lives.watch(5) == []

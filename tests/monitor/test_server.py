@@ -17,7 +17,7 @@ from vaultdb.net import tokens
 from vaultdb.runtime.supervisor_link import SupervisorLink
 
 
-def test_taken_port_is_one_clear_sentence(free_port: int) -> None:
+def test_a_port_in_use_reports_a_clear_one_line_error(free_port: int) -> None:
     """A second monitor on the same port reports the address, and exits with a code that marks the failure as
     permanent.
     """
@@ -63,7 +63,7 @@ def test_a_node_that_hangs_is_down(cluster: FakeCluster, free_port: int) -> None
 
 
 @pytest.mark.system
-def test_another_token_in_its_file_is_taken_without_a_restart(
+def test_a_new_token_in_the_file_is_used_without_a_restart(
     free_port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Promise: the monitor reloads its token file, just as the nodes reload their certificates. Planted bug: the file
@@ -111,7 +111,7 @@ def test_the_last_token_stays_while_the_file_has_none(tmp_path: Path, monkeypatc
 
 
 @pytest.mark.system
-def test_monitor_beats_and_stops(cluster: FakeCluster, free_port: int) -> None:
+def test_monitor_sends_heartbeats_and_stops(cluster: FakeCluster, free_port: int) -> None:
     """The monitor sends heartbeats to its supervisor, and an open stream does not prevent it from stopping."""
     with MonitorProcess(cluster.http_ports, free_port) as monitor:
         monitor.beats()

@@ -115,7 +115,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNode]:
     node.stop()
 
 
-def test_silences_are_begun_listed_and_ended(store: MonitorStore, node: FakeNode) -> None:
+def test_silences_are_created_listed_and_ended(store: MonitorStore, node: FakeNode) -> None:
     door = SilenceApiClient(store, node)
     code, told = door.ask("POST", {"node": "0", "duration_ms": HOUR_MS, "reason": "<b>disk</b>"}, **JSON)
     assert (code, told["unsaved"]) == (200, None)
@@ -147,7 +147,9 @@ def test_the_silence_of_a_node_that_was_removed_can_be_ended(store: MonitorStore
         ([], 400, "the request must be an object"),
     ],
 )
-def test_bad_orders_are_refused(store: MonitorStore, node: FakeNode, body: object, code: int, sentence: str) -> None:
+def test_invalid_requests_are_refused(
+    store: MonitorStore, node: FakeNode, body: object, code: int, sentence: str
+) -> None:
     door = SilenceApiClient(store, node)
     answered, problem = door.ask("POST", body, **JSON)
     assert (answered, problem["outcome"]) == (code, "rejected")
@@ -186,7 +188,7 @@ def test_an_empty_token_does_not_get_the_rights_of_the_monitor(store: MonitorSto
     assert client.ask("POST", order, authorization="Bearer", **JSON)[0] == 401
 
 
-def test_only_a_token_for_members_may_silence(store: MonitorStore, node: FakeNode) -> None:
+def test_silencing_requires_a_token_with_the_members_permission(store: MonitorStore, node: FakeNode) -> None:
     """Planted bug: a token that may only read metrics can silence alerts, and so hide an outage."""
     door, order = SilenceApiClient(store, node, root="vault_root"), {"node": None, "duration_ms": HOUR_MS}
     assert door.ask("GET")[0] == 401

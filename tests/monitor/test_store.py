@@ -64,7 +64,7 @@ def filled(stores: StoreOpener, entries: int = 2_000) -> None:
     stores.close()
 
 
-def test_entries_are_there_again(stores: StoreOpener) -> None:
+def test_entries_survive_reopening(stores: StoreOpener) -> None:
     store = stores.next()
     for key in ("2", "1", "3"):
         store.put("event", key, wall_ms(), {"key": key})
@@ -92,7 +92,7 @@ def test_what_was_saved_survives_sigkill(stores: StoreOpener) -> None:
 
 
 @pytest.mark.parametrize(("first", "pages"), [(10, 1), (30, 3), (2, 1)])
-def test_what_can_be_read_of_a_damaged_file_stays(stores: StoreOpener, first: int, pages: int) -> None:
+def test_the_readable_part_of_a_damaged_file_is_kept(stores: StoreOpener, first: int, pages: int) -> None:
     """Planted bug: reading stops at the damaged page, so all later entries are lost."""
     filled(stores)
     with stores.file.open("r+b") as file:
@@ -110,7 +110,7 @@ def test_what_can_be_read_of_a_damaged_file_stays(stores: StoreOpener, first: in
     assert (again.damage, len(again.load("event", dict[str, object]))) == ("", len(found))
 
 
-def test_a_file_that_is_no_database_is_moved_aside(stores: StoreOpener) -> None:
+def test_a_file_that_is_not_a_database_is_moved_aside(stores: StoreOpener) -> None:
     stores.file.parent.mkdir(parents=True)
     stores.file.write_bytes(b"no database" * 1_000)
     store = stores.next()
@@ -119,7 +119,7 @@ def test_a_file_that_is_no_database_is_moved_aside(stores: StoreOpener) -> None:
     assert stores.next().load("event", int) == [1]
 
 
-def test_a_full_disk_only_delays_what_is_written(stores: StoreOpener, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_full_disk_only_delays_writes(stores: StoreOpener, monkeypatch: pytest.MonkeyPatch) -> None:
     """A limit on the file size makes SQLite report the same error as a full disk. Planted bug: entries that could not
     be written are discarded.
     """
@@ -182,7 +182,7 @@ def test_old_entries_make_room_in_a_full_file(stores: StoreOpener, monkeypatch: 
     assert [text[0] for text in stores.next().load("event", str)] == ["y"]
 
 
-def test_what_is_no_text_is_left_out(stores: StoreOpener) -> None:
+def test_entries_with_invalid_unicode_are_skipped(stores: StoreOpener) -> None:
     store = stores.next()
     store.put("event", "1", wall_ms(), {"text": "half a pair: \ud800"})
     store.put("event", "2", wall_ms(), {"text": "whole"})
@@ -198,7 +198,7 @@ def test_others_cannot_read_the_file(stores: StoreOpener) -> None:
     assert {file.stat().st_mode & 0o777 for file in stores.file.parent.iterdir()} == {0o600}
 
 
-def test_a_place_that_cannot_be_written_is_no_end(tmp_path: Path) -> None:
+def test_an_unwritable_location_is_not_fatal(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     store = MonitorStore(tmp_path / "file" / "history", KEPT_MS)
     assert "file" in store.fault

@@ -27,7 +27,7 @@ V4, V6 = socket.AF_INET, socket.AF_INET6
         ("::", "::"),
     ],
 )
-def test_a_host_has_one_spelling(given: str, kept: str) -> None:
+def test_hosts_are_normalized(given: str, kept: str) -> None:
     assert hosts.canonical(given) == kept
     assert hosts.is_canonical(kept)
     assert hosts.is_canonical(given) == (given == kept)
@@ -36,19 +36,19 @@ def test_a_host_has_one_spelling(given: str, kept: str) -> None:
 @pytest.mark.parametrize(
     "given", ["", "-", "a b", "a\n", "http://a", "host:11000", "[::1]:11000", "[::1", "::1]", "::g"]
 )
-def test_what_is_no_host_is_refused(given: str) -> None:
+def test_an_invalid_host_is_refused(given: str) -> None:
     with pytest.raises(ValueError, match="must be a host name or an IP address, without a port"):
         hosts.canonical(given)
     assert not hosts.is_canonical(given)
 
 
 @pytest.mark.parametrize("given", ["fe80::1", "fe80::1%eth0", "2001:db8::1%1"])
-def test_an_address_that_holds_on_one_machine_only_is_refused(given: str) -> None:
+def test_an_address_valid_on_only_one_machine_is_refused(given: str) -> None:
     with pytest.raises(ValueError, match="link-local"):
         hosts.canonical(given)
 
 
-def test_brackets_stand_before_a_port() -> None:
+def test_an_ipv6_address_is_bracketed_before_a_port() -> None:
     assert hosts.with_port("::1", 11000) == "[::1]:11000"
     assert hosts.with_port("10.0.0.5", 11000) == "10.0.0.5:11000"
     assert hosts.with_port("vault0", 11000) == "vault0:11000"
@@ -86,7 +86,7 @@ def test_every_address_of_a_name_is_listened_on(host: str, reached: list[str]) -
 
 
 @pytest.mark.usefixtures("names")
-def test_an_address_that_this_machine_has_not_is_passed_over_if_there_is_another() -> None:
+def test_a_non_local_address_is_skipped_if_there_is_another() -> None:
     port = free_ports(1)
     (listener,) = hosts.listen("absent", port, backlog=1)
     with closing(listener):
@@ -96,7 +96,7 @@ def test_an_address_that_this_machine_has_not_is_passed_over_if_there_is_another
 
 
 @pytest.mark.parametrize("host", ["vault0..internal", "a" * 64])
-def test_a_name_that_cannot_be_looked_up_is_an_error_of_the_system(host: str) -> None:
+def test_a_malformed_host_name_raises_an_os_error(host: str) -> None:
     """Python's codec for host names raises its own errors, which callers do not expect, so they become `OSError`."""
     with pytest.raises(OSError, match="not a host name"):
         hosts.listen(host, 1, backlog=1)
@@ -104,7 +104,7 @@ def test_a_name_that_cannot_be_looked_up_is_an_error_of_the_system(host: str) ->
 
 @needs_ipv6
 @pytest.mark.usefixtures("names")
-def test_where_one_address_is_taken_no_other_is_kept() -> None:
+def test_no_address_stays_bound_if_one_is_in_use() -> None:
     port = free_ports(1)
     with socket.create_server(("::1", port), family=V6):
         with pytest.raises(OSError, match="in use") as caught:
@@ -114,7 +114,7 @@ def test_where_one_address_is_taken_no_other_is_kept() -> None:
 
 
 @pytest.mark.usefixtures("names")
-def test_names_with_an_address_of_ipv4_are_known_by_it() -> None:
+def test_names_resolve_to_ipv4_addresses_first() -> None:
     """IPv4 comes first, so that nodes of all versions can reach each other. Planted bug: the resolver's first address
     is used.
     """

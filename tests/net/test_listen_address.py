@@ -42,7 +42,7 @@ def supervision(monkeypatch: pytest.MonkeyPatch) -> Iterator[SupervisorLink]:
         yield SupervisorLink(beats.fileno(), os.getppid())
 
 
-def test_a_name_and_an_address_that_are_not_there_yet_are_waited_for(supervision: SupervisorLink) -> None:
+def test_startup_waits_for_a_name_or_address_to_become_available(supervision: SupervisorLink) -> None:
     """Each reason is logged once. Planted bug: every error is reported as a port in use."""
     dns = Dns({"vault0": [[], [], [ELSEWHERE], [ELSEWHERE, "127.0.0.1"]]})
     with capture_logs() as lines:
@@ -50,7 +50,7 @@ def test_a_name_and_an_address_that_are_not_there_yet_are_waited_for(supervision
     assert [line["why"] for line in lines] == ["no DNS server answers", f"{ELSEWHERE} is no address of this machine"]
 
 
-def test_who_waits_can_be_stopped(supervision: SupervisorLink) -> None:
+def test_waiting_for_an_address_can_be_interrupted(supervision: SupervisorLink) -> None:
     def resolve(_host: str) -> list[str]:
         supervision.stopping = True
         raise OSError(0, "no DNS server answers")

@@ -45,7 +45,7 @@ async def hung_up(connection: socket.socket) -> bool:
         return await asyncio.get_running_loop().sock_recv(connection, 1) == b""
 
 
-def test_who_says_nothing_is_not_waited_for(
+def test_a_silent_client_is_not_waited_for(
     listener: socket.socket, certificates: ServerCertificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tls_listener, "_HANDSHAKE_TIMEOUT_S", 0.01)
@@ -59,7 +59,7 @@ def test_who_says_nothing_is_not_waited_for(
     asyncio.run(run())
 
 
-def test_of_many_that_say_nothing_the_first_makes_room(
+def test_the_oldest_of_many_silent_connections_is_evicted(
     listener: socket.socket, certificates: ServerCertificates, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bug: silent connections fill the limit, and keep legitimate clients out."""
@@ -87,7 +87,7 @@ def test_of_many_that_say_nothing_the_first_makes_room(
     asyncio.run(run())
 
 
-def test_of_many_that_end_no_handshake_the_first_makes_room(
+def test_the_oldest_of_many_unfinished_handshakes_is_evicted(
     listener: socket.socket, certificates: ServerCertificates, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bug: only connections that have sent nothing count towards the limit."""

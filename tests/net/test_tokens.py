@@ -17,7 +17,9 @@ def empty_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv(tokens.FILE_VARIABLE, raising=False)
 
 
-def test_the_variable_the_named_file_and_the_configured_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_token_comes_from_the_variable_or_the_given_or_configured_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     configured, named = tmp_path / "root.token", tmp_path / "mine"
     digest = tokens.ensure_root_token(configured)
     with tokens.new_file(named) as file:
@@ -32,7 +34,7 @@ def test_the_variable_the_named_file_and_the_configured_one(tmp_path: Path, monk
     assert tokens.checked("vault_given\r\n") == "vault_given"
 
 
-def test_what_is_wrong_with_a_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_token_file_errors_are_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: the error message gives the cause and the remedy, and never contains the token."""
     path = tmp_path / "token"
     assert tokens.find(str(path)) == "", "a configured file is for those who have it"
@@ -63,7 +65,7 @@ def test_the_group_may_read_a_mounted_secret(tmp_path: Path, mode: int, is_accep
             tokens.find(str(path))
 
 
-def test_nothing_is_written_over_and_nothing_left_half(tmp_path: Path) -> None:
+def test_a_token_file_is_never_overwritten_or_left_partly_written(tmp_path: Path) -> None:
     path = tmp_path / "token"
     digest = tokens.ensure_root_token(path)
     assert tokens.ensure_root_token(path) == digest, "it is made once"

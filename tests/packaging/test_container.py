@@ -33,7 +33,7 @@ def image() -> str:
     return (CONTAINER / "Dockerfile").read_text(encoding="utf-8")
 
 
-def test_the_image_has_the_places_and_ports_of_the_configuration() -> None:
+def test_the_image_paths_and_ports_match_the_configuration() -> None:
     assert re.findall(r"^VOLUME (.+)$", image(), re.MULTILINE) == [PRODUCTION.data_dir]
     node = PRODUCTION.nodes[0]
     ports = {node.http_port, node.peer_port, node.native_port, PRODUCTION.monitor.port}
@@ -42,7 +42,7 @@ def test_the_image_has_the_places_and_ports_of_the_configuration() -> None:
 
 
 @pytest.mark.usefixtures("taken")
-def test_the_services_are_the_nodes_of_the_configuration() -> None:
+def test_the_services_match_the_configured_nodes() -> None:
     document = yaml.safe_load((CONTAINER / "compose.yaml").read_text(encoding="utf-8"))
     services: dict[str, Any] = document["services"]
     assert services.keys() == {"monitor", "archiver", *(node.name for node in PRODUCTION.nodes)}
@@ -67,7 +67,7 @@ def test_the_services_are_the_nodes_of_the_configuration() -> None:
 
 
 @pytest.mark.usefixtures("taken")
-def test_the_stateful_set_fits_the_nodes() -> None:
+def test_the_stateful_set_matches_the_nodes() -> None:
     """The manifest matches the configuration that the commands in docs/operating/containers.md create."""
     text = (CONTAINER / "kubernetes.yaml").read_text(encoding="utf-8")
     service, budget, nodes = yaml.safe_load_all(text)

@@ -64,7 +64,7 @@ def version_of(program: Path) -> str:
 
 
 @pytest.mark.long
-def test_the_version_has_the_commit_however_the_program_came(
+def test_the_version_includes_the_commit_for_every_install_method(
     source: Path, installed: Environment, tmp_path: Path
 ) -> None:
     commit = run("git", "rev-parse", "--short=7", "HEAD", cwd=source).strip()
@@ -81,7 +81,7 @@ def test_the_version_has_the_commit_however_the_program_came(
 
 
 @pytest.mark.long
-def test_the_package_brings_the_files_for_prometheus(installed: Environment) -> None:
+def test_the_package_includes_the_prometheus_files(installed: Environment) -> None:
     """The files are installed at the path given in docs/operating/metrics.md."""
     files = {path.name for path in (PROJECT / "packaging" / "monitoring").iterdir()}
     assert files
@@ -106,7 +106,7 @@ def test_git_is_asked_for_the_version_only(source: Path, tmp_path: Path) -> None
         assert (tmp_path / "asked").exists() == is_asked, argument
 
 
-def test_every_package_names_those_who_made_it() -> None:
+def test_every_package_names_the_copyright_holder_as_author() -> None:
     """The author of each package is the copyright holder in LICENSE. Planted bug: the Debian package gives an
     unmonitored email address.
     """
@@ -118,7 +118,7 @@ def test_every_package_names_those_who_made_it() -> None:
 
 
 @pytest.mark.long
-def test_the_light_package_does_all_that_its_page_shows(light: Environment) -> None:
+def test_the_client_package_does_everything_its_page_shows(light: Environment) -> None:
     """The examples in the client documentation run with only the package's declared dependencies.
 
     Planted bug: a client module imports msgpack at load time.
@@ -132,7 +132,7 @@ def test_the_light_package_does_all_that_its_page_shows(light: Environment) -> N
 
 
 @pytest.mark.long
-def test_the_light_package_names_what_its_modules_import(light: Environment) -> None:
+def test_the_client_package_declares_all_its_dependencies(light: Environment) -> None:
     """Optional and lazy imports must be declared too."""
     needed = set[str]()
     for path in (light.packages / "vaultdb-client").rglob("*.py"):
@@ -149,7 +149,7 @@ def test_the_light_package_names_what_its_modules_import(light: Environment) -> 
 
 
 @pytest.mark.long
-def test_the_light_package_works_in_a_plain_directory(wheels: dict[str, Path], tmp_path: Path) -> None:
+def test_the_client_package_works_in_a_plain_directory(wheels: dict[str, Path], tmp_path: Path) -> None:
     """Bundles for cloud functions are installed this way. Python reads .pth files only in site-packages, so the package
     must not depend on one.
     """
@@ -159,7 +159,7 @@ def test_the_light_package_works_in_a_plain_directory(wheels: dict[str, Path], t
 
 
 @pytest.mark.long
-def test_each_package_can_come_and_go_beside_the_other(wheels: dict[str, Path], tmp_path: Path) -> None:
+def test_each_package_installs_and_uninstalls_alongside_the_other(wheels: dict[str, Path], tmp_path: Path) -> None:
     """Planted bug: both wheels contain vaultdb/__init__.py, so uninstalling one breaks the other."""
     environment = Environment(tmp_path / "both")
     before = set(environment.packages.iterdir())
@@ -186,7 +186,9 @@ def test_each_package_can_come_and_go_beside_the_other(wheels: dict[str, Path], 
 
 
 @pytest.mark.long
-def test_a_checkout_goes_before_the_light_package(source: Path, wheels: dict[str, Path], tmp_path: Path) -> None:
+def test_a_checkout_takes_precedence_over_the_client_package(
+    source: Path, wheels: dict[str, Path], tmp_path: Path
+) -> None:
     """A VaultDB developer may have an editable installation alongside a program that depends on vaultdb-client."""
     environment = Environment(tmp_path / "editable")
     environment.install(wheels["vaultdb-client"])
@@ -196,7 +198,7 @@ def test_a_checkout_goes_before_the_light_package(source: Path, wheels: dict[str
 
 
 @pytest.mark.long
-def test_the_light_package_comes_from_the_repository_too(tmp_path: Path) -> None:
+def test_the_client_package_also_installs_from_the_repository(tmp_path: Path) -> None:
     url = repository_of(copy_of_source(tmp_path / "repository"))
     environment = Environment(tmp_path / "light", others=[*CLIENT_NEEDS, "setuptools"])
     environment.install(f"{url}#subdirectory=packaging/client")

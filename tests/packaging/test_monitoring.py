@@ -58,7 +58,7 @@ def documented() -> dict[str, set[str]]:
 
 @pytest.mark.long
 @needs_promtool
-def test_prometheus_takes_the_configurations(tmp_path: Path) -> None:
+def test_prometheus_accepts_the_configurations(tmp_path: Path) -> None:
     shutil.copytree(FILES, tmp_path, dirs_exist_ok=True)
     made_certificates(tmp_path)
     (tmp_path / "scraper.token").write_text("token")
@@ -72,14 +72,14 @@ def test_alerts_fire_when_they_should(path: Path) -> None:
     promtool("test", "rules", path)
 
 
-def test_each_alert_is_seen_to_fire() -> None:
+def test_each_alert_has_a_test_that_fires_it() -> None:
     expected = "\n".join(path.read_text(encoding="utf-8") for path in UNIT_TESTS)
     assert {rule["alert"] for rule in RULES} == set(re.findall(r"VaultDB\w+", expected))
 
 
 @pytest.mark.long
 @needs_promtool
-def test_prometheus_takes_the_queries_of_the_board(tmp_path: Path) -> None:
+def test_prometheus_accepts_the_dashboard_queries(tmp_path: Path) -> None:
     rules = [
         {"record": f"query:{number}", "expr": query.replace("$__rate_interval", "1m")}
         for number, query in enumerate(QUERIES)
@@ -88,7 +88,7 @@ def test_prometheus_takes_the_queries_of_the_board(tmp_path: Path) -> None:
     promtool("check", "rules", tmp_path / "board.yml")
 
 
-def test_alerts_are_the_findings_of_the_documentation() -> None:
+def test_alerts_match_the_documented_findings() -> None:
     severities: dict[str, set[str]] = {}
     for rule in RULES:
         told = re.search(r'vaultdb_finding\{code="(\w+)"', rule["expr"])
@@ -101,7 +101,7 @@ def test_alerts_are_the_findings_of_the_documentation() -> None:
 
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule["alert"])
-def test_each_alert_leads_to_a_page_that_helps(rule: dict[str, Any]) -> None:
+def test_each_alert_links_to_a_help_page(rule: dict[str, Any]) -> None:
     place, _, anchor = rule["annotations"]["runbook_url"].partition("#")
     page = place.removeprefix("file:///usr/share/doc/vaultdb/")
     assert (PROJECT / page).is_file()
@@ -131,7 +131,7 @@ def node(keys: Path) -> Iterator[LocalCluster]:
 
 
 @pytest.mark.system
-def test_a_node_has_every_metric_that_is_named(node: LocalCluster, keys: Path) -> None:
+def test_a_node_exports_every_referenced_metric(node: LocalCluster, keys: Path) -> None:
     """The labels that the queries select must exist too, except on metrics that a healthy node does not export."""
     request = urllib.request.Request(
         f"https://127.0.0.1:{node.base_port}/metrics",

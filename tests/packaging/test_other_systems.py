@@ -76,7 +76,7 @@ def test_the_client_and_the_commands_work_with_a_cluster(tmp_path: Path) -> None
     [VAULTDB, (*VAULTDB, "start"), (*VAULTDB, "node", "--id", "0"), (str(PROJECT / "launcher.py"),)],
     ids=["no command", "start", "node", "launcher.py"],
 )
-def test_running_a_node_is_refused_in_one_sentence(arguments: tuple[str, ...], tmp_path: Path) -> None:
+def test_running_a_node_is_refused_with_a_one_line_error(arguments: tuple[str, ...], tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": MACOS}
     done = subprocess.run([sys.executable, *arguments], cwd=tmp_path, env=environment, capture_output=True, text=True)
     (sentence,) = done.stderr.splitlines()

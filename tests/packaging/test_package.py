@@ -239,7 +239,7 @@ def is_read(host: Host) -> bool:
         return False
 
 
-def test_systemd_restarts_what_a_restart_can_cure(host: Host, package: Path) -> None:
+def test_systemd_restarts_after_recoverable_failures(host: Host, package: Path) -> None:
     """Promise: a node that cannot start on a full disk is retried until there is space. A node without an id is not
     retried.
     """
@@ -266,7 +266,7 @@ def test_systemd_restarts_what_a_restart_can_cure(host: Host, package: Path) -> 
     assert host.run("ls", "-A", "/var/lib/vaultdb") == ""
 
 
-def test_three_secure_hosts_as_the_documentation_has_it(package: Path, tmp_path: Path) -> None:
+def test_three_secure_hosts_set_up_as_documented(package: Path, tmp_path: Path) -> None:
     """Runs the exact commands of docs/getting-started/production.md, and then those of the monitor and security pages.
 
     Substitutes for `ssh` and `scp` enter the machines' namespaces, and one for `make` supplies the prebuilt package.

@@ -52,7 +52,7 @@ def analyze() -> str:
 
 @pytest.mark.long
 @pytest.mark.parametrize("unit", UNITS)
-def test_systemd_takes_the_unit_and_finds_it_confined(unit: str, analyze: str, tmp_path: Path) -> None:
+def test_systemd_accepts_the_unit_and_rates_it_as_sandboxed(unit: str, analyze: str, tmp_path: Path) -> None:
     text = (PACKAGING / unit).read_text(encoding="utf-8")
     copy = tmp_path / unit
     copy.write_text(text.replace("/usr/bin/vaultdb", sys.executable))  # systemd checks that the program exists
@@ -64,7 +64,7 @@ def test_systemd_takes_the_unit_and_finds_it_confined(unit: str, analyze: str, t
     assert judged.returncode == 0, judged.stdout + judged.stderr
 
 
-def test_what_a_restart_cannot_cure_is_not_restarted() -> None:
+def test_unrecoverable_failures_are_not_restarted() -> None:
     """Planted bug: systemd restarts the node every second after an exit code that the supervisor treats as
     permanent.
     """
@@ -97,7 +97,7 @@ def test_the_command_line_is_understood(unit: str, node: str, tmp_path: Path) ->
     assert refused.stderr == f"Error: {missing}: cannot be read: No such file or directory\n"
 
 
-def test_the_variables_of_a_node_are_no_faults_of_its_configuration() -> None:
+def test_a_nodes_environment_variables_are_not_configuration_errors() -> None:
     """Planted bug: the variable is named VAULTDB_NODE, which the configuration rejects as an unknown field."""
     text = (PACKAGING / "node.env").read_text(encoding="utf-8")
     assert [line for line in text.splitlines() if not line.startswith("#")] == []
@@ -121,7 +121,7 @@ def test_the_monitor_may_write_its_history_and_sees_no_data_of_nodes() -> None:
     assert monitor["TemporaryFileSystem"] == [f"{production.data_dir}:ro"]
 
 
-def test_directories_and_times_fit_together() -> None:
+def test_directories_and_timeouts_are_consistent() -> None:
     """All files agree on the data directory, the user and the socket directory, and systemd allows enough time for a
     clean stop.
     """
@@ -137,7 +137,7 @@ def test_directories_and_times_fit_together() -> None:
     assert made == (production.data_dir, user[0], user[0])
 
 
-def test_the_package_keeps_what_its_owner_changes() -> None:
+def test_the_package_preserves_local_edits() -> None:
     kept = (PACKAGING / "debian" / "conffiles").read_text().split()
     assert [f"-{path}" for path in kept] == settings("vaultdb.service")["EnvironmentFile"]
 
@@ -146,7 +146,7 @@ def page(name: str) -> str:
     return (PROJECT / "docs" / "operating" / name).read_text(encoding="utf-8")
 
 
-def test_the_documentation_names_files_that_are_there() -> None:
+def test_files_named_in_the_documentation_exist() -> None:
     named = set(
         re.findall(
             r"\(\.\./\.\./(packaging/[^)#]+)\)", "".join(map(page, ("operations.md", "monitor.md", "archive.md")))

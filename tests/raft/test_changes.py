@@ -59,7 +59,7 @@ class TestWhenAChangeMayBegin:
         with pytest.raises(NotLeader):
             Cluster()[0].leave_joint()
 
-    def test_not_before_a_commit_in_the_leaders_term(self) -> None:
+    def test_no_change_before_a_commit_in_the_leaders_term(self) -> None:
         """This is the erratum to the thesis: two leaders that are unaware of each other's change can have disjoint
         majorities. Planted bug: a new leader accepts a change immediately.
         """
@@ -157,7 +157,7 @@ class TestWhenAChangeMayBegin:
         cluster.settle()
         assert cluster[0].membership == Membership((0, 1, 2, 3, 4))
 
-    def test_not_while_leadership_is_handed_over(self) -> None:
+    def test_no_change_during_a_leadership_transfer(self) -> None:
         cluster = led()
         cluster[0].transfer_leadership(1)
         with pytest.raises(Busy, match="handed over"):
@@ -204,7 +204,7 @@ class TestLearners:
             cluster.settle()
         assert cluster[0].role is Role.FOLLOWER, "CheckQuorum"
 
-    def test_a_learner_never_stands(self) -> None:
+    def test_a_learner_never_campaigns(self) -> None:
         cluster = led(3, nodes=4)
         cluster.change(0, learner(3))
         cluster.settle()
@@ -215,7 +215,7 @@ class TestLearners:
         cluster[3].step(TimeoutNow(0, 3, 1, 1))
         assert cluster[3].role is Role.FOLLOWER
 
-    def test_who_was_told_of_no_group_waits(self) -> None:
+    def test_a_node_without_a_membership_never_campaigns(self) -> None:
         cluster = Cluster(3, nodes=4)
         assert cluster[3].membership == NOBODY_YET
         cluster.tick(3, count=200)
@@ -269,7 +269,7 @@ class TestLearners:
         with pytest.raises(ChangeRefused, match="lacks 3 entries"):
             cluster[0].propose_membership([voter(3)])
 
-    def test_a_voter_that_does_not_know_it_votes(self) -> None:
+    def test_a_voter_unaware_of_its_promotion_still_votes(self) -> None:
         """n3 has been promoted but does not know it yet. The candidate does know, and cannot win without n3's vote.
         Planted bug: learners refuse to vote.
         """
@@ -301,7 +301,7 @@ class TestLearners:
 class TestInForceWhenAppended:
     """Paper §6: each node uses the newest membership in its log, whether or not it is committed."""
 
-    def test_the_leader_counts_by_the_new_one_at_once(self) -> None:
+    def test_the_leader_uses_the_new_membership_immediately(self) -> None:
         """Once the promotion of n3 is appended, there are four voters, so n0 and n1 alone cannot commit."""
         cluster = led(3, nodes=4)
         cluster.change(0, learner(3))
@@ -313,7 +313,7 @@ class TestInForceWhenAppended:
         assert (cluster[1].membership.voters, cluster[1].last_index) == ((0, 1, 2, 3), 3)
         assert cluster[0].commit_index == 2
 
-    def test_truncation_takes_a_membership_back(self) -> None:
+    def test_truncation_reverts_a_membership(self) -> None:
         """Planted bug: the log truncates a membership entry but keeps using that membership."""
         cluster = led(5)
         cluster.isolate(0, 1)
@@ -349,7 +349,7 @@ class TestInForceWhenAppended:
         cluster.restart(0)
         assert (cluster[0].membership, cluster[0].membership_index) == (Membership((0, 1, 2), (), (3,)), 3)
 
-    def test_an_unwritten_membership_dies_with_its_node(self) -> None:
+    def test_an_unpersisted_membership_is_lost_in_a_crash(self) -> None:
         cluster = led()
         cluster.members[0].holds_writes = True
         cluster.change(0, remove(2))
@@ -361,7 +361,7 @@ class TestInForceWhenAppended:
 class TestRemoval:
     """Thesis §4.2.2 and §4.2.3"""
 
-    def test_a_leader_that_removes_itself_counts_itself_no_more(self) -> None:
+    def test_a_leader_that_removes_itself_no_longer_counts_itself(self) -> None:
         """n0 and n1 have the change, but only n1 is among the new voters n1, n2 and n3. Planted bug: every node that
         has the entry is counted.
         """
@@ -377,7 +377,7 @@ class TestRemoval:
             cluster.heartbeat(0)
         assert cluster[0].commit_index == 2, "n1 and n2 suffice"
 
-    def test_it_steps_down_once_that_is_committed_and_hands_over(self) -> None:
+    def test_a_removed_leader_steps_down_and_hands_over_after_the_commit(self) -> None:
         """The successor is elected without waiting for an election timeout."""
         cluster = led()
         cluster.propose(0, b"x")
@@ -393,7 +393,7 @@ class TestRemoval:
         cluster.settle()
         assert [cluster.members[node].committed() for node in (1, 2)] == [[b"x", b"y"]] * 2
 
-    def test_check_quorum_does_not_count_it_either(self) -> None:
+    def test_check_quorum_does_not_count_a_removed_leader(self) -> None:
         cluster = led()
         cluster.isolate(0, 1)
         cluster.change(0, remove(0))
@@ -411,7 +411,7 @@ class TestRemoval:
         cluster.heartbeat(leader)
         assert (cluster[0].leader, cluster[0].membership) == (leader, Membership((1, 2), learners=(0,)))
 
-    def test_a_handover_that_is_lost_is_made_up_for_by_an_election(self) -> None:
+    def test_a_lost_handover_falls_back_to_an_election(self) -> None:
         cluster = led()
         cluster.change(0, remove(0))
         cluster.settle(only=lambda message: not isinstance(message, TimeoutNow))
@@ -422,7 +422,7 @@ class TestRemoval:
         assert len(cluster.leaders()) == 1
         assert cluster.leaders() != [0]
 
-    def test_who_is_left_out_stands_until_that_is_committed(self) -> None:
+    def test_a_removed_node_campaigns_until_its_removal_is_committed(self) -> None:
         """n0 restarts as the only node that has the entry which removes it.
 
         n1 cannot win, because it still needs n0's vote and has the shorter log. n0 needs only n1's vote. Planted bug:
@@ -441,7 +441,7 @@ class TestRemoval:
         assert (cluster.leaders(), cluster[1].membership.voters) == ([1], (1,))
         assert (cluster[0].role, cluster[0].is_membership_committed) == (Role.FOLLOWER, True)
 
-    def test_a_removed_node_does_not_disturb(self) -> None:
+    def test_a_removed_node_does_not_disrupt_the_cluster(self) -> None:
         """The removed node either knows of its removal or was partitioned and missed it, with and without PreVote.
         Planted bug: voters accept a vote request although they have a live leader (§4.2.3).
         """
@@ -487,7 +487,7 @@ class TestRemoval:
         cluster.heartbeat(0)
         assert 2 not in {message.dst for message in [*cluster.wire, *cluster.lost]}
 
-    def test_who_is_out_hears_of_that_commit_also_where_commits_are_told_late(self) -> None:
+    def test_a_removed_node_learns_of_the_commit_despite_lazy_notifications(self) -> None:
         """Planted bug: the leader drops the removed node before notifying it of the commit, so it keeps campaigning."""
         cluster = Cluster(hurries_commits=False)
         cluster.elect(0)
@@ -528,7 +528,7 @@ class TestRemoval:
         return cluster
 
     @pytest.mark.parametrize("joint", [False, True])
-    def test_who_comes_back_at_once_begins_anew(self, *, joint: bool) -> None:
+    def test_a_node_re_added_at_once_starts_with_fresh_progress(self, *, joint: bool) -> None:
         """Planted bug: the leader keeps the old progress for that id, so the empty log never catches up."""
         cluster = self.just_removed(joint=joint)
         cluster.change(0, learner(3))
@@ -539,13 +539,13 @@ class TestRemoval:
         assert cluster.members[3].log() == cluster.members[0].log()
         assert cluster[3].membership.learners == (3,)
 
-    def test_who_was_removed_just_now_is_no_learner(self) -> None:
+    def test_a_just_removed_node_cannot_be_promoted(self) -> None:
         """Planted bug: the node's old progress makes it look caught up, so a node with an empty log becomes a voter."""
         cluster = self.just_removed()
         with pytest.raises(ChangeRefused, match="node 3 is no learner"):
             cluster[0].propose_membership([voter(3)])
 
-    def test_a_successor_tells_a_node_that_it_is_out(self) -> None:
+    def test_a_new_leader_notifies_a_node_of_its_removal(self) -> None:
         """n0 removes n3, and crashes when only n1 has the entry. Planted bug: n1 replicates only to the members of the
         newest membership.
         """
@@ -612,7 +612,7 @@ class TestQuorumIsKept:
         assert cluster[0].membership.voters == (0, 1, 2, 3)
         assert cluster[0].is_membership_committed
 
-    def test_a_leader_does_not_leave_a_group_that_could_not_decide(self) -> None:
+    def test_a_leader_does_not_leave_if_the_rest_would_lack_a_quorum(self) -> None:
         cluster = led()
         cluster.crash(2)
         for _ in range(8):
@@ -647,7 +647,7 @@ class TestJoint:
         with pytest.raises(ChangeRefused, match="more than one voter"):
             led().change(0, remove(1), remove(2), joint=False)
 
-    def test_it_is_entered_committed_and_left_by_itself(self) -> None:
+    def test_a_joint_membership_is_entered_committed_and_left_automatically(self) -> None:
         cluster = led(3, nodes=5)
         joint_from_012_to_034(cluster)
         cluster.settle()
@@ -706,7 +706,7 @@ class TestJoint:
         cluster.obey(0)
         assert cluster.members[0].reads == {7: 2}
 
-    def test_a_round_is_judged_by_the_membership_of_now(self) -> None:
+    def test_a_read_round_uses_the_current_membership(self) -> None:
         """n0 and n1 are not a majority of four voters, but they are a majority of the three that remain."""
         cluster = led(4)
         cluster.read(0, 7)
@@ -740,7 +740,7 @@ class TestJoint:
             cluster.settle(only=lambda message: not isinstance(message, Append))
         assert cluster[0].role is Role.FOLLOWER
 
-    def test_a_successor_finishes_it(self) -> None:
+    def test_a_new_leader_completes_the_joint_change(self) -> None:
         """The leader crashes when every node has stored the joint membership, but before it is left. Planted bug: only
         the leader that entered a joint membership leaves it.
         """
@@ -753,7 +753,7 @@ class TestJoint:
         assert not cluster[3].membership.is_joint
         assert cluster[3].is_membership_committed
 
-    def test_a_successor_that_is_on_its_way_out_finishes_it_and_goes(self) -> None:
+    def test_an_outgoing_new_leader_completes_the_joint_change_and_leaves(self) -> None:
         cluster = led(3, nodes=5)
         joint_from_012_to_034(cluster)
         cluster.settle(only=lambda message: not isinstance(message, AppendResponse))
@@ -796,7 +796,7 @@ class TestJoint:
         assert {cluster[node].membership for node in membership.nodes} == {membership}
         assert all(b"goes on" in cluster.members[node].committed() for node in membership.nodes)
 
-    def test_a_joint_membership_that_is_not_left_by_itself_is_left_on_demand(self) -> None:
+    def test_a_joint_membership_without_auto_leave_is_left_on_demand(self) -> None:
         """Guards against a bug in which `propose_membership` could not disable auto-leave, so `leave_joint` was
         useless.
         """
@@ -815,7 +815,7 @@ class TestJoint:
         with pytest.raises(ChangeRefused, match="not joint"):
             cluster[0].leave_joint()
 
-    def test_a_group_is_replaced_whole(self) -> None:
+    def test_all_members_can_be_replaced(self) -> None:
         cluster = led(3, nodes=6)
         cluster.propose(0, b"x")
         cluster.settle()
@@ -844,7 +844,7 @@ class TestJoint:
 
 
 class TestVotesByTheCandidatesMembership:
-    def test_only_voters_of_it_are_asked(self) -> None:
+    def test_vote_requests_go_only_to_voters(self) -> None:
         cluster = led(3, nodes=4)
         cluster.change(0, learner(3))
         cluster.settle()
@@ -865,7 +865,7 @@ class TestVotesByTheCandidatesMembership:
         assert cluster[1].role is Role.PRE_CANDIDATE
 
 
-def test_who_waits_learns_everything_from_its_first_leader() -> None:
+def test_a_waiting_node_learns_everything_from_its_first_leader() -> None:
     cluster = led(1, nodes=2)
     cluster.grow(0, 1)
     assert cluster[1].membership == Membership((0, 1))

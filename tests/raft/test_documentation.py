@@ -31,7 +31,7 @@ def test_every_call_of_the_interface_is_documented() -> None:
 
 
 @pytest.mark.sources
-def test_the_settings_that_it_names_exist() -> None:
+def test_the_documented_settings_exist() -> None:
     page = PAGE.read_text(encoding="utf-8")
     settings = set(re.findall(r"`(\w+_(?:ticks|bytes|appends|lag)_\w+)`", page))
     assert "promotion_lag_max" in settings
@@ -39,7 +39,7 @@ def test_the_settings_that_it_names_exist() -> None:
     assert f"{100 - state.CLOCK_DRIFT_PERCENT}%" in page
 
 
-def test_the_modules_that_it_names_exist() -> None:
+def test_the_documented_modules_exist() -> None:
     folder = Path(vaultdb.raft.__path__[0])
     table = PAGE.read_text(encoding="utf-8").split("## Sources")[1].split("\n## ")[0]
     named = {name for row in table.splitlines() for name in re.findall(r"`(\w+)`", row.rpartition(" | ")[2])}

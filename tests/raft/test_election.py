@@ -25,7 +25,7 @@ def waits(after_ticks: int, among: list[ElectionTimer]) -> tuple[int, int]:
     return min(found), max(found)
 
 
-def test_the_span_doubles_with_each_refusal_until_a_leader_is_known() -> None:
+def test_the_backoff_range_doubles_with_each_refusal_until_a_leader_is_known() -> None:
     """Planted bug: the range of delays never grows, so the vote is split repeatedly on a slow network."""
     among = timers()
     assert [waits(0, among) for _ in range(5)] == [(5, 12), (5, 20), (5, 36), (5, 68), (5, 132)]
@@ -36,14 +36,14 @@ def test_the_span_doubles_with_each_refusal_until_a_leader_is_known() -> None:
     assert waits(0, among) == (5, 12)
 
 
-def test_the_span_is_as_long_as_the_network_is_slow() -> None:
+def test_the_backoff_range_scales_with_network_latency() -> None:
     """The refusal takes 20 ticks. The candidate waits half of that for a winner, then up to three round trips."""
     among = timers()
     assert waits(20, among) == (11, 70)
     assert waits(20, among) == (11, 130)
 
 
-def test_nobody_waits_longer_than_an_election_timeout() -> None:
+def test_the_backoff_never_exceeds_an_election_timeout() -> None:
     among = timers()
     for _ in range(50):
         assert waits(20, among)[1] < 400

@@ -61,7 +61,7 @@ class TestLogAndVoteSafety:
         cluster[0].step(AppendResponse(2, 0, 4, accepted=True, index=3, hint_index=0, hint_term=0))
         assert cluster[0].commit_index == 3
 
-    def test_what_is_committed_with_the_own_term_survives(self) -> None:
+    def test_an_entry_committed_in_the_leaders_own_term_survives(self) -> None:
         """Figure 8 (e): once an entry of term 4 is on a majority, n4 cannot win any more."""
         cluster = figure_8()
         assert cluster[0].commit_index == 3
@@ -77,7 +77,7 @@ class TestLogAndVoteSafety:
         assert cluster.members[4].terms()[:3] == [1, 2, 4]
 
     @pytest.mark.parametrize("node", [0, 1])
-    def test_nothing_is_promised_by_a_disk_that_never_syncs(self, node: int) -> None:
+    def test_no_vote_or_acknowledgement_is_sent_if_the_disk_never_syncs(self, node: int) -> None:
         """No vote, vote request or acknowledgement is sent. Planted bug: responses are sent in `messages_now`."""
         cluster = Cluster()
         cluster.members[node].holds_writes = True
@@ -139,7 +139,7 @@ class TestLogAndVoteSafety:
         cluster.sync(0)
         assert [message.term for message in cluster.wire] == [1, 1]
 
-    def test_a_sole_voter_leads_in_secret_until_its_vote_is_durable(self) -> None:
+    def test_a_sole_voter_sends_nothing_until_its_vote_is_durable(self) -> None:
         """A sole voter wins immediately. If it crashed before its vote was durable, it would lead the same term again
         with different entries, so its learner must receive nothing until then. Planted bug: a leader's messages are
         sent immediately.
@@ -160,7 +160,7 @@ class TestLogAndVoteSafety:
         cluster.settle()
         assert cluster.members[1].committed() == [b"x"]
 
-    def test_a_ready_that_writes_nothing_does_not_vouch_for_the_vote(self) -> None:
+    def test_a_ready_without_writes_does_not_make_the_vote_durable(self) -> None:
         """An empty Ready is reported as persisted while the vote is still being written. Planted bug: any Ready number
         at or above the vote's confirms the vote, so a heartbeat is sent.
         """
@@ -252,7 +252,7 @@ class TestLogAndVoteSafety:
         cluster[0].step(AppendResponse(1, 0, 1, accepted=False, index=2, hint_index=0, hint_term=0))
         assert cluster[0].progress[1].match_index == 3
 
-    def test_what_is_cut_off_counts_as_matching(self) -> None:
+    def test_a_compacted_entry_counts_as_matching(self) -> None:
         """Planted bug: a compacted entry at prev_index is treated as a conflict."""
         cluster = Cluster()
         cluster.elect(0)
@@ -286,7 +286,7 @@ class TestLogAndVoteSafety:
             cluster.settle()
         assert cluster[2].role is not Role.LEADER
 
-    def test_a_failing_log_read_ends_the_node(self) -> None:
+    def test_a_failed_log_read_stops_the_node(self) -> None:
         """The error propagates, and the leader does not send something else instead."""
         cluster = Cluster(logs=[[1, 1], [1, 1], []])
         cluster.isolate(2)
@@ -318,7 +318,7 @@ class TestLogAndVoteSafety:
         assert cluster.members[0].terms() == [1, 1]
         assert cluster.wire == []
 
-    def test_a_late_completion_does_not_vouch_for_replaced_entries(self) -> None:
+    def test_a_late_completion_does_not_mark_replaced_entries_durable(self) -> None:
         """This is the ABA race of asynchronous writes. Planted bug: truncation does not lower the index that a pending
         write will confirm.
         """
@@ -351,7 +351,7 @@ class TestLogAndVoteSafety:
         cluster.crash(0)
         assert cluster[1].commit_index == 1
 
-    def test_promises_of_a_former_term_are_void(self) -> None:
+    def test_unsent_acknowledgements_of_an_earlier_term_are_dropped(self) -> None:
         """An unsent acknowledgement must be dropped when a newer leader replaces the entries that it covers."""
         cluster = Cluster()
         cluster[0].step(Append(1, 0, 1, 0, 0, 0, entries(1, 1, 1, 1)))
@@ -544,7 +544,7 @@ class TestLiveness:
             cluster.settle()
         assert set(cluster.leaders()) & {1, 2}
 
-    def test_a_winner_has_time_to_be_heard(self) -> None:
+    def test_the_loser_of_an_election_waits_to_hear_from_the_winner(self) -> None:
         """Two nodes campaign at once, and the loser is refused before it hears from the winner. Planted bug: the loser
         retries immediately and deposes the winner with its higher term, so there is no leader for an election timeout.
         """
@@ -568,7 +568,7 @@ class TestLiveness:
             cluster.settle()
             assert (cluster.leaders(), cluster[1].term) == ([1], term)
 
-    def test_who_cannot_win_does_not_hurry(self) -> None:
+    def test_a_refused_candidate_does_not_retry_early_without_pre_vote(self) -> None:
         """Without PreVote, a refused candidate has no evidence that it could have won.
 
         Planted bug: it retries immediately, and its term grows faster than the viable candidates can learn of it. Seed
@@ -652,7 +652,7 @@ class TestOverload:
         ]
 
     @pytest.mark.parametrize("heartbeats", [3, 4, 20])
-    def test_a_slow_disk_is_sent_everything_once(self, heartbeats: int) -> None:
+    def test_entries_are_sent_only_once_to_a_follower_with_a_slow_disk(self, heartbeats: int) -> None:
         """Each write on n2 lasts for `heartbeats` heartbeats, all of which n2 answers. Planted bug: the leader resends
         all entries to a follower that has acknowledged none for a while.
         """
@@ -669,7 +669,7 @@ class TestOverload:
         assert self.entries_sent(cluster, 0, 2) == [*range(1, 82)]
         assert cluster[0].progress[2].match_index >= 73
 
-    def test_a_slow_disk_is_probed_with_much_once(self) -> None:
+    def test_a_follower_with_a_slow_disk_gets_only_one_full_probe(self) -> None:
         """The connection to n2 breaks while its disk is stalled. Planted bug: every heartbeat response triggers another
         full append.
         """
@@ -782,7 +782,7 @@ def test_misaddressed_messages_are_ignored(src: int) -> None:
 class TestStrangers:
     """The driver decides which peers to accept. Even so, the core must never count a non-member towards a quorum."""
 
-    def test_a_strangers_votes_count_for_nothing(self) -> None:
+    def test_votes_from_a_non_member_are_not_counted(self) -> None:
         """Planted bugs: every granted vote is counted; every refusal is counted."""
         cluster = Cluster(5)
         while cluster[0].role is Role.FOLLOWER:
@@ -799,7 +799,7 @@ class TestStrangers:
         assert role_after(range(12, 17), granted=False, pre=False) is Role.CANDIDATE, "nor do their refusals"
         assert role_after(range(1, 3), granted=True, pre=False) is Role.LEADER
 
-    def test_a_strangers_acknowledgements_commit_nothing(self) -> None:
+    def test_acknowledgements_from_a_non_member_commit_nothing(self) -> None:
         """Planted bug: the leader tracks the progress of any node that responds."""
         cluster = Cluster()
         cluster.elect(0)
@@ -811,7 +811,7 @@ class TestStrangers:
         cluster.obey(0)
         assert (cluster[0].commit_index, sorted(cluster[0].progress)) == (1, [1, 2])
 
-    def test_a_stranger_confirms_no_read_and_no_lease(self) -> None:
+    def test_a_non_member_confirms_neither_reads_nor_leases(self) -> None:
         """Planted bug: every response to a round is counted."""
         cluster = Cluster(tick_us=1000, lease_us=8000)
         cluster.elect(0)
@@ -822,7 +822,7 @@ class TestStrangers:
         cluster.obey(0)
         assert (cluster.members[0].reads, cluster[0].has_lease) == ({}, False)
 
-    def test_a_stranger_keeps_no_leader_in_office(self) -> None:
+    def test_a_non_member_does_not_keep_a_leader_from_stepping_down(self) -> None:
         """CheckQuorum counts only members."""
         cluster = Cluster()
         cluster.elect(0)
@@ -833,7 +833,7 @@ class TestStrangers:
             cluster.tick(0)
         assert cluster[0].role is Role.FOLLOWER
 
-    def test_a_stranger_may_ask_for_a_vote(self) -> None:
+    def test_a_non_member_may_request_a_vote(self) -> None:
         """The candidate may be a member that this node does not know about yet."""
         cluster = Cluster()
         cluster[0].step(VoteRequest(9, 0, 1, 0, 0, pre=False, transfer=False))

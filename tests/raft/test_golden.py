@@ -197,7 +197,7 @@ def rendered(scenario: Callable[[], Cluster]) -> str:
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
-def test_trace_is_as_agreed(scenario: Callable[[], Cluster]) -> None:
+def test_trace_matches_the_golden_trace(scenario: Callable[[], Cluster]) -> None:
     """Guards the order and content of every message. The module docstring explains how to accept a change."""
     wanted = (GOLDEN / f"{scenario.__name__}.txt").read_text(encoding="utf-8")
     assert rendered(scenario).splitlines() == wanted.splitlines()

@@ -19,7 +19,7 @@ def led(**settings: Any) -> Cluster:
     return cluster
 
 
-def test_who_will_hear_of_it_with_entries_is_owed_nothing() -> None:
+def test_no_commit_notice_is_due_for_a_follower_with_unsent_entries() -> None:
     """n2's disk hangs, and its in-flight window is full. Planted bug: the leader keeps waking up to notify it."""
     cluster = led(inflight_appends_max=1)
     cluster.members[2].holds_writes = True
@@ -37,7 +37,7 @@ def test_who_will_hear_of_it_with_entries_is_owed_nothing() -> None:
 
 
 @pytest.mark.parametrize("leader_hears", [True, False])
-def test_the_next_heartbeat_mends_a_lost_notice(*, leader_hears: bool) -> None:
+def test_the_next_heartbeat_replaces_a_lost_commit_notice(*, leader_hears: bool) -> None:
     cluster = led()
     cluster.propose(0, b"x")
     cluster.settle()

@@ -55,7 +55,7 @@ class TestReadsByLease:
         cluster.read(0, 2)
         assert (cluster.members[0].reads, cluster.wire) == ({1: 2, 2: 2}, [])
 
-    def test_it_is_counted_from_when_the_request_was_sent(self) -> None:
+    def test_a_lease_starts_when_the_request_was_sent(self) -> None:
         """A heartbeat sent at time t is answered 6 ticks later, so the lease ends at t + 7 ticks, not at t + 13.
         Planted bug: the lease is measured from the arrival of the response.
         """
@@ -74,7 +74,7 @@ class TestReadsByLease:
         cluster.tick(0)
         assert not cluster[0].has_lease
 
-    def test_it_ends_at_its_time_to_the_microsecond(self) -> None:
+    def test_a_lease_expires_at_the_exact_microsecond(self) -> None:
         cluster = leased()
         now_us = cluster.members[0].now_us
         cluster[0].clock(now_us + LEASE_US - 1)
@@ -82,7 +82,7 @@ class TestReadsByLease:
         cluster[0].clock(now_us + LEASE_US)
         assert not cluster[0].has_lease
 
-    def test_after_a_stall_it_is_over(self) -> None:
+    def test_a_lease_has_expired_after_a_stall(self) -> None:
         """The process is paused, so its clock advances without any ticks. The next read needs a heartbeat round.
         Planted bug: the lease is measured in ticks.
         """
@@ -95,7 +95,7 @@ class TestReadsByLease:
         cluster.heartbeat(0)
         assert cluster.members[0].reads[2] == 2
 
-    def test_after_expiry_a_round_is_asked(self) -> None:
+    def test_a_read_after_expiry_needs_a_heartbeat_round(self) -> None:
         cluster = leased()
         cluster.isolate(0)
         cluster.tick(0, count=7)
@@ -115,7 +115,7 @@ class TestReadsByLease:
             assert cluster.members[0].reads[context] == 2
             assert not any("round" in line for line in cluster.trace)
 
-    def test_without_reads_none_is_asked_for(self) -> None:
+    def test_no_lease_is_requested_without_reads(self) -> None:
         """Promises delay the election after a leader fails, so a group that serves only writes does not request
         them.
         """
@@ -150,7 +150,7 @@ class TestReadsByLease:
         cluster[0].step(HeartbeatResponse(2, 0, 1, 0, cluster.members[0].now_us + LEASE_US))
         assert cluster[0].has_lease
 
-    def test_the_second_best_answer_counts(self) -> None:
+    def test_the_second_latest_promise_determines_the_expiry(self) -> None:
         """The leader keeps each follower's latest promise. With five voters, the second latest of those ends the
         lease.
         """
@@ -166,13 +166,13 @@ class TestReadsByLease:
 
 
 class TestNoLease:
-    def test_when_the_clock_is_never_told(self) -> None:
+    def test_no_lease_if_the_clock_is_never_set(self) -> None:
         cluster = leased(tick_us=0)
         assert not cluster[0].has_lease
         cluster.read(0, 2)
         assert {(beat.round, beat.lease_from_us) for beat in beats(cluster)} == {(2, 0)}
 
-    def test_when_the_time_was_told_before_the_read_came_in(self) -> None:
+    def test_no_lease_if_the_clock_was_read_before_the_request_arrived(self) -> None:
         """The process may have been paused since it read the clock, so the lease may have expired by now."""
         cluster = leased()
         assert cluster[0].has_lease
@@ -184,13 +184,13 @@ class TestNoLease:
         cluster[0].step(ReadIndex(1, 0, 1, 9))
         assert not cluster[0].has_lease
 
-    def test_when_they_are_switched_off(self) -> None:
+    def test_no_lease_if_leases_are_disabled(self) -> None:
         cluster = leased(lease_us=0)
         assert not cluster[0].has_lease
         cluster.read(0, 2)
         assert {beat.lease_from_us for beat in beats(cluster)} == {0}
 
-    def test_before_the_first_commit_of_the_term(self) -> None:
+    def test_no_lease_before_the_first_commit_of_the_term(self) -> None:
         """n1 is the leader and holds a majority's promises, but its commit index lags behind a write that n0
         acknowledged. Planted bug: the lease is used immediately.
         """
@@ -219,7 +219,7 @@ class TestNoLease:
         cluster.heartbeat(1)
         assert cluster.members[1].reads == {7: 3, 8: 3}
 
-    def test_while_leadership_is_handed_over(self) -> None:
+    def test_no_lease_during_a_leadership_transfer(self) -> None:
         """The target may take over at any moment, so reads need a heartbeat round. Planted bug: the lease stays
         valid.
         """
@@ -234,7 +234,7 @@ class TestNoLease:
         cluster.settle()
         assert cluster.members[0].reads == {1: 2, 2: 3}
 
-    def test_after_a_handover_that_was_given_up(self) -> None:
+    def test_no_lease_after_an_aborted_transfer(self) -> None:
         """TimeoutNow has been sent and may still arrive, so the leader has no lease for the rest of its term. Planted
         bug: the lease is restored when the transfer times out.
         """
@@ -258,7 +258,7 @@ class TestNoLease:
         cluster.read(0, 3)
         assert 3 not in cluster.members[0].reads, "it would not see what n2 has acknowledged"
 
-    def test_a_given_up_transfer_whose_order_never_left_keeps_the_lease(self) -> None:
+    def test_a_transfer_aborted_before_timeout_now_is_sent_keeps_the_lease(self) -> None:
         cluster = leased()
         cluster.isolate(2)
         cluster.propose(0, b"y")
@@ -339,13 +339,13 @@ class TestPromises:
         assert cluster[1].term == 1
         assert self.supports(cluster, pre=pre)
 
-    def test_without_one_a_broken_connection_frees_at_once(self) -> None:
+    def test_without_a_promise_a_broken_connection_allows_voting_at_once(self) -> None:
         cluster = Cluster(lease_us=LEASE_US)
         cluster[1].step(Heartbeat(0, 1, 1, 0, 0, 0))
         cluster[1].leader_unreachable()
         assert self.supports(cluster, pre=True)
 
-    def test_who_promised_does_not_stand_itself(self) -> None:
+    def test_a_node_bound_by_a_promise_does_not_campaign(self) -> None:
         """After a broken connection, the node campaigns within `unreachable_ticks_max` ticks of the promise's
         expiry.
         """
@@ -372,7 +372,7 @@ class TestPromises:
             cluster.tick(1)
         assert self.supports(cluster, pre=False)
 
-    def test_a_node_that_could_not_remember_promises_nothing(self) -> None:
+    def test_a_node_with_nothing_on_disk_makes_no_promise(self) -> None:
         """With nothing on disk yet, the node would look new after a crash and would vote immediately. Planted bug: it
         makes the promise anyway.
         """
@@ -399,7 +399,7 @@ class TestPromises:
         cluster[1].leader_unreachable()
         assert self.supports(cluster, pre=True)
 
-    def test_a_restart_binds_where_leases_were_just_turned_off(self) -> None:
+    def test_a_restarted_node_is_still_bound_if_leases_were_just_disabled(self) -> None:
         """The driver requests this with `bound_at_start`."""
         for bound in (False, True):
             cluster = Cluster(logs=[[1], [1], [1]], bound_at_start=bound)
@@ -407,7 +407,7 @@ class TestPromises:
             cluster.tick(1, count=10)
             assert self.supports(cluster, pre=False)
 
-    def test_who_leads_is_bound_no_more(self) -> None:
+    def test_a_leader_is_no_longer_bound_by_its_promise(self) -> None:
         """The leader that held the promise has either transferred its leadership or lost its lease."""
         cluster = self.promised()
         cluster[1].step(TimeoutNow(0, 1, 1, 1))
@@ -418,7 +418,7 @@ class TestPromises:
         cluster.obey(1)
         assert cluster.wire == [VoteResponse(1, 2, 3, granted=True, pre=False)]
 
-    def test_with_leases_off_a_restart_binds_nobody(self) -> None:
+    def test_with_leases_off_a_restarted_node_is_not_bound(self) -> None:
         cluster = Cluster(logs=[[1], [1], [1]])
         cluster.crash(1)
         cluster.restart(1)
@@ -435,7 +435,7 @@ class TestPromises:
         cluster.obey(1)
         assert cluster.wire == [VoteResponse(1, 2, 7, granted=False, pre=False)]
 
-    def test_the_leader_itself_releases_it(self) -> None:
+    def test_a_leadership_transfer_releases_the_promise(self) -> None:
         """A leadership transfer releases the promise, because the leader gives up its lease first."""
         assert self.supports(self.promised(), pre=False, transfer=True)
         cluster = self.promised()
@@ -448,14 +448,14 @@ class TestPromises:
         cluster[1].step(Heartbeat(2, 1, 2, 0, 0, 0))
         assert (cluster[1].term, cluster[1].leader) == (2, 2)
 
-    def test_who_is_in_a_newer_term_promises_and_confirms_nothing(self) -> None:
+    def test_a_node_in_a_newer_term_neither_promises_nor_confirms(self) -> None:
         cluster = Cluster(logs=[[1], [1], [1]], term=5, lease_us=LEASE_US)
         cluster[1].step(Heartbeat(0, 1, 4, 0, 3, 500))
         cluster.obey(1)
         assert cluster.wire == [HeartbeatResponse(1, 0, 5, 0, 0)]
 
     @pytest.mark.parametrize("promise_ticks", [5, 20])
-    def test_a_leader_counts_on_what_its_followers_settings_bind_them_to(self, promise_ticks: int) -> None:
+    def test_the_lease_duration_follows_the_followers_settings(self, promise_ticks: int) -> None:
         """During a rolling change of settings, the leader's settings differ from its followers'.
 
         Guards against a bug in which the leader used its own duration, and served reads after promises that were half
@@ -510,7 +510,7 @@ class TestDrift:
         promise_us = Fraction((election_ticks_min - 1) * tick_us * 100, 100 + CLOCK_DRIFT_PERCENT)
         assert lease_us_max(election_ticks_min, tick_us) <= promise_us
 
-    def test_it_is_worth_having(self) -> None:
+    def test_the_maximum_lease_is_long_enough_to_be_useful(self) -> None:
         assert lease_us_max(30, 10_000) == 232_000
 
     @pytest.mark.parametrize("percent", [80, 90, 100, 110, 120])

@@ -104,7 +104,7 @@ class TestDurability:
         log.persisted(3)
         assert log.stable_index == 5
 
-    def test_numbers_that_are_not_under_way_are_passed_over(self) -> None:
+    def test_completions_of_writes_not_in_flight_are_ignored(self) -> None:
         log = log_with(1)
         log.take_unwritten()
         log.written(1)
@@ -125,7 +125,7 @@ class TestDurability:
         log.merge(entries(2, 3))
         assert log.stable_index == 1
 
-    def test_a_commit_counts_here_once_it_is_durable(self) -> None:
+    def test_the_durable_commit_index_advances_only_after_persisting(self) -> None:
         log = log_with(1, 1)
         log.commit_to(2)
         assert (log.commit_index, log.durable_commit_index) == (2, 0)
@@ -197,7 +197,7 @@ class TestMemory:
         log.persisted(1)
         assert log.uncommitted_bytes == 10
 
-    def test_a_reader_that_serves_the_wrong_entries_is_found_out(self) -> None:
+    def test_wrong_entries_from_the_log_reader_are_detected(self) -> None:
         log, disk = restored(1, 1, 1)
         disk.durable[0:2] = entries(2, 1, 1)
         with pytest.raises(BrokenInvariant, match="log reader served"):
@@ -205,7 +205,7 @@ class TestMemory:
 
 
 class TestCut:
-    def test_the_term_at_the_cut_stays_known(self) -> None:
+    def test_the_term_at_the_compaction_point_stays_known(self) -> None:
         disk = SimulatedDisk()
         log = log_with(1, 2, 2, disk=disk)
         write(log, disk, 1)
@@ -224,7 +224,7 @@ class TestCut:
         log.append(entries(4, 3))
         assert log.last_term == 3
 
-    def test_only_what_is_applied_and_durable_is_cut(self) -> None:
+    def test_only_applied_and_durable_entries_are_compacted(self) -> None:
         log = log_with(1, 1)
         with pytest.raises(BrokenInvariant, match="applied is 0 and durable is 0"):
             log.compact(1)
@@ -244,7 +244,7 @@ class TestMembership:
         log.append([changed(1, 3, (0, 1)), *entries(4, 1), changed(2, 5, (0, 1, 2)), *entries(6, 2)])
         return log
 
-    def test_the_newest_counts(self) -> None:
+    def test_the_newest_membership_applies(self) -> None:
         log = self.log()
         assert (log.membership.voters, log.membership_index) == ((0, 1, 2), 5)
         found = [log.membership_at(index).voters for index in range(7)]
@@ -253,18 +253,18 @@ class TestMembership:
     @pytest.mark.parametrize(
         ("last", "voters", "index"), [(5, (0, 1, 2), 5), (4, (0, 1), 3), (3, (0, 1), 3), (2, (0,), 0), (0, (0,), 0)]
     )
-    def test_truncation_takes_it_back(self, last: int, voters: tuple[int, ...], index: int) -> None:
+    def test_truncation_reverts_the_membership(self, last: int, voters: tuple[int, ...], index: int) -> None:
         log = self.log()
         log.merge(entries(last + 1, 9))
         assert (log.membership.voters, log.membership_index) == (voters, index)
 
-    def test_another_takes_its_place(self) -> None:
+    def test_a_truncated_membership_is_replaced_by_another(self) -> None:
         log = self.log()
         log.merge([changed(9, 3, (7,))])
         assert (log.membership.voters, log.membership_index) == ((7,), 3)
 
     @pytest.mark.parametrize(("cut", "index"), [(1, 0), (2, 0), (3, 3), (4, 3), (5, 5), (6, 5)])
-    def test_a_cut_keeps_the_one_in_force_there(self, cut: int, index: int) -> None:
+    def test_compaction_keeps_the_membership_in_force_at_its_index(self, cut: int, index: int) -> None:
         log, disk = self.log(), SimulatedDisk()
         wanted = log.membership_at(cut)
         write(log, disk, 1)
@@ -274,7 +274,7 @@ class TestMembership:
         assert (log.membership_at(cut), log.membership.voters) == (wanted, (0, 1, 2))
         assert log._memberships[0][0] == index
 
-    def test_what_is_no_membership_is_not_believed(self) -> None:
+    def test_an_invalid_membership_is_rejected(self) -> None:
         with pytest.raises(CorruptData):
             log_with(1).append([Entry(1, 2, EntryKind.MEMBERSHIP, b"x")])
 
@@ -284,7 +284,7 @@ class TestRestore:
 
     SNAPSHOT = Snapshot(9, 3, Membership((4, 5)))
 
-    def test_nothing_that_was_held_stays(self) -> None:
+    def test_a_snapshot_replaces_the_whole_log(self) -> None:
         log, disk = restored(1, 1, 2, 2, commit=1)
         log.append(entries(5, 2, 2))
         log.restore(self.SNAPSHOT)
@@ -296,14 +296,14 @@ class TestRestore:
         assert (terms(log), log.memory_bytes) == ([3], 10)
         assert disk.last_index == 4
 
-    def test_it_is_handed_out_once_and_before_entries(self) -> None:
+    def test_a_snapshot_is_handed_out_once_and_before_entries(self) -> None:
         log = log_with(1, 1)
         log.restore(self.SNAPSHOT)
         assert log.has_unwritten
         assert (log.take_snapshot(), log.take_snapshot()) == (self.SNAPSHOT, None)
         assert not log.has_unwritten
 
-    def test_writes_under_way_vouch_for_nothing_of_it(self) -> None:
+    def test_writes_in_flight_do_not_make_a_snapshot_durable(self) -> None:
         log = log_with(*[1] * 12)
         log.take_unwritten()
         log.written(1)

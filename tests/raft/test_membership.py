@@ -146,7 +146,7 @@ def test_rules_of_a_membership(membership: Membership, reason: str) -> None:
         checked(membership)
 
 
-def test_what_a_membership_says() -> None:
+def test_membership_accessors() -> None:
     joint = Membership((1, 3), (0, 1, 2), (5,), (2,))
     assert (joint.is_joint, THREE.is_joint) == (True, False)
     assert joint.voter_sets == ((1, 3), (0, 1, 2))
@@ -204,7 +204,7 @@ def test_a_membership_survives_the_log(current: Membership, wanted: list[Change]
         encode(THREE)[:-1] + b',"observers":[4]}',
     ],
 )
-def test_what_is_no_membership_is_corrupt(payload: bytes) -> None:
+def test_an_invalid_membership_is_reported_as_corrupt(payload: bytes) -> None:
     """A node that cannot determine the voters must not vote."""
     with pytest.raises(CorruptData, match="an entry of the log is no membership"):
         decode(payload)
@@ -214,7 +214,7 @@ def test_what_is_no_membership_is_corrupt(payload: bytes) -> None:
 
 
 @given(current=groups, wanted=any_changes)
-def test_a_joint_change_ends_where_its_changes_one_by_one_would(current: Membership, wanted: list[Change]) -> None:
+def test_a_joint_change_equals_its_changes_applied_one_by_one(current: Membership, wanted: list[Change]) -> None:
     """Every intermediate membership is also valid, on both paths."""
     try:
         after = leave_joint(checked(enter_joint(current, wanted)))
@@ -230,7 +230,7 @@ def test_a_joint_change_ends_where_its_changes_one_by_one_would(current: Members
 
 
 @given(current=groups, wanted=any_changes)
-def test_a_change_made_twice_is_a_change_made_once(current: Membership, wanted: list[Change]) -> None:
+def test_a_change_is_idempotent(current: Membership, wanted: list[Change]) -> None:
     try:
         after = leave_joint(enter_joint(current, wanted))
     except ChangeRefused:

@@ -58,7 +58,7 @@ class TestTerms:
         cluster[0].step(Append(1, 0, 9, 0, 0, 0, []))
         assert (cluster[0].role, cluster[0].term, cluster[0].leader) == (Role.FOLLOWER, 9, 1)
 
-    def test_a_stale_term_is_rejected_and_told_the_current_one(self) -> None:
+    def test_a_stale_term_is_rejected_with_the_current_term(self) -> None:
         cluster = Cluster(term=5, logs=[[], [], []])
         for message in (Append(1, 0, 4, 0, 0, 0, [entry(4, 1)]), Heartbeat(1, 0, 4, 0, 0, 0)):
             cluster[0].step(message)
@@ -71,7 +71,7 @@ class TestTerms:
         ]
         assert cluster[0].last_index == 0
 
-    def test_a_stale_leader_steps_down_when_told(self) -> None:
+    def test_a_stale_leader_steps_down_on_learning_the_current_term(self) -> None:
         cluster = Cluster()
         cluster.elect(0)
         cluster[0].step(HeartbeatResponse(1, 0, 4, 0, 0))
@@ -84,7 +84,7 @@ class TestElection:
     def test_everyone_starts_as_a_follower(self) -> None:
         assert all(Cluster()[node].role is Role.FOLLOWER for node in range(3))
 
-    def test_a_follower_stands_when_it_hears_nobody_for_an_election_timeout(self) -> None:
+    def test_a_follower_campaigns_after_an_election_timeout_of_silence(self) -> None:
         cluster = Cluster(pre_vote=False)
         cluster.tick(0, count=9)
         assert cluster[0].role is Role.FOLLOWER
@@ -94,7 +94,7 @@ class TestElection:
         assert {message.dst for message in cluster.wire if isinstance(message, VoteRequest)} == {1, 2}
 
     @pytest.mark.parametrize("message", [Heartbeat(1, 0, 1, 0, 0, 0), Append(1, 0, 1, 0, 0, 0, [])])
-    def test_a_follower_that_hears_its_leader_does_not_stand(self, message: Heartbeat | Append) -> None:
+    def test_a_follower_in_contact_with_its_leader_does_not_campaign(self, message: Heartbeat | Append) -> None:
         """The role is checked before each message, because the message would hide a brief campaign."""
         cluster = Cluster()
         for _ in range(50):
@@ -127,7 +127,7 @@ class TestElection:
         cluster[0].step(VoteResponse(2, 0, 1, granted=True, pre=False))
         assert (cluster[0].role, cluster[0].leader) == (Role.LEADER, 0)
 
-    def test_a_candidate_without_a_majority_goes_back(self) -> None:
+    def test_a_candidate_rejected_by_a_majority_becomes_a_follower(self) -> None:
         cluster = Cluster(pre_vote=False)
         cluster.tick(0, count=20)
         cluster[0].step(VoteResponse(1, 0, 1, granted=False, pre=False))
@@ -376,7 +376,7 @@ class TestPreVote:
         assert not ready.must_sync
 
     @pytest.mark.parametrize("silence_ticks", [0, 9, 10])
-    def test_who_hears_a_leader_refuses(self, silence_ticks: int) -> None:
+    def test_a_pre_vote_is_refused_after_recent_contact_with_a_leader(self, silence_ticks: int) -> None:
         cluster = Cluster(election_ticks_max=40, seed=3)
         cluster[0].step(Heartbeat(2, 0, 1, 0, 0, 0))
         cluster.tick(0, count=silence_ticks)
@@ -388,7 +388,7 @@ class TestPreVote:
         assert isinstance(answer, VoteResponse)
         assert answer.granted is (silence_ticks >= 10)
 
-    def test_a_real_request_does_not_disturb_who_hears_a_leader(self) -> None:
+    def test_a_vote_request_does_not_disrupt_a_node_with_a_live_leader(self) -> None:
         """Thesis §4.2.3"""
         cluster = Cluster()
         cluster.elect(0)
@@ -419,7 +419,7 @@ class TestPreVote:
         assert cluster[1].ticks_until_due() >= 1
         assert cluster[1].leader == 0
 
-    def test_an_unreachable_stranger_changes_nothing(self) -> None:
+    def test_leader_unreachable_is_ignored_without_a_known_leader(self) -> None:
         """Only a follower with a known leader reacts to `leader_unreachable`."""
         cluster = Cluster(seed=5)
         before = cluster[0].ticks_until_due()
@@ -492,7 +492,7 @@ class TestReads:
         assert cluster.members[node].reads == {0: 1, 1: 1, 2: 1}
         cluster.read(node, 4)
 
-    def test_a_followers_lost_questions_make_room(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_a_followers_lost_read_requests_free_their_slots(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr("vaultdb.limits.READS_WAITING_MAX", 3)
         cluster = Cluster()
         cluster.elect(0)
@@ -506,7 +506,7 @@ class TestReads:
         cluster.settle()
         assert cluster.members[1].reads == {3: 1}
 
-    def test_too_many_questions_of_followers_are_dropped(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_excess_read_requests_from_followers_are_dropped(self, monkeypatch: pytest.MonkeyPatch) -> None:
         cluster = Cluster()
         cluster.elect(0)
         monkeypatch.setattr("vaultdb.limits.READS_WAITING_MAX", 3)

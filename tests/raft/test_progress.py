@@ -61,7 +61,7 @@ def test_stale_refusals() -> None:
     assert not progress.is_stale_refusal(9)
 
 
-def test_nothing_old_survives_the_way_into_a_snapshot() -> None:
+def test_entering_the_snapshot_state_clears_the_old_state() -> None:
     progress = replicating(7)
     progress.sent(9, 100)
     progress.become_snapshot()
@@ -92,7 +92,7 @@ def test_a_failed_snapshot_begins_with_a_probe() -> None:
     assert (progress.state, progress.next_index, progress.pending_snapshot) == (ProgressState.PROBE, 8, 0)
 
 
-def test_a_peer_is_alive_until_two_looks_in_a_row_found_nothing() -> None:
+def test_a_peer_is_alive_until_two_consecutive_checks_find_no_activity() -> None:
     progress = Progress(next_index=8)
     assert not progress.is_alive
     progress.active = True

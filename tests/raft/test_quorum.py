@@ -61,7 +61,9 @@ def test_committed_index_is_what_a_majority_has_reached(match_indices: list[int]
     ],
     ids=["one of three", "two of three", "nobody", "strangers", "a stranger alone"],
 )
-def test_who_was_not_heard_of_has_reached_nothing(voters: tuple[int, ...], reached: dict[int, int], index: int) -> None:
+def test_a_voter_without_a_known_index_counts_as_zero(
+    voters: tuple[int, ...], reached: dict[int, int], index: int
+) -> None:
     assert committed_index(voters, reached) == index
 
 
@@ -108,7 +110,9 @@ def test_vote_result(granted: tuple[int, ...], refused: tuple[int, ...], result:
     ("granted", "refused", "result"),
     [((0,), (), PENDING), ((0, 1), (), WON), ((0,), (1,), LOST), ((), (0,), LOST)],
 )
-def test_an_even_group_is_lost_by_half(granted: tuple[int, ...], refused: tuple[int, ...], result: VoteResult) -> None:
+def test_half_of_an_even_group_can_reject_a_vote(
+    granted: tuple[int, ...], refused: tuple[int, ...], result: VoteResult
+) -> None:
     assert vote_result((0, 1), granted, refused) is result
 
 
@@ -186,7 +190,7 @@ def test_votes_follow_the_definition(voter_sets: VoterSets, answers: dict[int, b
 
 
 @given(old=st.frozensets(nodes, min_size=1, max_size=5), new=st.frozensets(nodes, min_size=1, max_size=5))
-def test_joint_quorums_meet_the_quorums_of_both_ends(old: frozenset[int], new: frozenset[int]) -> None:
+def test_joint_quorums_intersect_the_old_and_the_new_quorums(old: frozenset[int], new: frozenset[int]) -> None:
     """This overlap is what makes joint consensus safe (paper §6)."""
     joint = quorums((old, new))
     assert all(a & b for a in joint for end in (old, new) for b in quorums((end, ())))

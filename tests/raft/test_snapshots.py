@@ -61,7 +61,7 @@ def install(index: int, index_term: int, *, term: int, membership: Membership = 
 
 
 class TestLeader:
-    def test_a_follower_behind_the_cut_needs_a_snapshot(self) -> None:
+    def test_a_follower_behind_the_compaction_point_needs_a_snapshot(self) -> None:
         """The leader first probes the follower with one empty append, and then asks the driver for a snapshot."""
         cluster = behind()
         assert cluster.members[0].snapshots_wanted == [2]
@@ -74,7 +74,7 @@ class TestLeader:
         assert not any(isinstance(message, Append) for message in cluster.wire if message.dst == 2)
         assert (cluster[1].commit_index, cluster[2].last_index) == (8, 1)
 
-    def test_a_follower_that_holds_the_cut_part_needs_none(self) -> None:
+    def test_a_follower_that_has_the_compacted_entries_needs_no_snapshot(self) -> None:
         cluster = Cluster()
         cluster.elect(0)
         cluster.propose(0, b"a", b"b")
@@ -85,7 +85,7 @@ class TestLeader:
         cluster.settle()
         assert (cluster.members[0].snapshots_wanted, cluster[2].commit_index) == ([], 4)
 
-    def test_entries_after_it_follow(self) -> None:
+    def test_entries_follow_the_snapshot(self) -> None:
         """The snapshot covers the compacted entries, and appends deliver the rest."""
         cluster = behind()
         cluster.send_snapshot(0, 2, 5)
@@ -105,7 +105,7 @@ class TestLeader:
         with pytest.raises(BrokenInvariant, match=rf"a snapshot of {index} offered; the log has \(5, 7\]"):
             behind().send_snapshot(0, 2, index)
 
-    def test_nothing_is_sent_to_who_needs_none(self) -> None:
+    def test_no_snapshot_is_sent_to_a_follower_that_needs_none(self) -> None:
         cluster = behind()
         for peer in (1, 7):
             cluster.send_snapshot(0, peer, 5)
@@ -115,7 +115,7 @@ class TestLeader:
         assert cluster.wire == []
         assert not cluster[1].has_ready()
 
-    def test_a_failed_one_is_asked_for_again_at_heartbeat_pace(self) -> None:
+    def test_a_failed_snapshot_is_requested_again_at_the_heartbeat_interval(self) -> None:
         cluster = behind()
         for times in range(2, 5):
             cluster[0].snapshot_failed(2)
@@ -128,7 +128,7 @@ class TestLeader:
         cluster.settle()
         assert cluster[2].commit_index == 7
 
-    def test_a_lost_one_is_sent_again_after_the_driver_gave_it_up(self) -> None:
+    def test_a_lost_snapshot_is_resent_after_the_driver_gives_up(self) -> None:
         cluster = behind()
         cluster.send_snapshot(0, 2, 5)
         cluster.wire.clear()
@@ -139,7 +139,7 @@ class TestLeader:
         cluster.settle()
         assert cluster[2].commit_index == 7
 
-    def test_a_lost_acknowledgement_is_made_up_for_by_a_question(self) -> None:
+    def test_a_probe_recovers_from_a_lost_acknowledgement(self) -> None:
         """With each heartbeat, an empty append probes whether the follower has reached the start of the leader's
         log.
         """
@@ -149,7 +149,7 @@ class TestLeader:
         cluster.heartbeat(0)
         assert (cluster.members[0].snapshots_wanted, cluster[2].commit_index) == ([2], 7)
 
-    def test_the_question_does_not_ask_for_a_second_one(self) -> None:
+    def test_the_probe_does_not_trigger_a_second_snapshot(self) -> None:
         """While the first snapshot is in flight, the follower rejects every probe, and the leader ignores that."""
         cluster = behind()
         cluster.send_snapshot(0, 2, 5)
@@ -163,7 +163,7 @@ class TestLeader:
         cluster.settle()
         assert cluster[2].commit_index == 7
 
-    def test_a_cut_past_the_snapshot_under_way_asks_for_another(self) -> None:
+    def test_compacting_past_a_snapshot_in_flight_requests_another(self) -> None:
         """Planted bug: the leader waits for an acknowledgement at or above the compaction point, which never comes."""
         cluster = behind()
         cluster.send_snapshot(0, 2, 5)
@@ -177,7 +177,7 @@ class TestLeader:
         cluster.settle()
         assert cluster[2].commit_index == 7
 
-    def test_a_late_refusal_of_what_is_known_to_match_asks_for_none(self) -> None:
+    def test_a_late_rejection_of_matched_entries_triggers_no_snapshot(self) -> None:
         cluster = Cluster(logs=[[1, 1, 1], [1, 1, 1], []], append_bytes_max=1)
         cluster.isolate(2)
         cluster.elect(0)
@@ -204,7 +204,7 @@ class TestLeader:
         assert cluster.members[2].log() == [(8, 2)]
         assert cluster[2].commit_index == 8
 
-    def test_a_learner_is_brought_up_by_one(self) -> None:
+    def test_a_learner_catches_up_from_a_snapshot(self) -> None:
         """The learner is promoted once it has installed the snapshot and caught up."""
         cluster = Cluster(3, nodes=4)
         cluster.elect(0)
@@ -409,7 +409,7 @@ class TestFollower:
         cluster.restart(2)
         assert cluster[2].membership == THREE
 
-    def test_it_counts_as_hearing_the_leader(self) -> None:
+    def test_a_snapshot_counts_as_contact_with_the_leader(self) -> None:
         cluster = Cluster(logs=[[1], [1], [1]], term=2)
         cluster.tick(0, count=9)
         cluster[0].step(install(5, 2, term=2))
@@ -417,7 +417,7 @@ class TestFollower:
         cluster.tick(0, count=9)
         assert cluster[0].role is Role.FOLLOWER
 
-    def test_a_node_can_stand_with_a_log_that_begins_there(self) -> None:
+    def test_a_node_can_campaign_with_a_log_that_starts_at_a_snapshot(self) -> None:
         """Its vote requests carry the snapshot's index and term."""
         cluster = Cluster(logs=[[1], [1], [1]], term=2)
         cluster[0].step(install(5, 2, term=2))
@@ -473,7 +473,7 @@ class TestBounds:
             cluster.heartbeat(0)
         assert cluster[2].commit_index == cluster[0].commit_index == 201
 
-    def test_a_follower_that_is_sent_a_snapshot_holds_up_nobody(self) -> None:
+    def test_sending_a_snapshot_does_not_delay_other_nodes(self) -> None:
         cluster = behind()
         cluster.send_snapshot(0, 2, 5)
         held = cluster.wire.pop(0)

@@ -55,7 +55,7 @@ def test_the_target_catches_up_first() -> None:
     assert cluster.members[2].committed() == [b"x", b"y", b"z"]
 
 
-def test_nothing_is_proposed_meanwhile() -> None:
+def test_proposals_are_refused_during_a_transfer() -> None:
     """Otherwise the target might never catch up. Planted bug: proposals are accepted."""
     cluster = led()
     cluster.isolate(2)
@@ -65,7 +65,7 @@ def test_nothing_is_proposed_meanwhile() -> None:
     assert cluster[0].last_index == 2
 
 
-def test_nor_is_a_joint_membership_left() -> None:
+def test_a_joint_membership_is_not_left_during_a_transfer() -> None:
     cluster = led()
     cluster[0].propose_membership([Change(ChangeKind.REMOVE, 2)], joint=True, auto_leave=False)
     cluster.settle()
@@ -77,7 +77,7 @@ def test_nor_is_a_joint_membership_left() -> None:
         cluster[0].leave_joint()
 
 
-def test_reads_go_on_meanwhile() -> None:
+def test_reads_continue_during_a_transfer() -> None:
     """Reads use ReadIndex, which confirms leadership even while another node is campaigning."""
     cluster = led()
     cluster.isolate(2)
@@ -105,7 +105,7 @@ def test_given_up_after_an_election_timeout() -> None:
     assert cluster.leaders() == [1]
 
 
-def test_its_end_is_announced() -> None:
+def test_ticks_until_due_includes_the_transfer_timeout() -> None:
     """`ticks_until_due` includes the transfer's timeout, so that the driver wakes up in time."""
     cluster = led(heartbeat_ticks=50, election_ticks_min=100, election_ticks_max=200)
     cluster.isolate(2)
@@ -152,7 +152,7 @@ def test_only_another_voter_is_a_target(target: int, reason: str) -> None:
     assert cluster[0].transferring == NOBODY
 
 
-def test_only_a_node_that_is_heard_is_a_target() -> None:
+def test_only_a_responsive_node_can_be_the_target() -> None:
     cluster = led()
     cluster.crash(2)
     for _ in range(8):
@@ -185,7 +185,7 @@ def test_a_target_that_lacks_entries_ignores_it() -> None:
     assert (cluster[2].role, cluster[2].term) == (Role.CANDIDATE, 2)
 
 
-def test_a_late_order_of_a_former_term_does_nothing() -> None:
+def test_a_late_timeout_now_from_an_earlier_term_is_ignored() -> None:
     """TimeoutNow is delayed until the next term. Planted bug: its term is not checked."""
     cluster = led()
     cluster.transfer(0, 2)
@@ -200,7 +200,7 @@ def test_a_late_order_of_a_former_term_does_nothing() -> None:
     assert (cluster.leaders(), cluster[2].role, cluster[2].term) == ([1], Role.FOLLOWER, 2)
 
 
-def test_a_late_order_of_this_term_only_costs_an_election() -> None:
+def test_a_late_timeout_now_from_this_term_only_costs_an_election() -> None:
     """The leader has abandoned the transfer and accepted another write, so the target's log is too short to win."""
     cluster = led()
     cluster.transfer(0, 2)
@@ -221,7 +221,7 @@ def test_a_late_order_of_this_term_only_costs_an_election() -> None:
     assert cluster.members[leader].committed() == [b"x", b"y"]
 
 
-def test_a_late_campaign_that_was_asked_for_is_no_licence_for_later_terms() -> None:
+def test_late_transfer_vote_requests_do_not_disrupt_a_later_election() -> None:
     """The target's vote requests arrive after the next election, when the voters have voted and know a leader."""
     cluster = led(5)
     cluster.transfer(0, 3)
@@ -280,7 +280,7 @@ def test_a_transfer_ends_with_leadership() -> None:
     assert (cluster[0].role, cluster[0].transferring) == (Role.FOLLOWER, NOBODY)
 
 
-def test_an_acknowledgement_by_another_moves_nothing() -> None:
+def test_an_acknowledgement_from_another_node_does_not_advance_the_transfer() -> None:
     """Only the target's match index counts."""
     cluster = led()
     cluster.isolate(2)

@@ -46,7 +46,7 @@ def command(*arguments: str) -> str:
     return done.output
 
 
-def test_a_joined_node_knows_who_it_is(release: Path) -> None:
+def test_a_joined_node_keeps_its_identity(release: Path) -> None:
     written = json.loads((release / state.IDENTITY).read_text())
     known = JoinedIdentity.read(release / state.IDENTITY)
     assert known is not None

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.system
 
 
 @pytest.mark.parametrize("folder", past.FOLDERS, ids=lambda folder: folder.name)
-def test_the_past_is_told_as_before(folder: Path, tmp_path: Path) -> None:
+def test_history_queries_are_answered_as_before(folder: Path, tmp_path: Path) -> None:
     recorded = read(folder, past.PAST)
     with state.running_on(state.unpack(folder, "past", tmp_path), past.SETTINGS) as cluster:
         assert past.answers(cluster, recorded["revision"]) == recorded["answers"]

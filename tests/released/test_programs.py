@@ -19,11 +19,11 @@ def assert_none(faults: Iterator[str]) -> None:
     assert not found, "\n".join(found)
 
 
-def test_every_command_takes_what_it_took(release: Path) -> None:
+def test_every_command_still_accepts_its_released_arguments(release: Path) -> None:
     assert_none(commands.usage_faults(read(release, COMMANDS)["usage"]))
 
 
-def test_exit_codes_mean_what_they_meant(release: Path) -> None:
+def test_exit_codes_keep_their_meaning(release: Path) -> None:
     assert_none(differences(read(release, COMMANDS)["exit_codes"], commands.exit_codes()))
 
 
@@ -37,7 +37,7 @@ def test_commands_end_as_before_with_the_same_fields(release: Path) -> None:
                 assert_none(commands.run_faults(recorded[name], commands.places_of(cluster)))
 
 
-def test_configuration_means_what_it_meant(release: Path) -> None:
+def test_configuration_keeps_its_meaning(release: Path) -> None:
     for load in read(release, CONFIGURATION):
         now = configurations.load_values(release / CONFIG_FILES, load)
         assert_none(f"{load['file']}: {sentence}" for sentence in differences(load["values"], now))

@@ -111,7 +111,7 @@ def test_connections_are_listed() -> None:
     scenario(run)
 
 
-def test_a_client_may_want_no_answers() -> None:
+def test_a_client_can_turn_replies_off() -> None:
     """As in Redis, CLIENT REPLY also applies to commands that arrive in the same packet."""
 
     async def run() -> None:
@@ -128,7 +128,7 @@ def test_a_client_may_want_no_answers() -> None:
     scenario(run)
 
 
-def test_settings_can_be_set_to_what_they_are() -> None:
+def test_settings_can_be_set_to_their_current_values() -> None:
     """Promise: programs that enable notifications keep working. CONFIG SET accepts only values that are in effect."""
 
     async def run() -> None:

@@ -59,7 +59,7 @@ def test_pipelined_writes_share_one_message() -> None:
     scenario(run)
 
 
-def test_no_message_has_more_keys_than_others_can_wait_for() -> None:
+def test_a_large_read_is_split_into_several_messages() -> None:
     """Promise: a large read is split into several messages, because storage does nothing else while it handles one."""
 
     async def run() -> None:
@@ -213,7 +213,7 @@ def test_adjacent_reads_see_one_state() -> None:
     scenario(run)
 
 
-def test_reads_go_on_after_a_partial_result_or_a_forbidden_key() -> None:
+def test_reads_continue_after_a_partial_result_or_a_forbidden_key() -> None:
     class OneKeyAtATime(FakeNode):
         def submit_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
             if keys[0] == b"secret":
@@ -282,7 +282,7 @@ def test_a_pipeline_answers_as_its_commands_one_by_one(seed: int) -> None:
         (ValueError("a bug"), "UNKNOWN"),
     ],
 )
-def test_failures_have_their_words(fault: Exception, word: str) -> None:
+def test_each_failure_has_its_error_prefix(fault: Exception, word: str) -> None:
     async def run() -> None:
         client = Client()
         client.node.refusal = fault  # type: ignore[assignment]
@@ -355,7 +355,7 @@ def test_connections_do_not_hold_up_others() -> None:
 
 
 @pytest.mark.parametrize("database", [0, 1, 2])
-def test_values_of_the_cache_are_answered_in_their_place(database: int) -> None:
+def test_cached_values_are_returned_in_request_order(database: int) -> None:
     """Planted bug: dequeuing one request too many."""
 
     async def run() -> None:
@@ -375,7 +375,7 @@ def test_values_of_the_cache_are_answered_in_their_place(database: int) -> None:
     scenario(run)
 
 
-def test_others_changing_the_key_cost_an_attempt_and_no_update() -> None:
+def test_a_concurrent_change_causes_a_retry_but_no_lost_update() -> None:
     async def run() -> None:
         client, left = Client(), [3]
 
@@ -536,7 +536,7 @@ def test_refusals_name_the_limit() -> None:
     scenario(run)
 
 
-def test_a_scan_goes_on_where_it_was_on_any_connection() -> None:
+def test_a_scan_resumes_from_its_cursor_on_any_connection() -> None:
     async def run() -> None:
         node = FakeNode()
         await Client(node).ask(*[("SET", f"k{number:02}", "") for number in range(25)], ("SET", "other", ""))
@@ -560,7 +560,7 @@ def test_a_scan_goes_on_where_it_was_on_any_connection() -> None:
 
 
 @pytest.mark.long
-def test_a_random_key_may_be_any(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_randomkey_can_return_any_key(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: every key can be drawn, whatever the distribution: few or many keys with a common prefix, a key that is
     a prefix of all others, and the lowest and highest bytes.
     """
@@ -714,7 +714,7 @@ def test_no_more_is_read_than_can_be_answered() -> None:
     scenario(run)
 
 
-def test_an_unfinished_command_is_not_waited_for_for_ever() -> None:
+def test_an_incomplete_command_times_out() -> None:
     async def run() -> None:
         client = Client()
         client.protocol.data_received(encoded("GET", "a")[:-3])
@@ -727,7 +727,7 @@ def test_an_unfinished_command_is_not_waited_for_for_ever() -> None:
     scenario(run)
 
 
-def test_commands_that_read_first_and_come_together_share_their_messages() -> None:
+def test_concurrent_read_modify_write_commands_share_messages() -> None:
     """Promise: the error of one command does not affect the others."""
 
     async def run() -> None:

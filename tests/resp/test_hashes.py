@@ -25,7 +25,7 @@ def test_the_stored_format_is_stable() -> None:
     assert encode_hash({b"bid": b"1", "é".encode(): b'"\n\xff'}) == '{"bid":"1","é":"\\"\\n\\udcff"}'.encode()
 
 
-def test_other_values_are_no_hashes() -> None:
+def test_other_values_are_not_taken_for_hashes() -> None:
     deep = b'{"a":' * 9_999 + b'"}'
     for value in (b"", b"{}", b'{"a":1}', b'{"a":{"b":"c"}}', b'{"a" "b"}', b'{"a":"\\ud800"}', b'["a"]', deep):
         assert type_of(value) == b"string", value

@@ -88,7 +88,7 @@ def test_keys_that_cannot_be_copied_are_reported(node: LocalCluster, source: red
     assert target.keys() == [b"odd:good"]
 
 
-def test_an_interrupted_import_goes_on(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:
+def test_an_interrupted_import_resumes(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:
     """The import also skips an unreachable node."""
     addresses = [RedisAddress("127.0.0.1", port) for port in (free_ports(1), node.ports(0)["native"])]
     cursors = [0]
@@ -178,7 +178,7 @@ def test_a_redis_that_speaks_tls(node: LocalCluster, target: redis.Redis, tmp_pa
     assert target.get("a") == b"1"
 
 
-def test_it_goes_to_the_cluster_that_the_environment_names(
+def test_import_uses_the_cluster_named_in_the_environment(
     node: LocalCluster, source: redis.Redis, target: redis.Redis, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("VAULTDB_NODES", f"127.0.0.1:{node.ports(0)['http']}")

@@ -46,7 +46,7 @@ class StaleFollower(FakeNode):
     ("command", "answer"),
     [("RENAME n m", b"OK"), ("EXPIRE n 100000 GT", 1), ("HDEL h f", 1), ("GETEX n EX 9", b"1")],
 )
-def test_what_was_found_in_an_old_state_is_no_answer(command: str, answer: Any) -> None:
+def test_a_result_from_a_stale_state_is_not_returned(command: str, answer: Any) -> None:
     """Planted bug: a follower first finds nothing to do, then finds the keys and fetches the log time for their ttl. As
     they have not changed since, it gives its first, stale reply.
     """

@@ -24,7 +24,7 @@ def read(*pieces: bytes) -> tuple[list[RespRequest], str]:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_requests_survive_any_cut(seed: int) -> None:
+def test_requests_can_be_split_at_any_byte(seed: int) -> None:
     """Some values look like headers of oversized arrays. Such bytes must be rejected only outside a value."""
     rng = random.Random(seed)
     parts = (b"GET", b"x\n*2000000\r\n*99999999999\r\n", b"", b"\r\n*1234567\r\n" * 3, b"*1000000", b"\n", b"$12")
@@ -79,7 +79,7 @@ def test_lines_and_arrays_follow_one_another_in_any_order(seed: int) -> None:
         assert read(*pieces) == (requests, ""), pieces
 
 
-def test_many_lines_between_arrays_take_no_long_time() -> None:
+def test_many_inline_commands_between_arrays_are_parsed_quickly() -> None:
     """Promise: hiredis is not fed all the remaining input again after each line."""
     count = 10_000
     assert read((PING + b"\r\n") * count) == ([[b"PING"]] * count, "")
@@ -100,7 +100,7 @@ def test_many_lines_between_arrays_take_no_long_time() -> None:
         (b"*1\r\n$4\r\nPING..*20", b"00000000\r\n"),
     ],
 )
-def test_room_is_made_for_no_large_array(pieces: tuple[bytes, ...]) -> None:
+def test_an_oversized_array_is_refused_before_allocation(pieces: tuple[bytes, ...]) -> None:
     """Catches: hiredis would allocate a list of the announced length, even after a value with an invalid end."""
     assert read(*pieces)[1] == "invalid multibulk length: a command has at most 99999 arguments"
 
@@ -123,31 +123,31 @@ def test_as_many_arguments_as_allowed() -> None:
         (b"a" * (limits.REDIS_INLINE_BYTES_MAX + 1), "too big inline request: a line has at most 65536 bytes"),
     ],
 )
-def test_faults_come_behind_what_was_good(data: bytes, fault: str) -> None:
+def test_an_error_is_reported_after_the_valid_requests_before_it(data: bytes, fault: str) -> None:
     assert read(PING, data) == ([[b"PING"]], fault)
 
 
 @pytest.mark.parametrize("line", [b"FLUSHALL\r\n", b"\n", b":1\r\n"])
-def test_no_line_is_a_command_within_a_request(line: bytes) -> None:
+def test_an_inline_command_inside_a_request_is_an_error(line: bytes) -> None:
     """Catches: after a complete request, the parser forgot one that was split between two of its elements."""
     requests, fault = read(PING + b"*2\r\n$3\r\nGET\r\n", line)
     assert requests == [[b"PING"]]
     assert fault.startswith("expected ")
 
 
-def test_a_part_of_a_request_is_no_line() -> None:
+def test_a_stray_bulk_string_is_not_an_inline_command() -> None:
     """Catches: a stray bulk string was taken for a command after a line, and for an error at the beginning."""
     fault = "expected an array of bulk strings"
     assert read(b"PING\r\n", b"$1\r\na\r\n") == read(b"PING\r\n$1\r\na\r\n") == ([[b"PING"]], fault)
 
 
-def test_a_command_has_a_largest_size() -> None:
+def test_command_size_is_limited() -> None:
     piece = b"x" * limits.MIB
     head = b"*2\r\n$3\r\nGET\r\n$500000000\r\n"
     assert "that is the limit" in read(head, *[piece] * (limits.REDIS_REQUEST_BYTES_MAX // limits.MIB))[1]
 
 
-def test_typed_lines() -> None:
+def test_inline_commands() -> None:
     assert read(b"PING\r\nset a 'b c'\r\n\r\n" + encoded("GET", "a")) == (
         [[b"PING"], [b"set", b"a", b"b c"], [b"GET", b"a"]],
         "",

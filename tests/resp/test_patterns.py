@@ -44,6 +44,6 @@ def test_groups_and_escapes() -> None:
     assert GlobPattern(b"user:\\*:?x").prefix == b"user:*:"
 
 
-def test_a_pattern_of_many_stars_takes_no_time() -> None:
+def test_a_pattern_with_many_stars_is_matched_quickly() -> None:
     """Catches: backtracking over every way to divide a key among the stars, which takes exponential time."""
     assert not GlobPattern(b"*a" * 200 + b"*b").matches(b"a" * 4_096)

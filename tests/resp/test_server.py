@@ -29,7 +29,7 @@ def own() -> Iterator[ApiServer]:
         server.close()
 
 
-def test_keys_are_those_of_http(own: ApiServer) -> None:
+def test_resp_and_http_share_the_same_keys(own: ApiServer) -> None:
     wire = Wire(own.native_port)
     assert wire.ask("SET", "price", "100.50") == b"OK"
     assert own.request("GET", "/key/price").json == {"price": "100.50"}
@@ -41,7 +41,7 @@ def test_keys_are_those_of_http(own: ApiServer) -> None:
     wire.close()
 
 
-def test_a_port_that_another_program_holds_is_no_reason_not_to_serve_http() -> None:
+def test_http_is_served_even_if_the_resp_port_is_in_use() -> None:
     """Promise: such a node starts and reports the problem, because older configurations name a native port that was
     never opened. Once the port is free, it is served.
     """

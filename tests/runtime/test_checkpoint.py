@@ -58,7 +58,7 @@ def test_the_format_is_as_specified(state: Path) -> None:
     }  # fmt: skip
 
 
-def test_a_backup_says_when_and_of_which_cluster(state: Path) -> None:
+def test_a_backup_records_its_time_and_cluster(state: Path) -> None:
     sealed = checkpoint.seal(state, ORIGIN)
     backup = dataclasses.replace(sealed, cluster_id="ab" * 16, created="2026-01-02T03:04:05Z")
     checkpoint.write(state, backup)
@@ -66,7 +66,7 @@ def test_a_backup_says_when_and_of_which_cluster(state: Path) -> None:
     checkpoint.verify(state, backup)
 
 
-def test_a_manifest_travels_as_a_document(state: Path) -> None:
+def test_a_manifest_round_trips_as_a_document(state: Path) -> None:
     sealed = checkpoint.seal(state, ORIGIN)
     assert checkpoint.parse(sealed.document()) == sealed
 
@@ -136,14 +136,14 @@ def test_no_file_outside_the_directory_can_be_named(name: str) -> None:
         {"created": 5},
     ],
 )
-def test_what_cannot_be_is_refused(changes: dict[str, Any]) -> None:
+def test_invalid_manifest_values_are_refused(changes: dict[str, Any]) -> None:
     checkpoint.parse(document())
     with pytest.raises(CorruptData):
         checkpoint.parse(document(**changes))
 
 
 @pytest.mark.parametrize("field", ["format", "cluster", "node", "index", "revision", "clock_ms", "files"])
-def test_nothing_may_be_missing(field: str) -> None:
+def test_every_manifest_field_is_required(field: str) -> None:
     incomplete = document()
     del incomplete[field]
     with pytest.raises(CorruptData):

@@ -35,6 +35,6 @@ def test_the_working_directory_and_the_environment_become_options(
     assert command_line.absolute_program() == ("vaultdb",)
 
 
-def test_a_path_that_is_not_utf_8_can_stand_in_a_sentence(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_non_utf_8_path_can_appear_in_an_error_message(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "argv", ["vaultdb", "monitor", "--config", "/srv/\udcff.toml"])
     assert command_line.options() == ("--config", "/srv/?.toml")

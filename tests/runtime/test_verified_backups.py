@@ -46,7 +46,7 @@ def test_the_newest_verified_backup_is_known_while_it_is_there(tmp_path: Path) -
         assert verified_backups.newest(tmp_path) == (0, None)
 
 
-def test_a_node_tells_it_without_waiting(tmp_path: Path) -> None:
+def test_a_node_reports_the_newest_backup_without_blocking(tmp_path: Path) -> None:
     """Planted bug: the event loop itself reads the directory, which may hang."""
     (tmp_path / "new").mkdir()
     verified_backups.record_verified(tmp_path / "new", NEW)
@@ -56,7 +56,7 @@ def test_a_node_tells_it_without_waiting(tmp_path: Path) -> None:
     assert asyncio.run(told("")) is None
 
 
-def test_a_node_tells_that_it_may_not_look(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_reports_a_permission_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the error aborts the search, and nothing is ever reported."""
 
     def refuse(path: Path, *_: object, **__: object) -> None:

@@ -20,7 +20,7 @@ def _quiet() -> Iterator[None]:
 
 
 @pytest.mark.parametrize("number", range(len(BUGS)), ids=[bug.plant.__name__ for bug in BUGS])
-def test_it_can_be_planted(number: int) -> None:
+def test_each_bug_can_be_planted(number: int) -> None:
     """The code that the bug patches must exist. Planted bug: a patched method has been renamed in the product."""
     with planted(BUGS[number].plant):
         pass
@@ -28,7 +28,7 @@ def test_it_can_be_planted(number: int) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("number", range(len(BUGS)), ids=[bug.plant.__name__ for bug in BUGS])
-def test_the_simulation_finds(number: int) -> None:
+def test_the_simulation_finds_each_planted_bug(number: int) -> None:
     """The pinned seed finds the bug immediately. After a change to the code, the search may need more seeds."""
     bug = BUGS[number]
     took, what = find(number, bug.pinned, bug.seeds)

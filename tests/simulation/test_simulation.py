@@ -94,7 +94,7 @@ def test_promises_hold_while_leaders_wait_for_more_proposals(monkeypatch: pytest
     assert decisions[True] > 30
 
 
-def test_every_node_tells_its_status() -> None:
+def test_every_node_reports_its_status() -> None:
     """A liveness failure reports the status. Planted bug: the simulated log lacks an attribute that the status uses."""
     members = [member for member in run_seed(1).members.values() if member.is_up]
     told = [(status["role"], status["last_term"]) for status in (member.driver.status() for member in members)]
@@ -103,7 +103,7 @@ def test_every_node_tells_its_status() -> None:
 
 
 @pytest.mark.long
-def test_what_is_due_expires_and_no_entry_for_it_breaks_a_promise() -> None:
+def test_expiry_happens_when_due_and_violates_no_invariant() -> None:
     """Every write expires after 300 ms, under the usual faults."""
     figures = Counter[str]()
     for seed in range(1, 9):
@@ -113,7 +113,7 @@ def test_what_is_due_expires_and_no_entry_for_it_breaks_a_promise() -> None:
 
 
 @pytest.mark.long
-def test_nothing_is_lost_where_storage_gets_what_is_committed_in_steps() -> None:
+def test_nothing_is_lost_when_committed_entries_reach_storage_in_steps() -> None:
     figures = Counter[str]()
     for seed in range(1, 9):
         figures.update(run_seed(seed, is_read=False).figures())

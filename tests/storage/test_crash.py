@@ -82,7 +82,7 @@ def new_model() -> tuple[StateMachine, MemoryStore]:
 
 
 @pytest.mark.system
-def test_after_kill_9_data_index_and_revision_are_of_one_state(tmp_path: Path) -> None:
+def test_data_index_and_revision_are_consistent_after_kill_9(tmp_path: Path) -> None:
     """One database crashes eight times, and each run continues from the recovered state.
 
     Flushes happen constantly, triggered by time, by size and by RocksDB itself. Nothing that was reported as flushed is

@@ -71,7 +71,7 @@ def test_entries_wait_while_rocksdb_would_freeze_or_fail(tmp_path: Path) -> None
     engine.close()
 
 
-def test_entries_are_taken_in_small_bites_while_rocksdb_slows_writes_down(tmp_path: Path) -> None:
+def test_entries_are_applied_in_small_batches_while_rocksdb_throttles_writes(tmp_path: Path) -> None:
     """Planted bug: no entries are applied until the compaction ends, so writes that are committed meanwhile get status
     504.
     """
@@ -242,7 +242,7 @@ class SilentlyFailingEngine(Engine):
 
 @pytest.mark.long
 @pytest.mark.system
-def test_a_write_that_meets_the_failed_flush_first_is_taken_back(node: StorageNode, disk: Path) -> None:
+def test_a_write_that_hits_the_failed_flush_first_is_rolled_back(node: StorageNode, disk: Path) -> None:
     """No part of the write is stored, reported or answered. Reads continue, and the process does not exit until there
     is space.
 
@@ -289,7 +289,7 @@ def test_a_write_that_meets_the_failed_flush_first_is_taken_back(node: StorageNo
 
 @pytest.mark.long
 @pytest.mark.system
-def test_below_the_reserve_nothing_is_flushed_and_reads_go_on(node: StorageNode, disk: Path) -> None:
+def test_below_the_reserve_nothing_is_flushed_and_reads_continue(node: StorageNode, disk: Path) -> None:
     """The process keeps running, checkpoints are refused with an error message, and pending data is flushed once there
     is space.
 

@@ -287,7 +287,7 @@ def test_an_entry_that_cannot_be_read_ends_the_process_with_its_index(node: Stor
     assert "the log entry at index 2 cannot be read" in written
 
 
-def test_a_disk_that_takes_no_more_ends_the_process_and_a_restart_replays(node: StorageNode) -> None:
+def test_a_full_disk_ends_the_process_and_a_restart_replays(node: StorageNode) -> None:
     """A file size limit simulates a full disk, because RocksDB's write fails in the same way. The process does not
     retry.
 
@@ -346,7 +346,7 @@ def test_values_that_have_no_room_in_a_message_are_left_out(node: StorageNode) -
     assert parts == 3
 
 
-def test_status_names_what_it_promises(node: StorageNode) -> None:
+def test_status_reports_the_expected_fields(node: StorageNode) -> None:
     node.start()
     node.consensus.stream(1, [of_another_node(commands.put([(b"a", b"1"), (b"b", b"2")]), commands.delete([b"a"]))])
     node.consensus.expect_applied(1)

@@ -91,7 +91,7 @@ def test_a_read_waits_for_the_revision_that_its_session_has_seen(node: StorageNo
 
 
 @pytest.mark.system
-def test_a_question_about_the_past_waits_for_its_index(node: StorageNode) -> None:
+def test_a_history_query_waits_for_its_index(node: StorageNode) -> None:
     node.start()
     waiting = node.api.ask(ipc.HISTORY_QUERY, 2, 0, in_ms(PATIENCE_MS), ipc.VALUE, b"a", b"a\0", 1, ipc.NOW, 1)
     apply(node, 1, others(put(b"a", b"1")))
@@ -100,14 +100,14 @@ def test_a_question_about_the_past_waits_for_its_index(node: StorageNode) -> Non
 
 
 @pytest.mark.system
-def test_a_read_tells_what_a_value_is_bound_to(node: StorageNode) -> None:
+def test_a_read_returns_the_deadline_and_lease_of_a_value(node: StorageNode) -> None:
     node.start()
     apply(node, 1, others(put(b"a", b"1", ttl_ms=500), put(b"b", b"2"), stamp_ms=1_000))
     assert node.api.values(node.api.read(b"a", b"b")) == [1, 2, [[b"1", 1, 1_500, 0], [b"2", 2]]]
 
 
 @pytest.mark.system
-def test_pages_of_one_view_while_writes_go_on(node: StorageNode) -> None:
+def test_pages_come_from_one_view_despite_concurrent_writes(node: StorageNode) -> None:
     node.start()
     apply(node, 1, others(commands.put([(b"key%02d" % number, b"old") for number in range(25)])))
     found: list[Any] = []
@@ -130,7 +130,7 @@ def test_pages_of_one_view_while_writes_go_on(node: StorageNode) -> None:
 
 
 @pytest.mark.system
-def test_who_follows_is_answered_as_soon_as_something_is_applied_or_at_the_deadline(node: StorageNode) -> None:
+def test_a_poll_is_answered_on_the_next_apply_or_at_its_deadline(node: StorageNode) -> None:
     node.start()
     waiting = history(node, 1)
     apply(node, 1, others(), others(put(b"a", b"1"), stamp_ms=77))
@@ -233,7 +233,7 @@ def test_results_larger_than_a_message_come_in_several(node: StorageNode) -> Non
     assert [value for value, _ in results] == [value for _, value in values]
 
 
-def test_consensus_is_told_at_once_when_something_is_due_sooner(
+def test_consensus_is_notified_immediately_of_an_earlier_deadline(
     node: StorageNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Reports triggered by time or by bytes are disabled here.
@@ -334,7 +334,7 @@ def some_entries(count: int) -> list[bytes]:
     return made
 
 
-def test_replicas_that_write_in_other_portions_are_equal_with_sessions_and_leases(tmp_path: Path) -> None:
+def test_replicas_that_batch_differently_agree_on_sessions_and_leases(tmp_path: Path) -> None:
     """This compares the data, the bookkeeping rows and the events.
 
     Planted bug: the digest covers only the data, so replicas with different leases look equal until one expires.

@@ -15,7 +15,7 @@ from vaultdb.runtime.supervisor_link import SHARED_BYTES, SupervisorLink, apply_
 
 
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="this system has no /dev/full")
-def test_lost_lines_are_counted_and_told(tmp_path: Path) -> None:
+def test_lost_lines_are_counted_and_reported(tmp_path: Path) -> None:
     """Logging never raises. Once writes succeed again, the sink first reports the number of lost lines. That report
     starts on a new line, even if the full disk left a partial one.
 
@@ -40,7 +40,7 @@ def test_lost_lines_are_counted_and_told(tmp_path: Path) -> None:
     assert path.read_text().splitlines() == ["whole", "half a li", "3 lost", "four", "five"]
 
 
-def test_a_closed_descriptor_ends_nobody() -> None:
+def test_logging_to_a_closed_descriptor_counts_the_line_as_lost() -> None:
     fd = os.open(os.devnull, os.O_WRONLY)
     os.close(fd)
     sink = LineSink(fd, str)
@@ -49,7 +49,7 @@ def test_a_closed_descriptor_ends_nobody() -> None:
 
 
 @pytest.mark.usefixtures("_quiet_logs")
-def test_an_ordered_level_reaches_all_processes_until_the_node_is_restarted(capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_log_level_change_applies_to_all_processes_until_the_node_restarts(capfd: pytest.CaptureFixture[str]) -> None:
     """Planted bugs: only the api process applies the new level; a restarted process reverts to the configured level."""
     log = logs.logger("test")
     heartbeats, heartbeat_fd = os.pipe()

@@ -42,7 +42,7 @@ def stranger() -> Iterator[subprocess.Popen[bytes]]:
 
 
 @pytest.mark.system
-def test_a_stranger_with_a_reused_pid_is_not_signalled(stranger: subprocess.Popen[bytes]) -> None:
+def test_an_unrelated_process_with_a_reused_pid_is_not_signalled(stranger: subprocess.Popen[bytes]) -> None:
     """A stale record names a pid that another process now has. Planted bug: comparing only the pid."""
     now = ProcessIdentity.of(stranger.pid)
     earlier = replace(now, start=f"{(now.start or '').partition('/')[0]}/1")
@@ -65,7 +65,7 @@ def test_the_process_itself_is_signalled(stranger: subprocess.Popen[bytes]) -> N
 
 
 @pytest.mark.system
-def test_a_process_is_itself_after_the_clock_was_set(
+def test_a_process_is_still_recognized_after_a_clock_change(
     stranger: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Setting the clock changes the creation time that the system reports for every process.
@@ -115,7 +115,7 @@ def test_without_handles_the_pid_is_signalled(
 @pytest.mark.parametrize(
     "record", [None, [], {}, {"pid": 1}, {"pid": "1", "create_time": 1.0}, {"pid": -1, "create_time": 1.0}]
 )
-def test_a_damaged_record_is_nobody(record: object) -> None:
+def test_a_damaged_record_matches_no_process(record: object) -> None:
     """Signalling pid -1 would reach every process of the user."""
     assert ProcessIdentity.parse(record) is None
 
@@ -131,7 +131,7 @@ def test_the_lock_has_one_owner_and_names_it(tmp_path: Path) -> None:
     DataLock.acquire(path).release()
 
 
-def test_a_stale_lock_file_with_a_live_stranger_does_not_hinder(tmp_path: Path) -> None:
+def test_a_stale_lock_file_with_a_reused_pid_does_not_block_locking(tmp_path: Path) -> None:
     """Only the kernel's lock counts. A record left in the file by a dead owner is ignored."""
     path = tmp_path / "lock"
     path.write_text(json.dumps(ProcessIdentity.of(os.getpid()).record()))
@@ -139,7 +139,7 @@ def test_a_stale_lock_file_with_a_live_stranger_does_not_hinder(tmp_path: Path) 
     DataLock.acquire(path).release()
 
 
-def test_a_lock_that_cannot_be_made_is_one_sentence(tmp_path: Path) -> None:
+def test_failing_to_create_the_lock_reports_a_one_line_error(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(IoFailed, match="file is not a directory"):
         DataLock.acquire(tmp_path / "file" / "lock")
@@ -202,7 +202,7 @@ def test_a_status_that_cannot_be_written_leaves_the_old_one(tmp_path: Path, monk
     assert status.read(path) == {"node": "node0"}
 
 
-def test_status_is_replaced_whole(tmp_path: Path) -> None:
+def test_status_is_replaced_atomically(tmp_path: Path) -> None:
     """A reader never sees a partial record, and a damaged record is treated as missing."""
     path = tmp_path / "supervisor.json"
     assert status.read(path) is None

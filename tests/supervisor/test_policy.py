@@ -43,7 +43,7 @@ def test_back_off_doubles_up_to_its_maximum() -> None:
     assert delays == [Restart(0), Restart(20), Restart(40), Restart(80), Restart(100)]
 
 
-def test_back_off_is_reset_by_a_quiet_life() -> None:
+def test_back_off_is_reset_after_a_stable_run() -> None:
     """A process counts as healthy once it has run for backoff_max_ms, and not one millisecond earlier."""
     subject = policy()
     ended_after_ms(subject, -9, 0, 0)
@@ -72,7 +72,7 @@ def test_a_failing_disk_is_waited_for() -> None:
 
 
 @pytest.mark.parametrize(("last_ms", "gives_up"), [(10_000, True), (10_001, False)])
-def test_crash_loop_window_has_an_edge(last_ms: int, gives_up: bool) -> None:
+def test_crash_loop_window_boundary(last_ms: int, gives_up: bool) -> None:
     """Occasional crashes over a long period are not a crash loop."""
     subject = policy()
     for now in range(5):
@@ -99,5 +99,5 @@ def test_crash_loop_never_ends_the_node_with_success(exit_code: int) -> None:
         (-127, "was killed by signal 127"),
     ],
 )
-def test_an_end_in_words(exit_code: int, words: str) -> None:
+def test_an_exit_status_is_described_in_words(exit_code: int, words: str) -> None:
     assert describe(exit_code) == words

@@ -31,7 +31,7 @@ _READ = "open(sys.argv[1], 'r+b', buffering=0).read(1)"
     ],
     ids=["disk", "thread", "pipe", "loop", "stop"],
 )
-def test_it_is_told_what_a_process_does(tmp_path: Path, program: str, told: str) -> None:
+def test_the_current_activity_of_a_process_is_reported(tmp_path: Path, program: str, told: str) -> None:
     """Promise: the system call and the file are reported for a process that is blocked on a disk, even if its main
     thread is only waiting for the blocked thread.
     """

@@ -55,7 +55,7 @@ def test_the_data_is_replaced_and_then_the_node_rejoins(node: NodeConfig) -> Non
 
 
 @pytest.mark.parametrize("exit_code", [ExitCode.UNAVAILABLE, ExitCode.BROKEN_INVARIANT, -9])
-def test_what_cannot_be_done_now_is_tried_later(node: NodeConfig, exit_code: int) -> None:
+def test_a_rebuild_that_is_not_possible_yet_is_retried_later(node: NodeConfig, exit_code: int) -> None:
     """Planted bug: the processes start although the data was not replaced."""
     rebuilding, slot = made(node)
     rebuilding.begin(None, NOW_NS)
@@ -76,7 +76,7 @@ def test_new_data_that_is_damaged_too_is_not_replaced_at_once(node: NodeConfig) 
     assert slot.restart_at_ns > NOW_NS
 
 
-def test_a_node_that_was_stopped_in_the_middle_goes_on(node: NodeConfig) -> None:
+def test_an_interrupted_rebuild_resumes(node: NodeConfig) -> None:
     rebuilding, slot = made(node)
     rebuilding.resume(NOW_NS)
     assert slot.restart_at_ns is None, "nothing was begun"

@@ -44,7 +44,7 @@ def start(directory: Path, boot: str | None = "monday") -> StartHistory:
     return made
 
 
-def test_a_node_that_is_killed_again_and_again_says_so(tmp_path: Path, clock: Clock) -> None:
+def test_repeated_kills_of_a_node_are_reported(tmp_path: Path, clock: Clock) -> None:
     assert start(tmp_path).stats() == {"last_hour": 1, "last_end": None}
     for _ in range(7):
         clock.now_ms += 20_000
@@ -56,12 +56,12 @@ def test_a_node_that_is_killed_again_and_again_says_so(tmp_path: Path, clock: Cl
     assert last.stats() == {"last_hour": 0, "last_end": "SIGKILL"}
 
 
-def test_the_end_of_the_machine_is_not_that_of_the_node(tmp_path: Path) -> None:
+def test_a_reboot_is_reported_as_the_machine_going_down(tmp_path: Path) -> None:
     start(tmp_path)
     assert start(tmp_path, boot="tuesday").stats()["last_end"] == "the machine went down"
 
 
-def test_a_node_that_ended_by_itself_noted_why(tmp_path: Path) -> None:
+def test_a_node_that_exits_by_itself_records_the_reason(tmp_path: Path) -> None:
     start(tmp_path).node_ended(ExitCode.CLEAN)
     second = start(tmp_path)
     assert second.stats() == {"last_hour": 2, "last_end": "stopped"}
@@ -93,7 +93,7 @@ def test_a_damaged_record_is_begun_anew(tmp_path: Path, text: str) -> None:
     assert start(tmp_path).stats() == {"last_hour": 1, "last_end": None}
 
 
-def test_a_disk_that_hangs_holds_nobody_up(tmp_path: Path) -> None:
+def test_a_hung_disk_does_not_block_the_caller(tmp_path: Path) -> None:
     """Planted bug: the supervisor waits for the disk, and restarts no process meanwhile."""
     node = start(tmp_path)
     hanging = (tmp_path / FILE_NAME).with_suffix(".new")
@@ -105,7 +105,7 @@ def test_a_disk_that_hangs_holds_nobody_up(tmp_path: Path) -> None:
     os.close(os.open(hanging, os.O_RDONLY | os.O_NONBLOCK))
 
 
-def test_a_system_without_threads_left_costs_a_record_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failing_to_start_a_thread_loses_only_the_record(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the supervisor exits, and all the node's processes with it."""
 
     def refuse(_: threading.Thread) -> None:

@@ -72,7 +72,7 @@ def test_a_silent_process_is_killed_and_restarted(start_node: NodeFactory) -> No
     assert len(node.starts("consensus")) == len(node.starts("api")) == 1
 
 
-def test_what_a_silent_process_hung_in_is_told_for_it(start_node: NodeFactory) -> None:
+def test_the_system_call_that_a_process_hung_in_is_reported(start_node: NodeFactory) -> None:
     """Promise: the log and the status name the system call and the file.
 
     Planted bug: no cause is reported, as for any other kill -9.
@@ -86,7 +86,7 @@ def test_what_a_silent_process_hung_in_is_told_for_it(start_node: NodeFactory) -
     assert [line["activity"] for line in told if line["event"] == "consensus is not responding; killing it"] == [pipe]
 
 
-def test_a_pause_of_the_supervisor_kills_nobody(start_node: NodeFactory) -> None:
+def test_pausing_the_supervisor_does_not_kill_any_process(start_node: NodeFactory) -> None:
     """Heartbeats missed while the machine was suspended or the supervisor was stopped do not mean that a child hangs.
 
     Planted bug: the supervisor ignores its own pause when it checks for missed heartbeats.
@@ -135,7 +135,7 @@ def test_a_full_or_failing_disk_does_not_end_the_node(start_node: NodeFactory, b
     assert stop(node) == 0
 
 
-def test_a_log_that_cannot_be_written_ends_nobody(start_node: NodeFactory) -> None:
+def test_an_unwritable_log_does_not_stop_any_process(start_node: NodeFactory) -> None:
     """Every log write fails with ENOSPC, but the supervisor and its children keep running, and restarts still work.
 
     Planted bug: a log sink that raises.
@@ -288,7 +288,7 @@ def test_status_file_is_private_and_whole(start_node: NodeFactory) -> None:
 
 
 @pytest.mark.usefixtures("cold_start")  # a fork would inherit the limit of the fork server
-def test_every_process_may_open_what_the_system_allows(start_node: NodeFactory) -> None:
+def test_every_process_gets_the_maximum_open_file_limit(start_node: NodeFactory) -> None:
     """Otherwise, the database and the log would be restricted to the login's soft limit, which is often 1,024."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (256, hard))
@@ -320,7 +320,7 @@ def test_an_open_runtime_directory_is_refused(start_node: NodeFactory) -> None:
     assert "is not a directory" in node.log
 
 
-def test_the_status_tells_how_often_a_killed_node_was_started(start_node: NodeFactory) -> None:
+def test_the_status_reports_how_often_a_killed_node_was_started(start_node: NodeFactory) -> None:
     """Planted bug: the count is kept only in memory, so it is reset whenever the node is killed."""
     node = start_node()
     node.wait_until_running()

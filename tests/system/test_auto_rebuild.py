@@ -59,7 +59,7 @@ def is_voter_again(cluster: LocalCluster, node: int, seen_by: int) -> bool:
 
 
 @pytest.mark.parametrize("part", ["log", "db", "all"])
-def test_a_follower_gets_its_data_anew(cluster: LocalCluster, part: str) -> None:
+def test_a_damaged_follower_is_rebuilt_automatically(cluster: LocalCluster, part: str) -> None:
     """Promise: a damaged or wiped follower becomes a voter with all data again, without an operator. Its old data is
     kept, and no acknowledged write is lost.
     """
@@ -89,7 +89,7 @@ def test_a_follower_gets_its_data_anew(cluster: LocalCluster, part: str) -> None
     assert log_ids[0][victim] != log_ids[1][victim], "the node has the identity of the log that it lost"
 
 
-def test_none_is_rebuilt_while_another_is_down(is_secure: bool) -> None:
+def test_no_node_is_rebuilt_while_another_is_down(is_secure: bool) -> None:
     """Promise: the rebuild is refused even though the remaining nodes are a quorum. A finding gives the reason and the
     manual command, no data is moved, and the node is rebuilt once the other one is back.
     """

@@ -141,7 +141,7 @@ def restored_in_part(cluster: LocalCluster, tmp_path: Path, forgotten: Sequence[
 
 
 @pytest.mark.long
-def test_a_node_of_the_old_cluster_is_not_listened_to(cluster: LocalCluster, tmp_path: Path) -> None:
+def test_a_node_of_the_old_cluster_is_ignored(cluster: LocalCluster, tmp_path: Path) -> None:
     """The node that was not restored has the same ports, id and cluster name as a restored one, but a longer log and a
     higher term. It neither leads nor votes, and can be rebuilt like a damaged node.
     """
@@ -201,7 +201,7 @@ def test_a_node_with_a_damaged_disk_is_rebuilt_by_one_command(cluster: LocalClus
 
 
 @pytest.mark.long
-def test_the_leader_is_rebuilt_only_by_force_and_nobody_without_a_quorum(cluster: LocalCluster) -> None:
+def test_rebuilding_needs_a_quorum_and_for_the_leader_also_force(cluster: LocalCluster) -> None:
     assert cluster.put(0, "k", "v").status == 200
     leader = cluster.leader()
     refused = cluster.launch("rebuild", f"node{leader}", is_checked=False)

@@ -39,7 +39,7 @@ def status(cluster: EncryptedCluster, path: str, *, shows: bool = True, **header
         asked.close()
 
 
-def test_it_may_do_what_the_token_of_its_name_may(cluster: EncryptedCluster) -> None:
+def test_a_certificate_has_the_rights_of_the_token_with_its_name(cluster: EncryptedCluster) -> None:
     """This holds for HTTP and the Redis protocol, until the token is revoked.
 
     Planted bug: the identity is taken from a header that a client can forge.

@@ -229,7 +229,7 @@ def test_ttl_is_never_early(three: LocalCluster) -> None:
     assert three.get(2, "brief", "stale") in (None, "v")
 
 
-def test_keys_go_with_their_lease(three: LocalCluster) -> None:
+def test_keys_are_deleted_with_their_lease(three: LocalCluster) -> None:
     """Promise: a keepalive on any node extends a lease. Without keepalives, it expires together with all its keys."""
     lease = post(three, 0, "/lease", {"ttl_ms": LEASE_MS}).json["lease"]
     reply = three.request(1, "POST", f"/key?lease={lease}", b'{"member/a": "1", "member/b": "2"}')

@@ -149,7 +149,7 @@ def test_a_full_disk_is_survived(disk: SmallDisk) -> None:
         assert cluster.digests()["keys"] >= len(acknowledged)
 
 
-def test_leadership_leaves_a_full_disk() -> None:
+def test_a_leader_with_a_full_disk_transfers_leadership() -> None:
     """Each of three nodes has its own disk, and the leader's fills up. Another node takes over, and all writes through
     the other nodes succeed. Once space is freed, the node catches up and accepts writes again by itself.
 
@@ -187,7 +187,7 @@ def test_leadership_leaves_a_full_disk() -> None:
             cluster.digests()
 
 
-def test_a_start_on_a_full_disk_is_one_sentence(disk: SmallDisk) -> None:
+def test_starting_on_a_full_disk_reports_a_one_line_error(disk: SmallDisk) -> None:
     """`start` exits with 1, `node` with 74; both name the path and the cause."""
     cluster = LocalCluster(1, directory=disk.path / "cluster")
     disk.fill()

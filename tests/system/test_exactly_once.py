@@ -17,7 +17,7 @@ def test_every_increment_and_every_order_happens_once() -> None:
     assert measure("exactly-once", *arguments).figures["increments_counted"] == 3_000
 
 
-def test_without_keys_the_harness_sees_what_is_done_twice() -> None:
+def test_without_idempotency_keys_the_harness_detects_duplicates() -> None:
     """This is the control for the test above: it shows that the harness can detect duplicate execution."""
     found = measure("exactly-once", "--control", "--increments", "300", "--seed", "5").figures
     assert found["increments_counted"] > found["increments"]

@@ -285,7 +285,7 @@ def test_no_order_is_executed_twice_though_replies_are_lost(cluster: LocalCluste
         assert (order.state, order.filled) == (State.FILLED, 100)
 
 
-def test_without_a_name_a_lost_reply_loses_the_order(cluster: LocalCluster) -> None:
+def test_without_an_idempotency_key_a_lost_reply_loses_the_order(cluster: LocalCluster) -> None:
     """Compare-and-set alone is not enough, because the retry of a successful write fails its condition. If senders
     treated that failure as a success, two of them could execute the same order.
     """
@@ -431,7 +431,7 @@ def test_a_change_upon_an_old_state_is_refused(cluster: LocalCluster) -> None:
 
 
 @pytest.mark.long
-def test_a_reader_that_was_away_for_too_long_goes_on_with_what_there_is(cluster: LocalCluster) -> None:
+def test_a_reader_that_fell_too_far_behind_resumes_from_the_current_state(cluster: LocalCluster) -> None:
     vault = Vault(addresses(cluster))
     strategy = Strategy(client(addresses(cluster)), "away")
     assert strategy.change(strategy.load(), {"a": "1", "b": "1"})
@@ -449,7 +449,7 @@ def test_a_reader_that_was_away_for_too_long_goes_on_with_what_there_is(cluster:
     assert next(state for state in states if state.version == 4).values == {"a": "3", "c": "4", "version": "4"}
 
 
-def test_the_programs_run_as_their_first_lines_say(cluster: LocalCluster) -> None:
+def test_the_programs_run_as_their_usage_text_says(cluster: LocalCluster) -> None:
     with Program(cluster, "strategy_config", "follow", "shown") as follow:
         follow.line("revision")
         with Program(cluster, "strategy_config", "set", "shown", "threshold=1.5", "window=20"):
@@ -490,7 +490,7 @@ def test_a_slow_display_skips_states_and_ends_at_the_last(cluster: LocalCluster)
 # Compatibility with programs written for the first release.
 
 
-def test_a_vault_is_taken_for_a_client(cluster: LocalCluster) -> None:
+def test_a_vault_is_accepted_in_place_of_a_client(cluster: LocalCluster) -> None:
     """The examples accept a Vault in place of a Client, and raise the errors that programs using a Vault catch."""
     vault: Any = Vault(addresses(cluster))
     book = OrderBook(vault)
@@ -545,7 +545,7 @@ def test_every_increment_counts_once_though_replies_are_lost(cluster: LocalClust
     assert sorted(told) == list(range(1, len(told) + 1))
 
 
-def test_a_scan_of_many_pages_is_of_one_revision(cluster: LocalCluster) -> None:
+def test_all_pages_of_a_scan_have_the_same_revision(cluster: LocalCluster) -> None:
     vault = Vault(addresses(cluster))
     vault.put_all({f"many/{number:05}": str(number) for number in range(2_500)})
     snapshot = vault.scan(prefix="many/")

@@ -231,7 +231,7 @@ def test_two_dead_all_works_three_dead_only_stale_reads(cluster: LocalCluster) -
     assert {cluster.get(node, "k") for node in range(5)} == {"after"}
 
 
-def test_a_paused_leader_serves_no_stale_read_when_it_goes_on(cluster: LocalCluster) -> None:
+def test_a_paused_leader_serves_no_stale_read_when_it_resumes(cluster: LocalCluster) -> None:
     """The leader is stopped with SIGSTOP until another is elected, while reads wait on it.
 
     This does not catch the planted bug of a leader that skips its quorum round, because the resumed leader handles its

@@ -58,7 +58,7 @@ def test_started_with_more_nodes_each_time_it_stays_one_cluster(five: LocalClust
 
 
 @pytest.mark.long
-def test_two_clusters_of_one_name_are_told_and_can_be_made_one(five: LocalCluster) -> None:
+def test_two_clusters_with_the_same_name_are_reported_and_can_be_made_one(five: LocalCluster) -> None:
     """A version that founded a new cluster on every start could leave data in this state.
 
     Planted bug: `status` reports a leader and a quorum.
@@ -85,7 +85,7 @@ def test_two_clusters_of_one_name_are_told_and_can_be_made_one(five: LocalCluste
     assert [five.get(node, "which") for node in range(3)] == ["first"] * 3
 
 
-def test_other_nodes_than_those_with_the_data_are_not_started_alone(five: LocalCluster) -> None:
+def test_new_nodes_are_not_started_without_those_that_have_the_data(five: LocalCluster) -> None:
     """The configuration's order decides which node is first. A cluster without keys still counts as a cluster."""
     start(five, 1)
     five.stop()

@@ -46,7 +46,7 @@ def test_a_write_on_one_node_is_read_on_another_though_the_leader_is_killed(clus
     cluster.digests()
 
 
-def test_addresses_are_told_as_urls_need_them(cluster: LocalCluster) -> None:
+def test_addresses_are_reported_in_url_form(cluster: LocalCluster) -> None:
     """This covers a node's /status, the command line, and the monitor, whose page turns the addresses into links."""
     url = f"http://[::1]:{cluster.base_port + 1}"
     status = cluster.status(1)

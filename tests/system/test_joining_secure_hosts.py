@@ -27,7 +27,7 @@ def cluster() -> Iterator[SecureHostCluster]:
         yield running
 
 
-def test_a_node_joins_with_a_token_for_one_time_and_is_out_once_removed(cluster: SecureHostCluster) -> None:
+def test_a_node_joins_with_a_one_time_token_and_is_locked_out_once_removed(cluster: SecureHostCluster) -> None:
     before = [(cluster.host_directory(node) / "keys/peers").read_text() for node in cluster.founders]
     host = cluster.network.address(NEW)
     token = _join(cluster)

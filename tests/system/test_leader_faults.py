@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.system, pytest.mark.long]
 @pytest.mark.parametrize(
     "faults", [("kill", "consensus"), ("pause", "stall"), ("blackhole", "deaf", "mute")], ids=" ".join
 )
-def test_writes_and_reads_go_on(faults: tuple[str, ...]) -> None:
+def test_writes_and_reads_continue(faults: tuple[str, ...]) -> None:
     """Each fault is injected twice, and another node takes over while it lasts. No
     acknowledged write is lost. Reads on every node, including one that has returned and lags, see all writes
     acknowledged before the read.

@@ -16,7 +16,7 @@ with the slow disk responds in time.
 """
 
 
-def test_all_who_should_tell_the_operator_do_so() -> None:
+def test_every_expected_alert_reaches_the_operator() -> None:
     """Delays and false alarms are left to `python -m bench alerting`, since the machine may be too busy here."""
     if reason := missing_requirement():
         pytest.skip(f"NOT TESTED: {reason}")

@@ -54,7 +54,7 @@ def test_a_flood_is_served_or_refused(three: LocalCluster) -> None:
     assert found.keys() <= REFUSALS
 
 
-def test_large_values_for_a_silent_follower_fill_no_memory(three: LocalCluster) -> None:
+def test_memory_stays_bounded_with_large_values_for_a_silent_follower(three: LocalCluster) -> None:
     """See CockroachDB #90314. The data in flight to one follower is limited in bytes. A 504 is allowed,
     because a slow disk may exceed the request timeout.
     """
@@ -64,7 +64,7 @@ def test_large_values_for_a_silent_follower_fill_no_memory(three: LocalCluster) 
     assert found.keys() <= {*REFUSALS, "504"}
 
 
-def test_writes_without_a_quorum_fill_no_memory(three: LocalCluster) -> None:
+def test_memory_stays_bounded_with_writes_without_a_quorum(three: LocalCluster) -> None:
     """The leader loses both followers. Every write is refused, or gets 504 if its outcome is
     unknown.
     """

@@ -206,7 +206,7 @@ def addresses_tried(cluster: StandaloneCluster, node: int, peer: int) -> list[st
     return []
 
 
-def test_a_node_knows_no_way_round_a_cut_link(healed: StandaloneCluster) -> None:
+def test_a_node_does_not_route_around_a_cut_link(healed: StandaloneCluster) -> None:
     """A node tries every address that it knows for a peer. If one of them bypassed the cut link, the tests would run
     with a different partition than intended, possibly one in which a node cannot have a leader.
 
@@ -269,7 +269,7 @@ SHAPES: list[Callable[[int, list[int]], tuple[list[Link], list[int]]]] = [
     [SHAPES[0], *(pytest.param(shape, marks=pytest.mark.long) for shape in SHAPES[1:])],
     ids=lambda shape: shape.__name__,
 )
-def test_a_connected_quorum_goes_on(
+def test_a_connected_quorum_stays_available(
     healed: StandaloneCluster, shape: Callable[[int, list[int]], tuple[list[Link], list[int]]]
 ) -> None:
     """Every member of the quorum accepts writes again, and the term then stays the same while the

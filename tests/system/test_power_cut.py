@@ -39,7 +39,7 @@ def test_the_harness_notices_what_is_lost_when_nothing_is_synced() -> None:
     assert measure("power-cut", "--control", "--nodes", "3", "--seed", SEED).figures["writes_lost"] > 0
 
 
-def test_broken_off_it_leaves_nothing_behind() -> None:
+def test_an_interrupted_run_leaves_nothing_behind() -> None:
     """A harness that is terminated in the middle of a cycle leaves no processes, mounts, loop devices or files."""
     process = subprocess.Popen(
         [sys.executable, "-m", "bench", "power-cut", "--nodes", "3", "--seed", SEED],

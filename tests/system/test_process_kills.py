@@ -19,7 +19,7 @@ def test_killed_storage_applies_each_entry_once() -> None:
     assert measure("process-kills", *arguments).figures["kills"] == 8
 
 
-def test_supervisors_touch_no_strangers_and_give_up_on_a_crash_loop() -> None:
+def test_supervisors_spare_unrelated_processes_and_give_up_on_a_crash_loop() -> None:
     """Stale status files contain the pids of unrelated live processes, and a process
     crashes on every start.
 

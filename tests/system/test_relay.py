@@ -96,7 +96,7 @@ def test_a_cut_stalls_one_direction_of_use_and_healing_delivers_what_waited(
             assert read(server, 12) == b"during after"
 
 
-def test_a_connection_made_through_a_cut_link_goes_on_when_it_is_healed(
+def test_a_connection_made_through_a_cut_link_resumes_when_it_is_healed(
     partitions: Partitions, listeners: dict[int, socket.socket]
 ) -> None:
     partitions.cut((0, 1))
@@ -142,7 +142,7 @@ def test_a_reset_closes_both_ends_and_leaves_the_link_as_it_was(
             assert read(server, 3) == b"new"
 
 
-def test_a_refused_connection_ends_the_one_that_asked(
+def test_a_refused_upstream_connection_closes_the_client_connection(
     partitions: Partitions, listeners: dict[int, socket.socket]
 ) -> None:
     """A node that is down also appears to be down through its relay."""

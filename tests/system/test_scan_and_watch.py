@@ -121,7 +121,7 @@ def wait_for_a_write_after(writer: Writer, revision: int) -> int:
     return max(writer.acknowledged)
 
 
-def test_a_scan_under_writes_is_one_state(three: LocalCluster) -> None:
+def test_a_scan_under_writes_sees_one_consistent_state(three: LocalCluster) -> None:
     """Promise: during transfers between accounts, every scan sees the same total, on every node, whether paged or
     streamed.
 
@@ -232,7 +232,7 @@ def test_every_write_once_and_in_order_through_leader_kills(three: LocalCluster)
 
 
 @pytest.mark.long
-def test_what_was_trimmed_is_compacted(three: LocalCluster) -> None:
+def test_trimmed_revisions_are_reported_as_compacted(three: LocalCluster) -> None:
     """Promise: a gap is always reported, along with the oldest revision that can be watched."""
     # While a watch is open, its node keeps events in memory that the history may have dropped.
     wait_until(lambda: three.status(1)["api"]["watches"] == 0, "the watches of other tests have ended")
@@ -262,7 +262,7 @@ def test_what_was_trimmed_is_compacted(three: LocalCluster) -> None:
 
 
 @pytest.mark.long
-def test_a_slow_reader_is_cut_off_or_conflated_and_the_others_go_on(three: LocalCluster) -> None:
+def test_a_slow_reader_is_cut_off_or_conflated_and_the_others_continue(three: LocalCluster) -> None:
     """Promise: a watcher that reads nothing is disconnected, a slow one with conflation gets the latest value of every
     key, and one that keeps up gets every event. Writers are unaffected.
     """

@@ -85,7 +85,7 @@ def _asked_plainly(cluster: SecureHostCluster, node: int) -> HttpReply:
         cluster.trust = trust
 
 
-def test_a_node_with_a_key_of_its_own_making_gets_nowhere(shared: SecureHostCluster, tmp_path: Path) -> None:
+def test_a_node_with_a_self_generated_key_is_rejected(shared: SecureHostCluster, tmp_path: Path) -> None:
     """The node has a member's host and data, and knows all public keys. The other nodes log its key and address."""
     shared.administer("config", "init", "forged.toml", "--hosts", "10.0.0.5", "--secure", at=tmp_path)
     forged, line = tmp_path / "keys", (tmp_path / "keys/peers").read_text(encoding="utf-8").splitlines()[-1]

@@ -96,7 +96,7 @@ def assert_no_leftovers(cluster: StandaloneCluster) -> None:
     wait_until(lambda: not leftovers(), "nothing is left in received/ and checkpoints/", 50_000)
 
 
-def test_a_follower_that_lacks_what_was_cut_gets_a_snapshot_and_follows(cluster: StandaloneCluster) -> None:
+def test_a_follower_missing_compacted_entries_catches_up_from_a_snapshot(cluster: StandaloneCluster) -> None:
     """Writes continue during the transfer. One snapshot is enough, and all nodes end with the same state."""
     follower = left_behind(cluster)
     writer = Writer(cluster, 50.0, others(cluster, follower))
@@ -154,7 +154,7 @@ def test_killed_at_any_step_it_has_the_old_state_or_the_new_one_whole(
 
 @pytest.mark.long
 @pytest.mark.parametrize("point", ["checkpoint.made", "checkpoint.sealed", "checkpoint.finished", "snapshot.made"])
-def test_killed_while_a_snapshot_is_made_another_one_is(
+def test_a_kill_during_snapshot_creation_leads_to_a_new_snapshot(
     point: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The failpoints are in the leader's storage and consensus processes."""

@@ -173,7 +173,7 @@ def rights() -> Iterator[tuple[str, str]]:
             yield f"{method} {route.path}", operation.right
 
 
-def test_every_route_and_command_has_its_line() -> None:
+def test_every_route_and_command_has_a_declared_right() -> None:
     """Promise: every route and command has a declared right. For routes, it matches the API documentation."""
     assert {name: line.right for name, line in ROUTES.items()} == dict(rights())
     assert {typed.split()[0] for typed in FAST} == {name.decode() for name in COMMANDS}
@@ -249,7 +249,7 @@ def names_of(right: str) -> tuple[str, str | None]:
 
 
 @pytest.mark.parametrize("name", ROUTES)
-def test_route_is_for_whoever_may(node: Guarded, name: str) -> None:
+def test_each_route_requires_its_right(node: Guarded, name: str) -> None:
     """Promise: the response is 401 without a valid token, 403 without the right, and the normal one otherwise."""
     right, target, body = ROUTES[name]
     method = name.partition(" ")[0]
@@ -268,7 +268,7 @@ def test_route_is_for_whoever_may(node: Guarded, name: str) -> None:
 
 
 @pytest.mark.parametrize("typed", FAST)
-def test_command_is_for_whoever_may(node: Guarded, typed: str) -> None:
+def test_each_command_requires_its_right(node: Guarded, typed: str) -> None:
     """Promise: the Redis port enforces the same rights as HTTP."""
     right = FAST[typed]
     words: list[Any] = typed.split()
@@ -340,7 +340,7 @@ def test_a_watch_ends_with_its_token(node: Guarded) -> None:
     assert b"own/after" not in told
 
 
-def test_a_subscriber_hears_nothing_after_its_token(node: Guarded) -> None:
+def test_a_subscriber_receives_nothing_after_its_token_is_revoked(node: Guarded) -> None:
     node.make("listener", read=["own/"])
     with node.fast("listener") as client, node.fast("root") as publisher:
         assert client.execute("SUBSCRIBE", "own/c") == [b"subscribe", b"own/c", 1]
@@ -350,7 +350,7 @@ def test_a_subscriber_hears_nothing_after_its_token(node: Guarded) -> None:
             client.execute("PING")
 
 
-def test_what_one_token_subscribed_ends_with_it(node: Guarded) -> None:
+def test_subscriptions_end_with_the_token_that_made_them(node: Guarded) -> None:
     """Promise: authenticating again with another token does not keep the revoked token's subscriptions alive."""
     node.make("first", read=["own/"])
     with node.fast("first") as client, node.fast("root") as publisher:
@@ -382,7 +382,7 @@ def test_a_writer_and_a_consumer_of_a_tape_need_only_the_documented_rights(node:
         assert risk.history(first.key)[0].by == "feed"
 
 
-def test_idempotency_keys_are_each_token_s_own(node: Guarded) -> None:
+def test_idempotency_keys_are_scoped_to_their_token(node: Guarded) -> None:
     """Promise: a client never gets the result of another token's write, and is never refused because of it."""
     for name in ("idem1", "idem2"):
         node.make(name, read=["own/"], write=["own/"])
@@ -393,7 +393,7 @@ def test_idempotency_keys_are_each_token_s_own(node: Guarded) -> None:
     assert replies == [1, 1, 2]
 
 
-def test_the_name_of_a_lease_is_for_those_who_may_write_everything(node: Guarded) -> None:
+def test_lease_ids_are_visible_only_with_full_write_access(node: Guarded) -> None:
     """Promise: the right to read a key does not reveal its lease id, which would let the reader revoke the lease."""
     lease = node.ask("root", "POST", "/lease", b'{"ttl_ms": 600000}').json["lease"]
     assert node.ask("root", "PUT", f"/key/own/leased?lease={lease}", b"1").status == 200
@@ -402,7 +402,7 @@ def test_the_name_of_a_lease_is_for_those_who_may_write_everything(node: Guarded
         assert "vaultdb-lease" not in node.ask("desk", "GET", f"/key/own/leased{query}").headers
 
 
-def test_no_token_is_told_by_logs_status_or_processes(node: Guarded) -> None:
+def test_tokens_do_not_leak_into_logs_status_or_processes(node: Guarded) -> None:
     """Promise: a token appears only in the response that creates it, and never in files, /status or command lines."""
     files = [path for path in node.cluster.directory.rglob("*") if path.is_file() and path.name != "root.token"]
     told = [node.ask("root", "GET", "/status").body]

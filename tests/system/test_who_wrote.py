@@ -66,7 +66,7 @@ def cluster() -> Iterator[GuardedNodes]:
     assert running.processes() == [], "processes outlived the stop of the cluster"
 
 
-def test_every_node_names_who_wrote(cluster: GuardedNodes) -> None:
+def test_every_node_reports_the_author_of_a_write(cluster: GuardedNodes) -> None:
     """The writer's name appears in the history, in watch events and in the audit log."""
     since = cluster.ask("ada", 0, "PUT", "/key/limits/a", b"1").json["revision"]
     cluster.ask("bob", 1, "PUT", "/key/limits/a", b"2")
@@ -136,9 +136,7 @@ def be_loud(cluster: GuardedNodes) -> None:
     assert cluster.request(0, "POST", "/batch", json.dumps({"operations": operations}).encode()).status == 200
 
 
-def test_a_past_that_a_rule_keeps_outlasts_snapshots_crashes_and_restores(
-    cluster: GuardedNodes, tmp_path: Path
-) -> None:
+def test_retained_history_survives_snapshots_crashes_and_restores(cluster: GuardedNodes, tmp_path: Path) -> None:
     told, founders = Told(cluster, "risk/"), range(FOUNDERS)
     told.write(0, "a", "1")
     told.write(1, "b", "1")
@@ -191,7 +189,7 @@ def test_a_past_that_a_rule_keeps_outlasts_snapshots_crashes_and_restores(
         other.close()
 
 
-def test_only_those_who_may_see_a_key_see_its_past(cluster: GuardedNodes) -> None:
+def test_reading_the_history_of_a_key_requires_the_right_to_read_it(cluster: GuardedNodes) -> None:
     """The right to read or write a key does not allow purging it or managing retention rules. The "members" right
     does.
     """

@@ -69,7 +69,7 @@ def test_a_frame_can_be_written_again_after_an_unknown_outcome(client: Client[st
     assert len(frames.read(client.scan(), {"size": "int64"})) == 3
 
 
-def test_nothing_is_written_if_a_key_comes_twice(client: Client[str]) -> None:
+def test_nothing_is_written_if_a_key_is_duplicated(client: Client[str]) -> None:
     """The duplicate key would be sent in a later request."""
     keys = [f"n/{n:06}" for n in range(frames.ROWS)]
     with pytest.raises(ValueError, match="the same key: n/000007"):

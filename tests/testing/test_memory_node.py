@@ -35,7 +35,7 @@ def test_time_passes_only_when_the_test_says_so(vault: Client[bytes], vault_node
         assert [next(changes).deleted for _ in range(2)] == [{"quote"}, {"order"}]
 
 
-def test_a_copy_of_an_event_still_tells_the_cause(vault: Client[bytes], vault_node: MemoryNode) -> None:
+def test_a_copy_of_an_event_keeps_its_cause(vault: Client[bytes], vault_node: MemoryNode) -> None:
     vault.put("quote", b"1", ttl_s=1)
     with vault.watch() as changes:
         vault_node.advance(1)
@@ -64,7 +64,7 @@ def test_time_does_not_go_back(vault_node: MemoryNode) -> None:
         vault_node.advance(-1)
 
 
-def test_a_lock_of_a_program_that_stood_still_is_lost(vault: Client[bytes], vault_node: MemoryNode) -> None:
+def test_a_paused_program_loses_its_lock(vault: Client[bytes], vault_node: MemoryNode) -> None:
     lost = threading.Event()
     with vault.lock("report", ttl_s=1, on_lost=lost.set) as lock:
         vault_node.advance(1)
@@ -85,7 +85,7 @@ def test_a_write_whose_outcome_is_unknown(vault: Client[bytes], vault_node: Memo
     assert vault.increment("n") == 1 + done
 
 
-def test_each_lost_write_has_its_own_fate(vault_node: MemoryNode) -> None:
+def test_each_lost_write_has_its_own_outcome(vault_node: MemoryNode) -> None:
     vault_node.lose_next_write(done=True)
     vault_node.lose_next_write(done=False)
 
@@ -139,7 +139,7 @@ def test_a_node_can_be_closed_while_clients_connect() -> None:
         mirror.close()
 
 
-def test_another_process_is_told_why_it_cannot_connect(vault: Client[bytes]) -> None:
+def test_connecting_from_another_process_fails_with_an_explanation(vault: Client[bytes]) -> None:
     """Planted bug: the client looks up the in-memory node's address as a host name."""
     program = f"import pickle; pickle.loads({pickle.dumps(vault.using(timeout_s=1))!r}).get('a')"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)

@@ -33,7 +33,7 @@ def test_the_tests_of_the_documentation_pass(tmp_path: Path) -> None:
 
 
 @pytest.mark.system
-def test_the_real_node_is_one_for_all_tests_and_empty_for_each(tmp_path: Path) -> None:
+def test_the_real_node_is_shared_by_all_tests_and_emptied_for_each(tmp_path: Path) -> None:
     (tmp_path / "test_cluster.py").write_text(
         "import pytest\n"
         "from redis.backoff import ConstantBackoff\n"
@@ -59,7 +59,7 @@ def test_the_real_node_is_one_for_all_tests_and_empty_for_each(tmp_path: Path) -
     assert len(set(addresses)) == 1
 
 
-def test_tests_without_it_load_only_the_fixtures(tmp_path: Path) -> None:
+def test_tests_that_do_not_use_the_plugin_import_only_its_fixtures(tmp_path: Path) -> None:
     (tmp_path / "test_other.py").write_text(
         "import sys\n"
         "def test():\n"

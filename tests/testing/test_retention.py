@@ -67,7 +67,7 @@ def test_a_removal_whose_answer_was_lost_succeeds(client: Client[bytes], monkeyp
     assert client.retention() == []
 
 
-def test_a_quiet_key_keeps_its_past_beside_a_loud_one(client: Client[bytes]) -> None:
+def test_a_rarely_written_key_keeps_its_history_next_to_a_hot_key(client: Client[bytes]) -> None:
     first = client.put("risk/A", b"500")
     client.set_retention("risk/")
     be_loud(client)

@@ -38,7 +38,7 @@ def port() -> int:
     return free_ports(1)
 
 
-def test_a_message_that_takes_longer_than_a_stopped_peer_is_waited_for(context: zmq.Context[Socket], port: int) -> None:
+def test_a_message_slower_than_the_heartbeat_timeout_arrives(context: zmq.Context[Socket], port: int) -> None:
     """Planted bug: the ROUTER has the DEALER's short heartbeat timeout, so it disconnects in the middle of the message
     on every attempt.
     """
@@ -92,7 +92,7 @@ def test_pieces_of_a_snapshot_arrive_at_32_kb_per_s(context: zmq.Context[Socket]
         os.close(stop_fd)
 
 
-def test_a_peer_that_says_nothing_any_more_is_noticed_soon(context: zmq.Context[Socket], port: int) -> None:
+def test_a_silent_peer_is_detected_quickly(context: zmq.Context[Socket], port: int) -> None:
     """The sender's DEALER must detect the silent peer, because the connection state is taken from the DEALERs. Planted
     bug: DEALERs have the ROUTER's long heartbeat timeout.
     """

@@ -111,7 +111,7 @@ def test_a_socket_that_comes_later_is_waited_for_until_it_goes(context: zmq.Cont
     assert waiter.wait(AT_ONCE_MS) == set()
 
 
-def test_a_send_to_nobody_is_refused(context: zmq.Context[Socket], endpoint: str) -> None:
+def test_a_send_without_a_peer_is_refused(context: zmq.Context[Socket], endpoint: str) -> None:
     router = bind_router(context, endpoint)
     dealer = connect_dealer(context, "tcp://127.0.0.1:1")
     assert not try_send(router, b"nobody", b"message")
@@ -127,7 +127,7 @@ def test_a_send_into_a_full_queue_is_refused(context: zmq.Context[Socket], endpo
         assert sent <= 3 * limits.SOCKET_HWM_MESSAGES, "the queue has no bound"
 
 
-def test_a_taken_address_is_told_with_its_name(context: zmq.Context[Socket]) -> None:
+def test_an_address_in_use_is_named_in_the_error(context: zmq.Context[Socket]) -> None:
     first = bind_router(context, "tcp://127.0.0.1:*")
     taken = first.getsockopt(zmq.LAST_ENDPOINT)
     assert isinstance(taken, bytes)
@@ -135,12 +135,12 @@ def test_a_taken_address_is_told_with_its_name(context: zmq.Context[Socket]) -> 
         bind_router(context, taken.decode())
 
 
-def test_an_address_that_is_not_here_is_not_called_taken(context: zmq.Context[Socket]) -> None:
+def test_a_non_local_address_is_not_reported_as_in_use(context: zmq.Context[Socket]) -> None:
     """The address may become available later, so the process is restarted until it does."""
     with pytest.raises(IoFailed, match=r"192\.0\.2\.1"):
         bind_router(context, "tcp://192.0.2.1:1")
 
 
-def test_a_path_over_the_systems_limit_is_told(context: zmq.Context[Socket], tmp_path: Path) -> None:
+def test_a_path_over_the_system_limit_is_reported(context: zmq.Context[Socket], tmp_path: Path) -> None:
     with pytest.raises(BrokenInvariant, match="107 bytes"):
         bind_router(context, f"ipc://{tmp_path}/{'x' * 107}")

@@ -92,7 +92,7 @@ def test_every_key_that_a_command_names_is_checked(command: Command) -> None:
         DESK.check_command(command)
 
 
-def test_who_may_only_write_is_told_nothing() -> None:
+def test_a_write_only_token_cannot_run_commands_that_reveal_keys() -> None:
     """Promise: any command whose result reveals whether a key existed requires the right to read that key."""
     writer = Rights(write=(b"",))
     writer.check_command(commands.put([(b"a", b"")]))
@@ -111,7 +111,7 @@ def test_an_append_needs_only_the_right_to_write_the_whole_prefix() -> None:
             writer.check_command(command)
 
 
-def test_rights_that_can_be_given() -> None:
+def test_which_rights_can_be_granted() -> None:
     assert ALL_RIGHTS.covers(DESK)
     assert DESK.covers(Rights((b"a/x",), (b"a/x/",)))
     assert not DESK.covers(Rights((b"a",)))
@@ -231,7 +231,7 @@ def test_a_revoked_token_is_refused_at_once(has_marks: bool) -> None:
     staged(story, has_marks=has_marks)
 
 
-def test_writes_have_the_name_of_their_token() -> None:
+def test_writes_record_the_name_of_their_token() -> None:
     async def story(stage: AuthNode) -> None:
         visitor = await stage.door.refresh_and_authenticate({b"authorization": f"Bearer {ROOT}".encode()}, "1.2.3.4")
         allowed = commands.put([(b"a", b"")])
@@ -243,7 +243,7 @@ def test_writes_have_the_name_of_their_token() -> None:
     staged(story)
 
 
-def test_nobody_is_asked_while_the_tokens_are_the_same() -> None:
+def test_authentication_needs_no_reads_while_tokens_are_unchanged() -> None:
     async def story(stage: AuthNode) -> None:
         token = await stage.make()
         await stage.enter(token)
@@ -258,7 +258,7 @@ def test_nobody_is_asked_while_the_tokens_are_the_same() -> None:
     staged(story)
 
 
-def test_a_node_that_is_cut_off_takes_no_token_after_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_partitioned_node_eventually_rejects_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: a partitioned node accepts a token that was revoked elsewhere for at most `cut_off_ms`."""
 
     async def story(stage: AuthNode) -> None:
@@ -290,7 +290,7 @@ def test_without_a_leader_only_the_root_token_may_inspect_a_node(awaited: str | 
     staged(story)
 
 
-def test_a_token_expires_by_the_clock_on_the_wall(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_token_expires_by_the_wall_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(stage: AuthNode) -> None:
         made = await stage.order(token_requests.CREATE, body=b'{"name": "day", "read": ["a/"], "ttl_ms": 86400000}')
         assert await stage.enter(made["token"]) == "day"
@@ -342,7 +342,7 @@ def test_refusals_are_counted_by_address_and_forgotten() -> None:
         (b'{"name": "a", "rights": []}', "rights"),
     ],
 )
-def test_what_no_token_can_be(body: bytes, said: str) -> None:
+def test_invalid_requests_to_create_a_token_are_rejected(body: bytes, said: str) -> None:
     with pytest.raises(BadRequest, match=said):
         token_table.parse_token_request(body)
 
@@ -415,7 +415,7 @@ def test_only_a_token_that_may_write_everything_learns_the_lease_of_a_key() -> N
     staged(story)
 
 
-def test_a_role_gives_nothing_that_who_sets_it_lacks() -> None:
+def test_a_role_cannot_grant_rights_that_its_author_lacks() -> None:
     """A caller cannot grant rights that it lacks, either by setting a role or by creating a token with that role."""
 
     async def story(stage: AuthNode) -> None:
@@ -436,12 +436,12 @@ def test_a_role_gives_nothing_that_who_sets_it_lacks() -> None:
     ("name", "body", "said"),
     [("A b", b"{}", "the role's name"), ("a", b"", "not JSON"), ("a", b'{"may": ["join"]}', "may")],
 )
-def test_what_no_role_can_be(name: str, body: bytes, said: str) -> None:
+def test_invalid_roles_are_rejected(name: str, body: bytes, said: str) -> None:
     with pytest.raises(BadRequest, match=said):
         token_table.parse_role_request(name, body)
 
 
-def test_names_are_taken_once_and_tokens_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_token_names_are_unique_and_tokens_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(stage: AuthNode) -> None:
         await stage.make()
         with pytest.raises(Conflict):

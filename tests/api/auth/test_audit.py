@@ -33,7 +33,7 @@ def _all_levels(_quiet_logs: None) -> None:
         (0, "order with unknown outcome"),
     ],
 )
-def test_an_order_is_said_to_be_done_only_if_it_is(status: int, event: str) -> None:
+def test_an_admin_request_is_logged_as_done_only_if_it_succeeded(status: int, event: str) -> None:
     """Promise: "token made" is logged only for tokens that were created. Planted bug: it is also logged for rejected
     requests.
     """
@@ -85,7 +85,7 @@ TXN = commands.txn(
     ],
     ids=str,
 )
-def test_writes_of_chosen_prefixes_are_named(
+def test_writes_to_audited_prefixes_are_logged(
     command: commands.Command, outcome: WriteOutcome, told: dict[str, Any] | None
 ) -> None:
     """Promise: searching the audit log for a key finds the writes that changed it, and no others."""

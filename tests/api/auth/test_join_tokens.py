@@ -69,6 +69,6 @@ def test_it_expires_and_has_no_other_right() -> None:
             wanted(**more)
 
 
-def test_who_may_change_the_members_may_give_it() -> None:
+def test_creating_a_join_token_requires_the_right_to_change_members() -> None:
     assert Rights(may=frozenset({MEMBERS, TOKENS})).covers(TOKEN.rights)
     assert not Rights(may=frozenset({TOKENS})).covers(TOKEN.rights)

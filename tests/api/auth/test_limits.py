@@ -60,7 +60,7 @@ def test_both_protocols_share_one_allowance(now_s: list[float]) -> None:
     with_ports(story)
 
 
-def test_a_refused_connection_is_held_up_and_others_are_not() -> None:
+def test_a_rate_limited_connection_is_paused_and_others_are_not() -> None:
     async def story(ports: Ports) -> None:
         await ports.create("desk")
         await ports.limit("desk", writes=0)
@@ -79,7 +79,7 @@ def test_a_refused_connection_is_held_up_and_others_are_not() -> None:
     with_ports(story, throttle_ms=3_600_000)
 
 
-def test_a_connection_is_served_again_after_it_was_held_up() -> None:
+def test_a_connection_is_served_again_after_a_pause() -> None:
     async def story(ports: Ports) -> None:
         await ports.create("desk")
         await ports.limit("desk", writes=0)
@@ -108,7 +108,7 @@ def test_cached_reads_and_the_rows_of_scans_are_limited(now_s: list[float]) -> N
     with_ports(story)
 
 
-def test_the_last_number_of_a_tape_is_a_read() -> None:
+def test_getting_the_last_number_of_a_tape_counts_as_a_read() -> None:
     async def story(ports: Ports) -> None:
         await ports.create("desk")
         await ports.limit("desk", reads=1, writes=0)
@@ -153,7 +153,7 @@ def test_a_refusal_is_not_stored_as_the_result_of_a_write() -> None:
     with_ports(story)
 
 
-def test_keepalives_pass_every_limit() -> None:
+def test_keepalives_are_exempt_from_all_limits() -> None:
     async def story(ports: Ports) -> None:
         await ports.create("desk")
         http, redis = ports.http("desk"), await ports.redis("desk")

@@ -16,7 +16,7 @@ TRANSFER = AdminRequest("transfer", ANY_MEMBER)
 
 
 @scripted
-async def test_a_request_is_one_message_and_its_document_the_answer(node: ScriptedNode) -> None:
+async def test_a_request_is_one_message_and_returns_the_reply_document(node: ScriptedNode) -> None:
     asked = asyncio.ensure_future(node.gateway.admin(CHANGE))
     await turn()
     number, deadline_ns, operation, argument = node.consensus.take(ipc.ADMIN)
@@ -47,7 +47,7 @@ async def test_a_refusal_keeps_its_class(node: ScriptedNode) -> None:
 
 
 @scripted
-async def test_past_its_deadline_an_order_is_unknown_and_a_question_unavailable(node: ScriptedNode) -> None:
+async def test_on_timeout_a_change_is_unknown_and_a_query_is_unavailable(node: ScriptedNode) -> None:
     """Promise: a request that was sent, and may have taken effect, is never reported as rejected."""
     for request, kind in ((CHANGE, Unknown), (TRANSFER, Unknown), (QUESTION, Unavailable)):
         asked = asyncio.ensure_future(node.gateway.admin(request))
@@ -60,7 +60,7 @@ async def test_past_its_deadline_an_order_is_unknown_and_a_question_unavailable(
 
 
 @scripted
-async def test_an_order_that_was_not_sent_is_unavailable(node: ScriptedNode) -> None:
+async def test_an_unsent_change_is_unavailable(node: ScriptedNode) -> None:
     node.consensus.there = False
     asked = asyncio.ensure_future(node.gateway.admin(CHANGE))
     await turn()
@@ -69,7 +69,7 @@ async def test_an_order_that_was_not_sent_is_unavailable(node: ScriptedNode) -> 
 
 
 @scripted
-async def test_an_order_is_never_sent_twice_and_a_question_is_asked_again(node: ScriptedNode) -> None:
+async def test_a_change_is_never_resent_but_a_query_is_retried(node: ScriptedNode) -> None:
     """Promise: a change is not resent if consensus restarts while it is in flight. Planted bug: the change has a
     `resend_after_ns`.
     """
@@ -89,7 +89,7 @@ async def test_an_order_is_never_sent_twice_and_a_question_is_asked_again(node: 
 
 
 @scripted
-async def test_requests_under_way_are_bounded(node: ScriptedNode) -> None:
+async def test_requests_in_flight_are_bounded(node: ScriptedNode) -> None:
     asked = [asyncio.ensure_future(node.gateway.admin(QUESTION)) for _ in range(gateway.ADMIN_REQUESTS_MAX)]
     await turn()
     assert isinstance(await failure_of(node.gateway.admin(QUESTION)), Busy)
@@ -104,7 +104,7 @@ async def test_requests_under_way_are_bounded(node: ScriptedNode) -> None:
 
 
 @scripted
-async def test_a_stopping_node_ends_orders_as_unknown_and_takes_no_more(node: ScriptedNode) -> None:
+async def test_a_stopping_node_ends_changes_as_unknown_and_rejects_new_ones(node: ScriptedNode) -> None:
     order = asyncio.ensure_future(node.gateway.admin(CHANGE))
     await turn()
     node.gateway.close()

@@ -37,7 +37,7 @@ from vaultdb.wire.codec import pack, unpack
 
 
 @scripted
-async def test_writes_of_one_turn_are_one_message(node: ScriptedNode) -> None:
+async def test_writes_of_one_loop_iteration_share_a_message(node: ScriptedNode) -> None:
     """Promise: the writes of one loop iteration share a message, so its cost is not paid for each request."""
     futures = [node.write(b"k%d" % i) for i in range(50)]
     await turn()
@@ -53,7 +53,7 @@ async def test_writes_of_one_turn_are_one_message(node: ScriptedNode) -> None:
 
 
 @scripted
-async def test_authors_are_named_where_they_change(node: ScriptedNode) -> None:
+async def test_the_author_is_sent_only_when_it_changes(node: ScriptedNode) -> None:
     for by in ("", "ada", "ada", "bob", ""):
         node.gateway.propose([commands.delete([b"k"])], lambda _: None, by=by)
     await turn()
@@ -64,7 +64,7 @@ async def test_authors_are_named_where_they_change(node: ScriptedNode) -> None:
 
 
 @scripted
-async def test_queued_writes_travel_apart(node: ScriptedNode) -> None:
+async def test_queued_writes_are_sent_separately(node: ScriptedNode) -> None:
     plain, queued = node.write(), node.write(queued=True)
     await turn()
     first, second = node.consensus.sent
@@ -104,7 +104,7 @@ async def test_large_writes_are_split_below_the_message_limit(node: ScriptedNode
 
 
 @scripted
-async def test_writes_that_belong_together_are_not_cut_apart(node: ScriptedNode) -> None:
+async def test_writes_that_belong_together_are_not_split(node: ScriptedNode) -> None:
     """Promise: writes that are submitted together share one message, so either all are executed in order or none is.
     Planted bug: each write is placed in a message by its own size.
     """
@@ -122,7 +122,7 @@ async def test_writes_that_belong_together_are_not_cut_apart(node: ScriptedNode)
 
 
 @scripted
-async def test_writes_that_no_message_has_room_for_are_cut_apart(node: ScriptedNode) -> None:
+async def test_writes_too_large_for_one_message_are_split(node: ScriptedNode) -> None:
     """Promise: a batch of any size is executed in order, and its outcomes are returned together."""
     value = b"x" * limits.VALUE_BYTES_MAX
     together = write_all(node.gateway, [commands.put([(b"%d" % i, value)]) for i in range(9)])
@@ -144,7 +144,7 @@ async def test_writes_that_no_message_has_room_for_are_cut_apart(node: ScriptedN
 
 
 @scripted
-async def test_the_log_time_is_asked_for(node: ScriptedNode) -> None:
+async def test_the_log_time_is_requested(node: ScriptedNode) -> None:
     """Promise: a request for the log time has the same timeout as any other request."""
     asked = asyncio.ensure_future(node.gateway.log_time_ms())
     await turn()
@@ -155,7 +155,7 @@ async def test_the_log_time_is_asked_for(node: ScriptedNode) -> None:
 
 
 @scripted
-async def test_reads_of_one_turn_ask_once(node: ScriptedNode) -> None:
+async def test_reads_of_one_loop_iteration_share_a_request(node: ScriptedNode) -> None:
     """Promise: all reads of one loop iteration share one READ_INDEX and one READ. Keys that did not fit into the reply
     are requested in another READ.
     """
@@ -177,7 +177,7 @@ async def test_reads_of_one_turn_ask_once(node: ScriptedNode) -> None:
 
 
 @scripted
-async def test_a_read_never_uses_an_index_asked_for_before_it_came(node: ScriptedNode) -> None:
+async def test_a_read_never_uses_an_index_requested_before_it_arrived(node: ScriptedNode) -> None:
     """Promise: reads are linearizable. Catches: a later read joins a batch whose READ_INDEX is already in flight."""
     early = node.read(b"a")
     await turn()
@@ -211,7 +211,7 @@ async def test_stale_reads_ask_storage_alone(node: ScriptedNode) -> None:
 
 
 @scripted
-async def test_a_rejection_keeps_its_class_sentence_and_retry_after(node: ScriptedNode) -> None:
+async def test_a_rejection_keeps_its_class_message_and_retry_after(node: ScriptedNode) -> None:
     """Promise: a rejection is raised as the same error as in the other process. An unknown code becomes
     `Unavailable`.
     """
@@ -268,7 +268,7 @@ async def test_never_sent_is_unavailable(node: ScriptedNode) -> None:
 
 
 @scripted
-async def test_what_waited_goes_out_in_order_when_the_process_is_back(node: ScriptedNode) -> None:
+async def test_pending_requests_are_sent_in_order_when_the_process_is_back(node: ScriptedNode) -> None:
     """Promise: requests wait for a restarting process until their deadline."""
     node.consensus.there = False
     futures = []
@@ -299,7 +299,7 @@ async def test_a_proposal_is_never_sent_twice(node: ScriptedNode) -> None:
 
 
 @scripted
-async def test_what_died_with_consensus_is_unknown_soon(node: ScriptedNode) -> None:
+async def test_writes_lost_in_a_consensus_crash_soon_end_as_unknown(node: ScriptedNode) -> None:
     """Promise: a client need not wait for the full timeout before it retries with the same idempotency key."""
     future = node.write()
     await turn()
@@ -343,7 +343,7 @@ async def test_a_read_survives_the_restart_of_storage(node: ScriptedNode) -> Non
 
 
 @scripted
-async def test_a_question_is_asked_afresh_when_consensus_restarts(node: ScriptedNode) -> None:
+async def test_a_query_is_resent_when_consensus_restarts(node: ScriptedNode) -> None:
     """Promise: if consensus dies, READ_INDEX is resent, and a late reply to the first request is ignored."""
     future = node.read(b"k")
     await turn()
@@ -361,7 +361,7 @@ async def test_a_question_is_asked_afresh_when_consensus_restarts(node: Scripted
 
 
 @scripted
-async def test_silence_is_asked_again(node: ScriptedNode) -> None:
+async def test_an_unanswered_read_is_resent(node: ScriptedNode) -> None:
     """Promise: a lost reply delays the read by a second, but does not make it fail."""
     future = node.read(b"k", STALE)
     await turn()
@@ -375,7 +375,7 @@ async def test_silence_is_asked_again(node: ScriptedNode) -> None:
 
 
 @scripted
-async def test_a_read_that_waits_for_a_revision_is_asked_once(node: ScriptedNode) -> None:
+async def test_a_read_that_waits_for_a_revision_is_sent_once(node: ScriptedNode) -> None:
     """Promise: storage holds only one request for a waiting read. Planted bug: the read is resent every second, and
     storage keeps every copy.
     """
@@ -425,7 +425,7 @@ async def test_answers_to_a_former_instance_are_ignored(node: ScriptedNode) -> N
 @pytest.mark.parametrize(
     "frame", [b"", b"\xc1", pack(7), pack([]), pack([999, ME]), pack([ipc.VALUES]), pack({"a": 1})]
 )
-def test_nonsense_from_a_sibling_is_a_broken_invariant(frame: bytes) -> None:
+def test_an_invalid_message_from_a_sibling_is_a_broken_invariant(frame: bytes) -> None:
     """Promise: a malformed message from another process of the node is a bug, so it raises `BrokenInvariant`."""
 
     async def run() -> None:
@@ -457,7 +457,7 @@ def test_operations_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.sources
-def test_a_queue_that_is_not_worked_off_in_time_is_cut(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_writes_are_rejected_behind_a_long_slow_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: behind a long, slow backlog, a write is rejected immediately instead of after seconds. A short period
     without a leader does not cause this. Planted bug: the queue is limited only by its length, and a slow machine needs
     minutes to work through it.
@@ -524,7 +524,7 @@ def test_bytes_of_writes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @scripted
-async def test_status_says_null_for_who_is_silent(node: ScriptedNode) -> None:
+async def test_status_is_null_for_an_unresponsive_process(node: ScriptedNode) -> None:
     """Promise: the status page does not hang on a dead process."""
     node.storage.there = False
     status = asyncio.ensure_future(node.gateway.process_statuses())
@@ -609,7 +609,7 @@ async def test_close_ends_everything(node: ScriptedNode) -> None:
 
 
 @scripted
-async def test_a_client_that_gave_up_disturbs_nobody(node: ScriptedNode) -> None:
+async def test_a_client_that_gave_up_does_not_affect_others(node: ScriptedNode) -> None:
     """Promise: cancelling a request does not affect the others in its batch."""
     gone, stays = node.write(), node.write()
     read_gone, read_stays = node.read(b"a"), node.read(b"b")
@@ -631,7 +631,7 @@ def test_every_rejection_code_is_known() -> None:
 
 
 @scripted
-async def test_named_writes_travel_with_their_name(node: ScriptedNode) -> None:
+async def test_writes_are_sent_with_their_idempotency_key(node: ScriptedNode) -> None:
     """Promise: a command is sent with its idempotency key and its fingerprint, and the fingerprint depends on the
     value.
     """
@@ -651,7 +651,7 @@ async def test_named_writes_travel_with_their_name(node: ScriptedNode) -> None:
 
 
 @scripted
-async def test_a_failure_keeps_all_that_was_said_of_it(node: ScriptedNode) -> None:
+async def test_a_failure_keeps_all_its_details(node: ScriptedNode) -> None:
     """Promise: each failure of the state machine is raised as its own error class, with all its details."""
     futures = [node.write() for _ in FAILURES]
     await turn()
@@ -737,7 +737,7 @@ async def test_a_burst_leaves_in_one_message(node: ScriptedNode) -> None:
 
 
 @scripted
-async def test_a_burst_does_not_wait_for_long_turns(node: ScriptedNode) -> None:
+async def test_a_burst_does_not_wait_for_long_loop_iterations(node: ScriptedNode) -> None:
     """Promise: the first write of a batch waits only briefly for others, however slowly they arrive. Planted bug: it
     waits for BATCH_CALLS_MAX iterations, each of which takes milliseconds and adds one write.
     """
@@ -761,7 +761,7 @@ def _slow_clock(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("_slow_clock")
 @scripted
-async def test_reads_wait_for_the_question_under_way(node: ScriptedNode) -> None:
+async def test_reads_wait_for_the_request_in_flight(node: ScriptedNode) -> None:
     """Promise: reads that arrive while a READ_INDEX is in flight share the next one. They do not wait long for a slow
     reply.
     """
@@ -800,7 +800,7 @@ async def test_reads_wait_for_the_question_under_way(node: ScriptedNode) -> None
 
 
 @scripted
-async def test_who_asks_for_all_about_a_key_gets_it_from_storage_or_learns_why_not(node: ScriptedNode) -> None:
+async def test_a_read_with_metadata_is_served_by_storage(node: ScriptedNode) -> None:
     found = [node.read(b"k") for _ in range(2)]
     await turn()
     (question, _, _) = node.consensus.take(ipc.READ_INDEX)
@@ -858,7 +858,7 @@ def test_storage_is_asked_only_for_reads_with_a_key_that_is_not_cached() -> None
 
 
 @scripted
-async def test_single_keys_and_several_share_a_question_of_their_level(node: ScriptedNode) -> None:
+async def test_single_and_multi_key_reads_of_one_level_share_a_request(node: ScriptedNode) -> None:
     levels = (LINEARIZABLE, ConsistencyLevel("bounded", 100), STALE)
     asked: list[asyncio.Future[Any]] = []
     for level in levels:
@@ -875,7 +875,7 @@ async def test_single_keys_and_several_share_a_question_of_their_level(node: Scr
 
 
 @scripted
-async def test_several_keys_end_with_what_had_room_or_with_an_error(node: ScriptedNode) -> None:
+async def test_a_multi_key_read_returns_the_values_that_fit_or_an_error(node: ScriptedNode) -> None:
     keys = [b"a", b"b", b"c"]
     some, refused, late = (
         read(node.gateway, keys, level) for level in (STALE, LINEARIZABLE, ConsistencyLevel("session", -1, 7))
@@ -892,7 +892,7 @@ async def test_several_keys_end_with_what_had_room_or_with_an_error(node: Script
 
 
 @scripted
-async def test_several_keys_of_a_node_without_a_state_are_refused(node: ScriptedNode) -> None:
+async def test_a_multi_key_read_on_a_node_without_state_is_refused(node: ScriptedNode) -> None:
     """Planted bug: all the keys are reported as missing."""
     asked = read(node.gateway, [b"a", b"b"], STALE)
     await turn()
@@ -950,7 +950,7 @@ def test_a_count_for_monitoring_is_no_client_read(is_monitoring: bool) -> None:
 
 
 @scripted
-async def test_a_caller_that_fails_costs_the_others_nothing(node: ScriptedNode) -> None:
+async def test_a_failing_caller_does_not_affect_the_others(node: ScriptedNode) -> None:
     """Promise: if one callback raises, the other reads and writes of the batch still get their results, and the
     exception then reaches the event loop. Planted bug: the callbacks run in a loop without error handling.
     """
@@ -974,7 +974,7 @@ async def test_a_caller_that_fails_costs_the_others_nothing(node: ScriptedNode) 
     assert heard == ["read", "written", KeyError, KeyError]
 
 
-def test_a_read_that_waits_for_a_slow_disk_says_so() -> None:
+def test_a_read_that_waits_for_a_slow_disk_reports_the_cause() -> None:
     """Storage receives entries only after they are synced to disk. Catches: an error that blames the storage
     process.
     """

@@ -90,7 +90,7 @@ def at_leader(monkeypatch: pytest.MonkeyPatch) -> Any:
     return run
 
 
-def test_reads_ask_nobody_while_the_lease_lasts(at_leader: Any) -> None:
+def test_reads_send_no_requests_while_the_lease_is_valid(at_leader: Any) -> None:
     async def scenario(leader: Leader) -> None:
         gateway = leader.gateway
         assert gateway.read_cached([KEY], LINEARIZABLE) is None
@@ -178,7 +178,7 @@ def test_a_read_that_waits_for_an_uncommitted_entry_fails_when_the_node_stops(at
     at_leader(scenario)
 
 
-def test_a_caller_that_fails_on_a_known_value_keeps_nobody_from_the_others(at_leader: Any) -> None:
+def test_a_caller_that_fails_on_a_cached_value_does_not_affect_others(at_leader: Any) -> None:
     """Promise: reads that miss the cache are still sent to storage. Planted bug: the callback's exception propagates
     before they are sent.
     """

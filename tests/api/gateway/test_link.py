@@ -80,7 +80,7 @@ def received(router: zmq.Socket[bytes]) -> list[bytes]:
     return [frames[1] for frames in sockets.drain(router)]
 
 
-def test_nothing_is_sent_to_nobody_and_writable_is_told(directory: str) -> None:
+def test_nothing_is_sent_without_a_peer_and_writability_is_signalled(directory: str) -> None:
     """Promise: while the other process is absent, a send fails and the caller keeps the message. The caller is notified
     when it can send.
     """
@@ -95,7 +95,7 @@ def test_nothing_is_sent_to_nobody_and_writable_is_told(directory: str) -> None:
     run(test, directory)
 
 
-def test_a_burst_beyond_one_turn_arrives_whole(directory: str) -> None:
+def test_a_burst_larger_than_one_loop_iteration_arrives_complete(directory: str) -> None:
     """Promise: no message has to wait for the next edge. Catches: draining up to the limit without checking EVENTS
     again.
     """

@@ -64,7 +64,7 @@ async def test_it_serves_once_a_read_has_succeeded(reads: Reads) -> None:
 
 
 @scripted
-async def test_a_node_that_is_cut_off_finds_out_by_itself(reads: Reads) -> None:
+async def test_a_partitioned_node_detects_that_it_is_not_ready(reads: Reads) -> None:
     """Promise: /status shows that the node is not ready, even if the node still believes that it has a leader."""
     reads.readiness.probe()
     await reads.end()
@@ -80,7 +80,7 @@ async def test_a_node_that_is_cut_off_finds_out_by_itself(reads: Reads) -> None:
 
 
 @scripted
-async def test_a_client_whose_read_fails_is_a_reason_to_look(reads: Reads) -> None:
+async def test_a_failed_client_read_triggers_a_probe(reads: Reads) -> None:
     reads.readiness.probe()
     await reads.end()
     reads.failures += 1
@@ -102,7 +102,7 @@ async def test_the_time_counts_from_the_first_failure(reads: Reads) -> None:
 
 
 @scripted
-async def test_what_the_processes_say_counts_at_once(reads: Reads) -> None:
+async def test_marking_the_node_not_ready_takes_effect_immediately(reads: Reads) -> None:
     reads.readiness.probe()
     await reads.end()
     reads.readiness.mark_not_ready("no leader is known")
@@ -113,7 +113,7 @@ async def test_what_the_processes_say_counts_at_once(reads: Reads) -> None:
     assert reads.reason() is None
 
 
-def test_what_speaks_against_it() -> None:
+def test_reasons_for_not_being_ready() -> None:
     consensus = dict(WELL.consensus or {})
     assert report.unready_reason(WELL) is None
     assert report.unready_reason(ProcessStatuses(None, {})) == "the consensus process of this node does not answer"

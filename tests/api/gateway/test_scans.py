@@ -55,7 +55,7 @@ async def test_the_same_page_can_be_read_again(world: RangeNode) -> None:
 
 
 @in_world
-async def test_cursors_are_bounded_and_the_one_idle_longest_goes(world: RangeNode) -> None:
+async def test_cursors_are_bounded_and_the_longest_idle_is_evicted(world: RangeNode) -> None:
     """Promise: clients that fetch only the first page do not prevent others from scanning."""
     fill(world, 50)
     pages = [await page(world, ScanSpec(limit=10)) for _ in range(views.CURSORS_MAX)]
@@ -69,7 +69,7 @@ async def test_cursors_are_bounded_and_the_one_idle_longest_goes(world: RangeNod
 
 
 @in_world
-async def test_a_view_of_another_life_of_storage_is_not_taken_for_ours(world: RangeNode) -> None:
+async def test_a_view_of_another_storage_instance_is_not_mistaken_for_ours(world: RangeNode) -> None:
     """Promise: all pages show the same state. Planted bug: a view is identified only by its number, which a restarted
     storage process reuses.
     """
@@ -98,7 +98,7 @@ async def test_a_page_outlives_a_restart_of_storage(world: RangeNode) -> None:
 
 
 @in_world
-async def test_a_view_that_comes_for_nobody_is_given_back(world: RangeNode) -> None:
+async def test_a_view_whose_caller_is_gone_is_released(world: RangeNode) -> None:
     """Promise: a cancelled request does not leak its view."""
     fill(world, 50)
     world.storage.held = True
@@ -114,7 +114,7 @@ async def test_a_view_that_comes_for_nobody_is_given_back(world: RangeNode) -> N
 
 
 @in_world
-async def test_the_rest_is_never_read_from_another_state(world: RangeNode) -> None:
+async def test_later_pages_are_never_read_from_a_different_state(world: RangeNode) -> None:
     """Planted bug: a page has more rows but no view, so the next page opens a new view and shows a different state."""
     world.storage.held = True
     asked = asyncio.ensure_future(page(world, ScanSpec(limit=10, level=STALE)))
@@ -142,7 +142,7 @@ async def test_streams_and_counts_are_bounded(world: RangeNode) -> None:
 
 
 @in_world
-async def test_a_count_that_nobody_waits_for_holds_its_slot(world: RangeNode) -> None:
+async def test_an_abandoned_count_keeps_its_slot(world: RangeNode) -> None:
     """Promise: storage never runs more than STREAMS_MAX counts. Planted bug: a slot is freed when its client
     disconnects, although storage is still counting.
     """
@@ -164,7 +164,7 @@ async def test_a_count_that_nobody_waits_for_holds_its_slot(world: RangeNode) ->
 
 
 @in_world
-async def test_a_page_has_one_deadline_over_all_its_questions(world: RangeNode) -> None:
+async def test_a_page_has_one_deadline_for_all_its_requests(world: RangeNode) -> None:
     """Promise: a page is returned or rejected within `request_timeout_ms`. Planted bug: each request to storage gets a
     new deadline.
     """
@@ -175,7 +175,7 @@ async def test_a_page_has_one_deadline_over_all_its_questions(world: RangeNode) 
     assert len({question[5] for question in questions}) == 1
 
 
-def test_rare_rows_come_in_pages_that_may_be_empty(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sparse_matches_come_in_pages_that_may_be_empty(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: a page is returned in time even if storage has found no match yet, and the cursor resumes where the
     search stopped. Planted bug: the cursor resumes after the last row, so the same keys are scanned forever.
     """
@@ -196,7 +196,7 @@ def test_rare_rows_come_in_pages_that_may_be_empty(monkeypatch: pytest.MonkeyPat
 
 
 @in_world
-async def test_a_page_that_waits_for_a_revision_says_so(world: RangeNode) -> None:
+async def test_a_page_that_waits_for_a_revision_reports_the_cause(world: RangeNode) -> None:
     world.storage.held = True
     asked = asyncio.ensure_future(page(world, ScanSpec(level=ConsistencyLevel("session", min_revision=9))))
     await settle()
@@ -206,7 +206,7 @@ async def test_a_page_that_waits_for_a_revision_says_so(world: RangeNode) -> Non
 
 
 @in_world
-async def test_pages_under_way_are_bounded(world: RangeNode) -> None:
+async def test_pages_in_flight_are_bounded(world: RangeNode) -> None:
     fill(world, 50)
     world.storage.held = True
     asked = [asyncio.ensure_future(page(world, ScanSpec(limit=10, level=STALE))) for _ in range(scanner.PAGES_MAX)]
@@ -234,7 +234,7 @@ async def test_a_slow_client_has_one_page_read_ahead_and_no_more(world: RangeNod
 
 
 @in_world
-async def test_a_stop_ends_a_stream_and_says_so(world: RangeNode) -> None:
+async def test_a_shutdown_ends_a_stream_with_a_reason(world: RangeNode) -> None:
     fill(world, 5_000)
     stream = await respond(world, ScanPlan(ScanSpec(), streamed=True))
     assert not isinstance(stream, HttpResponse)
@@ -260,7 +260,7 @@ async def test_too_many_views_is_busy(world: RangeNode) -> None:
 
 
 @in_world
-async def test_reads_of_one_turn_wait_for_no_more_than_their_own_level(world: RangeNode) -> None:
+async def test_concurrent_reads_wait_only_for_their_own_consistency_level(world: RangeNode) -> None:
     """Promise: a read that waits for a future revision does not delay other reads. Planted bug: reads of all levels
     share one request to storage.
     """
@@ -278,7 +278,7 @@ async def test_reads_of_one_turn_wait_for_no_more_than_their_own_level(world: Ra
 
 
 @in_world
-async def test_a_cursor_that_another_made_is_not_ours(world: RangeNode) -> None:
+async def test_a_foreign_cursor_is_rejected(world: RangeNode) -> None:
     """Promise: a client cannot forge a cursor's view or flags. Planted bug: the cursor's digest is computed without a
     secret.
     """
@@ -291,7 +291,7 @@ async def test_a_cursor_that_another_made_is_not_ours(world: RangeNode) -> None:
     assert (await following(world, first["cursor"]))["keys"]
 
 
-def test_a_cursor_comes_back_as_it_was() -> None:
+def test_a_cursor_round_trips() -> None:
     cursors = CursorCodec()
     cursor = ScanCursor(7, 1 << 50, 1 << 50, b"\x00\xff" * 2_000, b"", 9, 3, "stale")
     text = cursors.encode(cursor)

@@ -107,7 +107,7 @@ def test_every_watch_sees_all_that_matches_wherever_it_begins(monkeypatch: pytes
 
 
 @in_world
-async def test_one_question_and_one_serialisation_serve_all(world: RangeNode) -> None:
+async def test_one_request_and_one_serialisation_serve_all_watches(world: RangeNode) -> None:
     """Promise: a change is fetched and encoded once for each range, not once for each watch. Planted bug: the encoded
     event is not cached.
     """
@@ -129,7 +129,7 @@ async def test_one_question_and_one_serialisation_serve_all(world: RangeNode) ->
 
 
 @in_world
-async def test_progress_is_told_when_nothing_matches_and_is_true(world: RangeNode) -> None:
+async def test_accurate_progress_is_reported_when_nothing_matches(world: RangeNode) -> None:
     """Promise: progress to revision R is reported only after all matching changes up to R have been sent. Planted bug:
     the ring's position is reported while a change is still waiting to be sent.
     """
@@ -154,7 +154,7 @@ async def test_progress_is_told_when_nothing_matches_and_is_true(world: RangeNod
     await watcher.close()
 
 
-def test_a_watch_that_matches_little_of_a_long_past_is_told_how_far_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_watch_with_few_matches_in_a_long_history_reports_progress(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: a watch also gets correct progress events while it catches up. Planted bug: the ring's position is
     reported although the watch is behind it.
     """
@@ -185,7 +185,7 @@ async def test_a_revision_is_one_event(world: RangeNode) -> None:
 
 
 @in_world
-async def test_previous_is_of_this_watch(world: RangeNode) -> None:
+async def test_the_previous_revision_is_tracked_per_watch(world: RangeNode) -> None:
     """Promise: a subscriber to one prefix can detect a gap. Planted bug: `previous` is the previous revision of the
     store, or of another watch on the same range.
     """
@@ -227,7 +227,7 @@ async def test_storage_restarts(world: RangeNode) -> None:
 
 
 @in_world
-async def test_what_was_told_before_is_not_told_again(world: RangeNode) -> None:
+async def test_delivered_events_are_not_delivered_again(world: RangeNode) -> None:
     """Promise: no change is delivered twice. Planted bug: an old event resets the ring."""
     watcher = await watch(world, WatchSpec(ALL))
     world.write((b"k", b"1"))
@@ -243,7 +243,7 @@ async def test_what_was_told_before_is_not_told_again(world: RangeNode) -> None:
 
 
 @in_world
-async def test_a_gap_ends_the_watches_that_have_it_and_no_other(world: RangeNode) -> None:
+async def test_a_gap_ends_only_the_affected_watches(world: RangeNode) -> None:
     """Promise: after a snapshot is installed, a watch ends with `compacted`. It never skips the gap silently."""
     watcher = await watch(world, WatchSpec(ALL))
     world.write((b"k", b"v"))
@@ -262,7 +262,7 @@ async def test_a_gap_ends_the_watches_that_have_it_and_no_other(world: RangeNode
     await fresh.close()
 
 
-def test_one_that_falls_out_of_the_ring_goes_on_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_watch_that_falls_out_of_the_ring_continues_independently(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: a reader that falls behind the ring still gets every change, and the ring's size is limited."""
     monkeypatch.setattr(watch_tail, "RING_EVENTS_MAX", 50)
 
@@ -332,7 +332,7 @@ def test_conflation_gives_a_slow_reader_the_latest_of_each_key(monkeypatch: pyte
     run()
 
 
-def test_one_that_never_gets_into_step_is_dropped_with_a_reason(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_watch_that_never_catches_up_is_dropped_with_a_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_stream, "BEHIND_S", -1)
     monkeypatch.setattr(watches, "BEGIN_BACK", 10)
 
@@ -388,7 +388,7 @@ def test_frames_are_bounded_over_all_channels(monkeypatch: pytest.MonkeyPatch) -
 
 
 @in_world
-async def test_the_fan_out_leaves_turns_to_others(world: RangeNode) -> None:
+async def test_the_fan_out_yields_to_other_tasks(world: RangeNode) -> None:
     """Promise: watches are woken in slices, so that any number of them does not block the event loop."""
     watchers = [await watch(world, WatchSpec(ALL)) for _ in range(10 * watches.WAKES_PER_SLICE)]
     await watchers[-1].until(lambda: all(watcher.events for watcher in watchers))
@@ -404,7 +404,7 @@ async def test_the_fan_out_leaves_turns_to_others(world: RangeNode) -> None:
         await watcher.close()
 
 
-def test_the_fan_out_does_not_rest_for_long_after_the_process_was_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_fan_out_does_not_pause_long_after_the_process_was_suspended(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: watches keep making progress. Planted bug: the fan-out pauses for four times the duration of a slice,
     even if the process was suspended for a minute during that slice.
     """
@@ -424,7 +424,7 @@ def test_the_fan_out_does_not_rest_for_long_after_the_process_was_stopped(monkey
     run()
 
 
-def test_marks_go_on_behind_a_storage_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_events_continue_while_storage_is_unresponsive(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: progress events are sent periodically, even to a watch that is behind, and however many watches are
     waiting for a page. Planted bug: the watch waits for its page without a timeout.
     """
@@ -457,7 +457,7 @@ def test_marks_go_on_behind_a_storage_that_does_not_answer(monkeypatch: pytest.M
 
 
 @in_world
-async def test_nobody_left_means_that_nobody_reads(world: RangeNode) -> None:
+async def test_storage_is_not_polled_when_no_watches_remain(world: RangeNode) -> None:
     """Promise: storage is not polled while there are no watches. Planted bug: this is checked only when a watch closes,
     which misses the case where another is still opening and then fails.
     """
@@ -474,7 +474,7 @@ async def test_nobody_left_means_that_nobody_reads(world: RangeNode) -> None:
 
 
 @in_world
-async def test_an_empty_answer_that_comes_early_is_no_reason_to_hurry(world: RangeNode) -> None:
+async def test_an_early_empty_reply_does_not_speed_up_polling(world: RangeNode) -> None:
     """Promise: empty replies cause only a few polls a second, however quickly they arrive. Planted bug: storage is
     polled again immediately after an empty reply.
     """
@@ -540,7 +540,7 @@ async def test_the_changes_of_an_event_are_found_in_whatever_order_they_were_wri
 
 
 @in_world
-async def test_nobody_hears_of_keys_that_the_cluster_keeps_for_itself(world: RangeNode) -> None:
+async def test_internal_keys_are_hidden_from_watches(world: RangeNode) -> None:
     watcher = await watch(world, WatchSpec(Range()))
     await watcher.until(lambda: watcher.events)
     world.write((limits.KEYS_END + b"own", b"1"))
@@ -561,7 +561,7 @@ def text_bytes(hub: watches.WatchHub) -> tuple[int, int]:
     return sum(len(frame.encoded or b"") for frame in frames), hub.encoded.cached_bytes + hub.encoded.borrowed_bytes
 
 
-def test_what_is_serialised_is_bounded_over_all_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_serialised_data_is_bounded_across_all_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: memory does not grow with the number of ranges that match a large value. Planted bugs: each channel
     keeps its own encoded copy; the byte count is not reduced when a frame leaves the ring.
     """
@@ -635,7 +635,7 @@ def test_a_large_change_is_handed_out_in_slices_and_to_a_few_ranges_at_a_time(
 
 
 @in_world
-async def test_one_that_takes_a_large_change_too_slowly_is_cut_off_when_others_wait(world: RangeNode) -> None:
+async def test_a_slow_reader_of_a_large_change_is_dropped_when_others_wait(world: RangeNode) -> None:
     """Promise: a client never takes a partial event for a complete one, and memory for large events is eventually
     freed. Planted bug: a slow reader keeps the memory for as long as it reads anything.
     """
@@ -657,7 +657,7 @@ async def test_one_that_takes_a_large_change_too_slowly_is_cut_off_when_others_w
         await other.close()
 
 
-def test_a_reader_that_fails_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_reader_failure_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: a bug never stalls the watches permanently, because the process exits and is restarted. Planted bug: the
     task's exception is never retrieved.
     """
@@ -739,7 +739,7 @@ def test_channels_are_found_by_the_keys_they_match(seed: int) -> None:
     assert (channels._by_key, channels._by_prefix, channels._others) == ({}, {}, [])
 
 
-def test_pages_of_the_past_are_forgotten_where_a_purge_may_have_been_missed() -> None:
+def test_history_pages_are_discarded_if_a_purge_may_have_been_missed() -> None:
     """Storage installed a snapshot, so the purge event never arrived. Planted bug: a watch receives the purged
     value.
     """

@@ -41,7 +41,7 @@ def test_an_append_returns_its_key_and_number(frontend: Frontend) -> None:
         ("/batch", {"operations": [{"last": "t"}]}, "not in a batch"),
     ],
 )
-def test_bad_input_is_named(target: str, document: Any, cause: str) -> None:
+def test_errors_identify_the_bad_input(target: str, document: Any, cause: str) -> None:
     assert cause in problem(post(FlaskFrontend(), target, document), 400, "bad_request")
 
 

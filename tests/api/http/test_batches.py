@@ -60,7 +60,7 @@ def gets(count: int) -> list[dict[str, Any]]:
     return [{"get": f"{number}"} for number in range(count)]
 
 
-def test_large_values_that_cannot_be_told_are_not_read() -> None:
+def test_large_values_that_do_not_fit_in_the_response_are_not_read() -> None:
     """Promise: a batch uses bounded memory. Planted bug: all gets start at once, so 1,000 values of 1 MiB take
     1.4 GB.
     """
@@ -70,7 +70,7 @@ def test_large_values_that_cannot_be_told_are_not_read() -> None:
     assert len(node.messages) == 1
 
 
-def test_what_has_no_room_in_a_message_is_read_with_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_values_that_do_not_fit_in_a_message_are_read_with_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
     """The later values are at least as recent as the first ones, which were read linearizably."""
     node = Node(lambda key: b"x" * (ROOM_BYTES // 2 - 1) + key if int(key) < 3 else key)
     monkeypatch.setattr(limits, "BATCH_ANSWER_BYTES_MAX", 4 * ROOM_BYTES)
@@ -79,7 +79,7 @@ def test_what_has_no_room_in_a_message_is_read_with_the_next(monkeypatch: pytest
     assert node.levels == [LINEARIZABLE, ConsistencyLevel(min_revision=7)]
 
 
-def test_writes_do_not_wait_for_gets_nor_need_room() -> None:
+def test_writes_neither_wait_for_gets_nor_need_response_space() -> None:
     """Promise: a committed write is reported as successful. Planted bug: writes also count against the size limit for
     values.
     """
@@ -91,7 +91,7 @@ def test_writes_do_not_wait_for_gets_nor_need_room() -> None:
 
 
 @pytest.mark.parametrize(("refusal", "status"), [(Unavailable("no leader"), 503), (Busy("full"), 429)])
-def test_a_node_that_refuses_is_not_asked_on_and_on(refusal: Exception, status: int) -> None:
+def test_a_refusing_node_is_not_asked_repeatedly(refusal: Exception, status: int) -> None:
     """Promise: a batch finishes in time even without a leader. Planted bug: each get waits for its own rejection."""
     node = Node(lambda _: refusal)
     results = perform(node, *gets(999), {"put": "a", "value": "1"})
@@ -101,7 +101,7 @@ def test_a_node_that_refuses_is_not_asked_on_and_on(refusal: Exception, status: 
     assert len(node.levels) == 1
 
 
-def test_a_key_that_may_not_be_read_keeps_nobody_from_the_others() -> None:
+def test_a_forbidden_key_does_not_block_the_other_keys() -> None:
     """Planted bug: all gets after a forbidden key fail too, with an error that names that key."""
     node = Node(lambda key: Forbidden(key.decode()) if key in (b"0", b"50") else key)
     results = perform(node, *gets(100))
@@ -109,7 +109,7 @@ def test_a_key_that_may_not_be_read_keeps_nobody_from_the_others() -> None:
     assert [place for place, result in enumerate(results) if result["status"] == 403] == [0, 50]
 
 
-def test_keys_that_may_not_be_read_give_the_others_no_more_room() -> None:
+def test_forbidden_keys_do_not_raise_the_size_limit_for_the_others() -> None:
     """Promise: a batch uses bounded memory, whatever its token may read. Planted bug: the size limit of the response is
     reset after each forbidden key.
     """
@@ -158,7 +158,7 @@ BODIES = [
 
 
 @pytest.mark.parametrize("body", BODIES, ids=range(len(BODIES)))
-def test_a_plain_batch_is_what_it_is_without_the_short_way(body: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_fast_parser_agrees_with_the_general_parser(body: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     """The fast parser returns the same operations, or raises the same error, as the general one."""
 
     def said() -> object:
@@ -172,7 +172,7 @@ def test_a_plain_batch_is_what_it_is_without_the_short_way(body: bytes, monkeypa
     assert short == said()
 
 
-def test_the_short_way_of_plain_batches_tells_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_fast_path_for_plain_batches_gives_the_same_results(monkeypatch: pytest.MonkeyPatch) -> None:
     """This covers values, missing keys, binary values, rejections and writes."""
     values: dict[bytes, bytes | Exception | None] = {b"none": None, b"raw": b"\xff", b"bad": Forbidden("not yours")}
 

@@ -182,7 +182,7 @@ def test_other_paths_are_404(frontend: Frontend, method: str, target: str) -> No
     ],
 )
 @pytest.mark.parametrize("headers", [{"Origin": "http://elsewhere.example"}, {"Sec-Fetch-Site": "cross-site"}])
-def test_pages_of_other_sites_cannot_change_members(
+def test_cross_origin_requests_cannot_change_members(
     frontend: Frontend, method: str, target: str, headers: dict[str, str]
 ) -> None:
     """Promise: as with other writes, a cross-site request from a browser changes nothing."""
@@ -200,7 +200,9 @@ def test_pages_of_other_sites_cannot_change_members(
         (Busy("too much"), 429, "busy", "rejected"),
     ],
 )
-def test_refusals_come_through(frontend: Frontend, failure: VaultError, status: int, code: str, outcome: str) -> None:
+def test_refusals_are_passed_through(
+    frontend: Frontend, failure: VaultError, status: int, code: str, outcome: str
+) -> None:
     """Promise: the leader's error message and status reach the client."""
     frontend.store.failure = failure
     for method, target in (("GET", "/cluster/members"), ("DELETE", "/cluster/members/1"), ("POST", "/cluster/leader")):
@@ -208,7 +210,7 @@ def test_refusals_come_through(frontend: Frontend, failure: VaultError, status: 
 
 
 @pytest.mark.system
-def test_past_the_deadline_a_change_is_unknown_and_a_question_is_not() -> None:
+def test_on_timeout_a_change_is_unknown_but_a_query_is_not() -> None:
     """Promise: on a timeout, a change gets 504 because it may have taken effect, and a query gets 503."""
     with closing(ApiServer(request_timeout_ms=500)) as server:
         server.wait_until_up()
@@ -220,7 +222,7 @@ def test_past_the_deadline_a_change_is_unknown_and_a_question_is_not() -> None:
 
 
 @pytest.mark.system
-def test_a_body_in_chunks_is_taken_whole(server: ApiServer) -> None:
+def test_a_chunked_body_is_read_completely(server: ApiServer) -> None:
     """Promise: a membership change may use chunked encoding, and the bytes after it are parsed as the next request."""
     assert server.siblings is not None
     server.siblings.store.reset()

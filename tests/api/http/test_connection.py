@@ -79,7 +79,7 @@ def test_an_answer_has_the_status_the_date_and_its_own_headers(request_: bytes, 
     asyncio.run(story())
 
 
-def test_a_client_that_takes_nothing_gets_no_more_to_take() -> None:
+def test_a_client_that_does_not_read_is_sent_no_more_data() -> None:
     """Promise: the amount of unread output is limited, and no request is lost."""
 
     async def story() -> None:
@@ -142,12 +142,12 @@ def bytes_held_for_a_chunked_body() -> int:
     return asyncio.run(story())
 
 
-def test_a_body_takes_no_more_memory_than_it_has_bytes(fresh_process: Executor) -> None:
+def test_a_body_uses_no_more_memory_than_its_size(fresh_process: Executor) -> None:
     """Catches: keeping an object for each chunk, or storing trailers, which are never used."""
     assert fresh_process.submit(bytes_held_for_a_chunked_body).result() < 4 * 100_000
 
 
-def test_a_client_that_sent_ahead_of_the_last_answer_gets_it() -> None:
+def test_a_pipelining_client_receives_the_last_response() -> None:
     """Catches: closing with unread requests, so that the kernel sends a reset and the client loses the responses."""
 
     async def story() -> None:
@@ -174,7 +174,7 @@ def test_a_client_that_sent_ahead_of_the_last_answer_gets_it() -> None:
     asyncio.run(story())
 
 
-def test_a_client_that_hung_up_is_written_nothing() -> None:
+def test_nothing_is_written_to_a_disconnected_client() -> None:
     """Catches: a warning in the log for each client that pipelines and resets."""
 
     async def story() -> None:
@@ -207,7 +207,7 @@ def test_only_the_newest_request_of_a_stopping_server_is_the_last() -> None:
     asyncio.run(story())
 
 
-def test_a_client_that_sends_ahead_is_read_no_further() -> None:
+def test_reading_pauses_for_a_client_that_pipelines_requests() -> None:
     """Promise: pipelined requests wait in the client, not in the node's memory. Planted bug: reading is never
     resumed.
     """
@@ -319,7 +319,7 @@ def conversation_with(node: Keys, counters: ApiCounters) -> Iterator[MemoryConne
         yield conversation
 
 
-def test_a_request_behind_a_pending_one_is_answered_behind_it() -> None:
+def test_a_request_behind_a_pending_one_is_answered_in_order() -> None:
     async def story() -> None:
         node = Keys()
         with conversation_with(node, ApiCounters()) as conversation:
@@ -335,7 +335,7 @@ def test_a_request_behind_a_pending_one_is_answered_behind_it() -> None:
     asyncio.run(story())
 
 
-def test_an_answer_that_is_known_leaves_at_once() -> None:
+def test_a_ready_response_is_sent_immediately() -> None:
     """Promise: a cache hit is answered immediately, without a task or another loop iteration."""
 
     async def story() -> None:
@@ -364,7 +364,7 @@ def test_a_refusal_is_an_answer_and_is_counted() -> None:
 
 
 @pytest.mark.parametrize("request_", [GET, PUT, GET.replace(b"GET", b"DELETE")])
-def test_a_key_over_the_limit_is_refused_however_well_its_request_is_known(request_: bytes) -> None:
+def test_an_oversized_key_is_refused_even_if_its_request_is_cached(request_: bytes) -> None:
     async def story() -> None:
         node = Keys()
         node.is_slow = False
@@ -412,7 +412,7 @@ def test_a_request_like_an_earlier_one_is_answered_as_if_it_were_the_first(reque
     assert asyncio.run(answers(are_known=True)) == asyncio.run(answers(are_known=False))
 
 
-def test_a_node_without_memory_does_not_blame_the_request(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_running_out_of_memory_is_not_reported_as_a_client_error(monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the response is 400, "this is not HTTP/1.1", which clients do not retry on another node."""
 
     def no_memory(*_: object) -> None:

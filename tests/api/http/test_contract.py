@@ -38,7 +38,7 @@ class TestWrites:
         assert reply.headers["content-type"] == "application/json"
         assert frontend.store.data == {b"a": (b"1", 1), b"b": (b"2", 1)}
 
-    def test_post_takes_what_curl_sends(self, frontend: Frontend) -> None:
+    def test_post_accepts_what_curl_sends(self, frontend: Frontend) -> None:
         """Promise: `curl -d` works without options, despite the Content-Type that it sets."""
         headers = {"Content-Type": "application/x-www-form-urlencoded"}
         assert frontend.request("POST", "/key", headers, b'{"price": "100.50"}').status == 200
@@ -53,7 +53,7 @@ class TestWrites:
         assert read.body == value
         assert read.headers["content-type"] == "application/octet-stream"
 
-    def test_delete_tells_whether_there_was_a_key(self, frontend: Frontend) -> None:
+    def test_delete_reports_whether_the_key_existed(self, frontend: Frontend) -> None:
         """Promise: DELETE returns 200 whether or not the key existed, and reports how many keys it deleted."""
         frontend.request("PUT", "/key/k", body=b"v")
         assert frontend.request("DELETE", "/key/k").body == b'{"revision": 2, "deleted": 1}'
@@ -141,9 +141,7 @@ class TestWrites:
             ("POST", "/cluster/leader", "Vaultdb-Session"),
         ],
     )
-    def test_conditions_that_are_not_heeded_are_refused(
-        self, frontend: Frontend, method: str, target: str, name: str
-    ) -> None:
+    def test_unsupported_conditions_are_refused(self, frontend: Frontend, method: str, target: str, name: str) -> None:
         """Promise: a write with an unsupported condition is not executed."""
         body = b"" if method == "DELETE" else b'{"a": "1"}'
         assert name in problem(frontend.request(method, target, {name: '"1"'}, body), 501, "not_implemented")
@@ -153,7 +151,7 @@ class TestWrites:
         ("method", "target", "body"), [("PUT", "/key/k", b"v"), ("POST", "/key", b'{"k": "v"}'), ("GET", "/key/k", b"")]
     )
     @pytest.mark.parametrize("name", ["If-Unmodified-Since", "If-Modified-Since", "If-Range", "Range"])
-    def test_what_compares_dates_or_asks_for_parts_is_ignored(
+    def test_date_conditions_and_range_headers_are_ignored(
         self, frontend: Frontend, method: str, target: str, body: bytes, name: str
     ) -> None:
         """Promise: RFC 9110 is followed. A server without modification dates must ignore date conditions (13.1.3,
@@ -183,7 +181,7 @@ class TestWrites:
             {"Sec-Fetch-Site": "cross-site", "Origin": "http://localhost:11000"},
         ],
     )
-    def test_pages_of_other_sites_cannot_write(
+    def test_cross_origin_requests_cannot_write(
         self, frontend: Frontend, method: str, target: str, headers: dict[str, str]
     ) -> None:
         """Promise: a browser request from another site's page changes nothing. This prevents cross-site request
@@ -205,7 +203,7 @@ class TestWrites:
             {"Host": "localhost:11000", "Sec-Fetch-Site": "none"},
         ],
     )
-    def test_own_pages_and_programs_can_write(self, frontend: Frontend, headers: dict[str, str]) -> None:
+    def test_same_origin_pages_and_programs_can_write(self, frontend: Frontend, headers: dict[str, str]) -> None:
         """Promise: a page from the same host and port may write, and so may any client that is not a browser."""
         assert frontend.request("PUT", "/key/k", headers, b"v").status == 200
         assert frontend.request("GET", "/key/k", {"Origin": "http://elsewhere.example"}).status == 200
@@ -241,9 +239,7 @@ class TestReads:
         assert frontend.store.linearizable_reads == linearizable
 
     @pytest.mark.parametrize("accept", ["application/json", "text/html, application/*;q=0", "*/*;q=0"])
-    def test_what_json_cannot_hold_is_406_for_clients_that_take_nothing_else(
-        self, frontend: Frontend, accept: str
-    ) -> None:
+    def test_a_binary_value_is_406_for_clients_that_accept_only_json(self, frontend: Frontend, accept: str) -> None:
         """Promise: a binary value is never altered to fit into JSON. The error message says which Accept header
         to use.
         """
@@ -252,14 +248,14 @@ class TestReads:
         assert "Accept: application/octet-stream" in problem(reply, 406, "not_acceptable")
 
     @pytest.mark.parametrize("accept", [None, "*/*", "text/html, */*;q=0.8", "application/json, application/*;q=0.1"])
-    def test_what_json_cannot_hold_comes_as_it_is(self, frontend: Frontend, accept: str | None) -> None:
+    def test_a_binary_value_is_returned_raw(self, frontend: Frontend, accept: str | None) -> None:
         """Promise: `curl` shows any value."""
         frontend.request("PUT", "/key/k", body=b"\xff\x00")
         reply = frontend.request("GET", "/key/k", {} if accept is None else {"Accept": accept})
         assert (reply.status, reply.body) == (200, b"\xff\x00")
         assert (reply.headers["content-type"], reply.headers["etag"]) == ("application/octet-stream", '"1"')
 
-    def test_no_form_of_a_value_is_stored(self, frontend: Frontend) -> None:
+    def test_no_representation_of_a_value_is_cacheable(self, frontend: Frontend) -> None:
         """Promise: responses are not cached. The JSON and raw forms have the same entity tag, so a browser could
         confuse them.
         """
@@ -294,7 +290,7 @@ class TestReads:
             ("GET", "/key/k?x=1", {}),
         ],
     )
-    def test_every_answer_says_that_a_node_gave_it(
+    def test_every_response_is_marked_as_coming_from_a_node(
         self, frontend: Frontend, method: str, target: str, headers: dict[str, str]
     ) -> None:
         """Promise: clients can tell a node's 404 from that of a proxy."""
@@ -491,7 +487,7 @@ class TestOutcomes:
             expected = None if failure.retry_after_s is None else str(failure.retry_after_s)
             assert reply.headers.get("retry-after") == expected
 
-    def test_unknown_is_told_apart(self, fake_frontend: Frontend) -> None:
+    def test_an_unknown_outcome_is_distinguishable(self, fake_frontend: Frontend) -> None:
         """Promise: a write that may have taken effect gets 504 with the outcome "unknown", never a rejection.
         test_cluster_contract.py checks this with a real process and its deadline.
         """
@@ -522,7 +518,7 @@ def test_a_get_may_have_a_type_but_no_body(frontend: Frontend, target: str) -> N
     assert "no body" in problem(frontend.request("GET", target, body=b"x"), 400, "bad_request")
 
 
-def test_an_order_that_met_a_fault_is_noted_as_answered() -> None:
+def test_an_admin_request_that_hits_a_fault_is_logged_as_answered() -> None:
     """Catches: the audit log recorded that the client had not waited for the response."""
     frontend = HttpFrontend()
     frontend.store.failure = ZeroDivisionError("secret")  # type: ignore[assignment]
@@ -531,7 +527,7 @@ def test_an_order_that_met_a_fault_is_noted_as_answered() -> None:
     assert [entry["status"] for entry in logged if "order" in entry] == [500]
 
 
-def test_a_fault_of_the_one_who_lets_in_is_an_internal_error() -> None:
+def test_a_fault_in_the_authenticator_is_an_internal_error() -> None:
     """An exception in the authentication hook gives 500, even for a path that has no Flask route."""
 
     def enter(*_: object) -> Any:

@@ -126,7 +126,7 @@ CLUSTER: Script = [
 
 @pytest.mark.system
 @pytest.mark.parametrize("script", [KEYS, WRITES, CLUSTER], ids=["keys", "writes", "cluster"])
-def test_the_frontends_answer_alike_to_the_byte(server: ApiServer, script: Script) -> None:
+def test_the_frontends_give_byte_identical_responses(server: ApiServer, script: Script) -> None:
     """Promise: the status, headers and body are the same on every front end."""
     assert server.siblings is not None
     server.siblings.store.reset()

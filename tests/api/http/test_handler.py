@@ -57,7 +57,7 @@ async def get(handler: HttpHandler, path: str, method: str = "GET") -> int:
 
 
 @pytest.mark.parametrize("path", ["/status", "/health/ready", "/digest"])
-def test_inquiries_under_way_are_bounded(path: str) -> None:
+def test_queries_in_flight_are_bounded(path: str) -> None:
     """Promise: each path has its own limit on concurrent queries to the other processes, so it cannot block another
     path. Finished queries free their slots.
     """

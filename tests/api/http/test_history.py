@@ -56,7 +56,7 @@ def stage(request: pytest.FixtureRequest) -> Iterator[HistoryFrontend]:
     frontend.close()
 
 
-def test_a_key_is_read_as_it_was(stage: HistoryFrontend) -> None:
+def test_a_key_is_read_at_a_past_revision(stage: HistoryFrontend) -> None:
     stage.commit({b"a": b"1"})
     stage.commit({b"a": b"\xff"})
     stage.commit({b"a": None})
@@ -72,7 +72,7 @@ def test_a_key_is_read_as_it_was(stage: HistoryFrontend) -> None:
         assert (gone.status, gone.json["detail"]) == (404, f'there was no key "a" at revision {revision}')
 
 
-def test_a_read_of_the_past_waits_as_every_other_one(stage: HistoryFrontend) -> None:
+def test_a_historical_read_waits_like_any_other_read(stage: HistoryFrontend) -> None:
     """Planted bug: storage is queried without a read index, so a lagging node returns an incomplete history."""
     stage.commit({b"a": b"1"})
     for _ in range(3):
@@ -84,7 +84,7 @@ def test_a_read_of_the_past_waits_as_every_other_one(stage: HistoryFrontend) -> 
         assert stage.waited_for == 0
 
 
-def test_what_is_not_kept_is_refused_and_the_oldest_is_named(stage: HistoryFrontend) -> None:
+def test_a_discarded_revision_is_refused_with_the_oldest_available(stage: HistoryFrontend) -> None:
     for number in range(50):
         stage.commit({b"loud": b"%d" % number})
     changed = stage.commit({b"loud": b"x", b"quiet": b"1"})
@@ -121,7 +121,7 @@ def test_the_history_of_a_key(stage: HistoryFrontend) -> None:
     assert not rest["more"]
 
 
-def test_a_time_of_day_takes_the_place_of_a_revision(stage: HistoryFrontend) -> None:
+def test_a_timestamp_can_be_used_instead_of_a_revision(stage: HistoryFrontend) -> None:
     """1767225600 is the start of 2026 in Unix time. In these tests, the log time is 1000 ms plus the revision."""
     stage.commit({b"a": b"0"})
     assert "knows no times" in stage.get("/key/a?at=2026-01-01T00:00:02Z").json["detail"]
@@ -162,7 +162,7 @@ def test_the_differences_of_a_range_page_by_page(stage: HistoryFrontend) -> None
     ]
 
 
-def test_a_range_as_it_was_comes_in_pages_which_any_node_continues(stage: HistoryFrontend) -> None:
+def test_a_historical_range_is_paged_and_any_node_can_continue_it(stage: HistoryFrontend) -> None:
     """Planted bugs: rows that storage returned beyond the page limit are lost; the next page shows the current
     state.
     """
@@ -201,7 +201,7 @@ def test_a_range_is_refused_if_one_key_is_not_known(stage: HistoryFrontend) -> N
     assert len(stage.get(f"/keys?at_revision={changed}").json["keys"]) == 3
 
 
-def test_a_cursor_that_somebody_made_up_is_refused() -> None:
+def test_a_cursor_with_invalid_fields_is_refused() -> None:
     """Any client can compute the checksum of a cursor without a view. Planted bug: its fields are not validated."""
     cursors, cursor = CursorCodec(), ScanCursor(0, 5, 7, b"a", b"b", ipc.KEYS_ONLY, 0, "linearizable")
     assert cursors.decode(CursorCodec().encode(cursor)) == cursor
@@ -250,18 +250,18 @@ def test_a_cursor_that_somebody_made_up_is_refused() -> None:
         ("/diff?from_revision=0&prefix=b&cursor=YQ", "another range"),
     ],
 )
-def test_bad_questions_are_refused_by_name(stage: HistoryFrontend, target: str, named: str) -> None:
+def test_bad_queries_are_refused_with_the_parameter_name(stage: HistoryFrontend, target: str, named: str) -> None:
     stage.commit({b"a": b"1"})
     reply = stage.get(target)
     assert reply.status == 400
     assert named in reply.json["detail"]
 
 
-def test_if_match_does_not_go_with_a_revision(stage: HistoryFrontend) -> None:
+def test_if_match_cannot_be_combined_with_a_revision(stage: HistoryFrontend) -> None:
     assert stage.get("/key/a?revision=0", **{"If-Match": '"1"'}).status == 400
 
 
-def test_questions_are_bounded(stage: HistoryFrontend, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_history_queries_are_bounded(stage: HistoryFrontend, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stage.world.gateway._history._limit, "in_flight", QUERIES_MAX)
     assert stage.get("/history?key=a").status == 429
 
@@ -286,7 +286,7 @@ async def _admits(_: Principal) -> bool:
         (f"/diff?start=a/1&end={quote('b')}&from_revision=0", False),
     ],
 )
-def test_the_past_takes_the_rights_of_the_present(target: str, may: bool) -> None:
+def test_historical_reads_use_the_current_rights(target: str, may: bool) -> None:
     """Planted bug: a history query is not checked against the token's rights."""
     asked = []
 

@@ -82,7 +82,7 @@ def test_contradictory_framing_is_400(server: ApiServer, store: MachineStore, he
     assert store.data == {}
 
 
-def test_bytes_behind_the_body_are_the_next_request(server: ApiServer, store: MachineStore) -> None:
+def test_bytes_after_the_body_are_the_next_request(server: ApiServer, store: MachineStore) -> None:
     """Promise: only Content-Length bytes are stored. The rest is not valid HTTP, so the connection is closed without a
     second response.
     """
@@ -162,7 +162,7 @@ def test_the_last_piece_of_a_body_counts_too(server: ApiServer, store: MachineSt
     assert store.data == {}
 
 
-def test_chunked_at_the_limit_is_taken_and_trailers_are_no_headers(server: ApiServer, store: MachineStore) -> None:
+def test_chunked_at_the_limit_is_accepted_and_trailers_are_not_headers(server: ApiServer, store: MachineStore) -> None:
     """Promise: chunked bodies work; a trailer cannot smuggle in a header. Catches: trailers read as headers."""
     chunk = b"10000\r\n" + b"x" * 65536 + b"\r\n"
     body = chunk * (limits.VALUE_BYTES_MAX // 65536) + b"0\r\n\r\n"
@@ -174,7 +174,7 @@ def test_chunked_at_the_limit_is_taken_and_trailers_are_no_headers(server: ApiSe
     assert store.data[b"t"][0] == b"v"
 
 
-def test_framing_without_end_is_bounded(server: ApiServer, store: MachineStore) -> None:
+def test_endless_framing_is_bounded(server: ApiServer, store: MachineStore) -> None:
     """Promise: tiny chunks with long extensions, or endless trailers, cannot bypass the limits."""
     with closing(server.connect()) as client:
         client.sendall(put("k", "Transfer-Encoding: chunked\r\n", b""))
@@ -218,7 +218,7 @@ def stored_keys(server: ApiServer) -> set[bytes]:
     return set(server.siblings.store.data)
 
 
-def test_slow_senders_get_408_and_block_nobody(impatient: ApiServer) -> None:
+def test_slow_senders_get_408_and_do_not_block_others(impatient: ApiServer) -> None:
     """Promise: clients that stall in their headers or body do not block others, and eventually get 408."""
     slow = []
     for i in range(60):
@@ -263,7 +263,7 @@ def test_a_silent_connection_is_closed(impatient: ApiServer) -> None:
     assert b"k" not in stored_keys(impatient)
 
 
-def test_connections_over_the_maximum_are_told_and_room_comes_back(server: ApiServer, store: MachineStore) -> None:
+def test_excess_connections_get_an_error_until_slots_are_free(server: ApiServer, store: MachineStore) -> None:
     """Promise: a connection beyond `connections_max` gets 503 with an error message, and existing connections keep
     working.
     """
@@ -319,7 +319,7 @@ def test_garbage_bytes(server: ApiServer, seed: int) -> None:
         (b"CONNECT x:1 HTTP/1.1\r\nHost: x:1\r\n\r\n", 501, "CONNECT"),
     ],
 )
-def test_a_wrong_head_is_refused_with_its_reason(
+def test_a_malformed_request_head_is_refused_with_a_reason(
     server: ApiServer, store: MachineStore, request_: bytes, status: int, phrase: str
 ) -> None:
     """Promise: a request is not executed if it lacks exactly one Host header, or has an unsupported version or an
@@ -334,7 +334,7 @@ def test_a_wrong_head_is_refused_with_its_reason(
 
 
 @pytest.mark.parametrize("host", ["", "x", "127.0.0.1:11000", "[::1]:11000", "a-b.example.", "x:"])
-def test_a_right_host_is_taken(server: ApiServer, host: str) -> None:
+def test_a_valid_host_is_accepted(server: ApiServer, host: str) -> None:
     request = f"GET /health/live HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode()
     assert statuses(exchange(server, request)) == [200]
 
@@ -347,7 +347,7 @@ def test_tls_and_http2_prefaces_are_400(server: ApiServer, store: MachineStore) 
 
 
 @pytest.mark.parametrize("command", [b"*2\r\n$3\r\nGET\r\n$5\r\nprice\r\n", b"*1\r\n$4\r\nPING\r\n"])
-def test_a_client_of_redis_is_told_that_it_has_the_wrong_port(server: ApiServer, command: bytes) -> None:
+def test_a_redis_client_gets_a_wrong_port_error(server: ApiServer, command: bytes) -> None:
     """Planted bug: the reply is in HTTP, so a Redis client reports `Protocol error, got "H" as reply type byte`."""
     told = exchange(server, command, then_close=False)
     assert told.startswith(b"-ERR this port speaks HTTP; Redis' protocol has a port of its own")
@@ -417,7 +417,7 @@ def test_a_body_in_pieces_keeps_the_connection(server: ApiServer, store: Machine
 
 
 @pytest.mark.parametrize("piece_bytes", [50_000, 150_000])
-def test_bodies_under_way_are_bounded_in_sum(monkeypatch: pytest.MonkeyPatch, piece_bytes: int) -> None:
+def test_the_total_size_of_bodies_in_flight_is_bounded(monkeypatch: pytest.MonkeyPatch, piece_bytes: int) -> None:
     """Promise: the total memory of incomplete bodies is limited, whether they are many or large, and is released
     afterwards. Catches: small bodies are not counted; the memory is never released.
     """

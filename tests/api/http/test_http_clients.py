@@ -28,7 +28,7 @@ class TestUpgrades:
         [("Content-Length: 5", b"value"), ("Transfer-Encoding: chunked", CHUNKED)],
         ids=["length", "chunks"],
     )
-    def test_a_body_behind_an_offer_is_read(
+    def test_the_body_of_an_upgrade_request_is_read(
         self, server: ApiServer, store: MachineStore, piece_bytes: int, framing: str, body: bytes
     ) -> None:
         """Promise: the whole value is written, and the connection stays open. Planted bug: an empty value is
@@ -56,13 +56,15 @@ class TestUpgrades:
         ids=["websocket", "two and close", "unconnected"],
     )
     @pytest.mark.parametrize("version", ["1.1", "1.0"])
-    def test_whatever_is_offered(self, server: ApiServer, store: MachineStore, headers: str, version: str) -> None:
+    def test_any_upgrade_header_is_ignored(
+        self, server: ApiServer, store: MachineStore, headers: str, version: str
+    ) -> None:
         request = put("k", f"{headers}Content-Length: 5\r\n", b"value").replace(b"HTTP/1.1", f"HTTP/{version}".encode())
         assert statuses(exchange(server, request)) == [200]
         assert store.data == {b"k": (b"value", 1)}
 
     @pytest.mark.system
-    def test_bounds_hold_behind_an_offer(self, server: ApiServer, store: MachineStore) -> None:
+    def test_limits_apply_to_upgrade_requests(self, server: ApiServer, store: MachineStore) -> None:
         """Promise: an Upgrade header cannot bypass any check. Planted bug: the headers of such a request are not
         validated again.
         """
@@ -79,7 +81,7 @@ class TestUpgrades:
 
 class TestCodings:
     @pytest.mark.parametrize("coding", ["gzip, chunked", "GZIP , Chunked", "deflate,gzip,chunked"])
-    def test_a_body_compressed_on_its_way_is_501(self, frontend: Frontend, coding: str) -> None:
+    def test_a_compressed_transfer_encoding_is_501(self, frontend: Frontend, coding: str) -> None:
         """Promise: a body with a compressing transfer coding is not stored as the value (RFC 9112, 6.1)."""
         reply = frontend.request("PUT", "/key/k", {"Transfer-Encoding": coding}, b"1\r\nv\r\n0\r\n\r\n")
         assert (reply.status, reply.json["code"]) == (501, "not_implemented")
@@ -164,7 +166,7 @@ class TestTargets:
             ("*", 404, "no such route"),
         ],
     )
-    def test_one_that_would_be_misread_is_refused(
+    def test_an_ambiguous_target_is_refused(
         self, server: ApiServer, store: MachineStore, target: str, status: int, phrase: str
     ) -> None:
         """Promise: a key is never truncated at a "#" that the client meant as part of it."""
@@ -192,7 +194,7 @@ class TestTargets:
         assert statuses(exchange(server, request)) == [200]
         assert store.data == {key: (b"v", 1)}
 
-    def test_one_with_a_host(self, server: ApiServer, store: MachineStore) -> None:
+    def test_an_absolute_target_overrides_the_host_header(self, server: ApiServer, store: MachineStore) -> None:
         """Promise: the host in an absolute target overrides the Host header (RFC 9112, 3.2.2). An empty path
         means "/".
         """

@@ -53,7 +53,7 @@ WITH_OTHER_QUOTES = {
 
 
 @pytest.mark.parametrize("target", ROUTES)
-def test_every_route_says_what_came_and_what_to_send(frontend: Frontend, target: str) -> None:
+def test_every_route_reports_what_it_received_and_what_it_expects(frontend: Frontend, target: str) -> None:
     """Promise: if the body is not JSON at all, the error says what it is and what the route expects."""
     detail = problem(frontend.request("POST", target, body=b"a=b"), 400, "bad_request")
     assert detail == f"the body is not JSON: it is a form; send {ROUTES[target][1]}"
@@ -72,13 +72,13 @@ def refused(body: bytes) -> str:
 
 
 @pytest.mark.parametrize("kind", OTHERS)
-def test_what_came_is_named(kind: str) -> None:
+def test_the_error_describes_the_received_body(kind: str) -> None:
     body, what = OTHERS[kind]
     assert refused(body) == f"the body is not JSON: {what}"
 
 
 @pytest.mark.parametrize("kind", WITH_OTHER_QUOTES)
-def test_quotes_that_a_shell_has_changed(kind: str) -> None:
+def test_quotes_mangled_by_a_shell(kind: str) -> None:
     """Promise: if a Windows shell has changed the quotes, the error explains how to write the body there."""
     body, position = WITH_OTHER_QUOTES[kind]
     detail = refused(body)
@@ -87,7 +87,7 @@ def test_quotes_that_a_shell_has_changed(kind: str) -> None:
 
 
 @pytest.mark.parametrize("target", ROUTES)
-def test_a_byte_order_mark_is_taken(frontend: Frontend, target: str) -> None:
+def test_a_byte_order_mark_is_accepted(frontend: Frontend, target: str) -> None:
     """Promise: a file that Notepad or PowerShell saved as UTF-8 is read like any other."""
     assert frontend.request("POST", target, body=ROUTES[target][0].encode("utf-8-sig")).status in (200, 201)
     if "\u00e9" in ROUTES[target][0]:
@@ -116,7 +116,7 @@ def test_other_encodings_are_named(encoding: str) -> None:
         (b'{"a": "b" 7}', "Expecting ',' delimiter at character 10, where \"7}\" stands"),
     ],
 )
-def test_within_json_the_place_and_what_stands_there_are_named(body: bytes, phrase: str) -> None:
+def test_a_syntax_error_reports_its_position_and_the_text_there(body: bytes, phrase: str) -> None:
     with pytest.raises(BadRequest) as raised:
         parse_pairs(body)
     assert phrase in str(raised.value)
@@ -138,7 +138,9 @@ def test_within_json_the_place_and_what_stands_there_are_named(body: bytes, phra
         ("/cluster/members", b'{"changes": [{"change": "remove"}]}', {"operation": "changes[0]", "field": "id"}),
     ],
 )
-def test_programs_are_told_which_one_it_is(frontend: Frontend, target: str, body: bytes, about: dict[str, Any]) -> None:
+def test_error_fields_identify_the_rejected_item(
+    frontend: Frontend, target: str, body: bytes, about: dict[str, Any]
+) -> None:
     """Promise: the error has fields that identify the rejected item, so that programs need not parse the message."""
     reply = frontend.request("POST", target, body=body)
     problem(reply, *((413, "too_large") if len(body) > limits.KEY_BYTES_MAX else (400, "bad_request")))
@@ -146,7 +148,7 @@ def test_programs_are_told_which_one_it_is(frontend: Frontend, target: str, body
     assert {name: told for name, told in reply.json.items() if name not in known} == about
 
 
-def test_a_long_number_before_an_error_is_no_bug_of_the_node() -> None:
+def test_a_long_number_before_an_error_is_not_an_internal_error() -> None:
     """Planted bug: invalid JSON is handled when a body is first parsed, but not when it is parsed again because a
     number has thousands of digits.
     """

@@ -117,7 +117,7 @@ tokens = st.lists(
 @example('{"a": "1"}}')
 @example('{"a": "\t"}')
 @example("{ }")
-def test_keys_and_values_are_those_that_json_has(text: str) -> None:
+def test_keys_and_values_match_those_of_the_json(text: str) -> None:
     """Promise: a JSON object with unique keys and string values is parsed as any JSON parser would parse it. Everything
     else is rejected.
     """
@@ -157,7 +157,7 @@ LARGEST = {
         (b"{", b'"a":[],'),
     ],
 )
-def test_a_body_of_far_too_much_is_not_read(
+def test_a_grossly_oversized_body_is_not_parsed(
     monkeypatch: pytest.MonkeyPatch, target: str, head: bytes, item: bytes
 ) -> None:
     """Promise: an 8 MB body with too many items blocks the event loop no longer than the largest valid body. The cost

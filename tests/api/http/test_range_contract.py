@@ -41,7 +41,7 @@ def keys_of(body: bytes) -> list[str]:
 
 
 class TestPages:
-    def test_a_page_tells_state_rows_and_that_there_is_no_more(self, frontend: RangeFrontend) -> None:
+    def test_a_page_reports_its_state_its_rows_and_the_end_of_the_range(self, frontend: RangeFrontend) -> None:
         frontend.write((b"a", b"1"), (b"b", b'"q"\n'))
         frontend.write((b"c", b"3"))
         reply = frontend.request("GET", "/keys")
@@ -89,7 +89,7 @@ class TestPages:
         assert found == (whole[::-1] if reverse else whole)
         assert not views(frontend)
 
-    def test_a_page_of_more_than_storage_gives_at_once(self, frontend: RangeFrontend) -> None:
+    def test_a_page_can_be_larger_than_one_storage_reply(self, frontend: RangeFrontend) -> None:
         fill(frontend, 450)
         page = frontend.request("GET", "/keys?limit=420").json
         assert (len(page["keys"]), page["more"]) == (420, True)
@@ -101,7 +101,7 @@ class TestPages:
         assert page["more"]
         assert len(page["keys"]) < 300
 
-    def test_what_is_asked_for(self, frontend: RangeFrontend) -> None:
+    def test_query_parameters_select_keys_and_fields(self, frontend: RangeFrontend) -> None:
         fill(frontend, 5)
         only = frontend.request("GET", "/keys?keys_only=true&limit=2").json
         assert only["keys"] == [{"key": "k0000", "revision": 1}, {"key": "k0001", "revision": 2}]
@@ -113,7 +113,7 @@ class TestPages:
         assert frontend.request("GET", "/keys?count=true&revision_at_least=3").json == {"revision": 5, "count": 3}
         assert frontend.request("GET", "/keys?prefix=none").json["keys"] == []
 
-    def test_bytes_that_are_no_text_come_as_base64(self, frontend: RangeFrontend) -> None:
+    def test_non_text_bytes_are_returned_as_base64(self, frontend: RangeFrontend) -> None:
         frontend.write(("é/ü".encode(), b"\xff\x00"))
         row = frontend.request("GET", "/keys?prefix=" + quote("é")).json["keys"][0]
         assert row == {"key": "é/ü", "value_base64": "/wA=", "revision": 1}
@@ -143,7 +143,7 @@ class TestPages:
             ("consistency=bounded&max_staleness_ms=x", "max_staleness_ms"),
         ],
     )
-    def test_what_makes_no_sense_is_400(self, frontend: RangeFrontend, query: str, phrase: str) -> None:
+    def test_invalid_range_parameters_are_400(self, frontend: RangeFrontend, query: str, phrase: str) -> None:
         assert phrase in problem(frontend.request("GET", "/keys?" + quote(query, safe="=&%")), 400, "bad_request")
 
     def test_limits_of_the_range(self, frontend: RangeFrontend) -> None:
@@ -180,7 +180,7 @@ class TestPages:
         )
         problem(frontend.request("GET", f"/keys?cursor={cursor}"), 410, "cursor_expired")
 
-    def test_pages_behind_a_cursor_tell_the_level_of_the_first(self, frontend: RangeFrontend) -> None:
+    def test_later_pages_report_the_consistency_level_of_the_first(self, frontend: RangeFrontend) -> None:
         """Promise: every page reports its consistency level. Later pages omit the staleness, which is unknown by
         then.
         """
@@ -194,7 +194,7 @@ class TestPages:
 
     @pytest.mark.parametrize("reverse", [False, True])
     @pytest.mark.parametrize("headers", [{}, NDJSON])
-    def test_rare_rows_are_found_however_far_apart(
+    def test_sparse_matches_are_found_however_far_apart(
         self, frontend: RangeFrontend, headers: dict[str, str], reverse: bool
     ) -> None:
         """Promise: no match is missed, however few each storage request finds. Planted bug: an empty page ends the
@@ -286,7 +286,7 @@ class TestStreams:
             ("application/x-ndjson;q=0", False),
         ],
     )
-    def test_accept_chooses(self, frontend: RangeFrontend, accept: str, is_streamed: bool) -> None:
+    def test_accept_selects_the_format(self, frontend: RangeFrontend, accept: str, is_streamed: bool) -> None:
         reply = frontend.request("GET", "/keys", {"Accept": accept})
         assert (reply.headers["content-type"] == "application/x-ndjson") == is_streamed
 
@@ -303,7 +303,7 @@ class TestLevels:
         ],
     )
     @pytest.mark.parametrize("path", ["/key/k0000", "/keys"])
-    def test_each_asks_whom_it_must_and_says_what_it_is(
+    def test_each_level_sends_the_required_requests_and_is_reported(
         self, frontend: RangeFrontend, path: str, query: str, level: str, staleness: str | None, asked: list[int]
     ) -> None:
         fill(frontend, 3)
@@ -331,7 +331,7 @@ class TestWatches:
             found += events_of(next(chunks))
         return found
 
-    def test_a_watch_from_a_revision_shows_what_followed_and_goes_on(self, frontend: RangeFrontend) -> None:
+    def test_a_watch_from_a_revision_replays_later_changes_and_continues(self, frontend: RangeFrontend) -> None:
         """Promise: each revision is one event with all its matching keys. Events are in order, and each refers to the
         previous one.
         """
@@ -361,7 +361,7 @@ class TestWatches:
             frontend.write((b"b", b"2"))
             assert self.read(chunks, 1)[0].data["changes"] == [{"key": "b", "value": "2"}]
 
-    def test_last_event_id_wins_and_resumes_behind_it(self, frontend: RangeFrontend) -> None:
+    def test_last_event_id_takes_precedence_and_resumes_after_it(self, frontend: RangeFrontend) -> None:
         """Planted bug: the watch resumes at the id instead of after it."""
         for number in range(5):
             frontend.write((b"a", b"%d" % number))
@@ -378,7 +378,7 @@ class TestWatches:
         assert one.data["changes"] == [{"key": "a"}]
         assert two.data["changes"] == [{"key": "a", "deleted": True}]
 
-    def test_what_is_gone_is_said_to_be_gone(self, frontend: RangeFrontend) -> None:
+    def test_compacted_revisions_are_reported(self, frontend: RangeFrontend) -> None:
         frontend.call(frontend.storage.keep_history, 5)
         for number in range(9):
             frontend.write((b"a", b"%d" % number))
@@ -390,7 +390,7 @@ class TestWatches:
         with frontend.open("GET", "/watch?from_revision=5") as (_, _, chunks):
             assert [event.id for event in self.read(chunks, 6)] == [4, 5, 6, 7, 8, 9]
 
-    def test_only_who_comes_back_with_the_id_of_compacted_is_told_to_stop(self, frontend: RangeFrontend) -> None:
+    def test_only_a_reconnect_with_the_id_of_compacted_gets_204(self, frontend: RangeFrontend) -> None:
         """Promise: 204 stops an EventSource, which would otherwise request the compacted revisions forever. A program
         that resumes after a revision gets `compacted` every time.
         """
@@ -421,7 +421,7 @@ class TestWatches:
             ("limit=1", {}, "unknown"),
         ],
     )
-    def test_what_makes_no_sense_is_400(
+    def test_invalid_range_parameters_are_400(
         self, frontend: RangeFrontend, query: str, headers: dict[str, str], phrase: str
     ) -> None:
         frontend.write((b"a", b"1"))
@@ -432,12 +432,12 @@ class TestWatches:
         with frontend.open("GET", "/watch?from_revision=2") as (_, _, chunks):
             assert self.read(chunks, 1)[0].id == 1
 
-    def test_head_tells_the_headers_and_ends(self, frontend: RangeFrontend) -> None:
+    def test_head_returns_the_headers_and_ends(self, frontend: RangeFrontend) -> None:
         reply = frontend.request("HEAD", "/watch")
         assert (reply.status, reply.body) == (200, b"")
         assert reply.headers["content-type"] == "text/event-stream"
 
-    def test_a_client_that_goes_away_leaves_nothing(self, frontend: RangeFrontend) -> None:
+    def test_a_disconnected_client_leaks_nothing(self, frontend: RangeFrontend) -> None:
         with frontend.open("GET", "/watch") as (_, _, chunks):
             next(chunks)
         assert frontend.call(len, frontend.world.gateway.watches) == 0

@@ -153,7 +153,7 @@ class TestTimeToLive:
         frontend.request("PUT", "/key/a", body=b"v")
         assert len(frontend.store.data[b"a"]) == 2
 
-    def test_what_is_due_goes_before_the_next_write(self, frontend: Frontend) -> None:
+    def test_expired_keys_are_deleted_before_the_next_write(self, frontend: Frontend) -> None:
         frontend.request("PUT", "/key/a?ttl_ms=1000", body=b"v")
         frontend.store.clock_ms = 1000
         frontend.request("PUT", "/key/b", body=b"v")
@@ -381,7 +381,7 @@ class TestTransactions:
             (b'{"then": [{"put": {}}]}', 'then[0]: the field "put" is an object'),
         ],
     )
-    def test_what_is_no_json(self, frontend: Frontend, body: bytes, phrase: str) -> None:
+    def test_invalid_json_is_refused(self, frontend: Frontend, body: bytes, phrase: str) -> None:
         assert phrase in problem(frontend.request("POST", "/txn", body=body), 400, "bad_request")
 
     def test_limits(self, frontend: Frontend) -> None:
@@ -401,7 +401,7 @@ class TestTransactions:
 
 
 class TestIncrement:
-    def test_it_counts(self, frontend: Frontend) -> None:
+    def test_increment_changes_the_counter(self, frontend: Frontend) -> None:
         """Promise: without a body, the key is incremented by one. The response has the new value and its revision."""
         reply = post(frontend, "/key/n/increment")
         assert (reply.status, reply.json, reply.headers["etag"]) == (200, {"revision": 1, "value": 1}, '"1"')
@@ -422,7 +422,7 @@ class TestIncrement:
         problem(post(frontend, "/key/t/increment"), 409, "not_a_number")
 
     @pytest.mark.parametrize(("path", "key"), [("a/b", b"a/b"), ("increment", b"increment"), ("a%2F", b"a/")])
-    def test_the_key_is_what_stands_before_the_end(self, frontend: Frontend, path: str, key: bytes) -> None:
+    def test_the_key_is_the_path_before_the_suffix(self, frontend: Frontend, path: str, key: bytes) -> None:
         assert post(frontend, f"/key/{path}/increment").status == 200
         assert set(frontend.store.data) == {key}
 
@@ -469,7 +469,7 @@ class TestRanges:
             ("prefix=%C3%A9", ["a", "b/1", "b/2", "b0", "c"]),
         ],
     )
-    def test_a_range_goes_as_one_revision(self, frontend: Frontend, query: str, left: list[str]) -> None:
+    def test_a_range_is_deleted_in_one_revision(self, frontend: Frontend, query: str, left: list[str]) -> None:
         self.fill(frontend)
         reply = frontend.request("DELETE", f"/keys?{query}")
         if query in ("start=&end=", "prefix=%C3"):
@@ -600,7 +600,7 @@ class TestBatches:
         results = post(frontend, "/batch", {"operations": operations}).json["results"]
         assert [result["status"] for result in results] == [200] * 7 + [413] * 2 + [200]
 
-    def test_a_write_is_told_as_done_when_gets_have_used_up_the_answer(self, frontend: Frontend) -> None:
+    def test_a_write_is_reported_as_done_when_gets_have_filled_the_response(self, frontend: Frontend) -> None:
         """Promise: a committed write is never reported as rejected. Planted bug: write results count against the size
         limit for values, so the put and the increment are executed but reported as 413.
         """
@@ -692,7 +692,7 @@ class TestExactlyOnce:
             ("DELETE", "/key/k", {}, b""),
         ],
     )
-    def test_the_same_name_for_another_write_is_422(
+    def test_reusing_an_idempotency_key_for_another_write_is_422(
         self, frontend: Frontend, method: str, target: str, headers: dict[str, str], body: bytes, name: str
     ) -> None:
         """Promise: an idempotency key identifies one command, including its value, conditions and TTL. Catches: a
@@ -704,7 +704,7 @@ class TestExactlyOnce:
         problem(frontend.request(method, target, {**headers, name: value}, body), 422, "idempotency_mismatch")
         assert frontend.store.data == before
 
-    def test_names_drawn_for_a_retry_are_the_same(self, frontend: Frontend) -> None:
+    def test_a_retry_gets_the_same_generated_lease_id(self, frontend: Frontend) -> None:
         """Promise: a retry of POST /lease gets the same lease id, or 422 if its TTL differs. Without an idempotency
         key, each request creates a new lease.
         """
@@ -715,7 +715,7 @@ class TestExactlyOnce:
         others = {post(frontend, "/lease", {"ttl_ms": 5000}).json["lease"] for _ in range(5)}
         assert len(others | {lease}) == 6
 
-    def test_a_batch_names_its_operations(self, frontend: Frontend) -> None:
+    def test_a_batch_gives_its_operations_idempotency_keys(self, frontend: Frontend) -> None:
         """Promise: each operation of a batch is executed once. It is identified by its position, together with the
         idempotency key or the sequence number.
         """
@@ -730,7 +730,7 @@ class TestExactlyOnce:
         results = post(frontend, "/batch", {"operations": changed}, {"Idempotency-Key": "b"}).json["results"]
         assert [result["status"] for result in results] == [422, 200, 200]
 
-    def test_no_other_request_has_the_name_of_a_batch_s_operation(self, frontend: Frontend) -> None:
+    def test_idempotency_keys_of_batch_operations_never_collide_with_others(self, frontend: Frontend) -> None:
         """Promise: a write with its own idempotency key is executed. Planted bug: a batch operation is identified as
         "<key>/<position>", so a client that uses such a key gets an old response and its write is lost.
         """
@@ -762,7 +762,7 @@ class TestExactlyOnce:
             ({"Vaultdb-Session": "ab; seq=9999999999999999999; lowest=1"}, "seq"),
         ],
     )
-    def test_malformed_names_are_400(self, frontend: Frontend, headers: dict[str, str], phrase: str) -> None:
+    def test_malformed_idempotency_keys_are_400(self, frontend: Frontend, headers: dict[str, str], phrase: str) -> None:
         if not all(value.isascii() for value in headers.values()) and not isinstance(frontend, FlaskFrontend):
             headers = {name: value.encode().decode("latin-1") for name, value in headers.items()}
         for method, target in (("PUT", "/key/k"), ("POST", "/batch"), ("POST", "/txn")):
@@ -789,7 +789,7 @@ class TestExactlyOnce:
         assert answer.startswith(b"HTTP/1.1 400 "), answer
         assert b"Idempotency-Key" in answer
 
-    def test_sessions_refuse_what_is_not_open(self, frontend: Frontend) -> None:
+    def test_writes_outside_the_window_or_in_a_closed_session_are_refused(self, frontend: Frontend) -> None:
         """Promise: a write is rejected if its sequence number is below `lowest` or beyond the window, or if its session
         is closed.
         """
@@ -807,7 +807,9 @@ class TestExactlyOnce:
 
 
 class TestTooMuchAtOnce:
-    def test_it_is_to_be_sent_again(self, frontend: Frontend, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_exceeding_the_work_limit_is_a_retryable_error(
+        self, frontend: Frontend, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
         """Promise: a write that exceeds the work limit of its log entry gets a temporary error, as it would without a
         leader. A retry with the same idempotency key is executed. Catches: a 400, or storing the error as the result.
         """
@@ -824,7 +826,7 @@ class TestTooMuchAtOnce:
 
 
 class TestLeasesAndSessions:
-    def test_life_of_a_lease(self, frontend: Frontend) -> None:
+    def test_lease_lifecycle(self, frontend: Frontend) -> None:
         """Promise: a lease can be granted, kept alive, and revoked together with its keys. After that it is not
         found.
         """
@@ -840,7 +842,7 @@ class TestLeasesAndSessions:
         for method, target in (("POST", f"/lease/{lease}/keepalive"), ("DELETE", f"/lease/{lease}")):
             problem(frontend.request(method, target), 404, "lease_not_found")
 
-    def test_a_lease_that_nobody_keeps_takes_its_keys_along(self, frontend: Frontend) -> None:
+    def test_an_expired_lease_deletes_its_keys(self, frontend: Frontend) -> None:
         lease = post(frontend, "/lease", {"ttl_ms": 5000}).json["lease"]
         frontend.request("PUT", f"/key/a?lease={lease}", body=b"")
         frontend.store.clock_ms = 4000
@@ -852,7 +854,7 @@ class TestLeasesAndSessions:
         frontend.request("DELETE", "/key/none")
         assert frontend.store.data == {}
 
-    def test_life_of_a_session(self, frontend: Frontend) -> None:
+    def test_session_lifecycle(self, frontend: Frontend) -> None:
         reply = post(frontend, "/session", {"ttl_ms": 10_000})
         session = reply.json["session"]
         assert (reply.status, reply.json) == (201, {"session": session, "ttl_ms": 10_000, "revision": 0})
@@ -924,13 +926,13 @@ class TestRoutes:
             target = path.replace("<key>", "k").replace("<id>", "1")
             assert fake_frontend.request("OPTIONS", target).headers["allow"] == ", ".join(methods), path
 
-    def test_pages_of_other_sites_cannot_write(self, frontend: Frontend) -> None:
+    def test_cross_origin_requests_cannot_write(self, frontend: Frontend) -> None:
         for method, target, _, body in TestExactlyOnce.REQUESTS:
             reply = frontend.request(method, target, {"Origin": "http://elsewhere.example"}, body)
             problem(reply, 403, "forbidden")
         assert frontend.store.applied == 0
 
 
-def test_bytes_come_back_as_they_were(fake_frontend: Frontend) -> None:
+def test_bytes_round_trip(fake_frontend: Frontend) -> None:
     fake_frontend.request("PUT", "/key/k", {"Idempotency-Key": "1"}, bytes(range(256)))
     assert fake_frontend.request("GET", "/key/k", RAW).body == bytes(range(256))

@@ -34,7 +34,7 @@ def examined(cluster: FakeCluster, *, token: str = "") -> Fields:
     return asyncio.run(cluster_health.check_cluster(NodeConfig(config, config.nodes[1]), status(1), token))
 
 
-def test_any_node_judges_the_whole_cluster(cluster: FakeCluster) -> None:
+def test_any_node_reports_the_health_of_the_whole_cluster(cluster: FakeCluster) -> None:
     assert examined(cluster) == {"observer": "node1", "serves": True, "leader": "node0", "findings": []}
     sync = {"typical_ms": 300, "since_ms": 1}
     cluster.nodes[3].update(consensus=status(3)["consensus"] | {"sync": sync})

@@ -10,7 +10,7 @@ from vaultdb.runtime.clock import NS_PER_S
 from vaultdb.runtime.histograms import Histogram
 
 
-def test_the_slowest_hundredth_of_the_writes() -> None:
+def test_the_99th_percentile_of_write_latency() -> None:
     """The 99th percentile covers only the last minute, and requires a minimum number of writes."""
     writes, times = SlowWriteDetector(), Histogram()
 
@@ -41,20 +41,20 @@ def test_a_disk_that_fills() -> None:
     assert told == pytest.approx(10 * (92 - 64))
 
 
-def test_a_minute_says_nothing_about_tomorrow() -> None:
+def test_ten_minutes_of_samples_give_no_forecast_but_an_hour_does() -> None:
     """The disk will be full in 7 hours. Ten minutes of samples are too few to predict that, but an hour is enough."""
     free = [25 * GIB - at * 10 * MIB for at in range(360)]
     assert full_in_s(DiskTrend(64 * MIB), free[:60]) is None
     assert full_in_s(DiskTrend(64 * MIB), free) == pytest.approx(22_000, rel=0.02)
 
 
-def test_a_forecast_ends_when_somebody_makes_room() -> None:
+def test_a_forecast_ends_when_space_is_freed() -> None:
     """Planted bug: the disk still appears to be filling for half an hour after space was freed."""
     filling = [(1_000 - at) * MIB for at in range(100)]
     assert full_in_s(DiskTrend(64 * MIB), filling) is not None
     assert full_in_s(DiskTrend(64 * MIB), [*filling, 990 * MIB]) is None
 
 
-def test_files_that_come_and_go_fill_no_disk() -> None:
+def test_temporary_files_cause_no_full_disk_forecast() -> None:
     saw = [10 * GIB - (at % 12) * 100 * MIB for at in range(360)]
     assert full_in_s(DiskTrend(64 * MIB), saw) is None

@@ -37,7 +37,7 @@ def member(name: str, *, connected: bool, match_index: int | None) -> dict[str, 
     return {"id": 1, "name": name, "role": "voter", "connected": connected, "match_index": match_index}
 
 
-def test_figures_have_base_units_and_labels() -> None:
+def test_metrics_have_base_units_and_labels() -> None:
     members = [
         member("node1", connected=True, match_index=90),
         member('odd "name"\n', connected=False, match_index=None),
@@ -77,7 +77,7 @@ def test_figures_have_base_units_and_labels() -> None:
     assert ("vaultdb_term", frozenset()) not in read
 
 
-def test_buckets_hold_all_that_was_quicker() -> None:
+def test_histogram_buckets_are_cumulative() -> None:
     counts = [3, 0, 2, *[0] * 12, 1]
     read = samples(exposition({"api": {"times": {"write_answered": {"counts": counts, "sum_ns": 1_500_000_000}}}}))
     name = "vaultdb_write_answered_seconds"
@@ -88,7 +88,7 @@ def test_buckets_hold_all_that_was_quicker() -> None:
     assert value(read, f"{name}_sum") == 1.5
 
 
-def test_findings_that_take_time_are_told() -> None:
+def test_findings_that_depend_on_duration_are_reported() -> None:
     """Planted bug: findings are evaluated at time 0, so slow writes are never reported, however long they last."""
     writes = {"p99_ms": 2_500, "since_ms": NOW_MS - 600_000}
     status = answer(1, machine={"writes": writes})
@@ -137,7 +137,7 @@ def scrape(node: LocalCluster) -> Samples:
 
 
 @pytest.mark.system
-def test_a_real_node_tells_every_figure(node: LocalCluster) -> None:
+def test_a_real_node_reports_every_metric(node: LocalCluster) -> None:
     """Catches: a field of the status page is renamed, and its metric silently disappears."""
     names = {name for name, _ in scrape(node)}
     assert {figure.name for figure in METRIC_FIELDS} - names <= RARE
@@ -171,7 +171,7 @@ def test_reads_are_counted_by_their_level(node: LocalCluster) -> None:
 
 
 @pytest.mark.system
-def test_the_page_names_only_what_is_there(node: LocalCluster) -> None:
+def test_the_documentation_names_only_existing_metrics(node: LocalCluster) -> None:
     named = set(re.findall(r"vaultdb_\w+", PAGE.read_text()))
     there = {name for name, _ in scrape(node)}
     whole = {name for name in named if name.removesuffix("_bucket") == name}

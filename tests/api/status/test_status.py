@@ -32,7 +32,7 @@ def compose(**consensus: Any) -> dict[str, Any]:
     return report.compose(CONFIG.node(0), ProcessStatuses(consensus, None), {}, {})
 
 
-def test_the_log_says_who_belongs() -> None:
+def test_members_come_from_the_log() -> None:
     """Promise: /status has the address of a leader that joined later, and does not list a removed node as a
     follower.
     """
@@ -41,19 +41,19 @@ def test_the_log_says_who_belongs() -> None:
     assert [follower["id"] for follower in shown["followers"]] == ["node0", "node2"]
 
 
-def test_an_address_of_ipv6_stands_in_brackets() -> None:
+def test_an_ipv6_address_is_bracketed() -> None:
     shown = compose(leader=7, membership={"members": [row(7, "new", "2001:db8::7")]})
     assert shown["leader"] == {"id": "new", "address": "[2001:db8::7]:12007", "http": "http://[2001:db8::7]:11007"}
 
 
-def test_before_the_log_says_it_the_configuration_does() -> None:
+def test_members_come_from_the_configuration_until_the_log_has_them() -> None:
     for consensus in ({"leader": 1}, {"leader": 1, "membership": None}, {"leader": 1, "membership": {"members": []}}):
         shown = compose(**consensus)
         assert shown["leader"]["id"] == "node1"
         assert [follower["id"] for follower in shown["followers"]] == ["node0", "node2"]
 
 
-def test_of_a_cluster_that_is_being_formed_the_configuration_knows_the_addresses() -> None:
+def test_a_forming_cluster_takes_addresses_from_the_configuration() -> None:
     """Promise: until the first leader has written the roster, addresses come from the configuration. A member that is
     not configured is omitted.
     """
@@ -63,12 +63,12 @@ def test_of_a_cluster_that_is_being_formed_the_configuration_knows_the_addresses
     assert [follower["id"] for follower in shown["followers"]] == ["node0"]
 
 
-def test_a_leader_that_is_no_member_known_here_is_null() -> None:
+def test_a_leader_that_is_not_a_known_member_is_null() -> None:
     assert compose(leader=9)["leader"] is None
     assert compose(leader=-1)["leader_id"] is None
 
 
-def test_a_node_that_has_lost_data_says_so_and_nothing_else(tmp_path: Path) -> None:
+def test_a_node_that_has_lost_data_reports_only_that(tmp_path: Path) -> None:
     """Planted bug: the reason is "the consensus process does not answer", which is true but unhelpful."""
     record = tmp_path / "supervisor.json"
     readiness = Readiness(asyncio.Future, lambda: 0)

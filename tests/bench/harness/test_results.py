@@ -19,7 +19,7 @@ def test_a_result_is_read_as_it_was_written(tmp_path: Path, capsys: pytest.Captu
     assert report(CampaignResult({})) == 0
 
 
-def test_figures_may_have_been_counted(tmp_path: Path) -> None:
+def test_figures_can_be_a_counter(tmp_path: Path) -> None:
     """Regression: a campaign ended without writing its result because its figures were a Counter."""
     report(CampaignResult(Counter({"faults": 2})), tmp_path / "result.json")
     assert read(tmp_path / "result.json").figures == {"faults": 2}

@@ -103,7 +103,7 @@ def test_a_rate_fixes_the_number_of_requests_however_fast_the_server_is(program:
     assert (played.answered, played.faults) == (80, []), "the first fifth is a warm-up"
 
 
-def test_an_operation_of_two_requests_is_one(program: Path, server: Server) -> None:
+def test_an_operation_of_two_requests_counts_as_one(program: Path, server: Server) -> None:
     """Planted bug: the two requests are counted as two operations."""
     both = [TapeRequest(4, b"get\r\n", is_part=True), TapeRequest(4, b"put\r\n")] * 50
     played = RequestTape(program, "redis", both, connections=1, pipeline=1).play([server.server_address[1]])

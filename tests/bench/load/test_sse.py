@@ -12,7 +12,7 @@ from vaultdb.errors import Unavailable
 
 
 @needs_ipv6
-def test_the_host_of_ipv6_stands_in_brackets() -> None:
+def test_an_ipv6_host_is_bracketed() -> None:
     """Without brackets, a server would mistake the end of the address for a port and reject the request (RFC 9110,
     section 7.2).
     """

@@ -51,7 +51,7 @@ def port() -> Iterator[int]:
         thread.join()
 
 
-def test_only_what_a_node_does_not_have_is_lost(port: int) -> None:
+def test_only_writes_missing_from_a_node_count_as_lost(port: int) -> None:
     """Regression: existing writes were reported as lost when a node without a leader replied with 503."""
     cluster = SimpleNamespace(
         nodes=1, connection=lambda _node, timeout_s: Connection("127.0.0.1", port, timeout_s=timeout_s)

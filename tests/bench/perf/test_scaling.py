@@ -16,5 +16,5 @@ from bench.perf.scaling import ScalingResult, WorkCost
         (WorkCost(1_000, 100.0, 1_000.0), 2),
     ],
 )
-def test_what_is_quadratic_is_found(large: WorkCost, faults: int) -> None:
+def test_quadratic_growth_is_detected(large: WorkCost, faults: int) -> None:
     assert len(ScalingResult("scan", WorkCost(100, 1.0, 10.0), large).violations()) == faults

@@ -42,7 +42,7 @@ def test_operations_of_all_kinds_are_compared() -> None:
     assert cells(text, "C, through the log")[3:] == ["–"] * 4
 
 
-def test_each_way_has_its_own_peer() -> None:
+def test_each_protocol_is_compared_with_its_own_peer() -> None:
     found = {
         YcsbRow(HTTP, "C"): {"VaultDB": [played(2)], "etcd": [played(2)]},
         YcsbRow(REDIS, "C"): {"VaultDB": [played(2)], "Redis": [played(8)]},

@@ -103,7 +103,7 @@ def test_large_values_that_do_not_fit_together_are_read_all_the_same(address: st
     assert told == list(values.values())
 
 
-def test_a_write_has_the_same_name_in_a_batch_and_alone(address: str) -> None:
+def test_a_write_has_the_same_id_in_a_batch_and_alone(address: str) -> None:
     """A write keeps its WriteId, so the client can retry it either in a batch or as a single request."""
     host, port = address.split(":")
     http = NodeEndpoint(host, int(port), 0).http
@@ -186,13 +186,13 @@ def test_joint_puts_of_the_same_key_are_a_batch() -> None:
     assert [type(request) for request in asked] == [Put, Batch]
 
 
-def test_a_node_that_says_nothing_keeps_no_others_waiting() -> None:
+def test_an_unresponsive_node_does_not_block_other_calls() -> None:
     """Planted bug: queued calls wait for the requests in flight to finish, which can use up their whole timeout."""
     asked = asyncio.run(sent(lambda client: [client.increment(f"k{number}") for number in range(10)], 3))
     assert [type(request) for request in asked] == [Increment, Increment, Batch]
 
 
-def test_a_cancelled_call_takes_no_other_along(address: str) -> None:
+def test_cancelling_a_call_does_not_cancel_others(address: str) -> None:
     async def main() -> None:
         async with AsyncClient(address) as client:
             calls = [asyncio.create_task(client.increment("n")) for _ in range(300)]
@@ -207,7 +207,7 @@ def test_a_cancelled_call_takes_no_other_along(address: str) -> None:
     asyncio.run(main())
 
 
-def test_calls_with_times_of_their_own_take_no_more_memory(address: str) -> None:
+def test_calls_with_individual_timeouts_use_bounded_memory(address: str) -> None:
     async def main() -> None:
         async with AsyncClient(address) as client:
             for number in range(2 * QUEUES_MAX):
@@ -218,7 +218,7 @@ def test_calls_with_times_of_their_own_take_no_more_memory(address: str) -> None
 
 
 @pytest.mark.parametrize("is_open", [True, False])
-def test_stale_reads_share_requests_only_where_a_request_takes_many(is_open: bool) -> None:
+def test_stale_reads_are_batched_only_where_multi_key_requests_exist(is_open: bool) -> None:
     """Over HTTP, each key needs its own request, so a batch of stale reads would take one round trip per key."""
 
     class Echo(AsyncConnectionPool):

@@ -86,7 +86,7 @@ def test_threads_share_requests(client: Client[bytes]) -> None:
     assert len(slow.asked) == 3
 
 
-def test_an_error_that_concerns_all_is_everybodys(client: Client[bytes]) -> None:
+def test_an_error_of_the_whole_batch_reaches_every_caller(client: Client[bytes]) -> None:
     def refuse(request: Request) -> None:
         if isinstance(request, Batch):
             raise OutOfRange("too much")
@@ -100,7 +100,7 @@ def test_an_error_that_concerns_all_is_everybodys(client: Client[bytes]) -> None
     assert len(set(map(id, told[2:]))) == CALLS - 2, "an error is raised by one thread alone"
 
 
-def test_who_sends_for_others_and_is_interrupted_takes_none_along(client: Client[bytes]) -> None:
+def test_interrupting_the_sending_thread_does_not_fail_other_calls(client: Client[bytes]) -> None:
     """Another thread takes over the batch and resends it with the same WriteId. Planted bug: every call in the batch
     fails with an unknown outcome.
     """
@@ -121,7 +121,7 @@ def test_who_sends_for_others_and_is_interrupted_takes_none_along(client: Client
     assert client.increment("1") == 1, "there is room again"
 
 
-def test_a_node_that_says_nothing_keeps_no_others_waiting() -> None:
+def test_an_unresponsive_node_does_not_block_other_calls() -> None:
     """Planted bug: queued calls wait for the requests in flight to finish, which can use up their whole timeout."""
     client = Client("127.0.0.1")
     slow = GatedPool(client)
@@ -132,7 +132,7 @@ def test_a_node_that_says_nothing_keeps_no_others_waiting() -> None:
         assert [call.result() for call in calls] == [*range(12)]
 
 
-def test_a_call_with_little_time_is_told_what_became_of_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_call_with_a_short_timeout_reports_its_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
     """Catches: Undecided was raised for calls that another thread had not sent yet."""
     monkeypatch.setattr("vaultdb.client._batching.blocking_batcher._GRACE_S", 1_000.0)
     client = Client("127.0.0.1", timeout_s=0.01)
@@ -147,7 +147,7 @@ def test_a_call_with_little_time_is_told_what_became_of_it(monkeypatch: pytest.M
         assert [call.result() for call in calls] == [*range(12)]
 
 
-def test_who_interrupts_its_own_thread_goes_alone(client: Client[bytes]) -> None:
+def test_a_call_from_a_signal_handler_bypasses_the_queue(client: Client[bytes]) -> None:
     """A call from a signal handler must bypass the queue. Otherwise, it could wait for a slot that its own thread
     holds.
     """
@@ -164,7 +164,7 @@ def test_who_interrupts_its_own_thread_goes_alone(client: Client[bytes]) -> None
     assert told == [0, 1, 2, 3, 4]
 
 
-def test_calls_with_times_of_their_own_take_no_more_memory(address: str) -> None:
+def test_calls_with_individual_timeouts_use_bounded_memory(address: str) -> None:
     """Each call has a different timeout, as in a program that passes on the time remaining until its own deadline."""
     with Client(address) as client:
         for number in range(2 * QUEUES_MAX):

@@ -76,7 +76,7 @@ def names(cluster: Cluster) -> list[WriteId]:
     return [name for _, _, name in cluster.asked if name is not None]
 
 
-def test_a_write_is_sent_again_under_its_name_until_a_node_tells_how_it_ended() -> None:
+def test_a_write_is_retried_with_the_same_id_until_its_outcome_is_known() -> None:
     """Planted bug: each attempt gets a new WriteId, so a lost reply causes a double increment."""
     cluster = Cluster(answering(Unknown("lost"), Unavailable("no leader"), Unknown("lost"), NodeReply(1, 7)))
     assert cluster.run(cluster.executor.write(WRITE, 30)).result == 1
@@ -102,7 +102,7 @@ def test_a_retry_whose_token_is_refused_says_nothing_about_the_first_attempt(ref
         cluster.run(cluster.executor.write(WRITE, 30))
 
 
-def test_undecided_only_where_it_may_have_happened() -> None:
+def test_a_write_is_undecided_only_if_it_may_have_been_executed() -> None:
     cluster = Cluster(answering(Unavailable("no leader")))
     with pytest.raises(Unavailable, match="no leader"):
         cluster.run(cluster.executor.write(WRITE, 30))
@@ -151,7 +151,7 @@ def answered(error: VaultError) -> VaultError:
     return error
 
 
-def test_what_a_node_says_is_told_rather_than_the_silence_of_others() -> None:
+def test_a_node_error_is_reported_rather_than_timeouts_of_other_nodes() -> None:
     """Planted bug: the last error is raised. After a loss of quorum, the user then sees only that some node does not
     respond, and not the cause.
     """
@@ -166,7 +166,7 @@ def test_what_a_node_says_is_told_rather_than_the_silence_of_others() -> None:
         cluster.run(cluster.executor.write(WRITE, 30))
 
 
-def test_who_waits_is_told_why(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_waiting_call_reports_why_it_waits(caplog: pytest.LogCaptureFixture) -> None:
     """Planted bug: nothing is logged, so a program seems to hang for 30 s if its cluster is not running."""
     cluster = Cluster(answering(Unavailable("node1 cannot be reached")))
     with pytest.raises(Unavailable):
@@ -179,14 +179,14 @@ def test_who_waits_is_told_why(caplog: pytest.LogCaptureFixture) -> None:
     assert caplog.messages[0].startswith("node1 cannot be reached; trying again for up to ")
 
 
-def test_who_waits_for_a_watch_is_told_why(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_waiting_watch_reports_why_it_waits(caplog: pytest.LogCaptureFixture) -> None:
     cluster = Cluster()
     with pytest.raises(Unavailable):
         cluster.run(ResumingWatcher(cluster.executor, WatchRequest(KeyRange("")), 30).open())
     assert caplog.messages[0].startswith("no more streams; trying again for up to ")
 
 
-def test_without_a_name_it_is_not_sent_again_where_it_may_have_happened() -> None:
+def test_a_write_without_an_id_is_not_retried_if_it_may_have_executed() -> None:
     cluster = Cluster(answering(Unavailable("no leader"), Unknown("lost"), NodeReply(1, 1)))
     with pytest.raises(Undecided):
         cluster.run(cluster.executor.write(WRITE, 30, once=False))
@@ -214,7 +214,7 @@ def test_a_session_that_has_ended_is_replaced() -> None:
     assert names(cluster)[1:] == [WriteId("s1", 2, 2), WriteId("s1", 2, 2), WriteId("s2", 1, 1)]
 
 
-def test_a_machine_that_was_suspended_does_not_know() -> None:
+def test_a_write_is_undecided_if_a_suspend_outlasts_its_session() -> None:
     """Planted bug: the client does not check how much time has passed. If the lost attempt was executed, the increment
     then happens twice.
     """
@@ -234,7 +234,7 @@ def test_a_machine_that_was_suspended_does_not_know() -> None:
         cluster.run(cluster.executor.write(WRITE, 3600))
 
 
-def test_a_batch_is_sent_again_while_something_in_it_may_end_otherwise() -> None:
+def test_a_batch_is_retried_while_any_outcome_may_still_change() -> None:
     cluster = Cluster(answering(NodeReply([1, Busy("later")], 1), NodeReply([1, 2], 2), NodeReply(1, 1)), nodes=1)
     assert cluster.run(cluster.executor.write(Batch([WRITE, WRITE]), 30)).result == [1, 2]
     cluster.run(cluster.executor.write(WRITE, 30))
@@ -275,7 +275,7 @@ def test_a_write_that_is_forbidden_in_a_retried_batch_is_undecided_and_fenced() 
     assert cluster.run(cluster.executor.write(batch, 30)).result == [forbidden, 5, forbidden]
 
 
-def test_an_interrupted_write_gives_its_name_back() -> None:
+def test_an_interrupted_write_releases_its_id() -> None:
     def script(
         cluster: Cluster, _node: NodeEndpoint, _request: Request, _name: WriteId | None
     ) -> NodeReply | VaultError:
@@ -291,7 +291,7 @@ def test_an_interrupted_write_gives_its_name_back() -> None:
     assert not any(node.in_flight for node in cluster.executor.nodes.all)
 
 
-def test_calls_at_the_same_time_spread() -> None:
+def test_concurrent_calls_are_spread_over_the_nodes() -> None:
     cluster = Cluster(answering(NodeReply(KeyState(b"", 1), 1)))
     reads = [cluster.executor.read(Get("k"), 30) for _ in range(6)]
     nodes = [next(read).port.node for read in reads]  # type: ignore[union-attr]
@@ -313,7 +313,7 @@ def test_stale_reads_do_not_all_wait_for_one_node(level: ReadLevel, nodes: int) 
         read.close()
 
 
-def test_calls_one_after_the_other_go_to_the_leader() -> None:
+def test_sequential_calls_go_to_the_leader() -> None:
     cluster = Cluster(answering(NodeReply(KeyState(b"", 1), 1)))
     for _ in range(30):
         cluster.run(cluster.executor.read(Get("k"), 30))
@@ -321,7 +321,7 @@ def test_calls_one_after_the_other_go_to_the_leader() -> None:
     assert sum(isinstance(request, ListMembers) for _, request, _ in cluster.asked) == 1
 
 
-def test_a_silent_node_costs_a_call_now_and_then_only() -> None:
+def test_an_unresponsive_node_delays_only_occasional_calls() -> None:
     """Planted bug: a node that times out gets the same backoff as one that refuses requests, so calls wait for it twice
     as often.
     """
@@ -342,7 +342,7 @@ def test_a_silent_node_costs_a_call_now_and_then_only() -> None:
     assert 1 <= waited <= 4
 
 
-def test_the_question_for_the_leader_leaves_a_call_time() -> None:
+def test_leader_discovery_leaves_time_for_the_call() -> None:
     """Planted bug: the timeout of leader discovery ignores the call's own timeout. A call with a short timeout then
     fails, although other nodes would reply.
     """
@@ -367,7 +367,7 @@ def page(*keys: str, cursor: str = "") -> NodeReply:
     return NodeReply(PageRows([(key, b"", 1) for key in keys], cursor), 5)
 
 
-def test_a_snapshot_begins_anew_when_its_node_is_gone() -> None:
+def test_a_snapshot_restarts_when_its_node_is_gone() -> None:
     cluster = Cluster(answering(page("a", cursor="c"), CursorExpired("gone"), page("a", cursor="d"), page("b")))
     revision, rows = cluster.run(read_range(cluster.executor, KeyRange(""), 30))
     assert (revision, [row[0] for row in rows]) == (5, ["a", "b"])
@@ -410,7 +410,7 @@ def followed(cluster: Cluster, count: int, watch: WatchRequest | None = None) ->
     return revisions
 
 
-def test_a_watch_goes_on_at_another_node_behind_what_was_told() -> None:
+def test_a_watch_resumes_on_another_node_after_the_last_event() -> None:
     """Planted bug: the watch resumes after the last change instead of the last progress event, and so requests
     revisions that it has already passed.
     """
@@ -455,7 +455,7 @@ def test_an_interrupted_watch_loses_nothing() -> None:
     assert (revisions, interrupts) == ([5, 6, 7], [])
 
 
-def test_a_watch_that_is_ended_looks_for_no_other_node() -> None:
+def test_a_closed_watch_does_not_reconnect() -> None:
     """This holds whether the watch is closed before or during a connection attempt."""
 
     class Ending(Cluster):
@@ -472,7 +472,7 @@ def test_a_watch_that_is_ended_looks_for_no_other_node() -> None:
     assert len(cluster.watched) == 1
 
 
-def test_a_node_that_is_cut_off_is_left() -> None:
+def test_a_watch_leaves_a_partitioned_node() -> None:
     """The partitioned node reports the same revision every 5 s, while the other nodes advance."""
     cluster = Cluster(answering(NodeReply(KeyState(None, 0), 20)))
     still = Stream([[mark(3, 3)], *([(), [mark(3, 3)]] * 20)])
@@ -486,7 +486,7 @@ def test_a_watch_without_a_node_ends_with_the_reason() -> None:
         followed(Cluster(answering(NodeReply(None, 0))), 1)
 
 
-def test_what_is_not_kept_is_told() -> None:
+def test_discarded_history_is_reported() -> None:
     cluster = Cluster(answering(NodeReply(KeyState(None, 0), 0)))
     cluster.streams = [Stream([[change(5, 4)], Compacted("gone")])]
     with pytest.raises(Compacted):

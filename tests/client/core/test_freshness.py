@@ -205,7 +205,7 @@ def test_a_watch_outlasts_a_cluster_without_a_leader() -> None:
     assert cluster.seconds_to_leave(watcher, 100) is None
 
 
-def test_a_large_event_on_a_slow_link_is_not_silence() -> None:
+def test_a_large_event_on_a_slow_link_is_not_mistaken_for_a_stall() -> None:
     class SlowLink(BusyCluster):
         def receive(self, stream: Any, timeout_s: float) -> Sequence[RawEvent]:
             self.sleep(timeout_s)
@@ -236,7 +236,7 @@ def test_released_nodes_keep_a_loose_bound_and_are_not_left() -> None:
     assert len(cluster.watched) == 1
 
 
-def test_a_mirror_that_cannot_watch_is_not_made() -> None:
+def test_creating_a_mirror_fails_if_it_cannot_watch() -> None:
     cluster = Cluster(lambda *_: NodeReply(PageRows([], ""), 5))
     cluster.executor._next_discovery_ns = 1 << 62
     with pytest.raises(Unavailable, match="no more streams"):

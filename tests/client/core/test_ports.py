@@ -102,7 +102,7 @@ def harness(request: pytest.FixtureRequest) -> Any:
     found.close()
 
 
-def test_a_silent_port_keeps_no_call_waiting(harness: PortHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unresponsive_port_does_not_delay_calls(harness: PortHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """The port never replies, as if it were behind a firewall. Planted bug: the first call opens the connection itself,
     and waits forever.
     """
@@ -132,7 +132,7 @@ def test_each_event_loop_has_connections_of_its_own() -> None:
             loop.close()
 
 
-def test_the_native_port_takes_over_and_gives_back(harness: PortHarness) -> None:
+def test_the_client_switches_to_the_native_port_and_back(harness: PortHarness) -> None:
     with NativeNode(echo) as server:
         node = server.node()
         assert harness.get(node) == OVER_HTTP
@@ -161,7 +161,7 @@ def test_another_cluster_and_an_older_release_are_asked_over_http(
         assert len(server.asked) <= 1, "it is not asked again for a while"
 
 
-def test_a_port_that_fails_is_tried_ever_less_often() -> None:
+def test_a_failing_port_is_retried_with_backoff() -> None:
     port, tried = NodePort(NodeEndpoint("host", 1, 0), 2, "c1"), []
     for second in range(200):
         if not port.is_backing_off(lambda now_ns=second * NS_PER_S: now_ns):  # type: ignore[misc]
@@ -172,7 +172,7 @@ def test_a_port_that_fails_is_tried_ever_less_often() -> None:
     assert not port.is_backing_off(lambda: 184 * NS_PER_S)
 
 
-def test_a_scan_goes_on_where_it_began() -> None:
+def test_a_scan_continues_on_the_port_where_it_began() -> None:
     """A cursor is valid only on the port that issued it."""
     node, ports = NodeEndpoint("host", 1, 0), PortSelector(lambda: 0)
     node.native = NodePort(node, 2, "c1")
@@ -189,7 +189,7 @@ def test_a_scan_goes_on_where_it_began() -> None:
     assert asked(ListMembers()) is node.http
 
 
-def test_a_watch_waits_for_no_native_port() -> None:
+def test_a_watch_does_not_wait_for_the_native_port() -> None:
     """A watch needs its own connection, so it uses the native port only if that port was reached recently."""
     node, ports, watch = NodeEndpoint("host", 1, 0), PortSelector(lambda: 0), WatchRequest(KeyRange(""))
     node.native = NodePort(node, 2, "c1")
@@ -208,7 +208,7 @@ def test_a_watch_goes_over_http_to_a_node_that_does_not_know_authors() -> None:
     assert not node.native.is_backing_off(lambda: 0), "other requests still go to the native port"
 
 
-def test_native_ports_are_those_that_the_cluster_tells() -> None:
+def test_native_ports_are_discovered_from_the_cluster() -> None:
     """The client keeps its own host name for each node. If it cannot match an address to a member, it uses HTTP."""
     members = [
         MemberAddress("10.0.0.1", 11000, 13000),
@@ -237,7 +237,7 @@ def test_good_connections_are_used_while_no_other_can_be_opened(kind: str) -> No
 
 @pytest.mark.parametrize("kind", ["blocking", "asynchronous"])
 @pytest.mark.usefixtures("long_backoff")
-def test_a_port_rests_whatever_refused_the_connection(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_port_backs_off_after_any_kind_of_connection_refusal(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Catches: if a node was too busy for the handshake, every call tried to open another connection."""
     tried = []
 
@@ -260,7 +260,7 @@ def test_a_port_rests_whatever_refused_the_connection(kind: str, monkeypatch: py
 
 
 @pytest.mark.parametrize("ends", [False, True])
-def test_a_watch_over_http_tells_of_discarded_changes(ends: bool) -> None:
+def test_a_watch_over_http_reports_discarded_changes(ends: bool) -> None:
     """This also holds if the whole response arrives before the client reads it. Catches: such a response was mistaken
     for a refusal.
     """

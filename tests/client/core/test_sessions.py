@@ -39,7 +39,7 @@ def test_the_lowest_number_is_that_of_the_oldest_open_write() -> None:
     assert claimed(names) == WriteId("s", 15, 13)
 
 
-def test_a_write_that_takes_long_holds_up_nobody() -> None:
+def test_a_slow_write_does_not_block_others() -> None:
     """Planted bug: the pool ignores the session window, so the node refuses the thousandth write after a slow one."""
     names = SessionPool("me")
     slow = opened(names, "s")
@@ -52,7 +52,7 @@ def test_a_write_that_takes_long_holds_up_nobody() -> None:
     assert claimed(names).session == "s"
 
 
-def test_who_asks_at_the_same_time_opens_one_session() -> None:
+def test_concurrent_callers_open_one_session() -> None:
     names = SessionPool("me")
     keys = [names.claim() for _ in range(3)]
     assert len(set(keys)) == 1

@@ -52,7 +52,7 @@ def port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
         listener.shutdown(socket.SHUT_RDWR)
 
 
-def test_tls_works_with_a_complete_name(port: int, tmp_path: Path) -> None:
+def test_tls_works_with_a_trailing_dot_in_the_host_name(port: int, tmp_path: Path) -> None:
     """Catches: the address was rejected; the name did not match the certificate, which has no trailing dot."""
     trust = Trust(f"{tmp_path}/ca.crt")
     ((host, number),) = addresses_of(f"https://{NAME}.:{port}")

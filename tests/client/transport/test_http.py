@@ -37,7 +37,7 @@ def read(data: bytes, piece: int = 1 << 20) -> HttpWire:
 
 
 @pytest.mark.parametrize("piece", [1, 7, 1 << 20])
-def test_an_answer_comes_in_any_pieces(piece: int) -> None:
+def test_a_response_can_be_split_anywhere(piece: int) -> None:
     answer = decode_response(Get("k"), read(ANSWER % b"", piece).reply())
     assert (answer.result, answer.revision) == ((b"hi", 7), 9)
 
@@ -47,7 +47,7 @@ def test_a_connection_is_kept_unless_the_node_ends_it() -> None:
     assert not read(ANSWER % b"Connection: close\r\n").keeps_alive
 
 
-def test_a_write_says_who_it_is() -> None:
+def test_a_write_carries_its_session_and_sequence_number() -> None:
     sent = encode_request(Increment("a b", 2), WriteId("f00", 7, 5), "host:1")
     assert sent == (
         b"POST /batch HTTP/1.1\r\nHost: host:1\r\nVaultdb-Session: f00; seq=7; lowest=5\r\n"
@@ -61,7 +61,7 @@ def test_a_node_that_does_not_know_the_request_yet_is_named() -> None:
         decode_response(HistoryRequest("/retention", {}), RawResponse(404, {}, json.dumps(refusal).encode()), "host:1")
 
 
-def test_what_is_no_node_is_told_so() -> None:
+def test_a_server_that_is_not_a_node_is_reported() -> None:
     """The outcome of a write is then unknown, so the client retries it on the next node with the same WriteId."""
     with pytest.raises(Unknown, match="what answers at host:1 does not speak HTTP"):
         read(b"SSH-2.0-OpenSSH_9.2\r\n")
@@ -83,7 +83,7 @@ MONITOR = b'{"status": 404, "detail": "there is no such page", "code": "not_foun
         (RawResponse(301, {b"location": b"https://node"}, b""), Untrusted),
     ],
 )
-def test_a_server_that_answers_in_place_of_the_node_is_no_node(response: RawResponse, error: type[VaultError]) -> None:
+def test_a_server_that_answers_in_place_of_the_node_is_detected(response: RawResponse, error: type[VaultError]) -> None:
     """Catches: KeyError and ValueError were raised when a node's headers were missing or had another format; a read
     from the monitor's port returned None for a key that exists.
     """
@@ -106,7 +106,7 @@ def test_the_404_of_a_released_node_counts() -> None:
         *((status, Unknown) for status in (200, 408, 500, 502, 503, 504)),
     ],
 )
-def test_what_a_proxy_says_of_a_write(status: int, error: type[VaultError]) -> None:
+def test_proxy_responses_to_a_write_are_classified(status: int, error: type[VaultError]) -> None:
     """An error from a proxy counts as a rejection, unless the proxy may have forwarded the request. Catches: every
     status raised Unknown, so the client retried until its timeout and then reported an unknown outcome.
     """
@@ -132,7 +132,7 @@ def test_no_proxy_sees_a_key_that_it_would_rewrite(key: str) -> None:
 
 
 @pytest.mark.parametrize("event", [b"retry: 5", b"data: soon", b"data: {}", b'event: compacted\ndata: {"reason": 1}'])
-def test_an_event_that_no_node_sends_ends_the_watch(event: bytes) -> None:
+def test_an_invalid_event_ends_the_watch(event: bytes) -> None:
     """The error must be Unavailable, so that the watch resumes on another node. Catches: KeyError and ValueError were
     raised instead.
     """
@@ -144,7 +144,7 @@ def refused(status: int, code: str, outcome: str = "rejected") -> RawResponse:
     return RawResponse(status, {}, json.dumps({"code": code, "detail": "a sentence", "outcome": outcome}).encode())
 
 
-def test_errors_have_the_code_of_the_node_also_one_that_is_new() -> None:
+def test_errors_keep_the_code_of_the_node_even_if_it_is_unknown() -> None:
     with pytest.raises(Busy, match="a sentence") as busy:
         decode_response(Increment("n"), refused(429, "busy"))
     assert busy.value.retry_after_s is not None
@@ -155,7 +155,7 @@ def test_errors_have_the_code_of_the_node_also_one_that_is_new() -> None:
         decode_response(Increment("n"), refused(500, "internal_error", "unknown"))
 
 
-def test_events_come_in_any_pieces() -> None:
+def test_events_can_be_split_anywhere() -> None:
     stream = (
         b'id: 3\nevent: progress\ndata: {"revision":3,"previous":3}\n\n'
         b'id: 4\nevent: change\ndata: {"revision":4,"previous":3,"time_ms":8,'

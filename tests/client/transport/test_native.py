@@ -30,7 +30,7 @@ def echo(command: list[bytes]) -> bytes:
 
 
 @pytest.mark.parametrize("reply", [7, [7, 3], [7, 3, b"a"], {"a": 1}, "OK"])
-def test_a_reply_of_another_form_is_not_understood(reply: Any) -> None:
+def test_a_malformed_reply_is_rejected(reply: Any) -> None:
     """Catches: AttributeError was raised for a numeric cursor, and KeyError for a map."""
     with pytest.raises(Unknown, match="not understood"):
         decode_reply(ScanPage(KeyRange(prefix="a")), reply)
@@ -74,7 +74,7 @@ def test_one_connection_carries_many_calls() -> None:
 
 
 @pytest.mark.parametrize("end", ["timeout", "cancellation"])
-def test_a_call_that_ends_early_leaves_the_others_their_replies(end: str) -> None:
+def test_a_call_that_ends_early_does_not_affect_other_replies(end: str) -> None:
     """Planted bug: the call is removed from the reply queue, so each later call gets its predecessor's reply."""
     held = GatedScript()
 
@@ -123,7 +123,7 @@ def test_a_connection_given_up_while_it_opens_leaves_no_message() -> None:
     assert told == []
 
 
-def test_a_watch_that_is_let_go_of_ends_its_connection() -> None:
+def test_an_abandoned_watch_closes_its_connection() -> None:
     async def main(server: NativeNode) -> None:
         answer: Any = await AsyncNativeOnlyPool().send(server.native(), WatchRequest(KeyRange("")), None, 30)
         line = answer.result._connection
@@ -135,7 +135,7 @@ def test_a_watch_that_is_let_go_of_ends_its_connection() -> None:
         asyncio.run(asyncio.wait_for(main(server), PATIENCE_S))
 
 
-def test_writes_wait_for_no_reads_and_reads_for_no_writes() -> None:
+def test_reads_and_writes_do_not_wait_for_each_other() -> None:
     """Reads and writes use separate connections, because a node replies to the requests of one connection in order."""
     held = GatedScript()
 
@@ -155,7 +155,7 @@ def test_writes_wait_for_no_reads_and_reads_for_no_writes() -> None:
         asyncio.run(main(server))
 
 
-def test_a_connection_that_breaks_leaves_doubt_for_each_call_on_it() -> None:
+def test_a_broken_connection_ends_all_its_calls_as_unknown() -> None:
     held = GatedScript()
 
     async def main(server: NativeNode) -> None:
@@ -188,7 +188,7 @@ def test_a_thread_that_gives_up_leaves_no_reply_to_the_next_call() -> None:
         native.close()
 
 
-def test_another_cluster_is_told_nothing() -> None:
+def test_no_request_is_sent_to_a_different_cluster() -> None:
     """A tunnel can make the port lead to another cluster. Planted bug: the cluster id in the handshake is not
     checked.
     """
@@ -200,7 +200,7 @@ def test_another_cluster_is_told_nothing() -> None:
         assert server.asked == []
 
 
-def test_what_speaks_another_protocol_is_no_node() -> None:
+def test_a_server_with_another_protocol_is_not_treated_as_a_node() -> None:
     with NativeNode(echo, "x\r\nSSH-2.0") as server, pytest.raises(Unavailable):
         NativeOnlyPool().send(server.native(), Increment("n"), None, 30)
 
@@ -208,14 +208,14 @@ def test_what_speaks_another_protocol_is_no_node() -> None:
 # The wire format.
 
 
-def test_a_write_says_who_it_is() -> None:
+def test_a_write_carries_its_session_and_sequence_number() -> None:
     assert encode_request(Increment("a b", 2), WriteId("f00", 7, 5)) == (
         b"*8\r\n$10\r\nVAULT.ONCE\r\n$3\r\nf00\r\n$1\r\n7\r\n$1\r\n5\r\n"
         b"$15\r\nVAULT.INCREMENT\r\n$3\r\na b\r\n$2\r\nBY\r\n$1\r\n2\r\n"
     )
 
 
-def test_errors_have_the_code_of_the_node_and_what_it_is_about() -> None:
+def test_errors_have_the_code_and_details_from_the_node() -> None:
     error = parse_error_reply(
         'ERR the sum is 11\t{"code":"out_of_range","outcome":"rejected","key":"n","value":10,"max":10}'
     )
@@ -242,7 +242,7 @@ def test_each_operation_of_a_batch_has_a_result_or_an_error() -> None:
 
 
 @pytest.mark.parametrize("reply", [[9], [9, b"1", b"2", b"3"]])
-def test_as_many_values_come_as_were_asked_for_at_most_and_one_at_least(reply: list[Any]) -> None:
+def test_a_reply_has_at_least_one_and_at_most_the_requested_values(reply: list[Any]) -> None:
     """Planted bug: the number of values is not checked, so the client requests the remaining keys forever."""
     with pytest.raises(Unknown, match="not understood"):
         decode_reply(GetMany(["a", "b"]), reply)

@@ -82,7 +82,7 @@ def test_every_key_is_kept_as_it_is(proxy: str, address: str) -> None:
     assert direct.get("h/a") == b"h/a"
 
 
-def test_what_is_too_large_for_a_proxy_is_refused_at_once(proxy: str) -> None:
+def test_a_request_too_large_for_a_proxy_is_refused_immediately(proxy: str) -> None:
     """Catches: the client retried until its timeout, and then reported an unknown outcome."""
     with pytest.raises(TooLarge, match="HTTP status 413, '413 Request Entity Too Large'"):
         Client(proxy, timeout_s=1_000_000).put_many({"a": b"x" * 600_000, "b": b"x" * 600_000})

@@ -36,7 +36,7 @@ def secure(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]
         yield f"127.0.0.1:{running.base_port}", f"{directory}/ca.crt"
 
 
-def test_a_certificate_that_nobody_accepts_is_said_at_once(secure: tuple[str, str], tmp_path: Path) -> None:
+def test_a_rejected_certificate_is_reported_immediately(secure: tuple[str, str], tmp_path: Path) -> None:
     """Promise: with a wrong --cacert, a call fails immediately instead of retrying until its timeout."""
     address, _ = secure
     made_certificates(tmp_path)
@@ -54,7 +54,7 @@ def test_a_certificate_that_nobody_accepts_is_said_at_once(secure: tuple[str, st
         asyncio.run(ask())
 
 
-def test_threads_come_to_the_native_port(secure: tuple[str, str]) -> None:
+def test_threads_switch_to_the_native_port(secure: tuple[str, str]) -> None:
     """Planted bug: the handshake omits the token, so all calls keep using HTTP."""
     address, cacert = secure
     with Client(address, cacert=cacert, token=TOKEN) as client:
@@ -64,7 +64,7 @@ def test_threads_come_to_the_native_port(secure: tuple[str, str]) -> None:
         assert client.get("n") == b"%d" % total
 
 
-def test_tasks_come_to_the_native_port(secure: tuple[str, str]) -> None:
+def test_tasks_switch_to_the_native_port(secure: tuple[str, str]) -> None:
     address, cacert = secure
 
     async def main() -> None:
@@ -110,7 +110,7 @@ def rotation(secure: tuple[str, str], tmp_path: Path, monkeypatch: pytest.Monkey
     return made
 
 
-def test_threads_take_another_token_from_its_file(secure: tuple[str, str], rotation: Rotation) -> None:
+def test_threads_reload_the_token_from_its_file(secure: tuple[str, str], rotation: Rotation) -> None:
     """Promise: programs keep working when their token is rotated. Planted bugs: the file is read only once; open
     connections keep using the old token.
     """
@@ -129,7 +129,7 @@ def test_threads_take_another_token_from_its_file(secure: tuple[str, str], rotat
             assert next(iter(changes)).changes == {"threads": b"%d" % (total + 1)}
 
 
-def test_tasks_take_another_token_from_its_file(secure: tuple[str, str], rotation: Rotation) -> None:
+def test_tasks_reload_the_token_from_its_file(secure: tuple[str, str], rotation: Rotation) -> None:
     """Promise: programs that use AsyncClient also keep working when their token is rotated."""
     address, cacert = secure
 

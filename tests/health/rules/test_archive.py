@@ -64,7 +64,7 @@ def codes(*states: ArchiverState) -> list[str]:
         ({"gap_ms": NOW_MS - 25 * HOUR_MS}, 0, []),
     ],
 )
-def test_what_is_too_old_is_a_finding(report: dict[str, Any] | None, silent_s: int, expected: list[str]) -> None:
+def test_an_outdated_archive_is_a_finding(report: dict[str, Any] | None, silent_s: int, expected: list[str]) -> None:
     assert codes(state(report, silent_s)) == expected
 
 

@@ -39,7 +39,7 @@ def test_no_leader_is_one_finding_and_not_one_for_each_node() -> None:
     )
 
 
-def test_a_leader_that_only_the_observer_does_not_reach_leads() -> None:
+def test_a_leader_unreachable_only_from_the_observer_still_counts() -> None:
     """Planted bug: reporting "no leader" because the observer cannot reach the leader that the nodes follow."""
     findings = findings_by_code(observed(0, TIMEOUT))
     assert [*findings] == ["node_unreached"]
@@ -52,7 +52,7 @@ def test_of_two_leaders_the_one_of_the_higher_term_counts() -> None:
     assert cluster(deposed, *others).leader == LeaderTerm(5, 2)
 
 
-def test_no_quorum_names_how_many_are_up_and_what_to_start() -> None:
+def test_no_quorum_reports_how_many_nodes_are_up_and_which_to_start() -> None:
     left = [observed(i, answer(i, **LEADERLESS, consensus={"peers": disconnected_peers(i, 2, 3, 4)})) for i in (0, 1)]
     gone = [observed(i, REFUSED, host=f"vault{i}") for i in (2, 3, 4)]
     findings = findings_by_code(*left, *gone)
@@ -65,7 +65,7 @@ def test_no_quorum_names_how_many_are_up_and_what_to_start() -> None:
     assert finding.advice == "On vault2, run: sudo systemctl restart vaultdb"
 
 
-def test_the_word_of_the_leader_counts_for_the_quorum() -> None:
+def test_nodes_that_the_leader_reaches_count_toward_the_quorum() -> None:
     """Planted bug: an observer that is cut off from most nodes reports "no quorum"."""
     assert [*findings_by_code(*(observed(i, TIMEOUT) for i in (2, 3, 4)))] == ["node_unreached"]
 
@@ -76,7 +76,7 @@ def test_no_answer_at_all_is_not_blamed_on_the_cluster_alone() -> None:
     assert "unless only this machine is cut off" in finding.effect
 
 
-def test_nodes_that_cannot_check_tokens_without_a_leader_do_answer() -> None:
+def test_nodes_that_cannot_check_tokens_without_a_leader_count_as_reachable() -> None:
     """A secure cluster is in this state after a minute without a quorum."""
     why = "this node hears of no leader, so it cannot know which tokens are valid"
     findings = findings_by_code(*(observed(i, why, refuses_status=True) for i in range(5)))
@@ -84,7 +84,7 @@ def test_nodes_that_cannot_check_tokens_without_a_leader_do_answer() -> None:
     assert findings["no_quorum"].message(NOW_MS) == (f"No node says how it is: {why}; clients are refused too")
 
 
-def test_learners_make_no_quorum() -> None:
+def test_learners_do_not_count_toward_the_quorum() -> None:
     rows = [{"id": i, "role": "voter" if i < 3 else "learner"} for i in range(5)]
     told = {"peers": disconnected_peers(0, 1, 2), "membership": {"index": 9, "members": rows}}
     assert "no_quorum" in findings_by_code(
@@ -92,7 +92,7 @@ def test_learners_make_no_quorum() -> None:
     )
 
 
-def test_one_loss_from_no_quorum() -> None:
+def test_one_failure_away_from_losing_the_quorum() -> None:
     peers = {"peers": disconnected_peers(0, 3, 4)}
     findings = findings_by_code(observed(0, answer(0, consensus=peers)), observed(3, REFUSED), observed(4, REFUSED))
     assert findings["quorum_at_risk"].text(NOW_MS) == (
@@ -102,7 +102,7 @@ def test_one_loss_from_no_quorum() -> None:
     assert "quorum_at_risk" not in findings_by_code(observed(0, answer(0, consensus=peers)))
 
 
-def test_without_a_token_nothing_is_claimed_of_the_cluster() -> None:
+def test_without_a_token_the_cluster_is_not_assessed() -> None:
     """Planted bug: a monitor whose token was revoked shows "no quorum"."""
     why = "the token has expired"
     observer = Observer("the monitor", token_file="/etc/vaultdb/keys/token", is_command=False)
@@ -118,18 +118,18 @@ def test_without_a_token_nothing_is_claimed_of_the_cluster() -> None:
     )
 
 
-def test_nothing_is_claimed_before_the_first_answer() -> None:
+def test_nothing_is_reported_before_the_first_reply() -> None:
     assert findings_by_code(*(observed(i, REFUSED, is_pending=True) for i in range(5))) == {}
 
 
-def test_two_clusters_of_one_name() -> None:
+def test_two_clusters_with_the_same_name() -> None:
     told = {"foreign": [{"id": 1, "cluster_id": "b"}], "membership": {"cluster_id": "a", "members": []}}
     finding = findings_by_code(observed(0, answer(0, consensus=told)))["split"]
     assert finding.what == "There are 2 clusters with the same name but different data"
     assert finding.why == "node0 (id a); node1 (id b)"
 
 
-def test_copies_that_differ_at_the_same_log_index() -> None:
+def test_replicas_that_differ_at_the_same_log_index() -> None:
     """Hashes taken at different log indexes cannot be compared."""
 
     def hashed(node: int, *hashes: tuple[int, str]) -> NodeObservation:

@@ -32,13 +32,13 @@ def test_slow_writes_are_found_unless_an_election_explains_them(for_ms: int, is_
     assert told == (["One write in a hundred at node1 takes 2,500 ms or longer"] if is_told else [])
 
 
-def test_since_when_is_told_by_the_clock_of_the_observer() -> None:
+def test_durations_are_corrected_to_the_observers_clock() -> None:
     sync = {"typical_ms": 1234, "since_ms": NOW_MS - 61_000 + 4_000}
     finding = findings_by_code(observed(1, answer(1, consensus={"sync": sync}), clock_ahead_ms=4_000))["slow_disk"]
     assert finding.message(NOW_MS).startswith("The disk of node1 takes 1230 ms a sync (for 1m01s)")
 
 
-def test_a_full_disk_and_one_that_will_be() -> None:
+def test_a_full_disk_and_one_that_is_filling_up() -> None:
     left = {"disk_free_bytes": 92 << 20}
     finding = findings_by_code(observed(1, answer(1, consensus=left, machine={"disk_full_in_s": 10_900})))["disk_fills"]
     assert finding.message(NOW_MS) == (
@@ -58,7 +58,7 @@ def test_a_full_disk_and_one_that_will_be() -> None:
         ({"round_trip_ms": 250.0, "lost_percent": 0}, "takes 250 ms there and back"),
     ],
 )
-def test_a_bad_link_is_named_by_both_ends(measured: dict[str, Any], fault: str) -> None:
+def test_a_bad_link_is_reported_with_both_endpoints(measured: dict[str, Any], fault: str) -> None:
     link = {"id": 3, "connected": True, "bad_ms": 5_000, **measured}
 
     def findings(host: str, **changes: Any) -> dict[str, Finding]:
@@ -87,7 +87,7 @@ def test_the_clock_that_differs_from_most_is_wrong() -> None:
         (-1, "has ended"),
     ],
 )
-def test_certificates_and_tokens_about_to_end(left_ms: int, told: str | None) -> None:
+def test_certificates_and_tokens_about_to_expire(left_ms: int, told: str | None) -> None:
     ends_ms = NOW_MS + left_ms
     machine = {"certificate": {"ends_ms": ends_ms}, "tokens": [{"name": "desk7", "ends_ms": ends_ms}]}
     findings = findings_by_code(*(observed(i, answer(i, machine=machine)) for i in range(5)))
@@ -116,7 +116,7 @@ def test_a_certificate_that_callers_refuse(fault: str, told: str) -> None:
         assert is_fault(findings["certificate"])
 
 
-def test_the_end_of_a_certificate_that_its_node_has_not_judged_since() -> None:
+def test_a_certificate_that_expired_since_its_node_last_checked() -> None:
     finding = findings_by_code(observed(1, answer(1, machine={"certificate": {"ends_ms": NOW_MS - 1}})))["certificate"]
     assert (finding.what, finding.severity) == ("The certificate of node1 has ended", Severity.CRITICAL)
 
@@ -148,7 +148,7 @@ def test_backups_that_stopped_coming(ages_ms: list[int | None], told: str | None
     assert finding is None or finding.remedy.command.startswith("vaultdb backup /backups/20")
 
 
-def test_a_directory_of_backups_that_a_node_may_not_read() -> None:
+def test_a_backup_directory_that_a_node_cannot_read() -> None:
     """Promise: an unreadable directory is not treated as empty, and a recent backup seen by another node is enough."""
     closed = {"dir": "/my backups", "created_ms": 0, "age_max_ms": DAY_MS, "fault": "Permission denied"}
     empty, full = ({"dir": "/backups", "created_ms": ms, "age_max_ms": DAY_MS} for ms in (0, NOW_MS))

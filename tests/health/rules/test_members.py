@@ -19,7 +19,7 @@ def without(gone: int) -> list[Any]:
     return [observed(i, answer(i, consensus={"peers": disconnected_peers(i, gone)})) for i in range(5) if i != gone]
 
 
-def test_a_dead_node_since_when_and_what_to_type_where() -> None:
+def test_a_dead_node_is_reported_with_its_downtime_and_a_remedy() -> None:
     finding = findings_by_code(*without(2), observed(2, REFUSED, host="vault2"))["node_down"]
     assert finding.text(NOW_MS) == (
         "node2 is down (for 3m25s): connection refused; its clients have to use another node."
@@ -47,7 +47,7 @@ def test_a_frozen_node_does_not_answer() -> None:
     assert finding.message(NOW_MS).startswith("node2 does not answer (for 3m25s): no answer within 1 s")
 
 
-def test_a_machine_that_shuts_down_has_not_recovered_meanwhile() -> None:
+def test_a_machine_that_is_shutting_down_is_not_reported_as_recovered() -> None:
     """Connections are refused at first, and then time out. Planted bug: "Resolved", followed by a new alert."""
     lasting = FindingTracker()
     for at_ms, silence in ((0, REFUSED), (7_000, TIMEOUT), (14_000, TIMEOUT)):
@@ -81,7 +81,7 @@ def test_a_node_that_is_rebuilt_without_an_operator() -> None:
 
 
 @pytest.mark.parametrize("wants_token", [True, False])
-def test_a_node_that_answers_and_does_not_say_how_it_is(wants_token: bool) -> None:
+def test_a_node_that_replies_without_a_status(wants_token: bool) -> None:
     """Planted bug: reporting a node as unresponsive although it replies that it cannot check tokens at the moment."""
     findings = findings_by_code(
         observed(2, "it cannot know which tokens are valid", refuses_status=True, rejects_token=wants_token)
@@ -134,7 +134,7 @@ def test_a_node_that_answers_and_does_not_say_how_it_is(wants_token: bool) -> No
         ),
     ],
 )
-def test_what_is_wrong_with_a_node_that_answers(changes: dict[str, Any], code: str, sentence: str) -> None:
+def test_findings_for_a_reachable_node(changes: dict[str, Any], code: str, sentence: str) -> None:
     findings = findings_by_code(observed(2, answer(2, **changes)))
     assert [*findings] == [code]
     assert findings[code].message(NOW_MS) == sentence
@@ -147,7 +147,7 @@ def test_a_follower_that_serves_may_be_far_behind() -> None:
     assert findings_by_code(ahead, *late)["behind"].what == "node3 is 7,000 entries behind"
 
 
-def test_a_restart_on_purpose_is_no_flapping() -> None:
+def test_an_intentional_restart_is_not_flapping() -> None:
     for starts in ({"last_hour": 2, "last_end": "SIGKILL"}, {"last_hour": 8, "last_end": "stopped"}):
         assert findings_by_code(observed(2, answer(2, starts=starts))) == {}
 
@@ -162,7 +162,7 @@ def test_a_restart_on_purpose_is_no_flapping() -> None:
         ("stopped", 0, None),
     ],
 )
-def test_why_a_process_ended(state: str, uptime_s: int, told: str | None) -> None:
+def test_the_exit_reason_of_a_process_is_reported(state: str, uptime_s: int, told: str | None) -> None:
     ended = process("storage", 7, state=state, uptime_s=uptime_s, last_words="it hung")
     sentences = [one.message(NOW_MS) for one in findings_by_code(observed(1, answer(1, processes=[ended]))).values()]
     assert sentences == ([f"The storage process of node1 {told}"] if told else [])

@@ -90,14 +90,14 @@ def test_a_later_finding_is_another_message() -> None:
     assert monitor.see(DOWN, seconds=20) == [(AlertEvent.ENDED, ["disk_full"])]
 
 
-def test_what_is_not_severe_enough_is_not_told() -> None:
+def test_a_finding_below_the_severity_threshold_is_not_sent() -> None:
     monitor = BatchingMonitor(Severity.CRITICAL)
     assert monitor.see(DOWN, MILD, seconds=10) == []
     assert monitor.see(seconds=20) == []
     assert BatchingMonitor(Severity.INFO).see(MILD, seconds=10) == [(AlertEvent.BEGUN, ["receiving_snapshot"])]
 
 
-def test_a_finding_that_becomes_severe_is_told_then() -> None:
+def test_a_finding_is_sent_when_it_becomes_severe() -> None:
     """For example, a certificate that is about to expire later expires. Planted bug: only findings that have just begun
     are considered.
     """
@@ -108,7 +108,7 @@ def test_a_finding_that_becomes_severe_is_told_then() -> None:
     assert monitor.see(seconds=20) == [(AlertEvent.ENDED, ["certificate"])]
 
 
-def test_the_last_words_of_a_process_stay_here() -> None:
+def test_alerts_omit_the_error_message_of_a_crashed_process() -> None:
     """The error message of a crashed process may contain a key, so alerts omit it. Planted bug: the alert contains the
     full finding, as shown on the monitor's page.
     """
@@ -121,7 +121,7 @@ def test_the_last_words_of_a_process_stay_here() -> None:
     assert "ann" not in json.dumps([message.lines, [item.to_json(NOW_MS) for item in message.items]])
 
 
-def test_what_comes_of_one_fault_is_one_message() -> None:
+def test_findings_caused_by_one_fault_are_one_message() -> None:
     """Findings with one cause share a message, although the health evaluation reports some of them later. Planted bug:
     all messages are delayed by the same amount.
     """
@@ -130,7 +130,7 @@ def test_what_comes_of_one_fault_is_one_message() -> None:
     assert monitor.see(lost, DOWN, seconds=10) == [(AlertEvent.BEGUN, ["no_quorum", "node_down"])]
 
 
-def test_the_loss_of_the_quorum_resolves_nothing_and_the_recovery_pages_nobody() -> None:
+def test_quorum_loss_resolves_nothing_and_recovery_triggers_no_alert() -> None:
     at_risk = finding(availability.QUORUM_AT_RISK, node="")
     lost = finding(availability.NO_QUORUM, Severity.CRITICAL, node="")
     electing = finding(availability.NO_LEADER, Severity.CRITICAL, node="")
@@ -142,13 +142,13 @@ def test_the_loss_of_the_quorum_resolves_nothing_and_the_recovery_pages_nobody()
     assert monitor.see(seconds=20) == [(AlertEvent.ENDED, ["quorum_at_risk"])]
 
 
-def test_a_short_finding_is_told_with_its_end() -> None:
+def test_a_short_finding_is_sent_with_its_resolution() -> None:
     monitor = BatchingMonitor()
     assert monitor.see(BAD) == []
     assert monitor.see(seconds=20) == [(AlertEvent.BEGUN, ["disk_full"]), (AlertEvent.ENDED, ["disk_full"])]
 
 
-def test_after_a_restart_what_goes_on_is_not_told_again_and_what_ended_is_resolved() -> None:
+def test_a_restart_resolves_ended_findings_and_does_not_resend_open_ones() -> None:
     """Planted bug: an incident stays open forever because the monitor that opened it has been restarted."""
     monitor = BatchingMonitor()
     assert monitor.see(DOWN, BAD, seconds=20) == [(AlertEvent.BEGUN, ["disk_full", "node_down"])]
@@ -158,7 +158,7 @@ def test_after_a_restart_what_goes_on_is_not_told_again_and_what_ended_is_resolv
     assert monitor.see(DOWN, seconds=20) == []
 
 
-def test_a_message_that_did_not_arrive_before_the_restart_is_made_up_for() -> None:
+def test_a_message_undelivered_before_a_restart_is_sent_afterwards() -> None:
     """Planted bug: a notification that was only queued counts as delivered."""
     monitor = BatchingMonitor()
     monitor.is_away = True
@@ -175,7 +175,7 @@ def test_a_message_that_did_not_arrive_before_the_restart_is_made_up_for() -> No
     assert monitor.see(seconds=20) == []
 
 
-def test_what_begins_again_before_its_end_has_arrived_stays_open() -> None:
+def test_a_finding_that_recurs_before_its_resolution_arrives_stays_open() -> None:
     """The resolution never reached the receiver, so it has a single incident, which is closed once."""
     monitor = BatchingMonitor()
     monitor.see(DOWN, seconds=10)
@@ -188,7 +188,7 @@ def test_what_begins_again_before_its_end_has_arrived_stays_open() -> None:
     assert monitor.see(seconds=20) == [(AlertEvent.ENDED, ["node_down"])]
 
 
-def test_what_begins_again_before_its_end_is_sent_has_not_ended() -> None:
+def test_a_finding_that_recurs_before_its_resolution_is_sent_stays_open() -> None:
     """Planted bug: the resolution is sent last, and closes the incident although the fault persists."""
     monitor = BatchingMonitor()
     monitor.see(BAD, seconds=10)
@@ -197,7 +197,7 @@ def test_what_begins_again_before_its_end_is_sent_has_not_ended() -> None:
     assert monitor.see(seconds=20) == [(AlertEvent.ENDED, ["disk_full"])]
 
 
-def test_an_end_that_is_owed_is_taken_back_when_the_finding_holds_again() -> None:
+def test_a_pending_resolution_is_cancelled_when_the_finding_recurs() -> None:
     monitor = BatchingMonitor()
     monitor.see(DOWN, seconds=10)
     monitor.is_away = True
@@ -208,7 +208,7 @@ def test_an_end_that_is_owed_is_taken_back_when_the_finding_holds_again() -> Non
     assert monitor.see(BAD, seconds=20) == [(AlertEvent.ENDED, ["node_down"])]
 
 
-def test_a_receiver_that_was_out_of_the_configuration_is_told_of_the_next_outage() -> None:
+def test_a_re_added_receiver_is_notified_of_the_next_outage() -> None:
     """Planted bug: an earlier notification suppresses the new one, although its finding ended in the meantime."""
     monitor = BatchingMonitor()
     monitor.see(DOWN, seconds=10)
@@ -221,7 +221,7 @@ def test_a_receiver_that_was_out_of_the_configuration_is_told_of_the_next_outage
     assert monitor.see(DOWN, seconds=20) == [(AlertEvent.BEGUN, ["node_down"])]
 
 
-def test_what_is_silenced_is_told_afterwards_if_it_still_holds() -> None:
+def test_a_silenced_finding_is_sent_after_the_silence_if_still_open() -> None:
     """A silence does not suppress the resolution of an earlier alert, because its incident would stay open."""
     monitor = BatchingMonitor()
     monitor.see(DOWN, seconds=10)

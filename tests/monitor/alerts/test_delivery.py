@@ -61,7 +61,7 @@ def courier_to(receiver: FlakyReceiver, clock: Clock) -> AlertSender:
     return AlertSender(receiver, sleep_ms=clock.sleep_ms, wall_ms=clock.wall_ms)
 
 
-def test_it_tries_again_with_growing_pauses(clock: Clock) -> None:
+def test_delivery_is_retried_with_backoff(clock: Clock) -> None:
     receiver = FlakyReceiver(*[DeliveryFailed("away")] * 8)
     courier = courier_to(receiver, clock)
     first, second = begun(), ended()
@@ -79,7 +79,7 @@ def test_it_tries_again_with_growing_pauses(clock: Clock) -> None:
     ]
 
 
-def test_it_gives_up_after_a_day(clock: Clock) -> None:
+def test_delivery_gives_up_after_a_day(clock: Clock) -> None:
     """Retries have a time limit, and the text of the undelivered message is logged."""
     receiver = FlakyReceiver(*[DeliveryFailed("away")] * 10_000)
     courier = courier_to(receiver, clock)
@@ -92,7 +92,7 @@ def test_it_gives_up_after_a_day(clock: Clock) -> None:
     assert lines[-1]["lines"] == begun().lines
 
 
-def test_a_final_refusal_does_not_hold_up_the_others(clock: Clock) -> None:
+def test_a_permanent_refusal_does_not_block_other_messages(clock: Clock) -> None:
     receiver = FlakyReceiver(DeliveryFailed("it answers with HTTP status 404", is_final=True))
     courier = courier_to(receiver, clock)
     courier.enqueue(begun())
@@ -128,7 +128,7 @@ def test_one_message_that_is_always_refused_does_not_hold_up_the_others(clock: C
 
 
 @pytest.mark.parametrize("tries", [20, 21])
-def test_the_order_is_kept_when_the_receiver_was_away(clock: Clock, tries: int) -> None:
+def test_order_is_preserved_across_a_receiver_outage(clock: Clock, tries: int) -> None:
     """Planted bug: a resolution arrives before the alert that it resolves, so the incident stays open."""
     receiver = FlakyReceiver(*[DeliveryFailed("away")] * tries)
     courier = courier_to(receiver, clock)
@@ -153,7 +153,7 @@ def test_an_accepted_mail_is_not_repeated_to_restore_the_order(clock: Clock, tri
     assert len(receiver.taken) == len(set(receiver.taken)) == 3
 
 
-def test_a_newer_message_that_fails_for_good_is_tried_once(clock: Clock) -> None:
+def test_a_newer_message_that_fails_permanently_is_tried_once(clock: Clock) -> None:
     away = [DeliveryFailed("away")] * 7
     receiver = FlakyReceiver(*away, DeliveryFailed("not confirmed", is_final=True), *away)
     courier = courier_to(receiver, clock)
@@ -175,7 +175,7 @@ def test_no_request_is_made_before_retry_after_has_passed(clock: Clock) -> None:
     assert receiver.taken == [begun(), ended()]
 
 
-def test_the_oldest_go_when_too_many_wait(clock: Clock) -> None:
+def test_the_oldest_messages_are_dropped_when_the_queue_is_full(clock: Clock) -> None:
     """The queue has a size limit, and every dropped message is logged."""
     courier = courier_to(FlakyReceiver(), clock)
     with capture_logs() as lines:

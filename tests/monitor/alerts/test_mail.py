@@ -46,7 +46,7 @@ def mail_over(server: MailServer, **settings: Any) -> MailReceiver:
     return MailReceiver(settings_for(server, **settings), "a@example.com")
 
 
-def test_a_letter_has_what_is_wrong(mail_server: Start) -> None:
+def test_a_mail_describes_the_findings(mail_server: Start) -> None:
     server = mail_server()
     mail_over(server).send(begun(finding(), finding(node="node4")))
     letter = email.message_from_string(server.letters[0], policy=email.policy.default)
@@ -160,7 +160,7 @@ def test_a_deferred_recipient_is_retried_alone(mail_server: Start, tmp_path: Pat
     monitor.store.close()
 
 
-def test_what_the_last_release_announced_to_all_recipients_stays_open(mail_server: Start, tmp_path: Path) -> None:
+def test_alerts_sent_to_all_recipients_by_the_last_release_stay_open(mail_server: Start, tmp_path: Path) -> None:
     store, lasting = MonitorStore(tmp_path, {notifications.KIND: limits.WEEK_MS}), FindingTracker()
     old = notifications.NotificationLog(
         hashlib.blake2b(b"mail to a@example.com, b@example.com", digest_size=8).hexdigest(), store
@@ -186,7 +186,7 @@ def test_a_server_without_encryption_gets_nothing(mail_server: Start) -> None:
     assert server.letters == []
 
 
-def test_a_password_that_cannot_be_sent_is_named(mail_server: Start, tmp_path: Path) -> None:
+def test_a_password_that_cannot_be_sent_is_reported(mail_server: Start, tmp_path: Path) -> None:
     """The error says that the password must be ASCII, and nothing is sent. Planted bug: the error is reported as a
     problem with the host.
     """

@@ -29,7 +29,7 @@ def command(tmp_path: Path, text: str, *arguments: str, nodes: Sequence[int] = (
 
 
 @pytest.mark.system
-def test_a_receiver_is_told_once_that_a_node_is_down_and_once_that_it_is_back(
+def test_a_receiver_is_notified_once_of_a_node_outage_and_once_of_recovery(
     cluster: FakeCluster, free_port: int, receiver: WebReceiver, tmp_path: Path
 ) -> None:
     """Covers the whole path from /status to a receiver that rejects the first attempt. Also checks the heartbeat."""

@@ -35,7 +35,7 @@ def run(monitor: list[str]) -> Run:
 
 
 @pytest.mark.system
-def test_nobody_is_told_of_a_node_in_maintenance(
+def test_no_alert_is_sent_for_a_node_in_maintenance(
     monitor: list[str], run: Run, cluster: FakeCluster, receiver: WebReceiver
 ) -> None:
     refused = run("silence", "node1", "2h")
@@ -62,7 +62,7 @@ def test_nobody_is_told_of_a_node_in_maintenance(
 
 
 @pytest.mark.parametrize("words", [["node1"], ["--all"], ["node1", "2h", "3h"], ["--end"], ["node1", "2h", "--end"]])
-def test_incomplete_commands_say_how_to_write_them(run: Run, words: list[str]) -> None:
+def test_incomplete_commands_show_their_usage(run: Run, words: list[str]) -> None:
     refused = run("silence", *words)
     assert refused.returncode == 2
     assert "Write NODE DURATION, --all DURATION" in refused.stderr

@@ -32,7 +32,7 @@ def test_a_process_that_cannot_start_fails_the_scripts_that_wait(monkeypatch: py
     asyncio.run(asyncio.wait_for(run(), PATIENCE_S))
 
 
-def test_what_scripts_leave_takes_no_room_of_the_next_ones() -> None:
+def test_leftovers_of_scripts_do_not_reduce_the_memory_of_later_ones() -> None:
     """Together, the scripts' source texts exceed the memory limit of one script."""
     runner = JobExecutor()
     padding = b" " * limits.MIB

@@ -302,7 +302,7 @@ def _script_processes(node: LocalCluster) -> list[psutil.Process]:
     return [process for process in found if "vaultdb.api.resp.lua.process" in process.cmdline()]
 
 
-def test_scripts_go_on_when_their_process_was_killed(node: LocalCluster) -> None:
+def test_scripts_still_run_after_their_process_is_killed(node: LocalCluster) -> None:
     wire = Wire(node.ports(0)["native"])
     assert wire.ask("EVAL", "return 'fine'", 0) == b"fine"
     processes = _script_processes(node)

@@ -170,7 +170,7 @@ def test_operations_of_a_batch_are_independent() -> None:
     scenario(run)
 
 
-def test_a_batch_that_only_puts_is_as_any_other(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_batch_of_only_puts_behaves_like_any_other(monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bugs: one idempotency key for all puts; the last revision instead of the highest; an error without its
     key.
     """
@@ -226,7 +226,7 @@ def test_leases_and_sessions() -> None:
         ("VAULT.PUT n 1 IF 77", False),
     ],
 )
-def test_a_lost_answer_is_asked_for_again(name: str, command: str, is_in_log: bool) -> None:
+def test_a_command_can_be_retried_after_a_lost_reply(name: str, command: str, is_in_log: bool) -> None:
     """Promise: the command is executed once and always gets its first reply, on any node and whatever has changed
     since.
     """
@@ -274,7 +274,7 @@ def test_a_command_that_reads_first_is_executed_once(command: str) -> None:
     scenario(run)
 
 
-def test_what_cannot_be_done_once_is_refused() -> None:
+def test_commands_that_cannot_be_made_idempotent_are_refused() -> None:
     async def run() -> None:
         client = Client()
         assert "VAULT.IDEMPOTENT takes it" in await ask(client, "VAULT.ONCE 00 1 1 APPEND a x")
@@ -324,7 +324,7 @@ def test_limits() -> None:
     scenario(run)
 
 
-def test_a_key_of_the_greatest_length_is_a_range() -> None:
+def test_a_key_of_maximum_length_can_be_deleted_as_a_range() -> None:
     """Catches: the end of a single-key range was one byte over the key size limit, so the key could not be deleted."""
 
     async def run() -> None:

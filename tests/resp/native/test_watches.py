@@ -147,7 +147,7 @@ async def test_a_watch_that_is_reset_before_its_first_push_leaves_nothing(world:
 
 
 @in_world
-async def test_an_end_says_why(world: RangeNode) -> None:
+async def test_a_watch_that_ends_reports_the_reason(world: RangeNode) -> None:
     """`compacted` means that the next changes are gone, and `dropped` that the watch can be resumed."""
     client = Reader(world)
     world.storage.keep_history(1_500)

@@ -60,7 +60,7 @@ def test_one_message_of_entries_becomes_several_writes_of_whole_entries(monkeypa
     assert applier.apply(8, puts(1, keys=1)), "and the next message goes on behind them"
 
 
-def test_what_transactions_read_fills_it_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bytes_read_by_transactions_count_towards_the_batch_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the results of all entries in one loop iteration, up to 4 MiB each, are held in memory together."""
     monkeypatch.setattr(applier_module, "_READ_BYTES_MAX", 100)
     applier = Applier(StateMachine(RecordingStore()), 0, StorageCounters())
@@ -73,7 +73,7 @@ def test_what_transactions_read_fills_it_too(monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.sources
-def test_time_fills_it_too_and_the_process_beats(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_batch_has_a_time_limit_and_heartbeats_continue(monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bugs: reads wait until a long series of small but expensive commands has been applied; no heartbeat is
     sent during an entry, so the process is killed and restarts with the same entry forever.
     """
@@ -120,7 +120,7 @@ def test_results_are_cut_by_their_size(size_bytes: int) -> None:
     assert list(split_into_messages([])) == [[]]
 
 
-def test_what_failures_name_counts_too() -> None:
+def test_error_details_count_towards_the_result_size() -> None:
     """Planted bug: only the error message counts towards the size. Thousands of failures that each include a long key
     then exceed the size limit of a message.
     """
@@ -140,7 +140,7 @@ class FullStore(RecordingStore):
         super().write(*arguments, **named)
 
 
-def test_after_a_failed_write_the_rest_comes_again_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_after_a_failed_write_the_remaining_entries_are_retried_too(monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: entries that are queued behind reverted ones stay in the queue, and are applied after a gap."""
     monkeypatch.setattr(applier_module, "_UNWRITTEN_MAX", 25)
     store = FullStore()

@@ -54,7 +54,7 @@ def test_the_released_program_refuses_it_alike() -> None:
 
 
 @pytest.mark.usefixtures("next_release")
-def test_what_was_not_written_is_not_in_use() -> None:
+def test_a_reverted_activation_does_not_enable_new_formats() -> None:
     machine = StateMachine(MemoryStore())
     machine.begin(1, 0)
     machine.activate_versions(NEWER)

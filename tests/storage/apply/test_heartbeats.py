@@ -62,7 +62,7 @@ COMMANDS: dict[str, Callable[[], commands.Command]] = {
 
 @pytest.mark.sources
 @pytest.mark.parametrize("kind", COMMANDS)
-def test_a_command_of_many_keys_is_no_silence(kind: str) -> None:
+def test_heartbeats_continue_during_a_command_with_many_keys(kind: str) -> None:
     """Promise: however slow the disk is, storage looks up at most KEYS_AT_ONCE keys between two heartbeats.
 
     Planted bug: heartbeats are sent only between commands. A command that looks up 10,000 keys on disk then gets every

@@ -46,7 +46,7 @@ def test_results_arrive_in_order_when_the_api_is_back() -> None:
     assert counters.results_dropped_total == 0
 
 
-def test_results_that_nobody_takes_are_dropped_and_counted() -> None:
+def test_undelivered_results_are_dropped_and_counted() -> None:
     api, counters = _Api(), StorageCounters()
     sender = ResultSender(api.take, counters)
     sender.send(_API, [_result(1), _result(2)], now_ns=0, arrived_ns=0)

@@ -107,7 +107,7 @@ def test_keys_that_have_room_are_all_kept_and_the_oldest_go_first() -> None:
     assert 0.99 * limits.MIB < statistics["bytes"] <= statistics["capacity"] == limits.MIB
 
 
-def test_a_key_that_changes_all_the_time_hides_its_neighbour_until_that_is_read_again() -> None:
+def test_a_hot_key_hides_its_neighbour_until_the_neighbour_is_read_again() -> None:
     """The two keys have the same checksum. Planted bug: a lookup follows a chain of any length."""
     cache, api = shared_cache()
     cache.write({b"plumless": None}, START)

@@ -204,7 +204,7 @@ def test_every_file_is_needed(specimen: Specimen, tmp_path: Path) -> None:
     }
 
 
-def test_the_specimen_itself_is_whole(specimen: Specimen, tmp_path: Path) -> None:
+def test_the_undamaged_database_is_intact(specimen: Specimen, tmp_path: Path) -> None:
     """This is the control: the checks above report nothing for an undamaged database."""
     assert outcome(specimen.copy(tmp_path / "db", specimen.files[0]), specimen) == "harmless"
     assert SMALL.memtable_bytes < 1 << 20

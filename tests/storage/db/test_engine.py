@@ -148,7 +148,7 @@ def test_a_missing_file_is_reported_when_the_database_is_opened(tmp_path: Path) 
         open_engine(tmp_path / "db")
 
 
-def test_a_format_of_the_future_is_refused_and_named(tmp_path: Path) -> None:
+def test_a_newer_format_is_refused_and_named(tmp_path: Path) -> None:
     engine = open_engine(tmp_path / "db")
     engine._db.put(b"\x00format", b"\x00\x00\x00\x07", engine._write_options)
     engine.flush()
@@ -160,7 +160,7 @@ def test_a_format_of_the_future_is_refused_and_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("raw_mode", [True, False])
-def test_a_database_of_someone_else_is_refused(tmp_path: Path, raw_mode: bool) -> None:
+def test_a_foreign_database_is_refused(tmp_path: Path, raw_mode: bool) -> None:
     foreign = rocksdict.Rdict(str(tmp_path / "db"), rocksdict.Options(raw_mode=raw_mode))
     foreign[b"key"] = b"value"
     foreign.close()
@@ -186,7 +186,7 @@ def test_a_mode_file_that_a_power_cut_spoiled_is_written_again(tmp_path: Path, c
     assert json.loads((tmp_path / "db" / "rocksdict-config.json").read_text())["raw_mode"] is True
 
 
-def test_a_database_without_its_current_file_is_not_begun_anew(tmp_path: Path) -> None:
+def test_a_database_without_its_current_file_is_not_recreated(tmp_path: Path) -> None:
     """RocksDB uses only this file to distinguish a new database from an existing one.
 
     Planted bug: RocksDB is always allowed to create a database, so it silently opens an empty one.
@@ -212,7 +212,7 @@ def test_a_checkpoint_holds_what_was_written_until_then(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_a_checkpoint_over_something_is_refused(tmp_path: Path) -> None:
+def test_a_checkpoint_to_an_existing_path_is_refused(tmp_path: Path) -> None:
     engine = open_engine(tmp_path / "db")
     (tmp_path / "checkpoint").mkdir()
     with pytest.raises(BrokenInvariant, match="exists"):
@@ -294,7 +294,7 @@ def test_a_scan_stops_at_either_bound(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_reads_and_writes_go_on_during_a_flush(tmp_path: Path) -> None:
+def test_reads_and_writes_continue_during_a_flush(tmp_path: Path) -> None:
     """The flush runs concurrently with the main loop, and makes durable at least everything written before it began."""
     engine = open_engine(tmp_path / "db")
     for revision in range(1, 6):

@@ -83,7 +83,7 @@ def check_extent(engine: Engine) -> None:
     assert extent.oldest == first
 
 
-def test_every_revision_is_there_once_and_in_order_from_any_on(engine: Engine) -> None:
+def test_every_revision_is_read_once_and_in_order_from_any_start(engine: Engine) -> None:
     for revisions in (1, 3, 200, 1, 40):
         write(engine, revisions)
     check_extent(engine)
@@ -93,7 +93,7 @@ def test_every_revision_is_there_once_and_in_order_from_any_on(engine: Engine) -
             assert everything(engine, first, bytes_max) == expected(first, last)
 
 
-def test_a_page_has_its_bytes_at_most_or_one_event(engine: Engine) -> None:
+def test_a_page_fits_its_byte_limit_or_holds_one_event(engine: Engine) -> None:
     write(engine, 100, value_bytes=1_000)
     page = engine.history.read(1, 10_500)
     assert [revision for revision, _, _ in page] == list(range(1, 13)), "two of these twelve have no value"
@@ -174,7 +174,7 @@ def test_limits_that_were_lowered_hold_after_the_next_write(tmp_path: Path) -> N
     engine.close()
 
 
-def test_it_survives_a_restart_and_goes_on(tmp_path: Path) -> None:
+def test_history_survives_a_restart_and_continues(tmp_path: Path) -> None:
     engine = Engine(tmp_path / "db", settings(revisions=100))
     for _ in range(30):
         write(engine, 7)
@@ -190,7 +190,7 @@ def test_it_survives_a_restart_and_goes_on(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_history_and_data_are_of_one_write(tmp_path: Path) -> None:
+def test_history_and_data_are_written_atomically(tmp_path: Path) -> None:
     """RocksDB may flush between any two batches, whenever a memtable is full.
 
     Planted bug: the history is written in a separate batch. Between the two batches, it is either ahead of the state or
@@ -246,7 +246,7 @@ def test_a_row_that_is_missing_is_damage_and_not_a_gap(engine: Engine) -> None:
         engine.history.read(3, NO_BOUND)
 
 
-def test_it_is_no_part_of_the_state(tmp_path: Path) -> None:
+def test_history_is_not_part_of_the_state(tmp_path: Path) -> None:
     """Replicas group their writes differently, and trim at different times."""
     grouped, single = Engine(tmp_path / "grouped", settings()), Engine(tmp_path / "single", settings(revisions=5))
     write(grouped, 100)
@@ -303,7 +303,7 @@ def database_of_format_1(path: Path) -> None:
     old.close()
 
 
-def test_a_database_of_format_1_becomes_one_of_this_format(tmp_path: Path) -> None:
+def test_a_format_1_database_is_upgraded_to_the_current_format(tmp_path: Path) -> None:
     """Planted bug: the history claims to start at revision 1, so a watch that resumes at an old revision gets no
     events.
     """
@@ -332,7 +332,7 @@ def test_a_database_of_format_1_can_be_read_without_a_change_to_it(tmp_path: Pat
     engine.close()
 
 
-def test_a_description_of_another_size_is_damage(tmp_path: Path) -> None:
+def test_history_metadata_of_the_wrong_size_is_corruption(tmp_path: Path) -> None:
     engine = open_engine(tmp_path / "db")
     engine._db.put(HISTORY_KEY, b"short", engine._write_options)
     engine.flush()

@@ -112,9 +112,7 @@ def test_a_full_memtable_is_flushed_at_once(engine: GatedEngine, disk_space: Dis
     engine.close()
 
 
-def test_only_what_was_written_before_the_flush_began_is_called_flushed(
-    engine: GatedEngine, disk_space: DiskSpace
-) -> None:
+def test_only_writes_before_the_flush_began_are_reported_as_flushed(engine: GatedEngine, disk_space: DiskSpace) -> None:
     """The log is truncated below the flushed index. Planted bug: the flusher uses the applied index at the end of the
     flush.
     """
@@ -188,7 +186,7 @@ def test_closing_flushes_the_rest(engine: GatedEngine, disk_space: DiskSpace, tm
     reopened.close()
 
 
-def test_what_somebody_wants_flushed_is_flushed_at_once(engine: GatedEngine, disk_space: DiskSpace) -> None:
+def test_a_requested_flush_starts_immediately(engine: GatedEngine, disk_space: DiskSpace) -> None:
     flusher = Flusher(engine, SMALL, disk_space)
     write(engine, 1)
     flusher.poll(0)
@@ -224,7 +222,7 @@ def test_while_the_disk_is_full_nothing_is_flushed_and_afterwards_all_of_it(
     engine.close()
 
 
-def test_a_flush_that_fails_for_want_of_room_claims_nothing_and_ends_nothing(
+def test_a_flush_that_fails_on_a_full_disk_is_not_fatal_or_reported_as_done(
     engine: GatedEngine, tmp_path: Path
 ) -> None:
     """The flush began while there was still space. The process must keep serving reads until space is freed (see

@@ -55,7 +55,7 @@ def test_a_write_shows_at_once_and_moves_the_position(store: Store) -> None:
     assert store.position() == AppliedPosition(3, 2, 99)
 
 
-def test_none_removes_and_may_name_what_is_not_there(store: Store) -> None:
+def test_none_deletes_a_key_even_if_it_is_missing(store: Store) -> None:
     store.write({b"a": (b"1", 1)}, AppliedPosition(1, 1, 0))
     store.write({b"a": None, b"never": None}, AppliedPosition(2, 2, 0))
     assert store.read([b"a", b"never"]) == [None, None]
@@ -68,7 +68,7 @@ def test_reads_come_in_the_order_asked_with_repetitions(store: Store) -> None:
     assert store.existing([b"5", b"x", b"1"]) == [b"5", b"1"]
 
 
-def test_nothing_asked_nothing_answered(store: Store) -> None:
+def test_reading_no_keys_returns_no_results(store: Store) -> None:
     assert (store.read([]), store.existing([])) == ([], [])
 
 
@@ -99,7 +99,7 @@ CHANGES = st.dictionaries(KEYS, st.one_of(st.none(), st.tuples(st.binary(max_siz
 @given(writes=st.lists(CHANGES, max_size=6))
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @pytest.mark.parametrize("kind", [rocksdb, cached], ids=lambda kind: kind.__name__)
-def test_every_store_does_what_the_twin_does(
+def test_every_store_behaves_like_the_in_memory_store(
     kind: OpenStore,
     writes: list[dict[bytes, Versioned | None]],
     tmp_path_factory: pytest.TempPathFactory,

@@ -50,7 +50,7 @@ def fill(node: Node) -> None:
 
 
 @pytest.mark.parametrize("is_kept", [True, False])
-def test_a_purge_takes_turns_and_nobody_is_told_meanwhile(node: Node, is_kept: bool) -> None:
+def test_a_purge_runs_in_slices_and_no_old_value_is_returned_meanwhile(node: Node, is_kept: bool) -> None:
     """Promise: no earlier value is returned, either to a query that began before the purge or to a watch that
     resumes.
     """
@@ -79,7 +79,7 @@ def test_a_purge_takes_turns_and_nobody_is_told_meanwhile(node: Node, is_kept: b
     assert b"secret19" in stored(node)
 
 
-def test_questions_that_wait_for_a_purge_end_at_their_deadline(node: Node) -> None:
+def test_queries_waiting_for_a_purge_time_out_at_their_deadline(node: Node) -> None:
     fill(node)
     purge(node)
     desk = HistoryHarness(node.engine)
@@ -89,7 +89,7 @@ def test_questions_that_wait_for_a_purge_end_at_their_deadline(node: Node) -> No
     assert desk.answers == []
 
 
-def test_a_purge_goes_on_after_a_restart(node: Node) -> None:
+def test_a_purge_resumes_after_a_restart(node: Node) -> None:
     fill(node)
     purge(node)
     node.upkeep.advance(0)

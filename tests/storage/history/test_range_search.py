@@ -36,7 +36,7 @@ def pages(desk: HistoryHarness, prefix: bytes, revision: int, rows_max: int) -> 
 @pytest.mark.parametrize("rows_max", [pytest.param(1, marks=pytest.mark.long), 3, 1_000])
 @pytest.mark.parametrize("looked_at", [2, 10_000])
 @pytest.mark.parametrize("prefix", [b"", b"b/", b"c\xff", b"none"])
-def test_a_range_is_what_it_was_at_every_revision_that_is_kept(
+def test_a_range_is_read_correctly_at_every_retained_revision(
     filled: HistoryHarness, monkeypatch: pytest.MonkeyPatch, prefix: bytes, looked_at: int, rows_max: int
 ) -> None:
     """Planted bugs: a key that was deleted later is missing; a key that was created later is included; a page ends
@@ -79,7 +79,7 @@ def test_pages_are_bounded_by_their_bytes(desk: HistoryHarness) -> None:
     assert found == values
 
 
-def test_keys_with_a_ttl_are_there_and_those_of_the_cluster_are_not(desk: HistoryHarness) -> None:
+def test_keys_with_a_ttl_are_included_and_internal_keys_are_not(desk: HistoryHarness) -> None:
     desk.write({limits.TOKENS_KEY: b"secret", b"a": b"1"})
     desk.engine.write({b"b": (b"2", 2, 5_000, 0)}, AppliedPosition(2, 2, 1_000), events=[(2, 1_002, [b"b", b"2"])])
     assert desk.ask(ipc.KEYS, b"", b"", 2).rows == [[b"a", b"1", 1], [b"b", b"2", 2]]

@@ -64,7 +64,7 @@ def pages(desk: HistoryHarness, what: int, *revisions: int, rows_max: int) -> li
 
 
 @pytest.mark.parametrize("rows_max", [1, 100])
-def test_under_a_rule_everything_is_told_since_it_began(
+def test_a_rule_makes_everything_since_its_start_readable(
     node: Node, monkeypatch: pytest.MonkeyPatch, rows_max: int
 ) -> None:
     """Planted bugs: the index is not consulted for changes that have left the event history; a page omits its
@@ -88,7 +88,7 @@ def test_under_a_rule_everything_is_told_since_it_began(
 
 
 @pytest.mark.parametrize("rows_max", [1, 100])
-def test_under_a_rule_all_versions_of_a_key_are_told(node: Node, rows_max: int) -> None:
+def test_a_rule_makes_all_versions_of_a_key_readable(node: Node, rows_max: int) -> None:
     desk, _ = filled(node)
     for key in KEPT:
         found: list[Any] = []
@@ -176,7 +176,7 @@ def test_messages_are_not_kept_and_those_of_an_earlier_release_go(node: Node) ->
     assert [*node.rows()] == [b"a", b"c"]
 
 
-def test_what_was_purged_is_never_told(node: Node) -> None:
+def test_purged_values_are_never_returned(node: Node) -> None:
     """Planted bugs: the value before the purged one is returned instead; a purged key is reported as not having
     existed.
     """

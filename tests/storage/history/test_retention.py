@@ -138,7 +138,7 @@ def test_rows_sort_by_key_and_then_by_the_last_change() -> None:
         assert belong == [key] * 5
 
 
-def test_a_quiet_key_keeps_its_past_beside_a_loud_one(tmp_path: Path) -> None:
+def test_a_rarely_written_key_keeps_its_history_next_to_a_hot_key(tmp_path: Path) -> None:
     node = Node(tmp_path, history_revisions=100)
     before = node.write({b"risk/A": b"500"}, {b"risk/B": b"1"})
     node.rule(PrefixRule(b"risk/"))
@@ -161,7 +161,7 @@ def test_a_quiet_key_keeps_its_past_beside_a_loud_one(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_any_mixture_of_writes_rules_and_restarts_is_told_as_it_was(tmp_path: Path) -> None:
+def test_history_is_correct_after_any_mix_of_writes_rules_and_restarts(tmp_path: Path) -> None:
     """Planted bugs: a tombstone that was removed before the cutoff is reported as unknown; when a rule is removed,
     another rule takes over its prefix and wrongly treats its history as complete.
     """
@@ -398,7 +398,7 @@ def test_nothing_is_copied_while_the_disk_is_full(node: Node) -> None:
     assert node.upkeep.statistics()["rules_incomplete"] == 0
 
 
-def test_a_range_is_told_as_it_was(node: Node) -> None:
+def test_a_range_is_read_as_it_was(node: Node) -> None:
     node.write(dict.fromkeys(KEYS[:5], b"1"))
     node.rule(PrefixRule(b""))
     node.rest()

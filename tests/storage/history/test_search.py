@@ -139,7 +139,7 @@ def _changes(desk: HistoryHarness, key: bytes, revision: int) -> bool:
     return any(key in event[2][::2] for event in desk.engine.history.read(revision, 1))
 
 
-def test_a_value_is_what_it_was_at_every_revision_that_is_kept(filled: HistoryHarness) -> None:
+def test_a_value_is_read_correctly_at_every_retained_revision(filled: HistoryHarness) -> None:
     """Planted bugs: the first change at or after the revision is returned; a deleted key is returned with its last
     value.
     """
@@ -179,7 +179,7 @@ def test_a_key_whose_value_is_older_than_the_history_is_known_as_long_as_it_stay
     engine.close()
 
 
-def test_after_a_restore_only_the_new_past_is_told(desk: HistoryHarness) -> None:
+def test_after_a_restore_only_the_new_history_is_returned(desk: HistoryHarness) -> None:
     """A restore advances the revision and discards the history. The old cluster may have used the skipped revisions for
     other changes.
     """
@@ -238,14 +238,14 @@ def test_the_differences_are_those_of_the_two_states(filled: HistoryHarness, pre
             assert after == filled.states[until].get(key)
 
 
-def test_the_present_state_tells_what_a_key_is_bound_to(desk: HistoryHarness) -> None:
+def test_a_diff_includes_the_deadline_and_lease_of_the_current_value(desk: HistoryHarness) -> None:
     desk.write({b"a": b"1"})
     engine = desk.engine
     engine.write({b"a": (b"2", 2, 5_000, 0)}, AppliedPosition(2, 2, 1_000), events=[(2, 1_002, [b"a", b"2"])])
     assert desk.ask(ipc.DIFFERENCES, b"", b"", 1).rows == [[b"a", [b"1", 1], [b"2", 2, 5_000, 0]]]
 
 
-def test_keys_of_the_cluster_itself_are_never_told(desk: HistoryHarness) -> None:
+def test_internal_keys_are_never_returned(desk: HistoryHarness) -> None:
     """Internal keys include the token hashes. Planted bug: the range of all keys has no upper bound."""
     desk.write({limits.TOKENS_KEY: b"secret", b"a": b"1"})
     assert [row[0] for row in desk.ask(ipc.DIFFERENCES, b"", b"", 0).rows] == [b"a"]
@@ -266,7 +266,7 @@ def moment(desk: HistoryHarness, time_ms: int) -> Any:
     return told.rows[0][0] if told.rows else told.next
 
 
-def test_a_time_names_the_last_revision_that_is_not_later(tmp_path: Path) -> None:
+def test_a_time_selects_the_latest_revision_at_or_before_it(tmp_path: Path) -> None:
     """Here, the log time of a revision is 1000 ms plus its number.
 
     Planted bugs: the first revision at or after the time is returned; the search uses the clock offset of another
@@ -320,7 +320,7 @@ def test_a_time_about_which_the_clocks_of_leaders_disagree_is_refused(desk: Hist
 
 
 @pytest.mark.sources
-def test_no_search_passes_over_what_was_deleted(desk: HistoryHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_searches_do_not_iterate_over_tombstones(desk: HistoryHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """RocksDB visits tombstones one by one.
 
     Planted bugs: seeking a deleted key in the view steps through all tombstones after it; a reverse iteration runs past
@@ -361,7 +361,7 @@ def test_large_values_make_small_pages(desk: HistoryHarness) -> None:
     assert found == [b"k%d" % number for number in range(6)]
 
 
-def test_a_question_is_divided_into_turns_and_keeps_its_state(tmp_path: Path) -> None:
+def test_a_query_runs_in_slices_and_keeps_its_state(tmp_path: Path) -> None:
     """Concurrent writes and trimming do not affect the result. Planted bug: the whole history is searched in one loop
     iteration.
     """
@@ -386,7 +386,7 @@ def test_a_question_is_divided_into_turns_and_keeps_its_state(tmp_path: Path) ->
     engine.close()
 
 
-def test_a_question_that_nobody_waits_for_ends(desk: HistoryHarness) -> None:
+def test_a_query_past_its_deadline_is_dropped(desk: HistoryHarness) -> None:
     desk.write({b"a": b"1"})
     desk.past.begin(HistoryQuery(0, 0, 5, b"api", 7, 1, ipc.VALUE, b"b", b"b\x00", 0, ipc.NOW, 1))
     desk.past.advance(5)
@@ -394,7 +394,7 @@ def test_a_question_that_nobody_waits_for_ends(desk: HistoryHarness) -> None:
     assert desk.answers == []
 
 
-def test_with_too_many_questions_the_next_is_refused(desk: HistoryHarness) -> None:
+def test_a_query_over_the_concurrency_limit_is_refused(desk: HistoryHarness) -> None:
     desk.write({b"a": b"1"})
     for _ in range(QUERIES_MAX + 1):
         desk.begin(ipc.VALUE, b"b", b"b\x00", 0)
@@ -403,7 +403,7 @@ def test_with_too_many_questions_the_next_is_refused(desk: HistoryHarness) -> No
     assert not desk.past.busy
 
 
-def test_only_whole_messages_are_taken() -> None:
+def test_malformed_query_messages_are_rejected() -> None:
     message = [ipc.HISTORY_QUERY, 7, 1, 0, 0, NEVER_NS, ipc.VALUE, b"a", b"b", 3, ipc.NOW, 5]
     assert parse_query(b"api", message) is not None
     assert parse_query(b"api", [*message[:6], 99, *message[7:]]) is None

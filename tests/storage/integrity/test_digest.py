@@ -34,7 +34,7 @@ def test_the_hash_is_what_its_specification_says(tmp_path: Path) -> None:
     assert fresh(tmp_path / "db", {b"key": (b"value", 5)}, revision=9) == expected.hexdigest()
 
 
-def test_any_difference_shows(tmp_path: Path) -> None:
+def test_any_difference_changes_the_digest(tmp_path: Path) -> None:
     base: Changes = {b"a": (b"1", 1), b"bc": (b"2", 1)}
     others: list[tuple[Changes, int]] = [
         (base, 1),
@@ -50,7 +50,7 @@ def test_any_difference_shows(tmp_path: Path) -> None:
     assert len(set(digests)) == len(others)
 
 
-def test_the_way_there_does_not_matter(tmp_path: Path) -> None:
+def test_the_digest_does_not_depend_on_how_the_state_was_reached(tmp_path: Path) -> None:
     """Replicas group entries differently and flush at different times."""
     straight = fresh(tmp_path / "straight", {b"%d" % number: (b"v", number) for number in range(3_000)}, 3_000)
     engine = open_engine(tmp_path / "winding")
@@ -63,7 +63,7 @@ def test_the_way_there_does_not_matter(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_a_digest_is_of_the_instant_it_began(tmp_path: Path) -> None:
+def test_a_digest_reflects_the_state_at_its_start(tmp_path: Path) -> None:
     """A digest takes many loop iterations, with writes in between.
 
     Planted bug: every slice uses a new iterator, so the hash describes a state that never existed.
@@ -82,7 +82,7 @@ def test_a_digest_is_of_the_instant_it_began(tmp_path: Path) -> None:
     engine.close()
 
 
-def test_all_who_asked_before_the_scan_began_get_its_result_and_later_ones_the_next(tmp_path: Path) -> None:
+def test_requests_before_a_scan_share_its_result_and_later_ones_get_the_next(tmp_path: Path) -> None:
     engine = open_engine(tmp_path / "db")
     engine.write({b"%05d" % number: (b"v", 1) for number in range(5_000)}, AppliedPosition(1, 1, 0))
     queue = DigestQueue(engine)
@@ -101,7 +101,7 @@ def test_all_who_asked_before_the_scan_began_get_its_result_and_later_ones_the_n
     engine.close()
 
 
-def test_too_many_askers_are_refused(tmp_path: Path) -> None:
+def test_too_many_digest_requests_are_refused(tmp_path: Path) -> None:
     engine = open_engine(tmp_path / "db")
     queue = DigestQueue(engine)
     assert [queue.add(DigestRequest(b"api", 1, batch)) for batch in range(17)] == [True] * 16 + [False]

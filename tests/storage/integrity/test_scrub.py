@@ -102,7 +102,7 @@ def test_the_page_cache_is_dropped_file_by_file(
     engine.close()
 
 
-def test_a_rate_of_nothing_turns_it_off(engine: Engine, tmp_path: Path) -> None:
+def test_a_rate_of_zero_disables_the_scrub(engine: Engine, tmp_path: Path) -> None:
     scrubber = Scrubber(engine, 0, plenty_of_room(tmp_path), 0)
     for now_s in range(0, 10_000, 100):
         scrubber.advance(now_s * NS_PER_S)

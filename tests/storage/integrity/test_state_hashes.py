@@ -21,7 +21,7 @@ HOUR_MS = 3_600_000
 
 
 @pytest.mark.parametrize("together", [1, 4, 20])
-def test_the_state_is_hashed_behind_the_first_entry_of_an_hour(tmp_path: Path, together: int) -> None:
+def test_the_state_is_hashed_after_the_first_entry_of_each_hour(tmp_path: Path, together: int) -> None:
     """Planted bug: the hash covers everything applied so far, which depends on how many entries arrived in one
     message.
     """
@@ -48,7 +48,7 @@ def test_the_state_is_hashed_behind_the_first_entry_of_an_hour(tmp_path: Path, t
     engine.close()
 
 
-def test_it_can_be_turned_off_and_takes_turns(tmp_path: Path) -> None:
+def test_hashing_can_be_disabled_and_runs_in_slices(tmp_path: Path) -> None:
     engine = open_engine(tmp_path / "db")
     engine.write({b"%d" % at: (b"v", at) for at in range(5_000)}, AppliedPosition(1, 1, 0))
     off = StateHasher(engine, enabled=False)

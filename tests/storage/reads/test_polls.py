@@ -81,7 +81,7 @@ def desk(tmp_path: Path) -> Iterator[PollHarness]:
     made.engine.close()
 
 
-def test_what_is_there_is_answered_at_once(desk: PollHarness) -> None:
+def test_existing_events_are_returned_immediately(desk: PollHarness) -> None:
     desk.apply(put(b"a", b"1"), put(b"b", b"2"), commands.delete([b"a", b"none"]))
     desk.ask(1)
     desk.ask(3, batch=2)
@@ -91,7 +91,7 @@ def test_what_is_there_is_answered_at_once(desk: PollHarness) -> None:
     ]  # fmt: skip
 
 
-def test_what_comes_next_is_answered_when_it_is_applied_and_not_before(desk: PollHarness) -> None:
+def test_new_events_are_returned_only_once_applied(desk: PollHarness) -> None:
     """Planted bug: every applied entry wakes all waiting polls, so their senders needlessly poll again after each
     entry.
     """
@@ -108,7 +108,7 @@ def test_what_comes_next_is_answered_when_it_is_applied_and_not_before(desk: Pol
     assert desk.answered() == []
 
 
-def test_at_its_deadline_it_is_answered_with_nothing(desk: PollHarness) -> None:
+def test_a_poll_returns_empty_at_its_deadline(desk: PollHarness) -> None:
     desk.apply(put(b"a", b"1"))
     desk.ask(2, deadline_ns=10)
     assert desk.polls.next_ns == 10
@@ -121,7 +121,7 @@ def test_at_its_deadline_it_is_answered_with_nothing(desk: PollHarness) -> None:
     assert desk.answered() == [Changes(1, 1, 1, [])]
 
 
-def test_what_was_trimmed_is_told_at_once_and_nothing_is_sent(desk: PollHarness) -> None:
+def test_a_trimmed_revision_is_reported_immediately_without_events(desk: PollHarness) -> None:
     """Planted bug: the events from the oldest available revision are sent, which leaves it to the client to notice the
     gap.
     """
@@ -137,7 +137,7 @@ def test_what_was_trimmed_is_told_at_once_and_nothing_is_sent(desk: PollHarness)
     assert desk.answered() == [Changes(1, 106, 106, [[106, 50, [b"a", b"new"]]])]
 
 
-def test_it_comes_in_pages_of_the_bytes_asked_for_and_never_of_more_than_a_row(desk: PollHarness) -> None:
+def test_pages_respect_the_requested_size_and_span_at_most_one_row(desk: PollHarness) -> None:
     for number in range(6):
         desk.apply(put(b"%d" % number, bytes(400_000)))
     desk.ask(1, bytes_max=1)
@@ -146,7 +146,7 @@ def test_it_comes_in_pages_of_the_bytes_asked_for_and_never_of_more_than_a_row(d
     assert [changes.revisions for changes in desk.answered()] == [[1], [2, 3], [2, 3]]
 
 
-def test_only_a_few_wait_at_a_time(desk: PollHarness) -> None:
+def test_the_number_of_waiting_polls_is_limited(desk: PollHarness) -> None:
     """Planted bugs: all polls are kept, so a sender that polls repeatedly without waiting exhausts the memory; the
     newest poll is evicted instead of the oldest, so a live watch polls in a busy loop while the polls of ended watches
     keep waiting.

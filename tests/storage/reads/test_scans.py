@@ -169,7 +169,7 @@ def test_a_prefix_ends_where_the_next_one_begins_and_the_last_with_the_data(desk
 
 
 @pytest.mark.parametrize("flags", [0, ipc.REVERSE])
-def test_a_page_has_its_bytes_at_most_or_one_row(desk: ScanHarness, flags: int) -> None:
+def test_a_page_fits_its_byte_limit_or_holds_one_row(desk: ScanHarness, flags: int) -> None:
     """Planted bug: only rows are counted, so a page of large values exceeds the size limit of a message."""
     sizes = [10, PAGE_BYTES - 100, 200, PAGE_BYTES * 3, 1, 1, PAGE_BYTES, 5]
     fill(desk.engine, {b"%d" % number: (bytes(size), 1) for number, size in enumerate(sizes)})
@@ -236,7 +236,7 @@ def test_all_pages_show_one_instant_however_much_is_written(desk: ScanHarness, f
     at_least=st.integers(0, 4),
 )
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
-def test_pages_are_what_sorting_gives(
+def test_pages_match_the_sorted_data(
     tmp_path_factory: pytest.TempPathFactory,
     monkeypatch: pytest.MonkeyPatch,
     keys: set[bytes],
@@ -271,7 +271,7 @@ def test_pages_are_what_sorting_gives(
 
 
 @pytest.mark.parametrize("flags", [0, ipc.KEYS_ONLY, ipc.REVERSE])
-def test_rows_that_are_rare_are_looked_for_in_pages_of_a_second(
+def test_a_search_for_rare_rows_returns_a_page_every_second(
     desk: ScanHarness, monkeypatch: pytest.MonkeyPatch, flags: int
 ) -> None:
     """Planted bugs: a page must contain rows, so every request for a large range times out without a reply; the next
@@ -319,7 +319,7 @@ def test_a_count_takes_many_turns_and_pages_are_served_in_between(
     assert counted == Page(1, 1, 1, 0, [], False, 1_000)
 
 
-def test_a_count_is_of_the_instant_it_began(desk: ScanHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_count_reflects_the_state_at_its_start(desk: ScanHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scans_module, "_SLICE_KEYS_MAX", SLICE_KEYS)
     fill(desk.engine, number_keys(100))
     desk.begin(flags=ipc.COUNT_ONLY)
@@ -329,7 +329,7 @@ def test_a_count_is_of_the_instant_it_began(desk: ScanHarness, monkeypatch: pyte
     assert [page.found for page in desk.answers] == [100]
 
 
-def test_an_unknown_view_is_told(desk: ScanHarness) -> None:
+def test_an_unknown_view_is_reported(desk: ScanHarness) -> None:
     fill(desk.engine, number_keys(3))
     assert desk.page(view=99, flags=ipc.KEEP) == Page(1, 1, 1, ipc.NO_VIEW, [], False, 0)
     view = desk.page(keys_max=1, flags=ipc.KEEP).view
@@ -386,7 +386,7 @@ def test_no_view_is_kept_while_the_disk_is_full(desk: ScanHarness) -> None:
     assert desk.page(view=page.view, keys_max=1, flags=ipc.KEEP).view == ipc.NO_VIEW
 
 
-def test_one_view_too_many_takes_the_place_of_the_idlest_or_is_refused(desk: ScanHarness) -> None:
+def test_a_view_over_the_limit_evicts_the_idlest_or_is_refused(desk: ScanHarness) -> None:
     """Planted bug: the limit is not enforced, so views accumulate, and each of them holds memory."""
     fill(desk.engine, number_keys(10))
     views = []
@@ -454,7 +454,7 @@ def test_too_many_scans_at_once_are_refused(desk: ScanHarness, monkeypatch: pyte
 
 
 @pytest.mark.parametrize("flags", [0, ipc.REVERSE, ipc.COUNT_ONLY, ipc.KEYS_ONLY])
-def test_a_damaged_block_is_no_end(tmp_path: Path, flags: int) -> None:
+def test_a_damaged_block_is_not_mistaken_for_the_end_of_a_scan(tmp_path: Path, flags: int) -> None:
     """Planted bug: the iterator's status is not checked, so the page claims to be the last one."""
     engine = open_engine(tmp_path / "db")
     fill(engine, number_keys(2_000, value_bytes=100))
@@ -479,7 +479,9 @@ def live_rows(engine: Engine) -> object:
 
 
 @pytest.mark.parametrize("walk", [live_keys, live_rows])
-def test_a_damaged_block_is_no_end_of_a_quick_walk_either(tmp_path: Path, walk: Callable[[Engine], object]) -> None:
+def test_a_damaged_block_is_not_mistaken_for_the_end_on_the_fast_path(
+    tmp_path: Path, walk: Callable[[Engine], object]
+) -> None:
     """Planted bug: the end of rocksdict's fast iterator is taken for the end of the data, so a range is only partly
     deleted.
     """
@@ -495,7 +497,7 @@ def test_a_damaged_block_is_no_end_of_a_quick_walk_either(tmp_path: Path, walk: 
     engine.close()
 
 
-def test_what_is_no_scan_is_not_taken_for_one() -> None:
+def test_malformed_scan_messages_are_rejected() -> None:
     good: list[Any] = [ipc.SCAN, 7, 1, 0, 0, NEVER_NS, 0, b"", b"", 10, 0, 0]
     assert parse_scan(b"api", good) == ScanRequest(0, 0, NEVER_NS, b"api", 7, 1, 0, b"", b"", 10, 0, 0)
     for place in range(1, len(good)):

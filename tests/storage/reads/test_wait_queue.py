@@ -55,7 +55,7 @@ def test_a_read_that_waits_for_a_revision_expires_too() -> None:
     assert (len(waiting), waiting.expired) == (0, 1)
 
 
-def test_full_means_refused_and_leaves_the_others() -> None:
+def test_a_full_queue_refuses_new_reads_and_keeps_the_waiting_ones() -> None:
     waiting = waiting_reads()
     accepted = [waiting.add(read(number)) for number in range(limits.READS_WAITING_MAX + 1)]
     assert accepted.count(False) == 1

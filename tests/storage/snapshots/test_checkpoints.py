@@ -87,7 +87,7 @@ def test_an_empty_database_has_a_checkpoint_too(bench: CheckpointHarness) -> Non
     copy.close()
 
 
-def test_the_position_told_is_exactly_that_of_the_copy(bench: CheckpointHarness) -> None:
+def test_the_reported_position_is_exactly_that_of_the_checkpoint(bench: CheckpointHarness) -> None:
     """Writes continue throughout.
 
     Planted bug: the reply gives the position at which the checkpoint was requested, so entries would be applied twice.
@@ -114,7 +114,7 @@ def test_the_position_told_is_exactly_that_of_the_copy(bench: CheckpointHarness)
     assert index > 10, "writes went on meanwhile"
 
 
-def test_nearly_everything_is_flushed_before_the_loop_stands_still(
+def test_nearly_everything_is_flushed_before_the_loop_blocks(
     bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bug: there is no flush before the checkpoint, which then blocks the event loop to flush the whole
@@ -135,7 +135,7 @@ def test_nearly_everything_is_flushed_before_the_loop_stands_still(
     assert unflushed[0] < 64 * 1024
 
 
-def test_while_it_would_have_to_wait_for_compactions_it_is_not_begun(
+def test_a_checkpoint_does_not_start_while_it_would_wait_for_compactions(
     bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """RocksDB blocks a checkpoint until level 0 has room for another file.
@@ -230,7 +230,7 @@ def test_a_failure_to_seal_is_answered_and_leaves_nothing(
     assert names(bench.directory / "checkpoints") == []
 
 
-def test_closing_waits_for_no_long_hashing(bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closing_does_not_wait_for_slow_hashing(bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """A shutdown has a deadline. An abandoned checkpoint has no manifest, and is removed at the next start.
 
     Planted bug: `close` waits until the checkpoint is sealed.
@@ -256,7 +256,9 @@ def test_closing_waits_for_no_long_hashing(bench: CheckpointHarness, monkeypatch
     assert names(bench.directory / "checkpoints") == []
 
 
-def test_damage_that_is_met_is_no_mere_failure(bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_corruption_is_raised_instead_of_reported_as_a_failed_checkpoint(
+    bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(_engine: Engine, _path: Path) -> AppliedPosition:
         raise CorruptData("000012.sst")
 
@@ -291,7 +293,7 @@ ENTRIES = [
 
 
 @pytest.mark.system
-def test_both_neighbours_can_order_one_and_each_gets_its_answer(node: StorageNode) -> None:
+def test_api_and_consensus_can_each_request_a_checkpoint_and_get_a_reply(node: StorageNode) -> None:
     node.start()
     node.consensus.stream(1, ENTRIES[:100])
     node.consensus.expect_applied(100)

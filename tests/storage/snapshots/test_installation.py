@@ -163,7 +163,7 @@ def test_two_states_one_after_the_other(node: StorageNode, reference_digest: lis
 
 
 @pytest.mark.system
-def test_what_waited_is_asked_again_of_the_new_life(node: StorageNode) -> None:
+def test_waiting_requests_are_resent_after_an_installation(node: StorageNode) -> None:
     """The api loses its connection, as in a restart of storage, and resends its request. No request is answered
     twice.
     """
@@ -181,7 +181,7 @@ def test_what_waited_is_asked_again_of_the_new_life(node: StorageNode) -> None:
 
 @pytest.mark.system
 @pytest.mark.parametrize("damage", ["no manifest", "no file", "short file", "another index", "outside"])
-def test_a_received_state_that_cannot_be_is_refused_and_the_database_stays(node: StorageNode, damage: str) -> None:
+def test_an_invalid_received_state_is_refused_and_the_database_is_kept(node: StorageNode, damage: str) -> None:
     node.start()
     apply(node, 1, 10)
     receive_state(node)
@@ -239,7 +239,7 @@ def test_a_state_that_is_not_what_its_manifest_says_is_noticed(tmp_path: Path) -
     engine.close()
 
 
-def test_a_manifest_in_a_database_disturbs_nobody(tmp_path: Path) -> None:
+def test_a_manifest_left_in_a_database_is_harmless(tmp_path: Path) -> None:
     received_state(tmp_path / "db", ENTRIES[:50], scratch=tmp_path / "scratch")
     for _ in range(2):
         engine = open_engine(tmp_path / "db")

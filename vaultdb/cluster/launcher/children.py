@@ -179,8 +179,8 @@ class LaunchedNode:
 
     def describe_exit(self) -> str:
         assert self.exit_code is not None
-        exit_message = f"{self.node.name} {describe(self.exit_code)}"
-        return f"{exit_message}: {self._reason}" if self._reason else exit_message
+        description = f"{self.node.name} {describe(self.exit_code)}"
+        return f"{description}: {self._reason}" if self._reason else description
 
 
 class LaunchedService:
