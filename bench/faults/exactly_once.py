@@ -43,8 +43,8 @@ _POLL_S = 0.02
 
 
 class TradingLoad:
-    """Sends a fixed number of increments, some with idempotency keys and some in sessions, and a fixed number of
-    orders.
+    """Increments a counter, and moves trade orders from NEW to FILLED with transactions. So that a retry is not
+    executed twice, an increment has an idempotency key or a sequence number within a client session.
     """
 
     def __init__(

@@ -102,7 +102,9 @@ class Store(Protocol):
         """Return the first `limit` data keys in [start, end), in key order."""
 
     def rows(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Return the state machine's internal record under each key, or None where there is no record."""
+        """Return the record under each key, or None, from the state machine's own key space. That key space holds
+        bookkeeping such as leases, and is separate from the users' keys.
+        """
 
     def rows_in(self, start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """Return the first `limit` of the state machine's internal records in [start, end), as (key, value) in key

@@ -58,13 +58,13 @@ class PacketCounts(NamedTuple):
 
 
 def parse_tcp_info(info: bytes) -> PacketCounts | None:
-    """Return the packet counts in a `struct tcp_info`, or None if it is too short to have them.
+    """Return the packet counts and the round-trip time in a `struct tcp_info`, or None if it is too short.
 
     Spurious retransmissions do not count as losses. Those packets were only late, as when one of the machines is busy.
 
-    The kernel's smoothed round-trip time includes the peer's delayed acknowledgements, so its minimum of the last five
-    minutes is used instead. If such delays cannot explain the difference between the two, the link has become slower,
-    and the smoothed time is used.
+    The kernel's smoothed round-trip time includes the peer's delayed acknowledgements, so the shortest round trip of
+    the last five minutes is returned instead. If such delays cannot explain the difference between the two, the link
+    has become slower, and the smoothed time is returned.
     """
     if len(info) < _SENT_AT + 4:
         return None

@@ -44,7 +44,7 @@ PeerAddresses = tuple[PeerAddress, ...]
 
 
 class AddressBook:
-    """Determines which nodes this node should be connected to, and at which addresses (`all`)."""
+    """Determines which nodes this node should be connected to, and at which addresses."""
 
     def __init__(self, node: NodeConfig) -> None:
         self._id = node.id

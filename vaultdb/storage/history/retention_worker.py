@@ -3,13 +3,13 @@
 A new rule needs the current values of its keys, which are their states before their first retained change. These values
 are copied from a snapshot of the database that was taken after the rule took effect. Once all are copied, the rule's
 history is complete from the revision of that snapshot. After a restart, the copy starts again with a new snapshot.
-Changes that rules no longer keep are removed in pruning passes (prune_job.py). If an earlier release has run on the
-data, the index by revision is built again first.
+Changes that rules no longer keep are removed in pruning passes (prune_job.py). After a downgrade and a new upgrade,
+the index by revision is built again first.
 
 Jobs run for a few milliseconds at a time, and those that no query waits for take at most a twentieth of the time. That
-limit alone would let fast writers fill the disk. So after each write, a pruning pass also reads _READ_FACTOR times as
-much as the write has added. The pass then ends before the stored changes have grown by a third, and they never take
-much more than twice the space of what the rules keep.
+limit alone would let fast writers fill the disk. So for each byte of changes that a write adds, a running pruning pass
+also examines three bytes (_READ_FACTOR) of stored changes. It has therefore examined them all before they have grown by
+a third. This keeps the stored changes at no more than about twice the size of those that the rules keep.
 """
 
 from __future__ import annotations

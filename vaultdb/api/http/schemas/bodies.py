@@ -95,8 +95,8 @@ _RELATION = {"relation?": described("`=` by default.", enum("=", "!=", "<", ">")
 
 
 def _operations(extra: dict[str, Schema], *others: dict[str, Schema]) -> Schema:
-    """Return the schema of one operation (model/operations.py). Operations on a key have `extra` as additional fields,
-    and `others` are the fields of further operations.
+    """Return a union schema with one alternative for each kind of operation (model/operations.py). Operations on a key
+    have `extra` as additional fields. Each item of `others` has the fields of one more alternative.
     """
     expiry = {"ttl_ms?": TTL_MS, "lease?": LEASE}
     operations = (

@@ -82,8 +82,8 @@ class _ApiConnection:
             self._flush()
 
     def request_data(self, missing: MissingData) -> ScriptJob:
-        """Ask the api process for data that a script lacks in a trial run, and wait for it. The job's processor time
-        limit is not reset.
+        """Ask the api process for data that the running script needs but was not sent with its job, and wait for it.
+        The job's processor time limit is not reset.
         """
         try:
             self.send_outcome(missing)
