@@ -39,8 +39,8 @@ _REPORT_INTERVAL_NS = 1_000 * NS_PER_MS
 _BEHIND_AFTER_NS = 1_000 * NS_PER_MS
 """A node counts as behind once its full disk has made it drop the leader's entries for this long.
 
-A single drop is not enough: the entries may be accepted when they are resent, because by then the node knows which
-other disks are full.
+A single drop is not enough. When the entries are resent, the node may have learned that full disks stop all new writes
+in the cluster, and in that case it accepts the few entries that it lacks.
 """
 
 

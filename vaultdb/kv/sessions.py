@@ -31,7 +31,7 @@ class _CachedSession:
     def __init__(self, name: bytes, row: SessionRow, first_unused: int) -> None:
         self.answers_prefix = rows.answers_prefix(name)
         self.first_unused = first_unused
-        """A sequence number of the session from which on no results are stored, so that they need not be looked up."""
+        """No result exists yet for this sequence number or any higher one, so those need not be looked up."""
         self.answer_count = 0
         """A lower bound of the number of stored results. It may be slightly out of date."""
         self.update(row)
