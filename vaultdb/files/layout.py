@@ -6,8 +6,8 @@ Unless an option says otherwise, these rules apply:
   splits most lines into the same number of fields.
 - The first row is a header if it contains `key` and `value`, column names given in an option, or text above at least
   two columns of numbers or dates. Column names are case-insensitive.
-- The key is the `key` column, or else the first one. All other columns form the value. However, if one of
-  several such columns is named `value`, the user must select the value's columns with `--value`.
+- The key is the `key` column, or else the first one. All other columns form the value. However, if there are
+  columns named `key` and `value` and further ones, the user must select the value's columns with `--value`.
 - Empty lines, trailing empty cells and a space after every delimiter are ignored.
 - Spaces around a key are preserved but cause a warning, as do keys that Excel has rounded (`9.78031E+12`) and a final
   `Total` row.
