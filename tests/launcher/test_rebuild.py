@@ -138,13 +138,9 @@ def test_the_rebuild_ends_when_the_node_is_ready(config, cluster, monkeypatch):
 
 
 def test_a_node_that_never_becomes_ready_is_reported(config, cluster, monkeypatch):
-    with monkeypatch.context() as patch:
-        error = NoAnswer("connection refused", refused=True)
-        patch.setattr(view, "probe_node", lambda node: view.ProbedNode(node, None, {}, error=error))
-        with pytest.raises(Unavailable, match=r"node2 is not ready \(connection refused\)"):
-            run(config, cluster)
-    run(config, cluster)
-    assert cluster.asked.count(REMOVED) == 1
+    error = NoAnswer("connection refused", refused=True)
+    monkeypatch.setattr(view, "probe_node", lambda node: view.ProbedNode(node, None, {}, error=error))
+    assert run(config, cluster)[-1] == "node2 has caught up, but is not ready: connection refused; see its log."
     assert_rebuilt(config, cluster)
 
 

@@ -95,8 +95,8 @@ class Rebuild:
             node = self._stop_and_replace(plan)
             self._start(node)
             self._catch_up(plan, node, progress)
-            self._wait_until_ready(node)
             self._clean_up(self._config.data_path / plan.aside, discard=discard)
+        self._wait_until_ready(node)
 
     def replace(self) -> None:
         """Run the first half of a rebuild: remove the node from the cluster, move its data aside, and add it again as a
@@ -333,7 +333,9 @@ class Rebuild:
         reached, received_percent = 0, None
         with progress(_highest_match_index(self._cluster.members())) as advance:
             while (row := self._row()) is None or not (row["caught_up"] and row["connected"]):
-                observed = self._probe(node)
+                observed = view.probe_node(node)
+                if observed.failure is not None:
+                    raise Unavailable(f"{self._name} failed: {observed.failure}; see its log")
                 if observed.status is not None and observed.status.received_percent != received_percent:
                     stall_timer, received_percent = _StallTimer(self._name), observed.status.received_percent
                 now_at = reached if row is None else row["match_index"] or 0
@@ -356,15 +358,17 @@ class Rebuild:
     def _wait_until_ready(self, node: NodeConfig) -> None:
         """Wait until the node answers requests. Its log can catch up before its storage and api processes have started.
 
-        Raises Unavailable if the node fails, or applies nothing for STALLED_MS.
+        The rebuild is complete at this point and must not be repeated, so a timeout causes a notice and not an error.
         """
-        stall_timer, applied_index = _StallTimer(self._name), None
-        while (observed := self._probe(node)).supervisor is not None and not observed.serves:
+        deadline_ns = clock.deadline_after_ms(STALLED_MS)
+        while not (observed := view.probe_node(node)).serves:
             if observed.error is not None and (observed.error.rejects_token or observed.error.certificate_error):
                 return  # the node listens, but this command cannot read its status
-            if observed.status is not None and observed.status.applied_index != applied_index:
-                stall_timer, applied_index = _StallTimer(self._name), observed.status.applied_index
-            stall_timer.wait(f"is not ready ({observed.not_ready_reason or observed.error})")
+            if observed.supervisor is None or clock.ms_until(deadline_ns) <= 0:
+                reason = observed.failure or observed.not_ready_reason or observed.error
+                self._notify(f"{self._name} has caught up, but is not ready: {reason}; see its log.")
+                return
+            clock.sleep_ms(_POLL_MS)
 
     def _clean_up(self, aside: Path, *, discard: bool) -> None:
         """Delete the rebuild's state file and lock file and, with `discard`, the damaged data.
@@ -388,13 +392,6 @@ class Rebuild:
 
     def _node(self, me: NodeAddress, members: tuple[NodeAddress, ...]) -> NodeConfig:
         return NodeConfig(configuration.with_nodes(self._config, members, _SOURCE), me, joins=True)
-
-    def _probe(self, node: NodeConfig) -> view.ProbedNode:
-        """Probe the node. Raises Unavailable if it has exited with an error."""
-        observed = view.probe_node(node)
-        if observed.failure is not None:
-            raise Unavailable(f"{self._name} failed: {observed.failure}; see its log")
-        return observed
 
     def _row(self) -> Document | None:
         """Return the node's entry in the cluster's member list, or None while no leader answers.
