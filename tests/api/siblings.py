@@ -127,8 +127,8 @@ class FakeSiblings:
         failure = self.store.failure
         if kind in (ipc.PROPOSE, ipc.READ_INDEX, ipc.ADMIN) and failure is not None:
             if isinstance(failure, Rejected):
-                said = (failure.code, str(failure), failure.retry_after_s)
-                self._to_api(self.consensus, ipc.REJECTED, instance_id, batch, *said)
+                output = (failure.code, str(failure), failure.retry_after_s)
+                self._to_api(self.consensus, ipc.REJECTED, instance_id, batch, *output)
         elif kind == ipc.PROPOSE:
             _, queued, payload = rest
             if queued:

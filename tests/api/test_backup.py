@@ -437,14 +437,14 @@ def test_a_broken_read_leaves_the_response_incomplete(tmp_path: Path) -> None:
     store.files = {"000001.sst": b"x" * 5_000}
     service = Watched(store, tmp_path / "made")
 
-    async def story() -> bytes:
+    async def scenario() -> bytes:
         handler = handler_of(FakeLoopService(service))
         with MemoryConnection(handler.handle) as conversation:
             conversation.say(BACKUP)
             await asyncio.wait_for(conversation.client.ended.wait(), PATIENCE_S)
             return conversation.client.got
 
-    head, _, body = asyncio.run(story()).partition(b"\r\n\r\n")
+    head, _, body = asyncio.run(scenario()).partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 200 ")
     length = int(head.partition(b"content-length: ")[2].split()[0])
     assert 0 < len(body) < length
@@ -486,7 +486,7 @@ def test_a_client_disconnect_cancels_the_checkpoint_in_progress() -> None:
                 raise
             raise AssertionError
 
-    async def story() -> None:
+    async def scenario() -> None:
         handler = handler_of(Slow(FakeService(MachineStore())))
         with MemoryConnection(handler.handle) as conversation:
             conversation.say(BACKUP)
@@ -495,7 +495,7 @@ def test_a_client_disconnect_cancels_the_checkpoint_in_progress() -> None:
         await turns()
         assert (ended, conversation.client.got) == (["cancelled"], b"")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_nothing_is_read_for_a_client_that_is_gone() -> None:
@@ -511,7 +511,7 @@ def test_nothing_is_read_for_a_client_that_is_gone() -> None:
             made.chunks = lambda: (read.append(len(chunk)) or chunk for chunk in chunks())  # type: ignore[method-assign, func-returns-value]
             return made
 
-    async def story() -> None:
+    async def scenario() -> None:
         client = SlowTransport()
         handler = handler_of(Counting(FakeService(store)))
         with MemoryConnection(handler.handle, client=client) as conversation:
@@ -521,7 +521,7 @@ def test_nothing_is_read_for_a_client_that_is_gone() -> None:
         await turns()
         await handler.drain()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     assert 7 <= len(read) <= 10
 
 

@@ -33,7 +33,7 @@ async def status_of(http: HttpClient, key: str = "a/1") -> int:
 def test_cached_reads_need_the_right_to_each_key() -> None:
     """Planted bug: either fast path reads from the unrestricted node."""
 
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         fill_cache(ports)
         await ports.create("desk", read=["a/"])
         http, redis = ports.http("desk"), await ports.redis("desk")
@@ -41,7 +41,7 @@ def test_cached_reads_need_the_right_to_each_key() -> None:
         first, forbidden, last = await redis.ask(GETS[0], ("GET", "b"), GETS[1])
         assert ([first, last], forbidden[:7]) == (VALUES, "-NOPERM")
 
-    with_ports(story)
+    with_ports(scenario)
 
 
 @pytest.mark.sources
@@ -49,7 +49,7 @@ def test_cached_reads_need_the_right_to_each_key() -> None:
 def test_cached_reads_end_with_the_token(is_revoked: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bugs: GETs do not check that the cached tokens are current; HTTP serves a read without a principal."""
 
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         fill_cache(ports)
         await ports.create("desk", read=["a/"], ttl_ms=86_400_000)
         http, redis = ports.http("desk"), await ports.redis("desk")
@@ -62,7 +62,7 @@ def test_cached_reads_end_with_the_token(is_revoked: bool, monkeypatch: pytest.M
         assert [reply[:7] for reply in await redis.ask(*GETS)] == ["-NOAUTH"] * 2
         assert await status_of(http) == 401
 
-    with_ports(story)
+    with_ports(scenario)
 
 
 @pytest.mark.sources
@@ -70,7 +70,7 @@ def test_cached_reads_count_against_the_limits_of_their_token(monkeypatch: pytes
     """Planted bugs: a cached HTTP read skips the login of a new connection; a pipeline is charged as one read."""
     monkeypatch.setattr(rate_limits, "monotonic_ns", lambda: 0)
 
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         fill_cache(ports)
         await ports.create("desk")
         await ports.limit("desk", connections=2, reads=5)
@@ -82,13 +82,13 @@ def test_cached_reads_count_against_the_limits_of_their_token(monkeypatch: pytes
         assert [await status_of(http) for _ in range(3)] == [200, 200, 429]
         assert [reply[:9] for reply in await redis.ask(*GETS)] == ["-TRYAGAIN"] * 2
 
-    with_ports(story)
+    with_ports(scenario)
 
 
 def test_each_cached_read_is_counted_once() -> None:
     """Planted bugs: a pipeline counts as one request; a missing key is also passed to `HttpHandler.handle`."""
 
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         fill_cache(ports)
         http, redis = ports.http(user_agent="web"), await ports.redis()
         await redis.ask(("CLIENT", "SETNAME", "feed"))
@@ -97,13 +97,13 @@ def test_each_cached_read_is_counted_once() -> None:
         assert (ports.counters.redis.answered, ports.counters.http.answered) == (4, 4)
         assert {name: row["requests"] for name, row in ports.last_second().items()} == {"feed": 4, "web": 4}
 
-    with_ports(story, has_tokens=False)
+    with_ports(scenario, has_tokens=False)
 
 
 def test_cached_gets_follow_the_state_of_the_session() -> None:
     """Planted bugs: the nulls are always those of RESP2; the fast path is used within MULTI."""
 
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         fill_cache(ports)
         redis = await ports.redis()
         await redis.ask(("MULTI",))
@@ -112,13 +112,13 @@ def test_cached_gets_follow_the_state_of_the_session() -> None:
         await redis.ask(GETS[0], ("GET", "none"))
         assert redis.client.got == b"$1\r\n1\r\n_\r\n"
 
-    with_ports(story, has_tokens=False)
+    with_ports(scenario, has_tokens=False)
 
 
 def test_cached_gets_yield_to_other_clients() -> None:
     """Planted bugs: the fast path does not spend the budget, or does not check it."""
 
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         fill_cache(ports)
         redis = await ports.redis()
         await redis.ask(("PING",))
@@ -129,13 +129,13 @@ def test_cached_gets_yield_to_other_clients() -> None:
         await turns()
         assert replies_of(redis.client.got) == [b"1"] * 20 * KEYS_MAX
 
-    with_ports(story, has_tokens=False)
+    with_ports(scenario, has_tokens=False)
 
 
 def test_gets_that_miss_the_cache_each_get_the_error_in_their_place() -> None:
     """Planted bug: only the first GET is queued while the read is in flight."""
 
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         redis = await ports.redis()
         await redis.ask(("PING",))
         ports.is_slow, ports.refusal = True, Unavailable("no leader")
@@ -144,4 +144,4 @@ def test_gets_that_miss_the_cache_each_get_the_error_in_their_place() -> None:
         first, second, *others = replies_of(redis.client.got)
         assert ("no leader" in first, second, others) == (True, first, [b"PONG"])
 
-    with_ports(story, has_tokens=False)
+    with_ports(scenario, has_tokens=False)

@@ -38,10 +38,10 @@ def connected(port: int) -> socket.socket:
 
 
 def answers_of(
-    story: Callable[[int, Callable[[], Coroutine[Any, Any, None]]], Coroutine[Any, Any, bytes]],
+    scenario: Callable[[int, Callable[[], Coroutine[Any, Any, None]]], Coroutine[Any, Any, bytes]],
     certificates: ServerCertificates | None = None,
 ) -> bytes:
-    """Run `story` with the port of a new server and a function that stops it, and return its result."""
+    """Run `scenario` with the port of a new server and a function that stops it, and return its result."""
 
     async def serve() -> bytes:
         ok = HttpResponse(200, [(b"content-length", b"2")], b"ok")
@@ -62,7 +62,7 @@ def answers_of(
                 await asyncio.sleep(0.01)
             await connections.wait_closed()
 
-        return await story(listener.getsockname()[1], stop)
+        return await scenario(listener.getsockname()[1], stop)
 
     return asyncio.run(serve())
 
@@ -70,13 +70,13 @@ def answers_of(
 def test_a_request_on_a_connection_not_yet_accepted_is_answered() -> None:
     """Planted bug: the listener is closed, so the kernel resets the connections in its backlog."""
 
-    async def story(port: int, stop: Callable[[], Coroutine[Any, Any, None]]) -> bytes:
+    async def scenario(port: int, stop: Callable[[], Coroutine[Any, Any, None]]) -> bytes:
         with connected(port) as client:
             client.sendall(GET)
             await stop()
             return await asyncio.to_thread(rest_of, client)
 
-    answer = answers_of(story)
+    answer = answers_of(scenario)
     assert statuses(answer) == [200]
     assert b"connection: close" in answer
 
@@ -86,7 +86,7 @@ def test_a_request_on_an_idle_connection_during_shutdown_is_answered() -> None:
     response closes the connection.
     """
 
-    async def story(port: int, stop: Callable[[], Coroutine[Any, Any, None]]) -> bytes:
+    async def scenario(port: int, stop: Callable[[], Coroutine[Any, Any, None]]) -> bytes:
         with connected(port) as client:
             client.sendall(GET)
             first = await asyncio.to_thread(client.recv, 65536)
@@ -96,7 +96,7 @@ def test_a_request_on_an_idle_connection_during_shutdown_is_answered() -> None:
             await stop()
             return await asyncio.to_thread(rest_of, client)
 
-    answer = answers_of(story)
+    answer = answers_of(scenario)
     assert statuses(answer) == [200, 200]
     assert answer.count(b"connection: close") == 1
 
@@ -113,7 +113,7 @@ def test_a_client_in_its_handshake_during_shutdown_is_answered(tmp_path: Path) -
             spoken.sendall(GET)
             return rest_of(spoken)
 
-    async def story(port: int, stop: Callable[[], Coroutine[Any, Any, None]]) -> bytes:
+    async def scenario(port: int, stop: Callable[[], Coroutine[Any, Any, None]]) -> bytes:
         with connected(port) as client:
             stopping = asyncio.create_task(stop())
             await asyncio.sleep(0.05)
@@ -121,4 +121,4 @@ def test_a_client_in_its_handshake_during_shutdown_is_answered(tmp_path: Path) -
             await stopping
             return answer
 
-    assert statuses(answers_of(story, ServerCertificates(security, "node0"))) == [200]
+    assert statuses(answers_of(scenario, ServerCertificates(security, "node0"))) == [200]

@@ -80,10 +80,10 @@ def test_a_key_is_purged(run: Run, node: MemoryNode) -> None:
             client.put("config", value)
     assert "hunter2" in run("history", "config").stdout
     assert run("history", "purge", "config").exit_code == 0
-    told = run("history", "config").stdout
-    assert "right" in told
-    assert "hunter2" not in told
-    assert [line.split("\t")[::2] for line in told.splitlines()] == [["2", "put"], ["3", "earlier values purged"]]
+    result = run("history", "config").stdout
+    assert "right" in result
+    assert "hunter2" not in result
+    assert [line.split("\t")[::2] for line in result.splitlines()] == [["2", "put"], ["3", "earlier values purged"]]
     purge = json.loads(run("history", "config", "--json").stdout.splitlines()[-1])
     assert (purge["revision"], purge["purged"], "time" in purge) == (3, True, True)
     assert len(run("history", "config", "--limit", "1").stdout.splitlines()) == 1

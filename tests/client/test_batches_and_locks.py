@@ -187,11 +187,11 @@ def test_a_waiter_gets_the_lock_when_it_is_released(address: str) -> None:
 
 @pytest.mark.usefixtures("renewal_pauses")
 def test_a_lost_lock_is_reported(client: Any) -> None:
-    told: list[bool] = []
-    with client.lock("nightly", ttl_s=TTL_S, on_lost=lambda: told.append(True)) as lock:
+    results: list[bool] = []
+    with client.lock("nightly", ttl_s=TTL_S, on_lost=lambda: results.append(True)) as lock:
         with beside(client) as other:
             other._run(other._calls.executor.read(RevokeLease(lock.id), PATIENCE_S))
-        wait_until(lambda: client.get("none") or told, "the holder hears of it")
+        wait_until(lambda: client.get("none") or results, "the holder hears of it")
         assert not lock.is_held
         with pytest.raises(errors.Lost, match="lock/nightly"):
             lock.check()

@@ -135,12 +135,12 @@ def test_a_new_key_is_read_once_all_before_it_are_there() -> None:
 def test_the_workloads_of_ycsb(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("VAULTDB_NODES", address)
     options = [part for name in "ABCDEF" for part in ("--workload", name)]
-    told = json.loads(output_of("bench", *options, "--seconds", "0.2", "--calls", "8", "--keys", "20", "--json"))
+    result = json.loads(output_of("bench", *options, "--seconds", "0.2", "--calls", "8", "--keys", "20", "--json"))
     names = "A-read A-update B-read B-update C-read D-read D-insert E-scan E-insert F-read F-modify"
-    assert [one["workload"] for one in told["workloads"]] == names.split()
-    assert {one["failed"] for one in told["workloads"]} == {0}
-    assert all(one["calls_per_s"] for one in told["workloads"] if one["workload"] in ("A-read", "A-update", "E-scan"))
-    assert told["distribution"] == "zipfian"
+    assert [one["workload"] for one in result["workloads"]] == names.split()
+    assert {one["failed"] for one in result["workloads"]} == {0}
+    assert all(one["calls_per_s"] for one in result["workloads"] if one["workload"] in ("A-read", "A-update", "E-scan"))
+    assert result["distribution"] == "zipfian"
     with Client(address) as client:
         assert client.snapshot().values == {}
 
@@ -155,8 +155,8 @@ def test_a_cluster_is_measured_and_left_as_it_was(address: str, monkeypatch: pyt
         lines = output_of("bench", "--seconds", "0.1", "--calls", "8", "--keys", "20").splitlines()
         names = [line.split()[0] for line in lines[3:]]
         assert names == [*WORKLOADS[:-1], "mixed-get", "mixed-put"]
-        told = json.loads(output_of("bench", "put", "--seconds", "0.1", "--rate", "100", "--json"))
-        (put,) = told["workloads"]
+        result = json.loads(output_of("bench", "put", "--seconds", "0.1", "--rate", "100", "--json"))
+        (put,) = result["workloads"]
         assert put["failed"] == 0
         assert put["calls_per_s"] > 0
         assert client.snapshot().values == others

@@ -35,8 +35,8 @@ pytestmark = pytest.mark.system
 
 def test_a_mirror_follows_changes(client: Any) -> None:
     client.put_many({"c/a": b"1", "c/b": b"2", "d": b""})
-    told: list[Event[bytes]] = []
-    with client.mirror("c/", on_change=told.append) as mirror:
+    results: list[Event[bytes]] = []
+    with client.mirror("c/", on_change=results.append) as mirror:
         assert dict(mirror) == {"c/a": b"1", "c/b": b"2"}
         client.put("c/a", b"3")
         client.delete("c/b")
@@ -45,8 +45,8 @@ def test_a_mirror_follows_changes(client: Any) -> None:
         assert mirror.snapshot() == (revision, {"c/a": b"3", "c/c": b"4"})
         assert mirror.get("c/b") is None
         assert len(mirror) == 2
-        wait_until(lambda: client.get("none") or len(told) == 3, "the callback has the last change")
-    assert told[1].deleted == {"c/b"}
+        wait_until(lambda: client.get("none") or len(results) == 3, "the callback has the last change")
+    assert results[1].deleted == {"c/b"}
 
 
 def test_every_port_accepts_the_interval_of_progress_events(client: Any) -> None:
@@ -56,19 +56,19 @@ def test_every_port_accepts_the_interval_of_progress_events(client: Any) -> None
 
 def test_a_mirror_recovers_when_history_is_gone(address: str, node: LocalCluster) -> None:
     """The mirror reloads its keys, and reports the differences to its callback."""
-    told: list[Event[bytes]] = []
+    results: list[Event[bytes]] = []
     with Client(address) as client:
         client.put_many({"c/a": b"1", "c/b": b"2"})
         wait_until(lambda: node.status(0)["api"]["watches"] == 0, "the watches of other tests have ended")
-        copy = MirrorState(client._calls, KeyRange("c/"), told.append)
+        copy = MirrorState(client._calls, KeyRange("c/"), results.append)
         client._run(copy.load())
         client.delete("c/b")
         for _ in range(2 * HISTORY_REVISIONS):
             client.put("c/a", b"3")
         follower = BackgroundRunner(copy.follow(), client._transport, "a follower")
-        wait_until(lambda: told, "it has loaded again")
+        wait_until(lambda: results, "it has loaded again")
         follower.stop()
-        assert told[0].changes == {"c/a": b"3", "c/b": None}
+        assert results[0].changes == {"c/a": b"3", "c/b": None}
 
 
 def test_the_age_of_a_mirror_is_reported_and_bounded(address: str) -> None:

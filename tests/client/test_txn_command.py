@@ -85,13 +85,13 @@ def test_the_json_format_is_the_same_as_the_servers(client: Client[bytes], node:
     first = client.entry("b").revision
     client.delete("b")
     for document, answer in zip(documents, answers, strict=True):
-        told = json.loads(answer.stdout)
+        result = json.loads(answer.stdout)
         same = node.request(0, "POST", "/txn", json.dumps(document).encode()).json
         shift = client.entry("t").revision - first
-        assert told["succeeded"] == same["succeeded"]
+        assert result["succeeded"] == same["succeeded"]
         assert [
             {**one, "revision": one["revision"] + shift if one["revision"] else 0} if "revision" in one else one
-            for one in told["results"]
+            for one in result["results"]
         ] == same["results"]
 
 

@@ -139,12 +139,12 @@ def test_each_member_logs_a_still_running_removed_node_once(tmp_path: Path) -> N
         removed = cluster.follower()
         asked(cluster, leader, 1, CHANGE, [{"change": "remove", "id": removed.node.id}])
         cluster.run(5_000)
-        told = events(lines, "ignoring messages from an excluded node")
-        assert 1 <= len(told) <= 2
+        result = events(lines, "ignoring messages from an excluded node")
+        assert 1 <= len(result) <= 2
         assert len(events(lines, "this node is excluded from the cluster and does not vote")) == 1
         removed.kill()
         cluster.run(11_000)
-        assert len(events(lines, "no longer receiving messages from an excluded node")) == len(told)
+        assert len(events(lines, "no longer receiving messages from an excluded node")) == len(result)
 
 
 def test_no_membership_change_is_suggested_after_a_majority_was_wiped(tmp_path: Path) -> None:

@@ -74,55 +74,55 @@ class LinkScenario:
 
 
 def test_a_lossy_link_stays_bad_until_it_has_long_been_healthy() -> None:
-    story = LinkScenario()
-    assert story.look(10) is None
-    assert story.look(1, lost=10) == 51
-    assert story.links.stats(3, 0)["lost_percent"] == 20
-    assert story.links.lossy == {3}
-    assert story.look(4) == 51
-    assert story.look(3) is None
-    assert story.links.clean == {3}
+    scenario = LinkScenario()
+    assert scenario.look(10) is None
+    assert scenario.look(1, lost=10) == 51
+    assert scenario.links.stats(3, 0)["lost_percent"] == 20
+    assert scenario.links.lossy == {3}
+    assert scenario.look(4) == 51
+    assert scenario.look(3) is None
+    assert scenario.links.clean == {3}
 
 
 def test_a_slow_link_and_one_that_is_only_a_little_better() -> None:
-    story = LinkScenario()
-    assert story.look(2, round_trip_ms=99) is None
-    assert story.look(2, round_trip_ms=101) == 11
-    assert story.look(9, round_trip_ms=90) == 11
-    assert story.look(1, round_trip_ms=60) == 11
-    assert story.look(6, round_trip_ms=60) is None
+    scenario = LinkScenario()
+    assert scenario.look(2, round_trip_ms=99) is None
+    assert scenario.look(2, round_trip_ms=101) == 11
+    assert scenario.look(9, round_trip_ms=90) == 11
+    assert scenario.look(1, round_trip_ms=60) == 11
+    assert scenario.look(6, round_trip_ms=60) is None
 
 
 def test_a_link_whose_round_trip_swings_stays_bad() -> None:
     """Planted bug: the link alternates between bad and good, with an alert each time."""
-    story = LinkScenario()
-    assert story.look(1, round_trip_ms=105) == 1
+    scenario = LinkScenario()
+    assert scenario.look(1, round_trip_ms=105) == 1
     for _ in range(10):
-        assert story.look(1, round_trip_ms=65) == 1
-        assert story.look(1, round_trip_ms=105) == 1
+        assert scenario.look(1, round_trip_ms=65) == 1
+        assert scenario.look(1, round_trip_ms=105) == 1
 
 
 def test_isolated_losses_on_a_quiet_link_are_ignored() -> None:
     """Planted bug: reporting 20% loss because one of five packets was retransmitted."""
-    story = LinkScenario()
-    assert story.look(1, sent=5, lost=1) is None
-    assert story.look(20, sent=30) is None
-    assert story.look(1, sent=30, lost=4) is None
-    assert story.look(6, sent=30) is None
+    scenario = LinkScenario()
+    assert scenario.look(1, sent=5, lost=1) is None
+    assert scenario.look(20, sent=30) is None
+    assert scenario.look(1, sent=30, lost=4) is None
+    assert scenario.look(6, sent=30) is None
 
 
 def test_a_link_that_loses_a_few_packets_again_and_again_is_bad() -> None:
-    story = LinkScenario()
-    assert story.look(2, lost=2) is None
-    assert story.look(1, lost=2) == 11
+    scenario = LinkScenario()
+    assert scenario.look(2, lost=2) is None
+    assert scenario.look(1, lost=2) == 11
 
 
 def test_a_new_connection_counts_from_its_beginning() -> None:
-    story = LinkScenario()
-    story.look(5)
-    story.seen = PacketCounts(0, 0, 500)
-    story.look(1, lost=10)
-    assert story.links.lossy == {3}
-    story.connected = set()
-    story.links.update(story.now_s * NS_PER_S)
-    assert story.links.stats(3, 0) == {"round_trip_ms": None, "lost_percent": None, "bad_ms": None}
+    scenario = LinkScenario()
+    scenario.look(5)
+    scenario.seen = PacketCounts(0, 0, 500)
+    scenario.look(1, lost=10)
+    assert scenario.links.lossy == {3}
+    scenario.connected = set()
+    scenario.links.update(scenario.now_s * NS_PER_S)
+    assert scenario.links.stats(3, 0) == {"round_trip_ms": None, "lost_percent": None, "bad_ms": None}

@@ -373,12 +373,12 @@ def test_a_nodes_reported_log_time_is_not_ahead_of_the_leader(cluster: Cluster) 
     leader = cluster.elect()
     leader.propose(1)
     cluster.run(1_000)
-    told = {}
+    result = {}
     for member in cluster.members:
         member.driver.on_api([ipc.STATUS, 1, 99], cluster.now_ns)
         ((_, _, _, fields),) = member.answers_to(99)
-        told[member.node.id] = fields["log_time_ms"]
+        result[member.node.id] = fields["log_time_ms"]
     leader.propose(2)
     cluster.run(100)
     stamp_ms = stamp_of(leader.entries[leader.raft.last_index])
-    assert all(stamp_ms - 500 <= log_ms <= stamp_ms for log_ms in told.values()), (told, stamp_ms)
+    assert all(stamp_ms - 500 <= log_ms <= stamp_ms for log_ms in result.values()), (result, stamp_ms)

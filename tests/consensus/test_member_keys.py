@@ -126,12 +126,12 @@ def test_a_node_whose_log_lags_behind_learns_of_newer_members(config: Config, ro
     teller = KeyExchange(0, peers, ahead)  # type: ignore[arg-type]
     newer = changes.plan([{"change": "add", **ADDRESS, "public_key": key(7)}], NODES, roster).roster
     teller.membership_changed(9, newer, None)
-    (told,) = peers.sent
-    assert isinstance(told, PublicKeys)
+    (result,) = peers.sent
+    assert isinstance(result, PublicKeys)
     learner = KeyExchange(1, Inbox(set()), behind)  # type: ignore[arg-type]
     learner.membership_changed(3, roster, None)
     assert behind.owner(raw(7)) is None
-    learner.on_public_keys(0, told, is_member=True)
+    learner.on_public_keys(0, result, is_member=True)
     assert behind.owner(raw(7)) is not None
     assert learner.announced[0] == [*ahead.local_keys]
     learner.membership_changed(10, roster, None)

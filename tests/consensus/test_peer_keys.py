@@ -121,10 +121,10 @@ def test_a_node_with_an_unknown_key_is_rejected_and_named(
     nodes.start(1, replace(nodes.config, security=forged.security))
     nodes.until(lambda: nodes.buses[0].refused_total >= 2, "it tries, and again later")
     assert 0 not in nodes.buses[1].connected
-    told = capfd.readouterr().err
-    assert told.count("rejected a connection on the peer port") == 1
-    assert own.split()[1] in told
-    assert "127.0.0.1" in told
+    result = capfd.readouterr().err
+    assert result.count("rejected a connection on the peer port") == 1
+    assert own.split()[1] in result
+    assert "127.0.0.1" in result
 
 
 def test_a_peer_without_a_key_is_ignored(
@@ -231,9 +231,9 @@ def test_key_file_errors_name_the_file(nodes: Nodes, tmp_path: Path) -> None:
         PeerKeys(nodes.config.node(0))
     peers.write_text(right)
     secret.write_text("secret")
-    with pytest.raises(ConfigInvalid, match=r"node0\.peer-key: must hold a key: 32 bytes in base64") as told:
+    with pytest.raises(ConfigInvalid, match=r"node0\.peer-key: must hold a key: 32 bytes in base64") as result:
         PeerKeys(nodes.config.node(0))
-    assert "secret" not in str(told.value)
+    assert "secret" not in str(result.value)
     secret.unlink()
     with pytest.raises(ConfigInvalid, match=r"node0\.peer-key: cannot be read: No such file"):
         PeerKeys(nodes.config.node(0))

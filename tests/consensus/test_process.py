@@ -59,7 +59,7 @@ def test_time_advances_before_incoming_messages_are_handled(
     promise then expired before the leader's lease.
     """
     now_ns = monotonic_ns()
-    told: list[object] = []
+    results: list[object] = []
 
     def receive() -> Iterator[PeerFrame]:
         nonlocal now_ns
@@ -70,8 +70,8 @@ def test_time_advances_before_incoming_messages_are_handled(
         patches.setattr(process, "monotonic_ns", lambda: now_ns)
         patches.setattr(node._waiter, "wait", lambda _: {node._peers.listener})
         patches.setattr(node._peers, "receive", receive)
-        patches.setattr(node._driver, "advance_ticks", told.append)
-        patches.setattr(node._driver, "on_frame", lambda frame, _: told.append(frame.items[0]))
+        patches.setattr(node._driver, "advance_ticks", results.append)
+        patches.setattr(node._driver, "on_frame", lambda frame, _: results.append(frame.items[0]))
         node._ticked_ns = now_ns
         node._run_once()
-    assert told == [8, Heartbeat(1, 0, 1, 0, 0, 1)]
+    assert results == [8, Heartbeat(1, 0, 1, 0, 0, 1)]

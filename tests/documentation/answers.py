@@ -19,24 +19,24 @@ _IN_DOUBT = r"It is not known whether the last [^.]* committed\.|All of it was c
 _HEADERS = re.compile(r"HTTP/[\d.]+ ")
 
 
-def drawn(shown: str, said: str) -> dict[str, str]:
+def drawn(shown: str, output: str) -> dict[str, str]:
     """Map each random id in the documented output to the corresponding id in the actual output."""
-    return dict(zip(re.findall(_DRAWN, shown), re.findall(_DRAWN, said), strict=False))
+    return dict(zip(re.findall(_DRAWN, shown), re.findall(_DRAWN, output), strict=False))
 
 
-def is_shown(shown: str, said: str, *, exactly: bool) -> bool:
+def is_shown(shown: str, output: str, *, exactly: bool) -> bool:
     if _HEADERS.match(shown):
         headers, _, shown = shown.partition("\n\n")
-        there, _, said = said.replace("\r\n", "\n").partition("\n\n")
+        there, _, output = output.replace("\r\n", "\n").partition("\n\n")
         if not {line.lower() for line in headers.splitlines()} <= {line.lower() for line in there.splitlines()}:
             return False
     free = [_DRAWN, "…"] if exactly else [_DRAWN, _HASH, "…", _IN_DOUBT, _PLACE, _NUMBER]
     parts = re.split(f"({'|'.join(free)})", shown)
     pattern = "".join(".*" if number % 2 else re.escape("".join(part.split())) for number, part in enumerate(parts))
-    return re.fullmatch(pattern, "".join(said.split())) is not None
+    return re.fullmatch(pattern, "".join(output.split())) is not None
 
 
-def begins_with(comment: str, said: str) -> bool:
-    """Return whether the JSON at the start of `comment` equals the output `said`."""
+def begins_with(comment: str, output: str) -> bool:
+    """Return whether the JSON at the start of `comment` equals `output`."""
     shown, _ = json.JSONDecoder().raw_decode(comment)
-    return bool(shown == json.loads(said))
+    return bool(shown == json.loads(output))

@@ -32,7 +32,7 @@ def run(page: Iterable[Program], cluster: LocalCluster) -> None:
     for program in page:
         text = program.text.replace(_HOST, f'"127.0.0.1:{cluster.base_port}"')
         text = text.replace(_NATIVE_PORT, str(cluster.ports(0)["native"]))
-        said = io.StringIO()
-        with redirect_stdout(said):
+        output = io.StringIO()
+        with redirect_stdout(output):
             exec(compile("\n" * (program.line - 1) + text, program.page, "exec"), names)
-        assert said.getvalue().splitlines() == program.prints, f"{program.page}:{program.line}"
+        assert output.getvalue().splitlines() == program.prints, f"{program.page}:{program.line}"

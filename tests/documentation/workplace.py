@@ -111,8 +111,8 @@ class Workplace:
         if assignment := _ASSIGNMENT.fullmatch(line):
             text += f' && printf %s "${assignment[1]}"'
         if _ENDLESS.search(line):
-            said = self._begin(text)
-            assert said, f"{command}\nends and says nothing"
+            output = self._begin(text)
+            assert output, f"{command}\nends and says nothing"
         else:
             done = subprocess.run(
                 ["sh", "-c", text], cwd=self.directory, env=self._environment(),
@@ -124,19 +124,19 @@ class Workplace:
                 f"{done.stderr}"
             )
             assert done.returncode == 0, f"{command}\nexit status {done.returncode}: {done.stdout}{done.stderr}"
-            said = done.stdout
+            output = done.stdout
         if assignment:
-            assert said, f"{command}\nsets an empty variable"
-            self._variables[assignment[1]] = said
+            assert output, f"{command}\nsets an empty variable"
+            self._variables[assignment[1]] = output
         if command.answer:
             shown = command.answer.replace(f": {_TYPED}\n", ": ")
-            is_right = answers.is_shown(shown, said, exactly=line.startswith("curl"))
-            assert is_right, f"{command}\nanswers\n{said}\nand not\n{shown}"
-            self._drawn |= answers.drawn(shown, said)
+            is_right = answers.is_shown(shown, output, exactly=line.startswith("curl"))
+            assert is_right, f"{command}\nanswers\n{output}\nand not\n{shown}"
+            self._drawn |= answers.drawn(shown, output)
         else:
-            assert "urn:vaultdb:problem:" not in said, f"{command}\nis refused: {said}"
+            assert "urn:vaultdb:problem:" not in output, f"{command}\nis refused: {output}"
         if comment.startswith("{"):
-            assert answers.begins_with(comment, said), f"{command}\nanswers {said}"
+            assert answers.begins_with(comment, output), f"{command}\nanswers {output}"
 
     def _here(self, text: str) -> str:
         """Rewrite the ids, paths, pids and ports in a command for the test cluster."""

@@ -63,8 +63,8 @@ def test_a_spreadsheet_is_imported_and_exported(commands: Commands) -> None:
     commands.run("export", "out.csv", "--prefix", "sheet/", "--strip-prefix", "--columns", "price,note")
     text = (commands.place / "out.csv").read_text()
     assert text.splitlines() == ["'key,'price,'note", 'Bonn,"7,00",007', 'München,"100,50",\'=1+1']
-    told = json.loads(commands.run("import", "out.csv", "--prefix", "again/", "--json")[0])
-    assert (told["rows"], told["written"], told["values"]) == (2, 2, ["price", "note"])
+    result = json.loads(commands.run("import", "out.csv", "--prefix", "again/", "--json")[0])
+    assert (result["rows"], result["written"], result["values"]) == (2, 2, ["price", "note"])
     assert json.loads(commands.cluster.get(0, "again/Bonn") or "")["note"] == "007"
 
 
@@ -96,8 +96,8 @@ def test_nothing_is_written_until_the_whole_file_is_validated(commands: Commands
     _, errors = commands.run("import", "-", stdin=text, status=1)
     assert "-, line 3: 1 column instead of 2" in errors
     assert "nothing was written" in errors
-    told = json.loads(commands.run("import", "-", "--json", stdin=text, status=1)[0])
-    assert told["faults"] == [{"line": 3, "reason": "1 column instead of 2"}]
+    result = json.loads(commands.run("import", "-", "--json", stdin=text, status=1)[0])
+    assert result["faults"] == [{"line": 3, "reason": "1 column instead of 2"}]
     assert commands.count("bad/") == 0
     assert "2 rows written" in commands.run("import", "-", "--skip-bad", stdin=text)[0]
     assert commands.count("bad/") == 2

@@ -99,8 +99,8 @@ def test_an_export_continues_without_a_total(cluster: Cluster) -> None:
 def test_a_stopped_import_reports_its_progress(cluster: Cluster, heard: list[int]) -> None:
     cluster.on_put = lambda: os.kill(os.getpid(), signal.SIGTERM)
     result = run("import", "-", "--json", stdin="key,value\na,1\n", status=128 + signal.SIGTERM)
-    told = json.loads(result.stdout)
-    assert (told["rows"], told["written"], told["error"]) == (1, 0, "interrupted")
+    reply = json.loads(result.stdout)
+    assert (reply["rows"], reply["written"], reply["error"]) == (1, 0, "interrupted")
     assert "--resume" in result.stderr
     assert not heard
 
@@ -115,9 +115,9 @@ def test_a_stopped_import_reports_its_progress(cluster: Cluster, heard: list[int
 )
 def test_json_output_is_printed_however_early_a_file_is_refused(cluster: Cluster, text: str, reason: str) -> None:
     Path("rows.csv").write_text(text)
-    told = json.loads(run("import", "rows.csv", "--json", status=1).stdout)
-    assert (told["file"], told["written"], told["revision"]) == ("rows.csv", 0, None)
-    assert reason in told["error"]
+    result = json.loads(run("import", "rows.csv", "--json", status=1).stdout)
+    assert (result["file"], result["written"], result["revision"]) == ("rows.csv", 0, None)
+    assert reason in result["error"]
     assert not cluster.written
 
 
@@ -125,8 +125,8 @@ def test_json_output_is_printed_however_early_a_file_is_refused(cluster: Cluster
 def test_json_output_is_printed_for_missing_input() -> None:
     assert "none.csv" in json.loads(run("import", "none.csv", "--json", status=1).stdout)["error"]
     Path("keys.csv").write_text("")
-    told = json.loads(run("export", "keys.csv", "--json", status=1).stdout)
-    assert (told["keys"], "--force" in told["error"]) == (None, True)
+    result = json.loads(run("export", "keys.csv", "--json", status=1).stdout)
+    assert (result["keys"], "--force" in result["error"]) == (None, True)
 
 
 def break_off(cluster: Cluster) -> None:

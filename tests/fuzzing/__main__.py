@@ -101,13 +101,13 @@ def fuzz(name: str, seconds: float, seed: int) -> tuple[int, str]:
             text=True,
             errors="replace",
         )
-    told = ended.stdout + ended.stderr
-    inputs = re.search(r"number_of_executed_units: (\d+)", told)
+    result = ended.stdout + ended.stderr
+    inputs = re.search(r"number_of_executed_units: (\d+)", result)
     if ended.returncode == 0:
         return int(inputs[1]) if inputs else 0, ""
-    written = re.search(r"Test unit written to (\S+)", told)
-    lines = [line for line in told.partition("=== Uncaught Python exception: ===")[2].splitlines() if line.strip()]
-    lines = lines[:_SHOWN_LINES] or told.splitlines()[-_SHOWN_LINES:]
+    written = re.search(r"Test unit written to (\S+)", result)
+    lines = [line for line in result.partition("=== Uncaught Python exception: ===")[2].splitlines() if line.strip()]
+    lines = lines[:_SHOWN_LINES] or result.splitlines()[-_SHOWN_LINES:]
     where = f"--replay {written[1]} --target {name}" if written else "no input was written"
     return int(inputs[1]) if inputs else 0, f"{name}: {where}\n" + "\n".join(lines)
 

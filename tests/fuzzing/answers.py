@@ -107,11 +107,11 @@ _EVENTS = (
 
 
 def _told(pieces: Iterable[bytes]) -> list[RawEvent]:
-    events, told = http_format.SseParser(), list[RawEvent]()
+    events, result = http_format.SseParser(), list[RawEvent]()
     with contextlib.suppress(VaultError):
         for piece in pieces:
-            told += events.feed(piece)
-    return told
+            result += events.feed(piece)
+    return result
 
 
 @target(_EVENTS, (b"\n\n", b": ", b"data: ", b"event: dropped\n", b"null", b"[]", b"{}"))
@@ -119,6 +119,6 @@ def client_events(data: bytes) -> None:
     """client/_transport/http_format.py: the events of a watch, however they are cut, and a VaultError for what is
     none.
     """
-    told = _told([data])
+    result = _told([data])
     in_pieces = _told(cut(data))
-    assert in_pieces[: len(told)] == told
+    assert in_pieces[: len(result)] == result

@@ -23,11 +23,11 @@ def node() -> Iterator[FakeNode]:
     fake.stop()
 
 
-def ask(node: FakeNode, story: Callable[[StatusClient], Awaitable[None]], *, timeout_ms: int = 60_000) -> None:
+def ask(node: FakeNode, scenario: Callable[[StatusClient], Awaitable[None]], *, timeout_ms: int = 60_000) -> None:
     async def tell() -> None:
         client = StatusClient(configuration([node.port]).nodes[0], timeout_ms)
         try:
-            await story(client)
+            await scenario(client)
         finally:
             client.close()
 
@@ -37,44 +37,44 @@ def ask(node: FakeNode, story: Callable[[StatusClient], Awaitable[None]], *, tim
 def test_one_connection_serves_many_polls(node: FakeNode) -> None:
     """Guards: polling does not open a new connection each time."""
 
-    async def story(client: StatusClient) -> None:
+    async def scenario(client: StatusClient) -> None:
         for _ in range(5):
             assert (await client.fetch()).node == "node0"
         assert node.requests == 5
         assert len(node.connections) == 1
 
-    ask(node, story)
+    ask(node, scenario)
 
 
 def test_a_closed_connection_is_opened_again_within_the_same_poll(node: FakeNode) -> None:
     """Guards: a restarted api process is not reported as a lost node. Planted bug: no retry."""
 
-    async def story(client: StatusClient) -> None:
+    async def scenario(client: StatusClient) -> None:
         await client.fetch()
         node.stop()
         node.start()
         assert (await client.fetch()).term == 3
 
-    ask(node, story)
+    ask(node, scenario)
 
 
 def test_a_refused_connection(node: FakeNode) -> None:
     """Guards: a killed node is distinguished from a slow one."""
 
-    async def story(client: StatusClient) -> None:
+    async def scenario(client: StatusClient) -> None:
         await client.fetch()
         node.stop()
         with pytest.raises(NoAnswer, match="connection refused") as failure:
             await client.fetch()
         assert failure.value.refused
 
-    ask(node, story)
+    ask(node, scenario)
 
 
 def test_a_hanging_node_times_out_and_is_polled_again(node: FakeNode) -> None:
     """Guards: a stopped process does not block polling, and its late response is not mistaken for the next one."""
 
-    async def story(client: StatusClient) -> None:
+    async def scenario(client: StatusClient) -> None:
         node.hang(True)
         with pytest.raises(NoAnswer, match="within 2000 ms") as failure:
             await client.fetch()
@@ -83,17 +83,17 @@ def test_a_hanging_node_times_out_and_is_polled_again(node: FakeNode) -> None:
         node.update(term=9)
         assert (await client.fetch()).term == 9
 
-    ask(node, story, timeout_ms=2000)
+    ask(node, scenario, timeout_ms=2000)
 
 
 def test_an_observer_pause_is_not_counted_as_a_node_timeout(node: FakeNode) -> None:
     """Planted bug: an observer that was paused on a busy machine reports that the nodes do not respond."""
 
-    async def story(client: StatusClient) -> None:
+    async def scenario(client: StatusClient) -> None:
         asyncio.get_running_loop().call_soon(sleep_ms, 2_500)
         assert (await client.observe()).status is not None
 
-    ask(node, story, timeout_ms=2000)
+    ask(node, scenario, timeout_ms=2000)
 
 
 @pytest.mark.parametrize(
@@ -111,23 +111,23 @@ def test_an_observer_pause_is_not_counted_as_a_node_timeout(node: FakeNode) -> N
 def test_replies_that_are_not_a_status(node: FakeNode, answer: tuple[int, bytes], reason: str) -> None:
     """Guards: a failed, malformed, deeply nested or oversized response raises NoAnswer, and the next poll works."""
 
-    async def story(client: StatusClient) -> None:
+    async def scenario(client: StatusClient) -> None:
         node.raw = answer
         with pytest.raises(NoAnswer, match=reason):
             await client.fetch()
         node.raw = None
         assert (await client.fetch()).node == "node0"
 
-    ask(node, story)
+    ask(node, scenario)
 
 
 @pytest.mark.parametrize("why", ["node3 must be up first", ""])
 def test_a_node_without_data_says_so_although_it_cannot_check_tokens(node: FakeNode, why: str) -> None:
     """Planted bug: a node that is waiting for a rebuild is reported only as not providing its status."""
 
-    async def story(client: StatusClient) -> None:
+    async def scenario(client: StatusClient) -> None:
         node.raw = (503, json.dumps({"detail": "it cannot know which tokens are valid", "rebuild": why}).encode())
         [finding] = [one for one in evaluate(ClusterObservation((await client.observe(),), 0)) if one.node]
         assert (finding.code, finding.why) == ("rebuild", why)
 
-    ask(node, story)
+    ask(node, scenario)

@@ -92,6 +92,6 @@ def test_a_future_event_has_no_duration() -> None:
 def test_a_start_time_reported_by_a_node_takes_precedence() -> None:
     """A monitor that has just started still reports the full duration."""
     lasting = FindingTracker()
-    told = Finding(code=NO_LEADER, severity=Severity.CRITICAL, what="There is no leader", since_ms=1_000)
-    lasting.update([told], 60_000)
+    reported = Finding(code=NO_LEADER, severity=Severity.CRITICAL, what="There is no leader", since_ms=1_000)
+    lasting.update([reported], 60_000)
     assert [one.since_ms for one in lasting.started] == [1_000]

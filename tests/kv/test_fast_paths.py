@@ -71,9 +71,9 @@ def test_the_session_cache_does_not_change_results(seed: int) -> None:
             remembers.machine.begin(remembers.machine.applied_index + 1, time_ms)
             remembers.machine.apply(as_decoded(entry))
             remembers.machine.revert()
-        told = remembers.entry(*entry, at=time_ms)
+        result = remembers.entry(*entry, at=time_ms)
         forgets.restart()
-        assert forgets.entry(*entry, at=time_ms) == told
+        assert forgets.entry(*entry, at=time_ms) == result
         assert forgets.store.bookkeeping == remembers.store.bookkeeping
         assert forgets.store.data == remembers.store.data
     assert forgets.store.events == remembers.store.events

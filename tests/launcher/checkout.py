@@ -89,10 +89,10 @@ class Checkout:
         launcher = self.launch(*arguments, python=python, **variables)
         output, errors = finish(launcher)
         assert launcher.returncode == EXIT_STATUS, errors
-        told: dict[str, Any] = json.loads(output)
-        assert told["pid"] == launcher.pid
-        assert told["arguments"] == list(arguments)
-        return told, errors
+        result: dict[str, Any] = json.loads(output)
+        assert result["pid"] == launcher.pid
+        assert result["arguments"] == list(arguments)
+        return result, errors
 
     def refuse(self, *, python: Path | str = sys.executable, **variables: str) -> str:
         """Run a start that must fail with a single error message, and return it. Progress lines may precede it."""

@@ -15,7 +15,7 @@ Document = dict[str, Any]
 def row(member_id: int, name: str, port: int, *, role: str = "voter", incarnation: str = "00ff") -> Document:
     """Return the record of one member. Its peer and native ports are the two ports after `port`."""
     ports = {"http_port": port, "peer_port": port + 1, "native_port": port + 2}
-    told = {"connected": True, "match_index": 7, "state": "replicate", "caught_up": True}
+    peer_status = {"connected": True, "match_index": 7, "state": "replicate", "caught_up": True}
     return {
         "id": member_id,
         "name": name,
@@ -23,7 +23,7 @@ def row(member_id: int, name: str, port: int, *, role: str = "voter", incarnatio
         **ports,
         "role": role,
         "incarnation": incarnation,
-        **told,
+        **peer_status,
     }
 
 

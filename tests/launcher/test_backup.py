@@ -127,9 +127,9 @@ def test_the_received_backup_matches_the_sent_one(original: Path, tmp_path: Path
     size.
     """
     data = tar_of(original)
-    told: list[int] = []
-    manifest = backup.receive(io.BytesIO(data), len(data), tmp_path / "new" / "b", told.append)
-    assert sum(told) == len(data)
+    results: list[int] = []
+    manifest = backup.receive(io.BytesIO(data), len(data), tmp_path / "new" / "b", results.append)
+    assert sum(results) == len(data)
     assert content_of(tmp_path / "new" / "b") == content_of(original)
     assert manifest == checkpoint.load(original)
     assert [path.name for path in (tmp_path / "new").iterdir()] == ["b"]
@@ -562,11 +562,11 @@ def assert_no_node_has_data(config: Config) -> None:
 def test_every_node_gets_the_same_state_and_a_log_that_begins_there(original: Path, config: Config, nodes: int) -> None:
     """Promise: the nodes form a new cluster, and each has a database and a log that looks truncated at the backup."""
     config = dataclasses.replace(config, nodes=config.nodes[:nodes])
-    told: list[int] = []
+    results: list[int] = []
     manifest = verify.load(original)
-    restored = restore.restore(config, original, manifest, 1_000, told.append)
+    restored = restore.restore(config, original, manifest, 1_000, results.append)
     assert restored.revision == POSITION.revision + 1_000
-    assert sum(told) == manifest.total_bytes
+    assert sum(results) == manifest.total_bytes
     voters = tuple(range(nodes))
     states, incarnations, cluster_ids = set(), set(), set()
     for address in config.nodes:
@@ -656,11 +656,11 @@ def test_history_after_the_backup_is_reported_as_unknown(config: Config, tmp_pat
         assert desk.ask(ipc.VALUE, b"risk/A", b"risk/A\x00", revision).oldest == restored.revision + 1
         assert desk.ask(ipc.DIFFERENCES, b"risk/", b"risk0", last - 1, revision).rows == []
     time_ms = 5_000_000 + clock_ms
-    told = [
+    results = [
         desk.ask(ipc.REVISION_AT_TIME, b"risk/A", b"risk/A\x00", at) for at in (time_ms - 1, time_ms + 1, wall_ms())
     ]
-    assert [[row[0] for row in one.rows] for one in told] == [[last - 1], [], [restored.revision]]
-    assert told[1].next[0] == restored.revision
+    assert [[row[0] for row in one.rows] for one in results] == [[last - 1], [], [restored.revision]]
+    assert results[1].next[0] == restored.revision
     engine.close()
 
 

@@ -83,10 +83,10 @@ def looked_at(cluster: LaunchedCluster, members: list[dict[str, Any]], *serving:
     peers = [
         {"id": one["id"], "connected": one["id"] in serving or (one["id"] > 2 and one["connected"])} for one in members
     ]
-    told = {"leader_id": 0, "consensus": {"membership": {"members": members}, "peers": peers}}
+    node_status = {"leader_id": 0, "consensus": {"membership": {"members": members}, "peers": peers}}
     nodes = []
     for i in range(3):
-        answer = {"role": "leader" if i == 0 else "follower", "leader": {"id": "node0"}, "term": 3, **told}
+        answer = {"role": "leader" if i == 0 else "follower", "leader": {"id": "node0"}, "term": 3, **node_status}
         nodes.append(view.ProbedNode(loaded.node(i), answer if i in serving else None, None))
     return view.ClusterView(nodes)
 

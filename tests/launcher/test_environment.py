@@ -37,10 +37,10 @@ def _made(tmp_path_factory: pytest.TempPathFactory) -> Checkout:
     leftover.symlink_to(sys.executable)
     unfinished = checkout.directory / ".venv.unfinished"
     unfinished.touch()
-    told, said = checkout.start("status", "--json")
-    assert told["prefix"] == str(checkout.environment)
-    assert told["config"] == str(checkout.directory / "config" / "local.toml")
-    assert [line.split()[0] for line in said.splitlines()] == ["Making", "Installing"]
+    result, output = checkout.start("status", "--json")
+    assert result["prefix"] == str(checkout.environment)
+    assert result["config"] == str(checkout.directory / "config" / "local.toml")
+    assert [line.split()[0] for line in output.splitlines()] == ["Making", "Installing"]
     assert not unfinished.exists()
     return checkout
 
@@ -59,8 +59,8 @@ def test_an_existing_environment_is_used_silently(made: Checkout) -> None:
     """Promise: the launcher re-executes itself there with the same pid and arguments, and exits with the program's
     status.
     """
-    told, said = made.start("logs", "node 0", "-f")
-    assert (told["prefix"], told["needle"], said) == (str(made.environment), "1.0", "")
+    result, output = made.start("logs", "node 0", "-f")
+    assert (result["prefix"], result["needle"], output) == (str(made.environment), "1.0", "")
 
 
 @pytest.mark.long
@@ -80,9 +80,9 @@ def test_the_project_is_importable_in_the_environment(made: Checkout, tmp_path: 
 
     done = run("vaultdb", "put", "a b", "-1")
     assert (done.returncode, done.stderr) == (EXIT_STATUS, "")
-    told = json.loads(done.stdout)
-    assert (told["arguments"], told["prefix"]) == (["put", "a b", "-1"], str(made.environment))
-    assert told["config"] == str(made.directory / "config" / "local.toml")
+    result = json.loads(done.stdout)
+    assert (result["arguments"], result["prefix"]) == (["put", "a b", "-1"], str(made.environment))
+    assert result["config"] == str(made.directory / "config" / "local.toml")
     (elsewhere / "first.py").write_text("import vaultdb.cli; print(vaultdb.cli.__file__)")
     assert run("python", "first.py").stdout.strip() == str(made.directory / "vaultdb" / "cli.py")
 
@@ -99,8 +99,8 @@ def test_make_and_the_launcher_do_not_repeat_each_others_work(made: Checkout) ->
     made.lock("2.0")
     assert make("--question", ".venv/run.stamp") == 1
     assert make("--silent", ".venv/run.stamp") == 0
-    told, said = made.start()
-    assert (told["needle"], said) == ("2.0", "")
+    result, output = made.start()
+    assert (result["needle"], output) == ("2.0", "")
 
 
 @pytest.mark.long
@@ -111,9 +111,9 @@ def test_changed_requirements_are_installed(made: Checkout, python: str) -> None
     ahead_ns = (made.directory / "requirements.lock").stat().st_mtime_ns + 10**13
     os.utime(made.directory / "requirements.lock", ns=(ahead_ns, ahead_ns))
     program = made.environment / "bin" / "python" if python == "its own" else sys.executable
-    told, said = made.start(python=program)
-    assert (told["needle"], said.count("\n")) == ("2.0", 1)
-    assert said.startswith("Installing the packages of requirements.lock")
+    result, output = made.start(python=program)
+    assert (result["needle"], output.count("\n")) == ("2.0", 1)
+    assert output.startswith("Installing the packages of requirements.lock")
     assert made.start(python=program)[1] == ""
 
 
@@ -135,8 +135,8 @@ def test_a_python_that_has_the_packages_is_kept(fresh: Checkout, monkeypatch: py
     assert environment.has_packages()
     (fresh.directory / "pyproject.toml").write_text('[project]\ndependencies = ["pytest>=8"]\n')
     (fresh.directory / "needle.py").write_text("version = 'here'")
-    told, said = fresh.start()
-    assert (told["prefix"], said) == (sys.prefix, "")
+    result, output = fresh.start()
+    assert (result["prefix"], output) == (sys.prefix, "")
     assert not fresh.environment.exists()
 
 
@@ -145,9 +145,9 @@ def is_made_anew(checkout: Checkout) -> bool:
     launcher = checkout.launch()
     assert launcher.stderr is not None
     sentences = (line for line in launcher.stderr if not line.startswith("Waiting"))
-    said = next(sentences, "")
+    output = next(sentences, "")
     finish(launcher, signal.SIGKILL)
-    return said == f"Making the virtual environment {checkout.environment}.\n"
+    return output == f"Making the virtual environment {checkout.environment}.\n"
 
 
 @pytest.mark.long
@@ -170,8 +170,8 @@ def test_a_link_to_the_environment_of_another_checkout_changes_nothing_there(mad
     made.environment.rename(elsewhere)
     made.environment.symlink_to(elsewhere)
     made.lock("2.0")
-    told, said = made.start()
-    assert (told["needle"], said) == ("1.0", "")
+    result, output = made.start()
+    assert (result["needle"], output) == ("1.0", "")
     (elsewhere / "pyvenv.cfg").unlink()
     assert "does not work; mend it there, or delete the link" in made.refuse()
     assert (elsewhere / "run.stamp").exists()
@@ -217,16 +217,16 @@ def test_compatible_installed_packages_suffice_offline(made: Checkout, no_networ
     """
     made.lock("2.0")
     program = made.environment / "bin" / "python" if python == "its own" else sys.executable
-    told, said = made.start("status", python=program, **no_network)
-    assert told["needle"] == "1.0"
-    begun, kept = said.splitlines()
+    result, output = made.start("status", python=program, **no_network)
+    assert result["needle"] == "1.0"
+    begun, kept = output.splitlines()
     assert begun.startswith("Installing")
     assert kept == (
         "Going on with the packages that are here, which fit as well:"
         " the package index cannot be reached (Connection refused)."
     )
-    told, said = made.start()
-    assert (told["needle"], said.count("\n")) == ("2.0", 1)
+    result, output = made.start()
+    assert (result["needle"], output.count("\n")) == ("2.0", 1)
 
 
 @pytest.mark.long
@@ -236,11 +236,11 @@ def test_ctrl_c_while_packages_are_fetched_changes_nothing(made: Checkout, no_ne
     """
     made.lock("2.0")
     break_off(made)
-    told, said = made.start(**no_network)
-    assert told["needle"] == "1.0"
-    assert "Making" not in said
-    told, said = made.start()
-    assert (told["needle"], said.count("\n")) == ("2.0", 1)
+    result, output = made.start(**no_network)
+    assert result["needle"] == "1.0"
+    assert "Making" not in output
+    result, output = made.start()
+    assert (result["needle"], output.count("\n")) == ("2.0", 1)
     assert not (made.directory / ".venv.unfinished").exists()
 
 
@@ -249,9 +249,11 @@ def test_missing_packages_are_listed_when_offline(made: Checkout, no_network: di
     """Promise: the launcher prints one error message, and leaves the environment intact."""
     made.lock("2.0")
     (made.directory / "pyproject.toml").write_text('[project]\ndependencies = ["needle>=2"]\n')
-    said = made.refuse(**no_network)
-    assert said.startswith("Error: the package index cannot be reached (Connection refused), and packages are missing")
-    assert said.endswith(": needle>=2.")
+    output = made.refuse(**no_network)
+    assert output.startswith(
+        "Error: the package index cannot be reached (Connection refused), and packages are missing"
+    )
+    assert output.endswith(": needle>=2.")
     assert made.start()[1].startswith("Installing")
 
 
@@ -279,18 +281,18 @@ def start_changed(checkout: Checkout, change: str) -> tuple[int, str]:
 @pytest.mark.parametrize("module", ["venv", "ensurepip"])
 def test_a_python_without_venv_is_reported_with_a_remedy(fresh: Checkout, module: str) -> None:
     """Debian ships these modules in a separate package."""
-    code, said = start_changed(fresh, f"sys.modules[{module!r}] = None")
-    assert (code, said.count("\n")) == (1, 1)
-    assert "cannot make virtual environments: apt install python3-venv" in said
+    code, output = start_changed(fresh, f"sys.modules[{module!r}] = None")
+    assert (code, output.count("\n")) == (1, 1)
+    assert "cannot make virtual environments: apt install python3-venv" in output
 
 
 @pytest.mark.parametrize("version", [(3, 10, 13), (2, 7, 18)], ids=["3.10", "2.7"])
 def test_an_old_python_is_reported(fresh: Checkout, version: tuple[int, ...]) -> None:
-    code, said = start_changed(fresh, old(version))
-    assert (code, said.count("\n")) == (1, 1)
+    code, output = start_changed(fresh, old(version))
+    assert (code, output.count("\n")) == (1, 1)
     needed = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["requires-python"].removeprefix(">=")
-    assert said.startswith(f"Error: VaultDB needs Python {needed} or newer, and ")
-    assert f"is {'.'.join(map(str, version))}" in said
+    assert output.startswith(f"Error: VaultDB needs Python {needed} or newer, and ")
+    assert f"is {'.'.join(map(str, version))}" in output
 
 
 @pytest.mark.long

@@ -47,8 +47,8 @@ def seen(cluster: FakeMembers, waiting: list[int]) -> ClusterView:
 
 def test_new_nodes_are_added_and_promoted_once_they_have_caught_up(tmp_path: Path) -> None:
     """Planted bugs: a node is promoted before it has any data; an existing member is added again."""
-    cluster, said = FakeMembers(row(0, "node0", 100)), list[str]()
-    growth = growth_in(tmp_path, cluster, said.append)
+    cluster, messages = FakeMembers(row(0, "node0", 100)), list[str]()
+    growth = growth_in(tmp_path, cluster, messages.append)
     for _ in range(2):
         growth.step(seen(cluster, [1, 2]))
         cluster.rows[-1]["caught_up"] = False
@@ -63,17 +63,17 @@ def test_new_nodes_are_added_and_promoted_once_they_have_caught_up(tmp_path: Pat
     growth.step(seen(cluster, []))
     assert not growth.is_in_progress(seen(cluster, []))
     assert [one["role"] for one in cluster.rows] == ["voter"] * 3
-    assert len(said) == 4
+    assert len(messages) == 4
 
 
 def test_a_refused_change_is_retried_and_reported_if_it_keeps_failing(tmp_path: Path) -> None:
-    cluster, said = FakeMembers(row(0, "node0", 100)), list[str]()
-    growth = growth_in(tmp_path, cluster, said.append)
+    cluster, messages = FakeMembers(row(0, "node0", 100)), list[str]()
+    growth = growth_in(tmp_path, cluster, messages.append)
     for _ in range(25):
         view = seen(cluster, [1])
         cluster.failure = Unavailable("the leader has no time")
         growth.step(view)
-    assert said == ["node1 cannot join the cluster yet: the leader has no time"]
+    assert messages == ["node1 cannot join the cluster yet: the leader has no time"]
     growth.step(seen(cluster, [1]))
     assert [change["id"] for change in cluster.asked] == [1]
 

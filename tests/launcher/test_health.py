@@ -199,8 +199,8 @@ def test_why_and_since_when_a_node_is_down(config: Config, start: Nodes, run: Ru
         others = [{"id": 1 - node.status["id"], "connected": True, "disconnected_ms": None}]
         node.status["consensus"]["peers"] = [{"id": 2, "connected": False, "disconnected_ms": ms}, *others]
     sentence = "node2 is down (for 3m25s): connection refused; "
-    told = run("health", "--all").stdout.splitlines()
-    assert [one.partition(" restart ")[0] for one in told] == [
+    result = run("health", "--all").stdout.splitlines()
+    assert [one.partition(" restart ")[0] for one in result] == [
         f"Only 2 of 3 voters are up (for 3m25s); if one more is lost, writes are refused. Run: {program()}",
         f"{sentence}its clients have to use another node. Run: {program()}",
     ]
@@ -233,6 +233,6 @@ def test_warnings_are_shown_and_do_not_make_a_node_unhealthy(config: Config, sta
     assert shown.exit_code == 0
     assert "The disk of node1 takes 300 ms a sync" in shown.stdout
     assert "Up, admitted and caught up: node1." in shown.stdout
-    told = json.loads(run("status", "--json").stdout)
-    assert [(one["code"], one["node"]) for one in told["findings"]] == [("slow_disk", "node1")]
-    assert told["troubles"][0].startswith(told["findings"][0]["sentence"])
+    result = json.loads(run("status", "--json").stdout)
+    assert [(one["code"], one["node"]) for one in result["findings"]] == [("slow_disk", "node1")]
+    assert result["troubles"][0].startswith(result["findings"][0]["sentence"])

@@ -284,9 +284,9 @@ def test_a_joined_node_runs_in_the_foreground_and_starts_again(make_cluster: obj
         for life in (1, 2):
             node = launched.launch("node", "--join", api.url, "--name", "extra", *flags)
             wait_until(lambda life=life: len(launched.starts("extra", "api")) == life, "the node runs")  # type: ignore[misc]
-            code, said = launched.finish(node, signal.SIGTERM)
-            assert code == 0, said
-            assert "extra is member 5 of the cluster" in said
+            code, output = launched.finish(node, signal.SIGTERM)
+            assert code == 0, output
+            assert "extra is member 5 of the cluster" in output
         assert len(members.asked) == 1
         members.rows.pop()
         removed = launched.command("node", "--join", api.url, "--name", "extra", *flags)

@@ -40,9 +40,9 @@ def test_a_foreground_cluster_starts_and_stops(cluster: LaunchedCluster, number:
     """
     launcher = cluster.start()
     wait_until(lambda: len(cluster.living()) == 3 * 4 + 2, "the nodes, the launcher and the monitor run")
-    code, said = cluster.finish(launcher, number)
-    assert code == 0, said
-    assert "Traceback" not in said
+    code, output = cluster.finish(launcher, number)
+    assert code == 0, output
+    assert "Traceback" not in output
     assert not cluster.living()
     assert not cluster.runtime_files
 
@@ -224,12 +224,12 @@ def test_a_node_with_damaged_data_does_not_keep_the_others_down(cluster: Launche
     cluster.behave({"node1 storage": "corrupt"})
     started = cluster.launch("start")
     assert started.stdout is not None
-    said = []
+    messages = []
     for line in started.stdout:
-        said.append(line)
+        messages.append(line)
         if "Ctrl-C stops" in line:
             break
-    assert "it stays down until `rebuild node1`" in "".join(said)
+    assert "it stays down until `rebuild node1`" in "".join(messages)
     shown = cluster.command("status").stdout
     assert "record 17 of node1 is damaged" in shown
     assert cluster.finish(started, signal.SIGTERM)[0] == 0
@@ -345,15 +345,15 @@ def test_a_killed_node_stays_down_until_restarted(cluster: LaunchedCluster) -> N
     assert not psutil.pid_exists(before) or psutil.Process(before).status() == psutil.STATUS_ZOMBIE
     assert {node["node"]: node["role"] for node in cluster.status()["nodes"]}["node2"] == "down"
     assert cluster.status()["serves"]
-    told = cluster.command("status").stdout
-    assert re.search(r"^node2 is down.* Run: python3 \S+ restart node2\b", told, re.MULTILINE)
+    result = cluster.command("status").stdout
+    assert re.search(r"^node2 is down.* Run: python3 \S+ restart node2\b", result, re.MULTILINE)
     assert "node2 is not running" in cluster.command("kill", "node2").stderr
     assert "node2 serves as follower." in cluster.restart("node2").stdout
     assert len(cluster.starts("node2", "consensus")) == 2
-    code, said = cluster.finish(launcher, signal.SIGINT)
+    code, output = cluster.finish(launcher, signal.SIGINT)
     assert code == 0
-    assert "node2 was killed by SIGKILL; it stays down until `restart node2`" in said
-    assert "node2 was started again" in said
+    assert "node2 was killed by SIGKILL; it stays down until `restart node2`" in output
+    assert "node2 was started again" in output
     assert not cluster.living()
 
 
@@ -364,9 +364,9 @@ def test_a_node_that_dies_is_started_again(cluster: LaunchedCluster) -> None:
     os.kill(before, signal.SIGKILL)
     wait_until(lambda: len(cluster.starts("node2", "consensus")) == 2, "node2 was started again")
     assert cluster.supervisor_of("node2") != before
-    code, said = cluster.finish(launcher, signal.SIGINT)
+    code, output = cluster.finish(launcher, signal.SIGINT)
     assert code == 0
-    assert "node2 was killed by SIGKILL; it is started again" in said
+    assert "node2 was killed by SIGKILL; it is started again" in output
 
 
 def test_a_killed_node_whose_processes_die_slowly_is_tried_again(cluster: LaunchedCluster) -> None:
@@ -494,9 +494,9 @@ def test_the_monitor_is_restarted(cluster: LaunchedCluster) -> None:
     launcher = cluster.start()
     os.kill(cluster.starts("monitor", "monitor")[0], signal.SIGKILL)
     wait_until(lambda: len(cluster.starts("monitor", "monitor")) == 2, "the monitor runs again")
-    code, said = cluster.finish(launcher, signal.SIGINT)
+    code, output = cluster.finish(launcher, signal.SIGINT)
     assert code == 0
-    assert "monitor was killed by SIGKILL; restarting it" in said
+    assert "monitor was killed by SIGKILL; restarting it" in output
 
 
 def test_the_launcher_ends_when_no_node_is_left(make_cluster: ClusterFactory) -> None:
@@ -505,9 +505,9 @@ def test_the_launcher_ends_when_no_node_is_left(make_cluster: ClusterFactory) ->
     launcher = cluster.start()
     cluster.behave({"node0 storage": "fails_orphaned"})
     os.kill(cluster.starts("node0", "storage")[0], signal.SIGKILL)
-    code, said = cluster.finish(launcher)
+    code, output = cluster.finish(launcher)
     assert code == 1
-    assert "node0 ended with exit code 79 (ORPHANED): storage ended 3 times" in said
+    assert "node0 ended with exit code 79 (ORPHANED): storage ended 3 times" in output
     assert not cluster.living()
 
 
@@ -529,8 +529,8 @@ def test_a_single_node_runs_in_the_foreground(cluster: LaunchedCluster) -> None:
     node = cluster.launch("node", "--id", "0")
     wait_until(lambda: cluster.starts("node0", "api") and cluster.starts("node0", "consensus"), "the node runs")
     assert cluster.supervisor_of("node0") == node.pid
-    code, said = cluster.finish(node, signal.SIGTERM)
+    code, output = cluster.finish(node, signal.SIGTERM)
     assert code == 0
-    assert '"node stopped"' in said
+    assert '"node stopped"' in output
     assert not cluster.living()
     assert not cluster.runtime_files

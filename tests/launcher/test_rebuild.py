@@ -92,10 +92,10 @@ def no_progress(_total: int) -> Iterator[Callable[[int], None]]:
 
 
 def run(config: Config, cluster: FakeMembers, name: str = "node2", **options: Any) -> list[str]:
-    said: list[str] = []
+    messages: list[str] = []
     given: dict[str, Any] = {"force": False, "discard": False, "progress": no_progress} | options
-    Rebuild(config, name, cluster, said.append).run(**given)
-    return said
+    Rebuild(config, name, cluster, messages.append).run(**given)
+    return messages
 
 
 def asides(config: Config) -> list[Path]:
@@ -118,11 +118,11 @@ def assert_rebuilt(config: Config, cluster: Members) -> None:
 
 def test_the_steps_run_in_order(config: Config, cluster: Members) -> None:
     """Promise: the damaged data is kept, and the node becomes a voter again with the same id and addresses."""
-    said = run(config, cluster)
+    output = run(config, cluster)
     added = {"change": "add", "id": 2, **{k: v for k, v in as_row(config.nodes[2]).items() if k in ADDED_FIELDS}}
     assert cluster.asked == [REMOVED, added, PROMOTED]
     assert_rebuilt(config, cluster)
-    assert any("start it now" in sentence for sentence in said), "nobody was told to start the node"
+    assert any("start it now" in sentence for sentence in output), "nobody was told to start the node"
 
 
 def test_the_rebuild_ends_when_the_node_is_ready(config, cluster, monkeypatch):
@@ -380,8 +380,8 @@ def test_rerunning_the_command_resumes_the_rebuild(config: Config, cluster: Memb
             run(config, cluster)
     finally:
         del failpoints.armed[f"rebuild.{point}"]
-    said = run(config, cluster)
-    assert "goes on" in said[0]
+    output = run(config, cluster)
+    assert "goes on" in output[0]
     assert_rebuilt(config, cluster)
     assert not config.node(2).log_dir.exists()
     kinds = [change["change"] for change in cluster.asked]
@@ -474,8 +474,8 @@ def test_a_plan_from_earlier_damage_is_recreated(config: Config, cluster: Member
     Planted bug: an old plan is resumed regardless of what has happened to its node since.
     """
     leave_plan(config, incarnation="00ee", moved=moved)
-    said = run(config, cluster)
-    assert not any("goes on" in sentence for sentence in said)
+    output = run(config, cluster)
+    assert not any("goes on" in sentence for sentence in output)
     assert cluster.asked[0] == REMOVED
     (config.data_path / "node2.damaged-1").rmdir()
     assert_rebuilt(config, cluster)

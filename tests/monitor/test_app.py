@@ -75,17 +75,17 @@ class AppUnderTest:
         return await RecordedRequest(self.app, target, **options).answer()
 
 
-def staged(story: Callable[[AppUnderTest], Awaitable[None]]) -> None:
-    async def tell() -> None:
-        await story(AppUnderTest())
+def run_scenario(scenario: Callable[[AppUnderTest], Awaitable[None]]) -> None:
+    async def run() -> None:
+        await scenario(AppUnderTest())
 
-    asyncio.run(tell())
+    asyncio.run(run())
 
 
 def test_page_and_its_files() -> None:
     """Every file that the page uses is served with a strict content security policy and a working ETag."""
 
-    async def story(stage: AppUnderTest) -> None:
+    async def scenario(stage: AppUnderTest) -> None:
         for path in ("/", "/app.js", "/chart.js", "/style.css", "/favicon.svg", "/favicon.ico"):
             code, headers, body = await stage.get(path)
             assert (code, bool(body)) == (200, True), path
@@ -94,7 +94,7 @@ def test_page_and_its_files() -> None:
             again, _, nothing = await stage.get(path, if_none_match=headers["etag"])
             assert (again, nothing) == (304, b""), path
 
-    staged(story)
+    run_scenario(scenario)
 
 
 def test_page_is_self_contained() -> None:
@@ -119,12 +119,12 @@ def test_page_is_self_contained() -> None:
 def test_errors_are_problem_documents(target: str, method: str, code: int, name: str) -> None:
     """Errors are returned as problem+json with a stable code."""
 
-    async def story(stage: AppUnderTest) -> None:
+    async def scenario(stage: AppUnderTest) -> None:
         answered, headers, body = await RecordedRequest(stage.app, target, method=method).answer()
         assert (answered, headers["content-type"]) == (code, "application/problem+json")
         assert json.loads(body)["code"] == name
 
-    staged(story)
+    run_scenario(scenario)
 
 
 def test_state_since_a_position() -> None:
@@ -132,7 +132,7 @@ def test_state_since_a_position() -> None:
     full state.
     """
 
-    async def story(stage: AppUnderTest) -> None:
+    async def scenario(stage: AppUnderTest) -> None:
         stage.poll()
         first = json.loads((await stage.get("/api/state"))[2])
         position = f"{first['incarnation']}.{first['version']}"
@@ -143,7 +143,7 @@ def test_state_since_a_position() -> None:
         for odd in ("other.1", "", "x", f"{first['incarnation']}.999", f"{first['incarnation']}.-1", "%ff", "9" * 5000):
             assert json.loads((await stage.get(f"/api/state?since={odd}"))[2])["full"], odd
 
-    staged(story)
+    run_scenario(scenario)
 
 
 def test_stream_follows_and_resumes() -> None:
@@ -151,7 +151,7 @@ def test_stream_follows_and_resumes() -> None:
     misses nothing.
     """
 
-    async def story(stage: AppUnderTest) -> None:
+    async def scenario(stage: AppUnderTest) -> None:
         stage.poll()
         reader = RecordedRequest(stage.app, "/api/stream")
         running = asyncio.create_task(reader.run())
@@ -173,13 +173,13 @@ def test_stream_follows_and_resumes() -> None:
         returned.leave()
         await running
 
-    staged(story)
+    run_scenario(scenario)
 
 
 def test_streams_are_bounded_and_released() -> None:
     """A stream beyond the limit is rejected with 503 and Retry-After. A client that disconnects frees its slot."""
 
-    async def story(stage: AppUnderTest) -> None:
+    async def scenario(stage: AppUnderTest) -> None:
         readers = [RecordedRequest(stage.app, "/api/stream") for _ in range(limits.STREAMS_MAX)]
         running = [asyncio.create_task(reader.run()) for reader in readers]
         for reader in readers:
@@ -194,4 +194,4 @@ def test_streams_are_bounded_and_released() -> None:
         stage.app.close()
         await asyncio.wait_for(asyncio.gather(*running), PATIENCE_S)
 
-    staged(story)
+    run_scenario(scenario)

@@ -57,7 +57,7 @@ class LoginApp:
 def test_the_data_of_the_monitor_page_requires_a_login() -> None:
     """Promise: anyone can load the page, but its data requires a login. Logging out ends the session."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         page = LoginApp()
         assert (await page.ask("GET", "/"))[0] == 200
         assert (await page.ask("GET", "/api/state"))[0] == 401
@@ -73,13 +73,13 @@ def test_the_data_of_the_monitor_page_requires_a_login() -> None:
         assert (await page.ask("POST", "/api/logout", {}, cookie=name, content_type=json_type))[0] == 204
         assert (await page.ask("GET", "/api/state", cookie=name))[0] == 401
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_token_is_revalidated_periodically(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: a revoked token soon loses access, but unreachable nodes do not end a session."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         page = LoginApp(has_tls=True)
         _, cookie = await page.log_in("vault_good")
         assert cookie.endswith("; Secure")
@@ -90,7 +90,7 @@ def test_a_token_is_revalidated_periodically(monkeypatch: pytest.MonkeyPatch) ->
             page.valid["vault_good"] = verdict
             assert (await page.ask("GET", "/api/state", cookie=name))[0] == expected
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_the_first_token_opens_the_page_while_no_node_answers(silent_port: int) -> None:
@@ -102,16 +102,16 @@ def test_the_first_token_opens_the_page_while_no_node_answers(silent_port: int) 
     assert asyncio.run(_check_token(down, "vault_root")) is True
     assert asyncio.run(_check_token(down, "vault_good")) is None
 
-    async def story() -> None:
+    async def scenario() -> None:
         page = LoginApp()
         page.valid["vault_good"] = None
         assert (await page.log_in("vault_good"))[0] == 503
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_no_other_site_can_log_in_and_logins_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         page = LoginApp()
         assert (await page.ask("POST", "/api/login", {"token": "vault_good"}, content_type="text/plain"))[0] == 400
         assert (await page.ask("GET", "/api/login"))[0] == 405
@@ -120,4 +120,4 @@ def test_no_other_site_can_log_in_and_logins_are_bounded(monkeypatch: pytest.Mon
         await page.log_in("vault_good")
         assert (await page.ask("GET", "/api/state", cookie=first.split("; ")[0]))[0] == 401
 
-    asyncio.run(story())
+    asyncio.run(scenario())

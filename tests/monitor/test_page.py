@@ -33,8 +33,8 @@ def test_page_shows_leader_changes_and_lost_nodes(
         cluster.nodes[3].update(**unready)
         watched_page.wait_for_text("#headline-detail", "5 of 5 nodes running, 4 serving")
         assert "not serving" in watched_page.text('[data-node="node3"] .badge')
-        said = watched_page.text('[data-node="node3"] .condition').replace("\u00a0", " ")
-        assert re.fullmatch(r"has not served for \d+ s: no leader confirmed the read in time", said)
+        output = watched_page.text('[data-node="node3"] .condition').replace("\u00a0", " ")
+        assert re.fullmatch(r"has not served for \d+ s: no leader confirmed the read in time", output)
         cluster.nodes[3].update(ready=True)
         watched_page.wait_for_text("#headline-text", "Serving")
 

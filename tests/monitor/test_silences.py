@@ -116,23 +116,23 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNode]:
 
 
 def test_silences_are_created_listed_and_ended(store: MonitorStore, node: FakeNode) -> None:
-    door = SilenceApiClient(store, node)
-    code, told = door.ask("POST", {"node": "0", "duration_ms": HOUR_MS, "reason": "<b>disk</b>"}, **JSON)
-    assert (code, told["unsaved"]) == (200, None)
-    assert told == {**door.ask("GET")[1], "silences": told["silences"]}
-    (silence,) = told["silences"]
+    client = SilenceApiClient(store, node)
+    code, result = client.ask("POST", {"node": "0", "duration_ms": HOUR_MS, "reason": "<b>disk</b>"}, **JSON)
+    assert (code, result["unsaved"]) == (200, None)
+    assert result == {**client.ask("GET")[1], "silences": result["silences"]}
+    (silence,) = result["silences"]
     assert (silence["node"], silence["reason"]) == ("node0", "<b>disk</b>")
     assert silence["sentence"].startswith("No alerts about node0 are sent until 20")
     assert silence["sentence"].endswith(": <b>disk</b>")
-    assert door.ask("DELETE", {"node": "node0"}, **JSON)[1]["silences"] == []
-    assert door.ask("DELETE", {"node": "node0"}, **JSON)[0] == 404
+    assert client.ask("DELETE", {"node": "node0"}, **JSON)[1]["silences"] == []
+    assert client.ask("DELETE", {"node": "node0"}, **JSON)[0] == 404
 
 
 def test_the_silence_of_a_node_that_was_removed_can_be_ended(store: MonitorStore, node: FakeNode) -> None:
-    door, now_ms = SilenceApiClient(store, node), wall_ms()
-    door.silences.begin(Silence("gone", now_ms + HOUR_MS), now_ms)
-    assert [one["node"] for one in door.ask("GET")[1]["silences"]] == ["gone"]
-    assert door.ask("DELETE", {"node": "gone"}, **JSON)[1]["silences"] == []
+    client, now_ms = SilenceApiClient(store, node), wall_ms()
+    client.silences.begin(Silence("gone", now_ms + HOUR_MS), now_ms)
+    assert [one["node"] for one in client.ask("GET")[1]["silences"]] == ["gone"]
+    assert client.ask("DELETE", {"node": "gone"}, **JSON)[1]["silences"] == []
 
 
 @pytest.mark.parametrize(
@@ -150,11 +150,11 @@ def test_the_silence_of_a_node_that_was_removed_can_be_ended(store: MonitorStore
 def test_invalid_requests_are_refused(
     store: MonitorStore, node: FakeNode, body: object, code: int, sentence: str
 ) -> None:
-    door = SilenceApiClient(store, node)
-    answered, problem = door.ask("POST", body, **JSON)
+    client = SilenceApiClient(store, node)
+    answered, problem = client.ask("POST", body, **JSON)
     assert (answered, problem["outcome"]) == (code, "rejected")
     assert problem["detail"].startswith(sentence)
-    assert door.ask("GET")[1]["silences"] == []
+    assert client.ask("GET")[1]["silences"] == []
 
 
 def test_a_page_of_another_site_cannot_silence_anything(store: MonitorStore, node: FakeNode) -> None:
@@ -190,16 +190,16 @@ def test_an_empty_token_does_not_get_the_rights_of_the_monitor(store: MonitorSto
 
 def test_silencing_requires_a_token_with_the_members_permission(store: MonitorStore, node: FakeNode) -> None:
     """Planted bug: a token that may only read metrics can silence alerts, and so hide an outage."""
-    door, order = SilenceApiClient(store, node, root="vault_root"), {"node": None, "duration_ms": HOUR_MS}
-    assert door.ask("GET")[0] == 401
+    client, order = SilenceApiClient(store, node, root="vault_root"), {"node": None, "duration_ms": HOUR_MS}
+    assert client.ask("GET")[0] == 401
     node.token = "vault_some"
     node.raw = (200, b'{"name": "scraper", "may": ["metrics"]}')
-    assert door.ask("GET", authorization="Bearer vault_some")[0] == 200
-    code, problem = door.ask("POST", order, authorization="Bearer vault_some", **JSON)
+    assert client.ask("GET", authorization="Bearer vault_some")[0] == 200
+    code, problem = client.ask("POST", order, authorization="Bearer vault_some", **JSON)
     assert (code, problem["detail"]) == (403, 'this token lacks the right "members"')
-    assert door.ask("POST", order, authorization="Bearer vault_other", **JSON)[0] == 401
+    assert client.ask("POST", order, authorization="Bearer vault_other", **JSON)[0] == 401
     node.raw = (200, b'{"name": "ann", "may": ["members"]}')
-    assert door.ask("POST", order, authorization="Bearer vault_some", **JSON)[1]["silences"][0]["by"] == "ann"
+    assert client.ask("POST", order, authorization="Bearer vault_some", **JSON)[1]["silences"][0]["by"] == "ann"
     node.stop()
-    assert door.ask("POST", order, authorization="Bearer vault_some", **JSON)[0] == 503
-    assert door.ask("DELETE", order, authorization="Bearer vault_root", **JSON)[0] == 200
+    assert client.ask("POST", order, authorization="Bearer vault_some", **JSON)[0] == 503
+    assert client.ask("DELETE", order, authorization="Bearer vault_root", **JSON)[0] == 200

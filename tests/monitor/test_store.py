@@ -84,11 +84,11 @@ def test_what_was_saved_survives_sigkill(stores: StoreOpener) -> None:
         for _ in range(50):
             writer.stdout.readline()
         writer.send_signal(signal.SIGKILL)
-        said = [50, *map(int, writer.stdout.read().split())]
+        messages = [50, *map(int, writer.stdout.read().split())]
     store = stores.next()
     found = store.load("event", int)
     assert (store.damage, found) == ("", list(range(len(found))))
-    assert len(found) >= said[-1]
+    assert len(found) >= messages[-1]
 
 
 @pytest.mark.parametrize(("first", "pages"), [(10, 1), (30, 3), (2, 1)])

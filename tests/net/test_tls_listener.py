@@ -51,10 +51,10 @@ def test_a_silent_client_is_not_waited_for(
     monkeypatch.setattr(tls_listener, "_HANDSHAKE_TIMEOUT_S", 0.01)
 
     async def run() -> None:
-        door = TlsListener(listener, certificates, Echo, lambda: b"")
+        server = TlsListener(listener, certificates, Echo, lambda: b"")
         with socket.create_connection(listener.getsockname()) as silent:
             assert await hung_up(silent)
-        await door.shutdown()
+        await server.shutdown()
 
     asyncio.run(run())
 
@@ -66,7 +66,7 @@ def test_the_oldest_of_many_silent_connections_is_evicted(
     monkeypatch.setattr(tls_listener, "_WAITING_MAX", 2)
 
     async def run() -> None:
-        door = TlsListener(listener, certificates, Echo, lambda: b"")
+        server = TlsListener(listener, certificates, Echo, lambda: b"")
         address = listener.getsockname()
         silent = [socket.create_connection(address) for _ in range(2)]
         context = Trust(f"{tmp_path}/ca.crt").context()
@@ -75,10 +75,10 @@ def test_the_oldest_of_many_silent_connections_is_evicted(
             writer.write(b"hello")
             assert await reader.readexactly(5) == b"hello"
             assert await hung_up(silent[0])
-            door.close()
+            server.close()
             writer.write(b"still")
-            assert await reader.readexactly(5) == b"still", "who has come in stays when the door is closed"
-        await door.shutdown()
+            assert await reader.readexactly(5) == b"still", "closing the listener keeps its connections open"
+        await server.shutdown()
         assert await hung_up(silent[1])
         writer.close()
         for connection in silent:
@@ -95,7 +95,7 @@ def test_the_oldest_of_many_unfinished_handshakes_is_evicted(
     monkeypatch.setattr(tls_listener, "_HANDSHAKE_TIMEOUT_S", 10 * PATIENCE_S)
 
     async def run() -> None:
-        door = TlsListener(listener, certificates, Echo, lambda: b"")
+        server = TlsListener(listener, certificates, Echo, lambda: b"")
         address = listener.getsockname()
         stuck = [socket.create_connection(address) for _ in range(2)]
         for connection in stuck:
@@ -105,7 +105,7 @@ def test_the_oldest_of_many_unfinished_handshakes_is_evicted(
             _, writer = await asyncio.open_connection(*address, ssl=Trust(f"{tmp_path}/ca.crt").context())
             writer.close()
             assert await hung_up(stuck[0])
-        await door.shutdown()
+        await server.shutdown()
         for connection in stuck:
             connection.close()
 

@@ -96,9 +96,9 @@ def test_the_stateful_set_matches_the_nodes() -> None:
     assert mounts == {"data": PRODUCTION.data_dir, "configuration": str(Path(PLACE).parent), "tmp": "/tmp"}
 
     shell, option, line = container["command"]
-    said = subprocess.run(
+    output = subprocess.run(
         [shell, option, line.replace("exec vaultdb", "echo")], env={"HOSTNAME": hosts[3].split(".")[0]},
         capture_output=True, text=True, check=True,
     )  # fmt: skip
-    assert said.stdout == f"node --id 3 --config {PLACE}\n"
-    cli(said.stdout.split(), standalone_mode=False, obj=Setting())
+    assert output.stdout == f"node --id 3 --config {PLACE}\n"
+    cli(output.stdout.split(), standalone_mode=False, obj=Setting())

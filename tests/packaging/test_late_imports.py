@@ -40,8 +40,8 @@ def test_processes_load_no_package_after_their_fork() -> None:
         assert cluster.put(0, "price", "100.50").status == 200
         assert cluster.get(0, "price") == "100.50"
         assert cluster.request(0, "GET", "/no/such/route").status == 404
-        told = (cluster.directory / "node0.err").read_text(encoding="utf-8")
-    before, starts, after = told.partition('"node starting"')
+        result = (cluster.directory / "node0.err").read_text(encoding="utf-8")
+    before, starts, after = result.partition('"node starting"')
     assert "looked for httptools\n" in before
     assert starts
     late = {line.split()[-1] for line in after.splitlines() if line.startswith("looked for ")}

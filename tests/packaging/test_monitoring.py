@@ -91,13 +91,15 @@ def test_prometheus_accepts_the_dashboard_queries(tmp_path: Path) -> None:
 def test_alerts_match_the_documented_findings() -> None:
     severities: dict[str, set[str]] = {}
     for rule in RULES:
-        told = re.search(r'vaultdb_finding\{code="(\w+)"', rule["expr"])
-        code = told[1] if told else rule["labels"].get("code")
+        found = re.search(r'vaultdb_finding\{code="(\w+)"', rule["expr"])
+        code = found[1] if found else rule["labels"].get("code")
         if code is not None:
             severities.setdefault(code, set()).add(rule["labels"]["severity"])
-    findings = {code: worth for code, told in documented().items() if (worth := told - {"info"})}
+    findings = {code: worth for code, found in documented().items() if (worth := found - {"info"})}
     assert findings.keys() - severities.keys() == ONLY_TOGETHER
-    assert {code: told - {"info"} for code, told in severities.items()} == {code: findings[code] for code in severities}
+    assert {code: found - {"info"} for code, found in severities.items()} == {
+        code: findings[code] for code in severities
+    }
 
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule["alert"])

@@ -68,9 +68,9 @@ class Host(Machine):
 
     def install(self, package: Path) -> str:
         shutil.copy(package, self.path("/tmp/vaultdb.deb"))
-        said = self.run("dpkg", "--install", "/tmp/vaultdb.deb")
+        output = self.run("dpkg", "--install", "/tmp/vaultdb.deb")
         self.run("rm", "/tmp/vaultdb.deb")
-        return said
+        return output
 
     def install_and_tell(self, package: Path, field: str) -> str:
         self.install(package)
@@ -144,8 +144,8 @@ def test_from_installation_to_purge(host: Host, package: Path) -> None:
     host.wait_for_port(11100)
     assert "<title>VaultDB monitor</title>" in host.request("GET", "/", host="127.0.0.1", port=11100)
     for unit in ("vaultdb", "vaultdb-monitor"):
-        told = host.run("cat", f"/proc/{host.property('MainPID', unit)}/status")
-        assert dict(re.findall(rf"^({'|'.join(CONFINED)}):\s*(\w+)$", told, re.MULTILINE)) == CONFINED
+        result = host.run("cat", f"/proc/{host.property('MainPID', unit)}/status")
+        assert dict(re.findall(rf"^({'|'.join(CONFINED)}):\s*(\w+)$", result, re.MULTILINE)) == CONFINED
 
     host.run("systemctl", "stop", "vaultdb")
     assert host.property("Result") == "success"
@@ -178,8 +178,8 @@ def test_an_upgrade_leaves_the_node_alone(host: Host, package: Path, tmp_path: P
     host.request("PUT", "/key/price", "100.50")
     node, monitor = host.property("MainPID"), host.property("MainPID", "vaultdb-monitor")
 
-    said = host.install(upgraded(package, tmp_path / "new"))
-    assert "systemctl restart vaultdb" in said
+    output = host.install(upgraded(package, tmp_path / "new"))
+    assert "systemctl restart vaultdb" in output
     assert host.property("MainPID") == node
     assert host.property("MainPID", "vaultdb-monitor") != monitor
     assert host.command("vaultdb", "--version").returncode != 0
@@ -220,9 +220,9 @@ def test_a_secure_cluster_has_a_monitor(host: Host, package: Path) -> None:
     wait_until(host.path("/var/lib/vaultdb/monitor.history/history.sqlite").exists, "the monitor has a history")
     assert host.property("ActiveState", "vaultdb-monitor") == "active"
     assert host.property("NRestarts", "vaultdb-monitor") == "0"
-    told = host.run("journalctl", "--no-pager", "--unit=vaultdb-monitor")
-    assert "Permission denied" not in told
-    assert "history" not in told
+    result = host.run("journalctl", "--no-pager", "--unit=vaultdb-monitor")
+    assert "Permission denied" not in result
+    assert "history" not in result
     assert host.run("ls", "/var/lib/vaultdb/monitor.history").startswith("history.sqlite\n")
     seen = host.run("ls", f"/proc/{host.property('MainPID', 'vaultdb-monitor')}/root/var/lib/vaultdb")
     assert seen == "monitor.history\n"

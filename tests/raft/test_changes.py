@@ -445,21 +445,23 @@ class TestRemoval:
         """The removed node either knows of its removal or was partitioned and missed it, with and without PreVote.
         Planted bug: voters accept a vote request although they have a live leader (§4.2.3).
         """
-        for told in (False, True):
+        for is_notified in (False, True):
             for pre_vote in (False, True):
                 cluster = Cluster(pre_vote=pre_vote)
                 cluster.elect(0)
-                if not told:
+                if not is_notified:
                     cluster.isolate(2)
                 cluster.change(0, remove(2))
                 cluster.settle()
-                assert (cluster[2].membership.voters == (0, 1)) is told
+                assert (cluster[2].membership.voters == (0, 1)) is is_notified
                 cluster.mend()
                 for _ in range(10 * 20):
                     cluster.tick()
                     cluster.settle()
-                assert (cluster.leaders(), cluster[0].term) == ([0], 1), (told, pre_vote)
-                assert not told or (cluster[2].role, cluster[2].term) == (Role.FOLLOWER, 1), "it knows not to stand"
+                assert (cluster.leaders(), cluster[0].term) == ([0], 1), (is_notified, pre_vote)
+                assert not is_notified or (cluster[2].role, cluster[2].term) == (Role.FOLLOWER, 1), (
+                    "it knows not to stand"
+                )
 
     def test_an_isolated_node_rejoins_quietly(self) -> None:
         """The node is partitioned for 100 election timeouts, and also misses a membership change."""
@@ -656,7 +658,7 @@ class TestJoint:
         kinds = [entry.kind for index in range(1, 5) for entry in cluster[0].entries(index, 1)]
         assert kinds == [EntryKind.NOOP, *[EntryKind.MEMBERSHIP] * 3]
         assert sorted(cluster[0].progress) == [3, 4]
-        assert memberships(cluster, 1, 2) == {(0, 3, 4)}, "those who are out were told"
+        assert memberships(cluster, 1, 2) == {(0, 3, 4)}, "the removed nodes were notified"
 
     @pytest.mark.parametrize("side", [(1, 2), (3, 4)])
     def test_commits_need_both_majorities(self, side: tuple[int, int]) -> None:

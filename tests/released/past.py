@@ -32,20 +32,22 @@ SETTINGS = {"storage.history_revisions": "20", "storage.flush_interval_ms": "100
 def answers(cluster: LocalCluster, last: int) -> Document:
     """Query the history up to revision `last`, and return the responses on which all nodes agree."""
     first, *others = [_answers_of(cluster, node, last) for node in range(state.NODES)]
-    return {question: told for question, told in first.items() if all(other.get(question) == told for other in others)}
+    return {
+        question: result for question, result in first.items() if all(other.get(question) == result for other in others)
+    }
 
 
 def _answers_of(cluster: LocalCluster, node: int, last: int) -> Document:
-    told: Document = {}
+    result: Document = {}
     revisions = range(1, last)
     for key in KEYS:
         for question in (f"/history?key={key}&revision={last}", *(f"/key/{key}?revision={at}" for at in revisions)):
             reply = cluster.request(node, "GET", question)
             if reply.status != _COMPACTED:
-                told[question] = reply.json.get("changes", reply.json.get(key))
+                result[question] = reply.json.get("changes", reply.json.get(key))
                 if reply.json.get("purges"):
-                    told[f"purges of {key}"] = reply.json["purges"]
-    return told
+                    result[f"purges of {key}"] = reply.json["purges"]
+    return result
 
 
 def wait_for_rules(cluster: LocalCluster, nodes: range) -> None:

@@ -130,8 +130,8 @@ def _is_the_same_line(was: str, now: str) -> bool:
     """Compare two lines, ignoring the message text of VaultDB's own errors. Programs rely only on the first word and on
     the JSON after the tab.
     """
-    sentence, _, told = was.partition("\t")
+    sentence, _, result = was.partition("\t")
     word = sentence.split(" ")[0]
-    if was == now or now.split(" ")[0] != word or not (told or word in _OWN_WORDS):
+    if was == now or now.split(" ")[0] != word or not (result or word in _OWN_WORDS):
         return was == now
-    return not told or not list(differences(json.loads(told), json.loads(now.partition("\t")[2] or "{}")))
+    return not result or not list(differences(json.loads(result), json.loads(now.partition("\t")[2] or "{}")))

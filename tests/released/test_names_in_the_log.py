@@ -128,6 +128,6 @@ def test_names_of_tokens_in_the_log_leave_the_same_state_with_an_older_program(r
             with Client(f"{cluster.host}:{cluster.base_port}", token=ROOT_TOKEN, timeout_s=PATIENCE_S) as client:
                 choose_ports(client)
                 with client.watch(key="ada/held", from_revision=change["revision"]) as events:
-                    told = [(event.by, event.cause) for event in islice(events, 2)]
-                assert told == [("ada", None), ("ada", "lease_revoked")]
+                    results = [(event.by, event.cause) for event in islice(events, 2)]
+                assert results == [("ada", None), ("ada", "lease_revoked")]
         cluster.digests()

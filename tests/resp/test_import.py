@@ -77,8 +77,8 @@ def test_keys_that_cannot_be_copied_are_reported(node: LocalCluster, source: red
     assert done.returncode == 1
     latest = "a key expires after 316224000 seconds (ten years) at the latest"
     long = f"ERR invalid expire time in 'set' command: {latest}"
-    said = ["copied: 1", f"left out, {long}: 1", "left out, a list: 1", "left out, a value of more than 1 MiB: 1"]
-    assert sorted(done.stdout.splitlines()) == said
+    messages = ["copied: 1", f"left out, {long}: 1", "left out, a list: 1", "left out, a value of more than 1 MiB: 1"]
+    assert sorted(done.stdout.splitlines()) == messages
     named = {line for line in done.stderr.splitlines() if line.startswith("left out")}
     assert named == {
         "left out: odd:list (a list)",

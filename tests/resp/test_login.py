@@ -18,13 +18,13 @@ from vaultdb.runtime.clock import monotonic_ns
 _LATER_NS = 10**10
 
 
-def connected(story: Callable[[Connection], Awaitable[None]]) -> None:
-    async def tell() -> None:
+def connected(scenario: Callable[[Connection], Awaitable[None]]) -> None:
+    async def run() -> None:
         connections = connections_of(FakeNode())
-        connections.authenticator = AuthNode().door
-        await story(Connection(connections=connections))
+        connections.authenticator = AuthNode().authenticator
+        await scenario(Connection(connections=connections))
 
-    asyncio.run(tell())
+    asyncio.run(run())
 
 
 async def ask(connection: Connection, data: bytes, answer: bytes) -> None:
@@ -40,7 +40,7 @@ def test_a_client_that_does_not_log_in_times_out() -> None:
     restarts the deadline.
     """
 
-    async def story(connection: Connection) -> None:
+    async def scenario(connection: Connection) -> None:
         begun = connection.protocol.deadline_ns
         await ask(connection, encoded("PING"), b"-NOAUTH")
         assert connection.protocol.deadline_ns == begun
@@ -48,16 +48,16 @@ def test_a_client_that_does_not_log_in_times_out() -> None:
         assert b"no token was shown within 1000 ms" in connection.client.got
         assert connection.client.is_closed
 
-    connected(story)
+    connected(scenario)
 
 
 def test_a_client_that_has_logged_in_may_be_idle() -> None:
-    async def story(connection: Connection) -> None:
+    async def scenario(connection: Connection) -> None:
         await ask(connection, encoded("AUTH", ROOT), b"+OK")
         connection.connections.sweep(monotonic_ns() + _LATER_NS)
         assert not connection.client.is_closed
 
-    connected(story)
+    connected(scenario)
 
 
 def test_a_large_command_needs_a_token_first() -> None:
@@ -76,21 +76,21 @@ def test_a_large_command_needs_a_token_first() -> None:
     connected(taken)
 
 
-def as_desk(rights: str, story: Callable[[Connection, FakeNode], Awaitable[None]]) -> None:
-    """Run `story` on a connection that is logged in with a token that has these rights."""
+def as_desk(rights: str, scenario: Callable[[Connection, FakeNode], Awaitable[None]]) -> None:
+    """Run `scenario` on a connection that is logged in with a token that has these rights."""
 
-    async def tell() -> None:
+    async def run() -> None:
         stage = AuthNode()
         node = FakeNode(stage.store)
-        stage.door._node = cast(Node, node)
+        stage.authenticator._node = cast(Node, node)
         made = await stage.order(token_requests.CREATE, body=b'{"name": "desk", %s}' % rights.encode())
         connections = connections_of(node)
-        connections.authenticator = stage.door
+        connections.authenticator = stage.authenticator
         connection = Connection(connections=connections)
         await ask(connection, encoded("AUTH", made["token"]), b"+OK")
-        await story(connection, node)
+        await scenario(connection, node)
 
-    asyncio.run(tell())
+    asyncio.run(run())
 
 
 def test_in_a_batch_only_the_puts_that_are_forbidden_fail() -> None:
@@ -98,28 +98,28 @@ def test_in_a_batch_only_the_puts_that_are_forbidden_fail() -> None:
     forbidden put fails all.
     """
 
-    async def story(connection: Connection, node: FakeNode) -> None:
+    async def scenario(connection: Connection, node: FakeNode) -> None:
         puts = [word for key in ("a/1", "b/1", "a/2", "c/1") for word in ("PUT", key, "x")]
         await ask(connection, encoded("VAULT.BATCH", *puts), b"operations[3]")
-        (told,) = replies_of(connection.client.got)
-        assert [told[0], told[1], told[3]] == [3, 2, 3]
-        assert ["b/1" in str(told[2]), "c/1" in str(told[4])] == [True, True]
+        (result,) = replies_of(connection.client.got)
+        assert [result[0], result[1], result[3]] == [3, 2, 3]
+        assert ["b/1" in str(result[2]), "c/1" in str(result[4])] == [True, True]
         assert sorted(node.store.data.keys() - {limits.TOKENS_KEY}) == [b"a/1", b"a/2"]
 
-    as_desk('"write": ["a/"]', story)
+    as_desk('"write": ["a/"]', scenario)
 
 
 def test_of_gets_that_come_together_only_the_forbidden_ones_fail() -> None:
     """Each error names its own key, and appears at the position of its request."""
 
-    async def story(connection: Connection, _: FakeNode) -> None:
+    async def scenario(connection: Connection, _: FakeNode) -> None:
         gets = [encoded("GET", key) for key in ("a/1", "a/2", "b/1", "b/2", "a/3")]
         await ask(connection, b"".join(gets) + encoded("PING"), b"+PONG")
         first, second, third, fourth, fifth, _pong = replies_of(connection.client.got)
         assert (first, second, fifth) == (None, None, None)
         assert ["b/1" in third, "b/2" in fourth] == [True, True]
 
-    as_desk('"read": ["a/"]', story)
+    as_desk('"read": ["a/"]', scenario)
 
 
 def test_a_command_that_rewrites_a_key_keeps_its_lease() -> None:
@@ -127,7 +127,7 @@ def test_a_command_that_rewrites_a_key_keeps_its_lease() -> None:
     lease is hidden from the command too, which then writes the key without one.
     """
 
-    async def story(connection: Connection, node: FakeNode) -> None:
+    async def scenario(connection: Connection, node: FakeNode) -> None:
         await ask(connection, encoded("VAULT.LEASE", "GRANT", "60000"), b"\r\n$")
         ((_, lease),) = replies_of(connection.client.got)
         await ask(connection, encoded("VAULT.PUT", "a/1", "x", "LEASE", lease), b":")
@@ -135,4 +135,4 @@ def test_a_command_that_rewrites_a_key_keeps_its_lease() -> None:
         value, *_, bound = node.store.data[b"a/1"]
         assert (value, bound) == (b"xy", int(lease, 16))
 
-    as_desk('"read": ["a/"], "write": ["a/"]', story)
+    as_desk('"read": ["a/"], "write": ["a/"]', scenario)

@@ -137,6 +137,8 @@ def test_the_programs_of_the_documentation(node: LocalCluster, client: redis.Red
 def test_redis_cli(node: LocalCluster) -> None:
     lines = 'SET greeting "hello world"\nGET greeting\nSELECT 2\nGET greeting\nCOMMAND COUNT\n'
     line = ["redis-cli", "-p", str(node.ports(0)["native"])]
-    said = subprocess.run(line, input=lines, capture_output=True, text=True, timeout=60, check=True).stdout.split("\n")
-    assert said[:4] == ["OK", "hello world", "OK", "hello world"]
-    assert int(said[4]) > 60
+    output = subprocess.run(line, input=lines, capture_output=True, text=True, timeout=60, check=True).stdout.split(
+        "\n"
+    )
+    assert output[:4] == ["OK", "hello world", "OK", "hello world"]
+    assert int(output[4]) > 60

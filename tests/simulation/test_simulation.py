@@ -97,9 +97,9 @@ def test_promises_hold_while_leaders_wait_for_more_proposals(monkeypatch: pytest
 def test_every_node_reports_its_status() -> None:
     """A liveness failure reports the status. Planted bug: the simulated log lacks an attribute that the status uses."""
     members = [member for member in run_seed(1).members.values() if member.is_up]
-    told = [(status["role"], status["last_term"]) for status in (member.driver.status() for member in members)]
-    assert told == [(member.raft.role.value, member.log.last_term) for member in members]
-    assert told
+    results = [(status["role"], status["last_term"]) for status in (member.driver.status() for member in members)]
+    assert results == [(member.raft.role.value, member.log.last_term) for member in members]
+    assert results
 
 
 @pytest.mark.long

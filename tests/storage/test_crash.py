@@ -29,11 +29,11 @@ def run_until_killed(directory: Path, entries: int, *arguments: str) -> tuple[in
     )
     assert child.stdout is not None
     first: int | None = None
-    said = (0, 0)
+    reported = (0, 0)
     try:
         for line in child.stdout:
             applied, flushed = map(int, line.split())
-            said = (applied, flushed)
+            reported = (applied, flushed)
             first = applied if first is None else first
             if applied - first >= entries:
                 break
@@ -43,7 +43,7 @@ def run_until_killed(directory: Path, entries: int, *arguments: str) -> tuple[in
         child.kill()
         child.wait()
         child.stdout.close()
-    return said
+    return reported
 
 
 def inconsistency(directory: Path, model: tuple[StateMachine, MemoryStore]) -> str | None:

@@ -82,8 +82,10 @@ def test_the_system_call_that_a_process_hung_in_is_reported(start_node: NodeFact
     wait_until(lambda: node.process("consensus").get("state") == "running", "it runs again")
     pipe = f"waiting for read of {node.directory}/consensus.pipe"
     assert f"s while it was {pipe}" in node.process("consensus")["last_words"]
-    told = [json.loads(line) for line in node.log.splitlines()]
-    assert [line["activity"] for line in told if line["event"] == "consensus is not responding; killing it"] == [pipe]
+    results = [json.loads(line) for line in node.log.splitlines()]
+    assert [line["activity"] for line in results if line["event"] == "consensus is not responding; killing it"] == [
+        pipe
+    ]
 
 
 def test_pausing_the_supervisor_does_not_kill_any_process(start_node: NodeFactory) -> None:

@@ -48,12 +48,12 @@ def backed_up_under_load(cluster: LocalCluster, writer: Writer, directory: Path,
     with running(writer):
         wait_until(lambda: len(writer.acknowledged) > 200, "two hundred writes")
         before = dict(writer.acknowledged)
-        said = cluster.launch("backup", str(directory), *options).stdout
+        output = cluster.launch("backup", str(directory), *options).stdout
         since = len(writer.acknowledged)
         wait_until(lambda: len(writer.acknowledged) > since + 50, "fifty writes more")
     assert not writer.given_up, "the backup stopped writes"
     assert since > len(before), "nothing was written meanwhile: the test is void"
-    assert "keys" in said
+    assert "keys" in output
     return before
 
 
@@ -187,8 +187,8 @@ def test_a_node_with_a_damaged_disk_is_rebuilt_by_one_command(cluster: LocalClus
         for path in (cluster.directory / f"node{victim}" / damaged).iterdir():
             path.write_bytes(b"\x5a" * 4_096)
         cluster.launch("restart", f"node{victim}", is_checked=False)  # the node fails now or a little later
-        said = cluster.launch("rebuild", f"node{victim}").stdout
-        assert f"node{victim} is rebuilt" in said
+        output = cluster.launch("rebuild", f"node{victim}").stdout
+        assert f"node{victim} is rebuilt" in output
         again = cluster.launch("rebuild", "node9", is_checked=False)
         assert "node9 is no member of the cluster" in again.stderr
     assert lost_writes(cluster, writer) == []
@@ -247,12 +247,12 @@ def test_a_node_without_a_launcher_is_rebuilt_too(tmp_path: Path, is_secure: boo
         with (tmp_path / "errors").open("w") as errors:
             rebuild = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, text=True)
         assert rebuild.stdout is not None
-        said = []
+        messages = []
         for line in rebuild.stdout:
-            said.append(line)
+            messages.append(line)
             if "start it now" in line:
                 cluster.run(victim)
-        assert rebuild.wait(60) == 0, (said, (tmp_path / "errors").read_text())
+        assert rebuild.wait(60) == 0, (messages, (tmp_path / "errors").read_text())
         assert cluster.get(victim, "k") == "v"
         cluster.digests()
     assert cluster.processes() == []

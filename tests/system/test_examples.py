@@ -540,9 +540,9 @@ def test_every_increment_counts_once_though_replies_are_lost(cluster: LocalClust
             return values
 
         counters = [pool.submit(count, number) for number in range(NODES)]
-        told = [value for counter in counters for value in counter.result(timeout=3 * PATIENCE_S)]
+        results = [value for counter in counters for value in counter.result(timeout=3 * PATIENCE_S)]
         assert sum(dropper.dropped for dropper in droppers) > 50, VOID
-    assert sorted(told) == list(range(1, len(told) + 1))
+    assert sorted(results) == list(range(1, len(results) + 1))
 
 
 def test_all_pages_of_a_scan_have_the_same_revision(cluster: LocalCluster) -> None:

@@ -53,10 +53,10 @@ def hit(cluster: OperatedCluster, name: str, *nodes: int, seed: int = SEED) -> A
 
 def tended(cluster: OperatedCluster, condition: Callable[[], object], what: str) -> None:
     def happens() -> bool:
-        said.extend(cluster.tend())
+        messages.extend(cluster.tend())
         return bool(condition())
 
-    said: list[str] = []
+    messages: list[str] = []
     wait_until(happens, what, PATIENCE_S)
 
 

@@ -201,8 +201,8 @@ def test_a_one_sided_partition_makes_no_stale_read(healed: StandaloneCluster, di
 def addresses_tried(cluster: StandaloneCluster, node: int, peer: int) -> list[str]:
     """Return the addresses at which `node` has failed to reach `peer` so far, according to its log."""
     for line in (cluster.directory / f"node{node}.err").read_text(encoding="utf-8").split("\n")[:-1]:
-        if "a member cannot be reached" in line and (told := json.loads(line))["peer"] == peer:
-            return [*told["addresses"]]
+        if "a member cannot be reached" in line and (result := json.loads(line))["peer"] == peer:
+            return [*result["addresses"]]
     return []
 
 

@@ -31,9 +31,9 @@ def write_once(cluster: LocalCluster, node: int) -> HttpReply:
 def last_entry(data: Path) -> tuple[int, int]:
     """Return the term and index of the last log entry, as `log verify` shows them to an operator."""
     command = [sys.executable, str(ROOT / "launcher.py"), "log", "verify", str(data)]
-    said = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    found = re.search(r"The last entry has term (\d+) and index (\d+)\.", said)
-    assert found is not None, said
+    output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    found = re.search(r"The last entry has term (\d+) and index (\d+)\.", output)
+    assert found is not None, output
     return int(found[1]), int(found[2])
 
 
@@ -67,8 +67,8 @@ def test_a_cluster_that_lost_its_majority_goes_on_from_the_best_survivor(cluster
     kill_for_good(cluster, lost, writer)
 
     assert cluster.launch("backup", str(tmp_path / "all"), is_checked=False).returncode == 1
-    said = cluster.launch("backup", "--local", str(tmp_path / "running"), "--node", f"node{left[0]}").stdout
-    assert f"This is what node{left[0]} had applied" in said
+    output = cluster.launch("backup", "--local", str(tmp_path / "running"), "--node", f"node{left[0]}").stdout
+    assert f"This is what node{left[0]} had applied" in output
     data = {node: cluster.directory / f"node{node}" for node in left}
     refused = cluster.launch("recover", "--yes", "--from", str(data[left[0]]), is_checked=False)
     assert "is in use by pid" in refused.stderr

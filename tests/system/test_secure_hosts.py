@@ -111,8 +111,8 @@ def test_a_node_with_a_self_generated_key_is_rejected(shared: SecureHostCluster,
 
 
 def _turned_away(cluster: SecureHostCluster, node: int, key: str) -> bool:
-    told = [line for line in _log(cluster, node).splitlines() if "rejected a connection" in line]
-    return any(key in line and cluster.network.address(4) in line for line in told)
+    results = [line for line in _log(cluster, node).splitlines() if "rejected a connection" in line]
+    return any(key in line and cluster.network.address(4) in line for line in results)
 
 
 def test_all_keys_are_replaced_under_load_and_no_request_fails(shared: SecureHostCluster) -> None:

@@ -261,9 +261,9 @@ def test_each_route_requires_its_right(node: Guarded, name: str) -> None:
             assert node.status(stranger, method_, target, body) == 401, f"{stranger}: {method_}"
         having, lacking = names_of(right)
         if lacking is not None:
-            told = node.status(lacking, method_, target, body)
-            answer = b"" if told == 403 or name != "POST /batch" else node.ask(lacking, method_, target, body).body
-            assert told == 403 or b'"status": 403' in answer, f"{lacking}: {method_}"
+            result = node.status(lacking, method_, target, body)
+            answer = b"" if result == 403 or name != "POST /batch" else node.ask(lacking, method_, target, body).body
+            assert result == 403 or b'"status": 403' in answer, f"{lacking}: {method_}"
         assert node.status(having, method_, target, body) not in (401, 403), f"{having}: {method_}"
 
 
@@ -314,12 +314,12 @@ def test_clients_see_nothing_of_the_tokens(node: Guarded) -> None:
         assert [client.execute("DBSIZE"), client.execute("KEYS", "*"), client.execute("FLUSHALL")] == [0, [], b"OK"]
     assert node.ask("seen", "GET", "/auth/self").status == 200, "its token is still there"
     node.ask("root", "PUT", "/key/last", b"1")
-    told = b""
-    while b'"last"' not in told:
-        told += changes.readline()
+    result = b""
+    while b'"last"' not in result:
+        result += changes.readline()
     watch.close()
-    assert b"event: change" in told
-    assert b"sha256" not in told
+    assert b"event: change" in result
+    assert b"sha256" not in result
 
 
 def test_a_watch_ends_with_its_token(node: Guarded) -> None:
@@ -329,15 +329,15 @@ def test_a_watch_ends_with_its_token(node: Guarded) -> None:
     watch.request("GET", "/watch?prefix=own/", headers=tokens.headers(node.tokens["watcher"]))
     changes = watch.getresponse()
     node.ask("root", "PUT", "/key/own/before", b"1")
-    told = b""
-    while b"own/before" not in told:
-        told += changes.readline()
+    result = b""
+    while b"own/before" not in result:
+        result += changes.readline()
     assert node.ask("root", "DELETE", "/auth/tokens/watcher").status == 200
     node.ask("root", "PUT", "/key/own/after", b"1")
-    told += changes.read()
+    result += changes.read()
     watch.close()
-    assert b"event: dropped" in told
-    assert b"own/after" not in told
+    assert b"event: dropped" in result
+    assert b"own/after" not in result
 
 
 def test_a_subscriber_receives_nothing_after_its_token_is_revoked(node: Guarded) -> None:
@@ -405,14 +405,14 @@ def test_lease_ids_are_visible_only_with_full_write_access(node: Guarded) -> Non
 def test_tokens_do_not_leak_into_logs_status_or_processes(node: Guarded) -> None:
     """Promise: a token appears only in the response that creates it, and never in files, /status or command lines."""
     files = [path for path in node.cluster.directory.rglob("*") if path.is_file() and path.name != "root.token"]
-    told = [node.ask("root", "GET", "/status").body]
+    results = [node.ask("root", "GET", "/status").body]
     for path in files:
         with contextlib.suppress(FileNotFoundError):  # the node may delete a file at any time
-            told.append(path.read_bytes())
-    told += [" ".join(process.cmdline()).encode() for process in node.cluster.processes()]
+            results.append(path.read_bytes())
+    results += [" ".join(process.cmdline()).encode() for process in node.cluster.processes()]
     for name, token in node.tokens.items():
-        assert not any(token.encode() in one for one in told), name
-    logged = b"".join(told)
+        assert not any(token.encode() in one for one in results), name
+    logged = b"".join(results)
     assert b'"event": "token made"' in logged
     assert b'"event": "login refused"' in logged
 
@@ -420,12 +420,12 @@ def test_tokens_do_not_leak_into_logs_status_or_processes(node: Guarded) -> None
 def test_the_commands_of_the_documentation(node: Guarded, tmp_path: Path) -> None:
     """Promise: the commands in docs/operating/security.md for creating, listing and revoking tokens work."""
     (block,) = [block for block in blocks("docs/operating/security.md") if "token create desk7" in block.text]
-    told = []
+    results = []
     for line in block.text.replace(" --config production.toml", "").splitlines():
         arguments = shlex.split(line.replace("scraper.token", str(tmp_path / "scraper.token")))
-        told.append(node.cluster.launch(*arguments[1:]).stdout)
-    desk = tokens.headers(told[0].strip())
-    assert "orders/desk7/" in told[2]
+        results.append(node.cluster.launch(*arguments[1:]).stdout)
+    desk = tokens.headers(results[0].strip())
+    assert "orders/desk7/" in results[2]
     assert node.cluster.request(0, "GET", "/auth/self", None, desk).status == 401
     scraper = tokens.headers((tmp_path / "scraper.token").read_text().strip())
     assert b"vaultdb_" in node.cluster.request(0, "GET", "/metrics", None, scraper).body
@@ -434,13 +434,13 @@ def test_the_commands_of_the_documentation(node: Guarded, tmp_path: Path) -> Non
 def test_the_commands_for_roles_of_the_documentation(node: Guarded) -> None:
     (block,) = [block for block in blocks("docs/operating/security.md") if "role set trader" in block.text]
     lines = block.text.replace(" --config production.toml", "").splitlines()
-    told = [node.cluster.launch(*shlex.split(line)[1:]).stdout for line in lines]
-    ann = tokens.headers(told[1].strip())
+    results = [node.cluster.launch(*shlex.split(line)[1:]).stdout for line in lines]
+    ann = tokens.headers(results[1].strip())
     may = node.cluster.request(0, "GET", "/auth/self", None, ann).json
     assert (may["role"], may["read"], may["write"]) == ("trader", ["prices/", "limits/"], ["orders/"])
-    assert "limits/" in told[2]
+    assert "limits/" in results[2]
     assert "trader" in node.cluster.launch("token", "list").stdout
-    node.tokens["ann"] = told[1].strip()
+    node.tokens["ann"] = results[1].strip()
     with node.fast("ann") as client:
         assert client.pipeline([("GET", "prices/a"), ("GET", "own/none")])[0] is None
         node.cluster.launch("role", "set", "trader", "--read", "own/")
@@ -459,8 +459,8 @@ def test_the_history_of_the_documentation_names_who_wrote(node: Guarded) -> None
     assert node.ask("desk7", "PUT", "/key/locks/eod?ttl_ms=100", b"AAPL").status == 200
     node.ask("root", "DELETE", "/auth/tokens/desk7")
     wait_until(lambda: node.ask("root", "GET", "/key/locks/eod").status == 404, "the key expires")
-    told = node.cluster.launch(*shlex.split(command.text)[1:]).stdout
-    assert is_shown(command.answer, told, exactly=False), told
+    result = node.cluster.launch(*shlex.split(command.text)[1:]).stdout
+    assert is_shown(command.answer, result, exactly=False), result
 
 
 def test_the_right_to_purge_is_given_on_the_command_line(node: Guarded) -> None:
@@ -485,8 +485,8 @@ def test_commands_say_what_their_token_lacks(node: Guarded, monkeypatch: pytest.
     monkeypatch.delenv("VAULTDB_TOKEN")
     monkeypatch.setenv("VAULTDB_TOKEN_FILE", "missing")
     for command in (("get", "own/a"), ("token", "list")):
-        told = node.cluster.launch(*command, is_checked=False).stderr
-        assert told == "Error: VAULTDB_TOKEN_FILE: missing cannot be read: No such file or directory\n"
+        result = node.cluster.launch(*command, is_checked=False).stderr
+        assert result == "Error: VAULTDB_TOKEN_FILE: missing cannot be read: No such file or directory\n"
 
 
 def test_the_page_asks_for_a_token(node: Guarded, watched_page: WatchedPage) -> None:

@@ -18,7 +18,7 @@ def test_no_increment_is_lost_and_none_counted_twice() -> None:
 
 
 def test_every_broken_promise_is_noticed() -> None:
-    told = ReportedOutcomes({"a", "b"}, {"c"}, {"d", "e"})
-    assert faults_of(told, {"a", "b", "d"}, 3) == []
+    reported = ReportedOutcomes({"a", "b"}, {"c"}, {"d", "e"})
+    assert faults_of(reported, {"a", "b", "d"}, 3) == []
     for marks, counter in (({"a", "d"}, 2), ({"a", "b", "c"}, 3), ({"a", "b"}, 3), ({"a", "b"}, 1)):
-        assert len(faults_of(told, marks, counter)) == 1
+        assert len(faults_of(reported, marks, counter)) == 1

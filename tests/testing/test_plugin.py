@@ -52,9 +52,9 @@ def test_the_real_node_is_shared_by_all_tests_and_emptied_for_each(tmp_path: Pat
         "    vault_cluster.set_retention('a')\n"
         "    print('at', vault_real_node.address)\n"
     )
-    said = outcome_of(tmp_path, "-s")
-    assert "2 passed" in said
-    addresses = [line.split("at ")[1] for line in said.splitlines() if "at " in line]
+    output = outcome_of(tmp_path, "-s")
+    assert "2 passed" in output
+    addresses = [line.split("at ")[1] for line in output.splitlines() if "at " in line]
     assert len(addresses) == 2
     assert len(set(addresses)) == 1
 

@@ -142,7 +142,7 @@ class AuthNode(StoreKeys):
         self.awaited_cluster_id: str | None = None
         self.applied = AppliedTable(mmap.mmap(-1, 1 << 16))
         settings = SecuritySettings(tokens=True, root_token_sha256=tokens.digest_of(ROOT))
-        self.door = Authenticator(cast(Node, self), self, settings, self.applied if has_marks else None)
+        self.authenticator = Authenticator(cast(Node, self), self, settings, self.applied if has_marks else None)
 
     @property
     def reads(self) -> int:
@@ -186,22 +186,24 @@ class AuthNode(StoreKeys):
 
     async def enter(self, token: str, path: bytes = b"/key/a") -> str:
         return (
-            await self.door.refresh_and_authenticate({b"authorization": f"Bearer {token}".encode()}, "1.2.3.4", path)
+            await self.authenticator.refresh_and_authenticate(
+                {b"authorization": f"Bearer {token}".encode()}, "1.2.3.4", path
+            )
         ).name
 
     async def status(self) -> dict[str, Any]:
         return {"consensus": {"awaited_cluster_id": self.awaited_cluster_id}}
 
 
-def staged(story: Callable[[AuthNode], Awaitable[None]], **options: bool) -> None:
-    async def tell() -> None:
-        await story(AuthNode(**options))
+def run_scenario(scenario: Callable[[AuthNode], Awaitable[None]], **options: bool) -> None:
+    async def run() -> None:
+        await scenario(AuthNode(**options))
 
-    asyncio.run(tell())
+    asyncio.run(run())
 
 
 def test_the_right_to_purge_needs_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(stage: AuthNode) -> None:
+    async def scenario(stage: AuthNode) -> None:
         token, role = b'{"name": "dpo", "purge": ["a/"]}', b'{"purge": ["a/"]}'
         with monkeypatch.context() as before:
             before.setattr(AuthNode, "commands_in_use", 4)
@@ -212,14 +214,14 @@ def test_the_right_to_purge_needs_the_upgrade(monkeypatch: pytest.MonkeyPatch) -
         await stage.order(token_requests.CREATE, body=token)
         assert [one["purge"] for one in (await stage.order(token_requests.LIST))["tokens"]] == [[], ["a/"]]
 
-    staged(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("has_marks", [True, False])
 def test_a_revoked_token_is_refused_at_once(has_marks: bool) -> None:
     """Promise: once a node has applied a revocation, it rejects the token, with or without shared memory."""
 
-    async def story(stage: AuthNode) -> None:
+    async def scenario(stage: AuthNode) -> None:
         token = await stage.make()
         assert await stage.enter(token) == "desk"
         assert await stage.enter(ROOT) == "root"
@@ -228,56 +230,58 @@ def test_a_revoked_token_is_refused_at_once(has_marks: bool) -> None:
             await stage.enter(token)
         assert await stage.enter(ROOT) == "root"
 
-    staged(story, has_marks=has_marks)
+    run_scenario(scenario, has_marks=has_marks)
 
 
 def test_writes_record_the_name_of_their_token() -> None:
-    async def story(stage: AuthNode) -> None:
-        visitor = await stage.door.refresh_and_authenticate({b"authorization": f"Bearer {ROOT}".encode()}, "1.2.3.4")
+    async def scenario(stage: AuthNode) -> None:
+        visitor = await stage.authenticator.refresh_and_authenticate(
+            {b"authorization": f"Bearer {ROOT}".encode()}, "1.2.3.4"
+        )
         allowed = commands.put([(b"a", b"")])
         forbidden: Any = [99]
         await write_all(visitor.node, [allowed])
         await write_all(visitor.node, [forbidden, allowed])
         assert stage.authors[-2:] == ["root", "root"]
 
-    staged(story)
+    run_scenario(scenario)
 
 
 def test_authentication_needs_no_reads_while_tokens_are_unchanged() -> None:
-    async def story(stage: AuthNode) -> None:
+    async def scenario(stage: AuthNode) -> None:
         token = await stage.make()
         await stage.enter(token)
         before = stage.reads
         for _ in range(10):
-            assert stage.door.is_fresh
+            assert stage.authenticator.is_fresh
             await stage.enter(token)
         with pytest.raises(Unauthorized):
             await stage.enter("vault_guessed")
         assert stage.reads == before
 
-    staged(story)
+    run_scenario(scenario)
 
 
 def test_a_partitioned_node_eventually_rejects_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: a partitioned node accepts a token that was revoked elsewhere for at most `cut_off_ms`."""
 
-    async def story(stage: AuthNode) -> None:
+    async def scenario(stage: AuthNode) -> None:
         assert await stage.enter(ROOT) == "root"
         now_ns = stage.confirmed_ns
         monkeypatch.setattr(doors, "monotonic_ns", lambda: now_ns)
         stage.confirmed_ns -= 59_000 * 1_000_000
         assert await stage.enter(ROOT) == "root"
         stage.confirmed_ns -= 2_000 * 1_000_000
-        assert not stage.door.is_fresh
+        assert not stage.authenticator.is_fresh
         with pytest.raises(Unavailable, match="takes 1200 ms a sync; without a leader, this node cannot know"):
             await stage.enter(ROOT)
 
-    staged(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("awaited", [None, "ab" * 16])
 def test_without_a_leader_only_the_root_token_may_inspect_a_node(awaited: str | None) -> None:
-    async def story(stage: AuthNode) -> None:
+    async def scenario(stage: AuthNode) -> None:
         desk = await stage.make()
         stage.confirmed_ns -= 61_000 * 1_000_000
         stage.awaited_cluster_id = awaited
@@ -287,24 +291,24 @@ def test_without_a_leader_only_the_root_token_may_inspect_a_node(awaited: str | 
                 await stage.enter(token, b"/status")
             assert refused.value.about == ({"awaits_cluster": True} if awaited else {})
 
-    staged(story)
+    run_scenario(scenario)
 
 
 def test_a_token_expires_by_the_wall_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(stage: AuthNode) -> None:
+    async def scenario(stage: AuthNode) -> None:
         made = await stage.order(token_requests.CREATE, body=b'{"name": "day", "read": ["a/"], "ttl_ms": 86400000}')
         assert await stage.enter(made["token"]) == "day"
         monkeypatch.setattr(doors, "wall_ms", lambda: made["expires_ms"])
         with pytest.raises(Unauthorized, match="expired"):
             await stage.enter(made["token"])
 
-    staged(story)
+    run_scenario(scenario)
 
 
 def test_an_address_that_is_refused_often_must_wait() -> None:
     """Promise: repeated guesses get 429, while valid tokens from the same address are still accepted."""
 
-    async def story(stage: AuthNode) -> None:
+    async def scenario(stage: AuthNode) -> None:
         for _ in range(BURST):
             with pytest.raises(Unauthorized):
                 await stage.enter("vault_guessed")
@@ -312,7 +316,7 @@ def test_an_address_that_is_refused_often_must_wait() -> None:
             await stage.enter("vault_guessed")
         assert await stage.enter(ROOT) == "root"
 
-    staged(story)
+    run_scenario(scenario)
 
 
 def test_refusals_are_counted_by_address_and_forgotten() -> None:
@@ -352,10 +356,10 @@ def test_a_token_has_the_rights_that_its_role_has_now() -> None:
     were created with.
     """
 
-    async def story(stage: AuthNode) -> None:
+    async def scenario(stage: AuthNode) -> None:
         async def read(key: bytes) -> bool:
             headers = {b"authorization": b"Bearer " + made["token"].encode()}
-            return (await stage.door.refresh_and_authenticate(headers, "1.2.3.4")).rights.may_read(key)
+            return (await stage.authenticator.refresh_and_authenticate(headers, "1.2.3.4")).rights.may_read(key)
 
         with pytest.raises(NotFound, match="no role named"):
             await stage.order(token_requests.CREATE, body=b'{"name": "ann", "role": "trader"}')
@@ -371,38 +375,40 @@ def test_a_token_has_the_rights_that_its_role_has_now() -> None:
         await stage.order(token_requests.DELETE_ROLE, "trader")
         assert await stage.order(token_requests.LIST_ROLES) == {"roles": []}
 
-    staged(story)
+    run_scenario(scenario)
 
 
 def test_a_connection_stays_when_the_role_of_its_token_changes() -> None:
     """Promise: Redis clients need not log in again. Catches: clients with a valid token got NOAUTH."""
 
-    async def story(stage: AuthNode) -> None:
+    async def scenario(stage: AuthNode) -> None:
         await stage.order(token_requests.SET_ROLE, "trader", b'{"read": ["a/"]}')
         made = await stage.order(token_requests.CREATE, body=b'{"name": "ann", "role": "trader"}')
-        login = RedisLogin(stage.door, ClientTable().connect("1.2.3.4"))
-        await stage.door.refresh()
+        login = RedisLogin(stage.authenticator, ClientTable().connect("1.2.3.4"))
+        await stage.authenticator.refresh()
         login.authenticate(made["token"].encode())
         await stage.order(token_requests.SET_ROLE, "trader", b'{"read": ["b/"]}')
-        await stage.door.refresh()
+        await stage.authenticator.refresh()
         assert login.authorized_node() is not None
         assert login.principal is not None
         assert login.principal.rights.read == (b"b/",)
         await stage.order(token_requests.REVOKE, "ann")
-        await stage.door.refresh()
+        await stage.authenticator.refresh()
         assert login.authorized_node() is None
 
-    staged(story)
+    run_scenario(scenario)
 
 
 def test_only_a_token_that_may_write_everything_learns_the_lease_of_a_key() -> None:
     """Promise: other tokens cannot revoke a lease, and so delete its keys, just because they have read one of them."""
 
-    async def story(stage: AuthNode) -> None:
+    async def scenario(stage: AuthNode) -> None:
         granted = [commands.lease_grant(7, 60_000), commands.put([(b"a/1", b"v")], lease=7)]
         for command in granted:
             await write(stage, command)
-        handler = HttpHandler(cast(Node, stage), create_app(FakeService(MachineStore())), ApiCounters(), stage.door)
+        handler = HttpHandler(
+            cast(Node, stage), create_app(FakeService(MachineStore())), ApiCounters(), stage.authenticator
+        )
         for token, learns in ((await stage.make(), False), (ROOT, True)):
             await stage.enter(token)
             request = f"GET /key/a/1 HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {token}\r\n\r\n"
@@ -412,13 +418,13 @@ def test_only_a_token_that_may_write_everything_learns_the_lease_of_a_key() -> N
                 assert conversation.client.statuses == [200]
                 assert (b"\r\nvaultdb-lease: 7\r\n" in conversation.client.got) == learns
 
-    staged(story)
+    run_scenario(scenario)
 
 
 def test_a_role_cannot_grant_rights_that_its_author_lacks() -> None:
     """A caller cannot grant rights that it lacks, either by setting a role or by creating a token with that role."""
 
-    async def story(stage: AuthNode) -> None:
+    async def scenario(stage: AuthNode) -> None:
         await stage.order(token_requests.SET_ROLE, "all", b'{"read": [""]}')
         clerk = token_table.AccessToken("clerk", "", Rights(read=(b"a/",), may=frozenset({"tokens"})), 0, 0)
         for operation, name, body in (
@@ -429,7 +435,7 @@ def test_a_role_cannot_grant_rights_that_its_author_lacks() -> None:
                 await token_admin.handle_request(stage, clerk, TokenRequest(operation, name, body))
         await token_admin.handle_request(stage, clerk, TokenRequest(token_requests.SET_ROLE, "a", b'{"read": ["a/b"]}'))
 
-    staged(story)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -442,7 +448,7 @@ def test_invalid_roles_are_rejected(name: str, body: bytes, said: str) -> None:
 
 
 def test_token_names_are_unique_and_tokens_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(stage: AuthNode) -> None:
+    async def scenario(stage: AuthNode) -> None:
         await stage.make()
         with pytest.raises(Conflict):
             await stage.make()
@@ -455,4 +461,4 @@ def test_token_names_are_unique_and_tokens_are_bounded(monkeypatch: pytest.Monke
         with pytest.raises(TooMany):
             await stage.make("second")
 
-    staged(story)
+    run_scenario(scenario)

@@ -33,7 +33,7 @@ def refused(replies: list[Any]) -> list[bool]:
 
 
 def test_both_protocols_share_one_allowance(now_s: list[float]) -> None:
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         await ports.create("desk")
         await ports.create("other")
         http, redis = ports.http("desk"), await ports.redis("desk")
@@ -57,11 +57,11 @@ def test_both_protocols_share_one_allowance(now_s: list[float]) -> None:
         await ports.limit("desk", writes=None, written_bytes=100)
         assert [(await http.ask("PUT", "/key/a", "x" * 60))[0] for _ in range(3)] == [200, 200, 429]
 
-    with_ports(story)
+    with_ports(scenario)
 
 
 def test_a_rate_limited_connection_is_paused_and_others_are_not() -> None:
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         await ports.create("desk")
         await ports.limit("desk", writes=0)
         redis, other = await ports.redis("desk"), await ports.redis("desk")
@@ -76,11 +76,11 @@ def test_a_rate_limited_connection_is_paused_and_others_are_not() -> None:
         await turns()
         assert http.client.statuses == [429, 429], "only the last request of a pipeline is delayed"
 
-    with_ports(story, throttle_ms=3_600_000)
+    with_ports(scenario, throttle_ms=3_600_000)
 
 
 def test_a_connection_is_served_again_after_a_pause() -> None:
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         await ports.create("desk")
         await ports.limit("desk", writes=0)
         redis = await ports.redis("desk")
@@ -88,11 +88,11 @@ def test_a_connection_is_served_again_after_a_pause() -> None:
         assert redis.client.is_read
         assert (await ports.http("desk").ask("PUT", "/key/a", "1"))[0] == 429
 
-    with_ports(story, throttle_ms=0)
+    with_ports(scenario, throttle_ms=0)
 
 
 def test_cached_reads_and_the_rows_of_scans_are_limited(now_s: list[float]) -> None:
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         await ports.create("desk")
         await ports.limit("desk", reads=2)
         redis = await ports.redis("desk")
@@ -105,17 +105,17 @@ def test_cached_reads_and_the_rows_of_scans_are_limited(now_s: list[float]) -> N
         now_s[0] += 1
         assert refused(await redis.ask(("GET", "a"))) == [True]
 
-    with_ports(story)
+    with_ports(scenario)
 
 
 def test_getting_the_last_number_of_a_tape_counts_as_a_read() -> None:
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         await ports.create("desk")
         await ports.limit("desk", reads=1, writes=0)
         redis, last = await ports.redis("desk"), ("VAULT.TXN", "THEN", "LAST", "trades/")
         assert [refused(await redis.ask(last)) for _ in range(2)] == [[False], [True]]
 
-    with_ports(story)
+    with_ports(scenario)
 
 
 def test_a_request_is_refused_as_a_whole_or_not_at_all(now_s: list[float]) -> None:
@@ -124,7 +124,7 @@ def test_a_request_is_refused_as_a_whole_or_not_at_all(now_s: list[float]) -> No
     put has run; the second part of a large read is rejected.
     """
 
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         await ports.create("desk")
         await ports.limit("desk", reads=0)
         http, redis = ports.http("desk"), await ports.redis("desk")
@@ -138,11 +138,11 @@ def test_a_request_is_refused_as_a_whole_or_not_at_all(now_s: list[float]) -> No
         now_s[0] += 10
         assert await redis.ask(("EXISTS", *map(str, range(2_001)))) == [0]
 
-    with_ports(story)
+    with_ports(scenario)
 
 
 def test_a_refusal_is_not_stored_as_the_result_of_a_write() -> None:
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         await ports.create("desk")
         redis, write = await ports.redis("desk"), ("VAULT.IDEMPOTENT", "once", "APPEND", "a", "x")
         for limit, is_refused in ((0, True), (None, False), (0, True), (None, False)):
@@ -150,11 +150,11 @@ def test_a_refusal_is_not_stored_as_the_result_of_a_write() -> None:
             replies = await redis.ask(write)
             assert refused(replies) == [True] if is_refused else replies == [1]
 
-    with_ports(story)
+    with_ports(scenario)
 
 
 def test_keepalives_are_exempt_from_all_limits() -> None:
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         await ports.create("desk")
         http, redis = ports.http("desk"), await ports.redis("desk")
         lease = (await http.ask("POST", "/lease", {"ttl_ms": 60_000}))[1]["lease"]
@@ -167,11 +167,11 @@ def test_keepalives_are_exempt_from_all_limits() -> None:
             assert (await http.ask("DELETE", path))[0] == 200
         assert (await http.ask("POST", "/lease", {"ttl_ms": 60_000}))[0] == 429
 
-    with_ports(story)
+    with_ports(scenario)
 
 
 def test_connections_of_both_protocols_share_one_limit() -> None:
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         await ports.create("desk")
         await ports.limit("desk", connections=2)
         login = ("AUTH", ports.secrets["desk"])
@@ -187,21 +187,21 @@ def test_connections_of_both_protocols_share_one_limit() -> None:
         await first.ask(("RESET",))
         assert (await ports.http("desk").ask("GET", "/key/a"))[0] == 200
 
-    with_ports(story)
+    with_ports(scenario)
 
 
 def test_a_token_has_the_limits_of_its_role_unless_it_has_its_own() -> None:
     """Promise: changing a token's limits keeps its principal valid. Otherwise its watches would end."""
 
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         await ports.order(token_requests.SET_ROLE, "trader", b'{"write": [""]}')
         await ports.create("ann", role="trader")
         await ports.enter(ports.secrets["ann"])
-        principal = ports.door.authenticate_token(ports.secrets["ann"].encode(), "")
+        principal = ports.authenticator.authenticate_token(ports.secrets["ann"].encode(), "")
         await ports.limit("trader", token_requests.LIMIT_ROLE, reads=5, writes=0)
         assert list((await ports.limit("ann", reads=7)).values()) == [7, 0, None, None]
         assert (await ports.http("ann").ask("PUT", "/key/a", "1"))[0] == 429
-        assert ports.door.is_current(principal)
+        assert ports.authenticator.is_current(principal)
         await ports.order(token_requests.SET_ROLE, "trader", b'{"write": ["a"]}')
         assert (await ports.http("ann").ask("PUT", "/key/a", "1"))[0] == 429
         await ports.limit("trader", token_requests.LIMIT_ROLE, writes=None)
@@ -209,7 +209,7 @@ def test_a_token_has_the_limits_of_its_role_unless_it_has_its_own() -> None:
         assert list((await ports.limit("ann", reads=None)).values()) == [5, None, None, None]
         assert [row["token"] for row in (await ports.http("root").ask("GET", "/load"))[1]["limits"]] == ["ann"]
 
-    with_ports(story)
+    with_ports(scenario)
 
 
 def test_limits_are_checked_and_wait_for_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -217,7 +217,7 @@ def test_limits_are_checked_and_wait_for_the_upgrade(monkeypatch: pytest.MonkeyP
     and discard them.
     """
 
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         await ports.create("desk")
         for wrong in ({"writes": -1}, {"writes": 1.5}, {"writes": True}, {"writes": "1"}, {"write": 1}):
             with pytest.raises(BadRequest, match="write"):
@@ -232,4 +232,4 @@ def test_limits_are_checked_and_wait_for_the_upgrade(monkeypatch: pytest.MonkeyP
             await ports.limit("desk", writes=1)
         assert b"limits" not in ports.values([limits.TOKENS_KEY], STALE).found[0][0]
 
-    with_ports(story)
+    with_ports(scenario)

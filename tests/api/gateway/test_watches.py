@@ -667,15 +667,15 @@ def test_a_reader_failure_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
 
     @in_world
     async def run(world: RangeNode) -> None:
-        told: list[dict[str, object]] = []
-        asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
+        results: list[dict[str, object]] = []
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: results.append(context))
         watcher = await watch(world, WatchSpec(ALL))
         await watcher.until(lambda: watcher.events)
         monkeypatch.setattr(ChannelIndex, "publish", fail)
         world.write((b"k", b"v"))
-        await watcher.until(lambda: told, "report")
-        assert isinstance(told[0]["exception"], ArithmeticError)
-        assert not told[0].keys() & {"task", "future"}, "which the process takes for a connection's trouble"
+        await watcher.until(lambda: results, "report")
+        assert isinstance(results[0]["exception"], ArithmeticError)
+        assert not results[0].keys() & {"task", "future"}, "which the process takes for a connection's trouble"
         await watcher.close()
 
     run()

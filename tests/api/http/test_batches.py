@@ -51,7 +51,7 @@ class Node(StoreKeys):
 def perform(node: Node, *operations: dict[str, Any]) -> list[dict[str, Any]]:
     async def run() -> list[dict[str, Any]]:
         items = batches.parse_items(json.dumps({"operations": operations}).encode(), None)
-        return [json.loads(told) for told in await batches.execute_as_json(node, items, None)]
+        return [json.loads(result) for result in await batches.execute_as_json(node, items, None)]
 
     return asyncio.run(run())
 

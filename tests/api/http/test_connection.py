@@ -67,7 +67,7 @@ class HalfClosed(MemoryTransport):
     ],
 )
 def test_an_answer_has_the_status_the_date_and_its_own_headers(request_: bytes, body: bytes, closes: bool) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         with MemoryConnection(lambda _: OK) as conversation:
             conversation.say(request_)
             got = conversation.client.got
@@ -76,13 +76,13 @@ def test_an_answer_has_the_status_the_date_and_its_own_headers(request_: bytes, 
             assert got.endswith(b" GMT\r\n" + close + b"content-length: 2\r\n\r\n" + body)
             assert conversation.client.is_closed == closes
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_client_that_does_not_read_is_sent_no_more_data() -> None:
     """Promise: the amount of unread output is limited, and no request is lost."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         asked = Asked()
         with MemoryConnection(asked) as conversation:
             conversation.connection.pause_writing()
@@ -92,14 +92,14 @@ def test_a_client_that_does_not_read_is_sent_no_more_data() -> None:
             asked.answer()
             assert conversation.client.statuses == [200]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("behind", [b"", b"nonsense\r\n\r\n"])
 def test_the_connection_ends_with_a_stream_if_nothing_can_follow(behind: bytes) -> None:
     """Catches: a connection is never closed if its client disconnects or sends an invalid request during a stream."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         asked = Asked()
         with MemoryConnection(asked) as conversation:
             conversation.say(GET)
@@ -116,11 +116,11 @@ def test_the_connection_ends_with_a_stream_if_nothing_can_follow(behind: bytes) 
             assert conversation.client.got.endswith(b"a\r\n0\r\n\r\n")
             assert conversation.client.is_closed
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def bytes_held_for_a_chunked_body() -> int:
-    async def story() -> int:
+    async def scenario() -> int:
         head = PUT.replace(b"Content-Length: 1", b"Transfer-Encoding: chunked")[:-1]
         asked = Asked()
         with MemoryConnection(asked) as conversation:
@@ -139,7 +139,7 @@ def bytes_held_for_a_chunked_body() -> int:
             assert request.body == b"ab" * 50_000
             return held_bytes
 
-    return asyncio.run(story())
+    return asyncio.run(scenario())
 
 
 def test_a_body_uses_no_more_memory_than_its_size(fresh_process: Executor) -> None:
@@ -150,7 +150,7 @@ def test_a_body_uses_no_more_memory_than_its_size(fresh_process: Executor) -> No
 def test_a_pipelining_client_receives_the_last_response() -> None:
     """Catches: closing with unread requests, so that the kernel sends a reset and the client loses the responses."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         asked = Asked()
         client = HalfClosed()
         with MemoryConnection(asked, client=client) as conversation:
@@ -171,13 +171,13 @@ def test_a_pipelining_client_receives_the_last_response() -> None:
             assert (client.statuses, client.is_closed) == ([200, 200], False)
             assert (client.has_all, client.is_read) == (True, True)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_nothing_is_written_to_a_disconnected_client() -> None:
     """Catches: a warning in the log for each client that pipelines and resets."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         asked = Asked()
         with MemoryConnection(asked) as conversation:
             conversation.say(GET)
@@ -188,11 +188,11 @@ def test_nothing_is_written_to_a_disconnected_client() -> None:
             request.connection.reply(request, OK)
             assert conversation.client.got == b""
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_only_the_newest_request_of_a_stopping_server_is_the_last() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         asked = Asked()
         with MemoryConnection(asked) as conversation:
             conversation.say(GET + GET)
@@ -204,7 +204,7 @@ def test_only_the_newest_request_of_a_stopping_server_is_the_last() -> None:
             assert conversation.client.got.count(b"\r\nconnection: close\r\n") == 1
             assert conversation.client.is_closed
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_reading_pauses_for_a_client_that_pipelines_requests() -> None:
@@ -212,7 +212,7 @@ def test_reading_pauses_for_a_client_that_pipelines_requests() -> None:
     resumed.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         asked = Asked()
         with MemoryConnection(asked) as conversation:
             conversation.say(GET)
@@ -224,7 +224,7 @@ def test_reading_pauses_for_a_client_that_pipelines_requests() -> None:
             asked.answer()
             assert conversation.client.statuses == [200, 200]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("replies", ["by returning", "within the call", "later"])
@@ -244,7 +244,7 @@ def test_pipelined_requests_are_parsed_in_bounded_batches(replies: str) -> None:
             asyncio.get_running_loop().call_soon(request.connection.reply, request, OK)
         return OK if replies == "by returning" else None
 
-    async def story() -> None:
+    async def scenario() -> None:
         batch_max = PIPELINED_MAX + PIECE_BYTES // len(PUT)
         with MemoryConnection(handle) as conversation:
             conversation.say(b"".join(PUT.replace(b"1\r\n\r\nv", b"4\r\n\r\n" + body) for body in bodies))
@@ -257,11 +257,11 @@ def test_pipelined_requests_are_parsed_in_bounded_batches(replies: str) -> None:
             assert conversation.client.statuses == [200] * len(bodies)
             assert (conversation.client.is_read, conversation.client.is_closed) == (True, False)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_no_pipelined_request_is_executed_after_the_last_answer() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         handled: list[HttpRequest] = []
 
         def handle(request: HttpRequest) -> HttpResponse:
@@ -274,7 +274,7 @@ def test_no_pipelined_request_is_executed_after_the_last_answer() -> None:
             assert conversation.client.statuses == [200] * len(handled) == [200] * 501
             assert conversation.client.is_closed
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_body_is_read_once_the_handler_wants_it() -> None:
@@ -282,7 +282,7 @@ def test_a_body_is_read_once_the_handler_wants_it() -> None:
     reading stays paused.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         asked = Asked()
         with MemoryConnection(asked) as conversation:
             conversation.say(PUT.replace(b"Host", b"Expect: 100-continue\r\nHost")[:-1])
@@ -295,7 +295,7 @@ def test_a_body_is_read_once_the_handler_wants_it() -> None:
             assert asked.requests == [request, request]
             assert (request.is_complete, request.body) == (True, b"v")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 class Keys(StoreKeys):
@@ -320,7 +320,7 @@ def conversation_with(node: Keys, counters: ApiCounters) -> Iterator[MemoryConne
 
 
 def test_a_request_behind_a_pending_one_is_answered_in_order() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         node = Keys()
         with conversation_with(node, ApiCounters()) as conversation:
             conversation.say(GET)
@@ -332,13 +332,13 @@ def test_a_request_behind_a_pending_one_is_answered_in_order() -> None:
             assert conversation.client.statuses == [200, 200]
             assert conversation.client.got.endswith(b'{"live": true}')
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_ready_response_is_sent_immediately() -> None:
     """Promise: a cache hit is answered immediately, without a task or another loop iteration."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         node, counters = Keys(), ApiCounters()
         node.cache = {b"a": b"1"}
         with conversation_with(node, counters) as conversation:
@@ -347,11 +347,11 @@ def test_a_ready_response_is_sent_immediately() -> None:
             assert conversation.client.statuses == [200] * 3
             assert counters.http.done == 3
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_a_refusal_is_an_answer_and_is_counted() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         node, counters = Keys(), ApiCounters()
         node.refusal = Unavailable("no leader")
         with conversation_with(node, counters) as conversation:
@@ -360,12 +360,12 @@ def test_a_refusal_is_an_answer_and_is_counted() -> None:
             assert conversation.client.statuses == [503]
             assert (counters.http.rejected, counters.http.refused) == (1, 0)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("request_", [GET, PUT, GET.replace(b"GET", b"DELETE")])
 def test_an_oversized_key_is_refused_even_if_its_request_is_cached(request_: bytes) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         node = Keys()
         node.is_slow = False
         with conversation_with(node, ApiCounters()) as conversation:
@@ -376,7 +376,7 @@ def test_an_oversized_key_is_refused_even_if_its_request_is_cached(request_: byt
             assert last == 413
             assert 413 not in others
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def post(path: str, body: str) -> bytes:
@@ -418,10 +418,10 @@ def test_running_out_of_memory_is_not_reported_as_a_client_error(monkeypatch: py
     def no_memory(*_: object) -> None:
         raise MemoryError
 
-    async def story() -> None:
+    async def scenario() -> None:
         with MemoryConnection(lambda _: OK) as conversation:
             conversation.say(PUT)
             assert conversation.client.got.startswith(b"HTTP/1.1 503 ")
 
     monkeypatch.setattr("vaultdb.api.http.server.connection.HttpConnection.on_body", no_memory)
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -133,5 +133,5 @@ def test_the_frontends_give_byte_identical_responses(server: ApiServer, script: 
     flask, http = FlaskFrontend(), HttpFrontend()
     for method, target, headers, sent in script:
         replies = [way.request(method, target, headers, sent) for way in (flask, http, server)]
-        told = [(reply.status, reply.stable_headers, reply.body) for reply in replies]
-        assert told[0] == told[1] == told[2], f"{method} {target}"
+        results = [(reply.status, reply.stable_headers, reply.body) for reply in replies]
+        assert results[0] == results[1] == results[2], f"{method} {target}"

@@ -139,8 +139,8 @@ def test_a_timestamp_can_be_used_instead_of_a_revision(stage: HistoryFrontend) -
     assert (then["revision"], then["keys"]) == (2, [{"key": "a", "value": "1", "revision": 2}])
     (change,) = stage.get("/history?key=a&at=2026-01-01T00:00:01.002Z&limit=1").json["changes"]
     assert change == {"revision": 2, "time": "2026-01-01T00:00:01.002Z", "time_ms": 1002, "value": "1"}
-    told = stage.get("/diff?from=2026-01-01T00:00:01.002Z&to=2026-01-01T00:00:01.003Z").json
-    assert (told["from_revision"], told["to_revision"], len(told["keys"])) == (2, 3, 1)
+    result = stage.get("/diff?from=2026-01-01T00:00:01.002Z&to=2026-01-01T00:00:01.003Z").json
+    assert (result["from_revision"], result["to_revision"], len(result["keys"])) == (2, 3, 1)
 
 
 def test_the_differences_of_a_range_page_by_page(stage: HistoryFrontend) -> None:

@@ -349,9 +349,9 @@ def test_tls_and_http2_prefaces_are_400(server: ApiServer, store: MachineStore) 
 @pytest.mark.parametrize("command", [b"*2\r\n$3\r\nGET\r\n$5\r\nprice\r\n", b"*1\r\n$4\r\nPING\r\n"])
 def test_a_redis_client_gets_a_wrong_port_error(server: ApiServer, command: bytes) -> None:
     """Planted bug: the reply is in HTTP, so a Redis client reports `Protocol error, got "H" as reply type byte`."""
-    told = exchange(server, command, then_close=False)
-    assert told.startswith(b"-ERR this port speaks HTTP; Redis' protocol has a port of its own")
-    assert told.endswith(b"\r\n")
+    result = exchange(server, command, then_close=False)
+    assert result.startswith(b"-ERR this port speaks HTTP; Redis' protocol has a port of its own")
+    assert result.endswith(b"\r\n")
 
 
 def test_pipelined_requests_are_answered_in_order(server: ApiServer, store: MachineStore) -> None:

@@ -145,7 +145,7 @@ def test_error_fields_identify_the_rejected_item(
     reply = frontend.request("POST", target, body=body)
     problem(reply, *((413, "too_large") if len(body) > limits.KEY_BYTES_MAX else (400, "bad_request")))
     known = ("type", "title", "status", "detail", "code", "outcome")
-    assert {name: told for name, told in reply.json.items() if name not in known} == about
+    assert {name: result for name, result in reply.json.items() if name not in known} == about
 
 
 def test_a_long_number_before_an_error_is_not_an_internal_error() -> None:

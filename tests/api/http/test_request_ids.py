@@ -61,7 +61,7 @@ def test_an_answer_has_the_id_of_its_own_request(request_: bytes) -> None:
     is cached with the request; a response that is sent without a task has no id.
     """
 
-    async def story() -> None:
+    async def scenario() -> None:
         node = Keys()
         node.is_slow = False
         node.cache = {b"a": b"1"}
@@ -71,7 +71,7 @@ def test_an_answer_has_the_id_of_its_own_request(request_: bytes) -> None:
                 await turns()
             assert ids(conversation.client.got) == [b"one", b"one", b"", b"two", b"", b"one"]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -85,25 +85,25 @@ def test_an_answer_has_the_id_of_its_own_request(request_: bytes) -> None:
     ids=["host", "size", "chunks", "headers"],
 )
 def test_a_refusal_has_the_id_too(request_: bytes) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         with conversation_with(Keys()) as conversation:
             conversation.say(request_.replace(b"HTTP/1.1\r\n", b"HTTP/1.1\r\nX-Request-Id: r1\r\n"))
             await turns()
             assert conversation.client.statuses[0] >= 400
             assert ids(conversation.client.got) == [b"r1"]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("name", [b"", b"x" * 65, b"a b", b"caf\xc3\xa9", b"a\tb"])
 def test_an_id_that_is_not_safe_is_replaced(name: bytes) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         with conversation_with(Keys()) as conversation:
             conversation.say(named(GET.replace(b"/key/a", b"/nothing"), name))
             (given,) = ids(conversation.client.got)
             assert re.fullmatch(b"[0-9a-f]{16}", given)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
     reply = FlaskFrontend().request("GET", "/nothing", {"X-Request-Id": name.decode("latin-1")})
     assert re.fullmatch("[0-9a-f]{16}", reply.headers["x-request-id"])
 
@@ -136,7 +136,7 @@ def test_a_slow_write_is_logged_with_its_stages_and_without_its_data(clock: Cloc
     """Planted bugs: time is attributed to the wrong stage; the key or the value appears in the log."""
 
     @scripted
-    async def story(node: ScriptedNode) -> None:
+    async def scenario(node: ScriptedNode) -> None:
         with conversation_with(node.gateway, slow_ms=1_000) as conversation, capture_logs() as lines:
             for name, consensus_ms in ((b"quick", 699), (b"slow", 700), (b"", 700)):
                 request = PUT.replace(b"/key/a", b"/key/secret").replace(b"\r\n\r\nv", b"\r\n\r\ns")
@@ -156,7 +156,7 @@ def test_a_slow_write_is_logged_with_its_stages_and_without_its_data(clock: Cloc
         assert (first["ms"], first["api_ms"], first["consensus_ms"], first["storage_ms"]) == (1_000, 100, 700, 200)
         assert second["request_id"] is None
 
-    story()
+    scenario()
 
 
 @pytest.mark.sources
@@ -165,7 +165,7 @@ def test_a_slow_read_is_logged_with_its_stages(clock: Clock, path: str) -> None:
     """Promise: slow reads are logged with their stages, including those that are handled in a task."""
 
     @scripted
-    async def story(node: ScriptedNode) -> None:
+    async def scenario(node: ScriptedNode) -> None:
         with conversation_with(node.gateway, slow_ms=1) as conversation, capture_logs() as lines:
             conversation.say(GET.replace(b"/key/a", path.encode()))
             await turns()
@@ -184,7 +184,7 @@ def test_a_slow_read_is_logged_with_its_stages(clock: Clock, path: str) -> None:
         (line,) = slow_ones(lines)
         assert (line["api_ms"], line["consensus_ms"], line["storage_ms"]) == (0, 30, 4)
 
-    story()
+    scenario()
 
 
 @pytest.mark.sources
@@ -192,7 +192,7 @@ def test_a_flood_of_slow_requests_is_counted_and_not_logged(clock: Clock, monkey
     """Planted bug: a cluster without a leader fills the disks with its log."""
     monkeypatch.setattr(slow_log, "PERIOD_S", 0)
 
-    async def story() -> None:
+    async def scenario() -> None:
         node = Keys()
         with conversation_with(node, slow_ms=1) as conversation, capture_logs() as lines:
             conversation.say(PUT)
@@ -207,4 +207,4 @@ def test_a_flood_of_slow_requests_is_counted_and_not_logged(clock: Clock, monkey
             node.answer()
             assert len(slow_ones(lines)) == LINES_MAX + 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())

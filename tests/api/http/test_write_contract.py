@@ -565,8 +565,8 @@ class TestBatches:
         fake_frontend.store.failure = failure  # type: ignore[assignment]
         reply = post(fake_frontend, "/batch", {"operations": [{"put": "a", "value": "1"}, {"get": "a"}]})
         assert reply.status == 200
-        told = [(result["status"], result["outcome"], result["detail"]) for result in reply.json["results"]]
-        assert told == [(status, outcome, str(failure))] * 2
+        results = [(result["status"], result["outcome"], result["detail"]) for result in reply.json["results"]]
+        assert results == [(status, outcome, str(failure))] * 2
 
     @pytest.mark.parametrize(
         ("document", "phrase"),

@@ -48,10 +48,10 @@ class Ports(AuthNode, FakeNode, AwaitableKeys):
     def __init__(self, *, has_tokens: bool) -> None:
         super().__init__()
         self.counters = ApiCounters(NodeLoad(SLOW_MS))
-        self.counters.load.token_limits = self.door.token_limits
+        self.counters.load.token_limits = self.authenticator.token_limits
         self.secrets = {"root": ROOT}
         self._now_ns = monotonic_ns()
-        node, authenticator = cast(Node, self), self.door if has_tokens else None
+        node, authenticator = cast(Node, self), self.authenticator if has_tokens else None
         handler = HttpHandler(node, lambda *_: [], self.counters, authenticator)
         self._http = HttpConnections(
             handler.handle, ApiSettings(), self.counters, authenticator, handler.request_cache, handler.read_cached
@@ -93,9 +93,9 @@ class Ports(AuthNode, FakeNode, AwaitableKeys):
         return {row["token"] or row["name"]: {name.removesuffix("_per_s"): row[name] for name in row} for row in rows}
 
 
-def with_ports(story: Callable[[Ports], Awaitable[None]], *, has_tokens: bool = True, throttle_ms: int = 0) -> None:
+def with_ports(scenario: Callable[[Ports], Awaitable[None]], *, has_tokens: bool = True, throttle_ms: int = 0) -> None:
     async def run() -> None:
-        await story(Ports(has_tokens=has_tokens))
+        await scenario(Ports(has_tokens=has_tokens))
 
     with mock.patch.object(limits, "THROTTLE_MS", throttle_ms):
         asyncio.run(run())

@@ -23,7 +23,7 @@ COUNTED = ("requests", "write_requests", "errors", "refused")
 def test_both_protocols_count_alike(error: VaultError | None) -> None:
     """Planted bugs: a Redis error counts as done; a batch whose operations all fail counts as done."""
 
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         http, redis = ports.http(user_agent="web/1.0 (Linux)"), await ports.redis()
         await redis.ask(("CLIENT", "SETNAME", "feed"))
         ports.refusal = error
@@ -45,13 +45,13 @@ def test_both_protocols_count_alike(error: VaultError | None) -> None:
             [rows["feed"][name] for name in COUNTED] == [rows["web/1.0"][name] for name in COUNTED] == [5, 3, *failed]
         )
 
-    with_ports(story, has_tokens=False)
+    with_ports(scenario, has_tokens=False)
 
 
 def test_a_token_is_one_client_on_all_its_connections() -> None:
     """Promise: a token's counts include bytes that arrive before it is known, and connections that have closed."""
 
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         await ports.create("desk")
         with ports.http("desk") as http:
             await http.ask("PUT", "/key/a", "x" * 10_000)
@@ -67,11 +67,11 @@ def test_a_token_is_one_client_on_all_its_connections() -> None:
             rows = ports.last_second()
         assert rows["desk"]["requests"] == 0
 
-    with_ports(story)
+    with_ports(scenario)
 
 
 def test_a_failure_counts_after_the_client_has_given_up() -> None:
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         redis = await ports.redis()
         ports.is_slow, ports.refusal = True, Unavailable("no leader")
         await redis.ask(("SET", "a", 1))
@@ -80,7 +80,7 @@ def test_a_failure_counts_after_the_client_has_given_up() -> None:
         await turns()
         assert (ports.counters.redis.unserved, ports.last_second()[None]["refused"]) == (1, 1)
 
-    with_ports(story, has_tokens=False)
+    with_ports(scenario, has_tokens=False)
 
 
 def test_clients_and_labels_are_bounded() -> None:
@@ -123,7 +123,7 @@ def test_slow_requests_name_keys_only_to_those_who_may_read_them(monkeypatch: py
     for module in (handler, stages, dispatcher):
         monkeypatch.setattr(module, "monotonic_ns", lambda: now_ns[0])
 
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         await ports.create("desk")
         await ports.create("other")
         await ports.create("watcher", read=["open/"], may=["metrics"])
@@ -153,11 +153,11 @@ def test_slow_requests_name_keys_only_to_those_who_may_read_them(monkeypatch: py
         assert "NOPERM" in str(await watcher.ask(("SLOWLOG", "RESET")))
         assert await root.ask(("SLOWLOG", "LEN"), ("SLOWLOG", "RESET"), ("SLOWLOG", "LEN")) == [3, b"OK", 0]
 
-    with_ports(story)
+    with_ports(scenario)
 
 
 def test_client_kill_needs_a_right_for_other_tokens() -> None:
-    async def story(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         await ports.create("desk")
         await ports.create("other")
         first, second, third, other, root = [await ports.redis(name) for name in ["desk"] * 3 + ["other", "root"]]
@@ -177,4 +177,4 @@ def test_client_kill_needs_a_right_for_other_tokens() -> None:
         assert await other.ask(("CLIENT", "KILL", "USER", "other", "SKIPME", "no"), ("PING",)) == [1]
         assert (other.client.is_closed, root.client.is_closed) == (True, False)
 
-    with_ports(story)
+    with_ports(scenario)

@@ -52,7 +52,7 @@ def test_a_hot_key_and_a_prefix_are_found_in_bounded_memory() -> None:
 
 
 def test_the_gateway_samples_reads_and_writes_but_no_internal_keys(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         node = ScriptedNode()
         for number in range(300):
             node.gateway.propose([commands.increment(b"count", 1)], print)
@@ -69,7 +69,7 @@ def test_the_gateway_samples_reads_and_writes_but_no_internal_keys(monkeypatch: 
             assert leader.gateway.read_cached([KEY], STALE)
         assert report_of(leader.gateway._counters.load)["keys"][0]["key"] == KEY.decode()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_the_reports_of_nodes_are_added_up_and_shown_as_text() -> None:

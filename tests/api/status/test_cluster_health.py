@@ -54,9 +54,9 @@ def test_the_route_passes_the_token_on(shown: bytes | None, token: str) -> None:
 def test_it_needs_no_leader(cluster: FakeCluster) -> None:
     """The check also ignores the observer's own view, if it has not yet noticed that its leader has stepped down."""
     cluster.elect(None, 4)
-    told = examined(cluster)
-    assert (told["serves"], told["leader"]) == (False, None)
-    assert [one["code"] for one in told["findings"]] == ["no_leader"]
+    result = examined(cluster)
+    assert (result["serves"], result["leader"]) == (False, None)
+    assert [one["code"] for one in result["findings"]] == ["no_leader"]
 
 
 def test_the_others_are_asked_with_the_token_of_the_client(cluster: FakeCluster) -> None:

@@ -37,8 +37,8 @@ def full_in_s(trend: DiskTrend, free: list[int]) -> float | None:
 
 def test_a_disk_that_fills() -> None:
     """Catches: a disk with 92 MiB left filled up without any warning."""
-    told = full_in_s(DiskTrend(64 * MIB), [(192 - at) * MIB for at in range(101)])
-    assert told == pytest.approx(10 * (92 - 64))
+    result = full_in_s(DiskTrend(64 * MIB), [(192 - at) * MIB for at in range(101)])
+    assert result == pytest.approx(10 * (92 - 64))
 
 
 def test_ten_minutes_of_samples_give_no_forecast_but_an_hour_does() -> None:

@@ -79,14 +79,14 @@ def test_each_call_has_its_own_outcome(address: str) -> None:
             client.put("large", b"x" * 500_000),
         ]
 
-    told, requests = gathered(address, calls)
-    assert told[:101] == [*(b"%d" % number for number in range(100)), None]
-    assert sorted(told[101:201]) == list(range(1, 101))
-    assert [type(error) for error in told[201:203]] == [errors.NotANumber, errors.OutOfRange]
-    revisions = told[203:303]
+    result, requests = gathered(address, calls)
+    assert result[:101] == [*(b"%d" % number for number in range(100)), None]
+    assert sorted(result[101:201]) == list(range(1, 101))
+    assert [type(error) for error in result[201:203]] == [errors.NotANumber, errors.OutOfRange]
+    revisions = result[203:303]
     assert len(set(revisions)) == 100
-    assert told[303:305] == [True, False]
-    assert isinstance(told[305], errors.PreconditionFailed)
+    assert result[303:305] == [True, False]
+    assert isinstance(result[305], errors.PreconditionFailed)
     assert requests < 40, "of some 310 calls"
     with Client(address) as client:
         assert [entry.revision for entry in client.scan("p")] == [
@@ -99,8 +99,8 @@ def test_large_values_that_do_not_fit_together_are_read_all_the_same(address: st
     with Client(address) as client:
         for key, value in values.items():
             client.put(key, value)
-    told, _ = gathered(address, lambda client: [client.get(key) for key in values])
-    assert told == list(values.values())
+    result, _ = gathered(address, lambda client: [client.get(key) for key in values])
+    assert result == list(values.values())
 
 
 def test_a_write_has_the_same_id_in_a_batch_and_alone(address: str) -> None:
@@ -121,11 +121,11 @@ def test_a_write_has_the_same_id_in_a_batch_and_alone(address: str) -> None:
             Delete("gone"),
         ]
         batch = await transport.send(http, Batch(writes), WriteId(session.id, 100, 100), PATIENCE_S)
-        told: Any = batch.result
-        assert told[2:] == [6, True]
+        result: Any = batch.result
+        assert result[2:] == [6, True]
         for place, write in enumerate(writes):
             again = await transport.send(http, write, WriteId(session.id, 100 + place, 100), PATIENCE_S)
-            assert again.result == told[place]
+            assert again.result == result[place]
         assert (await transport.send(http, Get("n"), None, PATIENCE_S)).result == (b"6", batch.revision - 1)
         await transport.close()
 
@@ -199,8 +199,8 @@ def test_cancelling_a_call_does_not_cancel_others(address: str) -> None:
             await asyncio.sleep(0.005)
             for call in calls[::3]:
                 call.cancel()
-            told = await asyncio.gather(*calls, return_exceptions=True)
-            sums = [one for one in told if isinstance(one, int)]
+            result = await asyncio.gather(*calls, return_exceptions=True)
+            sums = [one for one in result if isinstance(one, int)]
             assert len(sums) >= 200
             assert len(set(sums)) == len(sums) <= int(await client.get("n") or 0) <= 300
 

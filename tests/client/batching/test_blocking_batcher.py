@@ -95,9 +95,9 @@ def test_an_error_of_the_whole_batch_reaches_every_caller(client: Client[bytes])
     with ThreadPoolExecutor(CALLS) as pool:
         calls = begun(client, slow, pool)
         slow.go.set()
-        told = [call.exception() for call in calls]
-    assert [type(one) for one in told] == [type(None)] * 2 + [OutOfRange] * (CALLS - 2)
-    assert len(set(map(id, told[2:]))) == CALLS - 2, "an error is raised by one thread alone"
+        results = [call.exception() for call in calls]
+    assert [type(one) for one in results] == [type(None)] * 2 + [OutOfRange] * (CALLS - 2)
+    assert len(set(map(id, results[2:]))) == CALLS - 2, "an error is raised by one thread alone"
 
 
 def test_interrupting_the_sending_thread_does_not_fail_other_calls(client: Client[bytes]) -> None:
@@ -115,8 +115,8 @@ def test_interrupting_the_sending_thread_does_not_fail_other_calls(client: Clien
     with ThreadPoolExecutor(CALLS) as pool:
         calls = begun(client, slow, pool)
         slow.go.set()
-        told = [type(call.exception()) for call in calls]
-    assert [told.count(kind) for kind in (type(None), KeyboardInterrupt, NotANumber)] == [CALLS - 2, 1, 1]
+        results = [type(call.exception()) for call in calls]
+    assert [results.count(kind) for kind in (type(None), KeyboardInterrupt, NotANumber)] == [CALLS - 2, 1, 1]
     assert slow.asked[2] == slow.asked[3]
     assert client.increment("1") == 1, "there is room again"
 
@@ -151,17 +151,17 @@ def test_a_call_from_a_signal_handler_bypasses_the_queue(client: Client[bytes]) 
     """A call from a signal handler must bypass the queue. Otherwise, it could wait for a slot that its own thread
     holds.
     """
-    told: list[int] = []
+    results: list[int] = []
 
     def handle(_: Request) -> None:
-        told.append(len(told))
-        if len(told) < 5:
+        results.append(len(results))
+        if len(results) < 5:
             client.increment("7")
 
     slow = GatedPool(client, handle)
     slow.go.set()
     assert client.increment("5") == 5
-    assert told == [0, 1, 2, 3, 4]
+    assert results == [0, 1, 2, 3, 4]
 
 
 def test_calls_with_individual_timeouts_use_bounded_memory(address: str) -> None:

@@ -70,17 +70,17 @@ def test_a_signal_handler_that_writes_gets_numbers_of_its_own(monkeypatch: pytes
     """Planted bug: the pool uses a Lock instead of an RLock, and deadlocks."""
     names = SessionPool("me")
     opened(names, "s")
-    told: list[WriteId | str] = []
+    results: list[WriteId | str] = []
     tidy = names._apply_releases
 
     def interrupted() -> None:
         monkeypatch.setattr(names, "_apply_releases", tidy)
         key = names.claim()
-        told.extend([key, names.opened(str(key), "own")])
+        results.extend([key, names.opened(str(key), "own")])
 
     monkeypatch.setattr(names, "_apply_releases", interrupted)
     assert claimed(names) == WriteId("s", 2, 1)
-    assert told[1] == WriteId("own", 1, 1)
+    assert results[1] == WriteId("own", 1, 1)
 
 
 def test_threads_never_get_the_same_number() -> None:

@@ -162,9 +162,9 @@ def test_events_can_be_split_anywhere() -> None:
         b'"changes":[{"key":"a","value":"1"},{"key":"b","value_base64":"/w=="},{"key":"c","deleted":true}]}\n\n'
     )
     events = SseParser()
-    told = [one for at in range(len(stream)) for one in events.feed(stream[at : at + 1])]
-    assert [one.revision for one in told] == [3, 4]
-    assert told[1].changes == [("a", b"1"), ("b", b"\xff"), ("c", None)]
+    results = [one for at in range(len(stream)) for one in events.feed(stream[at : at + 1])]
+    assert [one.revision for one in results] == [3, 4]
+    assert results[1].changes == [("a", b"1"), ("b", b"\xff"), ("c", None)]
     with pytest.raises(Compacted, match="from 9 on") as compacted:
         events.feed(b'event: compacted\ndata: {"oldest_revision":9,"reason":"r"}\n\n')
     assert compacted.value.about == {"oldest_revision": 9}

@@ -107,11 +107,11 @@ def test_a_connection_given_up_while_it_opens_leaves_no_message() -> None:
     """
     with warnings.catch_warnings(action="ignore"):
         gc.collect()  # Collect the garbage of earlier tests.
-    told: list[dict[str, Any]] = []
+    results: list[dict[str, Any]] = []
 
     async def main(port: NodePort) -> None:
         loop = asyncio.get_running_loop()
-        loop.set_exception_handler(lambda _, context: told.append(context))
+        loop.set_exception_handler(lambda _, context: results.append(context))
         for _ in range(3):
             with pytest.raises(Unavailable):
                 await connected(port, 0.05)
@@ -120,7 +120,7 @@ def test_a_connection_given_up_while_it_opens_leaves_no_message() -> None:
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
         asyncio.run(main(NodePort(NodeEndpoint("127.0.0.1", 1, 0), listener.getsockname()[1], "c1")))
-    assert told == []
+    assert results == []
 
 
 def test_an_abandoned_watch_closes_its_connection() -> None:
@@ -165,8 +165,8 @@ def test_a_broken_connection_ends_all_its_calls_as_unknown() -> None:
         while not server.asked:
             await asyncio.sleep(0.001)
         server.hang_up()
-        told = await asyncio.gather(*calls, return_exceptions=True)
-        assert {type(one) for one in told} == {Unknown}
+        result = await asyncio.gather(*calls, return_exceptions=True)
+        assert {type(one) for one in result} == {Unknown}
         assert not line.is_usable
         held.go.set()
         assert value(await native.send(port, Get("k"), None, 30)) == b"k"

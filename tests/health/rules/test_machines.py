@@ -28,8 +28,8 @@ def test_a_slow_disk(node: int, effect: str) -> None:
 @pytest.mark.parametrize(("for_ms", "is_told"), [(60_000, False), (125_000, True)])
 def test_slow_writes_are_found_unless_an_election_explains_them(for_ms: int, is_told: bool) -> None:
     machine = {"writes": {"p99_ms": 2_500, "since_ms": NOW_MS - for_ms}}
-    told = [one.what for one in findings_by_code(observed(1, answer(1, machine=machine))).values()]
-    assert told == (["One write in a hundred at node1 takes 2,500 ms or longer"] if is_told else [])
+    results = [one.what for one in findings_by_code(observed(1, answer(1, machine=machine))).values()]
+    assert results == (["One write in a hundred at node1 takes 2,500 ms or longer"] if is_told else [])
 
 
 def test_durations_are_corrected_to_the_observers_clock() -> None:

@@ -42,9 +42,9 @@ def test_no_alert_is_sent_for_a_node_in_maintenance(
     assert (refused.returncode, "cannot be reached" in refused.stderr) == (1, True)
     with subprocess.Popen(monitor, stderr=subprocess.DEVNULL) as process:
         eventually("it answers", lambda: run("silence").stdout == "All alerts are sent.\n")
-        said = run("silence", "node1", "2h", "--reason", "new disk")
+        output = run("silence", "node1", "2h", "--reason", "new disk")
         confirmation = r"No alerts about node1 are sent until .* UTC \(for (1h59m|2h00m)\): new disk\n"
-        assert re.fullmatch(confirmation, said.stdout)
+        assert re.fullmatch(confirmation, output.stdout)
         assert "there is no node 'node7'" in run("silence", "node7", "2h").stderr
         process.kill()
     with subprocess.Popen(monitor, stderr=subprocess.PIPE, text=True) as process:
@@ -52,9 +52,9 @@ def test_no_alert_is_sent_for_a_node_in_maintenance(
         assert "No alerts about node1 are sent until" in run("health", "--all").stdout
         cluster.lose(1, 2)
         eventually("it tells of the other node", lambda: receiver.requests)
-        told = {finding["node"] for body in receiver.bodies for finding in body["findings"]}
-        assert "node2" in told
-        assert "node1" not in told
+        result = {finding["node"] for body in receiver.bodies for finding in body["findings"]}
+        assert "node2" in result
+        assert "node1" not in result
         assert run("silence", "node1", "--end").stdout == "All alerts are sent.\n"
         eventually("it tells of what still holds", lambda: '"node1"' in str(receiver.bodies).replace("'", '"'))
         process.terminate()

@@ -56,7 +56,7 @@ class Client(Connection):
         return Client(self.node, self.connections)
 
 
-Story = Callable[[Client], Awaitable[None]]
+Scenario = Callable[[Client], Awaitable[None]]
 Run = Callable[..., None]
 
 
@@ -71,13 +71,13 @@ def run() -> Iterator[Run]:
                 patched.setattr("vaultdb.api.resp.connection.ScriptProcess", lambda _: scripts)
                 return connections_of(node)
 
-        async def tell(story: Story, node: FakeNode) -> None:
+        async def run_scenario(scenario: Scenario, node: FakeNode) -> None:
             connections = connect(node)
-            connections.authenticator = node.door if isinstance(node, SecureNode) else None
+            connections.authenticator = node.authenticator if isinstance(node, SecureNode) else None
             async with asyncio.timeout(10 * PATIENCE_S):
-                await story(Client(node, connections))
+                await scenario(Client(node, connections))
 
-        yield lambda story, node=None: loop.run(tell(story, node or FakeNode()))
+        yield lambda scenario, node=None: loop.run(run_scenario(scenario, node or FakeNode()))
         scripts.close()
 
 
@@ -93,7 +93,7 @@ def sha(script: str) -> str:
     ["#!lua", "#!LUA \r", "#!lua flags=", "#!lua flags=allow-oom,no-cluster flags=allow-stale,allow-cross-slot-keys"],
 )
 def test_a_script_with_flags_may_write_and_keeps_its_line_numbers(run: Run, line: str) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         script = f"{line}\nredis.call('set', 'a', 1)\nerror('here')"
         assert (
             await client.ask("EVAL", script, 0) == f"-ERR user_script:3: here script: {sha(script)}, on @user_script:3."
@@ -102,19 +102,19 @@ def test_a_script_with_flags_may_write_and_keeps_its_line_numbers(run: Run, line
         refusal = "-ERR Can not execute a script with write flag using *_ro command."
         assert await client.ask("EVALSHA_RO", sha(script), 0) == refusal
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize("command", ["EVAL", "EVAL_RO"])
 def test_the_flag_no_writes_forbids_writes(run: Run, command: str) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         script = "#!lua flags=no-writes\nreturn redis.call(unpack(ARGV))"
         for write in ("SET", "PUBLISH"):
             assert "Write commands are not allowed" in await client.ask(command, script, 0, write, "a", 1)
         assert await client.ask(command, script, 0, "EXISTS", "a") == 0
         assert await client.multi((command, script, 0, "EXISTS", "a"), ("INCR", "a")) == [0, 1]
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize(
@@ -131,49 +131,49 @@ def test_the_flag_no_writes_forbids_writes(run: Run, command: str) -> None:
     ],
 )
 def test_an_invalid_script_is_refused_and_not_stored(run: Run, script: str, error: str) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         assert await client.ask_all([("SCRIPT", "LOAD", script), ("EVAL", script, 0)]) == [f"-ERR {error}"] * 2
         assert await client.ask("SCRIPT", "EXISTS", sha(script)) == [0]
 
-    run(story)
+    run(scenario)
 
 
 def test_loading_a_script_does_not_run_it(run: Run) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         assert await client.ask("SCRIPT", "LOAD", "while true do end") == sha("while true do end").encode()
 
-    run(story)
+    run(scenario)
 
 
 # MULTI.
 
 
 def test_a_script_that_cannot_run_fails_only_its_own_command(run: Run) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         bad: list[Request] = [("EVALSHA", "0" * 40, 0), ("EVAL", "if", 0), ("EVAL", "return 1", 5)]
         first, unknown, broken, miscounted, last = await client.multi(("INCR", "a"), *bad, ("INCR", "a"))
         assert (first, unknown, last) == (1, NO_SCRIPT, 2)
         assert broken.startswith("-ERR Error compiling script")
         assert miscounted == "-ERR Number of keys can't be greater than number of args"
 
-    run(story)
+    run(scenario)
 
 
 def test_scripts_can_be_loaded_and_flushed_within_a_transaction(run: Run) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         script = "return redis.call('incr', 'a')"
         call, exists = ("EVALSHA", sha(script), 0), ("SCRIPT", "EXISTS", sha(script))
         replies = await client.multi(call, ("SCRIPT", "LOAD", script), call, exists, ("SCRIPT", "FLUSH"), call)
         assert replies == [NO_SCRIPT, sha(script).encode(), 1, [1], b"OK", NO_SCRIPT]
         assert await client.ask(*exists) == [0]
 
-    run(story)
+    run(scenario)
 
 
 def test_commands_for_the_connection_take_effect_with_their_transaction(run: Run) -> None:
     """Connection commands can share a transaction with a script, and have no effect if the transaction fails."""
 
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         replies = await client.multi(("CLIENT", "SETNAME", "one"), ("EVAL", "return 1", 0), ("CLIENT", "GETNAME"))
         assert replies == [b"OK", 1, b"one"]
         await client.ask("WATCH", "a")
@@ -181,26 +181,26 @@ def test_commands_for_the_connection_take_effect_with_their_transaction(run: Run
         assert await client.multi(("CLIENT", "SETNAME", "two"), ("APPEND", "b", "x")) is None
         assert await client.ask("CLIENT", "GETNAME") == b"one"
 
-    run(story)
+    run(scenario)
 
 
 def test_a_read_of_the_wrong_type_fails_only_its_own_command(run: Run) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         first, wrong, *rest = await client.multi(("SET", "a", 1), ("HGET", "a", "f"), ("INCR", "a"), ("GET", "a"))
         assert (first, wrong[:10], rest) == (b"OK", "-WRONGTYPE", [2, b"2"])
 
-    run(story)
+    run(scenario)
 
 
 def test_publish_in_a_script_counts_the_subscribers(run: Run) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         listener = client.another()
         await listener.ask_all([("HELLO", 3), ("SUBSCRIBE", "c3", "c17")])
         script = "local n = 0 for i = 1, 20 do n = n + i * redis.call('publish', 'c' .. i, 'x') end return n"
         assert await client.multi(("EVAL", script, 0), ("PUBLISH", "c3", "x")) == [20, 1]
         listener.protocol.connection_lost(None)
 
-    run(story)
+    run(scenario)
 
 
 # Keys whose names a script computes.
@@ -242,7 +242,7 @@ LOOP = f"local n = 0 for i = 0, {COUNT - 1} do %s end return n"
 def test_computed_keys_cost_linear_work(
     run: Run, jobs: list[ScriptJob], script: str, runs_max: int, trips_max: int
 ) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         await client.chain("k", COUNT)
         await client.ask("SCRIPT", "LOAD", script)
         jobs.clear()
@@ -252,17 +252,17 @@ def test_computed_keys_cost_linear_work(
         assert len(jobs) <= trips_max
         assert client.node.store.reads - reads <= 4 * COUNT
 
-    run(story)
+    run(scenario)
 
 
 def test_a_key_that_a_script_has_overwritten_can_be_read_and_deleted(run: Run) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         await client.ask("MSET", "a", "old", "b", "old")
         script = "redis.call('mset', 'a', 1, 'b', 2) return {redis.call('incr', 'a'), redis.call('del', 'b')}"
         assert await client.ask("EVAL", script, 0) == [2, 1]
         assert await client.ask("MGET", "a", "b") == [b"2", None]
 
-    run(story)
+    run(scenario)
 
 
 def test_a_deadline_may_pass_while_a_script_overwrites_a_key(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -292,18 +292,18 @@ def test_a_script_never_answers_from_a_mixed_state(run: Run, command: str, datab
     that sum nor an error from the endless loop that it causes.
     """
 
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         await client.ask_all([("SELECT", database), *[("SET", f"account{number + 1}", 1) for number in range(20)]])
         node.is_due = True
         script = f"local n = 0 for i = 1, 20 do n = n + redis.call('get', 'account' .. i) end {ending} return n"
         assert await client.ask(command, script, 0) == 20
         assert not node.is_due
 
-    run(story, node := TransferringNode())
+    run(scenario, node := TransferringNode())
 
 
 def test_a_script_runs_again_if_a_computed_key_changes_before_its_commit(run: Run) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         script = f"{CHAIN} redis.call('set', 'length', n) return n"
         await client.chain("k", 30)
         await client.chain("other", 20)
@@ -313,7 +313,7 @@ def test_a_script_runs_again_if_a_computed_key_changes_before_its_commit(run: Ru
         assert await client.ask("EVAL", script, 0, "k0") == 35
         assert await client.ask("GET", "length") == b"35"
 
-    run(story)
+    run(scenario)
 
 
 class EverChangingNode(FakeNode):
@@ -325,11 +325,11 @@ class EverChangingNode(FakeNode):
 
 
 def test_a_script_whose_keys_keep_changing_gives_up(run: Run) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         answer = await client.ask("EVAL", f"{CHAIN} return n", 0, "next")
         assert answer == "-TRYAGAIN the script used other keys each time that it ran; nothing was done"
 
-    run(story, EverChangingNode())
+    run(scenario, EverChangingNode())
 
 
 class StallingNode(FakeNode):
@@ -345,7 +345,7 @@ class StallingNode(FakeNode):
 
 
 def test_a_script_that_waits_for_a_key_does_not_hold_up_others(run: Run) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         await client.chain("k", 20)
         await client.chain("other", 12)
         waiting = asyncio.ensure_future(client.ask("EVAL", f"{CHAIN} return n", 0, "k0"))
@@ -356,7 +356,7 @@ def test_a_script_that_waits_for_a_key_does_not_hold_up_others(run: Run) -> None
         node.held()
         assert await waiting == 20
 
-    run(story, node := StallingNode())
+    run(scenario, node := StallingNode())
 
 
 # Rights.
@@ -374,25 +374,25 @@ async def log_in(client: Client) -> None:
 def test_rights_apply_to_computed_keys(run: Run, earlier: int, call: str) -> None:
     """The whole script fails, even within pcall, however many keys it has read before."""
 
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         await log_in(client)
         allowed = f"for i = 1, {earlier} do redis.call('incr', 'own:' .. i) end redis.call('set', 'own:done', 1)"
         assert (await client.ask("EVAL", f"{allowed} return redis.pcall({call})", 0)).startswith("-NOPERM")
         assert await client.ask("EXISTS", "own:1", "own:done") == 0
         assert await client.ask("EVAL", f"{allowed} return 1", 0) == 1
 
-    run(story, SecureNode())
+    run(scenario, SecureNode())
 
 
 def test_a_script_can_ask_what_its_token_may_do(run: Run) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         await log_in(client)
         allowed = ["get public:a", "incr own:a", "publish own:news x", "keys own:*", "ping"]
         for line in [*allowed, "get secret", "set public:a 1", "mget own:a secret", "publish news x", "keys *"]:
             answer = await client.ask("EVAL", "return redis.acl_check_cmd(unpack(ARGV))", 0, *line.split())
             assert bool(answer) == (line in allowed), line
 
-    run(story, SecureNode())
+    run(scenario, SecureNode())
 
 
 # Hashes.
@@ -443,14 +443,14 @@ def test_a_script_converts_a_hash_once(converted: list[int]) -> None:
     ("words", "reply"), [(("HGET",), b"1"), (("HSET", 5), 0), (("HINCRBY", 1), 2)], ids=["HGET", "HSET", "HINCRBY"]
 )
 def test_a_transaction_converts_a_hash_once(run: Run, converted: list[int], words: Request, reply: Any) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         await client.ask("HSET", "h", *[part for number in range(FIELDS) for part in (number, 1)])
         converted.clear()
         requests = [(words[0], "h", number, *words[1:]) for number in range(FIELDS)]
         assert await client.multi(("SET", "a", 1), *requests) == [b"OK", *[reply] * FIELDS]
         assert sum(converted) <= 4 * FIELDS
 
-    run(story)
+    run(scenario)
 
 
 def test_other_commands_see_the_changes_of_a_hash(run: Run) -> None:
@@ -471,19 +471,19 @@ def test_other_commands_see_the_changes_of_a_hash(run: Run) -> None:
         "TYPE h": b"none",
     }
 
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         assert await client.multi(*[tuple(line.split()) for line in lines]) == list(lines.values())
         assert await client.ask_all([("MGET", "h", "moved"), ("TTL", "moved")]) == [[None, b'{"b":"2","c":"3"}'], 60]
 
-    run(story)
+    run(scenario)
 
 
 def test_a_hash_can_fill_a_value_exactly(run: Run) -> None:
-    async def story(client: Client) -> None:
+    async def scenario(client: Client) -> None:
         fill = "x" * (limits.VALUE_BYTES_MAX - len('{"a":"\\n","b":""}'))
         setup: list[Request] = [("HSET", "h", "a", "\n", "c", 1), ("HDEL", "h", "c"), ("HSET", "h", "b", fill)]
         *_, full, over, length = await client.multi(*setup, ("HSET", "h", "b", fill + "x"), ("STRLEN", "h"))
         assert (full, length) == (1, limits.VALUE_BYTES_MAX)
         assert over.startswith("-ERR the fields of this hash would have over")
 
-    run(story)
+    run(scenario)

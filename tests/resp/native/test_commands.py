@@ -183,9 +183,9 @@ def test_a_batch_of_only_puts_behaves_like_any_other(monkeypatch: pytest.MonkeyP
         puts = "VAULT.BATCH PUT a 1 PUT b 2 PUT a 3"
         lines = [puts, f"{once} 1 1 {puts}", f"{once} 4 1 {puts}", f"{once} 1 1 {puts}", f"{once} 2 1 {puts}"]
         lines += [f"VAULT.IDEMPOTENT key {puts}"] * 2 + [f"VAULT.ONCE 00 1 1 {puts}", f"{once} 0 0 {puts}"]
-        told = [await ask(client, line) for line in lines]
+        results = [await ask(client, line) for line in lines]
         client.node.ending = Unavailable("no leader")
-        answers.append([*told, await ask(client, puts), client.node.store.data])
+        answers.append([*results, await ask(client, puts), client.node.store.data])
 
     scenario(run)
     monkeypatch.setattr(grammar, "plain_puts", lambda *_: None)

@@ -87,9 +87,9 @@ def test_refusals(server: ApiServer, method: str, target: str, body: dict[str, A
     answer = wire.ask(*line.split())
     wire.close()
     fields = json.loads(answer.partition("\t")[2])
-    told = {name: value for name, value in problem.items() if name not in BESIDE}
+    result = {name: value for name, value in problem.items() if name not in BESIDE}
     # "field" names a JSON field or query parameter, which the Redis protocol does not have.
-    assert {name: value for name, value in told.items() if name != "field"}.items() <= fields.items(), answer
+    assert {name: value for name, value in result.items() if name != "field"}.items() <= fields.items(), answer
 
 
 def test_a_write_may_be_tried_again_over_http(server: ApiServer) -> None:

@@ -69,8 +69,8 @@ class Reader(MemoryTransport):
     def changes(self, id_: bytes = b"w") -> list[tuple[int, dict[bytes, bytes | None]]]:
         """Return the changes by revision, and check that their chain has no gap."""
         found, previous = [], None
-        for kind, told, revision, *rest in self.pushes:
-            if told != id_ or kind == b"vault.end":
+        for kind, result, revision, *rest in self.pushes:
+            if result != id_ or kind == b"vault.end":
                 continue
             assert previous in (None, rest[0]), "something is missing"
             if kind == b"vault.change":

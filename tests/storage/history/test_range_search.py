@@ -24,13 +24,13 @@ def pages(desk: HistoryHarness, prefix: bytes, revision: int, rows_max: int) -> 
     found: list[Any] = []
     start, end = prefix, end_of_prefix(prefix)
     while True:
-        told = desk.ask(ipc.KEYS, start, end, revision, ipc.NOW, rows_max)
-        assert len(told.rows) <= rows_max
-        found += told.rows
-        if told.next is None or isinstance(told.next, int):
-            return found, told.next
-        assert told.next > start
-        start = told.next
+        result = desk.ask(ipc.KEYS, start, end, revision, ipc.NOW, rows_max)
+        assert len(result.rows) <= rows_max
+        found += result.rows
+        if result.next is None or isinstance(result.next, int):
+            return found, result.next
+        assert result.next > start
+        start = result.next
 
 
 @pytest.mark.parametrize("rows_max", [pytest.param(1, marks=pytest.mark.long), 3, 1_000])
@@ -70,12 +70,12 @@ def test_pages_are_bounded_by_their_bytes(desk: HistoryHarness) -> None:
     desk.write({b"k1": b"", b"k3": None, b"k5": b"later"})
     start, found = b"", dict[bytes, bytes]()
     while True:
-        told = desk.ask(ipc.KEYS, start, b"", 6)
-        assert len(told.rows) <= 2
-        found |= {key: value for key, value, _ in told.rows}
-        if told.next is None:
+        result = desk.ask(ipc.KEYS, start, b"", 6)
+        assert len(result.rows) <= 2
+        found |= {key: value for key, value, _ in result.rows}
+        if result.next is None:
             break
-        start = told.next
+        start = result.next
     assert found == values
 
 

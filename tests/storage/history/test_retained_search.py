@@ -54,13 +54,13 @@ def filled(node: Node) -> tuple[HistoryHarness, int]:
 def pages(desk: HistoryHarness, what: int, *revisions: int, rows_max: int) -> list[Any]:
     start, found = PREFIX, []
     while True:
-        told = desk.ask(what, start, end_of_prefix(PREFIX), *revisions, rows_max)
-        assert len(told.rows) <= rows_max
-        found += told.rows
-        if told.next is None:
+        result = desk.ask(what, start, end_of_prefix(PREFIX), *revisions, rows_max)
+        assert len(result.rows) <= rows_max
+        found += result.rows
+        if result.next is None:
             return found
-        assert isinstance(told.next, bytes)
-        start = told.next
+        assert isinstance(result.next, bytes)
+        start = result.next
 
 
 @pytest.mark.parametrize("rows_max", [1, 100])
@@ -80,8 +80,8 @@ def test_a_rule_makes_everything_since_its_start_readable(
         assert pages(desk, ipc.KEYS, revision, ipc.NOW, rows_max=rows_max) == expected
         until = min(revision + 7, current)
         later: Any = node.states[until]
-        told = [row for row in pages(desk, ipc.DIFFERENCES, revision, until, rows_max=rows_max) if row[1] != row[2]]
-        assert told == [[key, then.get(key), later.get(key)] for key in KEPT if then.get(key) != later.get(key)]
+        results = [row for row in pages(desk, ipc.DIFFERENCES, revision, until, rows_max=rows_max) if row[1] != row[2]]
+        assert results == [[key, then.get(key), later.get(key)] for key in KEPT if then.get(key) != later.get(key)]
     refused = desk.ask(ipc.KEYS, PREFIX, end_of_prefix(PREFIX), since - 1)
     assert (refused.rows, refused.oldest) == ([], since + 1)
     assert desk.ask(ipc.KEYS, b"", b"", since).oldest == node.engine.history.extent.oldest, "no rule keeps all keys"
@@ -94,9 +94,9 @@ def test_a_rule_makes_all_versions_of_a_key_readable(node: Node, rows_max: int) 
         found: list[Any] = []
         revision: Any = ipc.NOW
         while revision is not None:
-            told = desk.ask(ipc.VERSIONS, key, key + b"\x00", revision, ipc.NOW, rows_max)
-            found += [(row[0], row[2]) for row in told.rows]
-            revision = told.next
+            result = desk.ask(ipc.VERSIONS, key, key + b"\x00", revision, ipc.NOW, rows_max)
+            found += [(row[0], row[2]) for row in result.rows]
+            revision = result.next
         states: Any = node.states
         writes = [(at, states[at][key][0]) for at in range(len(states)) if states[at].get(key, [0, 0])[1] == at > 0]
         assert [row for row in found if row[1] is not None] == writes[::-1]

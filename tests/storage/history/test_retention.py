@@ -59,7 +59,7 @@ class Node:
         """Write one revision for each event in a single batch, and return the last revision."""
         index, before, _ = self.engine.position()
         changes: Changes = {}
-        told: list[Event] = []
+        results: list[Event] = []
         for revision, event in enumerate(events, before + 1):
             state = dict(self.states[-1])
             for key, value in event.items():
@@ -69,8 +69,8 @@ class Node:
                     state[key] = [value, revision]
             self.states.append(state)
             self.clocks.append(self.clock_ms)
-            told.append((revision, self.clock_ms, [part for pair in event.items() for part in pair]))
-        self.engine.write(changes, AppliedPosition(index + 1, before + len(events), self.clock_ms), events=told)
+            results.append((revision, self.clock_ms, [part for pair in event.items() for part in pair]))
+        self.engine.write(changes, AppliedPosition(index + 1, before + len(events), self.clock_ms), events=results)
         return before + len(events)
 
     def rule(self, *rules: PrefixRule) -> int:
@@ -154,8 +154,8 @@ def test_a_rarely_written_key_keeps_its_history_next_to_a_hot_key(tmp_path: Path
     assert since < changed
     assert history.state_at(b"risk/A", changed - 1) == [b"500", before - 1]
     assert history.state_at(b"risk/A", changed + 100) == [b"900", changed]
-    told, is_all = history.changes(b"risk/A", 1 << 40, 10, 1 << 20)
-    assert ([(one.revision, one.value) for one in told], is_all) == ([(changed, b"900"), (before - 1, b"500")], True)
+    result, is_all = history.changes(b"risk/A", 1 << 40, 10, 1 << 20)
+    assert ([(one.revision, one.value) for one in result], is_all) == ([(changed, b"900"), (before - 1, b"500")], True)
     assert history.complete_since(b"prices/", end_of_prefix(b"prices/")) is None
     node.close()
 

@@ -147,9 +147,9 @@ def test_a_value_is_read_correctly_at_every_retained_revision(filled: HistoryHar
     known = 0
     for revision in range(oldest - 1, current + 1):
         for key in (*KEYS, b"never"):
-            told = filled.value(key, revision)
-            check_state(filled, key, revision, told)
-            known += not isinstance(told, int)
+            result = filled.value(key, revision)
+            check_state(filled, key, revision, result)
+            known += not isinstance(result, int)
     assert known > (current - oldest) * len(KEYS) // 2
 
 
@@ -159,8 +159,8 @@ def test_what_is_not_kept_is_refused_with_the_oldest_revision(filled: HistoryHar
     """
     oldest = filled.engine.history.extent.oldest
     for revision in (*range(oldest - 1), filled.engine.position().revision + 1):
-        told = filled.ask(ipc.VALUE, b"a", b"a\x00", revision)
-        assert (told.oldest, told.rows, told.revision) == (oldest, [], 120)
+        result = filled.ask(ipc.VALUE, b"a", b"a\x00", revision)
+        assert (result.oldest, result.rows, result.revision) == (oldest, [], 120)
 
 
 def test_a_key_whose_value_is_older_than_the_history_is_known_as_long_as_it_stays(tmp_path: Path) -> None:
@@ -189,8 +189,8 @@ def test_after_a_restore_only_the_new_history_is_returned(desk: HistoryHarness) 
     desk.engine.write({}, AppliedPosition(index, restored, 1_000))
     assert desk.value(b"a", restored) == [b"1", 1]
     for gone in (1, revision + 1, restored - 1):
-        told = desk.ask(ipc.VALUE, b"a", b"a\x00", gone)
-        assert (told.oldest, told.rows) == (restored + 1, [])
+        result = desk.ask(ipc.VALUE, b"a", b"a\x00", gone)
+        assert (result.oldest, result.rows) == (restored + 1, [])
 
 
 @pytest.mark.parametrize("rows_max", [1, 2, 1_000])
@@ -201,12 +201,12 @@ def test_the_versions_of_a_key_come_page_by_page(filled: HistoryHarness, rows_ma
         found: list[Any] = []
         revision = ipc.NOW
         while True:
-            told = filled.ask(ipc.VERSIONS, key, key + b"\x00", revision, ipc.NOW, rows_max)
-            assert len(told.rows) <= rows_max
-            found += told.rows
-            if told.next is None:
+            result = filled.ask(ipc.VERSIONS, key, key + b"\x00", revision, ipc.NOW, rows_max)
+            assert len(result.rows) <= rows_max
+            found += result.rows
+            if result.next is None:
                 break
-            revision = told.next
+            revision = result.next
         expected = [
             [at, 1_000 + at, filled.states[at].get(key, [None])[0], 0, None]
             for at in range(len(filled.states) - 1, oldest - 1, -1)
@@ -224,13 +224,13 @@ def test_the_differences_are_those_of_the_two_states(filled: HistoryHarness, pre
         start, end = prefix, end_of_prefix(prefix)
         found: dict[bytes, Any] = {}
         while True:
-            told = filled.ask(ipc.DIFFERENCES, start, end, begin, until, rows_max)
-            assert len(told.rows) <= rows_max
-            assert not found or all(key > max(found) for key, _, _ in told.rows)
-            found |= {key: (before, after) for key, before, after in told.rows}
-            if told.next is None:
+            result = filled.ask(ipc.DIFFERENCES, start, end, begin, until, rows_max)
+            assert len(result.rows) <= rows_max
+            assert not found or all(key > max(found) for key, _, _ in result.rows)
+            found |= {key: (before, after) for key, before, after in result.rows}
+            if result.next is None:
                 break
-            start = told.next
+            start = result.next
         changed = {key for key in KEYS for at in range(begin + 1, until + 1) if _changes(filled, key, at)}
         assert found.keys() == {key for key in changed if key.startswith(prefix)}
         for key, (before, after) in found.items():
@@ -262,8 +262,8 @@ def moment(desk: HistoryHarness, time_ms: int) -> Any:
     """Return the revision at this time. If the time is too early, return the first revision with a known time, and that
     time.
     """
-    told = desk.ask(ipc.REVISION_AT_TIME, b"", b"", time_ms)
-    return told.rows[0][0] if told.rows else told.next
+    result = desk.ask(ipc.REVISION_AT_TIME, b"", b"", time_ms)
+    return result.rows[0][0] if result.rows else result.next
 
 
 def test_a_time_selects_the_latest_revision_at_or_before_it(tmp_path: Path) -> None:
@@ -352,12 +352,12 @@ def test_large_values_make_small_pages(desk: HistoryHarness) -> None:
         desk.write({b"k%d" % number: bytes(ANSWER_BYTES_MAX // 2)})
     start, found = b"", []
     while True:
-        told = desk.ask(ipc.DIFFERENCES, start, b"", 0)
-        assert len(told.rows) <= 2
-        found += [key for key, _, _ in told.rows]
-        if told.next is None:
+        result = desk.ask(ipc.DIFFERENCES, start, b"", 0)
+        assert len(result.rows) <= 2
+        found += [key for key, _, _ in result.rows]
+        if result.next is None:
             break
-        start = told.next
+        start = result.next
     assert found == [b"k%d" % number for number in range(6)]
 
 
@@ -398,7 +398,7 @@ def test_a_query_over_the_concurrency_limit_is_refused(desk: HistoryHarness) -> 
     desk.write({b"a": b"1"})
     for _ in range(QUERIES_MAX + 1):
         desk.begin(ipc.VALUE, b"b", b"b\x00", 0)
-    assert [told.oldest for told in desk.answers] == [ipc.BUSY_VIEWS]
+    assert [result.oldest for result in desk.answers] == [ipc.BUSY_VIEWS]
     desk.past.close()
     assert not desk.past.busy
 
