@@ -14,7 +14,7 @@ from tests.api.frontends import FakeService
 from tests.api.keys import StoreKeys
 from tests.api.siblings import MachineStore
 from vaultdb import limits
-from vaultdb.api.auth import authenticator as doors
+from vaultdb.api.auth import authenticator as authenticator_module
 from vaultdb.api.auth import token_admin, token_table
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.login_throttle import BURST, INTERVAL_NS, LoginThrottle
@@ -268,7 +268,7 @@ def test_a_partitioned_node_eventually_rejects_tokens(monkeypatch: pytest.Monkey
     async def scenario(stage: AuthNode) -> None:
         assert await stage.enter(ROOT) == "root"
         now_ns = stage.confirmed_ns
-        monkeypatch.setattr(doors, "monotonic_ns", lambda: now_ns)
+        monkeypatch.setattr(authenticator_module, "monotonic_ns", lambda: now_ns)
         stage.confirmed_ns -= 59_000 * 1_000_000
         assert await stage.enter(ROOT) == "root"
         stage.confirmed_ns -= 2_000 * 1_000_000
@@ -294,11 +294,27 @@ def test_without_a_leader_only_the_root_token_may_inspect_a_node(awaited: str | 
     run_scenario(scenario)
 
 
+@pytest.mark.parametrize("rebuild", ["", "node3 must be up"])
+def test_a_node_that_has_lost_data_refuses_without_waiting_for_a_probe(
+    monkeypatch: pytest.MonkeyPatch, rebuild: str
+) -> None:
+    async def scenario(stage: AuthNode) -> None:
+        desk = await stage.make()
+        stage.confirmed_ns -= 61_000 * 1_000_000
+        monkeypatch.setattr(stage, "not_ready", lambda: NotReady("this node has lost data", 0, rebuild))
+        monkeypatch.setattr(stage, "probe", lambda: pytest.fail("the request waits for a probe"))
+        with pytest.raises(Unavailable, match="has lost data") as refused:
+            await stage.enter(desk, b"/status")
+        assert refused.value.about == {"rebuild": rebuild}
+
+    run_scenario(scenario)
+
+
 def test_a_token_expires_by_the_wall_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(stage: AuthNode) -> None:
         made = await stage.order(token_requests.CREATE, body=b'{"name": "day", "read": ["a/"], "ttl_ms": 86400000}')
         assert await stage.enter(made["token"]) == "day"
-        monkeypatch.setattr(doors, "wall_ms", lambda: made["expires_ms"])
+        monkeypatch.setattr(authenticator_module, "wall_ms", lambda: made["expires_ms"])
         with pytest.raises(Unauthorized, match="expired"):
             await stage.enter(made["token"])
 

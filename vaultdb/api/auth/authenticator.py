@@ -250,7 +250,10 @@ class Authenticator:
     async def refresh(self) -> None:
         """Read the current tokens from storage. Raises Unavailable."""
         if monotonic_ns() - self._contact.confirmed_ns >= self._cut_off_ns:
-            await asyncio.wait((self._contact.probe(),))
+            # A node that has lost its data refuses at once. Its probes only time out, and a monitor that had to wait
+            # for one would report the node as down instead of giving the reason.
+            if (not_ready := self._contact.not_ready()) is None or not_ready.rebuild is None:
+                await asyncio.wait((self._contact.probe(),))
             if monotonic_ns() - self._contact.confirmed_ns >= self._cut_off_ns:
                 not_ready = self._contact.not_ready()
                 reason = "this node hears of no leader" if not_ready is None else not_ready.reason
