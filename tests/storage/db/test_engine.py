@@ -186,6 +186,35 @@ def test_a_mode_file_that_a_power_cut_spoiled_is_written_again(tmp_path: Path, c
     assert json.loads((tmp_path / "db" / "rocksdict-config.json").read_text())["raw_mode"] is True
 
 
+def test_a_failed_write_of_the_mode_file_is_a_disk_failure(tmp_path: Path) -> None:
+    """Planted bug: the error is taken for damage, so a node with intact data is rebuilt."""
+    engine = open_engine(tmp_path / "db")
+    engine.write({b"a": (b"1", 1)}, AppliedPosition(1, 1, 0))
+    engine.flush()
+    engine.close()
+    before = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (0, before[1]))
+    try:
+        with pytest.raises(IoFailed, match="os error"):
+            open_engine(tmp_path / "db")
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, before)
+    engine = open_engine(tmp_path / "db")
+    assert engine.read([b"a"]) == [(b"1", 1)]
+    engine.close()
+
+
+def test_a_mode_file_that_cannot_be_opened_is_a_disk_failure(tmp_path: Path) -> None:
+    """A database in memory is used because only rocksdict opens its mode file.
+
+    Planted bug: rocksdict's OSError is not translated, so the storage process exits as if it had a bug.
+    """
+    (tmp_path / "rocksdict-config.json").mkdir()
+    with pytest.raises(IoFailed, match="os error") as raised:
+        Engine(tmp_path, SMALL, in_memory=True)
+    assert isinstance(raised.value.__cause__, OSError)
+
+
 def test_a_database_without_its_current_file_is_not_recreated(tmp_path: Path) -> None:
     """RocksDB uses only this file to distinguish a new database from an existing one.
 

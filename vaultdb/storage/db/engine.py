@@ -515,7 +515,11 @@ class Engine:
 
 
 class _ErrorTranslator:
-    """A context manager that converts rocksdict's errors, which are bare `Exception`s, into VaultDB's."""
+    """A context manager that converts rocksdict's errors into VaultDB's.
+
+    RocksDB's errors arrive as bare `Exception`s. Errors on rocksdict's own mode file contain "(os error N)". They
+    arrive as an `OSError` without `errno` if the file cannot be opened, and as a bare `Exception` if a write fails.
+    """
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -526,14 +530,14 @@ class _ErrorTranslator:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, _trace: TracebackType | None
     ) -> None:
-        if kind is not Exception and kind is not rocksdict.DbClosedError:
+        if kind is not Exception and not isinstance(error, (OSError, rocksdict.DbClosedError)):
             return
         text = str(error)
         if "Corruption" in text:
             raise CorruptData(f"the database {self.path} is damaged: {text}") from error
         if _UNREADABLE.search(text):
             raise CorruptData(f"the database {self.path} cannot be read: {text}") from error
-        if "IO error" in text or "No space left" in text:
+        if "IO error" in text or "No space left" in text or "(os error " in text or isinstance(error, OSError):
             raise IoFailed(f"the database {self.path} failed: {text}") from error
         raise BrokenInvariant(f"RocksDB in {self.path} refused a call: {text}") from error
 
