@@ -6,7 +6,7 @@ setup.py calls `extensions` for the wheels that `make dist` builds. Modules are 
 because Python would import them instead of the sources, even after the sources have been edited.
 
 Compiled code trusts the declared types. Data from a log or a socket must therefore be validated before it is assigned
-to a typed variable.
+to a typed variable. Compiled code also ignores the `from` of a `raise`, so `__cause__` is not set.
 """
 
 from __future__ import annotations

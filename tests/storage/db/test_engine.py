@@ -210,9 +210,8 @@ def test_a_mode_file_that_cannot_be_opened_is_a_disk_failure(tmp_path: Path) -> 
     Planted bug: rocksdict's OSError is not translated, so the storage process exits as if it had a bug.
     """
     (tmp_path / "rocksdict-config.json").mkdir()
-    with pytest.raises(IoFailed, match="os error") as raised:
+    with pytest.raises(IoFailed, match=r"Is a directory \(os error 21\)"):
         Engine(tmp_path, SMALL, in_memory=True)
-    assert isinstance(raised.value.__cause__, OSError)
 
 
 def test_a_database_without_its_current_file_is_not_recreated(tmp_path: Path) -> None:
