@@ -13,6 +13,8 @@ when the machine wakes up. Never compare it with `monotonic_ns`.
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
+from functools import partial
 
 NS_PER_US = 1_000
 NS_PER_MS = 1_000_000
@@ -21,16 +23,13 @@ NS_PER_S = 1_000_000_000
 monotonic_ns = time.monotonic_ns
 wall_ns = time.time_ns
 _BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
+boot_ns: Callable[[], int] = monotonic_ns if _BOOT_CLOCK is None else partial(time.clock_gettime_ns, _BOOT_CLOCK)
+"""Returns the nanoseconds of a monotonic clock that also runs while the machine is suspended."""
 
 
 def wall_ms() -> int:
     """Milliseconds since the Unix epoch."""
     return time.time_ns() // NS_PER_MS
-
-
-def boot_ns() -> int:
-    """Return the nanoseconds of a monotonic clock that also runs while the machine is suspended."""
-    return time.monotonic_ns() if _BOOT_CLOCK is None else time.clock_gettime_ns(_BOOT_CLOCK)
 
 
 def deadline_after_ms(timeout_ms: float) -> int:

@@ -59,6 +59,9 @@ deadline. Its rejection, which states the reason, then arrives before the check 
 
 _UNCONFIRMED = "no leader confirmed the read in time"
 
+_make_tuple = tuple.__new__
+"""Creates a named tuple from all its fields. That takes half as long as calling the class, which runs Python code."""
+
 _ErrorFactory = Callable[[], Exception]
 """Creates a new error for each read, because a shared exception would accumulate tracebacks."""
 
@@ -171,14 +174,14 @@ class ReadBatcher:
         """Return the values from the cache if they are known to be fresh enough for `level` without asking another
         process. Otherwise return None.
         """
-        name, staleness_ms, min_revision, covers_all_keys = level
+        name, min_revision = level.name, level.min_revision
         cache, lease, count = self._cache, self._lease, len(keys)
         if cache is None:
             return None
         if name not in CONSENSUS_LEVELS:
             if (cached := cache.lookup(keys, 0, min_revision)) is None:
                 return None
-            values = ReadValues(*cached)
+            values = _make_tuple(ReadValues, (*cached, None))
         else:
             now_us = boot_ns() // NS_PER_US
             if lease is None or (index := lease.index(now_us)) is None:
@@ -186,12 +189,12 @@ class ReadBatcher:
             if (cached := cache.lookup(keys, 0, min_revision)) is None:
                 return None
             found, revision, applied_index = cached
-            is_linearizable = staleness_ms == NO_BOUND  # A bounded read reports the age of the whole state.
+            is_linearizable = level.max_staleness_ms == NO_BOUND  # A bounded read reports the age of the whole state.
             if applied_index < index and not (
-                is_linearizable and not covers_all_keys and lease.are_current(keys, found, applied_index)
+                is_linearizable and not level.covers_all_keys and lease.are_current(keys, found, applied_index)
             ):
                 return None
-            values = ReadValues(found, revision, applied_index, 0)
+            values = _make_tuple(ReadValues, (found, revision, applied_index, 0))
             if is_linearizable:
                 lease.record_read(now_us)
                 self.local += count

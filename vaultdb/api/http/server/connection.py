@@ -125,7 +125,8 @@ class HttpConnection(asyncio.Protocol):
             self._requests or self._in_message or self._writable or self._certificate_auth or self._shared.is_stopping
         )
         if is_idle and (cached := self._shared.request_cache.find(data)) is not None:
-            self._dispatch_cached(*cached)
+            key, cached_plan, body = cached  # a call with `*cached` would be slower
+            self._dispatch_cached(key, cached_plan, body)
             return
         self._parse_batch(data)
         is_single = is_idle and len(self._requests) == 1 and not (self._in_message or self._is_closing)
@@ -347,7 +348,7 @@ class HttpConnection(asyncio.Protocol):
         answer = shared.read_cached(load, key, cached_plan) if cached_plan.template else None
         if type(answer) is bytes:
             self.deadline_ns = shared.idle_until_ns
-            data = shared.preamble(200, is_last=False) + answer
+            data = shared.usual_preamble + answer
             load.sent_bytes += len(data)
             self.transport.write(data)
             return

@@ -8,7 +8,7 @@ would need a third more CPU time for a read, and a tenth more for a write.
 from __future__ import annotations
 
 import re
-from typing import NamedTuple
+from dataclasses import dataclass, replace
 
 from vaultdb import limits
 from vaultdb.api.http.endpoints import reads
@@ -34,7 +34,8 @@ prefix, and the key if there is one.
 """
 
 
-class CachedPlan(NamedTuple):
+@dataclass(slots=True)
+class CachedPlan:
     """A parsed request, cached for later requests that differ from it only in their key and value."""
 
     method: str
@@ -62,8 +63,9 @@ class RequestCache:
         if begin is None:
             return None
         before, key = begin.groups(b"")
-        end = data.find(b"\r\n\r\n", begin.end()) + 4
-        cached_plan = self._plans.get((before, data[begin.end() : end]))
+        key_end = begin.end()
+        end = data.find(b"\r\n\r\n", key_end) + 4
+        cached_plan = self._plans.get((before, data[key_end:end]))
         return (
             None if cached_plan is None or len(data) - end != cached_plan.body_bytes else (key, cached_plan, data[end:])
         )
@@ -88,7 +90,7 @@ class RequestCache:
         elif plan.if_none_match is not None or plan.if_match:
             return
         else:
-            cached_plan = cached_plan._replace(template=reads.read_template(plan))
+            cached_plan = replace(cached_plan, template=reads.read_template(plan))
         if len(self._plans) >= _ENTRIES_MAX:
             self._plans.clear()
         self._plans[before, data[begin.end() : end]] = cached_plan
@@ -100,14 +102,14 @@ def read_response(key: bytes, cached_plan: CachedPlan, values: ReadValues, node:
     """
     plan, template = cached_plan.plan, cached_plan.template
     assert isinstance(plan, HttpReadPlan), "only keys are read"
-    (found,), revision, index, staleness_ms = values
+    found, staleness_ms = values.found[0], values.staleness_ms
     if template and found is not None and len(found) == 2:
         body, value_revision = found
         try:
             if not plan.raw:
                 body = f"{{{quoted(key.decode())}: {quoted(body.decode())}}}".encode()
             staleness = b"" if staleness_ms is None else b"vaultdb-staleness-ms: %d\r\n" % staleness_ms
-            return template % (revision, index, staleness, value_revision, len(body), body)
+            return template % (values.revision, values.applied_index, staleness, value_revision, len(body), body)
         except UnicodeDecodeError:
             pass  # JSON cannot hold the value
     return reads.read_response(plan._replace(key=key), values.result(with_lease=node.reveals_leases))

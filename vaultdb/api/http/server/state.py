@@ -55,6 +55,8 @@ class HttpServerState(ConnectionSet[C]):
         date, so the cache is cleared every second.
         """
         self._preambles_until_ns = 0
+        self.usual_preamble = b""
+        """The preamble of a response with status 200 on a connection that stays open."""
         self.sweep(monotonic_ns())
 
     def preamble(self, status: int, *, is_last: bool, request_id: bytes = b"") -> bytes:
@@ -83,6 +85,7 @@ class HttpServerState(ConnectionSet[C]):
         if now_ns >= self._preambles_until_ns:
             self._preambles_until_ns = now_ns + NS_PER_S
             self._preambles.clear()
+            self.usual_preamble = self.preamble(200, is_last=False)
         super().sweep(now_ns)
 
 
