@@ -8,9 +8,10 @@ from typing import Any
 import pytest
 from werkzeug.routing import Rule
 
+from tests.api.backends import Backends
 from tests.api.frontends import FlaskFrontend, Frontend, HttpFrontend
+from tests.api.node import close_nodes
 from tests.api.server import ApiServer
-from tests.api.siblings import MachineStore
 from tests.certificates import made_certificates
 
 
@@ -19,8 +20,14 @@ class ServerFrontend:
 
     def __init__(self, server: ApiServer) -> None:
         assert server.siblings is not None
-        self.store = server.siblings.store
+        self.backends = server.siblings.backends
         self.request = server.request
+
+
+@pytest.fixture(autouse=True)
+def _close_nodes() -> Iterator[None]:
+    yield
+    close_nodes()
 
 
 @pytest.fixture(autouse=True)
@@ -57,11 +64,11 @@ def tls_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ApiServer]:
 
 
 @pytest.fixture
-def store(server: ApiServer) -> Iterator[MachineStore]:
+def backends(server: ApiServer) -> Iterator[Backends]:
     """The shared server's store, initially empty. The server must still be alive after the test."""
     assert server.siblings is not None
-    server.siblings.store.reset()
-    yield server.siblings.store
+    server.siblings.backends.reset()
+    yield server.siblings.backends
     assert server.request("GET", "/health/live").status == 200, "the server did not survive"
 
 
@@ -71,7 +78,7 @@ def _frontend(name: str, request: pytest.FixtureRequest) -> Any:
     if name == "http":
         return HttpFrontend()
     frontend = ServerFrontend(request.getfixturevalue("server" if name == "server" else "tls_server"))
-    frontend.store.reset()
+    frontend.backends.reset()
     return frontend
 
 

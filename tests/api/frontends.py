@@ -1,4 +1,4 @@
-"""Both front ends of the HTTP API, Flask and the node's own server, over one fake service."""
+"""Both front ends of the HTTP API, Flask and the node's own server, each over its own in-memory node."""
 
 from __future__ import annotations
 
@@ -6,35 +6,24 @@ import asyncio
 import http.client
 import io
 import json
-import shutil
-import tempfile
 from collections.abc import Mapping
-from functools import partial
-from pathlib import Path
-from typing import Any, NamedTuple, NoReturn, Protocol, cast
+from typing import Any, NamedTuple, NoReturn, Protocol
 from urllib.parse import unquote_to_bytes
 
+from tests.api.backends import Backends
 from tests.api.conversation import READ_BYTES, MemoryConnection, MemoryTransport, turns
-from tests.api.keys import StoreKeys
-from tests.api.siblings import MachineStore
+from tests.api.node import LoopNode
 from tests.processes import PATIENCE_S
 from vaultdb.api.flask_app import create_app
-from vaultdb.api.gateway.backup import Backup
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.endpoints import batches
 from vaultdb.api.http.endpoints.auth import TokenPlan
 from vaultdb.api.http.routing.route import RangePlan
 from vaultdb.api.http.server.handler import HttpHandler
-from vaultdb.api.load.node_load import NodeLoad
-from vaultdb.api.model.admin import AdminRequest
-from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.batches import BatchItems
 from vaultdb.api.model.idempotency import IdempotencyKey
-from vaultdb.api.model.levels import ConsistencyLevel
-from vaultdb.api.model.node import Node, write
-from vaultdb.api.model.results import Digest, ReadResult, WriteResult
-from vaultdb.api.model.token_requests import TokenRequest
-from vaultdb.errors import Conflict, Unavailable
+from vaultdb.api.model.results import WriteResult
+from vaultdb.errors import Unavailable
 from vaultdb.kv.commands import Command
 
 
@@ -56,111 +45,39 @@ class Reply(NamedTuple):
 
 
 class Frontend(Protocol):
-    store: MachineStore
+    backends: Backends
 
     def request(
         self, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b""
     ) -> Reply: ...
 
 
-class FakeService:
-    """A minimal implementation of `flask_app.Service`."""
+class BlockingService:
+    """Implements `flask_app.Service` by running each call of a node in a new event loop."""
 
-    def __init__(self, store: MachineStore) -> None:
-        self.store = store
+    def __init__(self, node: LoopNode) -> None:
+        self._node = node
 
     def write(self, command: Command, *, queued: bool, once: IdempotencyKey | None = None) -> WriteResult:
-        async def written() -> WriteResult:
-            return await write(StoreKeys(self.store), command, once, queued=queued)
-
-        return asyncio.run(written())
+        return asyncio.run(self._node.write(command, queued=queued, idempotency_key=once))
 
     def batch(self, items: BatchItems, once: IdempotencyKey | None) -> list[str]:
-        return asyncio.run(batches.execute_as_json(StoreKeys(self.store), items, once))
+        return asyncio.run(batches.execute_as_json(self._node, items, once))
 
-    def read(self, key: bytes, *, level: ConsistencyLevel) -> ReadResult:
-        if level.needs_consensus:
-            self._fail()
-        return StoreKeys(self.store).values([key], level).result()
-
-    def open(self, plan: RangePlan) -> NoReturn:  # noqa: ARG002
-        """Ranges have their own front ends, in tests/api/ranges.py."""
+    def open(self, _plan: RangePlan) -> NoReturn:
+        """A stream needs a loop that outlives the call, as in the front ends of tests/api/ranges.py."""
         raise Unavailable("no ranges here")
 
-    def status(self) -> dict[str, Any]:
-        return {"node": "node0"}
+    def tokens(self, plan: TokenPlan, _body: bytes) -> NoReturn:
+        asyncio.run(self._node.tokens(plan))
 
-    def load(self) -> dict[str, Any]:
-        return {"node": "node0"} | NodeLoad().report(bool)
-
-    def health(self, token: str) -> dict[str, Any]:
-        return {"serves": True, "findings": [], "token": token}
-
-    def digest(self) -> Digest:
-        return self.store.digest()
-
-    def ready(self) -> None:
-        if self.store.failure is not None:
-            raise Unavailable(str(self.store.failure))
-
-    def admin(self, request: AdminRequest) -> dict[str, Any]:
-        self._fail()
-        return self.store.administer(*request)
-
-    def backup(self, *, is_stale: bool) -> Backup:
-        if not is_stale:
-            self._fail()
-        directory = Path(tempfile.mkdtemp(prefix="vdb"))
-        manifest = self.store.make_checkpoint(directory / "made")
-        return Backup(directory / "made", manifest, partial(shutil.rmtree, directory))
-
-    def tokens(self, plan: TokenPlan, body: bytes) -> tuple[int, dict[str, Any]]:  # noqa: ARG002
-        raise Conflict("no tokens here")
-
-    def _fail(self) -> None:
-        if self.store.failure is not None:
-            raise self.store.failure
+    def __getattr__(self, name: str) -> Any:
+        return lambda *arguments, **options: asyncio.run(getattr(self._node, name)(*arguments, **options))
 
 
-class FakeLoopService(AwaitableKeys, StoreKeys):
-    """The parts of `Node` that HTTP needs, implemented over a `FakeService`."""
-
-    def __init__(self, service: FakeService) -> None:
-        super().__init__(service.store)
-        self.service = service
-
-    @property
-    def scans(self) -> NoReturn:
-        raise Unavailable("no ranges here")
-
-    async def watch(self, *_: object) -> NoReturn:
-        raise Unavailable("no ranges here")
-
-    history = watch
-
-    async def status(self) -> dict[str, Any]:
-        return self.service.status()
-
-    async def load(self) -> dict[str, Any]:
-        return self.service.load()
-
-    async def health(self, token: str) -> dict[str, Any]:
-        return self.service.health(token)
-
-    async def ready(self) -> None:
-        self.service.ready()
-
-    async def backup(self, *, is_stale: bool) -> Backup:
-        return self.service.backup(is_stale=is_stale)
-
-    async def admin(self, request: AdminRequest) -> dict[str, Any]:
-        return self.service.admin(request)
-
-    async def digest(self) -> Digest:
-        return self.service.digest()
-
-    async def tokens(self, _request: TokenRequest) -> NoReturn:
-        raise Conflict("no tokens here")
+def handler_of(node: LoopNode, counters: ApiCounters | None = None) -> HttpHandler:
+    """Return the HTTP handler for `node`, set up as in an api process."""
+    return HttpHandler(node, create_app(None), counters or ApiCounters())
 
 
 def call_wsgi(
@@ -209,8 +126,9 @@ def call_wsgi(
 
 class FlaskFrontend:
     def __init__(self) -> None:
-        self.store = MachineStore()
-        self.app = create_app(FakeService(self.store))
+        node = LoopNode()
+        self.backends = node.backends
+        self.app = create_app(BlockingService(node))
 
     def request(
         self,
@@ -228,10 +146,10 @@ class HttpFrontend:
     """The node's own HTTP server, from request parsing to the handler, without a socket."""
 
     def __init__(self) -> None:
-        self.store = MachineStore()
-        service = FakeService(self.store)
+        node = LoopNode()
+        self.backends = node.backends
         self.counters = ApiCounters()
-        self.handler = HttpHandler(cast(Node, FakeLoopService(service)), create_app(service), self.counters)
+        self.handler = handler_of(node, self.counters)
 
     def request(self, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b"") -> Reply:
         client = MemoryTransport()

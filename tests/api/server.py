@@ -39,7 +39,7 @@ _TIMEOUTS = dict.fromkeys(("request_timeout_ms", "leader_wait_ms", "body_timeout
 
 
 class ApiServer:
-    """The api process of a one-node cluster, with fake consensus and storage processes.
+    """The api process of a one-node cluster, with in-memory consensus and storage.
 
     No request times out unless the test sets a timeout, because either process may stall on a busy machine.
     """

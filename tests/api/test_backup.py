@@ -13,24 +13,22 @@ import socket
 import tarfile
 from collections.abc import Coroutine, Iterator
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import pytest
 from werkzeug.test import EnvironBuilder
 
+from tests.api.backends import write_checkpoint
 from tests.api.conversation import MemoryConnection, SlowTransport, turns
-from tests.api.frontends import FakeLoopService, FakeService, Frontend
+from tests.api.frontends import BlockingService, Frontend, handler_of
 from tests.api.links import ScriptedNode, failure_of, scripted, turn
+from tests.api.node import LoopNode
 from tests.api.server import ApiServer
-from tests.api.siblings import MachineStore
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import limits
 from vaultdb.api.flask_app import create_app
 from vaultdb.api.gateway import backup as backups
 from vaultdb.api.gateway.backup import Backup, BackupManager
-from vaultdb.api.gateway.counters import ApiCounters
-from vaultdb.api.http.server.handler import HttpHandler
-from vaultdb.api.model import node as nodes
 from vaultdb.api.model.admin import AdminRequest
 from vaultdb.api.model.results import CheckpointInfo
 from vaultdb.errors import Busy, IoFailed, Unavailable
@@ -49,19 +47,19 @@ def test_a_backup_is_a_tar_that_begins_with_its_manifest(frontend: Frontend, tmp
     assert reply.status == 200
     assert reply.headers["content-type"] == "application/x-tar"
     assert reply.headers["content-disposition"] == 'attachment; filename="vaultdb-local-1.tar"'
-    assert (reply.headers["vaultdb-revision"], reply.headers["vaultdb-applied-index"]) == ("1", "1")
+    assert (reply.headers["vaultdb-revision"], reply.headers["vaultdb-applied-index"]) == ("1", "2")
     assert int(reply.headers["content-length"]) == len(reply.body)
     with tarfile.open(fileobj=io.BytesIO(reply.body)) as tar:
-        assert tar.getnames() == ["manifest.json", *sorted(frontend.store.files)]
+        assert tar.getnames() == ["manifest.json", *sorted(frontend.backends.files)]
         tar.extractall(tmp_path, filter="data")
     manifest = checkpoint.load(tmp_path)
     checkpoint.verify(tmp_path, manifest)
-    assert (manifest.index, manifest.revision, manifest.clock_ms) == (1, 1, 9)
+    assert (manifest.index, manifest.revision, manifest.clock_ms) == (2, 1, 9)
 
 
 @pytest.mark.parametrize("size_bytes", [1, 511, 512, 513, backups.CHUNK_BYTES, backups.CHUNK_BYTES + 1])
 def test_files_of_every_size_are_padded_right(fake_frontend: Frontend, size_bytes: int) -> None:
-    fake_frontend.store.files = {"000001.sst": b"x" * size_bytes, "CURRENT": b"y"}
+    fake_frontend.backends.files = {"000001.sst": b"x" * size_bytes, "CURRENT": b"y"}
     reply = fake_frontend.request("POST", "/cluster/backup")
     assert int(reply.headers["content-length"]) == len(reply.body)
     with tarfile.open(fileobj=io.BytesIO(reply.body)) as tar:
@@ -110,14 +108,14 @@ def test_options_names_the_method(frontend: Frontend) -> None:
 
 
 def test_errors_before_the_stream_are_problem_documents(fake_frontend: Frontend) -> None:
-    fake_frontend.store.failure = Busy("2 backups are in progress")
+    fake_frontend.backends.failure = Busy("2 backups are in progress")
     reply = fake_frontend.request("POST", "/cluster/backup")
     assert (reply.status, reply.json["detail"]) == (429, "2 backups are in progress")
     assert "retry-after" in reply.headers
 
 
 def test_a_stale_backup_needs_no_leader(fake_frontend: Frontend) -> None:
-    fake_frontend.store.failure = Unavailable("no leader")
+    fake_frontend.backends.failure = Unavailable("no leader")
     assert fake_frontend.request("POST", "/cluster/backup").status == 503
     assert fake_frontend.request("POST", "/cluster/backup?consistency=linearizable").status == 503
     assert fake_frontend.request("POST", "/cluster/backup?consistency=stale").status == 200
@@ -227,11 +225,10 @@ class Source:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.store = MachineStore()
         self.failure: Exception | None = None
 
     async def checkpoint(self, name: str, timeout_ms: int, *, is_stale: bool) -> CheckpointInfo:  # noqa: ARG002
-        made = self.store.make_checkpoint(self.directory / f"{name}-1")
+        made = write_checkpoint(self.directory / f"{name}-1")
         if self.failure is not None:
             raise self.failure
         return CheckpointInfo(f"{name}-1", made.index, made.revision)
@@ -291,14 +288,14 @@ def test_two_backups_at_a_time_and_deleting_the_directory_frees_a_slot(source: S
 
 def test_startup_deletes_leftovers_but_not_unrelated_files(source: Source) -> None:
     for name in ("backup-0123-4", "peer-2", "making.backup-77-1"):
-        source.store.make_checkpoint(source.directory / name)
+        write_checkpoint(source.directory / name)
 
     async def test() -> None:
         owner = BackupManager(source, source.directory, 0)
         wait_until_only(source.directory, "peer-2", "making.backup-77-1")
         made = await owner.begin()
         # Storage finished this checkpoint after its request had timed out.
-        source.store.make_checkpoint(source.directory / "backup-late-9")
+        write_checkpoint(source.directory / "backup-late-9")
         other = await owner.begin()
         assert "backup-late-9" not in names_in(source.directory)
         assert len(names_in(source.directory)) == 4
@@ -343,7 +340,7 @@ def test_an_abandoned_checkpoint_is_deleted_soon_after_it_finishes(source: Sourc
         owner = BackupManager(source, source.directory, 0)
         owner._sweeping.result()
         made = await owner.begin()
-        source.store.make_checkpoint(source.directory / "backup-late-9")
+        write_checkpoint(source.directory / "backup-late-9")
         owner.sweep(began_ns + interval_ns - NS_PER_S)
         assert len(names_in(source.directory)) == 2
         owner.sweep(monotonic_ns() + interval_ns)
@@ -364,9 +361,7 @@ def test_without_any_checkpoint_there_is_nothing_to_delete(tmp_path: Path) -> No
 
 
 def sealed(directory: Path, size_bytes: int) -> tuple[Manifest, list[str]]:
-    store = MachineStore()
-    store.files = {"000001.sst": b"x" * size_bytes}
-    return store.make_checkpoint(directory), []
+    return write_checkpoint(directory, {"000001.sst": b"x" * size_bytes}), []
 
 
 def test_a_truncated_file_is_not_padded(tmp_path: Path) -> None:
@@ -410,35 +405,30 @@ def test_a_full_disk_ends_it(tmp_path: Path) -> None:
 BACKUP = b"POST /cluster/backup HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-def handler_of(service: FakeLoopService) -> HttpHandler:
-    return HttpHandler(cast(nodes.Node, service), create_app(service.service), ApiCounters())
+class TruncatingNode(LoopNode):
+    """A node that overwrites the only file of its checkpoint, and records when the backup is closed."""
 
-
-class Watched(FakeService):
-    """A service that records when its backup is closed."""
-
-    def __init__(self, store: MachineStore, directory: Path) -> None:
-        super().__init__(store)
+    def __init__(self, content: bytes, directory: Path) -> None:
+        super().__init__()
+        self.content = content
         self.directory = directory
-        self.closed = False
+        self.is_released = False
 
-    def backup(self, *, is_stale: bool) -> Backup:  # noqa: ARG002
-        manifest = self.store.make_checkpoint(self.directory)
+    async def backup(self, *, is_stale: bool) -> Backup:  # noqa: ARG002
+        manifest = write_checkpoint(self.directory, {"000001.sst": self.content})
         (self.directory / "000001.sst").write_bytes(b"short")
-        return Backup(self.directory, manifest, self._note)
+        return Backup(self.directory, manifest, self._on_release)
 
-    def _note(self) -> None:
-        self.closed = True
+    def _on_release(self) -> None:
+        self.is_released = True
 
 
 def test_a_broken_read_leaves_the_response_incomplete(tmp_path: Path) -> None:
     """The server closes the connection before it has sent Content-Length bytes, and releases the checkpoint."""
-    store = MachineStore()
-    store.files = {"000001.sst": b"x" * 5_000}
-    service = Watched(store, tmp_path / "made")
+    node = TruncatingNode(b"x" * 5_000, tmp_path / "made")
 
     async def scenario() -> bytes:
-        handler = handler_of(FakeLoopService(service))
+        handler = handler_of(node)
         with MemoryConnection(handler.handle) as conversation:
             conversation.say(BACKUP)
             await asyncio.wait_for(conversation.client.ended.wait(), PATIENCE_S)
@@ -448,7 +438,7 @@ def test_a_broken_read_leaves_the_response_incomplete(tmp_path: Path) -> None:
     assert head.startswith(b"HTTP/1.1 200 ")
     length = int(head.partition(b"content-length: ")[2].split()[0])
     assert 0 < len(body) < length
-    assert service.closed
+    assert node.is_released
 
 
 @pytest.mark.parametrize("ending", ["whole", "gone", "never read", "broken"])
@@ -456,12 +446,10 @@ def test_flask_always_releases_the_checkpoint(tmp_path: Path, ending: str) -> No
     """Promise: the checkpoint is released under any WSGI server, since it must call close() on the response (PEP
     3333).
     """
-    store = MachineStore()
-    store.files = {"000001.sst": b"short" if ending != "broken" else b"x" * 5_000}
-    service = Watched(store, tmp_path / "made")
+    node = TruncatingNode(b"short" if ending != "broken" else b"x" * 5_000, tmp_path / "made")
     environ = EnvironBuilder("/cluster/backup", method="POST").get_environ()
-    chunks = create_app(service)(environ, lambda *_: lambda _data: None)
-    assert not service.closed
+    chunks = create_app(BlockingService(node))(environ, lambda *_: lambda _data: None)
+    assert not node.is_released
     try:
         if ending == "gone":
             assert next(iter(chunks))
@@ -470,14 +458,14 @@ def test_flask_always_releases_the_checkpoint(tmp_path: Path, ending: str) -> No
                 b"".join(chunks)
     finally:
         chunks.close()  # type: ignore[attr-defined]
-    assert service.closed
+    assert node.is_released
 
 
 def test_a_client_disconnect_cancels_the_checkpoint_in_progress() -> None:
     """Planted bug: an abandoned checkpoint continues for many minutes, and occupies one of the two backup slots."""
     ended: list[str] = []
 
-    class Slow(FakeLoopService):
+    class Slow(LoopNode):
         async def backup(self, *, is_stale: bool) -> Backup:  # noqa: ARG002
             try:
                 await asyncio.Event().wait()
@@ -487,7 +475,7 @@ def test_a_client_disconnect_cancels_the_checkpoint_in_progress() -> None:
             raise AssertionError
 
     async def scenario() -> None:
-        handler = handler_of(Slow(FakeService(MachineStore())))
+        handler = handler_of(Slow())
         with MemoryConnection(handler.handle) as conversation:
             conversation.say(BACKUP)
             await turns()
@@ -500,11 +488,9 @@ def test_a_client_disconnect_cancels_the_checkpoint_in_progress() -> None:
 
 def test_nothing_is_read_for_a_client_that_is_gone() -> None:
     """Planted bug: the backup is read to the end after its client has disconnected."""
-    store = MachineStore()
-    store.files = {"000001.sst": bytes(64 * backups.CHUNK_BYTES)}
     read: list[int] = []
 
-    class Counting(FakeLoopService):
+    class Counting(LoopNode):
         async def backup(self, *, is_stale: bool) -> Backup:
             made = await super().backup(is_stale=is_stale)
             chunks = made.chunks
@@ -513,7 +499,9 @@ def test_nothing_is_read_for_a_client_that_is_gone() -> None:
 
     async def scenario() -> None:
         client = SlowTransport()
-        handler = handler_of(Counting(FakeService(store)))
+        node = Counting()
+        node.backends.files = {"000001.sst": bytes(64 * backups.CHUNK_BYTES)}
+        handler = handler_of(node)
         with MemoryConnection(handler.handle, client=client) as conversation:
             conversation.say(BACKUP)
             for _ in range(8):
@@ -532,7 +520,7 @@ class TestRealServer:
         """A test may pass settings as the fixture's parameter."""
         server = ApiServer(**getattr(request, "param", {}))
         assert server.siblings is not None
-        server.siblings.store.files = {"000001.sst": bytes(32 * limits.MIB)}  # This exceeds any socket buffer.
+        server.siblings.backends.files = {"000001.sst": bytes(32 * limits.MIB)}  # This exceeds any socket buffer.
         try:
             yield server.wait_until_up()
         finally:
@@ -563,7 +551,7 @@ class TestRealServer:
         assert own.siblings is not None
         with self.begin(own), self.begin(own):
             wait_until_only(own.node.checkpoints_dir)
-        own.siblings.store.reset()  # The next backup is small, so that its client is not cut off too.
+        own.siblings.backends.reset()  # The next backup is small, so that its client is not cut off too.
         wait_until(lambda: own.request("POST", "/cluster/backup").status == 200, "the places are free again")
 
     def test_a_shutdown_ends_the_backup_and_leaves_no_checkpoint(self, own: ApiServer) -> None:
@@ -573,7 +561,7 @@ class TestRealServer:
 
     def test_without_a_checkpoint_the_answer_says_why(self, own: ApiServer) -> None:
         assert own.siblings is not None
-        own.siblings.store.checkpoint_fault = "less than 64 MiB are free on the disk"
+        own.siblings.backends.checkpoint_fault = "less than 64 MiB are free on the disk"
         reply = own.request("POST", "/cluster/backup")
         assert reply.status == 503
         assert "less than 64 MiB are free" in json.loads(reply.body)["detail"]

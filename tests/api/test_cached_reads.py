@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import pytest
 
 from tests.api.load.ports import HttpClient, Ports, with_ports
@@ -9,6 +11,8 @@ from tests.resp.test_dispatcher import turns
 from tests.resp.wire import encoded, replies_of
 from vaultdb.api.auth import authenticator, rate_limits
 from vaultdb.api.model import token_requests
+from vaultdb.api.model.levels import ConsistencyLevel
+from vaultdb.api.model.results import ReadValues
 from vaultdb.api.resp.budget import COMMANDS_MAX
 from vaultdb.api.resp.pipeline import KEYS_MAX
 from vaultdb.errors import Unavailable
@@ -21,8 +25,14 @@ VALUES = [b"1", b"2"]
 
 def fill_cache(ports: Ports) -> None:
     """Store three keys, and answer every read from the cache. The node stays in contact with its leader."""
-    ports.store.apply([[1, commands.put([(b"a/1", b"1"), (b"a/2", b"2"), (b"b", b"3")])]])
-    ports.read_cached = ports.values  # type: ignore[method-assign]
+    ports.backends.write(commands.put([(b"a/1", b"1"), (b"a/2", b"2"), (b"b", b"3")]))
+    backends = ports.backends
+
+    def read_cached(keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues:
+        data, age_ms = backends.data, 0 if level.needs_consensus else None
+        return ReadValues([data.get(key) for key in keys], backends.revision, backends.applied_index, age_ms)
+
+    ports.read_cached = read_cached
     ports.confirmed_ns += 3_600 * NS_PER_S
 
 
@@ -138,9 +148,9 @@ def test_gets_that_miss_the_cache_each_get_the_error_in_their_place() -> None:
     async def scenario(ports: Ports) -> None:
         redis = await ports.redis()
         await redis.ask(("PING",))
-        ports.is_slow, ports.refusal = True, Unavailable("no leader")
+        ports.is_paused, ports.refusal = True, Unavailable("no leader")
         assert await redis.ask(*GETS) == await redis.ask(("PING",)) == []
-        ports.answer()
+        ports.release()
         first, second, *others = replies_of(redis.client.got)
         assert ("no leader" in first, second, others) == (True, first, [b"PONG"])
 

@@ -74,7 +74,7 @@ def test_requests_in_flight_are_answered_on_shutdown(own: ApiServer, is_stalled:
     the process is suspended until its stop deadline has passed.
     """
     assert own.siblings is not None
-    own.siblings.store.failure = Unknown("silence")
+    own.siblings.backends.failure = Unknown("silence")
     with closing(own.connect()) as writer, closing(own.connect()) as slow:
         writer.sendall(b"PUT /key/k HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nv")
         slow.sendall(b"PUT /key/k HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nv")
@@ -188,7 +188,7 @@ def test_status_names_everything(own: ApiServer) -> None:
     assert fields["me"] == fields["leader"] == me
     assert fields["followers"] == []
     expected = {"node": "node0", "id": 0, "cluster": "local", "role": "leader", "term": 3, "leader_id": 0}
-    expected |= {"commit_index": 1, "applied_index": 1, "revision": 1, "degraded": []}
+    expected |= {"commit_index": 2, "applied_index": 2, "revision": 1, "degraded": []}
     assert {name: fields[name] for name in expected} == expected
     assert fields["processes"] == [{"name": "api", "pid": 1}]
     assert fields["consensus"]["term"] == 3
@@ -207,7 +207,7 @@ def test_requests_wait_for_siblings_that_restart(own: ApiServer) -> None:
     """
     assert own.siblings is not None
     assert own.request("PUT", "/key/k", body=b"v").status == 200
-    own.siblings.close()
+    own.siblings.stop()
 
     def are_queued(count: int) -> bool:
         assert not any(reply.done() for reply in replies), "a request did not wait"
@@ -219,5 +219,7 @@ def test_requests_wait_for_siblings_that_restart(own: ApiServer) -> None:
         replies.append(threads.submit(own.request, "PUT", "/key/new"))
         replies.append(threads.submit(own.request, "GET", "/key/k?consistency=stale"))
         wait_until(lambda: are_queued(3), "all requests are queued")
-        own.siblings = SiblingsThread(own.node.consensus_endpoint, own.node.storage_endpoint, store=own.siblings.store)
+        own.siblings = SiblingsThread(
+            own.node.consensus_endpoint, own.node.storage_endpoint, backends=own.siblings.backends
+        )
         assert [reply.result().status for reply in replies] == [200] * 3

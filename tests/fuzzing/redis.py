@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterable
 
 from bench.load import messages
+from tests.api.node import close_nodes
 from tests.fuzzing.target import cut, target
 from tests.resp.node import Connection
 from tests.resp.test_parser import read
@@ -68,7 +69,10 @@ async def _answers(pieces: Iterable[bytes]) -> bytes:
 @target(_NATIVE, _WORDS, weight=4)
 def redis_conversation(data: bytes) -> None:
     """api/resp: every request has an answer in the form of the protocol, and none of them is a bug's."""
-    got = _loop.run_until_complete(_answers(cut(data)))
+    try:
+        got = _loop.run_until_complete(_answers(cut(data)))
+    finally:
+        close_nodes()
     assert b"internal error" not in got
     answers, _, http = got.partition(b"HTTP/1.1 400")
     if not http:

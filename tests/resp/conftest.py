@@ -7,8 +7,15 @@ from collections.abc import Iterator
 import pytest
 
 from bench.harness.cluster import LocalCluster
+from tests.api.node import close_nodes
 from tests.patient import PatientCluster
 from tests.resp.redis_server import find_valkey, redis_server
+
+
+@pytest.fixture(autouse=True)
+def _close_nodes() -> Iterator[None]:
+    yield
+    close_nodes()
 
 
 @pytest.fixture(scope="package")

@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
+from tests.api.node import LoopNode
 from tests.processes import PATIENCE_S
-from tests.resp.node import FakeNode, connections_of
+from tests.resp.node import connections_of
 from tests.resp.test_dispatcher import Client, scenario, turns
 from tests.resp.test_pubsub import subscribed
 from tests.resp.wire import encoded, replies_of
@@ -27,7 +28,7 @@ def test_info_has_what_dashboards_read(monkeypatch: Any) -> None:
     monkeypatch.setattr(server, "_key_count", server.CachedKeyCount())
 
     async def run() -> None:
-        connections = connections_of(FakeNode())
+        connections = connections_of(LoopNode())
         client, other = Client(None, connections), Client(None, connections)
         await subscribed(other, "SUBSCRIBE", "news")
         await client.ask(("MSET", "a", 1, "b", 2))
@@ -57,7 +58,7 @@ def test_info_has_what_dashboards_read(monkeypatch: Any) -> None:
 
 def test_pubsub_reports_the_subscriptions() -> None:
     async def run() -> None:
-        connections = connections_of(FakeNode())
+        connections = connections_of(LoopNode())
         one, other, client = (Client(None, connections) for _ in range(3))
         await subscribed(one, "SUBSCRIBE", "news", "sport")
         await subscribed(other, "SUBSCRIBE", "news")
@@ -77,7 +78,7 @@ def test_pubsub_reports_the_subscriptions() -> None:
 
 def test_subscribers_of_all_nodes_are_counted() -> None:
     async def run() -> None:
-        node = FakeNode()
+        node = LoopNode()
         here, there = connections_of(node), connections_of(node, name="node1")
         one, other, client = Client(node, here), Client(node, there), Client(node, there)
 
@@ -100,7 +101,7 @@ def test_subscribers_of_all_nodes_are_counted() -> None:
 
 def test_connections_are_listed() -> None:
     async def run() -> None:
-        connections = connections_of(FakeNode())
+        connections = connections_of(LoopNode())
         client, other = Client(None, connections), Client(None, connections)
         await other.ask(("CLIENT", "SETNAME", "worker"), ("SELECT", 2), ("MULTI",), ("GET", "a"))
         lines = sorted((await client.ask(("CLIENT", "LIST")))[0].decode().splitlines())

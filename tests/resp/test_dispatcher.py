@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from tests.resp.node import Connection, FakeNode, connections_of
+from tests.api.node import LoopNode
+from tests.resp.node import Connection, connections_of
 from tests.resp.wire import Request, encoded, replies_of
 from vaultdb import limits
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
@@ -38,8 +39,11 @@ class Client(Connection):
         """Send all requests in one packet, and return the replies that have arrived once the event loop is idle."""
         self.client.got = b""
         self.protocol.data_received(b"".join(encoded(*request) for request in requests))
-        await turns()
-        return replies_of(self.client.got)
+        while True:
+            count = self.node.backends.messages_received
+            await turns()
+            if not self.protocol.dispatcher.is_busy or self.node.backends.messages_received == count:
+                return replies_of(self.client.got)
 
 
 def test_pipelined_writes_share_one_message() -> None:
@@ -49,10 +53,10 @@ def test_pipelined_writes_share_one_message() -> None:
 
     async def run() -> None:
         client = Client()
-        client.node.is_slow = True
+        client.node.is_paused = True
         assert await client.ask(("SET", "a", 1), ("PING",), ("INCR", "a"), ("DEL", "a", "b")) == []
         assert client.node.messages == [("write", 3)]
-        client.node.answer()
+        client.node.release()
         await turns()
         assert replies_of(client.client.got) == [b"OK", b"PONG", 2, 1]
 
@@ -75,13 +79,13 @@ def test_a_command_sees_what_those_before_it_did() -> None:
 
     async def run() -> None:
         client = Client()
-        client.node.is_slow = True
+        client.node.is_paused = True
         gets: list[Request] = [("GET", "a"), ("GET", "b")]
         requests = [*gets, ("SET", "a", 1), *gets, *gets, *gets, ("SET", "a", 2), ("APPEND", "a", 3), *gets]
         client.protocol.data_received(b"".join(encoded(*request) for request in requests))
         client.protocol.data_received(encoded("ECHO", "behind"))
         while client.protocol.dispatcher.is_busy:
-            client.node.answer()
+            client.node.release()
             await turns()
         answered = replies_of(client.client.got)
         assert answered == [None, None, b"OK", *[b"1", None] * 3, b"OK", 2, b"23", None, b"behind"]
@@ -98,7 +102,7 @@ def test_only_reads_between_writes_are_proposed(in_use: Versions, proposed: list
 
     async def run() -> None:
         client = Client()
-        client.node.store.in_use = in_use
+        client.node.backends.in_use = in_use
         await client.ask(("MSET", "x", "old", "n", 5))
         client.node.messages.clear()
         requests: list[Request] = [
@@ -136,7 +140,7 @@ def test_a_proposed_read_is_never_of_unknown_outcome() -> None:
 
     async def run() -> None:
         client = Client()
-        client.node.ending = Unknown("x")
+        client.node.error_after_write = Unknown("x")
         answers = await client.ask(("SET", "a", 1), ("GET", "a"), ("SET", "b", 1))
         assert [answer.partition(" ")[0] for answer in answers] == ["-UNKNOWN", "-CLUSTERDOWN", "-UNKNOWN"]
 
@@ -150,12 +154,12 @@ def test_a_read_waits_for_an_earlier_write_of_another_key() -> None:
 
     async def run() -> None:
         client = Client()
-        client.node.is_slow = True
+        client.node.is_paused = True
         await client.ask(("SET", "mine", 1), ("GET", "theirs"))
         assert client.node.messages == [("write", 1)]
-        client.node.before_write = lambda: client.node.store.apply([[1, commands.put([(b"theirs", b"1")])]])
+        client.node.before_write = lambda: client.node.backends.write(commands.put([(b"theirs", b"1")]))
         for _ in range(2):
-            client.node.answer()
+            client.node.release()
         assert replies_of(client.client.got) == [b"OK", b"1"]
 
     scenario(run)
@@ -183,16 +187,16 @@ def test_a_write_makes_the_state_fresh_enough_for_the_reads_sent_with_it() -> No
         client = Client()
         node, once = client.node, ("VAULT.IDEMPOTENT", "name", "SET", "a", 1)
         assert await client.ask(once, ("GET", "a"), ("STRLEN", "b")) == [b"OK", b"1", 0]
-        assert node.levels == [ConsistencyLevel("session", min_revision=node.store.revision)]
+        assert node.levels == [ConsistencyLevel("session", min_revision=node.backends.revision)]
         node.levels.clear()
         assert await client.ask(once, ("GET", "a")) == [b"OK", b"1"]
-        node.is_slow = True
+        node.is_paused = True
         await client.ask(("SET", "a", 2), ("PING",))
         await client.ask(("GET", "a"))
-        node.is_slow = False
-        node.answer()
+        node.is_paused = False
+        node.release()
         await turns()
-        node.ending = Unknown("x")
+        node.error_after_write = Unknown("x")
         failed, value = await client.ask(("SET", "a", 3), ("GET", "b"))
         assert (failed.partition(" ")[0], value) == ("-UNKNOWN", None)
         assert node.levels == [LINEARIZABLE] * 3
@@ -214,7 +218,7 @@ def test_adjacent_reads_see_one_state() -> None:
 
 
 def test_reads_continue_after_a_partial_result_or_a_forbidden_key() -> None:
-    class OneKeyAtATime(FakeNode):
+    class OneKeyAtATime(LoopNode):
         def submit_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
             if keys[0] == b"secret":
                 asyncio.get_running_loop().call_soon(callback, None, Forbidden("no"))
@@ -299,7 +303,7 @@ def test_a_write_of_unknown_outcome_is_reported_and_not_retried() -> None:
 
     async def run() -> None:
         client = Client()
-        client.node.ending = Unknown("x")
+        client.node.error_after_write = Unknown("x")
         ways: list[list[Request]] = [
             [("INCR", "a")],
             [("APPEND", "b", "x")],
@@ -308,7 +312,7 @@ def test_a_write_of_unknown_outcome_is_reported_and_not_retried() -> None:
         for number, requests in enumerate(ways, 1):
             *_, reply = await client.ask(*requests)
             assert reply.startswith("-UNKNOWN "), requests
-            assert client.node.store.revision == number, requests
+            assert client.node.backends.revision == number, requests
 
     scenario(run)
 
@@ -337,7 +341,7 @@ def test_connections_do_not_hold_up_others() -> None:
     """
 
     async def run() -> None:
-        node = FakeNode()
+        node = LoopNode()
         connections = connections_of(node)
         clients = [Client(node, connections) for _ in range(3)]
         count = 3 * COMMANDS_MAX
@@ -382,11 +386,11 @@ def test_a_concurrent_change_causes_a_retry_but_no_lost_update() -> None:
         def interfere() -> None:
             if left[0]:
                 left[0] -= 1
-                client.node.store.apply([[1, commands.put([(b"a", b"%d" % left[0])])]])
+                client.node.backends.write(commands.put([(b"a", b"%d" % left[0])]))
 
         client.node.before_write = interfere
         assert await client.ask(("APPEND", "a", "x")) == [2]
-        assert client.node.store.data[b"a"][0] == b"0x"
+        assert client.node.backends.data[b"a"][0] == b"0x"
 
     scenario(run)
 
@@ -396,13 +400,13 @@ def test_a_key_that_others_always_change_ends_with_a_clear_error(monkeypatch: py
 
     async def run() -> None:
         client = Client()
-        client.node.before_write = lambda: client.node.store.apply([[1, commands.increment(b"a", 1)]])
+        client.node.before_write = lambda: client.node.backends.write(commands.increment(b"a", 1))
         client.protocol.data_received(encoded("APPEND", "a", "x"))
         while client.protocol.dispatcher.is_busy:
             await asyncio.sleep(0)
         (reply,) = replies_of(client.client.got)
         assert reply.startswith("-TRYAGAIN others changed the same keys ")
-        assert client.node.store.data[b"a"][0].isdigit()
+        assert client.node.backends.data[b"a"][0].isdigit()
 
     scenario(run)
 
@@ -420,7 +424,7 @@ def test_a_transaction_is_one_command() -> None:
         answers = await client.ask(("MULTI",), *calls, ("EXEC",))
         assert answers[-1] == [1, b"OK", 1, b"x", [b"y", None]]
         assert client.node.messages == [("write", 1)]
-        assert client.node.store.revision == 1
+        assert client.node.backends.revision == 1
 
     scenario(run)
 
@@ -434,23 +438,23 @@ def test_a_command_that_is_refused_leaves_the_others_of_its_transaction() -> Non
         answers = await client.ask(("MULTI",), *calls, ("EXEC",))
         not_a_number = "-ERR value is not an integer or out of range"
         assert answers[-1] == [b"OK", 2, b"OK", not_a_number, "-ERR invalid expire time in 'setex' command", b"2"]
-        assert client.node.store.revision == 1
+        assert client.node.backends.revision == 1
 
     scenario(run)
 
 
 def test_a_watched_key_that_changed_ends_the_transaction() -> None:
     async def run() -> None:
-        node = FakeNode()
+        node = LoopNode()
         one, other = Client(node), Client(node)
         await one.ask(("WATCH", "a"), ("MULTI",), ("SET", "a", "one"))
         await other.ask(("SET", "a", "other"))
         assert await one.ask(("EXEC",), ("GET", "a")) == [None, b"other"]
         # A change between reading the keys and committing also aborts the transaction.
         await one.ask(("WATCH", "a"), ("MULTI",), ("SET", "b", "one"))
-        node.before_write = lambda: node.store.apply([[1, commands.put([(b"a", b"late")])]])
+        node.before_write = lambda: node.backends.write(commands.put([(b"a", b"late")]))
         assert await one.ask(("EXEC",)) == [None]
-        assert b"b" not in node.store.data
+        assert b"b" not in node.backends.data
 
     scenario(run)
 
@@ -474,7 +478,7 @@ def test_ttl_is_kept_and_reported() -> None:
     async def run() -> None:
         client = Client()
         await client.ask(("SET", "a", "x", "PX", 60_000))
-        client.node.store.clock_ms += 20_000
+        client.node.backends.clock_ms += 20_000
         assert await client.ask(("APPEND", "a", "y"), ("PTTL", "a"), ("TTL", "a")) == [2, 40_000, 40]
         assert await client.ask(("SET", "a", "z", "KEEPTTL"), ("RENAME", "a", "b"), ("PTTL", "b")) == [
             b"OK",
@@ -538,7 +542,7 @@ def test_refusals_name_the_limit() -> None:
 
 def test_a_scan_resumes_from_its_cursor_on_any_connection() -> None:
     async def run() -> None:
-        node = FakeNode()
+        node = LoopNode()
         await Client(node).ask(*[("SET", f"k{number:02}", "") for number in range(25)], ("SET", "other", ""))
         found: list[bytes] = []
         cursor, pages = b"0", 0
@@ -613,10 +617,10 @@ def test_http_requests_are_disconnected() -> None:
 def test_a_protocol_error_follows_earlier_replies() -> None:
     async def run() -> None:
         client = Client()
-        client.node.is_slow = True
+        client.node.is_paused = True
         client.protocol.data_received(encoded("GET", "a") + b"*1\r\n:1\r\n")
         assert not client.client.is_closed
-        client.node.answer()
+        client.node.release()
         await turns()
         assert replies_of(client.client.got) == [None, "-ERR Protocol error: expected an array of bulk strings"]
         assert client.client.is_closed
@@ -629,10 +633,10 @@ def test_a_client_that_sends_no_more_still_gets_its_answers() -> None:
 
     async def run() -> None:
         client = Client()
-        client.node.is_slow = True
+        client.node.is_paused = True
         client.protocol.data_received(b"GET a\r\nPING\r\n")
         assert client.protocol.eof_received()
-        client.node.answer()
+        client.node.release()
         await turns()
         assert replies_of(client.client.got) == [None, b"PONG"]
         assert client.client.is_closed
@@ -642,16 +646,16 @@ def test_a_client_that_sends_no_more_still_gets_its_answers() -> None:
 
 def test_a_node_that_stops_answers_what_it_has_got() -> None:
     async def run() -> None:
-        node = FakeNode()
+        node = LoopNode()
         connections = connections_of(node)
         busy, idle = Client(node, connections), Client(node, connections)
-        node.is_slow = True
+        node.is_paused = True
         await busy.ask(("SET", "a", 1), ("GET", "a"))
         left_ns = monotonic_ns()
         connections.begin_shutdown()
         for _ in range(2):
             assert not busy.client.is_closed
-            node.answer()
+            node.release()
             await turns()
         assert replies_of(busy.client.got) == [b"OK", b"1"]
         connections.sweep(left_ns)
@@ -665,7 +669,7 @@ def test_a_node_that_stops_answers_what_it_has_got() -> None:
 
 def test_connections_are_bounded() -> None:
     async def run() -> None:
-        connections = connections_of(FakeNode(), connections_max=1)
+        connections = connections_of(LoopNode(), connections_max=1)
         assert await Client(None, connections).ask(("PING",)) == [b"PONG"]
         second = Client(None, connections)
         assert replies_of(second.client.got) == ["-ERR max number of clients reached"]
@@ -702,12 +706,12 @@ def test_no_more_is_read_than_can_be_answered() -> None:
         calls: list[str] = []
         client.client.pause_reading = lambda: calls.append("pause")  # type: ignore[method-assign]
         client.client.resume_reading = lambda: calls.append("resume")  # type: ignore[method-assign]
-        client.node.is_slow = True
+        client.node.is_paused = True
         for _ in range(4):
             await client.ask(("SET", "a", b"x" * (limits.REDIS_READ_AHEAD_BYTES // 2)))
         assert calls == ["pause"]
         while client.protocol.dispatcher.is_busy:
-            client.node.answer()
+            client.node.release()
             await turns()
         assert calls == ["pause", "resume"]
 
@@ -731,7 +735,7 @@ def test_concurrent_read_modify_write_commands_share_messages() -> None:
     """Promise: the error of one command does not affect the others."""
 
     async def run() -> None:
-        node = FakeNode()
+        node = LoopNode()
         clients = [Client(node)]
         clients += [Client(node, clients[0].connections) for _ in range(3)]
         appends = [("APPEND", key, "x") for key in ("a", "b", "c", "none" * 2_000)]
@@ -743,11 +747,11 @@ def test_concurrent_read_modify_write_commands_share_messages() -> None:
 
         def interfere() -> None:
             node.before_write = lambda: None
-            node.store.apply([[1, commands.put([(b"b", b"other")])]])
+            node.backends.write(commands.put([(b"b", b"other")]))
 
         node.before_write = interfere
         answers = await asyncio.gather(*(client.ask(request) for client, request in zip(clients, appends, strict=True)))
         assert answers[:3] == [[2], [6], [2]]
-        assert node.store.data[b"b"][0] == b"otherx"
+        assert node.backends.data[b"b"][0] == b"otherx"
 
     scenario(run)

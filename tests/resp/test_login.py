@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import cast
 
 from tests.api.auth.test_access import ROOT, AuthNode
+from tests.api.node import LoopNode
 from tests.processes import PATIENCE_S
-from tests.resp.node import Connection, FakeNode, connections_of
+from tests.resp.node import Connection, connections_of
 from tests.resp.wire import encoded, replies_of
 from vaultdb import limits
 from vaultdb.api.model import token_requests
-from vaultdb.api.model.node import Node
 from vaultdb.runtime.clock import monotonic_ns
 
 _LATER_NS = 10**10
@@ -20,7 +19,7 @@ _LATER_NS = 10**10
 
 def connected(scenario: Callable[[Connection], Awaitable[None]]) -> None:
     async def run() -> None:
-        connections = connections_of(FakeNode())
+        connections = connections_of(LoopNode())
         connections.authenticator = AuthNode().authenticator
         await scenario(Connection(connections=connections))
 
@@ -76,16 +75,14 @@ def test_a_large_command_needs_a_token_first() -> None:
     connected(taken)
 
 
-def as_desk(rights: str, scenario: Callable[[Connection, FakeNode], Awaitable[None]]) -> None:
+def as_desk(rights: str, scenario: Callable[[Connection, LoopNode], Awaitable[None]]) -> None:
     """Run `scenario` on a connection that is logged in with a token that has these rights."""
 
     async def run() -> None:
-        stage = AuthNode()
-        node = FakeNode(stage.store)
-        stage.authenticator._node = cast(Node, node)
-        made = await stage.order(token_requests.CREATE, body=b'{"name": "desk", %s}' % rights.encode())
+        node = AuthNode()
+        made = await node.order(token_requests.CREATE, body=b'{"name": "desk", %s}' % rights.encode())
         connections = connections_of(node)
-        connections.authenticator = stage.authenticator
+        connections.authenticator = node.authenticator
         connection = Connection(connections=connections)
         await ask(connection, encoded("AUTH", made["token"]), b"+OK")
         await scenario(connection, node)
@@ -98,13 +95,13 @@ def test_in_a_batch_only_the_puts_that_are_forbidden_fail() -> None:
     forbidden put fails all.
     """
 
-    async def scenario(connection: Connection, node: FakeNode) -> None:
+    async def scenario(connection: Connection, node: LoopNode) -> None:
         puts = [word for key in ("a/1", "b/1", "a/2", "c/1") for word in ("PUT", key, "x")]
         await ask(connection, encoded("VAULT.BATCH", *puts), b"operations[3]")
         (result,) = replies_of(connection.client.got)
         assert [result[0], result[1], result[3]] == [3, 2, 3]
         assert ["b/1" in str(result[2]), "c/1" in str(result[4])] == [True, True]
-        assert sorted(node.store.data.keys() - {limits.TOKENS_KEY}) == [b"a/1", b"a/2"]
+        assert sorted(node.backends.data.keys() - {limits.TOKENS_KEY}) == [b"a/1", b"a/2"]
 
     as_desk('"write": ["a/"]', scenario)
 
@@ -112,7 +109,7 @@ def test_in_a_batch_only_the_puts_that_are_forbidden_fail() -> None:
 def test_of_gets_that_come_together_only_the_forbidden_ones_fail() -> None:
     """Each error names its own key, and appears at the position of its request."""
 
-    async def scenario(connection: Connection, _: FakeNode) -> None:
+    async def scenario(connection: Connection, _: LoopNode) -> None:
         gets = [encoded("GET", key) for key in ("a/1", "a/2", "b/1", "b/2", "a/3")]
         await ask(connection, b"".join(gets) + encoded("PING"), b"+PONG")
         first, second, third, fourth, fifth, _pong = replies_of(connection.client.got)
@@ -127,12 +124,12 @@ def test_a_command_that_rewrites_a_key_keeps_its_lease() -> None:
     lease is hidden from the command too, which then writes the key without one.
     """
 
-    async def scenario(connection: Connection, node: FakeNode) -> None:
+    async def scenario(connection: Connection, node: LoopNode) -> None:
         await ask(connection, encoded("VAULT.LEASE", "GRANT", "60000"), b"\r\n$")
         ((_, lease),) = replies_of(connection.client.got)
         await ask(connection, encoded("VAULT.PUT", "a/1", "x", "LEASE", lease), b":")
         await ask(connection, encoded("APPEND", "a/1", "y"), b":2\r\n")
-        value, *_, bound = node.store.data[b"a/1"]
+        value, *_, bound = node.backends.data[b"a/1"]
         assert (value, bound) == (b"xy", int(lease, 16))
 
     as_desk('"read": ["a/"], "write": ["a/"]', scenario)

@@ -9,18 +9,19 @@ from typing import Any
 
 import pytest
 
-from tests.resp.node import FakeNode, connections_of
+from tests.api.node import LoopNode
+from tests.resp.node import connections_of
 from tests.resp.test_dispatcher import Client, scenario
 from tests.resp.wire import encoded, replies_of
 from vaultdb import limits
 from vaultdb.api.model.levels import ConsistencyLevel
-from vaultdb.api.model.results import ReadValues
+from vaultdb.api.model.results import OnValues, ReadValues
 from vaultdb.api.resp.connection import RedisConnections
 from vaultdb.api.resp.lua.jobs import JobOutcome, JobRefused
 from vaultdb.api.resp.txn.attempt import TxnAttempt
 
 
-async def ask(node: FakeNode, line: str, connections: RedisConnections | None = None) -> Any:
+async def ask(node: LoopNode, line: str, connections: RedisConnections | None = None) -> Any:
     """Send a command from a new client, and wait for its reply."""
     client = Client(node, connections)
     client.protocol.data_received(encoded(*line.split()))
@@ -30,16 +31,18 @@ async def ask(node: FakeNode, line: str, connections: RedisConnections | None = 
     return answer
 
 
-class StaleFollower(FakeNode):
+class StaleFollower(LoopNode):
     """A node whose local state is as stale as the test chooses. The leader's state is current."""
 
     def __init__(self) -> None:
         super().__init__()
         self.old: dict[bytes, Any] = {}
 
-    def values(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues:
-        found = super().values(keys, level)
-        return found if level.needs_consensus else found._replace(found=[self.old.get(key) for key in keys], revision=0)
+    def execute_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
+        if level.needs_consensus:
+            super().execute_read(keys, level, callback)
+        else:
+            callback(ReadValues([self.old.get(key) for key in keys], 0, self.backends.applied_index), None)
 
 
 @pytest.mark.parametrize(
@@ -69,7 +72,7 @@ def test_transactions_that_are_refused_together_do_not_disturb_each_other(monkey
     monkeypatch.setattr(TxnAttempt, "execute", alone)
 
     async def run() -> None:
-        node = FakeNode()
+        node = LoopNode()
         connections = connections_of(node, connections_max=100)
         lengths = await asyncio.gather(*(ask(node, "APPEND n x", connections) for _ in range(40)))
         assert sorted(lengths) == [*range(1, 41)]
@@ -80,7 +83,7 @@ def test_transactions_that_are_refused_together_do_not_disturb_each_other(monkey
 
 def test_an_answer_that_is_too_long_to_be_kept_is_refused() -> None:
     async def run() -> None:
-        node = FakeNode()
+        node = LoopNode()
         value = b"x" * limits.ANSWER_BYTES_MAX
         await Client(node).ask(("SET", "n", value))
         for _ in range(2):
@@ -91,7 +94,7 @@ def test_an_answer_that_is_too_long_to_be_kept_is_refused() -> None:
     scenario(run)
 
 
-class DelayedWriteNode(FakeNode):
+class DelayedWriteNode(LoopNode):
     """A node whose first write reaches the log only when the test releases it."""
 
     held: Callable[[], None] | None = None
@@ -121,6 +124,6 @@ def test_a_stored_error_also_cancels_an_attempt_in_flight(monkeypatch: pytest.Mo
         node.held()
         assert await first == refused
         assert await ask(node, line) == refused
-        assert b"n" not in node.store.data
+        assert b"n" not in node.backends.data
 
     scenario(run)

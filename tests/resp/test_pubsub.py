@@ -9,13 +9,15 @@ from typing import cast
 import pytest
 
 from bench.harness.cluster import LocalCluster
-from tests.resp.node import FakeNode, connections_of
+from tests.api.node import LoopNode
+from tests.resp.node import connections_of
 from tests.resp.test_dispatcher import Client, scenario, turns
 from tests.resp.wire import Request, Wire, replies_of
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.auth.rights import Rights
 from vaultdb.api.load.clients import ClientTable
+from vaultdb.api.model.watches import ChangesReply
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.pubsub import subscriber_counts
 from vaultdb.api.resp.session import DATABASES
@@ -24,9 +26,7 @@ from vaultdb.errors import Forbidden
 
 @pytest.fixture(autouse=True)
 def _no_subscriber_counts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep the subscriber counts from being written. Unlike a real node, FakeNode would expose their internal keys to a
-    test that runs slowly.
-    """
+    """Keep the subscriber counts from being written, which would add revisions in a test that runs slowly."""
     monkeypatch.setattr(subscriber_counts, "_DEBOUNCE_S", 3_600)
 
 
@@ -42,7 +42,7 @@ def test_messages_reach_their_subscribers() -> None:
     """
 
     async def run() -> None:
-        connections = connections_of(FakeNode())
+        connections = connections_of(LoopNode())
         one, other, publisher = (Client(None, connections) for _ in range(3))
         publisher.node = connections.node  # type: ignore[assignment]
         await publisher.ask(("PUBLISH", "news", "early"))
@@ -80,7 +80,7 @@ def test_a_subscriber_sees_writes_sent_after_its_request(
     """
 
     async def run() -> None:
-        connections = connections_of(FakeNode())
+        connections = connections_of(LoopNode())
         listener, writer = (Client(None, connections) for _ in range(2))
         is_told, present = asyncio.Event(), connections.broker._current_revision
 
@@ -109,7 +109,7 @@ def test_messages_of_a_transaction_are_sent_with_it() -> None:
     """
 
     async def run() -> None:
-        connections = connections_of(FakeNode())
+        connections = connections_of(LoopNode())
         listener, client = (Client(None, connections) for _ in range(2))
         await subscribed(listener, "SUBSCRIBE", "news")
         calls: list[Request] = [("SET", "a", 1), ("PUBLISH", "news", "x"), ("INCR", "a"), ("PUBLISH", "news", "y")]
@@ -133,12 +133,12 @@ def test_notifications_of_keys_that_expire() -> None:
     """Renewing a ttl is not a change, and causes no notification."""
 
     async def run() -> None:
-        connections = connections_of(node := FakeNode())
+        connections = connections_of(node := LoopNode())
         listener, writer = Client(None, connections), Client(None, connections)
         await subscribed(listener, "PSUBSCRIBE", "__key*")
         await writer.ask(("SET", "a", 1, "PX", 50))
         await writer.ask(("PEXPIRE", "a", 100))
-        node.store.clock_ms += 100
+        node.backends.clock_ms += 100
         await writer.ask(("SET", "b", 1))
         await turns()
         assert [reply[2:] for reply in replies_of(listener.client.got)] == [
@@ -159,7 +159,7 @@ def test_notifications_of_keys_that_expire() -> None:
 
 def test_notifications_of_keys() -> None:
     async def run() -> None:
-        connections = connections_of(FakeNode())
+        connections = connections_of(LoopNode())
         listener, everything, writer = (Client(None, connections) for _ in range(3))
         await subscribed(listener, "PSUBSCRIBE", "__keyspace@0__:order:*", "__keyevent@0__:del")
         await subscribed(everything, "PSUBSCRIBE", "*")
@@ -183,7 +183,7 @@ def test_notifications_arrive_in_every_database(database: int) -> None:
     """A pattern that matches the channels of all databases gets each notification once."""
 
     async def run() -> None:
-        connections = connections_of(FakeNode())
+        connections = connections_of(LoopNode())
         named, everything, writer = (Client(None, connections) for _ in range(3))
         space, event = b"__keyspace@%d__:a" % database, b"__keyevent@%d__:set" % database
         await subscribed(named, "SUBSCRIBE", space.decode(), event.decode())
@@ -224,9 +224,19 @@ def test_messages_of_a_transaction_or_script_keep_their_order(node: LocalCluster
     writer.close()
 
 
+class TrimmedNode(LoopNode):
+    """A node that reports `oldest` as the oldest revision in its history."""
+
+    oldest = 1
+
+    async def changes(self, from_revision: int) -> ChangesReply | None:
+        reply = await super().changes(from_revision)
+        return reply and ChangesReply(reply[0], self.oldest, *reply[2:])
+
+
 def test_a_subscriber_that_missed_messages_is_disconnected() -> None:
     async def run() -> None:
-        node = FakeNode()
+        node = TrimmedNode()
         client = Client(node)
         aborted: list[bool] = []
         client.client.abort = lambda: aborted.append(True)  # type: ignore[method-assign]

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.resp.node import FakeNode
+from tests.api.node import LoopNode
 from tests.resp.test_dispatcher import Client, scenario
 from vaultdb.api.resp.lua.executor import JobExecutor
 from vaultdb.api.resp.lua.jobs import SCRIPT, JobDone, ScriptJob
@@ -14,9 +14,9 @@ from vaultdb.kv import commands
 from vaultdb.versions import FIRST, NEWEST
 
 
-def deadline(node: FakeNode) -> int:
+def deadline(node: LoopNode) -> int:
     """Return the deadline of the key `a`, or 0 if it does not expire."""
-    return int((*node.store.data[b"a"], 0)[2])
+    return int((*node.backends.data[b"a"], 0)[2])
 
 
 @pytest.mark.parametrize(
@@ -35,51 +35,50 @@ def test_the_key_stays_as_it_is(request_: tuple[Any, ...], left_ms: int) -> None
     async def run() -> None:
         client = Client()
         await client.ask(("SET", "a", "v", "PX", 50))
-        revision = client.node.store.revision
+        revision = client.node.backends.revision
         await client.ask(request_)
         assert await client.ask(("PTTL", "a"), ("GET", "a")) == [left_ms, b"v"]
-        assert client.node.store.data[b"a"][:2] == (b"v", revision)
-        assert client.node.store.revision == revision
+        assert client.node.backends.data[b"a"][:2] == (b"v", revision)
+        assert client.node.backends.revision == revision
 
     scenario(run)
 
 
-def test_it_is_a_write_until_the_cluster_is_upgraded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_it_is_a_write_until_the_cluster_is_upgraded() -> None:
     """Planted bug: replicas with an older version refuse the command, and the client gets their error."""
 
     async def run() -> None:
         client = Client()
+        client.node.backends.in_use = FIRST
         await client.ask(("SET", "a", "v"))
         assert await client.ask(("EXPIRE", "a", 5)) == [1]
-        assert (client.node.store.revision, deadline(client.node)) == (2, 5_001)
+        assert (client.node.backends.revision, deadline(client.node)) == (2, 5_001)
 
-    with monkeypatch.context() as patches:
-        patches.setattr("tests.api.siblings.MachineStore.in_use", FIRST)
-        scenario(run)
+    scenario(run)
 
 
 def test_a_concurrent_write_does_not_undo_a_renewal() -> None:
     """Planted bug: APPEND keeps the ttl that it has read, though another client has renewed it since."""
 
     async def run() -> None:
-        node = FakeNode()
+        node = LoopNode()
         client, other = Client(node), Client(node)
         await client.ask(("SET", "a", "v", "PX", 50))
 
         def renew() -> None:
             node.before_write = lambda: None
-            node.store.apply([[1, commands.txn([], [commands.op_expire(b"a", 70)])]])
+            node.backends.write(commands.txn([], [commands.op_expire(b"a", 70)]))
 
         node.before_write = renew
         assert await other.ask(("APPEND", "a", "w")) == [2]
-        assert (node.store.data[b"a"][0], deadline(node)) == (b"vw", 71)
+        assert (node.backends.data[b"a"][0], deadline(node)) == (b"vw", 71)
 
     scenario(run)
 
 
 def test_a_transaction_that_watches_the_key_notices() -> None:
     async def run() -> None:
-        node = FakeNode()
+        node = LoopNode()
         client, other = Client(node), Client(node)
         for writes in (("SET", "b", 1), ("APPEND", "b", 1)):
             await client.ask(("SET", "a", "v"), ("WATCH", "a"), ("MULTI",), writes)

@@ -7,7 +7,8 @@ from typing import Any, cast
 
 import pytest
 
-from tests.resp.node import FakeNode, connections_of
+from tests.api.node import LoopNode
+from tests.resp.node import connections_of
 from tests.resp.test_dispatcher import Client, scenario, turns
 from tests.resp.wire import Request, replies_of
 from vaultdb.api.auth.authenticator import Authenticator
@@ -24,7 +25,7 @@ ADDRESS: Request = ("SENTINEL", "get-master-addr-by-name", "local")
 ME = [b"db0", b"13000"]
 
 
-class MemberNode(FakeNode):
+class MemberNode(LoopNode):
     """The first of three members. A test sets whether it is ready, and which members it is connected to."""
 
     def __init__(self) -> None:
@@ -152,13 +153,13 @@ def test_a_node_that_stays_unready_disconnects_its_clients_once() -> None:
             node.failing_checks = sentinel.FAILED_CHECKS_MAX - 1
             await turns()
             assert (node.failing_checks, idle.client.is_closed) == (0, False)
-        node.is_slow = True
+        node.is_paused = True
         await writer.ask(("SET", "a", 1), ("APPEND", "a", 2))
         node.failing_checks = 1_000
         await turns()
         assert [one.client.is_closed for one in (idle, writer, stale)] == [True, False, False]
-        node.is_slow = False
-        node.answer()
+        node.is_paused = False
+        node.release()
         await turns()
         assert (replies_of(writer.client.got), writer.client.is_closed) == ([b"OK"], True)
         later = Client(node, idle.connections)

@@ -9,9 +9,10 @@ from collections.abc import Iterator
 import pytest
 
 from bench.harness.ports import free_ports
+from tests.api.node import LoopNode
 from tests.api.server import ApiServer
 from tests.processes import wait_until
-from tests.resp.node import FakeNode, connections_of
+from tests.resp.node import connections_of
 from tests.resp.wire import Wire, encoded
 from vaultdb.api.resp.server import RedisServer
 from vaultdb.errors import ExitCode, Unknown
@@ -65,7 +66,7 @@ def test_a_stop_answers_what_was_sent_and_ends_idle_connections(own: ApiServer) 
     assert own.siblings is not None
     idle, writer = Wire(own.native_port), Wire(own.native_port)
     assert idle.ask("PING") == b"PONG"
-    own.siblings.store.failure = Unknown("silence")
+    own.siblings.backends.failure = Unknown("silence")
     writer.socket.sendall(encoded("SET", "k", "v") + encoded("PING"))
     wait_until(lambda: own.request("GET", "/status").json["api"]["operations"] > 0, "the write is in progress")
     assert own.stop() == ExitCode.CLEAN
@@ -91,7 +92,7 @@ def test_a_client_that_is_gone_is_noticed_as_soon_as_by_redis() -> None:
     """Catches: TCP keepalive probes began only after two hours, long after firewalls drop an idle connection."""
 
     async def run() -> None:
-        connections = connections_of(FakeNode())
+        connections = connections_of(LoopNode())
         connections.identity = connections.identity._replace(port=free_ports(1))
         server = RedisServer(connections, ["127.0.0.1"], None)
         await server.open()

@@ -62,9 +62,16 @@ class InMemoryStorage:
     """Replaces the storage process of a node: it applies log entries to an in-memory database, and answers reads."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, settings: StorageSettings, clock: Callable[[], int] = monotonic_ns
+        self,
+        loop: asyncio.AbstractEventLoop,
+        settings: StorageSettings,
+        clock: Callable[[], int] = monotonic_ns,
+        *,
+        in_use: versions.Versions = versions.NEWEST,
     ) -> None:
-        """`clock` returns the time in nanoseconds by which requests and idle scans time out."""
+        """`clock` returns the time in nanoseconds by which requests and idle scans time out. `in_use` has the versions
+        of the formats that the first log entry activates.
+        """
         self._loop = loop
         self._clock = clock
         self.link = InMemoryLink(loop, self._on_message)
@@ -84,7 +91,7 @@ class InMemoryStorage:
             pinned_bytes_max=_NO_LIMIT,
             has_free_space=lambda: True,
         )
-        self._applier.apply(1, [pack([versions.to_dict(versions.NEWEST)])])
+        self._applier.apply(1, [pack([versions.to_dict(in_use)])])
         self._applier.write()
         self._retention_worker = RetentionWorker(engine, lambda: True, clock=lambda: 0)
 

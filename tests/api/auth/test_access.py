@@ -10,9 +10,7 @@ from typing import Any, cast
 import pytest
 
 from tests.api.conversation import MemoryConnection, turns
-from tests.api.frontends import FakeService
-from tests.api.keys import StoreKeys
-from tests.api.siblings import MachineStore
+from tests.api.node import LoopNode
 from vaultdb import limits
 from vaultdb.api.auth import authenticator as authenticator_module
 from vaultdb.api.auth import token_admin, token_table
@@ -28,7 +26,7 @@ from vaultdb.api.model import token_requests
 from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node, write, write_all
-from vaultdb.api.model.results import OnOutcomes, ReadValues, WriteOutcome
+from vaultdb.api.model.results import OnOutcomes, OnValues, WriteOutcome
 from vaultdb.api.model.token_requests import TokenRequest
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.config import SecuritySettings
@@ -131,7 +129,7 @@ def test_the_right_to_purge_is_for_chosen_prefixes() -> None:
     assert not DESK.covers(purger)
 
 
-class AuthNode(StoreKeys):
+class AuthNode(LoopNode):
     """An authenticator over the real state machine. `applied` is the table in which storage would record token
     changes.
     """
@@ -146,11 +144,11 @@ class AuthNode(StoreKeys):
 
     @property
     def reads(self) -> int:
-        return self.store.reads
+        return self.backends.reads
 
-    def values(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues:
-        assert level.min_revision <= self.store.revision
-        return super().values(keys, level)
+    def execute_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
+        assert level.min_revision <= self.backends.revision
+        super().execute_read(keys, level, callback)
 
     def propose(
         self,
@@ -162,7 +160,7 @@ class AuthNode(StoreKeys):
         by: str = "",
     ) -> None:
         def marked(outcomes: list[WriteOutcome]) -> None:
-            self.applied.record_tokens_change(self.store.applied)
+            self.applied.record_tokens_change(self.backends.applied_index)
             callback(outcomes)
 
         super().propose(commands, marked, idempotency_keys, queued=queued, by=by)
@@ -422,9 +420,7 @@ def test_only_a_token_that_may_write_everything_learns_the_lease_of_a_key() -> N
         granted = [commands.lease_grant(7, 60_000), commands.put([(b"a/1", b"v")], lease=7)]
         for command in granted:
             await write(stage, command)
-        handler = HttpHandler(
-            cast(Node, stage), create_app(FakeService(MachineStore())), ApiCounters(), stage.authenticator
-        )
+        handler = HttpHandler(cast(Node, stage), create_app(None), ApiCounters(), stage.authenticator)
         for token, learns in ((await stage.make(), False), (ROOT, True)):
             await stage.enter(token)
             request = f"GET /key/a/1 HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {token}\r\n\r\n"

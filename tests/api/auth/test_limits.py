@@ -11,7 +11,6 @@ from tests.resp.test_dispatcher import turns
 from vaultdb import limits
 from vaultdb.api.auth import rate_limits
 from vaultdb.api.model import token_requests
-from vaultdb.api.model.levels import STALE
 from vaultdb.errors import BadRequest, ChangeRefused, NotFound
 from vaultdb.runtime.clock import NS_PER_S
 
@@ -131,7 +130,7 @@ def test_a_request_is_refused_as_a_whole_or_not_at_all(now_s: list[float]) -> No
         assert (await http.ask("POST", "/batch", PUT_AND_GETS))[0] == 429
         await ports.limit("desk", reads=1, writes=0)
         assert (await http.ask("POST", "/batch", PUT_AND_GETS))[0] == 429
-        assert b"new" not in ports.store.data
+        assert b"new" not in ports.backends.data
         await ports.limit("desk", writes=1)
         _, document = await http.ask("POST", "/batch", PUT_AND_GETS)
         assert [result["status"] for result in document["results"]] == [200, 404, 404]
@@ -230,6 +229,6 @@ def test_limits_are_checked_and_wait_for_the_upgrade(monkeypatch: pytest.MonkeyP
         monkeypatch.setattr(Ports, "commands_in_use", 4)
         with pytest.raises(ChangeRefused, match="vaultdb cluster upgrade"):
             await ports.limit("desk", writes=1)
-        assert b"limits" not in ports.values([limits.TOKENS_KEY], STALE).found[0][0]
+        assert b"limits" not in ports.backends.data[limits.TOKENS_KEY][0]
 
     with_ports(scenario)

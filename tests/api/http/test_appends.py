@@ -16,10 +16,10 @@ def test_an_append_returns_its_key_and_number(frontend: Frontend) -> None:
     for number, prefix in ((1, "t/"), (2, "t/"), (1, "u/")):  # The second request uses a cached plan.
         reply = frontend.request("POST", f"/append?prefix={prefix}", body=b"\xff")
         assert (reply.json["key"], reply.json["number"]) == (f"{prefix}{number:020}", number)
-        assert frontend.store.data[reply.json["key"].encode()] == (b"\xff", int(reply.headers["etag"].strip('"')))
+        assert frontend.backends.data[reply.json["key"].encode()] == (b"\xff", int(reply.headers["etag"].strip('"')))
     replies = [frontend.request("POST", "/append?prefix=t/&ttl_ms=9000", {"Idempotency-Key": "a"}) for _ in range(2)]
     assert [(one.json["number"], "idempotent-replayed" in one.headers) for one in replies] == [(3, False), (3, True)]
-    assert len(frontend.store.data[b"t/%020d" % 3]) == 4
+    assert len(frontend.backends.data[b"t/%020d" % 3]) == 4
     assert transact(frontend, then=[{"append": "t/", "value": ""}, {"last": "t/"}])["results"] == [
         {"key": f"t/{4:020}", "number": 4, "revision": 5},
         {"key": "t/", "number": 4},

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.api.keys import StoreKeys
+from tests.api.node import LoopNode
 from vaultdb import limits
 from vaultdb.api.http.endpoints import batches
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
@@ -21,8 +21,8 @@ LARGE = b"x" * limits.VALUE_BYTES_MAX
 ROOM_BYTES = limits.MESSAGE_BYTES_MAX - limits.MIB
 
 
-class Node(StoreKeys):
-    """A fake node. `value_of` returns each key's value or error, and one reply holds at most ROOM_BYTES."""
+class Node(LoopNode):
+    """A node with scripted reads. `value_of` returns each key's value or error. A reply fits in ROOM_BYTES."""
 
     def __init__(self, value_of: Callable[[bytes], bytes | Exception | None]) -> None:
         super().__init__()
@@ -35,7 +35,7 @@ class Node(StoreKeys):
             [*takewhile(lambda key: not isinstance(self._value_of(key), Exception), keys)], level, callback
         )
 
-    def values(self, keys: Sequence[bytes], _level: ConsistencyLevel) -> ReadValues:
+    def execute_read(self, keys: Sequence[bytes], _level: ConsistencyLevel, callback: OnValues) -> None:
         found: list[Versioned | None] = []
         size_bytes = 0
         for key in keys:
@@ -45,7 +45,7 @@ class Node(StoreKeys):
             if found and size_bytes > ROOM_BYTES:
                 break
             found.append(None if value is None else [value, 1])
-        return ReadValues(found, 7, 7, 0)
+        callback(ReadValues(found, 7, 7, 0), None)
 
 
 def perform(node: Node, *operations: dict[str, Any]) -> list[dict[str, Any]]:

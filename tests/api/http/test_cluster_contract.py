@@ -55,7 +55,7 @@ def test_requests_become_operations(
     reply = frontend.request(method, target, body=b"" if value is None else body(value))
     assert (reply.status, reply.json["asked"]) == (200, asked[0])
     assert reply.headers["content-type"] == "application/json"
-    assert frontend.store.administered == [asked]
+    assert frontend.backends.admin_requests == [asked]
 
 
 @pytest.mark.parametrize(
@@ -97,7 +97,7 @@ def test_requests_become_operations(
 def test_bad_changes_are_refused_by_field(frontend: Frontend, sent: bytes, phrase: str) -> None:
     """Promise: an invalid change never reaches the cluster, and the error message names the field."""
     assert phrase in problem(frontend.request("POST", "/cluster/members", body=sent), 400, "bad_request")
-    assert frontend.store.administered == []
+    assert frontend.backends.admin_requests == []
 
 
 @pytest.mark.parametrize(
@@ -129,7 +129,7 @@ def test_bad_changes_are_refused_by_field(frontend: Frontend, sent: bytes, phras
 )
 def test_bad_requests_are_refused(frontend: Frontend, method: str, target: str, sent: bytes, phrase: str) -> None:
     assert phrase in problem(frontend.request(method, target, body=sent), 400, "bad_request")
-    assert frontend.store.administered == []
+    assert frontend.backends.admin_requests == []
 
 
 def test_limits_of_a_change(frontend: Frontend) -> None:
@@ -144,7 +144,7 @@ def test_limits_of_a_change(frontend: Frontend) -> None:
     assert frontend.request("POST", "/cluster/members", body=body({"changes": changes})).status == 200
     over = frontend.request("POST", "/cluster/members", body=body({"changes": [*changes, changes[0]]}))
     assert str(cluster.CHANGES_MAX) in problem(over, 413, "too_large")
-    assert len(frontend.store.administered) == 2
+    assert len(frontend.backends.admin_requests) == 2
 
 
 @pytest.mark.parametrize(
@@ -189,7 +189,7 @@ def test_cross_origin_requests_cannot_change_members(
     sent = body(NEW) if target == "/cluster/members" else b""
     reply = frontend.request(method, target, {"Host": "localhost:11000", **headers}, sent)
     assert "another site" in problem(reply, 403, "forbidden")
-    assert frontend.store.administered == []
+    assert frontend.backends.admin_requests == []
 
 
 @pytest.mark.parametrize(
@@ -204,7 +204,7 @@ def test_refusals_are_passed_through(
     frontend: Frontend, failure: VaultError, status: int, code: str, outcome: str
 ) -> None:
     """Promise: the leader's error message and status reach the client."""
-    frontend.store.failure = failure
+    frontend.backends.failure = failure
     for method, target in (("GET", "/cluster/members"), ("DELETE", "/cluster/members/1"), ("POST", "/cluster/leader")):
         assert problem(frontend.request(method, target), status, code, outcome) == str(failure)
 
@@ -215,7 +215,7 @@ def test_on_timeout_a_change_is_unknown_but_a_query_is_not() -> None:
     with closing(ApiServer(request_timeout_ms=500)) as server:
         server.wait_until_up()
         assert server.siblings is not None
-        server.siblings.store.failure = Unknown("silence")
+        server.siblings.backends.failure = Unknown("silence")
         problem(server.request("PUT", "/key/k", body=b"v"), 504, "unknown_outcome", "unknown")
         problem(server.request("DELETE", "/cluster/members/1"), 504, "unknown_outcome", "unknown")
         problem(server.request("GET", "/cluster/members"), 503, "unavailable")
@@ -225,7 +225,7 @@ def test_on_timeout_a_change_is_unknown_but_a_query_is_not() -> None:
 def test_a_chunked_body_is_read_completely(server: ApiServer) -> None:
     """Promise: a membership change may use chunked encoding, and the bytes after it are parsed as the next request."""
     assert server.siblings is not None
-    server.siblings.store.reset()
+    server.siblings.backends.reset()
     with server.connect() as client:
         client.sendall(b"POST /cluster/members HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
         client.sendall(b'1c\r\n{"change": "promote", "id": \r\n')
@@ -233,7 +233,7 @@ def test_a_chunked_body_is_read_completely(server: ApiServer) -> None:
         assert client.recv(65536).startswith(b"HTTP/1.1 200 ")
         client.sendall(b"GET /health/live HTTP/1.1\r\nHost: x\r\n\r\n")
         assert client.recv(65536).startswith(b"HTTP/1.1 200 ")
-    assert server.siblings.store.administered == [("change", [{"change": "promote", "id": 5}])]
+    assert server.siblings.backends.admin_requests == [("change", [{"change": "promote", "id": 5}])]
 
 
 def test_a_truncated_body_changes_nothing() -> None:
@@ -241,4 +241,4 @@ def test_a_truncated_body_changes_nothing() -> None:
     frontend = HttpFrontend()
     head = b"POST /cluster/members HTTP/1.1\r\nHost: x\r\nContent-Length: 40\r\n\r\n"
     assert frontend.send_part(head + b'{"change": "promote", "id": 5}') == b""
-    assert frontend.store.administered == []
+    assert frontend.backends.admin_requests == []

@@ -13,7 +13,7 @@ from typing import Any, cast
 import pytest
 
 from tests.api.conversation import MemoryConnection, MemoryTransport, turns
-from tests.api.keys import StoreKeys
+from tests.api.node import LoopNode
 from vaultdb import limits
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.endpoints.writes import BatchPlan
@@ -298,13 +298,13 @@ def test_a_body_is_read_once_the_handler_wants_it() -> None:
     asyncio.run(scenario())
 
 
-class Keys(StoreKeys):
-    """A fake node with one key. It holds back its replies until the test calls `answer`."""
+class Keys(LoopNode):
+    """A node with one key. It holds back its replies until the test calls `release`."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.store.apply([[1, commands.put([(b"a", b"1")])]])
-        self.is_slow = True
+        self.backends.write(commands.put([(b"a", b"1")]))
+        self.is_paused = True
 
 
 @contextmanager
@@ -327,7 +327,7 @@ def test_a_request_behind_a_pending_one_is_answered_in_order() -> None:
             conversation.say(GET.replace(b"/key/a", b"/health/live"))
             await turns()
             assert (conversation.client.statuses, len(node.levels)) == ([], 1)
-            node.answer()
+            node.release()
             await turns()
             assert conversation.client.statuses == [200, 200]
             assert conversation.client.got.endswith(b'{"live": true}')
@@ -356,7 +356,7 @@ def test_a_refusal_is_an_answer_and_is_counted() -> None:
         node.refusal = Unavailable("no leader")
         with conversation_with(node, counters) as conversation:
             conversation.say(PUT)
-            node.answer()
+            node.release()
             assert conversation.client.statuses == [503]
             assert (counters.http.rejected, counters.http.refused) == (1, 0)
 
@@ -367,7 +367,7 @@ def test_a_refusal_is_an_answer_and_is_counted() -> None:
 def test_an_oversized_key_is_refused_even_if_its_request_is_cached(request_: bytes) -> None:
     async def scenario() -> None:
         node = Keys()
-        node.is_slow = False
+        node.is_paused = False
         with conversation_with(node, ApiCounters()) as conversation:
             for key in (b"a", b"b", b"k" * limits.KEY_BYTES_MAX, b"k" * (limits.KEY_BYTES_MAX + 1)):
                 conversation.say(request_.replace(b"/a ", b"/%b " % key))
@@ -398,7 +398,7 @@ def test_a_request_like_an_earlier_one_is_answered_as_if_it_were_the_first(reque
 
     async def answers(*, are_known: bool) -> bytes:
         node = Keys()
-        node.is_slow = False
+        node.is_paused = False
         with conversation_with(node, ApiCounters()) as conversation:
             known = conversation.connections.request_cache
             for request in requests:

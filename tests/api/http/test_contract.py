@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from typing import Any
 from urllib.parse import quote
@@ -9,11 +10,13 @@ from urllib.parse import quote
 import pytest
 from structlog.testing import capture_logs
 
-from tests.api.frontends import FakeService, FlaskFrontend, Frontend, HttpFrontend, Reply
-from tests.api.siblings import MachineStore
+from tests.api.frontends import BlockingService, FlaskFrontend, Frontend, HttpFrontend, Reply
+from tests.api.node import LoopNode
 from vaultdb import limits
 from vaultdb.api.flask_app import create_app
+from vaultdb.api.model.results import Digest
 from vaultdb.errors import BadRequest, Busy, NotLeader, Unavailable, Unknown, VaultError
+from vaultdb.kv import commands
 
 RAW = {"Accept": "application/octet-stream"}
 
@@ -36,7 +39,7 @@ class TestWrites:
         assert (reply.status, reply.body) == (200, b'{"revision": 1}')
         assert reply.headers["etag"] == '"1"'
         assert reply.headers["content-type"] == "application/json"
-        assert frontend.store.data == {b"a": (b"1", 1), b"b": (b"2", 1)}
+        assert frontend.backends.data == {b"a": (b"1", 1), b"b": (b"2", 1)}
 
     def test_post_accepts_what_curl_sends(self, frontend: Frontend) -> None:
         """Promise: `curl -d` works without options, despite the Content-Type that it sets."""
@@ -71,7 +74,7 @@ class TestWrites:
         """Promise: if the queue is full, `ack=queued` waits for the commit, and both body and header say
         "committed".
         """
-        frontend.store.queue_is_full = True
+        frontend.backends.queue_is_full = True
         reply = frontend.request("POST", "/key?ack=queued", body=b'{"a": "1"}')
         assert (reply.status, reply.body) == (200, b'{"revision": 1, "ack": "committed"}')
         assert (reply.headers["vaultdb-ack"], reply.headers["etag"]) == ("committed", '"1"')
@@ -107,7 +110,7 @@ class TestWrites:
     def test_a_bad_body_is_400_and_changes_nothing(self, frontend: Frontend, body: bytes, phrase: str) -> None:
         """Promise: a body that is not a JSON object of strings is rejected with a message that explains why."""
         assert phrase in problem(frontend.request("POST", "/key", body=body), 400, "bad_request")
-        assert frontend.store.data == {}
+        assert frontend.backends.data == {}
 
     def test_limits_of_a_write(self, frontend: Frontend) -> None:
         """Promise: the api rejects a write that exceeds a limit with a 413 that names the limit."""
@@ -145,7 +148,7 @@ class TestWrites:
         """Promise: a write with an unsupported condition is not executed."""
         body = b"" if method == "DELETE" else b'{"a": "1"}'
         assert name in problem(frontend.request(method, target, {name: '"1"'}, body), 501, "not_implemented")
-        assert frontend.store.data == {}
+        assert frontend.backends.data == {}
 
     @pytest.mark.parametrize(
         ("method", "target", "body"), [("PUT", "/key/k", b"v"), ("POST", "/key", b'{"k": "v"}'), ("GET", "/key/k", b"")]
@@ -160,7 +163,7 @@ class TestWrites:
         frontend.request("PUT", "/key/k", body=b"v")
         value = "bytes=0-0" if name == "Range" else "Thu, 01 Jan 2026 00:00:00 GMT"
         reply = frontend.request(method, target, {name: value}, body)
-        assert (reply.status, frontend.store.data[b"k"][0]) == (200, b"v")
+        assert (reply.status, frontend.backends.data[b"k"][0]) == (200, b"v")
         assert method != "GET" or reply.json == {"k": "v"}
 
     def test_an_encoded_body_is_refused(self, frontend: Frontend) -> None:
@@ -190,7 +193,7 @@ class TestWrites:
         body = b"" if method == "DELETE" else b'{"a": "1"}'
         headers = {"Host": "localhost:11000", "Content-Type": "text/plain", **headers}
         assert "another site" in problem(frontend.request(method, target, headers, body), 403, "forbidden")
-        assert (frontend.store.data, frontend.store.applied) == ({}, 0)
+        assert (frontend.backends.data, frontend.backends.proposals) == ({}, 0)
 
     @pytest.mark.parametrize(
         "headers",
@@ -219,7 +222,7 @@ class TestReads:
         reply = frontend.request("GET", "/key/%C3%A9")
         assert reply.body == '{"\u00e9": "h\u00e9 \\"q\\"\\n"}'.encode()
         assert reply.headers["etag"] == '"1"'
-        assert (reply.headers["vaultdb-revision"], reply.headers["vaultdb-applied-index"]) == ("2", "2")
+        assert (reply.headers["vaultdb-revision"], reply.headers["vaultdb-applied-index"]) == ("2", "3")
 
     def test_missing_is_404(self, frontend: Frontend) -> None:
         """Promise: a missing key is not an empty value."""
@@ -236,7 +239,7 @@ class TestReads:
         """Promise: a read is stale only if the client asks for that."""
         frontend.request("PUT", "/key/k", body=b"v")
         assert frontend.request("GET", "/key/k" + query).status == 200
-        assert frontend.store.linearizable_reads == linearizable
+        assert frontend.backends.linearizable_reads == linearizable
 
     @pytest.mark.parametrize("accept", ["application/json", "text/html, application/*;q=0", "*/*;q=0"])
     def test_a_binary_value_is_406_for_clients_that_accept_only_json(self, frontend: Frontend, accept: str) -> None:
@@ -379,13 +382,13 @@ class TestKeys:
         Catches: a route pattern that stops at a newline.
         """
         assert frontend.request("PUT", f"/key/{path}", body=b"v").status == 200
-        assert frontend.store.data == {key: (b"v", 1)}
+        assert frontend.backends.data == {key: (b"v", 1)}
         assert frontend.request("GET", f"/key/{path}").json == {key.decode(): "v"}
         assert frontend.request("DELETE", f"/key/{path}").json["deleted"] == 1
 
     def test_the_route_itself_may_be_encoded(self, frontend: Frontend) -> None:
         frontend.request("PUT", "/%6Bey/k", body=b"v")
-        assert frontend.store.data == {b"k": (b"v", 1)}
+        assert frontend.backends.data == {b"k": (b"v", 1)}
 
     @pytest.mark.parametrize(
         ("path", "status", "phrase"),
@@ -456,14 +459,19 @@ class TestRoutes:
             assert frontend.request("HEAD", path).stable_headers == reply.stable_headers
 
     def test_not_ready_is_503_with_the_reason(self, frontend: Frontend) -> None:
-        frontend.store.failure = Unavailable("there is no leader")
+        frontend.backends.failure = Unavailable("there is no leader")
         assert "there is no leader" in problem(frontend.request("GET", "/health/ready"), 503, "unavailable")
         assert frontend.request("GET", "/health/live").status == 200
 
     def test_digest(self, frontend: Frontend) -> None:
+        async def expected_digest() -> Digest:
+            node = LoopNode()
+            node.backends.write(commands.put([(b"k", b"v")]))
+            return await node.digest()
+
         frontend.request("PUT", "/key/k", body=b"v")
         digest = frontend.request("GET", "/digest").json
-        assert digest == frontend.store.digest()._asdict()
+        assert digest == asyncio.run(expected_digest())._asdict()
 
 
 class TestOutcomes:
@@ -480,7 +488,7 @@ class TestOutcomes:
         self, frontend: Frontend, failure: VaultError, status: int, code: str
     ) -> None:
         """Promise: the code, message, Retry-After and outcome of a rejection reach the client unchanged."""
-        frontend.store.failure = failure
+        frontend.backends.failure = failure
         for method, target in (("PUT", "/key/k"), ("GET", "/key/k")):
             reply = frontend.request(method, target)
             assert problem(reply, status, code) == str(failure)
@@ -491,12 +499,12 @@ class TestOutcomes:
         """Promise: a write that may have taken effect gets 504 with the outcome "unknown", never a rejection.
         test_cluster_contract.py checks this with a real process and its deadline.
         """
-        fake_frontend.store.failure = Unknown("no answer")
+        fake_frontend.backends.failure = Unknown("no answer")
         problem(fake_frontend.request("PUT", "/key/k", body=b"v"), 504, "unknown_outcome", "unknown")
 
     def test_a_bug_is_500_without_a_traceback(self, fake_frontend: Frontend) -> None:
         """Promise: an unexpected exception leaks no details, and the outcome is reported as unknown."""
-        fake_frontend.store.failure = ZeroDivisionError("secret")  # type: ignore[assignment]
+        fake_frontend.backends.failure = ZeroDivisionError("secret")  # type: ignore[assignment]
         with capture_logs() as logged:
             reply = fake_frontend.request("PUT", "/key/k", body=b"v")
         assert "secret" not in problem(reply, 500, "internal_error", "unknown")
@@ -521,7 +529,7 @@ def test_a_get_may_have_a_type_but_no_body(frontend: Frontend, target: str) -> N
 def test_an_admin_request_that_hits_a_fault_is_logged_as_answered() -> None:
     """Catches: the audit log recorded that the client had not waited for the response."""
     frontend = HttpFrontend()
-    frontend.store.failure = ZeroDivisionError("secret")  # type: ignore[assignment]
+    frontend.backends.failure = ZeroDivisionError("secret")  # type: ignore[assignment]
     with capture_logs() as logged:
         assert frontend.request("POST", "/cluster/leader").status == 500
     assert [entry["status"] for entry in logged if "order" in entry] == [500]
@@ -533,7 +541,7 @@ def test_a_fault_in_the_authenticator_is_an_internal_error() -> None:
     def enter(*_: object) -> Any:
         raise ZeroDivisionError("secret")
 
-    client = create_app(FakeService(MachineStore()), enter).test_client()
+    client = create_app(BlockingService(LoopNode()), enter).test_client()
     for path in ("/status", "/nope"):
         answer = client.get(path)
         assert (answer.status_code, json.loads(answer.data)["code"]) == (500, "internal_error")
@@ -541,7 +549,6 @@ def test_a_fault_in_the_authenticator_is_an_internal_error() -> None:
 
 def test_flasks_own_client_works() -> None:
     """Promise: create_app is an ordinary Flask application."""
-    store = FlaskFrontend()
-    client = store.app.test_client()
+    client = FlaskFrontend().app.test_client()
     assert client.post("/key", data=b'{"k": "v"}').json == {"revision": 1}
     assert client.get("/key/k").json == {"k": "v"}

@@ -129,7 +129,7 @@ CLUSTER: Script = [
 def test_the_frontends_give_byte_identical_responses(server: ApiServer, script: Script) -> None:
     """Promise: the status, headers and body are the same on every front end."""
     assert server.siblings is not None
-    server.siblings.store.reset()
+    server.siblings.backends.reset()
     flask, http = FlaskFrontend(), HttpFrontend()
     for method, target, headers, sent in script:
         replies = [way.request(method, target, headers, sent) for way in (flask, http, server)]

@@ -6,29 +6,27 @@ import asyncio
 import gc
 import weakref
 from collections.abc import Callable
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
 from tests.api.conversation import MemoryConnection, turns
-from tests.api.frontends import FakeLoopService, FakeService
-from tests.api.siblings import MachineStore
+from tests.api.frontends import handler_of
+from tests.api.node import LoopNode
 from tests.processes import PATIENCE_S
-from vaultdb.api.flask_app import create_app
-from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.server.handler import INFO_REQUESTS_MAX, HttpHandler
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
-from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import Digest
 from vaultdb.errors import Busy
 
 
-class SlowService(FakeLoopService):
-    """A service whose `status`, `ready` and `digest` block until `go_on` is set."""
+class SlowNode(LoopNode):
+    """A node whose `status`, `ready` and `digest` block until `go_on` is set."""
 
     def __init__(self) -> None:
-        super().__init__(FakeService(MachineStore()))
+        super().__init__()
         self.go_on = asyncio.Event()
+        self._digest_lock = asyncio.Lock()
 
     async def status(self) -> dict[str, Any]:
         await self.go_on.wait()
@@ -40,11 +38,8 @@ class SlowService(FakeLoopService):
 
     async def digest(self) -> Digest:
         await self.go_on.wait()
-        return await super().digest()
-
-
-def handler_of(service: FakeLoopService) -> HttpHandler:
-    return HttpHandler(cast(Node, service), create_app(service.service), ApiCounters())
+        async with self._digest_lock:  # The gateway has its own limit, which is lower than the handler's.
+            return await super().digest()
 
 
 async def get(handler: HttpHandler, path: str, method: str = "GET") -> int:
@@ -63,15 +58,15 @@ def test_queries_in_flight_are_bounded(path: str) -> None:
     """
 
     async def main() -> None:
-        service = SlowService()
+        node = SlowNode()
         other = "/status" if path == "/health/ready" else "/health/ready"
-        handler = handler_of(service)
+        handler = handler_of(node)
         waiting = [asyncio.create_task(get(handler, path)) for _ in range(INFO_REQUESTS_MAX)]
         await turns()
         assert await get(handler, path) == 429
         waiting.append(asyncio.create_task(get(handler, other)))
         await turns()
-        service.go_on.set()
+        node.go_on.set()
         assert await asyncio.gather(*waiting) == [200] * len(waiting)
         assert await get(handler, path) == 200
 
@@ -85,11 +80,11 @@ def test_a_refused_write_does_not_stay_in_memory() -> None:
     requests: list[weakref.ref[HttpRequest]] = []
 
     async def main() -> None:
-        service = SlowService()
-        handler = handler_of(service)
+        node = SlowNode()
+        handler = handler_of(node)
         with MemoryConnection(noted) as conversation:
             noting.append(handler.handle)
-            service.refusal = Busy("too much")
+            node.refusal = Busy("too much")
             conversation.say(b"PUT /key/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nConnection: close\r\n\r\nx")
             await asyncio.wait_for(conversation.client.ended.wait(), PATIENCE_S)
             assert conversation.client.statuses == [429]
@@ -112,7 +107,7 @@ def test_a_preflight_of_a_browser_leaves_nothing_behind() -> None:
     """Catches: the path of every OPTIONS request, which needs no token, stayed in memory."""
 
     async def main() -> None:
-        handler = handler_of(SlowService())
+        handler = handler_of(SlowNode())
         for number in range(5):
             assert await get(handler, f"/key/{number}", "OPTIONS") == 204
         assert not handler._info_limits

@@ -10,18 +10,18 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+from tests.api.backends import Backends
 from tests.api.conversation import MemoryConnection, turns
 from tests.api.frontends import FlaskFrontend, HttpFrontend
 from tests.api.raw_http import exchange, put, rest_of, statuses
 from tests.api.server import ApiServer
-from tests.api.siblings import MachineStore
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import limits
 from vaultdb.api.http.server.handler import HttpHandler
 from vaultdb.errors import Unavailable
 from vaultdb.runtime.clock import deadline_after_ms, ms_until
 
-pytestmark = [pytest.mark.system, pytest.mark.usefixtures("store")]
+pytestmark = [pytest.mark.system, pytest.mark.usefixtures("backends")]
 
 
 @pytest.mark.parametrize(
@@ -35,22 +35,22 @@ pytestmark = [pytest.mark.system, pytest.mark.usefixtures("store")]
         b"PUT /key/k HTTP/1.1\r\nHost: x\r\nContent-Le",
     ],
 )
-def test_a_truncated_request_changes_nothing(server: ApiServer, store: MachineStore, request_: bytes) -> None:
+def test_a_truncated_request_changes_nothing(server: ApiServer, backends: Backends, request_: bytes) -> None:
     """Promise: an incomplete request is not executed. Catches: treating the received bytes as the whole body."""
     exchange(server, request_)
     assert server.request("GET", "/key/k").status == 404
-    assert (store.data, store.applied) == ({}, 0)
+    assert (backends.data, backends.proposals) == ({}, 0)
 
 
 def test_a_truncated_body_changes_nothing_in_either_frontend() -> None:
     http = HttpFrontend()
     assert http.send_part(put("k", "Content-Length: 10\r\n", b"half")) == b""
     assert http.send_part(put("k", "Transfer-Encoding: chunked\r\n", b"1\r\na\r\n1\r\nb\r\n")) == b""
-    assert http.store.data == {}
+    assert http.backends.data == {}
     flask = FlaskFrontend()
     assert flask.request("PUT", "/key/k", {"Content-Length": "10"}, b"half").status == 400
     assert flask.request("PUT", "/key/k", {"Transfer-Encoding": "chunked"}).status == 400
-    assert flask.store.data == {}
+    assert flask.backends.data == {}
 
 
 @pytest.mark.parametrize(
@@ -71,7 +71,7 @@ def test_a_truncated_body_changes_nothing_in_either_frontend() -> None:
         ": x\r\n",
     ],
 )
-def test_contradictory_framing_is_400(server: ApiServer, store: MachineStore, headers: str) -> None:
+def test_contradictory_framing_is_400(server: ApiServer, backends: Backends, headers: str) -> None:
     """Promise: if two parsers could disagree about where a request ends, it is rejected and the connection is
     closed.
     """
@@ -79,19 +79,19 @@ def test_contradictory_framing_is_400(server: ApiServer, store: MachineStore, he
     assert statuses(received) == [400]
     assert b"connection: close" in received
     assert json.loads(received.split(b"\r\n\r\n", 1)[1])["outcome"] == "rejected"
-    assert store.data == {}
+    assert backends.data == {}
 
 
-def test_bytes_after_the_body_are_the_next_request(server: ApiServer, store: MachineStore) -> None:
+def test_bytes_after_the_body_are_the_next_request(server: ApiServer, backends: Backends) -> None:
     """Promise: only Content-Length bytes are stored. The rest is not valid HTTP, so the connection is closed without a
     second response.
     """
     received = exchange(server, put("k", "Content-Length: 2\r\n", b"valuable"))
     assert statuses(received) == [200]
-    assert store.data == {b"k": (b"va", 1)}
+    assert backends.data == {b"k": (b"va", 1)}
 
 
-def test_garbage_never_replaces_the_answer_to_a_write(server: ApiServer, store: MachineStore) -> None:
+def test_garbage_never_replaces_the_answer_to_a_write(server: ApiServer, backends: Backends) -> None:
     """Promise: an applied write never gets the error response that belongs to the bytes after it.
 
     Catches: sending the 400 immediately, ahead of the pending response.
@@ -103,31 +103,31 @@ def test_garbage_never_replaces_the_answer_to_a_write(server: ApiServer, store: 
         b"BREW /key/k HTTP/1.1\r\nHost: x\r\n\r\n",
         b"PUT /key/k HTTP/1.1\r\nHost: x\r\nContent-Length: x\r\n\r\n",
     ):
-        store.reset()
+        backends.reset()
         received = exchange(server, put("k", "Content-Length: 1\r\n", b"v") + garbage)
         assert statuses(received) == [200], garbage
-        assert store.data == {b"k": (b"v", 1)}
+        assert backends.data == {b"k": (b"v", 1)}
 
 
-def test_oversize_by_length_is_413_before_the_body(server: ApiServer, store: MachineStore) -> None:
+def test_oversize_by_length_is_413_before_the_body(server: ApiServer, backends: Backends) -> None:
     """Promise: a Content-Length above the limit is rejected immediately, without reading the body."""
     with closing(server.connect()) as client:
         client.sendall(put("k", f"Content-Length: {limits.VALUE_BYTES_MAX + 1}\r\n", b""))
         assert statuses(client.recv(65536)) == [413]
-    assert store.data == {}
+    assert backends.data == {}
 
 
-def test_oversize_is_still_413_while_the_body_comes(server: ApiServer, store: MachineStore) -> None:
+def test_oversize_is_still_413_while_the_body_comes(server: ApiServer, backends: Backends) -> None:
     """Promise: a client that sends the whole body before reading gets its 413, not a reset. Catches: closing with
     unread input.
     """
     for size in (limits.VALUE_BYTES_MAX + 1, 2 * limits.VALUE_BYTES_MAX):
         received = exchange(server, put("k", f"Content-Length: {size}\r\n", b"x" * size), then_close=False)
         assert statuses(received) == [413]
-    assert store.data == {}
+    assert backends.data == {}
 
 
-def test_expect_continue_is_not_encouraged_when_too_large(server: ApiServer, store: MachineStore) -> None:
+def test_expect_continue_is_not_encouraged_when_too_large(server: ApiServer, backends: Backends) -> None:
     """Promise: with `Expect: 100-continue`, an oversized body is rejected before it is sent, and a valid one gets
     100.
     """
@@ -140,48 +140,48 @@ def test_expect_continue_is_not_encouraged_when_too_large(server: ApiServer, sto
         assert statuses(client.recv(65536)) == [100]
         client.sendall(b"v")
         assert statuses(rest_of(client)) == [200]
-    assert store.data == {b"k": (b"v", 1)}
+    assert backends.data == {b"k": (b"v", 1)}
 
 
-def test_oversize_chunked_is_413_when_the_limit_passes(server: ApiServer, store: MachineStore) -> None:
+def test_oversize_chunked_is_413_when_the_limit_passes(server: ApiServer, backends: Backends) -> None:
     """Promise: the limit also applies without a Content-Length, and is enforced as soon as it is exceeded."""
     chunk = b"10000\r\n" + b"x" * 65536 + b"\r\n"
     body = chunk * (limits.VALUE_BYTES_MAX // 65536 + 1)
     received = exchange(server, put("k", "Transfer-Encoding: chunked\r\n", body), then_close=False)
     assert statuses(received) == [413]
-    assert store.data == {}
+    assert backends.data == {}
 
 
-def test_the_last_piece_of_a_body_counts_too(server: ApiServer, store: MachineStore) -> None:
+def test_the_last_piece_of_a_body_counts_too(server: ApiServer, backends: Backends) -> None:
     """Promise: a route's limit is enforced even if the excess bytes arrive together with the end of the body."""
     with closing(server.connect()) as client:
         client.sendall(b"POST /key/k/increment HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n \r\n")
         assert server.request("GET", "/health/live").status == 200
         client.sendall(b"2710\r\n" + b" " * 10_000 + b"\r\n0\r\n\r\n")
         assert statuses(client.recv(65536)) == [413]
-    assert store.data == {}
+    assert backends.data == {}
 
 
-def test_chunked_at_the_limit_is_accepted_and_trailers_are_not_headers(server: ApiServer, store: MachineStore) -> None:
+def test_chunked_at_the_limit_is_accepted_and_trailers_are_not_headers(server: ApiServer, backends: Backends) -> None:
     """Promise: chunked bodies work; a trailer cannot smuggle in a header. Catches: trailers read as headers."""
     chunk = b"10000\r\n" + b"x" * 65536 + b"\r\n"
     body = chunk * (limits.VALUE_BYTES_MAX // 65536) + b"0\r\n\r\n"
     headers = "Transfer-Encoding: chunked\r\nConnection: close\r\n"
     assert statuses(exchange(server, put("k", headers, body))) == [200]
-    assert len(store.data[b"k"][0]) == limits.VALUE_BYTES_MAX
+    assert len(backends.data[b"k"][0]) == limits.VALUE_BYTES_MAX
     body = b"1\r\nv\r\n0\r\nIf-Match: x\r\nContent-Encoding: gzip\r\n\r\n"
     assert statuses(exchange(server, put("t", headers, body))) == [200]
-    assert store.data[b"t"][0] == b"v"
+    assert backends.data[b"t"][0] == b"v"
 
 
-def test_endless_framing_is_bounded(server: ApiServer, store: MachineStore) -> None:
+def test_endless_framing_is_bounded(server: ApiServer, backends: Backends) -> None:
     """Promise: tiny chunks with long extensions, or endless trailers, cannot bypass the limits."""
     with closing(server.connect()) as client:
         client.sendall(put("k", "Transfer-Encoding: chunked\r\n", b""))
         piece = b"1;" + b"x" * 60_000 + b"\r\nv\r\n"
         with pytest.raises((ConnectionError, TimeoutError)):
             client.sendall(piece * 2_000)
-    assert store.data == {}
+    assert backends.data == {}
 
 
 @pytest.mark.parametrize("in_one_piece", [True, False])
@@ -215,7 +215,7 @@ def impatient() -> Iterator[ApiServer]:
 
 def stored_keys(server: ApiServer) -> set[bytes]:
     assert server.siblings is not None
-    return set(server.siblings.store.data)
+    return set(server.siblings.backends.data)
 
 
 def test_slow_senders_get_408_and_do_not_block_others(impatient: ApiServer) -> None:
@@ -263,7 +263,7 @@ def test_a_silent_connection_is_closed(impatient: ApiServer) -> None:
     assert b"k" not in stored_keys(impatient)
 
 
-def test_excess_connections_get_an_error_until_slots_are_free(server: ApiServer, store: MachineStore) -> None:
+def test_excess_connections_get_an_error_until_slots_are_free(server: ApiServer, backends: Backends) -> None:
     """Promise: a connection beyond `connections_max` gets 503 with an error message, and existing connections keep
     working.
     """
@@ -279,7 +279,7 @@ def test_excess_connections_get_an_error_until_slots_are_free(server: ApiServer,
     finally:
         for client in clients:
             client.close()
-    assert store.data == {}
+    assert backends.data == {}
     wait_until(lambda: server.request("GET", "/health/live").status == 200, "room comes back")
 
 
@@ -320,7 +320,7 @@ def test_garbage_bytes(server: ApiServer, seed: int) -> None:
     ],
 )
 def test_a_malformed_request_head_is_refused_with_a_reason(
-    server: ApiServer, store: MachineStore, request_: bytes, status: int, phrase: str
+    server: ApiServer, backends: Backends, request_: bytes, status: int, phrase: str
 ) -> None:
     """Promise: a request is not executed if it lacks exactly one Host header, or has an unsupported version or an
     unknown method. The response gives the reason (RFC 9112, 3.2; RFC 9110, 9.1).
@@ -330,7 +330,7 @@ def test_a_malformed_request_head_is_refused_with_a_reason(
     fields = json.loads(received.split(b"\r\n\r\n", 1)[1])
     assert (fields["outcome"], fields["status"]) == ("rejected", status)
     assert phrase in fields["detail"]
-    assert (store.data, store.reads) == ({}, 0)
+    assert (backends.data, backends.reads) == ({}, 0)
 
 
 @pytest.mark.parametrize("host", ["", "x", "127.0.0.1:11000", "[::1]:11000", "a-b.example.", "x:"])
@@ -339,11 +339,11 @@ def test_a_valid_host_is_accepted(server: ApiServer, host: str) -> None:
     assert statuses(exchange(server, request)) == [200]
 
 
-def test_tls_and_http2_prefaces_are_400(server: ApiServer, store: MachineStore) -> None:
+def test_tls_and_http2_prefaces_are_400(server: ApiServer, backends: Backends) -> None:
     """Promise: a client that uses the wrong protocol gets a response instead of hanging."""
     for preface in (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"):
         assert statuses(exchange(server, preface, then_close=False)) == [400]
-    assert store.data == {}
+    assert backends.data == {}
 
 
 @pytest.mark.parametrize("command", [b"*2\r\n$3\r\nGET\r\n$5\r\nprice\r\n", b"*1\r\n$4\r\nPING\r\n"])
@@ -354,7 +354,7 @@ def test_a_redis_client_gets_a_wrong_port_error(server: ApiServer, command: byte
     assert result.endswith(b"\r\n")
 
 
-def test_pipelined_requests_are_answered_in_order(server: ApiServer, store: MachineStore) -> None:
+def test_pipelined_requests_are_answered_in_order(server: ApiServer, backends: Backends) -> None:
     """Promise: pipelined requests are answered in order, even when slow and fast routes are mixed."""
     requests = b"".join(
         put(f"k{i}", "Content-Length: 1\r\n", b"v")
@@ -364,17 +364,17 @@ def test_pipelined_requests_are_answered_in_order(server: ApiServer, store: Mach
     )
     received = exchange(server, requests)
     assert statuses(received) == [200] * 30
-    assert [store.data[b"k%d" % i][1] for i in range(10)] == list(range(1, 11))
+    assert [backends.data[b"k%d" % i][1] for i in range(10)] == list(range(1, 11))
 
 
-def test_any_number_of_pipelined_requests_is_answered(server: ApiServer, store: MachineStore) -> None:
+def test_any_number_of_pipelined_requests_is_answered(server: ApiServer, backends: Backends) -> None:
     writes = b"".join(put(f"k{i}", "Content-Length: 1\r\n", b"v") for i in range(300))
     received = exchange(server, writes + b"GET /health/live HTTP/1.1\r\nHost: x\r\n\r\n" * 500)
     assert statuses(received) == [200] * 800
-    assert [store.data[b"k%d" % i][1] for i in range(300)] == list(range(1, 301))
+    assert [backends.data[b"k%d" % i][1] for i in range(300)] == list(range(1, 301))
 
 
-@pytest.mark.usefixtures("store")
+@pytest.mark.usefixtures("backends")
 @pytest.mark.parametrize("space", [" ", "\t", " \t "], ids=["space", "tab", "both"])
 def test_whitespace_around_a_header_value_is_not_part_of_it(server: ApiServer, space: str) -> None:
     headers = {"Host": "x", "Origin": "http://x", "Idempotency-Key": "once", "X-Request-Id": "mine"}
@@ -386,23 +386,23 @@ def test_whitespace_around_a_header_value_is_not_part_of_it(server: ApiServer, s
     assert b"idempotent-replayed: true\r\n" in received
 
 
-def test_half_closed_client_gets_its_answer(server: ApiServer, store: MachineStore) -> None:
+def test_half_closed_client_gets_its_answer(server: ApiServer, backends: Backends) -> None:
     """Promise: a client that half-closes the connection after its request still gets the response."""
     for _ in range(20):
         assert statuses(exchange(server, put("k", "Content-Length: 1\r\n", b"v"))) == [200]
-    assert store.revision == 20
+    assert backends.revision == 20
 
 
-def test_rejections_do_not_close_good_connections(server: ApiServer, store: MachineStore) -> None:
+def test_rejections_do_not_close_good_connections(server: ApiServer, backends: Backends) -> None:
     """Promise: the connection stays open after an error response, provided that the whole request was received."""
-    store.failure = Unavailable("no quorum")
+    backends.failure = Unavailable("no quorum")
     with closing(server.connect()) as client:
         for _ in range(3):
             client.sendall(put("k", "Content-Length: 1\r\n", b"v"))
             assert statuses(client.recv(65536)) == [503]
 
 
-def test_a_body_in_pieces_keeps_the_connection(server: ApiServer, store: MachineStore) -> None:
+def test_a_body_in_pieces_keeps_the_connection(server: ApiServer, backends: Backends) -> None:
     """Promise: a request whose body arrives in pieces is answered normally, and the connection stays open."""
     with closing(server.connect()) as client:
         for i in range(3):
@@ -413,7 +413,7 @@ def test_a_body_in_pieces_keeps_the_connection(server: ApiServer, store: Machine
             received = client.recv(65536)
             assert statuses(received) == [200]
             assert b"connection: close" not in received
-    assert [len(versioned[0]) for versioned in store.data.values()] == [200_000] * 3
+    assert [len(versioned[0]) for versioned in backends.data.values()] == [200_000] * 3
 
 
 @pytest.mark.parametrize("piece_bytes", [50_000, 150_000])
@@ -443,4 +443,4 @@ def test_the_total_size_of_bodies_in_flight_is_bounded(monkeypatch: pytest.Monke
 
     frontend = HttpFrontend()
     asyncio.run(fill(frontend.handler))
-    assert frontend.store.revision == 1
+    assert frontend.backends.revision == 1

@@ -7,10 +7,10 @@ from contextlib import closing
 
 import pytest
 
+from tests.api.backends import Backends
 from tests.api.frontends import Frontend
 from tests.api.raw_http import exchange, put, rest_of, statuses
 from tests.api.server import ApiServer
-from tests.api.siblings import MachineStore
 from vaultdb import limits
 
 OFFER = "Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAMAAABk\r\n"
@@ -29,7 +29,7 @@ class TestUpgrades:
         ids=["length", "chunks"],
     )
     def test_the_body_of_an_upgrade_request_is_read(
-        self, server: ApiServer, store: MachineStore, piece_bytes: int, framing: str, body: bytes
+        self, server: ApiServer, backends: Backends, piece_bytes: int, framing: str, body: bytes
     ) -> None:
         """Promise: the whole value is written, and the connection stays open. Planted bug: an empty value is
         written.
@@ -43,7 +43,7 @@ class TestUpgrades:
             while not received.endswith(b"value") and (chunk := client.recv(65536)):
                 received += chunk
         assert statuses(received) == [200, 200, 200]
-        assert store.data == {b"k": (b"value", 2)}
+        assert backends.data == {b"k": (b"value", 2)}
 
     @pytest.mark.system
     @pytest.mark.parametrize(
@@ -57,14 +57,14 @@ class TestUpgrades:
     )
     @pytest.mark.parametrize("version", ["1.1", "1.0"])
     def test_any_upgrade_header_is_ignored(
-        self, server: ApiServer, store: MachineStore, headers: str, version: str
+        self, server: ApiServer, backends: Backends, headers: str, version: str
     ) -> None:
         request = put("k", f"{headers}Content-Length: 5\r\n", b"value").replace(b"HTTP/1.1", f"HTTP/{version}".encode())
         assert statuses(exchange(server, request)) == [200]
-        assert store.data == {b"k": (b"value", 1)}
+        assert backends.data == {b"k": (b"value", 1)}
 
     @pytest.mark.system
-    def test_limits_apply_to_upgrade_requests(self, server: ApiServer, store: MachineStore) -> None:
+    def test_limits_apply_to_upgrade_requests(self, server: ApiServer, backends: Backends) -> None:
         """Promise: an Upgrade header cannot bypass any check. Planted bug: the headers of such a request are not
         validated again.
         """
@@ -76,7 +76,7 @@ class TestUpgrades:
             (b"CONNECT x:1 HTTP/1.1\r\nHost: x:1\r\n" + OFFER.encode() + b"\r\n", [501]),
         ):
             assert statuses(exchange(server, request, then_close=False)) == expected, request[:200]
-        assert store.data == {}
+        assert backends.data == {}
 
 
 class TestCodings:
@@ -86,7 +86,7 @@ class TestCodings:
         reply = frontend.request("PUT", "/key/k", {"Transfer-Encoding": coding}, b"1\r\nv\r\n0\r\n\r\n")
         assert (reply.status, reply.json["code"]) == (501, "not_implemented")
         assert coding in reply.json["detail"]
-        assert frontend.store.data == {}
+        assert frontend.backends.data == {}
 
     @pytest.mark.parametrize("coding", ["gzip", "identity", "chunked, gzip"])
     def test_a_body_without_an_end_is_400(self, frontend: Frontend, coding: str) -> None:
@@ -95,7 +95,7 @@ class TestCodings:
         """
         reply = frontend.request("PUT", "/key/k", {"Transfer-Encoding": coding}, b"1\r\nv\r\n0\r\n\r\n")
         assert (reply.status, reply.json["code"]) == (400, "bad_request")
-        assert frontend.store.data == {}
+        assert frontend.backends.data == {}
 
     @pytest.mark.parametrize("coding", ["gzip", "identity, BR"])
     def test_a_compressed_body_is_415(self, frontend: Frontend, coding: str) -> None:
@@ -114,7 +114,7 @@ class TestCodings:
         ):
             reply = frontend.request(method, target, {"Content-Encoding": coding}, b"\x1f\x8b")
             assert (reply.status, reply.json["code"]) == (415, "unsupported_media"), target
-        assert (frontend.store.data, frontend.store.administered) == ({}, [])
+        assert (frontend.backends.data, frontend.backends.admin_requests) == ({}, [])
 
 
 @pytest.mark.system
@@ -123,7 +123,7 @@ class TestVersion10:
     in tests/clients.
     """
 
-    def test_no_100_continue(self, server: ApiServer, store: MachineStore) -> None:
+    def test_no_100_continue(self, server: ApiServer, backends: Backends) -> None:
         for version, expected in ((b"1.0", [200]), (b"1.1", [100, 200])):
             with closing(server.connect()) as client:
                 head = put("k", "Expect: 100-continue\r\nConnection: close\r\nContent-Length: 1\r\n", b"")
@@ -131,18 +131,18 @@ class TestVersion10:
                 assert server.request("GET", "/health/live").status == 200
                 client.sendall(b"v")
                 assert statuses(rest_of(client)) == expected
-        assert store.data == {b"k": (b"v", 2)}
+        assert backends.data == {b"k": (b"v", 2)}
 
-    def test_the_connection_ends_with_the_answer(self, server: ApiServer, store: MachineStore) -> None:
+    def test_the_connection_ends_with_the_answer(self, server: ApiServer, backends: Backends) -> None:
         """Promise: a client that asks for keep-alive gets `Connection: close`."""
         received = exchange(server, b"GET /health/live HTTP/1.0\r\nConnection: keep-alive\r\n\r\n", then_close=False)
         assert statuses(received) == [200]
         assert b"connection: close" in received
-        assert store.data == {}
+        assert backends.data == {}
 
 
 @pytest.mark.system
-def test_a_refusal_comes_in_place_of_100_continue(server: ApiServer, store: MachineStore) -> None:
+def test_a_refusal_comes_in_place_of_100_continue(server: ApiServer, backends: Backends) -> None:
     """Promise: a client that waits for `100 Continue` need not send an oversized body. The connection is closed,
     because the server cannot know whether the body will follow.
     """
@@ -150,7 +150,7 @@ def test_a_refusal_comes_in_place_of_100_continue(server: ApiServer, store: Mach
     received = exchange(server, put("k", too_large, b""), then_close=False)
     assert statuses(received) == [413]
     assert b"connection: close" in received
-    assert store.data == {}
+    assert backends.data == {}
 
 
 @pytest.mark.system
@@ -167,14 +167,14 @@ class TestTargets:
         ],
     )
     def test_an_ambiguous_target_is_refused(
-        self, server: ApiServer, store: MachineStore, target: str, status: int, phrase: str
+        self, server: ApiServer, backends: Backends, target: str, status: int, phrase: str
     ) -> None:
         """Promise: a key is never truncated at a "#" that the client meant as part of it."""
         request = f"PUT {target} HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nConnection: close\r\n\r\nv".encode()
         received = exchange(server, request, then_close=False)
         assert statuses(received) == [status]
         assert phrase in json.loads(received.split(b"\r\n\r\n", 1)[1])["detail"]
-        assert store.data == {}
+        assert backends.data == {}
 
     @pytest.mark.parametrize(
         ("target", "key"),
@@ -186,28 +186,28 @@ class TestTargets:
             ("http://elsewhere:1/key/a", b"a"),
         ],
     )
-    def test_clients_encode_differently(self, server: ApiServer, store: MachineStore, target: str, key: bytes) -> None:
+    def test_clients_encode_differently(self, server: ApiServer, backends: Backends, target: str, key: bytes) -> None:
         """Promise: the key is the same however much of it is percent-encoded, and in the absolute form that proxies
         use.
         """
         request = f"PUT {target} HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nv".encode()
         assert statuses(exchange(server, request)) == [200]
-        assert store.data == {key: (b"v", 1)}
+        assert backends.data == {key: (b"v", 1)}
 
-    def test_an_absolute_target_overrides_the_host_header(self, server: ApiServer, store: MachineStore) -> None:
+    def test_an_absolute_target_overrides_the_host_header(self, server: ApiServer, backends: Backends) -> None:
         """Promise: the host in an absolute target overrides the Host header (RFC 9112, 3.2.2). An empty path
         means "/".
         """
         request = b"PUT http://a:1/key/k HTTP/1.1\r\nHost: %b\r\nOrigin: http://%b\r\nContent-Length: 1\r\n\r\nv"
         assert statuses(exchange(server, request % (b"b:1", b"a:1"))) == [200]
         assert statuses(exchange(server, request % (b"b:1", b"b:1"))) == [403]
-        assert store.data == {b"k": (b"v", 1)}
+        assert backends.data == {b"k": (b"v", 1)}
         for target in (b"http://a", b"http://a:1?"):
             received = exchange(server, b"GET " + target + b" HTTP/1.1\r\nHost: a\r\n\r\n")
             assert json.loads(received.split(b"\r\n\r\n", 1)[1])["name"] == "VaultDB"
 
-    def test_options_of_the_server(self, server: ApiServer, store: MachineStore) -> None:
+    def test_options_of_the_server(self, server: ApiServer, backends: Backends) -> None:
         received = exchange(server, b"OPTIONS * HTTP/1.1\r\nHost: x\r\n\r\n")
         assert statuses(received) == [204]
         assert b"allow: DELETE, GET, HEAD, OPTIONS, POST, PUT\r\n" in received
-        assert store.data == {}
+        assert backends.data == {}

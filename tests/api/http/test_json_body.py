@@ -57,7 +57,7 @@ def test_every_route_reports_what_it_received_and_what_it_expects(frontend: Fron
     """Promise: if the body is not JSON at all, the error says what it is and what the route expects."""
     detail = problem(frontend.request("POST", target, body=b"a=b"), 400, "bad_request")
     assert detail == f"the body is not JSON: it is a form; send {ROUTES[target][1]}"
-    assert (frontend.store.applied, frontend.store.administered) == (0, [])
+    assert (frontend.backends.proposals, frontend.backends.admin_requests) == (0, [])
 
 
 def refused(body: bytes) -> str:
@@ -91,7 +91,7 @@ def test_a_byte_order_mark_is_accepted(frontend: Frontend, target: str) -> None:
     """Promise: a file that Notepad or PowerShell saved as UTF-8 is read like any other."""
     assert frontend.request("POST", target, body=ROUTES[target][0].encode("utf-8-sig")).status in (200, 201)
     if "\u00e9" in ROUTES[target][0]:
-        assert frontend.store.data == {b"a": ("\u00e9".encode(), 1)}
+        assert frontend.backends.data == {b"a": ("\u00e9".encode(), 1)}
 
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])

@@ -40,7 +40,7 @@ SCHEMA = schemathesis.openapi.from_dict(DOCUMENT)
 CHECKS = (status_code_conformance, content_type_conformance, response_schema_conformance)
 ENDLESS = "/watch"
 INVENTED = ("/status", "/cluster/")
-"""The fake siblings of `server` invent these documents. test_a_real_node_answers_as_described checks the real ones."""
+"""The backends of `server` script these documents. test_a_real_node_answers_as_described checks the real ones."""
 OPERATIONS = [
     (path, method.lower()) for path, operations in DOCUMENT["paths"].items() for method in operations if path != ENDLESS
 ]
@@ -62,7 +62,7 @@ def test_every_route_is_described() -> None:
 
 
 @pytest.mark.system
-@pytest.mark.usefixtures("store")
+@pytest.mark.usefixtures("backends")
 @pytest.mark.parametrize(("path", "method"), OPERATIONS)
 @pytest.mark.parametrize("examples", [3, pytest.param(25, marks=pytest.mark.long)])
 def test_the_server_is_as_described(server: ApiServer, path: str, method: str, examples: int) -> None:

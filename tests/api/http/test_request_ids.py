@@ -63,7 +63,7 @@ def test_an_answer_has_the_id_of_its_own_request(request_: bytes) -> None:
 
     async def scenario() -> None:
         node = Keys()
-        node.is_slow = False
+        node.is_paused = False
         node.cache = {b"a": b"1"}
         with conversation_with(node) as conversation:
             for name in (b"one", b"one", b"", b"two", b"", b"one"):
@@ -198,13 +198,13 @@ def test_a_flood_of_slow_requests_is_counted_and_not_logged(clock: Clock, monkey
             conversation.say(PUT)
             for _ in range(LINES_MAX + 3):
                 clock.pass_ms(1)
-                node.answer()
+                node.release()
                 conversation.say(PUT)
             assert len(slow_ones(lines)) == LINES_MAX
             await asyncio.sleep(0.01)
             assert [line["left_out"] for line in lines if "left_out" in line] == [3]
             clock.pass_ms(1)
-            node.answer()
+            node.release()
             assert len(slow_ones(lines)) == LINES_MAX + 1
 
     asyncio.run(scenario())

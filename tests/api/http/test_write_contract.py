@@ -40,7 +40,7 @@ class TestConditions:
         reply = frontend.request("PUT", "/key/k", {"If-Match": '"1"'}, b"3")
         assert "has revision 2" in problem(reply, 412, "precondition_failed")
         assert (reply.headers["etag"], reply.headers["vaultdb-revision"]) == ('"2"', "2")
-        assert frontend.store.data == {b"k": (b"2", 2)}
+        assert frontend.backends.data == {b"k": (b"2", 2)}
 
     @pytest.mark.parametrize(
         ("there", "name", "value", "status"),
@@ -69,18 +69,21 @@ class TestConditions:
         """Promise: both headers mean what RFC 9110 says, for PUT and DELETE alike."""
         if there:
             frontend.request("PUT", "/key/k", body=b"old")
-        before = dict(frontend.store.data)
+        before = dict(frontend.backends.data)
         reply = frontend.request(method, "/key/k", {name: value}, b"new" if method == "PUT" else b"")
         assert reply.status == status
         if status == 412:
             problem(reply, 412, "precondition_failed")
-            assert frontend.store.data == before
+            assert frontend.backends.data == before
             assert reply.headers.get("etag") == ('"1"' if there else None)
-            assert reply.headers["vaultdb-revision"] == str(frontend.store.revision)
+            assert reply.headers["vaultdb-revision"] == str(frontend.backends.revision)
         elif method == "PUT":
-            assert (frontend.store.data[b"k"][0], reply.headers["etag"]) == (b"new", f'"{frontend.store.revision}"')
+            assert (frontend.backends.data[b"k"][0], reply.headers["etag"]) == (
+                b"new",
+                f'"{frontend.backends.revision}"',
+            )
         else:
-            assert (frontend.store.data, reply.json["deleted"]) == ({}, int(there))
+            assert (frontend.backends.data, reply.json["deleted"]) == ({}, int(there))
 
     def test_a_list_of_revisions_is_exactly_once(self, frontend: Frontend) -> None:
         """Promise: a retry gets the original response, although the key's revision has changed by then."""
@@ -89,7 +92,7 @@ class TestConditions:
         first = frontend.request("PUT", "/key/k", headers, b"2")
         again = frontend.request("PUT", "/key/k", headers, b"2")
         assert (first.status, again.status, again.headers["idempotent-replayed"]) == (200, 200, "true")
-        assert (again.json, frontend.store.data) == (first.json, {b"k": (b"2", first.json["revision"])})
+        assert (again.json, frontend.backends.data) == (first.json, {b"k": (b"2", first.json["revision"])})
         in_session = {"If-Match": '"7", "1"', "Vaultdb-Session": "aa; seq=1; lowest=1"}
         assert "one entity tag" in problem(frontend.request("PUT", "/key/k", in_session, b"3"), 400, "bad_request")
 
@@ -117,7 +120,7 @@ class TestConditions:
     ) -> None:
         """Promise: a client that sends an invalid entity tag gets 400, instead of 412 forever."""
         assert phrase in problem(frontend.request("PUT", "/key/k", {name: value}, b"v"), 400, "bad_request")
-        assert frontend.store.data == {}
+        assert frontend.backends.data == {}
 
     def test_a_condition_needs_the_commit(self, frontend: Frontend) -> None:
         for headers in ({"If-Match": "*"}, {"Idempotency-Key": "a"}):
@@ -126,7 +129,7 @@ class TestConditions:
 
     def test_conditions_keep_ttl(self, frontend: Frontend) -> None:
         frontend.request("PUT", "/key/k?ttl_ms=1000", {"If-None-Match": "*"}, b"v")
-        assert frontend.store.data == {b"k": (b"v", 1, 1001, 0)}
+        assert frontend.backends.data == {b"k": (b"v", 1, 1001, 0)}
 
     def test_the_state_machine_compares_not_the_api(self, frontend: Frontend) -> None:
         """Promise: the state machine evaluates the condition atomically with the write. Catches: the api reads,
@@ -136,7 +139,7 @@ class TestConditions:
         frontend.request("PUT", "/key/k", {"If-Match": '"1"'}, b"w")
         frontend.request("PUT", "/key/k", {"If-Match": '"1"'}, b"w")
         post(frontend, "/batch", {"operations": [{"put": "k", "value": "x", "if_revision": 2}]})
-        assert (frontend.store.reads, frontend.store.linearizable_reads) == (0, 0)
+        assert (frontend.backends.reads, frontend.backends.linearizable_reads) == (0, 0)
 
 
 class TestTimeToLive:
@@ -148,19 +151,19 @@ class TestTimeToLive:
         frontend.request("PUT", "/key/a?ttl_ms=1000", body=b"v")
         frontend.request("PUT", f"/key/b?lease={lease}", body=b"v")
         post(frontend, "/key?ttl_ms=50", {"c": "1", "d": "2"})
-        held = {key: versioned[2:] for key, versioned in frontend.store.data.items()}
+        held = {key: versioned[2:] for key, versioned in frontend.backends.data.items()}
         assert held == {b"a": (1001, 0), b"b": (0, int(lease, 16)), b"c": (51, 0), b"d": (51, 0)}
         frontend.request("PUT", "/key/a", body=b"v")
-        assert len(frontend.store.data[b"a"]) == 2
+        assert len(frontend.backends.data[b"a"]) == 2
 
     def test_expired_keys_are_deleted_before_the_next_write(self, frontend: Frontend) -> None:
         frontend.request("PUT", "/key/a?ttl_ms=1000", body=b"v")
-        frontend.store.clock_ms = 1000
+        frontend.backends.clock_ms = 1000
         frontend.request("PUT", "/key/b", body=b"v")
-        assert set(frontend.store.data) == {b"a", b"b"}
-        frontend.store.clock_ms = 1001
+        assert set(frontend.backends.data) == {b"a", b"b"}
+        frontend.backends.clock_ms = 1001
         frontend.request("PUT", "/key/b", body=b"v")
-        assert set(frontend.store.data) == {b"b"}
+        assert set(frontend.backends.data) == {b"b"}
 
     @pytest.mark.parametrize(
         ("method", "target", "status", "code", "phrase"),
@@ -183,7 +186,7 @@ class TestTimeToLive:
     def test_refusals(self, frontend: Frontend, method: str, target: str, status: int, code: str, phrase: str) -> None:
         body = b"v" if method == "PUT" else b""
         assert phrase in problem(frontend.request(method, target, body=body), status, code)
-        assert frontend.store.data == {}
+        assert frontend.backends.data == {}
 
     def test_limits(self, frontend: Frontend) -> None:
         assert frontend.request("PUT", f"/key/k?ttl_ms={limits.TTL_MS_MAX}", body=b"v").status == 200
@@ -230,7 +233,7 @@ class TestTransactions:
             "succeeded": False,
             "results": [{"key": "cash", "value": None, "revision": 0}],
         }
-        assert frontend.store.data == {b"order/1": (b"open", 2)}
+        assert frontend.backends.data == {b"order/1": (b"open", 2)}
 
     @pytest.mark.parametrize(
         ("compare", "holds"),
@@ -256,13 +259,13 @@ class TestTransactions:
         """Promise: binary values are sent and returned in base64."""
         encoded = base64.b64encode(b"\x00\xff").decode()
         done = transact(frontend, then=[{"put": "k", "value_base64": encoded}, {"get": "k"}])
-        assert frontend.store.data == {b"k": (b"\x00\xff", 1)}
+        assert frontend.backends.data == {b"k": (b"\x00\xff", 1)}
         assert done["results"][1] == {"key": "k", "value_base64": encoded, "revision": 1}
 
     def test_ttl_and_lease(self, frontend: Frontend) -> None:
         lease = post(frontend, "/lease", {"ttl_ms": 5000}).json["lease"]
         transact(frontend, then=[{"put": "a", "value": "", "ttl_ms": 10}, {"put": "b", "value": "", "lease": lease}])
-        assert frontend.store.data == {b"a": (b"", 1, 11, 0), b"b": (b"", 1, 0, int(lease, 16))}
+        assert frontend.backends.data == {b"a": (b"", 1, 11, 0), b"b": (b"", 1, 0, int(lease, 16))}
 
     def test_a_failing_operation_fails_the_whole(self, frontend: Frontend) -> None:
         frontend.request("PUT", "/key/n", body=b"5")
@@ -271,7 +274,7 @@ class TestTransactions:
         assert reply.headers["vaultdb-revision"] == "1"
         reply = post(frontend, "/txn", {"then": [{"put": "a", "value": "x"}, {"increment": "a"}]})
         problem(reply, 409, "not_a_number")
-        assert frontend.store.data == {b"n": (b"5", 1)}
+        assert frontend.backends.data == {b"n": (b"5", 1)}
 
     @pytest.mark.parametrize(
         ("document", "code", "sentence", "about"),
@@ -359,7 +362,7 @@ class TestTransactions:
         """Promise: the error message says which field of which element is wrong."""
         detail = problem(post(frontend, "/txn", document), 400, "bad_request")
         assert all(phrase in detail for phrase in phrases), detail
-        assert frontend.store.applied == 0
+        assert frontend.backends.proposals == 0
 
     @pytest.mark.parametrize(
         ("body", "phrase"),
@@ -407,7 +410,7 @@ class TestIncrement:
         assert (reply.status, reply.json, reply.headers["etag"]) == (200, {"revision": 1, "value": 1}, '"1"')
         assert post(frontend, "/key/n/increment", {"by": -5}).json == {"revision": 2, "value": -4}
         assert post(frontend, "/key/n/increment", {}).json["value"] == -3
-        assert frontend.store.data == {b"n": (b"-3", 3)}
+        assert frontend.backends.data == {b"n": (b"-3", 3)}
 
     def test_bounds_and_non_numbers_are_409(self, frontend: Frontend) -> None:
         problem(post(frontend, "/key/n/increment", {"by": 5, "max": 4}), 409, "out_of_range")
@@ -424,7 +427,7 @@ class TestIncrement:
     @pytest.mark.parametrize(("path", "key"), [("a/b", b"a/b"), ("increment", b"increment"), ("a%2F", b"a/")])
     def test_the_key_is_the_path_before_the_suffix(self, frontend: Frontend, path: str, key: bytes) -> None:
         assert post(frontend, f"/key/{path}/increment").status == 200
-        assert set(frontend.store.data) == {key}
+        assert set(frontend.backends.data) == {key}
 
     def test_other_methods_mean_a_key_of_that_name(self, frontend: Frontend) -> None:
         frontend.request("PUT", "/key/a/increment", body=b"v")
@@ -449,7 +452,7 @@ class TestIncrement:
     def test_refusals(self, frontend: Frontend, target: str, body: bytes, status: int, phrase: str) -> None:
         code = "too_large" if status == 413 else "bad_request"
         assert phrase in problem(frontend.request("POST", target, body=body), status, code)
-        assert frontend.store.applied == 0
+        assert frontend.backends.proposals == 0
 
 
 class TestRanges:
@@ -475,7 +478,7 @@ class TestRanges:
         if query in ("start=&end=", "prefix=%C3"):
             problem(reply, 400, "bad_request")
             return
-        assert {key.decode() for key in frontend.store.data} == set(left)
+        assert {key.decode() for key in frontend.backends.data} == set(left)
         assert reply.json == {"revision": 2, "deleted": 6 - len(left), "more": False}
 
     def test_limit_and_more(self, frontend: Frontend) -> None:
@@ -484,7 +487,7 @@ class TestRanges:
         assert frontend.request("DELETE", "/keys?prefix=&limit=2").json == {"revision": 2, "deleted": 2, "more": True}
         assert frontend.request("DELETE", "/keys?prefix=b&limit=2").json == {"revision": 3, "deleted": 2, "more": False}
         assert frontend.request("DELETE", "/keys?prefix=x").json == {"revision": 3, "deleted": 0, "more": False}
-        assert set(frontend.store.data) == {b"c", "\u00e9".encode()}
+        assert set(frontend.backends.data) == {b"c", "\u00e9".encode()}
 
     @pytest.mark.parametrize(
         ("query", "phrase"),
@@ -504,7 +507,7 @@ class TestRanges:
         """Promise: a typo never deletes all keys."""
         self.fill(frontend)
         assert phrase in problem(frontend.request("DELETE", f"/keys?{query}"), 400, "bad_request")
-        assert len(frontend.store.data) == 6
+        assert len(frontend.backends.data) == 6
 
 
 class TestBatches:
@@ -562,7 +565,7 @@ class TestBatches:
         """Promise: the batch returns 200. A write that may have taken effect has the outcome "unknown" in its
         result.
         """
-        fake_frontend.store.failure = failure  # type: ignore[assignment]
+        fake_frontend.backends.failure = failure  # type: ignore[assignment]
         reply = post(fake_frontend, "/batch", {"operations": [{"put": "a", "value": "1"}, {"get": "a"}]})
         assert reply.status == 200
         results = [(result["status"], result["outcome"], result["detail"]) for result in reply.json["results"]]
@@ -583,7 +586,7 @@ class TestBatches:
     )
     def test_a_malformed_batch_does_nothing(self, frontend: Frontend, document: Any, phrase: str) -> None:
         assert phrase in problem(post(frontend, "/batch", document), 400, "bad_request")
-        assert frontend.store.applied == 0
+        assert frontend.backends.proposals == 0
 
     def test_limits(self, frontend: Frontend) -> None:
         operations = [{"increment": "n"}] * limits.BATCH_OPERATIONS_MAX
@@ -610,7 +613,7 @@ class TestBatches:
         operations = [{"get": "k"}] * 7 + [{"get": "rest"}, {"put": "a", "value": "1"}, {"increment": "n", "by": 5}]
         results = post(frontend, "/batch", {"operations": operations}, {"Idempotency-Key": "b"}).json["results"]
         assert [result["status"] for result in results] == [200] * 10
-        assert (frontend.store.data[b"a"][0], frontend.store.data[b"n"][0]) == (b"1", b"5")
+        assert (frontend.backends.data[b"a"][0], frontend.backends.data[b"n"][0]) == (b"1", b"5")
 
 
 def opened(frontend: Frontend, ttl_ms: int = 10_000) -> str:
@@ -650,9 +653,9 @@ class TestExactlyOnce:
         assert first.status in (200, 201), first
         assert "idempotent-replayed" not in first.headers
         frontend.request("PUT", "/key/other", body=b"meanwhile")
-        revision, data = frontend.store.revision, dict(frontend.store.data)
+        revision, data = frontend.backends.revision, dict(frontend.backends.data)
         again = frontend.request(method, target, named, body)
-        assert (frontend.store.revision, frontend.store.data) == (revision, data)
+        assert (frontend.backends.revision, frontend.backends.data) == (revision, data)
         if target == "/batch":
             assert again.json["results"] == [{**first.json["results"][0], "replayed": True}]
         else:
@@ -700,9 +703,9 @@ class TestExactlyOnce:
         """
         value = "order-1" if name == "Idempotency-Key" else f"{opened(frontend)}; seq=1; lowest=1"
         frontend.request("PUT", "/key/k", {name: value}, b"v")
-        before = dict(frontend.store.data)
+        before = dict(frontend.backends.data)
         problem(frontend.request(method, target, {**headers, name: value}, body), 422, "idempotency_mismatch")
-        assert frontend.store.data == before
+        assert frontend.backends.data == before
 
     def test_a_retry_gets_the_same_generated_lease_id(self, frontend: Frontend) -> None:
         """Promise: a retry of POST /lease gets the same lease id, or 422 if its TTL differs. Without an idempotency
@@ -721,7 +724,7 @@ class TestExactlyOnce:
         """
         operations = [{"increment": "n"}, {"get": "n"}, {"increment": "n"}]
         for named in ({"Idempotency-Key": "b"}, {"Vaultdb-Session": f"{opened(frontend)}; seq=5; lowest=5"}):
-            before = len(frontend.store.data) and int(frontend.store.data[b"n"][0])
+            before = len(frontend.backends.data) and int(frontend.backends.data[b"n"][0])
             for _ in range(2):
                 results = post(frontend, "/batch", {"operations": operations}, named).json["results"]
                 assert [results[0]["value"], results[2]["value"]] == [before + 1, before + 2]
@@ -768,7 +771,7 @@ class TestExactlyOnce:
         for method, target in (("PUT", "/key/k"), ("POST", "/batch"), ("POST", "/txn")):
             body = {"PUT": b"v", "POST": b'{"operations": [{"delete": "a"}]}'}[method]
             assert phrase in problem(frontend.request(method, target, headers, body), 400, "bad_request")
-        assert frontend.store.applied == 0
+        assert frontend.backends.proposals == 0
 
     def test_the_longest_key(self, frontend: Frontend) -> None:
         assert frontend.request("PUT", "/key/k", {"Idempotency-Key": "k" * 255}, b"v").status == 200
@@ -838,21 +841,21 @@ class TestLeasesAndSessions:
         assert post(frontend, f"/lease/{lease}/keepalive").json == {"lease": lease, "ttl_ms": 5000, "revision": 1}
         revoked = frontend.request("DELETE", f"/lease/{lease}")
         assert (revoked.status, revoked.json) == (200, {"lease": lease, "deleted": 2, "revision": 2})
-        assert frontend.store.data == {}
+        assert frontend.backends.data == {}
         for method, target in (("POST", f"/lease/{lease}/keepalive"), ("DELETE", f"/lease/{lease}")):
             problem(frontend.request(method, target), 404, "lease_not_found")
 
     def test_an_expired_lease_deletes_its_keys(self, frontend: Frontend) -> None:
         lease = post(frontend, "/lease", {"ttl_ms": 5000}).json["lease"]
         frontend.request("PUT", f"/key/a?lease={lease}", body=b"")
-        frontend.store.clock_ms = 4000
+        frontend.backends.clock_ms = 4000
         post(frontend, f"/lease/{lease}/keepalive")
-        frontend.store.clock_ms = 8999
+        frontend.backends.clock_ms = 8999
         frontend.request("DELETE", "/key/none")
-        assert set(frontend.store.data) == {b"a"}
-        frontend.store.clock_ms = 9001
+        assert set(frontend.backends.data) == {b"a"}
+        frontend.backends.clock_ms = 9001
         frontend.request("DELETE", "/key/none")
-        assert frontend.store.data == {}
+        assert frontend.backends.data == {}
 
     def test_session_lifecycle(self, frontend: Frontend) -> None:
         reply = post(frontend, "/session", {"ttl_ms": 10_000})
@@ -884,7 +887,7 @@ class TestLeasesAndSessions:
     )
     def test_refusals(self, frontend: Frontend, method: str, target: str, body: bytes, phrase: str) -> None:
         assert phrase in problem(frontend.request(method, target, body=body), 400, "bad_request")
-        assert frontend.store.applied == 0
+        assert frontend.backends.proposals == 0
 
 
 class TestRoutes:
@@ -930,7 +933,7 @@ class TestRoutes:
         for method, target, _, body in TestExactlyOnce.REQUESTS:
             reply = frontend.request(method, target, {"Origin": "http://elsewhere.example"}, body)
             problem(reply, 403, "forbidden")
-        assert frontend.store.applied == 0
+        assert frontend.backends.proposals == 0
 
 
 def test_bytes_round_trip(fake_frontend: Frontend) -> None:

@@ -10,7 +10,7 @@ from unittest import mock
 
 from tests.api.auth.test_access import ROOT, AuthNode
 from tests.api.conversation import MemoryConnection
-from tests.resp.node import IDENTITY, FakeNode
+from tests.resp.node import IDENTITY
 from tests.resp.test_dispatcher import Client, turns
 from vaultdb import limits
 from vaultdb.api.gateway.counters import ApiCounters
@@ -18,10 +18,7 @@ from vaultdb.api.http.server.connections import HttpConnections
 from vaultdb.api.http.server.handler import HttpHandler
 from vaultdb.api.load.node_load import NodeLoad
 from vaultdb.api.model import token_requests
-from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.node import Node
-from vaultdb.api.model.ranges import Range
-from vaultdb.api.model.scans import ScanSpec
 from vaultdb.api.resp.connection import RedisConnections
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.config import ApiSettings
@@ -44,7 +41,7 @@ class HttpClient(MemoryConnection):
         return (self.client.statuses[0], json.loads(got.partition(b"\r\n\r\n")[2])) if got else (0, None)
 
 
-class Ports(AuthNode, FakeNode, AwaitableKeys):
+class Ports(AuthNode):
     def __init__(self, *, has_tokens: bool) -> None:
         super().__init__()
         self.counters = ApiCounters(NodeLoad(SLOW_MS))
@@ -58,9 +55,6 @@ class Ports(AuthNode, FakeNode, AwaitableKeys):
         )
         broker = PubSubBroker(cast(Any, None), cast(Any, None))
         self._redis = RedisConnections(node, broker, IDENTITY, 100, 1_000, authenticator, self.counters)
-
-    def range_of(self, spec: ScanSpec) -> Range:
-        return spec.range
 
     async def load(self, may_read: Callable[[bytes], bool] = lambda _: True) -> dict[str, Any]:
         return self.counters.load.report(may_read)

@@ -73,10 +73,10 @@ def test_a_token_is_one_client_on_all_its_connections() -> None:
 def test_a_failure_counts_after_the_client_has_given_up() -> None:
     async def scenario(ports: Ports) -> None:
         redis = await ports.redis()
-        ports.is_slow, ports.refusal = True, Unavailable("no leader")
+        ports.is_paused, ports.refusal = True, Unavailable("no leader")
         await redis.ask(("SET", "a", 1))
         redis.protocol.connection_lost(None)
-        ports.answer()
+        ports.release()
         await turns()
         assert (ports.counters.redis.unserved, ports.last_second()[None]["refused"]) == (1, 1)
 
@@ -130,14 +130,14 @@ def test_slow_requests_name_keys_only_to_those_who_may_read_them(monkeypatch: py
         http, redis, reader = ports.http("desk"), await ports.redis("desk"), await ports.redis("desk")
         await redis.ask(("SET", "quick", 1))
         await redis.ask(("PING",))  # The fake node makes the tokens reload after every write.
-        ports.is_slow = True
+        ports.is_paused = True
         with capture_logs() as lines:
             await http.ask("PUT", "/key/open/%C3%A4", "secret")
             await redis.ask(("VAULT.IDEMPOTENT", "once", "SET", "secret/a", "secret"))
             await reader.ask(("GET", "secret/b"))
             now_ns[0] += SLOW_MS * NS_PER_MS
-            ports.is_slow = False
-            ports.answer()
+            ports.is_paused = False
+            ports.release()
             await turns()
         assert [line["route"] for line in lines] == ["PUT /key/<key>", "SET", "GET"]
         assert "secret" not in str(lines)

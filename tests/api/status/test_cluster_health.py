@@ -5,16 +5,13 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Iterator
-from typing import cast
 
 import pytest
 
-from tests.api.frontends import FakeLoopService, FakeService
-from tests.api.siblings import MachineStore
+from tests.api.node import LoopNode
 from tests.monitor.fakes import FakeCluster, configuration, status
 from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.routing import dispatch, routes
-from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import Fields
 from vaultdb.api.status import cluster_health
 from vaultdb.config import NodeConfig
@@ -46,7 +43,7 @@ def test_any_node_reports_the_health_of_the_whole_cluster(cluster: FakeCluster) 
 @pytest.mark.parametrize(("shown", "token"), [(b"Bearer vault_a", "vault_a"), (b"Basic vault_a", ""), (None, "")])
 def test_the_route_passes_the_token_on(shown: bytes | None, token: str) -> None:
     planned = routes.plan("GET", b"/cluster/health", b"", {} if shown is None else {b"authorization": shown})
-    answer = asyncio.run(dispatch.execute(cast(Node, FakeLoopService(FakeService(MachineStore()))), planned, b""))
+    answer = asyncio.run(dispatch.execute(LoopNode(), planned, b""))
     assert isinstance(answer, HttpResponse)
     assert json.loads(answer.body)["token"] == token
 

@@ -14,12 +14,13 @@ from typing import Any
 import pytest
 
 from tests.api.auth.test_access import AuthNode
+from tests.api.node import LoopNode
 from tests.processes import PATIENCE_S
-from tests.resp.node import Connection, FakeNode, connections_of
+from tests.resp.node import Connection, connections_of
 from tests.resp.wire import Request, encoded, replies_of
 from vaultdb import limits
 from vaultdb.api.model.levels import ConsistencyLevel
-from vaultdb.api.model.results import ReadValues
+from vaultdb.api.model.results import OnValues
 from vaultdb.api.resp.connection import RedisConnections
 from vaultdb.api.resp.lua.executor import JobExecutor
 from vaultdb.api.resp.lua.jobs import SCRIPT, JobDone, ScriptJob
@@ -29,10 +30,6 @@ from vaultdb.kv import commands, hashes
 CHAIN = "local key, n = ARGV[1], -1 while key do key, n = redis.call('get', key), n + 1 end"
 """Lua code that follows a chain of keys, each holding the name of the next, and counts them in `n`."""
 NO_SCRIPT = "-NOSCRIPT No matching script. Please use EVAL."
-
-
-class SecureNode(FakeNode, AuthNode):
-    pass
 
 
 class Client(Connection):
@@ -66,18 +63,18 @@ def run() -> Iterator[Run]:
     with asyncio.Runner() as loop, pytest.MonkeyPatch.context() as patches:
         scripts = ScriptProcess("node0")
 
-        def connect(node: FakeNode) -> RedisConnections:
+        def connect(node: LoopNode) -> RedisConnections:
             with patches.context() as patched:
                 patched.setattr("vaultdb.api.resp.connection.ScriptProcess", lambda _: scripts)
                 return connections_of(node)
 
-        async def run_scenario(scenario: Scenario, node: FakeNode) -> None:
+        async def run_scenario(scenario: Scenario, node: LoopNode) -> None:
             connections = connect(node)
-            connections.authenticator = node.authenticator if isinstance(node, SecureNode) else None
+            connections.authenticator = node.authenticator if isinstance(node, AuthNode) else None
             async with asyncio.timeout(10 * PATIENCE_S):
                 await scenario(Client(node, connections))
 
-        yield lambda scenario, node=None: loop.run(run_scenario(scenario, node or FakeNode()))
+        yield lambda scenario, node=None: loop.run(run_scenario(scenario, node or LoopNode()))
         scripts.close()
 
 
@@ -177,7 +174,7 @@ def test_commands_for_the_connection_take_effect_with_their_transaction(run: Run
         replies = await client.multi(("CLIENT", "SETNAME", "one"), ("EVAL", "return 1", 0), ("CLIENT", "GETNAME"))
         assert replies == [b"OK", 1, b"one"]
         await client.ask("WATCH", "a")
-        client.node.before_write = lambda: client.node.store.data.update({b"a": (b"changed", 99)})
+        client.node.before_write = lambda: client.node.backends.write(commands.put([(b"a", b"changed")]))
         assert await client.multi(("CLIENT", "SETNAME", "two"), ("APPEND", "b", "x")) is None
         assert await client.ask("CLIENT", "GETNAME") == b"one"
 
@@ -246,11 +243,11 @@ def test_computed_keys_cost_linear_work(
         await client.chain("k", COUNT)
         await client.ask("SCRIPT", "LOAD", script)
         jobs.clear()
-        reads = client.node.store.reads
+        reads = client.node.backends.reads
         assert await client.ask("EVAL", script, 0, "k0") == COUNT
         assert sum(bool(job.requests) for job in jobs) <= runs_max
         assert len(jobs) <= trips_max
-        assert client.node.store.reads - reads <= 4 * COUNT
+        assert client.node.backends.reads - reads <= 4 * COUNT
 
     run(scenario)
 
@@ -272,16 +269,16 @@ def test_a_deadline_may_pass_while_a_script_overwrites_a_key(monkeypatch: pytest
     assert outcome == JobDone([b"+OK\r\n"], commands.txn([], [commands.op_put(b"a", b"1", ttl_ms=1)]))
 
 
-class TransferringNode(FakeNode):
+class TransferringNode(LoopNode):
     """Moves one unit from the first account to the last when the one in the middle is first read."""
 
     is_due = False
 
-    def values(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues:
+    def execute_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
         if self.is_due and b"account10" in keys:
             self.is_due = False
-            self.store.apply([[1, commands.put([(b"account1", b"0"), (b"account20", b"2")])]])
-        return super().values(keys, level)
+            self.backends.write(commands.put([(b"account1", b"0"), (b"account20", b"2")]))
+        super().execute_read(keys, level, callback)
 
 
 @pytest.mark.parametrize("command", ["EVAL", "EVAL_RO"])
@@ -309,19 +306,19 @@ def test_a_script_runs_again_if_a_computed_key_changes_before_its_commit(run: Ru
         await client.chain("other", 20)
         await client.ask("SCRIPT", "LOAD", script)
         changes = [commands.put([(b"k14", b"other0")])]
-        client.node.before_write = lambda: changes and client.node.store.apply([[1, changes.pop()]])
+        client.node.before_write = lambda: changes and client.node.backends.write(changes.pop())
         assert await client.ask("EVAL", script, 0, "k0") == 35
         assert await client.ask("GET", "length") == b"35"
 
     run(scenario)
 
 
-class EverChangingNode(FakeNode):
+class EverChangingNode(LoopNode):
     """The key `next` has a new value whenever it is read."""
 
-    def values(self, keys: Sequence[bytes], level: ConsistencyLevel) -> ReadValues:
-        self.store.apply([[1, commands.put([(b"next", b"k%d" % self.store.revision)])]])
-        return super().values(keys, level)
+    def execute_read(self, keys: Sequence[bytes], level: ConsistencyLevel, callback: OnValues) -> None:
+        self.backends.write(commands.put([(b"next", b"k%d" % self.backends.revision)]))
+        super().execute_read(keys, level, callback)
 
 
 def test_a_script_whose_keys_keep_changing_gives_up(run: Run) -> None:
@@ -332,7 +329,7 @@ def test_a_script_whose_keys_keep_changing_gives_up(run: Run) -> None:
     run(scenario, EverChangingNode())
 
 
-class StallingNode(FakeNode):
+class StallingNode(LoopNode):
     """A read of the key `k10` is answered only when the test allows it."""
 
     held: Callable[[], None] | None = None
@@ -364,7 +361,7 @@ def test_a_script_that_waits_for_a_key_does_not_hold_up_others(run: Run) -> None
 
 async def log_in(client: Client) -> None:
     """Log in with a token that may read and write `own:`, and read `public:`."""
-    assert isinstance(client.node, SecureNode)
+    assert isinstance(client.node, AuthNode)
     rights = b'{"name": "app", "read": ["own:", "public:"], "write": ["own:"]}'
     assert await client.ask("AUTH", (await client.node.order("create", "", rights))["token"]) == b"OK"
 
@@ -381,7 +378,7 @@ def test_rights_apply_to_computed_keys(run: Run, earlier: int, call: str) -> Non
         assert await client.ask("EXISTS", "own:1", "own:done") == 0
         assert await client.ask("EVAL", f"{allowed} return 1", 0) == 1
 
-    run(scenario, SecureNode())
+    run(scenario, AuthNode())
 
 
 def test_a_script_can_ask_what_its_token_may_do(run: Run) -> None:
@@ -392,7 +389,7 @@ def test_a_script_can_ask_what_its_token_may_do(run: Run) -> None:
             answer = await client.ask("EVAL", "return redis.acl_check_cmd(unpack(ARGV))", 0, *line.split())
             assert bool(answer) == (line in allowed), line
 
-    run(scenario, SecureNode())
+    run(scenario, AuthNode())
 
 
 # Hashes.

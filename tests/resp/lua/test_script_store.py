@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.api.keys import StoreKeys
+from tests.api.node import LoopNode
 from vaultdb import limits
 from vaultdb.api.resp.lua.script_store import ScriptStore, sha1_of
 
@@ -19,7 +19,7 @@ def test_a_script_is_kept_again_after_another_node_forgot_it() -> None:
     """Otherwise, EVALSHA would fail on the other node, although SCRIPT LOAD has just succeeded on this one."""
 
     async def run() -> None:
-        keys = StoreKeys()
+        keys = LoopNode()
         here, there = ScriptStore(keys, accept), ScriptStore(keys, accept)
         name = await here.store(TEXT)
         await there.flush()
@@ -32,7 +32,7 @@ def test_a_script_is_kept_again_after_another_node_forgot_it() -> None:
 
 def test_a_node_remembers_no_more_than_the_cluster_keeps() -> None:
     async def run() -> None:
-        here = ScriptStore(StoreKeys(), accept)
+        here = ScriptStore(LoopNode(), accept)
         texts = [b"%d" % number + b" " * (limits.VALUE_BYTES_MAX - 10) for number in range(20)]
         for text in texts:
             await here.store(text)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.resp.node import FakeNode
+from tests.api.node import LoopNode
 from tests.resp.test_dispatcher import Client, scenario
 from vaultdb import limits
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
@@ -43,7 +43,7 @@ def test_single_operations() -> None:
             "VAULT.PUT b new IF 0": 7,
         }.items():
             assert await ask(client, line) == answer, line
-        assert [len(client.node.store.data[key]) for key in (b"a", b"b")] == [2, 2]
+        assert [len(client.node.backends.data[key]) for key in (b"a", b"b")] == [2, 2]
         assert fields_of(await ask(client, "VAULT.PUT b newer IF 0")) == {
             "code": "precondition_failed",
             "outcome": "rejected",
@@ -100,8 +100,7 @@ def test_pages() -> None:
         revision, cursor, *rows = await ask(client, "VAULT.SCAN linearizable PREFIX k LIMIT 3")
         assert (revision, rows[:3], len(rows)) == (6, [b"k0", b"0", 1], 9)
         revision, end, *rows = await ask(client, f"VAULT.NEXT {cursor.decode()} LIMIT 10")
-        # The fake node's cursor does not keep the end of the range.
-        assert rows == [b"k3", b"3", 4, b"k4", b"4", 5, b"other", b"", 6]
+        assert rows == [b"k3", b"3", 4, b"k4", b"4", 5]
         assert end is None
         assert await ask(client, "VAULT.SCAN stale START k3 END k4 KEYS") == [6, None, b"k3", None, 4]
 
@@ -116,11 +115,11 @@ def test_a_transaction_takes_one_of_its_branches() -> None:
         assert await ask(client, f"{order} ELSE GET order GET x") == [1, 0, [b"open", 1], None]
         assert await ask(client, "VAULT.TXN IF VALUE order != open EXISTS cash THEN PUT order x") == [1, 0]
         assert await ask(client, "vault.txn if value order > o then put then else") == [2, 1, 2]
-        assert client.node.store.data[b"then"][0] == b"else", "a word is what its place makes of it"
+        assert client.node.backends.data[b"then"][0] == b"else", "a word is what its place makes of it"
         refusal = fields_of(await ask(client, "VAULT.TXN THEN PUT a 1 INCREMENT cash BY -50 MIN 0"))
         assert refusal["code"] == "out_of_range"
         assert (refusal["operation"], refusal["value"], refusal["by"], refusal["min"]) == ("then[1]", 9, -50, 0)
-        assert b"a" not in client.node.store.data
+        assert b"a" not in client.node.backends.data
 
     scenario(run)
 
@@ -161,7 +160,7 @@ def test_operations_of_a_batch_are_independent() -> None:
         }
         assert fields_of(results[3])["operation"] == "operations[3]"
         assert results[4:] == [None, 1]
-        client.node.ending = Unknown("no answer came in time")
+        client.node.error_after_write = Unknown("no answer came in time")
         _, unknown, found = await ask(client, "VAULT.BATCH PUT b 1 GET b")
         assert fields_of(unknown)["outcome"] == "unknown"
         assert unknown.startswith("-UNKNOWN no answer came in time\t")
@@ -184,8 +183,8 @@ def test_a_batch_of_only_puts_behaves_like_any_other(monkeypatch: pytest.MonkeyP
         lines = [puts, f"{once} 1 1 {puts}", f"{once} 4 1 {puts}", f"{once} 1 1 {puts}", f"{once} 2 1 {puts}"]
         lines += [f"VAULT.IDEMPOTENT key {puts}"] * 2 + [f"VAULT.ONCE 00 1 1 {puts}", f"{once} 0 0 {puts}"]
         results = [await ask(client, line) for line in lines]
-        client.node.ending = Unavailable("no leader")
-        answers.append([*results, await ask(client, puts), client.node.store.data])
+        client.node.error_after_write = Unavailable("no leader")
+        answers.append([*results, await ask(client, puts), client.node.backends.data])
 
     scenario(run)
     monkeypatch.setattr(grammar, "plain_puts", lambda *_: None)
@@ -232,23 +231,23 @@ def test_a_command_can_be_retried_after_a_lost_reply(name: str, command: str, is
     """
 
     async def run() -> None:
-        node = FakeNode()
+        node = LoopNode()
         (session,) = await Client(node).ask(("VAULT.SESSION", "OPEN", 60_000))
         named = f"{name.format(session=session[1].decode())} {command}"
         await Client(node).ask(("SET", "n", 1), ("SET", "n2", 1))
-        node.ending = Unknown("the answer is lost")
+        node.error_after_write = Unknown("the answer is lost")
         lost = await ask(Client(node), named)
-        revision = node.store.revision
+        revision = node.backends.revision
         assert "unknown" in str(lost)
-        node.ending = None
+        node.error_after_write = None
         first = await ask(Client(node), named)
         assert "unknown" not in str(first)
         await Client(node).ask(("SET", "n", 1_000), ("SET", "n2", 1_000))
         again = await ask(Client(node), named)
         assert str(again).partition("\t")[0] == str(first).partition("\t")[0]
-        assert node.store.revision == revision + 2
+        assert node.backends.revision == revision + 2
         assert (revision > 2) == is_in_log
-        assert node.store.data[b"n"][0] == b"1000"
+        assert node.backends.data[b"n"][0] == b"1000"
         other = await ask(Client(node), f"{name.format(session=session[1].decode())} VAULT.PUT n 2")
         assert "BATCH" in command or fields_of(other)["code"] == "idempotency_mismatch"
 
@@ -260,16 +259,16 @@ def test_a_command_that_reads_first_is_executed_once(command: str) -> None:
     """Another client changes the keys between the read and the commit, so the command needs two attempts."""
 
     async def run() -> None:
-        node = FakeNode()
+        node = LoopNode()
         await Client(node).ask(("SET", "n", 1), ("HSET", "h", "f", 1))
         named = [f"VAULT.IDEMPOTENT {name} {command}" for name in "abab"]
         first = await asyncio.gather(*(ask(Client(node), line) for line in named))
         assert first[:2] == first[2:]
-        revision = node.store.revision
+        revision = node.backends.revision
         assert [await ask(Client(node), line) for line in named] == first
-        assert node.store.revision == revision
+        assert node.backends.revision == revision
         assert fields_of(await ask(Client(node), "VAULT.IDEMPOTENT a INCR n"))["code"] == "idempotency_mismatch"
-        assert set(node.store.data) == {b"h", b"n"}
+        assert set(node.backends.data) == {b"h", b"n"}
 
     scenario(run)
 
@@ -284,7 +283,7 @@ def test_commands_that_cannot_be_made_idempotent_are_refused() -> None:
             await ask(client, "VAULT.IDEMPOTENT k NONE a")
             == "-ERR unknown command 'NONE', with args beginning with: 'a' "
         )
-        assert client.node.store.revision == 0
+        assert client.node.backends.revision == 0
 
     scenario(run)
 
@@ -319,7 +318,7 @@ def test_limits() -> None:
             f"VAULT.DELETERANGE PREFIX a LIMIT {limits.COMMAND_OPERATIONS_MAX + 1}",
         ):
             assert fields_of(await ask(client, line))["code"] == "too_large", line[:30]
-        assert client.node.store.revision == 0
+        assert client.node.backends.revision == 0
 
     scenario(run)
 
@@ -392,17 +391,24 @@ def test_bad_requests(line: str) -> None:
     scenario(run)
 
 
+def client_of_a_follower() -> Client:
+    client = Client()
+    leader = {"id": 1, "name": "node1", "host": "db1", "http_port": 11001, "native_port": 13001}
+    client.node.backends.admin_reply = {"cluster_id": "c0ffee", "leader": 1, "members": [{"id": 0}, leader]}
+    return client
+
+
 def test_the_cluster() -> None:
     """Clients check the cluster's id before they write."""
 
     async def run() -> None:
-        assert await ask(Client(), "VAULT.CLUSTER") == b"c0ffee"
+        assert await ask(client_of_a_follower(), "VAULT.CLUSTER") == b"c0ffee"
 
     scenario(run)
 
 
 def test_the_leader() -> None:
     async def run() -> None:
-        assert await ask(Client(), "VAULT.LEADER") == [b"node1", b"db1", 11001, 13001]
+        assert await ask(client_of_a_follower(), "VAULT.LEADER") == [b"node1", b"db1", 11001, 13001]
 
     scenario(run)
