@@ -18,11 +18,11 @@ READ_BYTES = 200_000
 
 
 class MemoryTransport(asyncio.Transport):
-    """An in-memory transport that acts as the client. It collects the server's output in `got`."""
+    """An in-memory transport that acts as the client. It collects the server's output in `received`."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.got = b""
+        self.received = b""
         self.is_closed = False
         """Whether the server has closed or half-closed the connection."""
         self.is_read = True
@@ -31,7 +31,7 @@ class MemoryTransport(asyncio.Transport):
         self.connection: Any = None
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        self.got += data
+        self.received += data
 
     def can_write_eof(self) -> bool:
         return True
@@ -59,7 +59,7 @@ class MemoryTransport(asyncio.Transport):
 
     @property
     def statuses(self) -> list[int]:
-        return [int(part[:3]) for part in self.got.split(b"HTTP/1.1 ")[1:]]
+        return [int(part[:3]) for part in self.received.split(b"HTTP/1.1 ")[1:]]
 
 
 class _Socket:
@@ -73,7 +73,7 @@ class _Socket:
         self.sent += data
 
     def makefile(self, _mode: str) -> io.BytesIO:
-        return io.BytesIO(self._client.got)
+        return io.BytesIO(self._client.received)
 
     def close(self) -> None: ...
 
@@ -120,7 +120,7 @@ class MemoryConnection:
         self.client = client or MemoryTransport()
         self.connection = self.client.connection = self.connections()
         self.connection.connection_made(self.client)
-        self.say = self.connection.data_received
+        self.send = self.connection.data_received
 
     def __enter__(self) -> Self:
         return self

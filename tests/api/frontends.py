@@ -166,9 +166,9 @@ class HttpFrontend:
 
         async def send() -> bytes:
             with MemoryConnection(self.handler.handle, self.counters) as conversation:
-                conversation.say(request)
+                conversation.send(request)
                 await turns()
-                return conversation.client.got
+                return conversation.client.received
 
         return asyncio.run(send())
 
@@ -176,5 +176,5 @@ class HttpFrontend:
         with MemoryConnection(self.handler.handle, self.counters, client) as conversation:
             for begin in range(0, len(client.socket.sent), READ_BYTES):
                 if not client.is_closed:
-                    conversation.say(client.socket.sent[begin : begin + READ_BYTES])
+                    conversation.send(client.socket.sent[begin : begin + READ_BYTES])
             await asyncio.wait_for(client.ended.wait(), PATIENCE_S)

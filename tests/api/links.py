@@ -24,10 +24,10 @@ SETTINGS = ApiSettings(request_timeout_ms=5_000, leader_wait_ms=1_500)
 
 
 class ScriptedLink:
-    """Records the gateway's frames in `sent`. `there` says whether the sibling process is reachable."""
+    """Records the gateway's frames in `sent`. `is_reachable` says whether the sibling process is reachable."""
 
     def __init__(self) -> None:
-        self.there = True
+        self.is_reachable = True
         self.sent: list[list[Any]] = []
         self.closed = False
 
@@ -37,9 +37,9 @@ class ScriptedLink:
         self._on_message, self._on_writable, self._on_lost = on_message, on_writable, on_lost
 
     def try_send(self, frame: bytes) -> bool:
-        if self.there:
+        if self.is_reachable:
             self.sent.append(unpack(frame))
-        return self.there
+        return self.is_reachable
 
     def close(self) -> None:
         self.closed = True
@@ -51,18 +51,18 @@ class ScriptedLink:
         assert (sent_kind, instance_id) == (kind, ME)
         return fields
 
-    def say(self, kind: int, *fields: Any, instance_id: int = ME) -> None:
+    def send(self, kind: int, *fields: Any, instance_id: int = ME) -> None:
         self._on_message(pack((kind, instance_id, *fields)))
 
-    def say_bytes(self, frame: bytes) -> None:
+    def send_bytes(self, frame: bytes) -> None:
         self._on_message(frame)
 
     def die(self) -> None:
-        self.there = False
+        self.is_reachable = False
         self._on_lost()
 
     def come_back(self) -> None:
-        self.there = True
+        self.is_reachable = True
         self._on_writable()
 
 
@@ -96,7 +96,7 @@ class ScriptedNode:
         """Sweep as if at most `ms` had passed since the requests arrived, however slowly the test runs."""
         self.gateway.sweep(self._began_ns + ms * NS_PER_MS)
 
-    def gave(self, ms: int, deadline_ns: int) -> bool:
+    def has_timeout(self, ms: int, deadline_ns: int) -> bool:
         """Return whether the request with this deadline was given a timeout of `ms`."""
         return self._began_ns <= deadline_ns - ms * NS_PER_MS <= monotonic_ns()
 
@@ -106,10 +106,10 @@ class ScriptedNode:
 
 def read_one(gateway: Gateway, key: bytes, level: ConsistencyLevel = LINEARIZABLE) -> asyncio.Future[ReadResult]:
     """Submit a read immediately, and return a future for its result."""
-    asked = read(gateway, (key,), level)
+    pending = read(gateway, (key,), level)
 
     async def one() -> ReadResult:
-        return (await asked).result()
+        return (await pending).result()
 
     return asyncio.ensure_future(one())
 

@@ -50,7 +50,7 @@ class AnsweringLink(ScriptedLink):
     def try_send(self, frame: bytes) -> bool:
         if super().try_send(frame):
             asyncio.get_running_loop().call_soon(self.answer, self.sent[-1])
-        return self.there
+        return self.is_reachable
 
     def answer(self, message: list[Any]) -> None:
         raise NotImplementedError
@@ -74,7 +74,7 @@ class StorageLink(AnsweringLink):
         patch.setattr(scans, "_SLICE_KEYS_MAX", PAGE_ROWS)
         patch.setattr(scans, "_FILTER_NS", 0)
         real = InMemoryStorage(asyncio.get_running_loop(), StorageSettings(), clock=lambda: 0)
-        real.link.deliver = self.say_bytes
+        real.link.deliver = self.send_bytes
         self._resources.callback(real.close)
         return real
 
@@ -135,9 +135,9 @@ class ConsensusLink(AnsweringLink):
     def answer(self, message: list[Any]) -> None:
         kind, _, number, *_ = message
         if kind == ipc.READ_INDEX and self.refusal is not None:
-            self.say(ipc.REJECTED, number, *self.refusal, 1)
+            self.send(ipc.REJECTED, number, *self.refusal, 1)
         elif kind == ipc.READ_INDEX and not self.closed:
-            self.say(ipc.READ_STATE, number, self._storage.state.applied_index, self.age_ms)
+            self.send(ipc.READ_STATE, number, self._storage.state.applied_index, self.age_ms)
 
 
 class RangeNode:
@@ -165,15 +165,15 @@ async def settle() -> None:
         await asyncio.sleep(0.001)
 
 
-def in_world(
+def with_range_node(
     test: Callable[[RangeNode], Coroutine[Any, Any, None]],
 ) -> Callable[[], None]:
     """Run the test in an event loop, and check that no watch, stream or view is still in use afterwards."""
 
     async def run() -> None:
-        world = RangeNode()
-        with contextlib.closing(world.gateway) as gateway:
-            await asyncio.wait_for(test(world), PATIENCE_S)
+        node = RangeNode()
+        with contextlib.closing(node.gateway) as gateway:
+            await asyncio.wait_for(test(node), PATIENCE_S)
             assert len(gateway.watches) == 0, "a watch was left behind"
             assert gateway.scans.streams == 0, "a stream was left behind"
             assert not gateway.scans.views.users, f"views left in use: {gateway.scans.views.users}"
@@ -289,9 +289,9 @@ class RangeFrontend:
         self.loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self.loop.run_forever, daemon=True)
         self._thread.start()
-        self.world = self.call(RangeNode)
-        self.storage = self.world.storage
-        node = cast(Node, self.world.gateway)
+        self.node = self.call(RangeNode)
+        self.storage = self.node.storage
+        node = cast(Node, self.node.gateway)
         self.app = create_app(cast(Any, BlockingService(self.loop, node)))
         self.handler = HttpHandler(node, self.app, ApiCounters())
 
@@ -307,7 +307,7 @@ class RangeFrontend:
         return self.run(call())
 
     def write(self, *pairs: tuple[bytes, bytes | None]) -> int:
-        return self.call(self.world.write, *pairs)
+        return self.call(self.node.write, *pairs)
 
     def request(self, method: str, target: str, headers: Mapping[str, str] | None = None) -> Reply:
         """Return the complete response. Do not use this for a watch, which never ends."""
@@ -337,7 +337,7 @@ class RangeFrontend:
         async def begin() -> tuple[MemoryConnection, SlowTransport]:
             client = SlowTransport()
             conversation = MemoryConnection(self.handler.handle, client=client)
-            conversation.say("\r\n".join((*lines, "\r\n")).encode())
+            conversation.send("\r\n".join((*lines, "\r\n")).encode())
             return conversation, client
 
         async def end() -> None:
@@ -364,7 +364,7 @@ class RangeFrontend:
             self.run(end())
 
     def close(self) -> None:
-        self.call(self.world.gateway.close)
+        self.call(self.node.gateway.close)
         self.loop.call_soon_threadsafe(self.loop.stop)
         self._thread.join(PATIENCE_S)
         self.loop.close()

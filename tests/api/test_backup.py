@@ -133,11 +133,11 @@ async def ask(node: ScriptedNode, name: str = "backup-x", *, is_stale: bool = Fa
 async def confirm(node: ScriptedNode, index: int) -> None:
     """Complete the linearizable read that precedes the checkpoint."""
     number, *_ = node.consensus.take(ipc.READ_INDEX)
-    node.consensus.say(ipc.READ_STATE, number, index)
+    node.consensus.send(ipc.READ_STATE, number, index)
     await turn()
     number, min_index, *_ = node.storage.take(ipc.READ)
     assert min_index == index, "the read did not wait for the confirmed index"
-    node.storage.say(ipc.VALUES, number, index, 5, [None])
+    node.storage.send(ipc.VALUES, number, index, 5, [None])
     await turn()
 
 
@@ -152,7 +152,7 @@ async def test_the_checkpoint_is_asked_for_after_a_confirmed_read(node: Scripted
     await confirm(node, 7)
     number, name = node.storage.take(ipc.CHECKPOINT)
     assert name.startswith("backup-x-")
-    node.storage.say(ipc.CHECKPOINT_REPLY, number, True, name, 8, 6)
+    node.storage.send(ipc.CHECKPOINT_REPLY, number, True, name, 8, 6)
     assert await task == CheckpointInfo(name, 8, 6)
 
 
@@ -162,7 +162,7 @@ async def test_a_stale_backup_contacts_only_storage(node: ScriptedNode) -> None:
     task = await ask(node, is_stale=True)
     assert node.consensus.sent == []
     number, name = node.storage.take(ipc.CHECKPOINT)
-    node.storage.say(ipc.CHECKPOINT_REPLY, number, True, name, 8, 6)
+    node.storage.send(ipc.CHECKPOINT_REPLY, number, True, name, 8, 6)
     assert await task == CheckpointInfo(name, 8, 6)
 
 
@@ -175,7 +175,7 @@ async def test_an_older_state_than_was_confirmed_is_refused(node: ScriptedNode) 
     task = await ask(node)
     await confirm(node, 7)
     number, name = node.storage.take(ipc.CHECKPOINT)
-    node.storage.say(ipc.CHECKPOINT_REPLY, number, True, name, 6, 5)
+    node.storage.send(ipc.CHECKPOINT_REPLY, number, True, name, 6, 5)
     assert isinstance(await failure_of(task), Unavailable)
 
 
@@ -184,7 +184,7 @@ async def test_a_failed_checkpoint_says_why(node: ScriptedNode) -> None:
     task = await ask(node)
     await confirm(node, 7)
     number, _ = node.storage.take(ipc.CHECKPOINT)
-    node.storage.say(ipc.CHECKPOINT_REPLY, number, False, "the disk is full", 0, 0)
+    node.storage.send(ipc.CHECKPOINT_REPLY, number, False, "the disk is full", 0, 0)
     assert "the disk is full" in str(await failure_of(task))
 
 
@@ -198,7 +198,7 @@ async def test_a_new_storage_process_gets_a_new_checkpoint_name(node: ScriptedNo
     number, second = node.storage.take(ipc.CHECKPOINT)
     assert second.startswith("backup-x-")
     assert second != first
-    node.storage.say(ipc.CHECKPOINT_REPLY, number, True, second, 7, 5)
+    node.storage.send(ipc.CHECKPOINT_REPLY, number, True, second, 7, 5)
     assert (await task).name == second
 
 
@@ -213,7 +213,7 @@ async def test_without_an_answer_of_storage_it_is_unavailable(node: ScriptedNode
 
 @scripted
 async def test_a_stray_answer_is_counted(node: ScriptedNode) -> None:
-    node.storage.say(ipc.CHECKPOINT_REPLY, 99, True, "backup-y-99", 7, 5)
+    node.storage.send(ipc.CHECKPOINT_REPLY, 99, True, "backup-y-99", 7, 5)
     assert node.counters.stray == 1
 
 
@@ -228,10 +228,10 @@ class Source:
         self.failure: Exception | None = None
 
     async def checkpoint(self, name: str, timeout_ms: int, *, is_stale: bool) -> CheckpointInfo:  # noqa: ARG002
-        made = write_checkpoint(self.directory / f"{name}-1")
+        backup = write_checkpoint(self.directory / f"{name}-1")
         if self.failure is not None:
             raise self.failure
-        return CheckpointInfo(f"{name}-1", made.index, made.revision)
+        return CheckpointInfo(f"{name}-1", backup.index, backup.revision)
 
     async def admin(self, request: AdminRequest) -> dict[str, Any]:
         assert request.operation == "members_here"
@@ -257,11 +257,11 @@ def wait_until_only(directory: Path, *names: str) -> None:
 
 def test_the_manifest_records_its_origin(source: Source) -> None:
     async def test() -> None:
-        made = await BackupManager(source, source.directory, 0).begin()
-        assert made.manifest.cluster_id == "ab" * 16
-        assert made.manifest.created.endswith("Z")
-        assert made.manifest.version
-        made.close()
+        backup = await BackupManager(source, source.directory, 0).begin()
+        assert backup.manifest.cluster_id == "ab" * 16
+        assert backup.manifest.created.endswith("Z")
+        assert backup.manifest.version
+        backup.close()
 
     run(test())
 
@@ -293,13 +293,13 @@ def test_startup_deletes_leftovers_but_not_unrelated_files(source: Source) -> No
     async def test() -> None:
         owner = BackupManager(source, source.directory, 0)
         wait_until_only(source.directory, "peer-2", "making.backup-77-1")
-        made = await owner.begin()
+        backup = await owner.begin()
         # Storage finished this checkpoint after its request had timed out.
         write_checkpoint(source.directory / "backup-late-9")
         other = await owner.begin()
         assert "backup-late-9" not in names_in(source.directory)
         assert len(names_in(source.directory)) == 4
-        made.close()
+        backup.close()
         other.close()
         owner.close()
         assert names_in(source.directory) == ["making.backup-77-1", "peer-2"]
@@ -311,10 +311,10 @@ def test_startup_deletes_leftovers_but_not_unrelated_files(source: Source) -> No
 def test_nothing_is_left_of_a_backup_that_could_not_begin(source: Source, fault: str) -> None:
     class Faulty(Source):
         async def checkpoint(self, name: str, timeout_ms: int, *, is_stale: bool) -> CheckpointInfo:
-            made = await super().checkpoint(name, timeout_ms, is_stale=is_stale)
-            manifest = self.directory / made.name / "manifest.json"
+            backup = await super().checkpoint(name, timeout_ms, is_stale=is_stale)
+            manifest = self.directory / backup.name / "manifest.json"
             manifest.unlink() if fault == "no manifest" else manifest.write_text("{}")
-            return made
+            return backup
 
     async def test() -> None:
         faulty = Source(source.directory) if fault == "the source fails" else Faulty(source.directory)
@@ -339,14 +339,14 @@ def test_an_abandoned_checkpoint_is_deleted_soon_after_it_finishes(source: Sourc
         began_ns, interval_ns = monotonic_ns(), backups.SWEEP_INTERVAL_S * NS_PER_S
         owner = BackupManager(source, source.directory, 0)
         owner._sweeping.result()
-        made = await owner.begin()
+        backup = await owner.begin()
         write_checkpoint(source.directory / "backup-late-9")
         owner.sweep(began_ns + interval_ns - NS_PER_S)
         assert len(names_in(source.directory)) == 2
         owner.sweep(monotonic_ns() + interval_ns)
         wait_until(lambda: len(names_in(source.directory)) == 1, "it is deleted")
         assert "backup-late-9" not in names_in(source.directory)
-        made.close()
+        backup.close()
         owner.close()
 
     assert backups.SWEEP_INTERVAL_S < 60
@@ -430,9 +430,9 @@ def test_a_broken_read_leaves_the_response_incomplete(tmp_path: Path) -> None:
     async def scenario() -> bytes:
         handler = handler_of(node)
         with MemoryConnection(handler.handle) as conversation:
-            conversation.say(BACKUP)
+            conversation.send(BACKUP)
             await asyncio.wait_for(conversation.client.ended.wait(), PATIENCE_S)
-            return conversation.client.got
+            return conversation.client.received
 
     head, _, body = asyncio.run(scenario()).partition(b"\r\n\r\n")
     assert head.startswith(b"HTTP/1.1 200 ")
@@ -477,11 +477,11 @@ def test_a_client_disconnect_cancels_the_checkpoint_in_progress() -> None:
     async def scenario() -> None:
         handler = handler_of(Slow())
         with MemoryConnection(handler.handle) as conversation:
-            conversation.say(BACKUP)
+            conversation.send(BACKUP)
             await turns()
             assert ended == []
         await turns()
-        assert (ended, conversation.client.got) == (["cancelled"], b"")
+        assert (ended, conversation.client.received) == (["cancelled"], b"")
 
     asyncio.run(scenario())
 
@@ -492,10 +492,10 @@ def test_nothing_is_read_for_a_client_that_is_gone() -> None:
 
     class Counting(LoopNode):
         async def backup(self, *, is_stale: bool) -> Backup:
-            made = await super().backup(is_stale=is_stale)
-            chunks = made.chunks
-            made.chunks = lambda: (read.append(len(chunk)) or chunk for chunk in chunks())  # type: ignore[method-assign, func-returns-value]
-            return made
+            created = await super().backup(is_stale=is_stale)
+            chunks = created.chunks
+            created.chunks = lambda: (read.append(len(chunk)) or chunk for chunk in chunks())  # type: ignore[method-assign, func-returns-value]
+            return created
 
     async def scenario() -> None:
         client = SlowTransport()
@@ -503,7 +503,7 @@ def test_nothing_is_read_for_a_client_that_is_gone() -> None:
         node.backends.files = {"000001.sst": bytes(64 * backups.CHUNK_BYTES)}
         handler = handler_of(node)
         with MemoryConnection(handler.handle, client=client) as conversation:
-            conversation.say(BACKUP)
+            conversation.send(BACKUP)
             for _ in range(8):
                 assert await asyncio.wait_for(client.take(), PATIENCE_S)
         await turns()

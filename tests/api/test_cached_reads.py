@@ -66,7 +66,7 @@ def test_cached_reads_end_with_the_token(is_revoked: bool, monkeypatch: pytest.M
         assert [await status_of(http) for _ in range(2)] == [200, 200]
         assert await redis.ask(*GETS) == VALUES
         if is_revoked:
-            await ports.order(token_requests.REVOKE, "desk")
+            await ports.token_request(token_requests.REVOKE, "desk")
         else:
             monkeypatch.setattr(authenticator, "wall_ms", lambda: 2**62)
         assert [reply[:7] for reply in await redis.ask(*GETS)] == ["-NOAUTH"] * 2
@@ -120,7 +120,7 @@ def test_cached_gets_follow_the_state_of_the_session() -> None:
         assert await redis.ask(*GETS) == [b"QUEUED"] * 2
         await redis.ask(("DISCARD",), ("HELLO", 3))
         await redis.ask(GETS[0], ("GET", "none"))
-        assert redis.client.got == b"$1\r\n1\r\n_\r\n"
+        assert redis.client.received == b"$1\r\n1\r\n_\r\n"
 
     with_ports(scenario, has_tokens=False)
 
@@ -132,12 +132,12 @@ def test_cached_gets_yield_to_other_clients() -> None:
         fill_cache(ports)
         redis = await ports.redis()
         await redis.ask(("PING",))
-        redis.client.got = b""
+        redis.client.received = b""
         for _ in range(20):
             redis.protocol.data_received(encoded(*GETS[0]) * KEYS_MAX)
-        assert COMMANDS_MAX <= len(replies_of(redis.client.got)) < COMMANDS_MAX + KEYS_MAX
+        assert COMMANDS_MAX <= len(replies_of(redis.client.received)) < COMMANDS_MAX + KEYS_MAX
         await turns()
-        assert replies_of(redis.client.got) == [b"1"] * 20 * KEYS_MAX
+        assert replies_of(redis.client.received) == [b"1"] * 20 * KEYS_MAX
 
     with_ports(scenario, has_tokens=False)
 
@@ -151,7 +151,7 @@ def test_gets_that_miss_the_cache_each_get_the_error_in_their_place() -> None:
         ports.is_paused, ports.refusal = True, Unavailable("no leader")
         assert await redis.ask(*GETS) == await redis.ask(("PING",)) == []
         ports.release()
-        first, second, *others = replies_of(redis.client.got)
+        first, second, *others = replies_of(redis.client.received)
         assert ("no leader" in first, second, others) == (True, first, [b"PONG"])
 
     with_ports(scenario, has_tokens=False)

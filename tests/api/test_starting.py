@@ -38,7 +38,7 @@ def test_a_node_refuses_connections_until_it_can_serve(tmp_path: Path, monkeypat
     thread = threading.Thread(target=lambda: ended.append(process.run(node, supervision)), daemon=True)
     thread.start()
 
-    def asked() -> int | None:
+    def readiness_status() -> int | None:
         """Return the status of /health/ready, or None if the connection is refused."""
         connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
         try:
@@ -51,13 +51,13 @@ def test_a_node_refuses_connections_until_it_can_serve(tmp_path: Path, monkeypat
 
     for _ in range(2):
         os.read(reader, 1)  # Two heartbeats show that the event loop is running.
-    assert asked() is None
+    assert readiness_status() is None
     siblings = SiblingsThread(node.consensus_endpoint, node.storage_endpoint)
     try:
         answers: list[int] = []
 
         def is_answered() -> bool:
-            answers.extend(status for status in [asked()] if status is not None)
+            answers.extend(status for status in [readiness_status()] if status is not None)
             return bool(answers)
 
         wait_until(is_answered, "an answer")

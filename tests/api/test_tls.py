@@ -110,7 +110,7 @@ def test_certificates_are_renewed_while_the_node_runs(own: ApiServer, keys: Path
     once.
     """
 
-    def shown() -> int:
+    def served_certificate() -> int:
         """Return the serial number of the certificate that a new connection receives."""
         assert own.trust is not None
         with (
@@ -119,15 +119,15 @@ def test_certificates_are_renewed_while_the_node_runs(own: ApiServer, keys: Path
         ):
             return int(str((connection.getpeercert() or {})["serialNumber"]), 16)
 
-    before = shown()
+    before = served_certificate()
     mine = (f"{keys}/client.crt", f"{keys}/client.key")
     with Client(f"127.0.0.1:{own.port}", cacert=f"{keys}/ca.crt", cert=mine) as client:
         client.put("a", b"1")
         (keys / "node0.key").write_text("no key")
         wait_until(lambda: "keeping the old ones" in own.log(), "a warning")
-        assert shown() == before
+        assert served_certificate() == before
         renew(keys, "node0")
-        wait_until(lambda: shown() != before, "the new certificate")
+        wait_until(lambda: served_certificate() != before, "the new certificate")
         assert client.get("a") == b"1"
 
 
@@ -159,8 +159,8 @@ def test_the_expiry_of_a_certificate_is_known(tmp_path: Path) -> None:
     """The node uses this to warn about a certificate that is about to expire or was signed by another CA."""
     made_certificates(tmp_path)
     files = security_in(tmp_path)
-    shown = ServerCertificates(files, "node0")
-    assert CERTIFICATE_DAYS - 1 < seconds_left(shown.context, files.ca_file) / 86_400 < CERTIFICATE_DAYS
+    certificates = ServerCertificates(files, "node0")
+    assert CERTIFICATE_DAYS - 1 < seconds_left(certificates.context, files.ca_file) / 86_400 < CERTIFICATE_DAYS
     made_certificates(tmp_path / "other")
     with pytest.raises(ssl.SSLCertVerificationError):
-        seconds_left(shown.context, f"{tmp_path}/other/ca.crt")
+        seconds_left(certificates.context, f"{tmp_path}/other/ca.crt")

@@ -106,7 +106,7 @@ _EVENTS = (
 )
 
 
-def _told(pieces: Iterable[bytes]) -> list[RawEvent]:
+def _parse_events(pieces: Iterable[bytes]) -> list[RawEvent]:
     events, result = http_format.SseParser(), list[RawEvent]()
     with contextlib.suppress(VaultError):
         for piece in pieces:
@@ -119,6 +119,6 @@ def client_events(data: bytes) -> None:
     """client/_transport/http_format.py: the events of a watch, however they are cut, and a VaultError for what is
     none.
     """
-    result = _told([data])
-    in_pieces = _told(cut(data))
+    result = _parse_events([data])
+    in_pieces = _parse_events(cut(data))
     assert in_pieces[: len(result)] == result

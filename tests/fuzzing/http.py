@@ -105,8 +105,8 @@ async def _served(pieces: Iterable[bytes]) -> tuple[list[Request], int]:
         for piece in pieces:
             if conversation.client.is_closed:
                 break
-            conversation.say(piece)
-        return server.requests, conversation.client.got.count(b"HTTP/1.1 200")
+            conversation.send(piece)
+        return server.requests, conversation.client.received.count(b"HTTP/1.1 200")
 
 
 def _by_h11(data: bytes) -> list[Request]:

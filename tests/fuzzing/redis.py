@@ -63,17 +63,17 @@ async def _answers(pieces: Iterable[bytes]) -> bytes:
             await asyncio.sleep(0)
     connection.protocol.connection_lost(None)
     await asyncio.sleep(0)
-    return connection.client.got
+    return connection.client.received
 
 
 @target(_NATIVE, _WORDS, weight=4)
 def redis_conversation(data: bytes) -> None:
     """api/resp: every request has an answer in the form of the protocol, and none of them is a bug's."""
     try:
-        got = _loop.run_until_complete(_answers(cut(data)))
+        received = _loop.run_until_complete(_answers(cut(data)))
     finally:
         close_nodes()
-    assert b"internal error" not in got
-    answers, _, http = got.partition(b"HTTP/1.1 400")
+    assert b"internal error" not in received
+    answers, _, http = received.partition(b"HTTP/1.1 400")
     if not http:
         replies_of(answers)

@@ -58,8 +58,8 @@ def redis_cluster(nodes: int = 2) -> Iterator[list[int]]:
         first = 0
         for number, port in enumerate(ports, 1):
             last = 16_384 * number // nodes - 1
-            assert _asked(port, "CLUSTER", "ADDSLOTSRANGE", str(first), str(last)) == b"OK"
-            assert _asked(ports[0], "CLUSTER", "MEET", "127.0.0.1", str(port), str(buses[number - 1])) == b"OK"
+            assert _request(port, "CLUSTER", "ADDSLOTSRANGE", str(first), str(last)) == b"OK"
+            assert _request(ports[0], "CLUSTER", "MEET", "127.0.0.1", str(port), str(buses[number - 1])) == b"OK"
             first = last + 1
         for port in ports:
             wait_until(partial(_is_complete, port), "the cluster is complete")
@@ -67,10 +67,10 @@ def redis_cluster(nodes: int = 2) -> Iterator[list[int]]:
 
 
 def _is_complete(port: int) -> bool:
-    return b"cluster_state:ok" in _asked(port, "CLUSTER", "INFO")
+    return b"cluster_state:ok" in _request(port, "CLUSTER", "INFO")
 
 
-def _asked(port: int, *words: str) -> Any:
+def _request(port: int, *words: str) -> Any:
     wire = Wire(port)
     try:
         return wire.ask(*words)

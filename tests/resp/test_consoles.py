@@ -63,8 +63,8 @@ def test_pubsub_reports_the_subscriptions() -> None:
         await subscribed(one, "SUBSCRIBE", "news", "sport")
         await subscribed(other, "SUBSCRIBE", "news")
         await subscribed(other, "PSUBSCRIBE", "n*")
-        asked = (("PUBSUB", "CHANNELS"), ("PUBSUB", "CHANNELS", "n*"), ("PUBSUB", "NUMPAT"))
-        assert await client.ask(*asked) == [[b"news", b"sport"], [b"news"], 1]
+        requests = (("PUBSUB", "CHANNELS"), ("PUBSUB", "CHANNELS", "n*"), ("PUBSUB", "NUMPAT"))
+        assert await client.ask(*requests) == [[b"news", b"sport"], [b"news"], 1]
         assert await client.ask(("PUBSUB", "NUMSUB", "news", "none"), ("PUBSUB", "NUMSUB")) == [
             [b"news", 2, b"none", 0],
             [],
@@ -123,7 +123,7 @@ def test_a_client_can_turn_replies_off() -> None:
         client.protocol.data_received(encoded("GET", "a"))
         client.protocol.data_received(encoded("CLIENT", "REPLY", "ON"))
         await turns()
-        assert replies_of(client.client.got) == [b"OK"]
+        assert replies_of(client.client.received) == [b"OK"]
         assert await client.ask(("GET", "a"), ("CLIENT", "REPLY", "LATER")) == [b"2", "-ERR syntax error"]
 
     scenario(run)
@@ -156,8 +156,8 @@ def test_keys_are_described() -> None:
         keys = ("n", "s", "r", "h", "none")
         encodings = [b"int", b"embstr", b"raw", b"hashtable", None]
         assert await client.ask(*(("OBJECT", "ENCODING", key) for key in keys)) == encodings
-        asked = (("MEMORY", "USAGE", "n", "SAMPLES", 0), ("MEMORY", "USAGE", "none"), ("OBJECT", "REFCOUNT", "n"))
-        assert await client.ask(*asked) == [3, None, 1]
+        requests = (("MEMORY", "USAGE", "n", "SAMPLES", 0), ("MEMORY", "USAGE", "none"), ("OBJECT", "REFCOUNT", "n"))
+        assert await client.ask(*requests) == [3, None, 1]
         assert await client.ask(("OBJECT", "FREQ", "n")) == ["-ERR no node keeps when or how often a key is read"]
 
     scenario(run)

@@ -37,13 +37,13 @@ async def turns() -> None:
 class Client(Connection):
     async def ask(self, *requests: Request) -> list[Any]:
         """Send all requests in one packet, and return the replies that have arrived once the event loop is idle."""
-        self.client.got = b""
+        self.client.received = b""
         self.protocol.data_received(b"".join(encoded(*request) for request in requests))
         while True:
             count = self.node.backends.messages_received
             await turns()
             if not self.protocol.dispatcher.is_busy or self.node.backends.messages_received == count:
-                return replies_of(self.client.got)
+                return replies_of(self.client.received)
 
 
 def test_pipelined_writes_share_one_message() -> None:
@@ -58,7 +58,7 @@ def test_pipelined_writes_share_one_message() -> None:
         assert client.node.messages == [("write", 3)]
         client.node.release()
         await turns()
-        assert replies_of(client.client.got) == [b"OK", b"PONG", 2, 1]
+        assert replies_of(client.client.received) == [b"OK", b"PONG", 2, 1]
 
     scenario(run)
 
@@ -87,7 +87,7 @@ def test_a_command_sees_what_those_before_it_did() -> None:
         while client.protocol.dispatcher.is_busy:
             client.node.release()
             await turns()
-        answered = replies_of(client.client.got)
+        answered = replies_of(client.client.received)
         assert answered == [None, None, b"OK", *[b"1", None] * 3, b"OK", 2, b"23", None, b"behind"]
         assert [kind for kind, _ in client.node.messages] == ["read", "write", "read", "write", "read"]
 
@@ -160,7 +160,7 @@ def test_a_read_waits_for_an_earlier_write_of_another_key() -> None:
         client.node.before_write = lambda: client.node.backends.write(commands.put([(b"theirs", b"1")]))
         for _ in range(2):
             client.node.release()
-        assert replies_of(client.client.got) == [b"OK", b"1"]
+        assert replies_of(client.client.received) == [b"OK", b"1"]
 
     scenario(run)
 
@@ -267,11 +267,11 @@ def test_a_pipeline_answers_as_its_commands_one_by_one(seed: int) -> None:
         for _ in range(50):
             requests = [request() for _ in range(rng.randrange(1, 30))]
             one_by_one = [(await apart.ask(one))[0] for one in requests]
-            together.client.got = b""
+            together.client.received = b""
             together.protocol.data_received(b"".join(encoded(*one) for one in requests))
             while together.protocol.dispatcher.is_busy:
                 await asyncio.sleep(0)
-            assert replies_of(together.client.got) == one_by_one, requests
+            assert replies_of(together.client.received) == one_by_one, requests
 
     scenario(run)
 
@@ -348,12 +348,12 @@ def test_connections_do_not_hold_up_others() -> None:
         for client in clients:
             client.protocol.data_received(encoded("PING") * count)
         for turn in range(1, 10):
-            shares = [len(replies_of(client.client.got)) for client in clients]
+            shares = [len(replies_of(client.client.received)) for client in clients]
             assert sum(shares) == turn * COMMANDS_MAX
             assert turn < 4 or min(shares) >= COMMANDS_MAX
             await asyncio.sleep(0)
         for client in clients:
-            assert replies_of(client.client.got) == [b"PONG"] * count
+            assert replies_of(client.client.received) == [b"PONG"] * count
 
     scenario(run)
 
@@ -404,7 +404,7 @@ def test_a_key_that_others_always_change_ends_with_a_clear_error(monkeypatch: py
         client.protocol.data_received(encoded("APPEND", "a", "x"))
         while client.protocol.dispatcher.is_busy:
             await asyncio.sleep(0)
-        (reply,) = replies_of(client.client.got)
+        (reply,) = replies_of(client.client.received)
         assert reply.startswith("-TRYAGAIN others changed the same keys ")
         assert client.node.backends.data[b"a"][0].isdigit()
 
@@ -508,8 +508,8 @@ def test_fractions_are_added_exactly(present: str, delta: str, total: str) -> No
     async def run() -> None:
         client = Client()
         await client.ask(("SET", "a", present), ("HSET", "h", "f", present))
-        asked = await client.ask(("INCRBYFLOAT", "a", delta), ("GET", "a"), ("HINCRBYFLOAT", "h", "f", delta))
-        assert asked == [total.encode()] * 3
+        replies = await client.ask(("INCRBYFLOAT", "a", delta), ("GET", "a"), ("HINCRBYFLOAT", "h", "f", delta))
+        assert replies == [total.encode()] * 3
 
     scenario(run)
 
@@ -577,9 +577,9 @@ def test_randomkey_can_return_any_key(monkeypatch: pytest.MonkeyPatch) -> None:
         keys = [b"key:%03d" % number for number in range(40)] + [b"key:7%d" % number for number in range(9)]
         keys += [b"key", b"z", b"\0", b"\xff", b"\xff\xff\xff"]
         await client.ask(("MSET", *(word for key in keys for word in (key, b""))))
-        drawn = Counter([(await client.ask(("RANDOMKEY",)))[0] for _ in range(5_000)])
-        assert drawn.keys() == set(keys)
-        assert max(drawn.values()) < 2_500
+        samples = Counter([(await client.ask(("RANDOMKEY",)))[0] for _ in range(5_000)])
+        assert samples.keys() == set(keys)
+        assert max(samples.values()) < 2_500
 
     scenario(run)
 
@@ -608,8 +608,8 @@ def test_http_requests_are_disconnected() -> None:
             await turns()
             assert client.client.is_closed
             assert client.node.messages == []
-            assert client.client.got.startswith(b"HTTP/1.1 400 ")
-            assert b"HTTP has a port of its own" in client.client.got
+            assert client.client.received.startswith(b"HTTP/1.1 400 ")
+            assert b"HTTP has a port of its own" in client.client.received
 
     scenario(run)
 
@@ -622,7 +622,7 @@ def test_a_protocol_error_follows_earlier_replies() -> None:
         assert not client.client.is_closed
         client.node.release()
         await turns()
-        assert replies_of(client.client.got) == [None, "-ERR Protocol error: expected an array of bulk strings"]
+        assert replies_of(client.client.received) == [None, "-ERR Protocol error: expected an array of bulk strings"]
         assert client.client.is_closed
 
     scenario(run)
@@ -638,7 +638,7 @@ def test_a_client_that_sends_no_more_still_gets_its_answers() -> None:
         assert client.protocol.eof_received()
         client.node.release()
         await turns()
-        assert replies_of(client.client.got) == [None, b"PONG"]
+        assert replies_of(client.client.received) == [None, b"PONG"]
         assert client.client.is_closed
 
     scenario(run)
@@ -657,7 +657,7 @@ def test_a_node_that_stops_answers_what_it_has_got() -> None:
             assert not busy.client.is_closed
             node.release()
             await turns()
-        assert replies_of(busy.client.got) == [b"OK", b"1"]
+        assert replies_of(busy.client.received) == [b"OK", b"1"]
         connections.sweep(left_ns)
         assert not idle.client.is_closed, "its client may just have sent something"
         connections.sweep(monotonic_ns() + 10**10)
@@ -672,7 +672,7 @@ def test_connections_are_bounded() -> None:
         connections = connections_of(LoopNode(), connections_max=1)
         assert await Client(None, connections).ask(("PING",)) == [b"PONG"]
         second = Client(None, connections)
-        assert replies_of(second.client.got) == ["-ERR max number of clients reached"]
+        assert replies_of(second.client.received) == ["-ERR max number of clients reached"]
         assert second.client.is_closed
 
     scenario(run)
@@ -690,7 +690,7 @@ def test_a_client_that_does_not_read_is_not_written_to() -> None:
         assert client.node.messages == []
         client.protocol.resume_writing()
         await turns()
-        assert replies_of(client.client.got) == [b"OK"]
+        assert replies_of(client.client.received) == [b"OK"]
         aborted: list[bool] = []
         client.client.abort = lambda: aborted.append(True)  # type: ignore[method-assign]
         client.protocol.pause_writing()
@@ -725,7 +725,7 @@ def test_an_incomplete_command_times_out() -> None:
         client.connections.sweep(monotonic_ns())
         assert not client.client.is_closed
         client.connections.sweep(monotonic_ns() + 10**10)
-        assert replies_of(client.client.got) == ["-ERR Protocol error: a command did not arrive within 1000 ms"]
+        assert replies_of(client.client.received) == ["-ERR Protocol error: a command did not arrive within 1000 ms"]
         assert client.client.is_closed
 
     scenario(run)

@@ -27,10 +27,10 @@ def connected(scenario: Callable[[Connection], Awaitable[None]]) -> None:
 
 
 async def ask(connection: Connection, data: bytes, answer: bytes) -> None:
-    connection.client.got = b""
+    connection.client.received = b""
     connection.protocol.data_received(data)
     async with asyncio.timeout(PATIENCE_S):
-        while answer not in connection.client.got:
+        while answer not in connection.client.received:
             await asyncio.sleep(0)
 
 
@@ -44,7 +44,7 @@ def test_a_client_that_does_not_log_in_times_out() -> None:
         await ask(connection, encoded("PING"), b"-NOAUTH")
         assert connection.protocol.deadline_ns == begun
         connection.connections.sweep(monotonic_ns() + _LATER_NS)
-        assert b"no token was shown within 1000 ms" in connection.client.got
+        assert b"no token was shown within 1000 ms" in connection.client.received
         assert connection.client.is_closed
 
     connected(scenario)
@@ -80,11 +80,11 @@ def as_desk(rights: str, scenario: Callable[[Connection, LoopNode], Awaitable[No
 
     async def run() -> None:
         node = AuthNode()
-        made = await node.order(token_requests.CREATE, body=b'{"name": "desk", %s}' % rights.encode())
+        created = await node.token_request(token_requests.CREATE, body=b'{"name": "desk", %s}' % rights.encode())
         connections = connections_of(node)
         connections.authenticator = node.authenticator
         connection = Connection(connections=connections)
-        await ask(connection, encoded("AUTH", made["token"]), b"+OK")
+        await ask(connection, encoded("AUTH", created["token"]), b"+OK")
         await scenario(connection, node)
 
     asyncio.run(run())
@@ -98,7 +98,7 @@ def test_in_a_batch_only_the_puts_that_are_forbidden_fail() -> None:
     async def scenario(connection: Connection, node: LoopNode) -> None:
         puts = [word for key in ("a/1", "b/1", "a/2", "c/1") for word in ("PUT", key, "x")]
         await ask(connection, encoded("VAULT.BATCH", *puts), b"operations[3]")
-        (result,) = replies_of(connection.client.got)
+        (result,) = replies_of(connection.client.received)
         assert [result[0], result[1], result[3]] == [3, 2, 3]
         assert ["b/1" in str(result[2]), "c/1" in str(result[4])] == [True, True]
         assert sorted(node.backends.data.keys() - {limits.TOKENS_KEY}) == [b"a/1", b"a/2"]
@@ -112,7 +112,7 @@ def test_of_gets_that_come_together_only_the_forbidden_ones_fail() -> None:
     async def scenario(connection: Connection, _: LoopNode) -> None:
         gets = [encoded("GET", key) for key in ("a/1", "a/2", "b/1", "b/2", "a/3")]
         await ask(connection, b"".join(gets) + encoded("PING"), b"+PONG")
-        first, second, third, fourth, fifth, _pong = replies_of(connection.client.got)
+        first, second, third, fourth, fifth, _pong = replies_of(connection.client.received)
         assert (first, second, fifth) == (None, None, None)
         assert ["b/1" in third, "b/2" in fourth] == [True, True]
 
@@ -126,7 +126,7 @@ def test_a_command_that_rewrites_a_key_keeps_its_lease() -> None:
 
     async def scenario(connection: Connection, node: LoopNode) -> None:
         await ask(connection, encoded("VAULT.LEASE", "GRANT", "60000"), b"\r\n$")
-        ((_, lease),) = replies_of(connection.client.got)
+        ((_, lease),) = replies_of(connection.client.received)
         await ask(connection, encoded("VAULT.PUT", "a/1", "x", "LEASE", lease), b":")
         await ask(connection, encoded("APPEND", "a/1", "y"), b":2\r\n")
         value, *_, bound = node.backends.data[b"a/1"]

@@ -25,9 +25,9 @@ async def ask(node: LoopNode, line: str, connections: RedisConnections | None = 
     """Send a command from a new client, and wait for its reply."""
     client = Client(node, connections)
     client.protocol.data_received(encoded(*line.split()))
-    while not client.client.got:
+    while not client.client.received:
         await asyncio.sleep(0)
-    (answer,) = replies_of(client.client.got)
+    (answer,) = replies_of(client.client.received)
     return answer
 
 

@@ -33,7 +33,7 @@ def _no_subscriber_counts(monkeypatch: pytest.MonkeyPatch) -> None:
 async def subscribed(client: Client, *request: str) -> None:
     """Subscribe, and wait for the reply and for the broker to follow the history."""
     await client.ask(request)
-    client.client.got = b""
+    client.client.received = b""
 
 
 def test_messages_reach_their_subscribers() -> None:
@@ -51,8 +51,8 @@ def test_messages_reach_their_subscribers() -> None:
         answers = await publisher.ask(("PUBLISH", "news", "a"), ("PUBLISH", "sport", "b"), ("PUBLISH", "x", "c"))
         assert answers == [2, 1, 0]
         await turns()
-        assert replies_of(one.client.got) == [[b"message", b"news", b"a"], [b"message", b"sport", b"b"]]
-        assert replies_of(other.client.got) == [[b"pmessage", b"n*", b"news", b"a"]]
+        assert replies_of(one.client.received) == [[b"message", b"news", b"a"], [b"message", b"sport", b"b"]]
+        assert replies_of(other.client.received) == [[b"pmessage", b"n*", b"news", b"a"]]
         assert await publisher.ask(("DBSIZE",)) == [0]
         for client in (one, other, publisher):
             client.protocol.connection_lost(None)
@@ -62,7 +62,7 @@ def test_messages_reach_their_subscribers() -> None:
 
 
 @pytest.mark.parametrize(
-    ("channel", "writes", "heard"),
+    ("channel", "writes", "received"),
     [
         ("news", [("PUBLISH", "news", "x")], [b"x"]),
         ("__keyevent@0__:set", [("SET", "a", 1)], [b"a"]),
@@ -72,7 +72,7 @@ def test_messages_reach_their_subscribers() -> None:
     ],
 )
 def test_a_subscriber_sees_writes_sent_after_its_request(
-    channel: str, writes: list[Request], heard: list[bytes]
+    channel: str, writes: list[Request], received: list[bytes]
 ) -> None:
     """Promise: as in Redis, this holds even for writes that another connection sends before the reply to SUBSCRIBE,
     because redis-py does not wait for that reply. Catches: the subscription began at a revision that was read several
@@ -82,21 +82,24 @@ def test_a_subscriber_sees_writes_sent_after_its_request(
     async def run() -> None:
         connections = connections_of(LoopNode())
         listener, writer = (Client(None, connections) for _ in range(2))
-        is_told, present = asyncio.Event(), connections.broker._current_revision
+        may_reply, present = asyncio.Event(), connections.broker._current_revision
 
-        async def told_later() -> int:
-            await is_told.wait()
+        async def delayed_revision() -> int:
+            await may_reply.wait()
             return await present()
 
-        connections.broker._current_revision = told_later
+        connections.broker._current_revision = delayed_revision
         assert await listener.ask(("SUBSCRIBE", channel)) == []
         assert await writer.ask(("PING",)) == [b"PONG"], "nothing but writes waits"
         await writer.ask(*writes)
-        is_told.set()
+        may_reply.set()
         await turns()
         await turns()
         name = channel.encode()
-        assert replies_of(listener.client.got) == [[b"subscribe", name, 1], *([b"message", name, one] for one in heard)]
+        assert replies_of(listener.client.received) == [
+            [b"subscribe", name, 1],
+            *([b"message", name, one] for one in received),
+        ]
         for client in (listener, writer):
             client.protocol.connection_lost(None)
 
@@ -115,14 +118,14 @@ def test_messages_of_a_transaction_are_sent_with_it() -> None:
         calls: list[Request] = [("SET", "a", 1), ("PUBLISH", "news", "x"), ("INCR", "a"), ("PUBLISH", "news", "y")]
         assert (await client.ask(("MULTI",), *calls, ("EXEC",)))[-1] == [b"OK", 1, 2, 1]
         await turns()
-        assert replies_of(listener.client.got) == [[b"message", b"news", b"x"], [b"message", b"news", b"y"]]
-        listener.client.got = b""
+        assert replies_of(listener.client.received) == [[b"message", b"news", b"x"], [b"message", b"news", b"y"]]
+        listener.client.received = b""
         await client.ask(("WATCH", "a"), ("MULTI",), ("PUBLISH", "news", "z"))
         await listener.ask(("RESET",), ("SET", "a", 9), ("SUBSCRIBE", "news"))
-        listener.client.got = b""
+        listener.client.received = b""
         assert await client.ask(("EXEC",)) == [None]
         await turns()
-        assert listener.client.got == b""
+        assert listener.client.received == b""
         for one in (listener, client):
             one.protocol.connection_lost(None)
 
@@ -141,7 +144,7 @@ def test_notifications_of_keys_that_expire() -> None:
         node.backends.clock_ms += 100
         await writer.ask(("SET", "b", 1))
         await turns()
-        assert [reply[2:] for reply in replies_of(listener.client.got)] == [
+        assert [reply[2:] for reply in replies_of(listener.client.received)] == [
             [b"__keyspace@0__:a", b"set"],
             [b"__keyevent@0__:set", b"a"],
             [b"__keyspace@0__:a", b"del"],
@@ -166,12 +169,12 @@ def test_notifications_of_keys() -> None:
         await writer.ask(("SET", "order:1", "new"), ("SET", "other", ""), ("DEL", "order:1"))
         await turns()
         space, event = b"__keyspace@0__:order:*", b"__keyevent@0__:del"
-        assert replies_of(listener.client.got) == [
+        assert replies_of(listener.client.received) == [
             [b"pmessage", space, b"__keyspace@0__:order:1", b"set"],
             [b"pmessage", space, b"__keyspace@0__:order:1", b"del"],
             [b"pmessage", event, event, b"order:1"],
         ]
-        assert everything.client.got == b"", "that is a pattern for messages"
+        assert everything.client.received == b"", "that is a pattern for messages"
         for client in (listener, everything, writer):
             client.protocol.connection_lost(None)
 
@@ -192,7 +195,7 @@ def test_notifications_arrive_in_every_database(database: int) -> None:
         await writer.ask(("SET", "a", 1))
         await turns()
         for listener in (named, everything):
-            assert [reply[-2:] for reply in replies_of(listener.client.got)] == [[space, b"set"], [event, b"a"]]
+            assert [reply[-2:] for reply in replies_of(listener.client.received)] == [[space, b"set"], [event, b"a"]]
             listener.protocol.connection_lost(None)
 
     scenario(run)

@@ -67,11 +67,11 @@ def fields(reply: list[bytes], *names: str) -> list[str]:
     return [found[name.encode()].decode() for name in names]
 
 
-async def heard(client: Client) -> list[bytes]:
+async def received_messages(client: Client) -> list[bytes]:
     """Return the payloads of the messages that have arrived since the client's last request or this call."""
     await turns()
-    got, client.client.got = client.client.got, b""
-    return [reply[-1] for reply in replies_of(got) if reply[0].endswith(b"message")]
+    received, client.client.received = client.client.received, b""
+    return [reply[-1] for reply in replies_of(received) if reply[0].endswith(b"message")]
 
 
 def test_a_sentinel_names_its_own_node_and_lists_the_others() -> None:
@@ -161,7 +161,7 @@ def test_a_node_that_stays_unready_disconnects_its_clients_once() -> None:
         node.is_paused = False
         node.release()
         await turns()
-        assert (replies_of(writer.client.got), writer.client.is_closed) == ([b"OK"], True)
+        assert (replies_of(writer.client.received), writer.client.is_closed) == ([b"OK"], True)
         later = Client(node, idle.connections)
         assert (await later.ask(("GET", "a")), later.client.is_closed) == ([b"1"], False)
         node.failing_checks = 0
@@ -179,13 +179,13 @@ def test_the_loss_of_another_member_is_announced_once() -> None:
         assert not by_name.connections.broker.has_subscribers, "the history is not followed"
         await by_pattern.ask(("PSUBSCRIBE", "*"))
         node.connected[1] = False
-        assert await heard(by_name) == await heard(by_pattern) == [b"local db1 13001 db0 13000"]
+        assert await received_messages(by_name) == await received_messages(by_pattern) == [b"local db1 13001 db0 13000"]
         node.connected |= {1: True, 3: True}
-        assert await heard(by_name) == [], "members that return or join move no client"
+        assert await received_messages(by_name) == [], "members that return or join move no client"
         del node.connected[3]
-        assert await heard(by_name) == [b"local db3 13003 db0 13000"]
+        assert await received_messages(by_name) == [b"local db3 13003 db0 13000"]
         node.connected, node.failing_checks = {0: True, 1: False, 2: False}, 1_000
-        assert await heard(by_name) == [], "a node that is cut off invites no clients"
+        assert await received_messages(by_name) == [], "a node that is cut off invites no clients"
 
     scenario(run)
 
@@ -199,7 +199,7 @@ def test_clients_cannot_publish_on_the_channels_of_sentinel() -> None:
         assert await client.ask(publish) == [refusal]
         assert (await client.ask(("MULTI",), publish, ("EXEC",)))[-1] == [refusal]
         await client.ask(("SET", MESSAGE_PREFIX + b"+switch-master", "forged"), ("PUBLISH", "news", "real"))
-        assert await heard(listener) == [b"real"]
+        assert await received_messages(listener) == [b"real"]
 
     scenario(run)
 
@@ -223,6 +223,6 @@ def test_any_token_may_subscribe_until_it_is_revoked() -> None:
             subscriber.login.check_channel(b"+*", is_pattern=True)
         assert await client.ask(("SUBSCRIBE", "+switch-master")) == [[b"subscribe", b"+switch-master", 1]]
         node.connected[1] = False
-        assert (await heard(client), client.client.is_closed) == ([], True)
+        assert (await received_messages(client), client.client.is_closed) == ([], True)
 
     scenario(run)

@@ -19,11 +19,11 @@ def encoded(*arguments: bytes | str | int) -> bytes:
     return b"*%d\r\n%b" % (len(parts), b"".join(b"$%d\r\n%b\r\n" % (len(part), part) for part in parts))
 
 
-def shown(reply: Any) -> Any:
+def comparable(reply: Any) -> Any:
     """Return a reply in a form that can be compared. hiredis turns each error into an exception."""
     if isinstance(reply, hiredis.ReplyError):
         return f"-{reply}"
-    return [shown(part) for part in reply] if isinstance(reply, list) else reply
+    return [comparable(part) for part in reply] if isinstance(reply, list) else reply
 
 
 def replies_of(data: bytes) -> list[Any]:
@@ -31,7 +31,7 @@ def replies_of(data: bytes) -> list[Any]:
     reader.feed(data)
     found = []
     while (reply := reader.gets()) is not _MORE:
-        found.append(shown(reply))
+        found.append(comparable(reply))
     assert not reader.has_data(), f"{data!r} ends within an answer"
     return found
 
@@ -63,7 +63,7 @@ class Wire:
             if not data:
                 raise ConnectionError("the server has closed the connection")
             self._reader.feed(data)
-        return shown(reply)
+        return comparable(reply)
 
     def close(self) -> None:
         self.socket.close()

@@ -174,13 +174,15 @@ class AuthNode(LoopNode):
     def not_ready(self) -> NotReady:
         return NotReady("the disk of this node takes 1200 ms a sync", 61_000)
 
-    async def order(self, operation: str, name: str = "", body: bytes = b"") -> dict[str, Any]:
+    async def token_request(self, operation: str, name: str = "", body: bytes = b"") -> dict[str, Any]:
         root = token_table.AccessToken("root", "", ALL_RIGHTS, 0, 0)
         return await token_admin.handle_request(self, root, TokenRequest(operation, name, body))
 
     async def make(self, name: str = "desk") -> str:
-        made = await self.order(token_requests.CREATE, body=b'{"name": "%s", "read": ["a/"]}' % name.encode())
-        return str(made["token"])
+        created = await self.token_request(
+            token_requests.CREATE, body=b'{"name": "%s", "read": ["a/"]}' % name.encode()
+        )
+        return str(created["token"])
 
     async def enter(self, token: str, path: bytes = b"/key/a") -> str:
         return (
@@ -201,16 +203,16 @@ def run_scenario(scenario: Callable[[AuthNode], Awaitable[None]], **options: boo
 
 
 def test_the_right_to_purge_needs_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(stage: AuthNode) -> None:
+    async def scenario(node: AuthNode) -> None:
         token, role = b'{"name": "dpo", "purge": ["a/"]}', b'{"purge": ["a/"]}'
         with monkeypatch.context() as before:
             before.setattr(AuthNode, "commands_in_use", 4)
-            await stage.make()
+            await node.make()
             for operation, body in ((token_requests.CREATE, token), (token_requests.SET_ROLE, role)):
                 with pytest.raises(ChangeRefused, match="vaultdb cluster upgrade"):
-                    await stage.order(operation, "dpo", body)
-        await stage.order(token_requests.CREATE, body=token)
-        assert [one["purge"] for one in (await stage.order(token_requests.LIST))["tokens"]] == [[], ["a/"]]
+                    await node.token_request(operation, "dpo", body)
+        await node.token_request(token_requests.CREATE, body=token)
+        assert [one["purge"] for one in (await node.token_request(token_requests.LIST))["tokens"]] == [[], ["a/"]]
 
     run_scenario(scenario)
 
@@ -219,43 +221,43 @@ def test_the_right_to_purge_needs_the_upgrade(monkeypatch: pytest.MonkeyPatch) -
 def test_a_revoked_token_is_refused_at_once(has_marks: bool) -> None:
     """Promise: once a node has applied a revocation, it rejects the token, with or without shared memory."""
 
-    async def scenario(stage: AuthNode) -> None:
-        token = await stage.make()
-        assert await stage.enter(token) == "desk"
-        assert await stage.enter(ROOT) == "root"
-        await stage.order(token_requests.REVOKE, "desk")
+    async def scenario(node: AuthNode) -> None:
+        token = await node.make()
+        assert await node.enter(token) == "desk"
+        assert await node.enter(ROOT) == "root"
+        await node.token_request(token_requests.REVOKE, "desk")
         with pytest.raises(Unauthorized, match="revoked"):
-            await stage.enter(token)
-        assert await stage.enter(ROOT) == "root"
+            await node.enter(token)
+        assert await node.enter(ROOT) == "root"
 
     run_scenario(scenario, has_marks=has_marks)
 
 
 def test_writes_record_the_name_of_their_token() -> None:
-    async def scenario(stage: AuthNode) -> None:
-        visitor = await stage.authenticator.refresh_and_authenticate(
+    async def scenario(node: AuthNode) -> None:
+        principal = await node.authenticator.refresh_and_authenticate(
             {b"authorization": f"Bearer {ROOT}".encode()}, "1.2.3.4"
         )
         allowed = commands.put([(b"a", b"")])
         forbidden: Any = [99]
-        await write_all(visitor.node, [allowed])
-        await write_all(visitor.node, [forbidden, allowed])
-        assert stage.authors[-2:] == ["root", "root"]
+        await write_all(principal.node, [allowed])
+        await write_all(principal.node, [forbidden, allowed])
+        assert node.authors[-2:] == ["root", "root"]
 
     run_scenario(scenario)
 
 
 def test_authentication_needs_no_reads_while_tokens_are_unchanged() -> None:
-    async def scenario(stage: AuthNode) -> None:
-        token = await stage.make()
-        await stage.enter(token)
-        before = stage.reads
+    async def scenario(node: AuthNode) -> None:
+        token = await node.make()
+        await node.enter(token)
+        before = node.reads
         for _ in range(10):
-            assert stage.authenticator.is_fresh
-            await stage.enter(token)
+            assert node.authenticator.is_fresh
+            await node.enter(token)
         with pytest.raises(Unauthorized):
-            await stage.enter("vault_guessed")
-        assert stage.reads == before
+            await node.enter("vault_guessed")
+        assert node.reads == before
 
     run_scenario(scenario)
 
@@ -263,30 +265,30 @@ def test_authentication_needs_no_reads_while_tokens_are_unchanged() -> None:
 def test_a_partitioned_node_eventually_rejects_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: a partitioned node accepts a token that was revoked elsewhere for at most `cut_off_ms`."""
 
-    async def scenario(stage: AuthNode) -> None:
-        assert await stage.enter(ROOT) == "root"
-        now_ns = stage.confirmed_ns
+    async def scenario(node: AuthNode) -> None:
+        assert await node.enter(ROOT) == "root"
+        now_ns = node.confirmed_ns
         monkeypatch.setattr(authenticator_module, "monotonic_ns", lambda: now_ns)
-        stage.confirmed_ns -= 59_000 * 1_000_000
-        assert await stage.enter(ROOT) == "root"
-        stage.confirmed_ns -= 2_000 * 1_000_000
-        assert not stage.authenticator.is_fresh
+        node.confirmed_ns -= 59_000 * 1_000_000
+        assert await node.enter(ROOT) == "root"
+        node.confirmed_ns -= 2_000 * 1_000_000
+        assert not node.authenticator.is_fresh
         with pytest.raises(Unavailable, match="takes 1200 ms a sync; without a leader, this node cannot know"):
-            await stage.enter(ROOT)
+            await node.enter(ROOT)
 
     run_scenario(scenario)
 
 
 @pytest.mark.parametrize("awaited", [None, "ab" * 16])
 def test_without_a_leader_only_the_root_token_may_inspect_a_node(awaited: str | None) -> None:
-    async def scenario(stage: AuthNode) -> None:
-        desk = await stage.make()
-        stage.confirmed_ns -= 61_000 * 1_000_000
-        stage.awaited_cluster_id = awaited
-        assert await stage.enter(ROOT, b"/status") == await stage.enter(ROOT, b"/cluster/backup") == "root"
+    async def scenario(node: AuthNode) -> None:
+        desk = await node.make()
+        node.confirmed_ns -= 61_000 * 1_000_000
+        node.awaited_cluster_id = awaited
+        assert await node.enter(ROOT, b"/status") == await node.enter(ROOT, b"/cluster/backup") == "root"
         for token in (desk, "vault_guessed", ""):
             with pytest.raises(Unavailable, match="cannot know") as refused:
-                await stage.enter(token, b"/status")
+                await node.enter(token, b"/status")
             assert refused.value.about == ({"awaits_cluster": True} if awaited else {})
 
     run_scenario(scenario)
@@ -296,25 +298,27 @@ def test_without_a_leader_only_the_root_token_may_inspect_a_node(awaited: str | 
 def test_a_node_that_has_lost_data_refuses_without_waiting_for_a_probe(
     monkeypatch: pytest.MonkeyPatch, rebuild: str
 ) -> None:
-    async def scenario(stage: AuthNode) -> None:
-        desk = await stage.make()
-        stage.confirmed_ns -= 61_000 * 1_000_000
-        monkeypatch.setattr(stage, "not_ready", lambda: NotReady("this node has lost data", 0, rebuild))
-        monkeypatch.setattr(stage, "probe", lambda: pytest.fail("the request waits for a probe"))
+    async def scenario(node: AuthNode) -> None:
+        desk = await node.make()
+        node.confirmed_ns -= 61_000 * 1_000_000
+        monkeypatch.setattr(node, "not_ready", lambda: NotReady("this node has lost data", 0, rebuild))
+        monkeypatch.setattr(node, "probe", lambda: pytest.fail("the request waits for a probe"))
         with pytest.raises(Unavailable, match="has lost data") as refused:
-            await stage.enter(desk, b"/status")
+            await node.enter(desk, b"/status")
         assert refused.value.about == {"rebuild": rebuild}
 
     run_scenario(scenario)
 
 
 def test_a_token_expires_by_the_wall_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(stage: AuthNode) -> None:
-        made = await stage.order(token_requests.CREATE, body=b'{"name": "day", "read": ["a/"], "ttl_ms": 86400000}')
-        assert await stage.enter(made["token"]) == "day"
-        monkeypatch.setattr(authenticator_module, "wall_ms", lambda: made["expires_ms"])
+    async def scenario(node: AuthNode) -> None:
+        created = await node.token_request(
+            token_requests.CREATE, body=b'{"name": "day", "read": ["a/"], "ttl_ms": 86400000}'
+        )
+        assert await node.enter(created["token"]) == "day"
+        monkeypatch.setattr(authenticator_module, "wall_ms", lambda: created["expires_ms"])
         with pytest.raises(Unauthorized, match="expired"):
-            await stage.enter(made["token"])
+            await node.enter(created["token"])
 
     run_scenario(scenario)
 
@@ -322,13 +326,13 @@ def test_a_token_expires_by_the_wall_clock(monkeypatch: pytest.MonkeyPatch) -> N
 def test_an_address_that_is_refused_often_must_wait() -> None:
     """Promise: repeated guesses get 429, while valid tokens from the same address are still accepted."""
 
-    async def scenario(stage: AuthNode) -> None:
+    async def scenario(node: AuthNode) -> None:
         for _ in range(BURST):
             with pytest.raises(Unauthorized):
-                await stage.enter("vault_guessed")
+                await node.enter("vault_guessed")
         with pytest.raises(Busy):
-            await stage.enter("vault_guessed")
-        assert await stage.enter(ROOT) == "root"
+            await node.enter("vault_guessed")
+        assert await node.enter(ROOT) == "root"
 
     run_scenario(scenario)
 
@@ -345,7 +349,7 @@ def test_refusals_are_counted_by_address_and_forgotten() -> None:
 
 
 @pytest.mark.parametrize(
-    ("body", "said"),
+    ("body", "message"),
     [
         (b"", "not JSON"),
         (b"[]", "the body"),
@@ -360,8 +364,8 @@ def test_refusals_are_counted_by_address_and_forgotten() -> None:
         (b'{"name": "a", "rights": []}', "rights"),
     ],
 )
-def test_invalid_requests_to_create_a_token_are_rejected(body: bytes, said: str) -> None:
-    with pytest.raises(BadRequest, match=said):
+def test_invalid_requests_to_create_a_token_are_rejected(body: bytes, message: str) -> None:
+    with pytest.raises(BadRequest, match=message):
         token_table.parse_token_request(body)
 
 
@@ -370,24 +374,24 @@ def test_a_token_has_the_rights_that_its_role_has_now() -> None:
     were created with.
     """
 
-    async def scenario(stage: AuthNode) -> None:
+    async def scenario(node: AuthNode) -> None:
         async def read(key: bytes) -> bool:
-            headers = {b"authorization": b"Bearer " + made["token"].encode()}
-            return (await stage.authenticator.refresh_and_authenticate(headers, "1.2.3.4")).rights.may_read(key)
+            headers = {b"authorization": b"Bearer " + created["token"].encode()}
+            return (await node.authenticator.refresh_and_authenticate(headers, "1.2.3.4")).rights.may_read(key)
 
         with pytest.raises(NotFound, match="no role named"):
-            await stage.order(token_requests.CREATE, body=b'{"name": "ann", "role": "trader"}')
-        await stage.order(token_requests.SET_ROLE, "trader", b'{"read": ["a/"]}')
-        made = await stage.order(token_requests.CREATE, body=b'{"name": "ann", "role": "trader"}')
-        assert (made["role"], made["read"]) == ("trader", ["a/"])
+            await node.token_request(token_requests.CREATE, body=b'{"name": "ann", "role": "trader"}')
+        await node.token_request(token_requests.SET_ROLE, "trader", b'{"read": ["a/"]}')
+        created = await node.token_request(token_requests.CREATE, body=b'{"name": "ann", "role": "trader"}')
+        assert (created["role"], created["read"]) == ("trader", ["a/"])
         assert (await read(b"a/1"), await read(b"b/1")) == (True, False)
-        await stage.order(token_requests.SET_ROLE, "trader", b'{"read": ["b/"]}')
+        await node.token_request(token_requests.SET_ROLE, "trader", b'{"read": ["b/"]}')
         assert (await read(b"a/1"), await read(b"b/1")) == (False, True)
         with pytest.raises(Conflict, match="ann"):
-            await stage.order(token_requests.DELETE_ROLE, "trader")
-        await stage.order(token_requests.REVOKE, "ann")
-        await stage.order(token_requests.DELETE_ROLE, "trader")
-        assert await stage.order(token_requests.LIST_ROLES) == {"roles": []}
+            await node.token_request(token_requests.DELETE_ROLE, "trader")
+        await node.token_request(token_requests.REVOKE, "ann")
+        await node.token_request(token_requests.DELETE_ROLE, "trader")
+        assert await node.token_request(token_requests.LIST_ROLES) == {"roles": []}
 
     run_scenario(scenario)
 
@@ -395,19 +399,19 @@ def test_a_token_has_the_rights_that_its_role_has_now() -> None:
 def test_a_connection_stays_when_the_role_of_its_token_changes() -> None:
     """Promise: Redis clients need not log in again. Catches: clients with a valid token got NOAUTH."""
 
-    async def scenario(stage: AuthNode) -> None:
-        await stage.order(token_requests.SET_ROLE, "trader", b'{"read": ["a/"]}')
-        made = await stage.order(token_requests.CREATE, body=b'{"name": "ann", "role": "trader"}')
-        login = RedisLogin(stage.authenticator, ClientTable().connect("1.2.3.4"))
-        await stage.authenticator.refresh()
-        login.authenticate(made["token"].encode())
-        await stage.order(token_requests.SET_ROLE, "trader", b'{"read": ["b/"]}')
-        await stage.authenticator.refresh()
+    async def scenario(node: AuthNode) -> None:
+        await node.token_request(token_requests.SET_ROLE, "trader", b'{"read": ["a/"]}')
+        created = await node.token_request(token_requests.CREATE, body=b'{"name": "ann", "role": "trader"}')
+        login = RedisLogin(node.authenticator, ClientTable().connect("1.2.3.4"))
+        await node.authenticator.refresh()
+        login.authenticate(created["token"].encode())
+        await node.token_request(token_requests.SET_ROLE, "trader", b'{"read": ["b/"]}')
+        await node.authenticator.refresh()
         assert login.authorized_node() is not None
         assert login.principal is not None
         assert login.principal.rights.read == (b"b/",)
-        await stage.order(token_requests.REVOKE, "ann")
-        await stage.authenticator.refresh()
+        await node.token_request(token_requests.REVOKE, "ann")
+        await node.authenticator.refresh()
         assert login.authorized_node() is None
 
     run_scenario(scenario)
@@ -416,19 +420,19 @@ def test_a_connection_stays_when_the_role_of_its_token_changes() -> None:
 def test_only_a_token_that_may_write_everything_learns_the_lease_of_a_key() -> None:
     """Promise: other tokens cannot revoke a lease, and so delete its keys, just because they have read one of them."""
 
-    async def scenario(stage: AuthNode) -> None:
+    async def scenario(node: AuthNode) -> None:
         granted = [commands.lease_grant(7, 60_000), commands.put([(b"a/1", b"v")], lease=7)]
         for command in granted:
-            await write(stage, command)
-        handler = HttpHandler(cast(Node, stage), create_app(None), ApiCounters(), stage.authenticator)
-        for token, learns in ((await stage.make(), False), (ROOT, True)):
-            await stage.enter(token)
+            await write(node, command)
+        handler = HttpHandler(cast(Node, node), create_app(None), ApiCounters(), node.authenticator)
+        for token, learns in ((await node.make(), False), (ROOT, True)):
+            await node.enter(token)
             request = f"GET /key/a/1 HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {token}\r\n\r\n"
             with MemoryConnection(handler.handle) as conversation:
-                conversation.say(request.encode())
+                conversation.send(request.encode())
                 await turns()
                 assert conversation.client.statuses == [200]
-                assert (b"\r\nvaultdb-lease: 7\r\n" in conversation.client.got) == learns
+                assert (b"\r\nvaultdb-lease: 7\r\n" in conversation.client.received) == learns
 
     run_scenario(scenario)
 
@@ -436,41 +440,41 @@ def test_only_a_token_that_may_write_everything_learns_the_lease_of_a_key() -> N
 def test_a_role_cannot_grant_rights_that_its_author_lacks() -> None:
     """A caller cannot grant rights that it lacks, either by setting a role or by creating a token with that role."""
 
-    async def scenario(stage: AuthNode) -> None:
-        await stage.order(token_requests.SET_ROLE, "all", b'{"read": [""]}')
+    async def scenario(node: AuthNode) -> None:
+        await node.token_request(token_requests.SET_ROLE, "all", b'{"read": [""]}')
         clerk = token_table.AccessToken("clerk", "", Rights(read=(b"a/",), may=frozenset({"tokens"})), 0, 0)
         for operation, name, body in (
             (token_requests.SET_ROLE, "all", b'{"read": ["b/"]}'),
             (token_requests.CREATE, "", b'{"name": "friend", "role": "all"}'),
         ):
             with pytest.raises(Forbidden):
-                await token_admin.handle_request(stage, clerk, TokenRequest(operation, name, body))
-        await token_admin.handle_request(stage, clerk, TokenRequest(token_requests.SET_ROLE, "a", b'{"read": ["a/b"]}'))
+                await token_admin.handle_request(node, clerk, TokenRequest(operation, name, body))
+        await token_admin.handle_request(node, clerk, TokenRequest(token_requests.SET_ROLE, "a", b'{"read": ["a/b"]}'))
 
     run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
-    ("name", "body", "said"),
+    ("name", "body", "message"),
     [("A b", b"{}", "the role's name"), ("a", b"", "not JSON"), ("a", b'{"may": ["join"]}', "may")],
 )
-def test_invalid_roles_are_rejected(name: str, body: bytes, said: str) -> None:
-    with pytest.raises(BadRequest, match=said):
+def test_invalid_roles_are_rejected(name: str, body: bytes, message: str) -> None:
+    with pytest.raises(BadRequest, match=message):
         token_table.parse_role_request(name, body)
 
 
 def test_token_names_are_unique_and_tokens_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scenario(stage: AuthNode) -> None:
-        await stage.make()
+    async def scenario(node: AuthNode) -> None:
+        await node.make()
         with pytest.raises(Conflict):
-            await stage.make()
+            await node.make()
         with pytest.raises(Conflict):
-            await stage.make("root")
+            await node.make("root")
         with pytest.raises(NotFound):
-            await stage.order(token_requests.REVOKE, "nobody")
-        assert [token["name"] for token in (await stage.order(token_requests.LIST))["tokens"]] == ["desk"]
+            await node.token_request(token_requests.REVOKE, "nobody")
+        assert [token["name"] for token in (await node.token_request(token_requests.LIST))["tokens"]] == ["desk"]
         monkeypatch.setattr(limits, "TOKENS_MAX", 1)
         with pytest.raises(TooMany):
-            await stage.make("second")
+            await node.make("second")
 
     run_scenario(scenario)

@@ -64,7 +64,7 @@ TXN = commands.txn(
 
 
 @pytest.mark.parametrize(
-    ("command", "outcome", "told"),
+    ("command", "outcome", "expected"),
     [
         (PUT, WriteResult(5, 2), {"event": "write", "revision": 5, "keys": ["users/1"], "count": 1}),
         (PUT, WriteResult(0, 0, queued=True), {"event": "write", "revision": None, "keys": ["users/1"]}),
@@ -86,13 +86,13 @@ TXN = commands.txn(
     ids=str,
 )
 def test_writes_to_audited_prefixes_are_logged(
-    command: commands.Command, outcome: WriteOutcome, told: dict[str, Any] | None
+    command: commands.Command, outcome: WriteOutcome, expected: dict[str, Any] | None
 ) -> None:
     """Promise: searching the audit log for a key finds the writes that changed it, and no others."""
     ended: list[WriteOutcome] = []
     with capture_logs() as lines:
         WriteAudit(["users/"]).wrap_callback([command], "ada", ended.extend)([outcome])
     assert ended == [outcome]
-    assert len(lines) == (told is not None)
-    if told is not None:
-        assert lines[0].items() >= {"identity": "ada", "component": "audit", **told}.items()
+    assert len(lines) == (expected is not None)
+    if expected is not None:
+        assert lines[0].items() >= {"identity": "ada", "component": "audit", **expected}.items()

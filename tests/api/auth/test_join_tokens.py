@@ -24,10 +24,10 @@ class Node:
     """A fake node that records its admin requests."""
 
     def __init__(self) -> None:
-        self.asked: list[AdminRequest] = []
+        self.requests: list[AdminRequest] = []
 
     async def admin(self, request: AdminRequest) -> dict[str, Any]:
-        self.asked.append(request)
+        self.requests.append(request)
         return {}
 
 
@@ -35,10 +35,10 @@ def test_it_adds_one_node_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> N
     """Planted bug: the node is added before the token is consumed, so two concurrent requests both succeed."""
     valid, node = TokenTable([TOKEN]), Node()
 
-    async def change(_: object, made: Any) -> int:
+    async def change(_: object, created: Any) -> int:
         nonlocal valid
-        valid = made(valid)
-        assert node.asked == [], "the token is void before the node is a member"
+        valid = created(valid)
+        assert node.requests == [], "the token is void before the node is a member"
         return 1
 
     async def admits(_: Principal) -> bool:
@@ -52,10 +52,10 @@ def test_it_adds_one_node_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> N
     with pytest.raises(Forbidden):
         asyncio.run(guard.admin(AdminRequest(UPGRADE, None)))
     asyncio.run(guard.admin(ADD))
-    assert (valid.tokens, node.asked) == ([], [ADD])
+    assert (valid.tokens, node.requests) == ([], [ADD])
     with pytest.raises(Unauthorized, match="good for one node"):
         asyncio.run(guard.admin(ADD))
-    assert node.asked == [ADD]
+    assert node.requests == [ADD]
 
 
 def test_it_expires_and_has_no_other_right() -> None:

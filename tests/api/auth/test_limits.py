@@ -42,7 +42,7 @@ def test_both_protocols_share_one_allowance(now_s: list[float]) -> None:
         assert await redis.ask(("SET", "a", 2)) == [b"OK"]
         status, problem = await http.ask("PUT", "/key/a", "3")
         assert (status, problem["code"], problem["limit"], problem["outcome"]) == (429, "busy", "writes", "rejected")
-        assert b"\r\nretry-after: 1\r\n" in http.client.got
+        assert b"\r\nretry-after: 1\r\n" in http.client.received
         writes = [("SET", "a", 3), ("APPEND", "a", 3), ("PUBLISH", "a", 3), ("VAULT.BATCH", "PUT", "a", 3)]
         assert refused(await redis.ask(*writes)) == [True] * 4
         assert refused(await redis.ask(("MULTI",), ("SET", "a", 3), ("EXEC",))) == [False, False, True]
@@ -52,7 +52,7 @@ def test_both_protocols_share_one_allowance(now_s: list[float]) -> None:
         now_s[0] += 0.5
         assert await redis.ask(("MSET", *[part for n in range(11) for part in (f"k{n}", 1)])) == [b"OK"]
         assert (await http.ask("PUT", "/key/a", "3"))[0] == 429
-        assert b"\r\nretry-after: 6\r\n" in http.client.got, "each key counts"
+        assert b"\r\nretry-after: 6\r\n" in http.client.received, "each key counts"
         await ports.limit("desk", writes=None, written_bytes=100)
         assert [(await http.ask("PUT", "/key/a", "x" * 60))[0] for _ in range(3)] == [200, 200, 429]
 
@@ -71,7 +71,7 @@ def test_a_rate_limited_connection_is_paused_and_others_are_not() -> None:
         assert (await ports.http("desk").ask("GET", "/key/a"))[0] == 404
         assert ports.last_second()["desk"]["refused"] == 3
         http = ports.http("desk")
-        http.say(f"PUT /key/a HTTP/1.1\r\nHost: x\r\n{http.headers}Content-Length: 1\r\n\r\n1".encode() * 3)
+        http.send(f"PUT /key/a HTTP/1.1\r\nHost: x\r\n{http.headers}Content-Length: 1\r\n\r\n1".encode() * 3)
         await turns()
         assert http.client.statuses == [429, 429], "only the last request of a pipeline is delayed"
 
@@ -193,7 +193,7 @@ def test_a_token_has_the_limits_of_its_role_unless_it_has_its_own() -> None:
     """Promise: changing a token's limits keeps its principal valid. Otherwise its watches would end."""
 
     async def scenario(ports: Ports) -> None:
-        await ports.order(token_requests.SET_ROLE, "trader", b'{"write": [""]}')
+        await ports.token_request(token_requests.SET_ROLE, "trader", b'{"write": [""]}')
         await ports.create("ann", role="trader")
         await ports.enter(ports.secrets["ann"])
         principal = ports.authenticator.authenticate_token(ports.secrets["ann"].encode(), "")
@@ -201,7 +201,7 @@ def test_a_token_has_the_limits_of_its_role_unless_it_has_its_own() -> None:
         assert list((await ports.limit("ann", reads=7)).values()) == [7, 0, None, None]
         assert (await ports.http("ann").ask("PUT", "/key/a", "1"))[0] == 429
         assert ports.authenticator.is_current(principal)
-        await ports.order(token_requests.SET_ROLE, "trader", b'{"write": ["a"]}')
+        await ports.token_request(token_requests.SET_ROLE, "trader", b'{"write": ["a"]}')
         assert (await ports.http("ann").ask("PUT", "/key/a", "1"))[0] == 429
         await ports.limit("trader", token_requests.LIMIT_ROLE, writes=None)
         assert (await ports.http("ann").ask("PUT", "/key/a", "1"))[0] == 200

@@ -7,7 +7,7 @@ from typing import cast
 
 import pytest
 
-from tests.api.ranges import RangeNode, events_of, in_world
+from tests.api.ranges import RangeNode, events_of, with_range_node
 from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
 from vaultdb.api.auth.rights import Rights
 from vaultdb.api.auth.token_table import AccessToken
@@ -25,10 +25,10 @@ AFTER_COMPACTED = {b"last-event-id": b"-1"}
 class PrefixReader:
     """A client whose token may read the keys under a/, until `is_valid` is cleared."""
 
-    def __init__(self, world: RangeNode) -> None:
+    def __init__(self, node: RangeNode) -> None:
         self.is_valid = True
         principal = Principal(AccessToken("desk", "", Rights((b"a/",), ()), 0, 0))
-        self._node = AuthorizedNode(cast(Node, world.gateway), principal, self._revalidate)
+        self._node = AuthorizedNode(cast(Node, node.gateway), principal, self._revalidate)
 
     async def _revalidate(self, _: Principal) -> bool:
         return self.is_valid
@@ -37,9 +37,9 @@ class PrefixReader:
         return await dispatch.execute(self._node, routes.plan("GET", path, query, headers), b"")
 
 
-@in_world
-async def test_other_ranges_are_forbidden(world: RangeNode) -> None:
-    reader = PrefixReader(world)
+@with_range_node
+async def test_other_ranges_are_forbidden(node: RangeNode) -> None:
+    reader = PrefixReader(node)
     for path, query, headers in (
         (b"/keys", b"prefix=b/", {}),
         (b"/keys", b"prefix=b/", NDJSON),
@@ -51,10 +51,10 @@ async def test_other_ranges_are_forbidden(world: RangeNode) -> None:
             await reader.get(path, query, headers)
 
 
-@in_world
-async def test_a_scan_ends_with_an_error_when_its_token_is_revoked(world: RangeNode) -> None:
-    world.write((b"a/1", b"secret"))
-    reader = PrefixReader(world)
+@with_range_node
+async def test_a_scan_ends_with_an_error_when_its_token_is_revoked(node: RangeNode) -> None:
+    node.write((b"a/1", b"secret"))
+    reader = PrefixReader(node)
     stream = await reader.get(b"/keys", b"prefix=a/", NDJSON)
     assert isinstance(stream, ResponseStream)
     chunks = stream.chunks()
@@ -64,15 +64,15 @@ async def test_a_scan_ends_with_an_error_when_its_token_is_revoked(world: RangeN
     stream.close()
 
 
-@in_world
-async def test_a_watch_is_dropped_when_its_token_is_revoked(world: RangeNode) -> None:
-    world.write((b"a/1", b"old"))
-    reader = PrefixReader(world)
+@with_range_node
+async def test_a_watch_is_dropped_when_its_token_is_revoked(node: RangeNode) -> None:
+    node.write((b"a/1", b"old"))
+    reader = PrefixReader(node)
     stream = await reader.get(b"/watch", b"prefix=a/", {})
     assert isinstance(stream, ResponseStream)
     chunks = stream.chunks()
     await anext(chunks)
     reader.is_valid = False
-    world.write((b"a/1", b"secret"))
+    node.write((b"a/1", b"secret"))
     assert [event.kind async for chunk in chunks for event in events_of(chunk)] == ["dropped"]
     stream.close()

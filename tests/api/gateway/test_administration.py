@@ -17,14 +17,14 @@ TRANSFER = AdminRequest("transfer", ANY_MEMBER)
 
 @scripted
 async def test_a_request_is_one_message_and_returns_the_reply_document(node: ScriptedNode) -> None:
-    asked = asyncio.ensure_future(node.gateway.admin(CHANGE))
+    pending = asyncio.ensure_future(node.gateway.admin(CHANGE))
     await turn()
     number, deadline_ns, operation, argument = node.consensus.take(ipc.ADMIN)
-    assert node.gave(5_000, deadline_ns)
+    assert node.has_timeout(5_000, deadline_ns)
     assert (operation, argument) == CHANGE
-    node.consensus.say(ipc.ADMIN_DONE, number, {"index": 7})
-    assert await asked == {"index": 7}
-    node.consensus.say(ipc.ADMIN_DONE, number, {"index": 7})
+    node.consensus.send(ipc.ADMIN_DONE, number, {"index": 7})
+    assert await pending == {"index": 7}
+    node.consensus.send(ipc.ADMIN_DONE, number, {"index": 7})
     assert node.counters.stray == 1
 
 
@@ -37,11 +37,11 @@ async def test_a_refusal_keeps_its_class(node: ScriptedNode) -> None:
         ("unavailable", Unavailable),
         ("unknown_outcome", Unknown),
     ):
-        asked = asyncio.ensure_future(node.gateway.admin(CHANGE))
+        pending = asyncio.ensure_future(node.gateway.admin(CHANGE))
         await turn()
         number = node.consensus.take(ipc.ADMIN)[0]
-        node.consensus.say(ipc.REJECTED, number, code, "why", None)
-        error = await failure_of(asked)
+        node.consensus.send(ipc.REJECTED, number, code, "why", None)
+        error = await failure_of(pending)
         assert isinstance(error, kind)
         assert (str(error), error.code) == ("why", code)
 
@@ -50,22 +50,22 @@ async def test_a_refusal_keeps_its_class(node: ScriptedNode) -> None:
 async def test_on_timeout_a_change_is_unknown_and_a_query_is_unavailable(node: ScriptedNode) -> None:
     """Promise: a request that was sent, and may have taken effect, is never reported as rejected."""
     for request, kind in ((CHANGE, Unknown), (TRANSFER, Unknown), (QUESTION, Unavailable)):
-        asked = asyncio.ensure_future(node.gateway.admin(request))
+        pending = asyncio.ensure_future(node.gateway.admin(request))
         await turn()
         node.consensus.take(ipc.ADMIN)
         node.earlier(4_900)
-        assert not asked.done()
+        assert not pending.done()
         node.later(5_100)
-        assert isinstance(await failure_of(asked), kind)
+        assert isinstance(await failure_of(pending), kind)
 
 
 @scripted
 async def test_an_unsent_change_is_unavailable(node: ScriptedNode) -> None:
-    node.consensus.there = False
-    asked = asyncio.ensure_future(node.gateway.admin(CHANGE))
+    node.consensus.is_reachable = False
+    pending = asyncio.ensure_future(node.gateway.admin(CHANGE))
     await turn()
     node.later(5_100)
-    assert isinstance(await failure_of(asked), Unavailable)
+    assert isinstance(await failure_of(pending), Unavailable)
 
 
 @scripted
@@ -73,7 +73,7 @@ async def test_a_change_is_never_resent_but_a_query_is_retried(node: ScriptedNod
     """Promise: a change is not resent if consensus restarts while it is in flight. Planted bug: the change has a
     `resend_after_ns`.
     """
-    order = asyncio.ensure_future(node.gateway.admin(CHANGE))
+    pending = asyncio.ensure_future(node.gateway.admin(CHANGE))
     question = asyncio.ensure_future(node.gateway.admin(QUESTION))
     await turn()
     assert [message[5] for message in node.consensus.sent] == [CHANGE.argument, None]
@@ -82,31 +82,31 @@ async def test_a_change_is_never_resent_but_a_query_is_retried(node: ScriptedNod
     node.consensus.come_back()
     number, _, operation, _ = node.consensus.take(ipc.ADMIN)
     assert operation == "members"
-    node.consensus.say(ipc.ADMIN_DONE, number, {"leader": 1})
+    node.consensus.send(ipc.ADMIN_DONE, number, {"leader": 1})
     assert await question == {"leader": 1}
     node.later(5_100)
-    assert isinstance(await failure_of(order), Unknown)
+    assert isinstance(await failure_of(pending), Unknown)
 
 
 @scripted
 async def test_requests_in_flight_are_bounded(node: ScriptedNode) -> None:
-    asked = [asyncio.ensure_future(node.gateway.admin(QUESTION)) for _ in range(gateway.ADMIN_REQUESTS_MAX)]
+    pending = [asyncio.ensure_future(node.gateway.admin(QUESTION)) for _ in range(gateway.ADMIN_REQUESTS_MAX)]
     await turn()
     assert isinstance(await failure_of(node.gateway.admin(QUESTION)), Busy)
     for message in node.consensus.sent:
-        node.consensus.say(ipc.ADMIN_DONE, message[2], {})
+        node.consensus.send(ipc.ADMIN_DONE, message[2], {})
     node.consensus.sent.clear()
-    assert await asyncio.gather(*asked) == [{}] * len(asked)
+    assert await asyncio.gather(*pending) == [{}] * len(pending)
     again = asyncio.ensure_future(node.gateway.admin(QUESTION))
     await turn()
-    node.consensus.say(ipc.ADMIN_DONE, node.consensus.take(ipc.ADMIN)[0], {})
+    node.consensus.send(ipc.ADMIN_DONE, node.consensus.take(ipc.ADMIN)[0], {})
     assert await again == {}
 
 
 @scripted
 async def test_a_stopping_node_ends_changes_as_unknown_and_rejects_new_ones(node: ScriptedNode) -> None:
-    order = asyncio.ensure_future(node.gateway.admin(CHANGE))
+    pending = asyncio.ensure_future(node.gateway.admin(CHANGE))
     await turn()
     node.gateway.close()
-    assert isinstance(await failure_of(order), Unknown)
+    assert isinstance(await failure_of(pending), Unknown)
     assert isinstance(await failure_of(node.gateway.admin(QUESTION)), Unavailable)

@@ -43,12 +43,12 @@ async def test_writes_of_one_loop_iteration_share_a_message(node: ScriptedNode) 
     await turn()
     number, deadline_ns, queued, payload = node.consensus.take(ipc.PROPOSE)
     assert not queued
-    assert node.gave(5_000, deadline_ns)
+    assert node.has_timeout(5_000, deadline_ns)
     batch = unpack(payload)
     assert [command for _, command in batch] == [[commands.PUT, [b"k%d" % i, b"v"]] for i in range(50)]
-    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 7 + i, 1] for i, (request, _) in enumerate(batch)])
+    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 7 + i, 1] for i, (request, _) in enumerate(batch)])
     assert [(await future) for future in futures] == [WriteResult(7 + i, 1) for i in range(50)]
-    node.consensus.say(ipc.REJECTED, number, "busy", "late", 1)
+    node.consensus.send(ipc.REJECTED, number, "busy", "late", 1)
     assert node.counters.stray == 1
 
 
@@ -60,7 +60,7 @@ async def test_the_author_is_sent_only_when_it_changes(node: ScriptedNode) -> No
     *_, payload = node.consensus.take(ipc.PROPOSE)
     items = [item if type(item) is str else "a request" for item in unpack(payload)]
     assert items == ["a request", "ada", "a request", "a request", "bob", "a request", "", "a request"]
-    node.storage.say(ipc.RESULTS, [[item[0], ipc.DONE, 1, 1] for item in unpack(payload) if type(item) is list])
+    node.storage.send(ipc.RESULTS, [[item[0], ipc.DONE, 1, 1] for item in unpack(payload) if type(item) is list])
 
 
 @scripted
@@ -70,10 +70,10 @@ async def test_queued_writes_are_sent_separately(node: ScriptedNode) -> None:
     first, second = node.consensus.sent
     node.consensus.sent.clear()
     assert (first[4], second[4]) == (False, True)
-    node.consensus.say(ipc.QUEUED, second[2], True)
+    node.consensus.send(ipc.QUEUED, second[2], True)
     assert await queued == WriteResult(0, 0, queued=True)
     assert not plain.done()
-    node.storage.say(ipc.RESULTS, [[r, ipc.DONE, 1, 1] for m in (first, second) for r in node.requests_of(m[5])])
+    node.storage.send(ipc.RESULTS, [[r, ipc.DONE, 1, 1] for m in (first, second) for r in node.requests_of(m[5])])
     assert await plain == WriteResult(1, 1)
 
 
@@ -83,9 +83,9 @@ async def test_a_full_queue_waits_for_the_commit(node: ScriptedNode) -> None:
     future = node.write(queued=True)
     await turn()
     number, _, _, payload = node.consensus.take(ipc.PROPOSE)
-    node.consensus.say(ipc.QUEUED, number, False)
+    node.consensus.send(ipc.QUEUED, number, False)
     assert not future.done()
-    node.storage.say(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.DONE, 3, 1]])
+    node.storage.send(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.DONE, 3, 1]])
     assert await future == WriteResult(3, 1, queued=False)
 
 
@@ -99,7 +99,7 @@ async def test_large_writes_are_split_below_the_message_limit(node: ScriptedNode
     assert len(payloads) > 1
     assert all(len(payload) <= limits.BATCH_BYTES_MAX for payload in payloads)
     requests = [request for payload in payloads for request in node.requests_of(payload)]
-    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, request, 2] for request in requests])
+    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, request, 2] for request in requests])
     assert len(await asyncio.gather(*futures)) == 6
 
 
@@ -115,7 +115,7 @@ async def test_writes_that_belong_together_are_not_split(node: ScriptedNode) -> 
     first, second = [unpack(message[-1]) for message in node.consensus.sent]
     assert [len(first), len(second)] == [8, 6]
     for request, _ in [*first, *second]:
-        node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1]])
+        node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1]])
     assert await together == [WriteResult(1, 1)] * 6
     assert all(future.done() for future in others)
     node.consensus.sent.clear()
@@ -132,26 +132,26 @@ async def test_writes_too_large_for_one_message_are_split(node: ScriptedNode) ->
     assert all(len(payload) <= limits.BATCH_BYTES_MAX for payload in payloads)
     first, second, third = [message[2] for message in node.consensus.sent]
     node.consensus.sent.clear()
-    node.consensus.say(ipc.REJECTED, second, "busy", "full", 1)
+    node.consensus.send(ipc.REJECTED, second, "busy", "full", 1)
     requests = [request for payload in (payloads[2], payloads[0]) for request in node.requests_of(payload)]
-    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, request, 1] for request in requests])
+    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, request, 1] for request in requests])
     outcomes = await together
     assert [isinstance(outcome, Busy) for outcome in outcomes] == [False] * 4 + [True] * 4 + [False]
     assert [outcome.revision for outcome in outcomes] == [*sorted(requests)[:4], *[None] * 4, max(requests)]
     for number in (first, third):
-        node.consensus.say(ipc.REJECTED, number, "busy", "late", 1)
+        node.consensus.send(ipc.REJECTED, number, "busy", "late", 1)
     assert node.counters.stray == 2
 
 
 @scripted
 async def test_the_log_time_is_requested(node: ScriptedNode) -> None:
     """Promise: a request for the log time has the same timeout as any other request."""
-    asked = asyncio.ensure_future(node.gateway.log_time_ms())
+    pending = asyncio.ensure_future(node.gateway.log_time_ms())
     await turn()
     [number] = node.consensus.take(ipc.STATUS)
     node.earlier(4_900)
-    node.consensus.say(ipc.STATUS_REPLY, number, {"log_time_ms": 7})
-    assert await asked == 7
+    node.consensus.send(ipc.STATUS_REPLY, number, {"log_time_ms": 7})
+    assert await pending == 7
 
 
 @scripted
@@ -164,12 +164,12 @@ async def test_reads_of_one_loop_iteration_share_a_request(node: ScriptedNode) -
     await turn()
     number, *_ = node.consensus.take(ipc.READ_INDEX)
     assert node.storage.sent == []
-    node.consensus.say(ipc.READ_STATE, number, 42)
-    for asked, told in ((count, 15), (5, 5)):
+    node.consensus.send(ipc.READ_STATE, number, 42)
+    for requested, expected in ((count, 15), (5, 5)):
         fetch_number, min_index, _, _, keys = node.storage.take(ipc.READ)
-        assert (min_index, len(keys)) == (42, asked)
-        values = [None if k == b"k1" else [b"v" + k, 5] for k in keys[:told]]
-        node.storage.say(ipc.VALUES, fetch_number, 50, 9, values)
+        assert (min_index, len(keys)) == (42, requested)
+        values = [None if k == b"k1" else [b"v" + k, 5] for k in keys[:expected]]
+        node.storage.send(ipc.VALUES, fetch_number, 50, 9, values)
     results = [await future for future in futures]
     assert results[0] == ReadResult(b"vk0", 5, 50, 9, 0)
     assert results[1] == ReadResult(None, 0, 50, 9, 0)
@@ -183,30 +183,30 @@ async def test_a_read_never_uses_an_index_requested_before_it_arrived(node: Scri
     await turn()
     first, *_ = node.consensus.take(ipc.READ_INDEX)
     late = node.read(b"b")
-    node.consensus.say(ipc.READ_STATE, first, 10)
+    node.consensus.send(ipc.READ_STATE, first, 10)
     fetch, min_index, _, _, keys = node.storage.take(ipc.READ)
     assert (min_index, keys) == (10, [b"a"])
-    node.storage.say(ipc.VALUES, fetch, 10, 1, [None])
+    node.storage.send(ipc.VALUES, fetch, 10, 1, [None])
     await early
     await turn()
     second, *_ = node.consensus.take(ipc.READ_INDEX)
     assert second != first
-    node.consensus.say(ipc.READ_STATE, second, 12)
+    node.consensus.send(ipc.READ_STATE, second, 12)
     fetch, min_index, _, _, keys = node.storage.take(ipc.READ)
     assert (min_index, keys) == (12, [b"b"])
-    node.storage.say(ipc.VALUES, fetch, 12, 1, [None])
+    node.storage.send(ipc.VALUES, fetch, 12, 1, [None])
     await late
 
 
 @scripted
 async def test_stale_reads_ask_storage_alone(node: ScriptedNode) -> None:
     """Promise: stale reads work while the consensus process is down."""
-    node.consensus.there = False
+    node.consensus.is_reachable = False
     futures = [node.read(b"k", STALE) for _ in range(3)]
     await turn()
     number, min_index, _, _, keys = node.storage.take(ipc.READ)
     assert (min_index, keys) == (0, [b"k"] * 3)
-    node.storage.say(ipc.VALUES, number, 1, 1, [[b"v", 1]] * 3)
+    node.storage.send(ipc.VALUES, number, 1, 1, [[b"v", 1]] * 3)
     assert [(await future).value for future in futures] == [b"v"] * 3
 
 
@@ -221,7 +221,7 @@ async def test_a_rejection_keeps_its_class_message_and_retry_after(node: Scripte
         proposal, question = node.consensus.sent
         node.consensus.sent.clear()
         for message in (proposal, question):
-            node.consensus.say(ipc.REJECTED, message[2], code, "because", 3)
+            node.consensus.send(ipc.REJECTED, message[2], code, "because", 3)
         for future in (write, read):
             error = await failure_of(future)
             assert type(error) is kind
@@ -235,7 +235,7 @@ async def test_a_command_that_the_state_machine_refuses_advises_the_upgrade(node
     future = node.write()
     await turn()
     payload = node.consensus.take(ipc.PROPOSE)[3]
-    node.storage.say(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.REFUSED, 3, 0]])
+    node.storage.send(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.REFUSED, 3, 0]])
     error = await failure_of(future)
     assert isinstance(error, Rejected)
     assert "vaultdb cluster upgrade" in str(error)
@@ -251,14 +251,14 @@ async def test_sent_and_unanswered_is_unknown(node: ScriptedNode) -> None:
     assert not future.done()
     node.later(5_001)
     assert isinstance(await failure_of(future), Unknown)
-    node.storage.say(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.DONE, 1, 1]])
+    node.storage.send(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.DONE, 1, 1]])
     assert node.counters.stray == 1
 
 
 @scripted
 async def test_never_sent_is_unavailable(node: ScriptedNode) -> None:
     """Promise: a write that times out before it is sent is rejected, and is not sent later."""
-    node.consensus.there = False
+    node.consensus.is_reachable = False
     future = node.write()
     await turn()
     node.later(5_001)
@@ -270,7 +270,7 @@ async def test_never_sent_is_unavailable(node: ScriptedNode) -> None:
 @scripted
 async def test_pending_requests_are_sent_in_order_when_the_process_is_back(node: ScriptedNode) -> None:
     """Promise: requests wait for a restarting process until their deadline."""
-    node.consensus.there = False
+    node.consensus.is_reachable = False
     futures = []
     for i in range(3):
         futures.append(node.write(b"k%d" % i))
@@ -278,7 +278,7 @@ async def test_pending_requests_are_sent_in_order_when_the_process_is_back(node:
     node.consensus.come_back()
     payloads = [unpack(message[5]) for message in node.consensus.sent]
     assert [command[1][0] for [(_, command)] in payloads] == [b"k0", b"k1", b"k2"]
-    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for [(request, _)] in payloads])
+    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for [(request, _)] in payloads])
     await asyncio.gather(*futures)
 
 
@@ -318,7 +318,7 @@ async def test_results_may_come_after_consensus_died(node: ScriptedNode) -> None
     await turn()
     payload = node.consensus.take(ipc.PROPOSE)[3]
     node.consensus.die()
-    node.storage.say(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.DONE, 1, 1]])
+    node.storage.send(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.DONE, 1, 1]])
     assert await future == WriteResult(1, 1)
 
 
@@ -327,7 +327,7 @@ async def test_a_read_survives_the_restart_of_storage(node: ScriptedNode) -> Non
     """Promise: if storage dies, its pending reads are resent with a new request number and the same read index."""
     future = node.read(b"k")
     await turn()
-    node.consensus.say(ipc.READ_STATE, node.consensus.take(ipc.READ_INDEX)[0], 10)
+    node.consensus.send(ipc.READ_STATE, node.consensus.take(ipc.READ_INDEX)[0], 10)
     first = node.storage.take(ipc.READ)
     node.storage.die()
     assert node.storage.sent == []
@@ -335,9 +335,9 @@ async def test_a_read_survives_the_restart_of_storage(node: ScriptedNode) -> Non
     second = node.storage.take(ipc.READ)
     assert second[0] != first[0]
     assert second[1:] == first[1:]
-    node.storage.say(ipc.VALUES, first[0], 9, 1, [[b"old", 1]])
+    node.storage.send(ipc.VALUES, first[0], 9, 1, [[b"old", 1]])
     assert not future.done()
-    node.storage.say(ipc.VALUES, second[0], 10, 2, [[b"new", 2]])
+    node.storage.send(ipc.VALUES, second[0], 10, 2, [[b"new", 2]])
     assert (await future).value == b"new"
     assert (node.counters.resent, node.counters.stray) == (1, 1)
 
@@ -351,12 +351,12 @@ async def test_a_query_is_resent_when_consensus_restarts(node: ScriptedNode) -> 
     node.consensus.die()
     node.consensus.come_back()
     second, *_ = node.consensus.take(ipc.READ_INDEX)
-    node.consensus.say(ipc.READ_STATE, first, 1)
+    node.consensus.send(ipc.READ_STATE, first, 1)
     assert node.storage.sent == []
-    node.consensus.say(ipc.READ_STATE, second, 5)
+    node.consensus.send(ipc.READ_STATE, second, 5)
     number, min_index, _, _, _ = node.storage.take(ipc.READ)
     assert min_index == 5
-    node.storage.say(ipc.VALUES, number, 5, 1, [None])
+    node.storage.send(ipc.VALUES, number, 5, 1, [None])
     await future
 
 
@@ -370,7 +370,7 @@ async def test_an_unanswered_read_is_resent(node: ScriptedNode) -> None:
     assert node.storage.sent == []
     node.later(FETCH_RESEND_MS + 1)
     number = node.storage.take(ipc.READ)[0]
-    node.storage.say(ipc.VALUES, number, 1, 1, [None])
+    node.storage.send(ipc.VALUES, number, 1, 1, [None])
     await future
 
 
@@ -387,7 +387,7 @@ async def test_a_read_that_waits_for_a_revision_is_sent_once(node: ScriptedNode)
     node.storage.die()
     node.storage.come_back()
     number = node.storage.take(ipc.READ)[0]
-    node.storage.say(ipc.VALUES, number, 9, 9, [None])
+    node.storage.send(ipc.VALUES, number, 9, 9, [None])
     await future
 
 
@@ -395,7 +395,7 @@ async def test_a_read_that_waits_for_a_revision_is_sent_once(node: ScriptedNode)
 async def test_reads_that_time_out_are_unavailable(node: ScriptedNode) -> None:
     """Promise: a read that times out gets 503, whichever process failed to reply."""
     linearizable, stale = node.read(b"k"), node.read(b"k", STALE)
-    node.storage.there = False
+    node.storage.is_reachable = False
     await turn()
     node.later(5_001)
     for future in (linearizable, stale):
@@ -412,12 +412,12 @@ async def test_answers_to_a_former_instance_are_ignored(node: ScriptedNode) -> N
     payload = node.consensus.take(ipc.PROPOSE)[3]
     number = node.storage.take(ipc.READ)[0]
     request = node.requests_of(payload)[0]
-    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 99, 1]], instance_id=ME - 1)
-    node.storage.say(ipc.VALUES, number, 1, 1, [[b"old", 1]], instance_id=ME - 1)
+    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 99, 1]], instance_id=ME - 1)
+    node.storage.send(ipc.VALUES, number, 1, 1, [[b"old", 1]], instance_id=ME - 1)
     assert not write.done()
     assert not read.done()
-    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1]])
-    node.storage.say(ipc.VALUES, number, 1, 1, [[b"new", 1]])
+    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1]])
+    node.storage.send(ipc.VALUES, number, 1, 1, [[b"new", 1]])
     assert (await write).revision == 1
     assert (await read).value == b"new"
 
@@ -431,7 +431,7 @@ def test_an_invalid_message_from_a_sibling_is_a_broken_invariant(frame: bytes) -
     async def run() -> None:
         node = ScriptedNode()
         with pytest.raises(BrokenInvariant):
-            node.storage.say_bytes(frame)
+            node.storage.send_bytes(frame)
 
     asyncio.run(run())
 
@@ -475,15 +475,15 @@ def test_new_writes_are_rejected_behind_a_long_slow_backlog(monkeypatch: pytest.
         node.later(2_000)
         writes.append(node.write())
         monkeypatch.setattr(writing, "monotonic_ns", lambda: monotonic_ns() + 4 * limits.API_WAIT_MS * NS_PER_MS)
-        node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1]])
+        node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1]])
         assert (await first).revision == 1
         node.later(0)
         with pytest.raises(Busy, match="more to do"):
             await node.write()
-        node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in requests[2:]])
+        node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in requests[2:]])
         with pytest.raises(Busy, match="more to do"):
             await node.write()
-        node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in requests[:2]])
+        node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in requests[:2]])
         writes.append(node.write())
         node.gateway.close()
         await asyncio.gather(*writes, return_exceptions=True)
@@ -494,10 +494,10 @@ def test_new_writes_are_rejected_behind_a_long_slow_backlog(monkeypatch: pytest.
 @scripted
 async def test_several_keys_are_one_operation(node: ScriptedNode) -> None:
     """Promise: a read is not rejected as busy just because it has many keys."""
-    asked = read(node.gateway, [b"k"] * (limits.API_REQUESTS_MAX + 1), STALE)
+    pending = read(node.gateway, [b"k"] * (limits.API_REQUESTS_MAX + 1), STALE)
     assert node.gateway.operations == 1
     node.gateway.close()
-    await failure_of(asked)
+    await failure_of(pending)
 
 
 def test_bytes_of_writes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -513,7 +513,7 @@ def test_bytes_of_writes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
             await node.write(value=b"x" * 1_000)
         await turn()
         payload = node.consensus.take(ipc.PROPOSE)[3]
-        node.storage.say(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.DONE, 1, 1]])
+        node.storage.send(ipc.RESULTS, [[node.requests_of(payload)[0], ipc.DONE, 1, 1]])
         await first
         second = node.write(value=b"x" * 9_000)
         await turn()
@@ -526,10 +526,10 @@ def test_bytes_of_writes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 @scripted
 async def test_status_is_null_for_an_unresponsive_process(node: ScriptedNode) -> None:
     """Promise: the status page does not hang on a dead process."""
-    node.storage.there = False
+    node.storage.is_reachable = False
     status = asyncio.ensure_future(node.gateway.process_statuses())
     await turn()
-    node.consensus.say(ipc.STATUS_REPLY, node.consensus.take(ipc.STATUS)[0], {"role": "follower"})
+    node.consensus.send(ipc.STATUS_REPLY, node.consensus.take(ipc.STATUS)[0], {"role": "follower"})
     node.later(501)
     siblings = await status
     assert siblings == ({"role": "follower"}, None)
@@ -545,7 +545,7 @@ async def test_digest_and_its_bound(node: ScriptedNode) -> None:
     node.storage.sent.clear()
     node.storage.come_back()
     for message in node.storage.sent:
-        node.storage.say(ipc.DIGEST_REPLY, message[2], 8, 4, 2, "ab")
+        node.storage.send(ipc.DIGEST_REPLY, message[2], 8, 4, 2, "ab")
     assert [await digest for digest in digests] == [Digest(8, 4, 2, "ab")] * DIGESTS_MAX
 
 
@@ -553,16 +553,16 @@ async def test_digest_and_its_bound(node: ScriptedNode) -> None:
 async def test_ready_is_a_linearizable_read(node: ScriptedNode) -> None:
     ready = asyncio.ensure_future(node.gateway.ready())
     await turn()
-    node.consensus.say(ipc.READ_STATE, node.consensus.take(ipc.READ_INDEX)[0], 3)
+    node.consensus.send(ipc.READ_STATE, node.consensus.take(ipc.READ_INDEX)[0], 3)
     number, min_index, _, _, _ = node.storage.take(ipc.READ)
     assert min_index == 3
-    node.storage.say(ipc.VALUES, number, 3, 1, [None])
+    node.storage.send(ipc.VALUES, number, 3, 1, [None])
     await ready
     unready = asyncio.ensure_future(node.gateway.ready())
     await turn()
     _, refuse_at_ns, _ = node.consensus.take(ipc.READ_INDEX)
     # Consensus knows the reason, so it must reject the read before the one-second timeout.
-    assert node.gave(800, refuse_at_ns)
+    assert node.has_timeout(800, refuse_at_ns)
     node.later(1_001)
     assert isinstance(await failure_of(unready), Unavailable)
 
@@ -575,11 +575,11 @@ async def test_a_stale_read_of_a_node_without_any_state_is_refused(node: Scripte
     """
     ready = asyncio.ensure_future(node.gateway.ready())
     await turn()
-    node.consensus.say(ipc.REJECTED, node.consensus.take(ipc.READ_INDEX)[0], "unavailable", "no data; `add` it", 1)
+    node.consensus.send(ipc.REJECTED, node.consensus.take(ipc.READ_INDEX)[0], "unavailable", "no data; `add` it", 1)
     assert str(await failure_of(ready)) == "no data; `add` it"
     stale = node.read(b"k", STALE)
     await turn()
-    node.storage.say(ipc.VALUES, node.storage.take(ipc.READ)[0], 0, 0, [None])
+    node.storage.send(ipc.VALUES, node.storage.take(ipc.READ)[0], 0, 0, [None])
     error = await failure_of(stale)
     assert (type(error), str(error)) == (
         Unavailable,
@@ -592,7 +592,7 @@ async def test_close_ends_everything(node: ScriptedNode) -> None:
     """Promise: a stopping node fails all pending requests, and distinguishes unknown outcomes from rejections."""
     sent = node.write()
     await turn()
-    node.consensus.there = False
+    node.consensus.is_reachable = False
     unsent, read = node.write(), node.read(b"k")
     node.gateway.close()
     assert isinstance(await failure_of(sent), Unknown)
@@ -611,17 +611,17 @@ async def test_close_ends_everything(node: ScriptedNode) -> None:
 @scripted
 async def test_a_client_that_gave_up_does_not_affect_others(node: ScriptedNode) -> None:
     """Promise: cancelling a request does not affect the others in its batch."""
-    gone, stays = node.write(), node.write()
-    read_gone, read_stays = node.read(b"a"), node.read(b"b")
+    cancelled, remaining = node.write(), node.write()
+    read_cancelled, read_remaining = node.read(b"a"), node.read(b"b")
     await turn()
-    gone.cancel()
-    read_gone.cancel()
+    cancelled.cancel()
+    read_cancelled.cancel()
     proposal, question = node.consensus.sent
-    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in node.requests_of(proposal[5])])
-    node.consensus.say(ipc.READ_STATE, question[2], 1)
-    node.storage.say(ipc.VALUES, node.storage.take(ipc.READ)[0], 1, 1, [None, None])
-    assert (await stays).revision == 1
-    assert (await read_stays).value is None
+    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in node.requests_of(proposal[5])])
+    node.consensus.send(ipc.READ_STATE, question[2], 1)
+    node.storage.send(ipc.VALUES, node.storage.take(ipc.READ)[0], 1, 1, [None, None])
+    assert (await remaining).revision == 1
+    assert (await read_remaining).value is None
 
 
 def test_every_rejection_code_is_known() -> None:
@@ -646,7 +646,7 @@ async def test_writes_are_sent_with_their_idempotency_key(node: ScriptedNode) ->
     assert len(batch[3]) == 2
     assert first[-1] == third[-1] != second[-1]
     assert {len(once[-1]) for once in (first, second, third)} == {limits.FINGERPRINT_BYTES}
-    node.storage.say(ipc.RESULTS, [[item[0], ipc.DONE, 3, 1, None, True] for item in batch])
+    node.storage.send(ipc.RESULTS, [[item[0], ipc.DONE, 3, 1, None, True] for item in batch])
     assert [await future for future in futures] == [WriteResult(3, 1, replayed=True)] * 4
 
 
@@ -656,11 +656,11 @@ async def test_a_failure_keeps_all_its_details(node: ScriptedNode) -> None:
     futures = [node.write() for _ in FAILURES]
     await turn()
     requests = node.requests_of(node.consensus.take(ipc.PROPOSE)[3])
-    said = [
+    results = [
         [request, ipc.FAILED, 9, 0, [code, f"the {code}", {"key": b"k%d" % i, "min": i}], i % 2 == 1]
         for i, (request, code) in enumerate(zip(requests, FAILURES, strict=True))
     ]
-    node.storage.say(ipc.RESULTS, said)
+    node.storage.send(ipc.RESULTS, results)
     for i, (future, code) in enumerate(zip(futures, FAILURES, strict=True)):
         error = await failure_of(future)
         assert type(error) is FAILURES[code]
@@ -680,7 +680,7 @@ async def test_no_write_is_larger_than_it_was_charged_for(node: ScriptedNode) ->
     idempotency key.
     """
     key, once = b"k", IdempotencyKey(key=b"i" * 255)
-    made = [
+    samples = [
         commands.put([(b"%d" % i, b"") for i in range(3_000)]),
         commands.put([(b"%d" % i, b"") for i in range(300)], ttl_ms=5),
         commands.delete([b"%d" % i for i in range(3_000)]),
@@ -694,14 +694,14 @@ async def test_no_write_is_larger_than_it_was_charged_for(node: ScriptedNode) ->
         commands.lease_grant(2**63 - 1, 5_000),
         commands.session_open(b"s" * 64, 10_000),
     ]
-    for command in made:
+    for command in samples:
         for name in (None, once, IdempotencyKey(session=b"s" * 64, sequence=2**63 - 1, lowest=2**62)):
             future = write(node.gateway, command, name)
             charged = node.gateway.stats()["outbox_bytes"]
             await turn()
             payload = node.consensus.take(ipc.PROPOSE)[3]
             assert len(payload) <= charged, command[0]
-            node.storage.say(ipc.RESULTS, [[unpack(payload)[0][0], ipc.DONE, 1, 1]])
+            node.storage.send(ipc.RESULTS, [[unpack(payload)[0][0], ipc.DONE, 1, 1]])
             await future
 
 
@@ -717,7 +717,7 @@ async def test_a_burst_leaves_in_one_message(node: ScriptedNode) -> None:
 
     def proposed() -> int:
         requests = unpack(node.consensus.take(ipc.PROPOSE)[3])
-        node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request, _ in requests])
+        node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request, _ in requests])
         return len(requests)
 
     begin(1)
@@ -748,7 +748,7 @@ async def test_a_burst_does_not_wait_for_long_loop_iterations(node: ScriptedNode
             writes.append(node.write())
             await asyncio.sleep(0)
             assert node.requests_of(node.consensus.take(ipc.PROPOSE)[3]) == [request]
-    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in range(1, 4)])
+    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in range(1, 4)])
     await asyncio.gather(*writes)
 
 
@@ -780,10 +780,10 @@ async def test_reads_wait_for_the_request_in_flight(node: ScriptedNode) -> None:
     ask("c")
     await turn()
     assert node.consensus.sent == []
-    node.consensus.say(ipc.READ_STATE, first, 7, 0)
+    node.consensus.send(ipc.READ_STATE, first, 7, 0)
     number, index, *_, keys = node.storage.take(ipc.READ)
     assert (index, keys) == (7, [b"a"])
-    node.storage.say(ipc.VALUES, number, 7, 5, [[b"1", 5]])
+    node.storage.send(ipc.VALUES, number, 7, 5, [[b"1", 5]])
     await turn()
     assert found == [("a", [b"1", 5])]
     (second, _, _) = node.consensus.take(ipc.READ_INDEX)
@@ -791,7 +791,7 @@ async def test_reads_wait_for_the_request_in_flight(node: ScriptedNode) -> None:
     while not node.consensus.sent:  # The read waits only briefly.
         await asyncio.sleep(INDEX_QUERY_WAIT_NS / 10**9)
     (third, _, _) = node.consensus.take(ipc.READ_INDEX)
-    node.consensus.say(ipc.REJECTED, second, "unavailable", "no leader", 1)
+    node.consensus.send(ipc.REJECTED, second, "unavailable", "no leader", 1)
     assert sorted(found[1:]) == [("b", Unavailable), ("c", Unavailable)]
     ask("e")
     node.gateway.close()
@@ -804,10 +804,10 @@ async def test_a_read_with_metadata_is_served_by_storage(node: ScriptedNode) -> 
     found = [node.read(b"k") for _ in range(2)]
     await turn()
     (question, _, _) = node.consensus.take(ipc.READ_INDEX)
-    node.consensus.say(ipc.READ_STATE, question, 7, 3)
+    node.consensus.send(ipc.READ_STATE, question, 7, 3)
     number, index, *_, keys = node.storage.take(ipc.READ)
     assert (index, keys) == (7, [b"k", b"k"])
-    node.storage.say(ipc.VALUES, number, 8, 5, [[b"1", 4, 77, 9], None])
+    node.storage.send(ipc.VALUES, number, 8, 5, [[b"1", 4, 77, 9], None])
     assert [await one for one in found] == [ReadResult(b"1", 4, 8, 5, 3, 77, 9), ReadResult(None, 0, 8, 5, 3)]
 
 
@@ -816,12 +816,12 @@ async def test_reads_that_are_refused_are_counted(node: ScriptedNode) -> None:
     """Promise: each key of a rejected read is counted. These reads are the slowest, so they matter most in the latency
     histogram.
     """
-    asked = [read(node.gateway, keys, LINEARIZABLE) for keys in ([b"k"], [b"k", b"l"])]
+    pending = [read(node.gateway, keys, LINEARIZABLE) for keys in ([b"k"], [b"k", b"l"])]
     await turn()
     while node.consensus.sent:
         _, _, question, *_ = node.consensus.sent.pop()
-        node.consensus.say(ipc.REJECTED, question, "unavailable", "no leader", 1)
-    assert [str(await failure_of(one)) for one in asked] == ["no leader"] * 2
+        node.consensus.send(ipc.REJECTED, question, "unavailable", "no leader", 1)
+    assert [str(await failure_of(one)) for one in pending] == ["no leader"] * 2
     assert node.counters.reads == sum(node.counters.read_times["linearizable"].counts) == 3
 
 
@@ -850,7 +850,7 @@ def test_storage_is_asked_only_for_reads_with_a_key_that_is_not_cached() -> None
         await turn()
         number, _, _, _, keys = storage.take(ipc.READ)
         assert (keys, storage.sent) == ([b"a", b"b"], [])
-        storage.say(ipc.VALUES, number, 6, 6, [[b"new", 6], [b"new", 6]])
+        storage.send(ipc.VALUES, number, 6, 6, [[b"new", 6], [b"new", 6]])
         assert (await found).found == [[b"new", 6]] * 2
         assert (gateway.operations, gateway.stats()["cached_reads"]) == (0, 2)
 
@@ -860,16 +860,16 @@ def test_storage_is_asked_only_for_reads_with_a_key_that_is_not_cached() -> None
 @scripted
 async def test_single_and_multi_key_reads_of_one_level_share_a_request(node: ScriptedNode) -> None:
     levels = (LINEARIZABLE, ConsistencyLevel("bounded", 100), STALE)
-    asked: list[asyncio.Future[Any]] = []
+    pending: list[asyncio.Future[Any]] = []
     for level in levels:
-        asked += [node.read(b"a", level), read(node.gateway, [b"b", b"c"], level)]
+        pending += [node.read(b"a", level), read(node.gateway, [b"b", b"c"], level)]
     await turn()
     assert [message[0] for message in node.consensus.sent] == [ipc.READ_INDEX] * 2
     for _, _, question, *_ in node.consensus.sent:
-        node.consensus.say(ipc.READ_STATE, question, 5, 0)
+        node.consensus.send(ipc.READ_STATE, question, 5, 0)
     for _, _, fetch, *_, keys in node.storage.sent:
-        node.storage.say(ipc.VALUES, fetch, 5, 5, [[key, 5] for key in keys])
-    for single, several in zip(asked[::2], asked[1::2], strict=True):
+        node.storage.send(ipc.VALUES, fetch, 5, 5, [[key, 5] for key in keys])
+    for single, several in zip(pending[::2], pending[1::2], strict=True):
         assert (await single).value == b"a"
         assert (await several).found == [[b"b", 5], [b"c", 5]]
 
@@ -882,10 +882,10 @@ async def test_a_multi_key_read_returns_the_values_that_fit_or_an_error(node: Sc
     )
     await turn()
     (question, _, _) = node.consensus.take(ipc.READ_INDEX)
-    node.consensus.say(ipc.REJECTED, question, "unavailable", "no leader", 1)
+    node.consensus.send(ipc.REJECTED, question, "unavailable", "no leader", 1)
     assert str(await failure_of(refused)) == "no leader"
     fetches = {min_revision: number for _, _, number, _, min_revision, _, _ in node.storage.sent}
-    node.storage.say(ipc.VALUES, fetches[0], 5, 5, [[b"1", 5], None])
+    node.storage.send(ipc.VALUES, fetches[0], 5, 5, [[b"1", 5], None])
     assert (await some).found == [[b"1", 5], None]
     node.later(SETTINGS.request_timeout_ms)
     assert isinstance(await failure_of(late), Unavailable)
@@ -894,11 +894,11 @@ async def test_a_multi_key_read_returns_the_values_that_fit_or_an_error(node: Sc
 @scripted
 async def test_a_multi_key_read_on_a_node_without_state_is_refused(node: ScriptedNode) -> None:
     """Planted bug: all the keys are reported as missing."""
-    asked = read(node.gateway, [b"a", b"b"], STALE)
+    pending = read(node.gateway, [b"a", b"b"], STALE)
     await turn()
     number, *_ = node.storage.take(ipc.READ)
-    node.storage.say(ipc.VALUES, number, 0, 0, [None, None])
-    assert "no state yet" in str(await failure_of(asked))
+    node.storage.send(ipc.VALUES, number, 0, 0, [None, None])
+    assert "no state yet" in str(await failure_of(pending))
 
 
 def test_consensus_can_see_that_clients_read_here() -> None:
@@ -954,24 +954,24 @@ async def test_a_failing_caller_does_not_affect_the_others(node: ScriptedNode) -
     """Promise: if one callback raises, the other reads and writes of the batch still get their results, and the
     exception then reaches the event loop. Planted bug: the callbacks run in a loop without error handling.
     """
-    heard: list[object] = []
-    asyncio.get_running_loop().set_exception_handler(lambda _, context: heard.append(type(context["exception"])))
+    received: list[object] = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: received.append(type(context["exception"])))
 
     def bad(*_: object) -> None:
         raise KeyError("a bug")
 
-    for then in (bad, lambda *_: heard.append("read")):
+    for then in (bad, lambda *_: received.append("read")):
         node.gateway.submit_read([b"k"], STALE, then)
-    for then in (bad, lambda *_: heard.append("written")):
+    for then in (bad, lambda *_: received.append("written")):
         node.gateway.propose([commands.put([(b"k", b"v")])], then)
     await turn()
     number, *_ = node.storage.take(ipc.READ)
-    node.storage.say(ipc.VALUES, number, 5, 5, [[b"1", 5], [b"1", 5]])
+    node.storage.send(ipc.VALUES, number, 5, 5, [[b"1", 5], [b"1", 5]])
     requests = node.requests_of(node.consensus.take(ipc.PROPOSE)[3])
-    node.storage.say(ipc.RESULTS, [[request, ipc.DONE, 6, 1] for request in requests])
-    assert heard == ["read", "written"]
+    node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 6, 1] for request in requests])
+    assert received == ["read", "written"]
     await turn()
-    assert heard == ["read", "written", KeyError, KeyError]
+    assert received == ["read", "written", KeyError, KeyError]
 
 
 def test_a_read_that_waits_for_a_slow_disk_reports_the_cause() -> None:

@@ -51,13 +51,13 @@ class Leader:
 
     async def begin(self) -> None:
         """Do a first read, which goes through consensus and storage, and caches KEY."""
-        asked = read_one(self.gateway, KEY)
+        pending = read_one(self.gateway, KEY)
         await turn()
         self.confirm(5)
         number, *_ = self.storage.take(ipc.READ)
         self.cache.fill([KEY], [(b"v", 3)])
-        self.storage.say(ipc.VALUES, number, 5, 5, [[b"v", 3]])
-        assert (await asked).value == b"v"
+        self.storage.send(ipc.VALUES, number, 5, 5, [[b"v", 3]])
+        assert (await pending).value == b"v"
 
     def publish(self, until_us: int, index: int, keys: Any = None, committed: int | None = None) -> None:
         """Publish a lease as consensus does. The entry at `index` may change `keys`, or by default any key."""
@@ -73,7 +73,7 @@ class Leader:
 
     def confirm(self, index: int) -> None:
         question, *_ = self.consensus.take(ipc.READ_INDEX)
-        self.consensus.say(ipc.READ_STATE, question, index, 0)
+        self.consensus.send(ipc.READ_STATE, question, index, 0)
 
 
 @pytest.fixture
@@ -111,13 +111,13 @@ def test_a_commit_that_storage_has_not_applied_is_waited_for(at_leader: Any) -> 
         gateway = leader.gateway
         leader.publish(LONG_US, 6)
         assert gateway.read_cached([KEY], LINEARIZABLE) is None
-        asked = read_one(gateway, KEY)
+        pending = read_one(gateway, KEY)
         await turn()
         assert leader.consensus.sent == []
         number, index, *_ = leader.storage.take(ipc.READ)
         assert index == 6
-        leader.storage.say(ipc.VALUES, number, 6, 6, [[b"new", 6]])
-        assert (await asked).value == b"new"
+        leader.storage.send(ipc.VALUES, number, 6, 6, [[b"new", 6]])
+        assert (await pending).value == b"new"
 
     at_leader(scenario)
 
@@ -127,11 +127,11 @@ def test_a_bounded_read_does_not_wait_for_the_newest_commit(at_leader: Any) -> N
 
     async def scenario(leader: Leader) -> None:
         leader.publish(LONG_US, 6)
-        asked = read_one(leader.gateway, KEY, ConsistencyLevel("bounded", 5_000))
+        pending = read_one(leader.gateway, KEY, ConsistencyLevel("bounded", 5_000))
         await turn()
         question, *_ = leader.consensus.take(ipc.READ_INDEX)
-        leader.consensus.say(ipc.READ_STATE, question, 5, 70)
-        assert await asked == ReadResult(b"v", 3, 5, 5, 70)
+        leader.consensus.send(ipc.READ_STATE, question, 5, 70)
+        assert await pending == ReadResult(b"v", 3, 5, 5, 70)
         assert leader.storage.sent == []
 
     at_leader(scenario)
@@ -169,11 +169,11 @@ def test_a_pending_write_delays_only_reads_of_its_keys_and_reads_of_the_revision
 def test_a_read_that_waits_for_an_uncommitted_entry_fails_when_the_node_stops(at_leader: Any) -> None:
     async def scenario(leader: Leader) -> None:
         leader.publish(LONG_US, 6, committed=5)
-        asked = read_one(leader.gateway, KEY)
+        pending = read_one(leader.gateway, KEY)
         await turn()
         leader.gateway.close()
         with pytest.raises(Unavailable):
-            await asked
+            await pending
 
     at_leader(scenario)
 
@@ -196,7 +196,7 @@ def test_a_caller_that_fails_on_a_cached_value_does_not_affect_others(at_leader:
         await turn()
         await turn()
         number, *_ = leader.storage.take(ipc.READ)
-        leader.storage.say(ipc.VALUES, number, 5, 5, [None])
+        leader.storage.send(ipc.VALUES, number, 5, 5, [None])
         assert (await other).value is None
         assert len(faults) == 1
 
@@ -211,12 +211,12 @@ def test_a_caller_that_asks_for_more_while_the_node_stops_is_refused(at_leader: 
     async def test(leader: Leader) -> None:
         ends: list[Any] = []
 
-        def go_on(*_: object) -> None:
+        def unblocked(*_: object) -> None:
             leader.gateway.propose([commands.put([(KEY, b"w")])], ends.extend)
             leader.gateway.submit_read((KEY,), LINEARIZABLE, lambda *end: ends.append(end[1]))
 
         leader.publish(LONG_US, 5)
-        leader.gateway.submit_read((KEY,), LINEARIZABLE, go_on)
+        leader.gateway.submit_read((KEY,), LINEARIZABLE, unblocked)
         leader.gateway.close()
         await turn()
         assert [type(end) for end in ends] == [Unavailable, Unavailable]

@@ -46,14 +46,14 @@ class Harness:
 
     async def receive(self, router: zmq.Socket[bytes]) -> list[bytes]:
         """Wait until something has arrived, and return it."""
-        got: list[bytes] = []
+        frames: list[bytes] = []
 
-        def look() -> bool:
-            got.extend(received(router))
-            return bool(got)
+        def poll() -> bool:
+            frames.extend(received(router))
+            return bool(frames)
 
-        await self.until(look)
-        return got
+        await self.until(poll)
+        return frames
 
 
 @pytest.fixture

@@ -19,19 +19,19 @@ class Reads:
     """Records the probe reads that were started. The test completes them with `end`."""
 
     def __init__(self) -> None:
-        self.asked: list[asyncio.Future[Any]] = []
+        self.requests: list[asyncio.Future[Any]] = []
         self.failures = 0
         self.readiness = Readiness(self._ask, lambda: self.failures)
 
     def _ask(self) -> asyncio.Future[Any]:
-        self.asked.append(asyncio.get_running_loop().create_future())
-        return self.asked[-1]
+        self.requests.append(asyncio.get_running_loop().create_future())
+        return self.requests[-1]
 
     async def end(self, error: str | None = None) -> None:
         if error is None:
-            self.asked[-1].set_result(None)
+            self.requests[-1].set_result(None)
         else:
-            self.asked[-1].set_exception(Unavailable(error))
+            self.requests[-1].set_exception(Unavailable(error))
         await asyncio.sleep(0)
 
     def reason(self) -> str | None:
@@ -58,7 +58,7 @@ async def test_it_serves_once_a_read_has_succeeded(reads: Reads) -> None:
     assert reads.reason() == "this node has just started"
     reads.in_seconds(0)
     reads.in_seconds(0)
-    assert len(reads.asked) == 1
+    assert len(reads.requests) == 1
     await reads.end()
     assert (reads.reason(), reads.readiness.has_result) == (None, True)
 
@@ -69,12 +69,12 @@ async def test_a_partitioned_node_detects_that_it_is_not_ready(reads: Reads) -> 
     reads.readiness.probe()
     await reads.end()
     reads.in_seconds(1)
-    assert len(reads.asked) == 1  # Probes are rare, because each makes the leader renew its lease.
+    assert len(reads.requests) == 1  # Probes are rare, because each makes the leader renew its lease.
     reads.in_seconds(60)
     await reads.end("no leader confirmed the read in time")
     assert reads.reason() == "no leader confirmed the read in time"
     reads.in_seconds(1)
-    assert len(reads.asked) == 3
+    assert len(reads.requests) == 3
     await reads.end()
     assert reads.reason() is None
 
@@ -85,7 +85,7 @@ async def test_a_failed_client_read_triggers_a_probe(reads: Reads) -> None:
     await reads.end()
     reads.failures += 1
     reads.in_seconds(1)
-    assert len(reads.asked) == 2
+    assert len(reads.requests) == 2
     await reads.end()
 
 
@@ -108,7 +108,7 @@ async def test_marking_the_node_not_ready_takes_effect_immediately(reads: Reads)
     reads.readiness.mark_not_ready("no leader is known")
     assert reads.reason() == "no leader is known"
     reads.in_seconds(0)
-    assert len(reads.asked) == 2
+    assert len(reads.requests) == 2
     await reads.end()
     assert reads.reason() is None
 

@@ -11,7 +11,7 @@ from typing import Any, cast
 
 import pytest
 
-from tests.api.ranges import RangeNode, Watcher, events_of, in_world, settle
+from tests.api.ranges import RangeNode, Watcher, events_of, settle, with_range_node
 from vaultdb import limits
 from vaultdb.api.gateway.watches import changes as watch_history
 from vaultdb.api.gateway.watches import hub as watches
@@ -29,8 +29,8 @@ from vaultdb.wire import ipc
 ALL = Range()
 
 
-async def watch(world: RangeNode, plan: WatchSpec) -> Watcher:
-    stream = await world.gateway.watches.open(plan, sse)
+async def watch(node: RangeNode, plan: WatchSpec) -> Watcher:
+    stream = await node.gateway.watches.open(plan, sse)
     return Watcher(stream)
 
 
@@ -42,9 +42,9 @@ def reached(watcher: Watcher, revision: int) -> Callable[[], bool]:
     return lambda: next((event.id for event in reversed(watcher.events) if event.kind == "change"), None) == revision
 
 
-def polls_from(world: RangeNode, revision: int) -> bool:
+def polls_from(node: RangeNode, revision: int) -> bool:
     """Return whether the last message to storage asks for the changes from `revision` on."""
-    kind, _, _, first, *_ = world.storage.sent[-1]
+    kind, _, _, first, *_ = node.storage.sent[-1]
     return (kind, first) == (ipc.POLL_CHANGES, revision)
 
 
@@ -78,27 +78,27 @@ def test_every_watch_sees_all_that_matches_wherever_it_begins(monkeypatch: pytes
     monkeypatch.setattr(watch_history, "PAGE_BYTES", 4_000)
     monkeypatch.setattr(watch_stream, "CHUNK_BYTES", 300)
 
-    @in_world
-    async def run(world: RangeNode) -> None:
+    @with_range_node
+    async def run(node: RangeNode) -> None:
         rng = random.Random(7)
 
         def changes() -> dict[bytes, bytes]:
             return {b"%c%d" % (rng.choice(b"abc"), rng.randrange(9)): b"v", b"d": b""}
 
-        world.storage.write(*(changes() for _ in range(3_000)))
+        node.storage.write(*(changes() for _ in range(3_000)))
         begin = 3_000 - back
-        everything = await watch(world, WatchSpec(ALL, begin))
-        some = await watch(world, WatchSpec(Range(b"a", b"b"), begin))
+        everything = await watch(node, WatchSpec(ALL, begin))
+        some = await watch(node, WatchSpec(Range(b"a", b"b"), begin))
         for _ in range(500):
-            world.storage.write(changes())
+            node.storage.write(changes())
             if rng.random() < 0.3:
                 await asyncio.sleep(0)
-        last = world.write((b"a0", b"last"))
+        last = node.write((b"a0", b"last"))
         for watcher in (everything, some):
             await watcher.until(reached(watcher, last))
             check_chain(watcher, begin)
         assert everything.revisions == list(range(begin + 1, last + 1))
-        matching = [r for r in range(begin + 1, last + 1) if min(world.storage.log[r - 1])[:1] == b"a"]
+        matching = [r for r in range(begin + 1, last + 1) if min(node.storage.log[r - 1])[:1] == b"a"]
         assert some.revisions == matching
         for watcher in (everything, some):
             await watcher.close()
@@ -106,49 +106,49 @@ def test_every_watch_sees_all_that_matches_wherever_it_begins(monkeypatch: pytes
     run()
 
 
-@in_world
-async def test_one_request_and_one_serialisation_serve_all_watches(world: RangeNode) -> None:
+@with_range_node
+async def test_one_request_and_one_serialisation_serve_all_watches(node: RangeNode) -> None:
     """Promise: a change is fetched and encoded once for each range, not once for each watch. Planted bug: the encoded
     event is not cached.
     """
-    watchers = [await watch(world, WatchSpec(ALL)) for _ in range(50)]
+    watchers = [await watch(node, WatchSpec(ALL)) for _ in range(50)]
     await settle()
-    world.storage.sent.clear()
-    world.write((b"k", b"v"))
+    node.storage.sent.clear()
+    node.write((b"k", b"v"))
     for watcher in watchers:
         await watcher.until(has(watcher, 1))
     await settle()
-    assert len(world.storage.sent) == 1  # This is the poll for the next change.
-    (channel,) = world.gateway.watches._channels
+    assert len(node.storage.sent) == 1  # This is the poll for the next change.
+    (channel,) = node.gateway.watches._channels
     (frame,) = channel.since(channel.first)
     assert frame.encoded is not None
-    assert world.gateway.watches.encoded.encode(frame) is frame.encoded
+    assert node.gateway.watches.encoded.encode(frame) is frame.encoded
     for watcher in watchers:
         await watcher.close()
-    assert not list(world.gateway.watches._channels)
+    assert not list(node.gateway.watches._channels)
 
 
-@in_world
-async def test_accurate_progress_is_reported_when_nothing_matches(world: RangeNode) -> None:
+@with_range_node
+async def test_accurate_progress_is_reported_when_nothing_matches(node: RangeNode) -> None:
     """Promise: progress to revision R is reported only after all matching changes up to R have been sent. Planted bug:
     the ring's position is reported while a change is still waiting to be sent.
     """
-    watcher = await watch(world, WatchSpec(Range(b"a", b"b")))
+    watcher = await watch(node, WatchSpec(Range(b"a", b"b")))
     await watcher.until(lambda: watcher.events)
     for _ in range(20):
-        world.write((b"x", b"v"))
-    await watcher.until(lambda: world.gateway.watches.ring.position == 20)
+        node.write((b"x", b"v"))
+    await watcher.until(lambda: node.gateway.watches.ring.position == 20)
     watcher.stream.sent_ns = 0
-    world.later(0)
+    node.later(0)
     await watcher.until(lambda: watcher.events[-1].id == 20, "mark of progress")
     watcher.stream.sent_ns = 0
     stream = watcher.stream
     for number in range(21, 30):
-        world.write((b"a", b"%d" % number))
-    while world.gateway.watches.ring.position < 29:
+        node.write((b"a", b"%d" % number))
+    while node.gateway.watches.ring.position < 29:
         await asyncio.sleep(0)
     stream.sent_ns = 0
-    world.later(1_000)
+    node.later(1_000)
     await watcher.until(lambda: watcher.revisions and watcher.revisions[-1] == 29)
     check_chain(watcher, 0)
     await watcher.close()
@@ -161,10 +161,10 @@ def test_a_watch_with_few_matches_in_a_long_history_reports_progress(monkeypatch
     monkeypatch.setattr(watches, "BEGIN_BACK", 100)
     monkeypatch.setattr(watch_stream, "PROGRESS_S", 0)
 
-    @in_world
-    async def run(world: RangeNode) -> None:
-        world.storage.write(*({b"a" if number % 1_700 == 0 else b"x": b"v"} for number in range(1, 5_001)))
-        watcher = await watch(world, WatchSpec(Range(b"a", b"b"), 0))
+    @with_range_node
+    async def run(node: RangeNode) -> None:
+        node.storage.write(*({b"a" if number % 1_700 == 0 else b"x": b"v"} for number in range(1, 5_001)))
+        watcher = await watch(node, WatchSpec(Range(b"a", b"b"), 0))
         await watcher.until(lambda: watcher.events and watcher.events[-1].id == 5_000)
         check_chain(watcher, 0)
         assert watcher.revisions == [1_700, 3_400]
@@ -174,30 +174,30 @@ def test_a_watch_with_few_matches_in_a_long_history_reports_progress(monkeypatch
     run()
 
 
-@in_world
-async def test_a_revision_is_one_event(world: RangeNode) -> None:
+@with_range_node
+async def test_a_revision_is_one_event(node: RangeNode) -> None:
     """Promise: the changes of a revision are delivered atomically. Planted bug: each key gets its own event."""
-    watcher = await watch(world, WatchSpec(Range(b"k", b"l")))
-    world.write(*((b"k%d" % number, b"v") for number in range(2_000)), (b"z", b"v"))
+    watcher = await watch(node, WatchSpec(Range(b"k", b"l")))
+    node.write(*((b"k%d" % number, b"v") for number in range(2_000)), (b"z", b"v"))
     await watcher.until(lambda: watcher.changes)
     assert [len(change.data["changes"]) for change in watcher.changes] == [2_000]
     await watcher.close()
 
 
-@in_world
-async def test_the_previous_revision_is_tracked_per_watch(world: RangeNode) -> None:
+@with_range_node
+async def test_the_previous_revision_is_tracked_per_watch(node: RangeNode) -> None:
     """Promise: a subscriber to one prefix can detect a gap. Planted bug: `previous` is the previous revision of the
     store, or of another watch on the same range.
     """
-    early = await watch(world, WatchSpec(Range(b"a", b"b")))
+    early = await watch(node, WatchSpec(Range(b"a", b"b")))
     await early.until(lambda: early.events)
-    world.write((b"a", b"1"))
-    world.write((b"x", b"2"))
+    node.write((b"a", b"1"))
+    node.write((b"x", b"2"))
     await early.until(lambda: early.changes)
-    late = await watch(world, WatchSpec(Range(b"a", b"b")))
+    late = await watch(node, WatchSpec(Range(b"a", b"b")))
     await late.until(lambda: late.events)
-    world.write((b"x", b"3"))
-    world.write((b"a", b"4"))
+    node.write((b"x", b"3"))
+    node.write((b"a", b"4"))
     await late.until(lambda: late.changes)
     await early.until(lambda: len(early.changes) == 2)
     assert [change.data["previous"] for change in early.changes] == [0, 1]
@@ -206,56 +206,56 @@ async def test_the_previous_revision_is_tracked_per_watch(world: RangeNode) -> N
     await late.close()
 
 
-@in_world
-async def test_storage_restarts(world: RangeNode) -> None:
+@with_range_node
+async def test_storage_restarts(node: RangeNode) -> None:
     """Promise: a restart of storage only delays a watch, even if storage comes back with an older state and reapplies
     entries.
     """
-    watcher = await watch(world, WatchSpec(ALL))
+    watcher = await watch(node, WatchSpec(ALL))
     for _ in range(5):
-        world.write((b"k", b"v"))
+        node.write((b"k", b"v"))
     await watcher.until(lambda: len(watcher.changes) == 5)
-    world.storage.restart(revision=3)
+    node.storage.restart(revision=3)
     await settle()
     for _ in range(2):
-        world.write((b"k", b"v"))
-    world.write((b"k", b"after"))
+        node.write((b"k", b"v"))
+    node.write((b"k", b"after"))
     await watcher.until(lambda: len(watcher.changes) == 6)
     check_chain(watcher, 0)
     assert watcher.revisions == [1, 2, 3, 4, 5, 6]
     await watcher.close()
 
 
-@in_world
-async def test_delivered_events_are_not_delivered_again(world: RangeNode) -> None:
+@with_range_node
+async def test_delivered_events_are_not_delivered_again(node: RangeNode) -> None:
     """Promise: no change is delivered twice. Planted bug: an old event resets the ring."""
-    watcher = await watch(world, WatchSpec(ALL))
-    world.write((b"k", b"1"))
+    watcher = await watch(node, WatchSpec(ALL))
+    node.write((b"k", b"1"))
     await watcher.until(has(watcher, 1))
     for revision in (2, 3, 4):
-        await watcher.until(partial(polls_from, world, revision))
+        await watcher.until(partial(polls_from, node, revision))
         events = [[one, 0, [b"k", b"v"]] for one in (revision - 1, revision)]
-        world.storage.say(ipc.CHANGES, world.storage.sent[-1][2], revision, 1, events)
+        node.storage.send(ipc.CHANGES, node.storage.sent[-1][2], revision, 1, events)
     await watcher.until(has(watcher, 4))
     check_chain(watcher, 0)
-    assert world.gateway.watches.ring.first == 1
+    assert node.gateway.watches.ring.first == 1
     await watcher.close()
 
 
-@in_world
-async def test_a_gap_ends_only_the_affected_watches(world: RangeNode) -> None:
+@with_range_node
+async def test_a_gap_ends_only_the_affected_watches(node: RangeNode) -> None:
     """Promise: after a snapshot is installed, a watch ends with `compacted`. It never skips the gap silently."""
-    watcher = await watch(world, WatchSpec(ALL))
-    world.write((b"k", b"v"))
+    watcher = await watch(node, WatchSpec(ALL))
+    node.write((b"k", b"v"))
     await watcher.until(lambda: watcher.changes)
-    world.storage.restart()
-    world.storage.state.revision = 100  # Advancing the revision without events clears the history.
-    world.storage.state.write()
+    node.storage.restart()
+    node.storage.state.revision = 100  # Advancing the revision without events clears the history.
+    node.storage.state.write()
     await watcher.until(lambda: watcher.ended)
     assert [event.kind for event in watcher.events] == ["progress", "change", "compacted"]
     assert watcher.events[-1].data["oldest_revision"] == 101
-    fresh = await watch(world, WatchSpec(ALL))
-    world.write((b"k", b"v"))
+    fresh = await watch(node, WatchSpec(ALL))
+    node.write((b"k", b"v"))
     await fresh.until(lambda: fresh.changes)
     assert fresh.revisions == [101]
     await watcher.close()
@@ -266,21 +266,21 @@ def test_a_watch_that_falls_out_of_the_ring_continues_independently(monkeypatch:
     """Promise: a reader that falls behind the ring still gets every change, and the ring's size is limited."""
     monkeypatch.setattr(watch_tail, "RING_EVENTS_MAX", 50)
 
-    @in_world
-    async def run(world: RangeNode) -> None:
-        stream = await world.gateway.watches.open(WatchSpec(ALL), sse)
+    @with_range_node
+    async def run(node: RangeNode) -> None:
+        stream = await node.gateway.watches.open(WatchSpec(ALL), sse)
         slow = stream.chunks()
         events = events_of(await anext(slow))
-        world.write((b"k", b"v"))
+        node.write((b"k", b"v"))
         events += events_of(await anext(slow))
         for _ in range(1_000):
-            world.write((b"k", b"v"))
+            node.write((b"k", b"v"))
             await asyncio.sleep(0)
-        tail = world.gateway.watches.ring
+        tail = node.gateway.watches.ring
         while tail.position < 1_001:
             await asyncio.sleep(0)
         assert len(tail._events) <= 50
-        (channel,) = world.gateway.watches._channels
+        (channel,) = node.gateway.watches._channels
         assert len(list(channel.since(channel.first))) <= 50
         while events[-1].id != 1_001:
             events += events_of(await anext(slow))
@@ -295,20 +295,20 @@ def test_conflation_gives_a_slow_reader_the_latest_of_each_key(monkeypatch: pyte
     """Promise: a conflated event has the latest value of each key that changed since the previous event."""
     monkeypatch.setattr(watches, "BEGIN_BACK", 10)
 
-    @in_world
-    async def run(world: RangeNode) -> None:
-        world.storage.write(*({b"k%d" % (number % 3): b"%d" % number} for number in range(1_000)))
-        stream = await world.gateway.watches.open(WatchSpec(ALL, 1_000 - back, conflate=True), sse)
+    @with_range_node
+    async def run(node: RangeNode) -> None:
+        node.storage.write(*({b"k%d" % (number % 3): b"%d" % number} for number in range(1_000)))
+        stream = await node.gateway.watches.open(WatchSpec(ALL, 1_000 - back, conflate=True), sse)
         slow = stream.chunks()
         events = events_of(await anext(slow))
         if not back:
-            world.write((b"k0", b"single"))
+            node.write((b"k0", b"single"))
             events += events_of(await anext(slow))
             assert "conflated" not in events[-1].data
-        world.storage.write(*({b"k%d" % (number % 3): b"%d" % number} for number in range(500)))
-        world.write((b"k1", None))
-        last = world.write((b"k2", b"end"))
-        while world.gateway.watches.ring.position < last:
+        node.storage.write(*({b"k%d" % (number % 3): b"%d" % number} for number in range(500)))
+        node.write((b"k1", None))
+        last = node.write((b"k2", b"end"))
+        while node.gateway.watches.ring.position < last:
             await asyncio.sleep(0)
         seen: dict[str, str | None] = {}
         while events[-1].id != last:
@@ -336,10 +336,10 @@ def test_a_watch_that_never_catches_up_is_dropped_with_a_reason(monkeypatch: pyt
     monkeypatch.setattr(watch_stream, "BEHIND_S", -1)
     monkeypatch.setattr(watches, "BEGIN_BACK", 10)
 
-    @in_world
-    async def run(world: RangeNode) -> None:
-        world.storage.write(*[{b"k": b"v"}] * 2_000)
-        watcher = await watch(world, WatchSpec(ALL, 0))
+    @with_range_node
+    async def run(node: RangeNode) -> None:
+        node.storage.write(*[{b"k": b"v"}] * 2_000)
+        watcher = await watch(node, WatchSpec(ALL, 0))
         await watcher.until(lambda: watcher.ended)
         assert watcher.events[-1].kind == "dropped"
         assert "too slow" in watcher.events[-1].data["reason"]
@@ -352,13 +352,13 @@ def test_a_watch_that_never_catches_up_is_dropped_with_a_reason(monkeypatch: pyt
 def test_watches_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "WATCHES_MAX", 3)
 
-    @in_world
-    async def run(world: RangeNode) -> None:
-        opened = [await world.gateway.watches.open(WatchSpec(ALL), sse) for _ in range(3)]
+    @with_range_node
+    async def run(node: RangeNode) -> None:
+        opened = [await node.gateway.watches.open(WatchSpec(ALL), sse) for _ in range(3)]
         with pytest.raises(Busy, match="3 watches"):
-            await world.gateway.watches.open(WatchSpec(ALL), sse)
+            await node.gateway.watches.open(WatchSpec(ALL), sse)
         opened.pop().close()
-        opened.append(await world.gateway.watches.open(WatchSpec(ALL), sse))
+        opened.append(await node.gateway.watches.open(WatchSpec(ALL), sse))
         for stream in opened:
             stream.close()
 
@@ -369,30 +369,30 @@ def test_frames_are_bounded_over_all_channels(monkeypatch: pytest.MonkeyPatch) -
     """Promise: thousands of overlapping ranges do not multiply the memory used."""
     monkeypatch.setattr(watch_tail, "MATCHES_MAX", 100)
 
-    @in_world
-    async def run(world: RangeNode) -> None:
-        watchers = [await watch(world, WatchSpec(Range(b"", b"z%d" % number))) for number in range(30)]
+    @with_range_node
+    async def run(node: RangeNode) -> None:
+        watchers = [await watch(node, WatchSpec(Range(b"", b"z%d" % number))) for number in range(30)]
         for watcher in watchers:
             await watcher.until(has(watcher, 0))
         for _ in range(200):
-            world.write((b"k", b"v"))
+            node.write((b"k", b"v"))
             await asyncio.sleep(0)
         for watcher in watchers:
             await watcher.until(has(watcher, 200))
             check_chain(watcher, 0)
-        assert world.gateway.watches.ring._matches <= 100
+        assert node.gateway.watches.ring._matches <= 100
         for watcher in watchers:
             await watcher.close()
 
     run()
 
 
-@in_world
-async def test_the_fan_out_yields_to_other_tasks(world: RangeNode) -> None:
+@with_range_node
+async def test_the_fan_out_yields_to_other_tasks(node: RangeNode) -> None:
     """Promise: watches are woken in slices, so that any number of them does not block the event loop."""
-    watchers = [await watch(world, WatchSpec(ALL)) for _ in range(10 * watches.WAKES_PER_SLICE)]
+    watchers = [await watch(node, WatchSpec(ALL)) for _ in range(10 * watches.WAKES_PER_SLICE)]
     await watchers[-1].until(lambda: all(watcher.events for watcher in watchers))
-    world.write((b"k", b"v"))
+    node.write((b"k", b"v"))
     steps = []
     while not all(watcher.changes for watcher in watchers):
         steps.append(sum(bool(watcher.changes) for watcher in watchers))
@@ -411,12 +411,12 @@ def test_the_fan_out_does_not_pause_long_after_the_process_was_suspended(monkeyp
     minutes = itertools.count(0, 60 * NS_PER_S)
     monkeypatch.setattr(watches, "monotonic_ns", lambda: next(minutes))
 
-    @in_world
-    async def run(world: RangeNode) -> None:
-        world.gateway.watches._is_busy = lambda: True
-        watchers = [await watch(world, WatchSpec(ALL)) for _ in range(2 * watches.WAKES_PER_SLICE)]
+    @with_range_node
+    async def run(node: RangeNode) -> None:
+        node.gateway.watches._is_busy = lambda: True
+        watchers = [await watch(node, WatchSpec(ALL)) for _ in range(2 * watches.WAKES_PER_SLICE)]
         await watchers[-1].until(lambda: all(watcher.events for watcher in watchers))
-        world.write((b"k", b"v"))
+        node.write((b"k", b"v"))
         for watcher in watchers:
             await watcher.until(has(watcher, 1))
             await watcher.close()
@@ -435,19 +435,19 @@ def test_progress_events_continue_while_storage_is_unresponsive(monkeypatch: pyt
     def marked(watcher: Watcher) -> bool:
         return len(watcher.events) > 3
 
-    @in_world
-    async def run(world: RangeNode) -> None:
-        world.storage.write(*[{b"k": b"v"}] * 1_000)
+    @with_range_node
+    async def run(node: RangeNode) -> None:
+        node.storage.write(*[{b"k": b"v"}] * 1_000)
         streams = [
-            await world.gateway.watches.open(WatchSpec(ALL, 0), sse) for _ in range(3 * watch_history.FETCHES_MAX)
+            await node.gateway.watches.open(WatchSpec(ALL, 0), sse) for _ in range(3 * watch_history.FETCHES_MAX)
         ]
-        world.storage.held = True
+        node.storage.held = True
         watchers = [Watcher(stream) for stream in streams]
         for watcher in watchers:
             await watcher.until(partial(marked, watcher), "marks")
             assert {(event.kind, event.id) for event in watcher.events} == {("progress", 0)}
-        world.storage.held = False
-        world.storage.restart()
+        node.storage.held = False
+        node.storage.restart()
         for watcher in watchers:
             await watcher.until(reached(watcher, 1_000))
             check_chain(watcher, 0)
@@ -456,13 +456,13 @@ def test_progress_events_continue_while_storage_is_unresponsive(monkeypatch: pyt
     run()
 
 
-@in_world
-async def test_storage_is_not_polled_when_no_watches_remain(world: RangeNode) -> None:
+@with_range_node
+async def test_storage_is_not_polled_when_no_watches_remain(node: RangeNode) -> None:
     """Promise: storage is not polled while there are no watches. Planted bug: this is checked only when a watch closes,
     which misses the case where another is still opening and then fails.
     """
-    hub = world.gateway.watches
-    last = await watch(world, WatchSpec(ALL))
+    hub = node.gateway.watches
+    last = await watch(node, WatchSpec(ALL))
     await last.until(lambda: last.events)
     failing = asyncio.ensure_future(hub.open(WatchSpec(ALL, 1_000), sse))
     await asyncio.sleep(0)
@@ -473,20 +473,20 @@ async def test_storage_is_not_polled_when_no_watches_remain(world: RangeNode) ->
     assert not hub.ring.is_running
 
 
-@in_world
-async def test_an_early_empty_reply_does_not_speed_up_polling(world: RangeNode) -> None:
+@with_range_node
+async def test_an_early_empty_reply_does_not_speed_up_polling(node: RangeNode) -> None:
     """Promise: empty replies cause only a few polls a second, however quickly they arrive. Planted bug: storage is
     polled again immediately after an empty reply.
     """
-    watcher = await watch(world, WatchSpec(ALL))
-    await watcher.until(lambda: watcher.events and polls_from(world, 1))
-    storage = world.storage
+    watcher = await watch(node, WatchSpec(ALL))
+    await watcher.until(lambda: watcher.events and polls_from(node, 1))
+    storage = node.storage
     turns = 20
     for _ in range(turns):
-        storage.say(ipc.CHANGES, storage.sent[-1][2], 0, 1, [])
+        storage.send(ipc.CHANGES, storage.sent[-1][2], 0, 1, [])
         await asyncio.sleep(0.005)
     assert [kind for kind, *_ in storage.sent].count(ipc.POLL_CHANGES) < turns // 2
-    world.write((b"k", b"v"))
+    node.write((b"k", b"v"))
     await watcher.until(has(watcher, 1))
     await watcher.close()
 
@@ -526,12 +526,12 @@ def test_one_event_of_many_keys_and_thousands_of_watches(last: bytes | None) -> 
     assert frame.flat[::2] == (keys[number : number + 1] if last is None else keys[number:])
 
 
-@in_world
-async def test_the_changes_of_an_event_are_found_in_whatever_order_they_were_written(world: RangeNode) -> None:
+@with_range_node
+async def test_the_changes_of_an_event_are_found_in_whatever_order_they_were_written(node: RangeNode) -> None:
     """Promise: no change is missed. Planted bug: a range is searched for in unsorted keys."""
-    watcher = await watch(world, WatchSpec(Range(b"b", b"d")))
+    watcher = await watch(node, WatchSpec(Range(b"b", b"d")))
     await watcher.until(lambda: watcher.events)
-    world.write((b"c2", b"1"), (b"z", b"2"), (b"b", None), (b"a", b"4"), (b"c1", b"5"))
+    node.write((b"c2", b"1"), (b"z", b"2"), (b"b", None), (b"a", b"4"), (b"c1", b"5"))
     await watcher.until(has(watcher, 1))
     assert watcher.changes[0].data["changes"] == [
         {"key": "b", "deleted": True}, {"key": "c1", "value": "5"}, {"key": "c2", "value": "1"},
@@ -539,14 +539,14 @@ async def test_the_changes_of_an_event_are_found_in_whatever_order_they_were_wri
     await watcher.close()
 
 
-@in_world
-async def test_internal_keys_are_hidden_from_watches(world: RangeNode) -> None:
-    watcher = await watch(world, WatchSpec(Range()))
+@with_range_node
+async def test_internal_keys_are_hidden_from_watches(node: RangeNode) -> None:
+    watcher = await watch(node, WatchSpec(Range()))
     await watcher.until(lambda: watcher.events)
-    world.write((limits.KEYS_END + b"own", b"1"))
-    world.write((limits.KEYS_END + b"own", b"1"), (b"a", b"2"), (limits.KEYS_END + b"more", b"3"))
-    world.write((limits.KEYS_END + b"own", None), (limits.KEYS_END + b"more", None))
-    world.write((b"a", b"4"))
+    node.write((limits.KEYS_END + b"own", b"1"))
+    node.write((limits.KEYS_END + b"own", b"1"), (b"a", b"2"), (limits.KEYS_END + b"more", b"3"))
+    node.write((limits.KEYS_END + b"own", None), (limits.KEYS_END + b"more", None))
+    node.write((b"a", b"4"))
     await watcher.until(has(watcher, 2))
     assert [change.data["changes"] for change in watcher.changes] == [
         [{"key": "a", "value": "2"}], [{"key": "a", "value": "4"}],
@@ -568,13 +568,13 @@ def test_serialised_data_is_bounded_across_all_ranges(monkeypatch: pytest.Monkey
     monkeypatch.setattr(limits, "WATCH_TEXT_BYTES_MAX", 500_000)
     monkeypatch.setattr(watch_tail, "RING_EVENTS_MAX", 5)
 
-    @in_world
-    async def run(world: RangeNode) -> None:
-        hub = world.gateway.watches
+    @with_range_node
+    async def run(node: RangeNode) -> None:
+        hub = node.gateway.watches
         sizes = (300, 10_000, 100_000)
-        watchers = [await watch(world, WatchSpec(Range(b"", b"z%d" % number))) for number in range(20)]
+        watchers = [await watch(node, WatchSpec(Range(b"", b"z%d" % number))) for number in range(20)]
         for number in range(1, 31):
-            world.write((b"k", b"x" * sizes[number % 3]))
+            node.write((b"k", b"x" * sizes[number % 3]))
             for watcher in watchers:
                 await watcher.until(has(watcher, number))
                 held, counted = text_bytes(hub)
@@ -600,25 +600,25 @@ def test_a_large_change_is_handed_out_in_slices_and_to_a_few_ranges_at_a_time(
     # On a busy machine, a progress event could precede the change.
     monkeypatch.setattr(watch_stream, "PROGRESS_S", 3_600)
 
-    @in_world
-    async def run(world: RangeNode) -> None:
-        hub = world.gateway.watches
+    @with_range_node
+    async def run(node: RangeNode) -> None:
+        hub = node.gateway.watches
         stalled = [
             await hub.open(WatchSpec(Range(b"", b"z%d" % number), conflate=conflate), sse) for number in range(3)
         ]
         readers = [stream.chunks() for stream in stalled]
         for reader in readers:
             await anext(reader)
-        same = [await watch(world, WatchSpec(Range(b"", b"z0"), conflate=conflate)) for _ in range(20)]
+        same = [await watch(node, WatchSpec(Range(b"", b"z0"), conflate=conflate)) for _ in range(20)]
         await same[0].until(lambda: all(watcher.events for watcher in same))
-        world.write((b"k", b"x" * 1_000_000))
+        node.write((b"k", b"x" * 1_000_000))
         for reader in readers[:2]:
             assert len(await anext(reader)) < 200
             assert len(await anext(reader)) == watch_stream.CHUNK_BYTES
         for watcher in same:
             await watcher.until(has(watcher, 1))
             assert watcher.pieces > 15
-        other = await watch(world, WatchSpec(Range(b"a", b"zz"), 0, conflate=conflate))
+        other = await watch(node, WatchSpec(Range(b"a", b"zz"), 0, conflate=conflate))
         await other.until(lambda: hub.encoded.has_waiters)
         assert not other.changes, "there was no room"
         assert 2_000_000 < hub.encoded.borrowed_bytes < 2_500_000
@@ -634,22 +634,22 @@ def test_a_large_change_is_handed_out_in_slices_and_to_a_few_ranges_at_a_time(
     run()
 
 
-@in_world
-async def test_a_slow_reader_of_a_large_change_is_dropped_when_others_wait(world: RangeNode) -> None:
+@with_range_node
+async def test_a_slow_reader_of_a_large_change_is_dropped_when_others_wait(node: RangeNode) -> None:
     """Promise: a client never takes a partial event for a complete one, and memory for large events is eventually
     freed. Planted bug: a slow reader keeps the memory for as long as it reads anything.
     """
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(limits, "WATCH_TEXT_BYTES_MAX", 1)
         patch.setattr(watch_stream, "LENT_S", -1)
-        stream = await world.gateway.watches.open(WatchSpec(ALL), sse)
+        stream = await node.gateway.watches.open(WatchSpec(ALL), sse)
         slow = stream.chunks()
         await anext(slow)
-        world.write((b"k", b"x" * 1_000_000))
+        node.write((b"k", b"x" * 1_000_000))
         text = await anext(slow) + await anext(slow)
         text += await anext(slow)
-        other = await watch(world, WatchSpec(Range(b"a"), 0))
-        await other.until(lambda: world.gateway.watches.encoded.has_waiters)
+        other = await watch(node, WatchSpec(Range(b"a"), 0))
+        await other.until(lambda: node.gateway.watches.encoded.has_waiters)
         assert [piece async for piece in slow] == []
         assert b"\n\n" not in text
         stream.close()
@@ -665,14 +665,14 @@ def test_a_reader_failure_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object) -> list[object]:
         raise ArithmeticError("a bug")
 
-    @in_world
-    async def run(world: RangeNode) -> None:
+    @with_range_node
+    async def run(node: RangeNode) -> None:
         results: list[dict[str, object]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, context: results.append(context))
-        watcher = await watch(world, WatchSpec(ALL))
+        watcher = await watch(node, WatchSpec(ALL))
         await watcher.until(lambda: watcher.events)
         monkeypatch.setattr(ChannelIndex, "publish", fail)
-        world.write((b"k", b"v"))
+        node.write((b"k", b"v"))
         await watcher.until(lambda: results, "report")
         assert isinstance(results[0]["exception"], ArithmeticError)
         assert not results[0].keys() & {"task", "future"}, "which the process takes for a connection's trouble"
@@ -681,16 +681,16 @@ def test_a_reader_failure_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     run()
 
 
-@in_world
-async def test_a_stop_ends_every_watch_at_once(world: RangeNode) -> None:
+@with_range_node
+async def test_a_stop_ends_every_watch_at_once(node: RangeNode) -> None:
     """Promise: watches do not delay a node's shutdown, even those that are waiting for a page of history."""
-    world.storage.write(*[{b"k": b"v"}] * 3_000)
-    live = await watch(world, WatchSpec(ALL))
+    node.storage.write(*[{b"k": b"v"}] * 3_000)
+    live = await watch(node, WatchSpec(ALL))
     await live.until(lambda: live.events)
-    world.storage.held = True
-    behind = await watch_at(world, 0)
+    node.storage.held = True
+    behind = await watch_at(node, 0)
     await behind.until(lambda: behind.events)
-    world.gateway.stop_streams()
+    node.gateway.stop_streams()
     await settle()
     for watcher in (live, behind):
         assert watcher.ended
@@ -698,12 +698,12 @@ async def test_a_stop_ends_every_watch_at_once(world: RangeNode) -> None:
         assert "stopping" in watcher.events[-1].data["reason"]
         await watcher.close()
     with pytest.raises(Unavailable, match="stopping"):
-        await world.gateway.watches.open(WatchSpec(ALL), sse)
+        await node.gateway.watches.open(WatchSpec(ALL), sse)
 
 
-async def watch_at(world: RangeNode, position: int) -> Watcher:
+async def watch_at(node: RangeNode, position: int) -> Watcher:
     """Open a watch at `position` without asking storage for the current revision."""
-    hub = world.gateway.watches
+    hub = node.gateway.watches
     stream = watch_stream.WatchStream(
         hub, WatchFilter(ALL, False, sse.change_body), position, conflates=False, encoder=sse
     )
@@ -761,25 +761,25 @@ def test_history_pages_are_discarded_if_a_purge_may_have_been_missed() -> None:
     asyncio.run(scenario())
 
 
-@in_world
-async def test_frequent_progress_reports_new_revisions_with_one_timer(world: RangeNode) -> None:
+@with_range_node
+async def test_frequent_progress_reports_new_revisions_with_one_timer(node: RangeNode) -> None:
     """Promise: a watch with `progress_ms` learns of writes to other keys without a sweep, and an unchanged revision is
     only repeated as a heartbeat.
     """
-    hub = world.gateway.watches
+    hub = node.gateway.watches
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(limits, "WATCH_HEARTBEAT_MS", 3_600_000)
-        watchers = [await watch(world, WatchSpec(Range(b"a", b"b"), progress_ms=5)) for _ in range(3)]
+        watchers = [await watch(node, WatchSpec(Range(b"a", b"b"), progress_ms=5)) for _ in range(3)]
     assert len(hub._timers._timers) == 1
     assert [watcher.stream.idle_ns for watcher in watchers] == [3_600 * NS_PER_S] * 3
     first = watchers[0]
     for revision in (1, 2):
-        world.write((b"x", b"v"))
+        node.write((b"x", b"v"))
         await first.until(lambda revision=revision: first.events and first.events[-1].id == revision)
         await settle()
     assert [event.id for event in first.events] == [0, 1, 2]
     first.stream.sent_ns -= first.stream.idle_ns
-    world.later(0)
+    node.later(0)
     await first.until(lambda: len(first.events) == 4, "a heartbeat")
     check_chain(first, 0)
     for watcher in watchers:

@@ -161,22 +161,22 @@ BODIES = [
 def test_the_fast_parser_agrees_with_the_general_parser(body: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     """The fast parser returns the same operations, or raises the same error, as the general one."""
 
-    def said() -> object:
+    def parse() -> object:
         try:
             return batches.parse_items(body, None)
         except Rejected as error:
             return type(error), str(error), error.about
 
-    short = said()
+    short = parse()
     monkeypatch.setattr(batches, "_plain", lambda _: None)
-    assert short == said()
+    assert short == parse()
 
 
 def test_the_fast_path_for_plain_batches_gives_the_same_results(monkeypatch: pytest.MonkeyPatch) -> None:
     """This covers values, missing keys, binary values, rejections and writes."""
     values: dict[bytes, bytes | Exception | None] = {b"none": None, b"raw": b"\xff", b"bad": Forbidden("not yours")}
 
-    def told() -> list[list[dict[str, Any]]]:
+    def run_batches() -> list[list[dict[str, Any]]]:
         return [
             perform(Node(lambda key: values.get(key, key)), *operations)
             for operations in (
@@ -186,7 +186,7 @@ def test_the_fast_path_for_plain_batches_gives_the_same_results(monkeypatch: pyt
             )
         ]
 
-    short = told()
+    short = run_batches()
     assert [result["status"] for result in short[1]] == [200, 404, 200, 403]
     assert (short[1][1]["key"], short[1][1]["operation"], short[1][2]["value_base64"]) == (
         "none",
@@ -194,4 +194,4 @@ def test_the_fast_path_for_plain_batches_gives_the_same_results(monkeypatch: pyt
         "/w==",
     )
     monkeypatch.setattr(batches, "_plain", lambda _: None)
-    assert short == told()
+    assert short == run_batches()

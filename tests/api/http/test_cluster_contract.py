@@ -23,7 +23,7 @@ def body(value: Any) -> bytes:
 
 
 @pytest.mark.parametrize(
-    ("method", "target", "value", "asked"),
+    ("method", "target", "value", "operation"),
     [
         ("GET", "/cluster/members", None, ("members", None)),
         ("GET", "/cluster/members?consistency=linearizable", None, ("members", None)),
@@ -49,13 +49,13 @@ def body(value: Any) -> bytes:
     ],
 )
 def test_requests_become_operations(
-    frontend: Frontend, method: str, target: str, value: Any, asked: tuple[str, Any]
+    frontend: Frontend, method: str, target: str, value: Any, operation: tuple[str, Any]
 ) -> None:
     """Promise: each request becomes one admin operation, whose result is the response body."""
     reply = frontend.request(method, target, body=b"" if value is None else body(value))
-    assert (reply.status, reply.json["asked"]) == (200, asked[0])
+    assert (reply.status, reply.json["asked"]) == (200, operation[0])
     assert reply.headers["content-type"] == "application/json"
-    assert frontend.backends.admin_requests == [asked]
+    assert frontend.backends.admin_requests == [operation]
 
 
 @pytest.mark.parametrize(

@@ -33,7 +33,7 @@ PUT = b"PUT /key/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nv"
 OK = HttpResponse(200, [(b"content-length", b"2")], b"ok")
 
 
-class Asked:
+class RecordingHandler:
     """A handler that records its requests. `answer` responds to the oldest one."""
 
     def __init__(self) -> None:
@@ -69,11 +69,11 @@ class HalfClosed(MemoryTransport):
 def test_an_answer_has_the_status_the_date_and_its_own_headers(request_: bytes, body: bytes, closes: bool) -> None:
     async def scenario() -> None:
         with MemoryConnection(lambda _: OK) as conversation:
-            conversation.say(request_)
-            got = conversation.client.got
-            assert got.startswith(b"HTTP/1.1 200 OK\r\ndate: ")
+            conversation.send(request_)
+            received = conversation.client.received
+            assert received.startswith(b"HTTP/1.1 200 OK\r\ndate: ")
             close = b"connection: close\r\n" if closes else b""
-            assert got.endswith(b" GMT\r\n" + close + b"content-length: 2\r\n\r\n" + body)
+            assert received.endswith(b" GMT\r\n" + close + b"content-length: 2\r\n\r\n" + body)
             assert conversation.client.is_closed == closes
 
     asyncio.run(scenario())
@@ -83,13 +83,13 @@ def test_a_client_that_does_not_read_is_sent_no_more_data() -> None:
     """Promise: the amount of unread output is limited, and no request is lost."""
 
     async def scenario() -> None:
-        asked = Asked()
-        with MemoryConnection(asked) as conversation:
+        handler = RecordingHandler()
+        with MemoryConnection(handler) as conversation:
             conversation.connection.pause_writing()
-            conversation.say(GET)
-            assert (asked.requests, conversation.client.got) == ([], b"")
+            conversation.send(GET)
+            assert (handler.requests, conversation.client.received) == ([], b"")
             conversation.connection.resume_writing()
-            asked.answer()
+            handler.answer()
             assert conversation.client.statuses == [200]
 
     asyncio.run(scenario())
@@ -100,20 +100,20 @@ def test_the_connection_ends_with_a_stream_if_nothing_can_follow(behind: bytes) 
     """Catches: a connection is never closed if its client disconnects or sends an invalid request during a stream."""
 
     async def scenario() -> None:
-        asked = Asked()
-        with MemoryConnection(asked) as conversation:
-            conversation.say(GET)
-            (request,) = asked.requests
+        handler = RecordingHandler()
+        with MemoryConnection(handler) as conversation:
+            conversation.send(GET)
+            (request,) = handler.requests
 
             async def chunks() -> AsyncIterator[bytes]:
                 yield b"a"
                 if behind:
-                    conversation.say(behind)
+                    conversation.send(behind)
                 else:
                     assert conversation.connection.eof_received()
 
             await request.connection.send(request, [], chunks())
-            assert conversation.client.got.endswith(b"a\r\n0\r\n\r\n")
+            assert conversation.client.received.endswith(b"a\r\n0\r\n\r\n")
             assert conversation.client.is_closed
 
     asyncio.run(scenario())
@@ -122,20 +122,20 @@ def test_the_connection_ends_with_a_stream_if_nothing_can_follow(behind: bytes) 
 def bytes_held_for_a_chunked_body() -> int:
     async def scenario() -> int:
         head = PUT.replace(b"Content-Length: 1", b"Transfer-Encoding: chunked")[:-1]
-        asked = Asked()
-        with MemoryConnection(asked) as conversation:
-            conversation.say(head)
-            (request,) = asked.requests
+        handler = RecordingHandler()
+        with MemoryConnection(handler) as conversation:
+            conversation.send(head)
+            (request,) = handler.requests
             request.connection.receive(request, BatchPlan(None))
             chunks, trailers = b"2\r\nab\r\n" * 50_000, b"a:b\r\n" * 50_000
             tracemalloc.start()
             try:
-                conversation.say(chunks)
-                conversation.say(b"0\r\n" + trailers)
+                conversation.send(chunks)
+                conversation.send(b"0\r\n" + trailers)
                 held_bytes, _ = tracemalloc.get_traced_memory()
             finally:
                 tracemalloc.stop()
-            conversation.say(b"\r\n")
+            conversation.send(b"\r\n")
             assert request.body == b"ab" * 50_000
             return held_bytes
 
@@ -151,21 +151,21 @@ def test_a_pipelining_client_receives_the_last_response() -> None:
     """Catches: closing with unread requests, so that the kernel sends a reset and the client loses the responses."""
 
     async def scenario() -> None:
-        asked = Asked()
+        handler = RecordingHandler()
         client = HalfClosed()
-        with MemoryConnection(asked, client=client) as conversation:
-            conversation.say(GET + GET)
+        with MemoryConnection(handler, client=client) as conversation:
+            conversation.send(GET + GET)
             conversation.connections.begin_shutdown()
-            asked.answer()
-            conversation.say(GET)
-            asked.answer()
-            asked.answer()
+            handler.answer()
+            conversation.send(GET)
+            handler.answer()
+            handler.answer()
             assert (client.statuses, client.is_closed) == ([200] * 3, True)
         client = HalfClosed()
         with MemoryConnection(lambda _: OK, client=client) as conversation:
             conversation.connections.begin_shutdown()
             conversation.connection.pause_writing()
-            conversation.say(GET + GET)
+            conversation.send(GET + GET)
             assert not client.is_read
             conversation.connection.resume_writing()
             assert (client.statuses, client.is_closed) == ([200, 200], False)
@@ -178,30 +178,30 @@ def test_nothing_is_written_to_a_disconnected_client() -> None:
     """Catches: a warning in the log for each client that pipelines and resets."""
 
     async def scenario() -> None:
-        asked = Asked()
-        with MemoryConnection(asked) as conversation:
-            conversation.say(GET)
-            (request,) = asked.requests
+        handler = RecordingHandler()
+        with MemoryConnection(handler) as conversation:
+            conversation.send(GET)
+            (request,) = handler.requests
             conversation.client.is_closed = True
-            asked.answer()
+            handler.answer()
             conversation.connection.connection_lost(None)
             request.connection.reply(request, OK)
-            assert conversation.client.got == b""
+            assert conversation.client.received == b""
 
     asyncio.run(scenario())
 
 
 def test_only_the_newest_request_of_a_stopping_server_is_the_last() -> None:
     async def scenario() -> None:
-        asked = Asked()
-        with MemoryConnection(asked) as conversation:
-            conversation.say(GET + GET)
+        handler = RecordingHandler()
+        with MemoryConnection(handler) as conversation:
+            conversation.send(GET + GET)
             conversation.connections.begin_shutdown()
-            asked.answer()
+            handler.answer()
             assert not conversation.client.is_closed
-            asked.answer()
+            handler.answer()
             assert conversation.client.statuses == [200, 200]
-            assert conversation.client.got.count(b"\r\nconnection: close\r\n") == 1
+            assert conversation.client.received.count(b"\r\nconnection: close\r\n") == 1
             assert conversation.client.is_closed
 
     asyncio.run(scenario())
@@ -213,15 +213,15 @@ def test_reading_pauses_for_a_client_that_pipelines_requests() -> None:
     """
 
     async def scenario() -> None:
-        asked = Asked()
-        with MemoryConnection(asked) as conversation:
-            conversation.say(GET)
+        handler = RecordingHandler()
+        with MemoryConnection(handler) as conversation:
+            conversation.send(GET)
             assert conversation.client.is_read, "nobody would notice that the client goes away"
-            conversation.say(GET)
+            conversation.send(GET)
             assert not conversation.client.is_read
-            asked.answer()
+            handler.answer()
             assert conversation.client.is_read
-            asked.answer()
+            handler.answer()
             assert conversation.client.statuses == [200, 200]
 
     asyncio.run(scenario())
@@ -247,7 +247,7 @@ def test_pipelined_requests_are_parsed_in_bounded_batches(replies: str) -> None:
     async def scenario() -> None:
         batch_max = PIPELINED_MAX + PIECE_BYTES // len(PUT)
         with MemoryConnection(handle) as conversation:
-            conversation.say(b"".join(PUT.replace(b"1\r\n\r\nv", b"4\r\n\r\n" + body) for body in bodies))
+            conversation.send(b"".join(PUT.replace(b"1\r\n\r\nv", b"4\r\n\r\n" + body) for body in bodies))
             assert len(handled) <= batch_max
             for _ in range(2 * len(bodies)):
                 assert len(conversation.connection._requests) <= batch_max
@@ -269,7 +269,7 @@ def test_no_pipelined_request_is_executed_after_the_last_answer() -> None:
             return OK
 
         with MemoryConnection(handle) as conversation:
-            conversation.say(GET * 500 + GET.replace(b"Host", b"Connection: close\r\nHost") + PUT * 500)
+            conversation.send(GET * 500 + GET.replace(b"Host", b"Connection: close\r\nHost") + PUT * 500)
             await turns()
             assert conversation.client.statuses == [200] * len(handled) == [200] * 501
             assert conversation.client.is_closed
@@ -283,16 +283,16 @@ def test_a_body_is_read_once_the_handler_wants_it() -> None:
     """
 
     async def scenario() -> None:
-        asked = Asked()
-        with MemoryConnection(asked) as conversation:
-            conversation.say(PUT.replace(b"Host", b"Expect: 100-continue\r\nHost")[:-1])
+        handler = RecordingHandler()
+        with MemoryConnection(handler) as conversation:
+            conversation.send(PUT.replace(b"Host", b"Expect: 100-continue\r\nHost")[:-1])
             assert not conversation.client.is_read
-            (request,) = asked.requests
+            (request,) = handler.requests
             request.connection.receive(request, BatchPlan(None))
             assert conversation.client.is_read
             assert conversation.client.statuses == [100]
-            conversation.say(b"v")
-            assert asked.requests == [request, request]
+            conversation.send(b"v")
+            assert handler.requests == [request, request]
             assert (request.is_complete, request.body) == (True, b"v")
 
     asyncio.run(scenario())
@@ -323,14 +323,14 @@ def test_a_request_behind_a_pending_one_is_answered_in_order() -> None:
     async def scenario() -> None:
         node = Keys()
         with conversation_with(node, ApiCounters()) as conversation:
-            conversation.say(GET)
-            conversation.say(GET.replace(b"/key/a", b"/health/live"))
+            conversation.send(GET)
+            conversation.send(GET.replace(b"/key/a", b"/health/live"))
             await turns()
             assert (conversation.client.statuses, len(node.levels)) == ([], 1)
             node.release()
             await turns()
             assert conversation.client.statuses == [200, 200]
-            assert conversation.client.got.endswith(b'{"live": true}')
+            assert conversation.client.received.endswith(b'{"live": true}')
 
     asyncio.run(scenario())
 
@@ -342,8 +342,8 @@ def test_a_ready_response_is_sent_immediately() -> None:
         node, counters = Keys(), ApiCounters()
         node.cache = {b"a": b"1"}
         with conversation_with(node, counters) as conversation:
-            conversation.say(STALE)
-            conversation.say(STALE + STALE)
+            conversation.send(STALE)
+            conversation.send(STALE + STALE)
             assert conversation.client.statuses == [200] * 3
             assert counters.http.done == 3
 
@@ -355,7 +355,7 @@ def test_a_refusal_is_an_answer_and_is_counted() -> None:
         node, counters = Keys(), ApiCounters()
         node.refusal = Unavailable("no leader")
         with conversation_with(node, counters) as conversation:
-            conversation.say(PUT)
+            conversation.send(PUT)
             node.release()
             assert conversation.client.statuses == [503]
             assert (counters.http.rejected, counters.http.refused) == (1, 0)
@@ -370,7 +370,7 @@ def test_an_oversized_key_is_refused_even_if_its_request_is_cached(request_: byt
         node.is_paused = False
         with conversation_with(node, ApiCounters()) as conversation:
             for key in (b"a", b"b", b"k" * limits.KEY_BYTES_MAX, b"k" * (limits.KEY_BYTES_MAX + 1)):
-                conversation.say(request_.replace(b"/a ", b"/%b " % key))
+                conversation.send(request_.replace(b"/a ", b"/%b " % key))
                 await turns()
             *others, last = conversation.client.statuses
             assert last == 413
@@ -404,10 +404,10 @@ def test_a_request_like_an_earlier_one_is_answered_as_if_it_were_the_first(reque
             for request in requests:
                 if not are_known:
                     known._plans.clear()
-                conversation.say(request)
+                conversation.send(request)
                 await turns()
             assert len(known._plans) <= 1
-            return re.sub(b"date: .*", b"", conversation.client.got)
+            return re.sub(b"date: .*", b"", conversation.client.received)
 
     assert asyncio.run(answers(are_known=True)) == asyncio.run(answers(are_known=False))
 
@@ -420,8 +420,8 @@ def test_running_out_of_memory_is_not_reported_as_a_client_error(monkeypatch: py
 
     async def scenario() -> None:
         with MemoryConnection(lambda _: OK) as conversation:
-            conversation.say(PUT)
-            assert conversation.client.got.startswith(b"HTTP/1.1 503 ")
+            conversation.send(PUT)
+            assert conversation.client.received.startswith(b"HTTP/1.1 503 ")
 
     monkeypatch.setattr("vaultdb.api.http.server.connection.HttpConnection.on_body", no_memory)
     asyncio.run(scenario())

@@ -21,23 +21,23 @@ from vaultdb.errors import Busy
 
 
 class SlowNode(LoopNode):
-    """A node whose `status`, `ready` and `digest` block until `go_on` is set."""
+    """A node whose `status`, `ready` and `digest` block until `unblocked` is set."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.go_on = asyncio.Event()
+        self.unblocked = asyncio.Event()
         self._digest_lock = asyncio.Lock()
 
     async def status(self) -> dict[str, Any]:
-        await self.go_on.wait()
+        await self.unblocked.wait()
         return await super().status()
 
     async def ready(self) -> None:
-        await self.go_on.wait()
+        await self.unblocked.wait()
         await super().ready()
 
     async def digest(self) -> Digest:
-        await self.go_on.wait()
+        await self.unblocked.wait()
         async with self._digest_lock:  # The gateway has its own limit, which is lower than the handler's.
             return await super().digest()
 
@@ -45,7 +45,7 @@ class SlowNode(LoopNode):
 async def get(handler: HttpHandler, path: str, method: str = "GET") -> int:
     """Send a request, and return the status of the response."""
     with MemoryConnection(handler.handle) as conversation:
-        conversation.say(f"{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
+        conversation.send(f"{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
         await asyncio.wait_for(conversation.client.ended.wait(), PATIENCE_S)
         (status,) = conversation.client.statuses
         return status
@@ -66,7 +66,7 @@ def test_queries_in_flight_are_bounded(path: str) -> None:
         assert await get(handler, path) == 429
         waiting.append(asyncio.create_task(get(handler, other)))
         await turns()
-        node.go_on.set()
+        node.unblocked.set()
         assert await asyncio.gather(*waiting) == [200] * len(waiting)
         assert await get(handler, path) == 200
 
@@ -82,18 +82,18 @@ def test_a_refused_write_does_not_stay_in_memory() -> None:
     async def main() -> None:
         node = SlowNode()
         handler = handler_of(node)
-        with MemoryConnection(noted) as conversation:
-            noting.append(handler.handle)
+        with MemoryConnection(record) as conversation:
+            handlers.append(handler.handle)
             node.refusal = Busy("too much")
-            conversation.say(b"PUT /key/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nConnection: close\r\n\r\nx")
+            conversation.send(b"PUT /key/a HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nConnection: close\r\n\r\nx")
             await asyncio.wait_for(conversation.client.ended.wait(), PATIENCE_S)
             assert conversation.client.statuses == [429]
 
-    noting: list[Callable[[HttpRequest], HttpAnswer | None]] = []
+    handlers: list[Callable[[HttpRequest], HttpAnswer | None]] = []
 
-    def noted(request: HttpRequest) -> HttpAnswer | None:
+    def record(request: HttpRequest) -> HttpAnswer | None:
         requests.append(weakref.ref(request))
-        return noting[0](request)
+        return handlers[0](request)
 
     gc.disable()
     try:

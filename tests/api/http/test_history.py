@@ -49,62 +49,62 @@ class HistoryFrontend(RangeFrontend):
 
 
 @pytest.fixture(params=["flask", "http"])
-def stage(request: pytest.FixtureRequest) -> Iterator[HistoryFrontend]:
+def frontend(request: pytest.FixtureRequest) -> Iterator[HistoryFrontend]:
     frontend = HistoryFrontend(request.param)
     frontend.call(frontend.storage.keep_history, 20)
     yield frontend
     frontend.close()
 
 
-def test_a_key_is_read_at_a_past_revision(stage: HistoryFrontend) -> None:
-    stage.commit({b"a": b"1"})
-    stage.commit({b"a": b"\xff"})
-    stage.commit({b"a": None})
-    reply = stage.get("/key/a?revision=1")
+def test_a_key_is_read_at_a_past_revision(frontend: HistoryFrontend) -> None:
+    frontend.commit({b"a": b"1"})
+    frontend.commit({b"a": b"\xff"})
+    frontend.commit({b"a": None})
+    reply = frontend.get("/key/a?revision=1")
     assert (reply.status, reply.json, reply.headers["etag"]) == (200, {"a": "1"}, '"1"')
     assert reply.headers["vaultdb-revision"] == "3"
     assert reply.headers["vaultdb-consistency"] == "linearizable"
-    assert stage.get("/key/a?revision=1", Accept="application/octet-stream").body == b"1"
-    assert stage.get("/key/a?revision=2").body == b"\xff"
-    assert stage.get("/key/a?revision=1", **{"If-None-Match": '"1"'}).status == 304
+    assert frontend.get("/key/a?revision=1", Accept="application/octet-stream").body == b"1"
+    assert frontend.get("/key/a?revision=2").body == b"\xff"
+    assert frontend.get("/key/a?revision=1", **{"If-None-Match": '"1"'}).status == 304
     for revision in (0, 3):
-        gone = stage.get(f"/key/a?revision={revision}")
-        assert (gone.status, gone.json["detail"]) == (404, f'there was no key "a" at revision {revision}')
+        missing = frontend.get(f"/key/a?revision={revision}")
+        assert (missing.status, missing.json["detail"]) == (404, f'there was no key "a" at revision {revision}')
 
 
-def test_a_historical_read_waits_like_any_other_read(stage: HistoryFrontend) -> None:
+def test_a_historical_read_waits_like_any_other_read(frontend: HistoryFrontend) -> None:
     """Planted bug: storage is queried without a read index, so a lagging node returns an incomplete history."""
-    stage.commit({b"a": b"1"})
+    frontend.commit({b"a": b"1"})
     for _ in range(3):
-        stage.write((b"b", b"1"))
+        frontend.write((b"b", b"1"))
     for target in ("/key/a?revision=1", "/history?key=a", "/diff?from_revision=1"):
-        assert stage.get(target).status == 200
-        assert stage.waited_for == 5
-        assert stage.get(target + "&consistency=stale").status == 200
-        assert stage.waited_for == 0
+        assert frontend.get(target).status == 200
+        assert frontend.waited_for == 5
+        assert frontend.get(target + "&consistency=stale").status == 200
+        assert frontend.waited_for == 0
 
 
-def test_a_discarded_revision_is_refused_with_the_oldest_available(stage: HistoryFrontend) -> None:
+def test_a_discarded_revision_is_refused_with_the_oldest_available(frontend: HistoryFrontend) -> None:
     for number in range(50):
-        stage.commit({b"loud": b"%d" % number})
-    changed = stage.commit({b"loud": b"x", b"quiet": b"1"})
-    oldest = stage.storage.real._engine.history.extent.oldest
+        frontend.commit({b"loud": b"%d" % number})
+    changed = frontend.commit({b"loud": b"x", b"quiet": b"1"})
+    oldest = frontend.storage.real._engine.history.extent.oldest
     for target in ("/key/loud?revision=5", "/history?key=loud&revision=5", "/diff?from_revision=5"):
-        reply = stage.get(target)
+        reply = frontend.get(target)
         assert (reply.status, reply.json["code"], reply.json["oldest_revision"]) == (410, "compacted", oldest - 1)
     for target in (f"/key/quiet?revision={changed - 1}", f"/history?key=quiet&revision={changed - 1}"):
-        reply = stage.get(target)
+        reply = frontend.get(target)
         assert (reply.status, reply.json["oldest_revision"]) == (410, changed), "it may have been there before"
-    assert stage.get(f"/key/none?revision={oldest}").status == 404
-    assert stage.get(f"/history?key=none&revision={oldest}").json["changes"] == []
+    assert frontend.get(f"/key/none?revision={oldest}").status == 404
+    assert frontend.get(f"/history?key=none&revision={oldest}").json["changes"] == []
 
 
-def test_the_history_of_a_key(stage: HistoryFrontend) -> None:
-    stage.commit({b"a": b"1"})
-    stage.commit({b"b": b"1"})
-    stage.commit({b"a": None})
-    stage.commit({b"a": b"\xff"})
-    assert stage.get("/history?key=a&limit=2").json == {
+def test_the_history_of_a_key(frontend: HistoryFrontend) -> None:
+    frontend.commit({b"a": b"1"})
+    frontend.commit({b"b": b"1"})
+    frontend.commit({b"a": None})
+    frontend.commit({b"a": b"\xff"})
+    assert frontend.get("/history?key=a&limit=2").json == {
         "key": "a",
         "changes": [
             {"revision": 4, "time_ms": 1004, "value_base64": "/w=="},
@@ -116,45 +116,45 @@ def test_the_history_of_a_key(stage: HistoryFrontend) -> None:
         "next_revision": 1,
         "purges": [],
     }
-    rest = stage.get("/history?key=a&revision=1").json
+    rest = frontend.get("/history?key=a&revision=1").json
     assert rest["changes"] == [{"revision": 1, "time_ms": 1001, "value": "1"}]
     assert not rest["more"]
 
 
-def test_a_timestamp_can_be_used_instead_of_a_revision(stage: HistoryFrontend) -> None:
+def test_a_timestamp_can_be_used_instead_of_a_revision(frontend: HistoryFrontend) -> None:
     """1767225600 is the start of 2026 in Unix time. In these tests, the log time is 1000 ms plus the revision."""
-    stage.commit({b"a": b"0"})
-    assert "knows no times" in stage.get("/key/a?at=2026-01-01T00:00:02Z").json["detail"]
-    stage.switch_times(1_767_225_600_000)
-    stage.commit({b"a": b"1"})
-    stage.commit({b"a": b"2"})
-    assert stage.get("/key/a?at=2026-01-01T00:00:01.002Z").json == {"a": "1"}
-    assert stage.get("/key/a?at=2026-01-01T02:00:01.002%2B02:00").json == {"a": "1"}
-    assert stage.get("/key/a?at=2026-06-01T00:00:00Z").json == {"a": "2"}
-    assert stage.get("/key/a?at=0001-01-01T00:00:00%2B01:00").status == 410
-    gone = stage.get("/history?key=a&at=2026-01-01T00:00:00Z")
-    assert (gone.status, gone.json["code"], gone.json["oldest_revision"]) == (410, "compacted", 2)
-    assert gone.json["oldest_time"] == "2026-01-01T00:00:01.002Z"
-    then = stage.get("/keys?at=2026-01-01T00:00:01.002Z").json
+    frontend.commit({b"a": b"0"})
+    assert "knows no times" in frontend.get("/key/a?at=2026-01-01T00:00:02Z").json["detail"]
+    frontend.switch_times(1_767_225_600_000)
+    frontend.commit({b"a": b"1"})
+    frontend.commit({b"a": b"2"})
+    assert frontend.get("/key/a?at=2026-01-01T00:00:01.002Z").json == {"a": "1"}
+    assert frontend.get("/key/a?at=2026-01-01T02:00:01.002%2B02:00").json == {"a": "1"}
+    assert frontend.get("/key/a?at=2026-06-01T00:00:00Z").json == {"a": "2"}
+    assert frontend.get("/key/a?at=0001-01-01T00:00:00%2B01:00").status == 410
+    reply = frontend.get("/history?key=a&at=2026-01-01T00:00:00Z")
+    assert (reply.status, reply.json["code"], reply.json["oldest_revision"]) == (410, "compacted", 2)
+    assert reply.json["oldest_time"] == "2026-01-01T00:00:01.002Z"
+    then = frontend.get("/keys?at=2026-01-01T00:00:01.002Z").json
     assert (then["revision"], then["keys"]) == (2, [{"key": "a", "value": "1", "revision": 2}])
-    (change,) = stage.get("/history?key=a&at=2026-01-01T00:00:01.002Z&limit=1").json["changes"]
+    (change,) = frontend.get("/history?key=a&at=2026-01-01T00:00:01.002Z&limit=1").json["changes"]
     assert change == {"revision": 2, "time": "2026-01-01T00:00:01.002Z", "time_ms": 1002, "value": "1"}
-    result = stage.get("/diff?from=2026-01-01T00:00:01.002Z&to=2026-01-01T00:00:01.003Z").json
+    result = frontend.get("/diff?from=2026-01-01T00:00:01.002Z&to=2026-01-01T00:00:01.003Z").json
     assert (result["from_revision"], result["to_revision"], len(result["keys"])) == (2, 3, 1)
 
 
-def test_the_differences_of_a_range_page_by_page(stage: HistoryFrontend) -> None:
-    stage.commit({b"r/a": b"1", b"r/b": b"1", b"r/c": b"same", b"s": b"1"})
-    stage.commit({b"r/a": b"2", b"r/b": None, b"r/c": b"same", b"r/\xff": b"new", b"s": b"2"})
+def test_the_differences_of_a_range_page_by_page(frontend: HistoryFrontend) -> None:
+    frontend.commit({b"r/a": b"1", b"r/b": b"1", b"r/c": b"same", b"s": b"1"})
+    frontend.commit({b"r/a": b"2", b"r/b": None, b"r/c": b"same", b"r/\xff": b"new", b"s": b"2"})
     query = "/diff?prefix=r/&from_revision=1&limit=1"
-    found, reply = [], stage.get(query).json
-    stage.commit({b"r/b": b"later"})
+    found, reply = [], frontend.get(query).json
+    frontend.commit({b"r/b": b"later"})
     while True:
         assert (reply["from_revision"], reply["to_revision"]) == (1, 2)
         found += reply["keys"]
         if not reply["more"]:
             break
-        reply = stage.get(f"{query}&to_revision=2&cursor={reply['cursor']}").json
+        reply = frontend.get(f"{query}&to_revision=2&cursor={reply['cursor']}").json
     assert found == [
         {"key": "r/a", "before": {"value": "1", "revision": 1}, "after": {"value": "2", "revision": 2}},
         {"key": "r/b", "before": {"value": "1", "revision": 1}, "after": None},
@@ -162,27 +162,27 @@ def test_the_differences_of_a_range_page_by_page(stage: HistoryFrontend) -> None
     ]
 
 
-def test_a_historical_range_is_paged_and_any_node_can_continue_it(stage: HistoryFrontend) -> None:
+def test_a_historical_range_is_paged_and_any_node_can_continue_it(frontend: HistoryFrontend) -> None:
     """Planted bugs: rows that storage returned beyond the page limit are lost; the next page shows the current
     state.
     """
-    stage.commit({b"r/a": b"1", b"r/b": b"1", b"r/\xff": b"1", b"s": b"1"})
-    stage.commit({b"r/a": b"2", b"r/b": None, b"r/c": b"new"})
-    found, page = [], stage.get("/keys?prefix=r/&at_revision=1&limit=1").json
+    frontend.commit({b"r/a": b"1", b"r/b": b"1", b"r/\xff": b"1", b"s": b"1"})
+    frontend.commit({b"r/a": b"2", b"r/b": None, b"r/c": b"new"})
+    found, page = [], frontend.get("/keys?prefix=r/&at_revision=1&limit=1").json
     while True:
         assert page["revision"] == 1
         found += page["keys"]
         if not page["more"]:
             break
-        stage.commit({b"r/b": b"later"})
+        frontend.commit({b"r/b": b"later"})
         assert CursorCodec().decode(page["cursor"]).revision == 1, "another node does not know it"
-        page = stage.get(f"/keys?limit=1&cursor={page['cursor']}").json
+        page = frontend.get(f"/keys?limit=1&cursor={page['cursor']}").json
     assert found == [
         {"key": "r/a", "value": "1", "revision": 1},
         {"key": "r/b", "value": "1", "revision": 1},
         {"key_base64": "ci//", "value": "1", "revision": 1},
     ]
-    first, *rows, last = stage.get(
+    first, *rows, last = frontend.get(
         "/keys?at_revision=2&keys_only=true", Accept="application/x-ndjson"
     ).body.splitlines()
     assert json.loads(first) == {"revision": 2}
@@ -190,15 +190,15 @@ def test_a_historical_range_is_paged_and_any_node_can_continue_it(stage: History
     assert json.loads(last) == {"count": 4, "more": False, "cursor": None}
 
 
-def test_a_range_is_refused_if_one_key_is_not_known(stage: HistoryFrontend) -> None:
-    stage.commit({b"a": b"1", b"b": b"1"})
+def test_a_range_is_refused_if_one_key_is_not_known(frontend: HistoryFrontend) -> None:
+    frontend.commit({b"a": b"1", b"b": b"1"})
     for _ in range(30):
-        stage.commit({b"other": b"x"})
-    changed = stage.commit({b"b": b"2"})
-    assert len(stage.get(f"/keys?prefix=a&at_revision={changed - 1}").json["keys"]) == 1
-    refused = stage.get(f"/keys?at_revision={changed - 1}")
+        frontend.commit({b"other": b"x"})
+    changed = frontend.commit({b"b": b"2"})
+    assert len(frontend.get(f"/keys?prefix=a&at_revision={changed - 1}").json["keys"]) == 1
+    refused = frontend.get(f"/keys?at_revision={changed - 1}")
     assert (refused.status, refused.json["code"], refused.json["oldest_revision"]) == (410, "compacted", changed)
-    assert len(stage.get(f"/keys?at_revision={changed}").json["keys"]) == 3
+    assert len(frontend.get(f"/keys?at_revision={changed}").json["keys"]) == 3
 
 
 def test_a_cursor_with_invalid_fields_is_refused() -> None:
@@ -250,20 +250,20 @@ def test_a_cursor_with_invalid_fields_is_refused() -> None:
         ("/diff?from_revision=0&prefix=b&cursor=YQ", "another range"),
     ],
 )
-def test_bad_queries_are_refused_with_the_parameter_name(stage: HistoryFrontend, target: str, named: str) -> None:
-    stage.commit({b"a": b"1"})
-    reply = stage.get(target)
+def test_bad_queries_are_refused_with_the_parameter_name(frontend: HistoryFrontend, target: str, named: str) -> None:
+    frontend.commit({b"a": b"1"})
+    reply = frontend.get(target)
     assert reply.status == 400
     assert named in reply.json["detail"]
 
 
-def test_if_match_cannot_be_combined_with_a_revision(stage: HistoryFrontend) -> None:
-    assert stage.get("/key/a?revision=0", **{"If-Match": '"1"'}).status == 400
+def test_if_match_cannot_be_combined_with_a_revision(frontend: HistoryFrontend) -> None:
+    assert frontend.get("/key/a?revision=0", **{"If-Match": '"1"'}).status == 400
 
 
-def test_history_queries_are_bounded(stage: HistoryFrontend, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stage.world.gateway._history._limit, "in_flight", QUERIES_MAX)
-    assert stage.get("/history?key=a").status == 429
+def test_history_queries_are_bounded(frontend: HistoryFrontend, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(frontend.node.gateway._history._limit, "in_flight", QUERIES_MAX)
+    assert frontend.get("/history?key=a").status == 429
 
 
 async def _admits(_: Principal) -> bool:
@@ -288,14 +288,14 @@ async def _admits(_: Principal) -> bool:
 )
 def test_historical_reads_use_the_current_rights(target: str, may: bool) -> None:
     """Planted bug: a history query is not checked against the token's rights."""
-    asked = []
+    specs = []
 
     class Inner:
         async def history(self, spec: HistorySpec) -> None:
-            asked.append(spec)
+            specs.append(spec)
 
-    visitor = Principal(AccessToken("desk", "", Rights((b"a/",), (b"",)), 0, 0))
-    guard = AuthorizedNode(cast(Node, Inner()), visitor, _admits)
+    principal = Principal(AccessToken("desk", "", Rights((b"a/",), (b"",)), 0, 0))
+    guard = AuthorizedNode(cast(Node, Inner()), principal, _admits)
     path, _, query = target.partition("?")
     plan = routes.plan("GET", path.encode(), query.encode(), {})
     assert isinstance(plan, HistoryPlan)
@@ -304,7 +304,7 @@ def test_historical_reads_use_the_current_rights(target: str, may: bool) -> None
     else:
         with pytest.raises(Forbidden):
             asyncio.run(guard.history(plan.spec))
-    assert bool(asked) == may
+    assert bool(specs) == may
 
 
 def test_a_revoked_token_gets_no_further_page_of_changes() -> None:
@@ -318,28 +318,28 @@ def test_a_revoked_token_gets_no_further_page_of_changes() -> None:
         asyncio.run(guard.history(HistorySpec(ipc.CHANGE_LIST, Range(), 0)))
 
 
-def test_the_changes_of_a_range_come_in_pages_of_whole_revisions(stage: HistoryFrontend) -> None:
-    stage.commit({b"r/b": b"1", b"r/a": b"\xff"}, {b"other": b"1"}, {b"r/a": None})
-    assert stage.get("/history?prefix=r/&limit=1").json == {
+def test_the_changes_of_a_range_come_in_pages_of_whole_revisions(frontend: HistoryFrontend) -> None:
+    frontend.commit({b"r/b": b"1", b"r/a": b"\xff"}, {b"other": b"1"}, {b"r/a": None})
+    assert frontend.get("/history?prefix=r/&limit=1").json == {
         "changes": [
             {"key": "r/a", "revision": 1, "time_ms": 1_001, "value_base64": "/w=="},
             {"key": "r/b", "revision": 1, "time_ms": 1_001, "value": "1"},
         ],
         "from_revision": 1, "to_revision": 3, "missing_before": None, "more": True, "next_revision": 2,
     }  # fmt: skip
-    last = stage.get("/history?prefix=r/&from_revision=2&to_revision=3").json
+    last = frontend.get("/history?prefix=r/&from_revision=2&to_revision=3").json
     assert (last["changes"], last["more"]) == (
         [{"key": "r/a", "revision": 3, "time_ms": 1_003, "deleted": True}],
         False,
     )
-    assert stage.get("/history?prefix=r/&from_revision=4").json["changes"] == []
-    assert stage.get("/history?prefix=r/&from_revision=3&format=csv").body.endswith(b"\r\n3,,r/a,deleted,,,,\r\n")
+    assert frontend.get("/history?prefix=r/&from_revision=4").json["changes"] == []
+    assert frontend.get("/history?prefix=r/&from_revision=3&format=csv").body.endswith(b"\r\n3,,r/a,deleted,,,,\r\n")
 
 
-def test_a_time_may_be_in_lower_case_and_is_rounded_down(stage: HistoryFrontend) -> None:
-    stage.switch_times(10_000)
-    stage.commit({b"a": b"1"}, {b"a": b"2"})
-    assert stage.get("/key/a?at=1970-01-01t00:00:11.0019z").json == {"a": "1"}
-    assert stage.get("/key/a?at=1970-01-01T00:00:60Z").json == {"a": "2"}
-    future = stage.get("/key/a?at=9999-12-31T23:59:59-23:00")
+def test_a_time_may_be_in_lower_case_and_is_rounded_down(frontend: HistoryFrontend) -> None:
+    frontend.switch_times(10_000)
+    frontend.commit({b"a": b"1"}, {b"a": b"2"})
+    assert frontend.get("/key/a?at=1970-01-01t00:00:11.0019z").json == {"a": "1"}
+    assert frontend.get("/key/a?at=1970-01-01T00:00:60Z").json == {"a": "2"}
+    future = frontend.get("/key/a?at=9999-12-31T23:59:59-23:00")
     assert (future.status, "in the future" in future.json["detail"]) == (400, True)

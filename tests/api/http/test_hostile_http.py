@@ -433,9 +433,9 @@ def test_the_total_size_of_bodies_in_flight_is_bounded(monkeypatch: pytest.Monke
                 for _ in range(fitting + 1)
             ]
             for sender in senders:
-                sender.say(put("k", "Transfer-Encoding: chunked\r\n", piece))
+                sender.send(put("k", "Transfer-Encoding: chunked\r\n", piece))
             assert [sender.client.statuses for sender in senders] == [[]] * fitting + [[429]]
-            senders[0].say(b"0\r\n\r\n")
+            senders[0].send(b"0\r\n\r\n")
             senders[1].connection.connection_lost(None)
             await turns()
             assert senders[0].client.statuses == [200]

@@ -167,8 +167,8 @@ def node(tmp_path: Path) -> Iterator[SchemaCheckedNode]:
 @pytest.mark.system
 def test_a_real_node_answers_as_described(node: SchemaCheckedNode) -> None:
     """Every operation succeeds once, and nothing in any request or response is missing from the description."""
-    for story in (_keys, _transactions, _ranges_and_history, _tokens, _cluster):
-        story(node)
+    for scenario in (_keys, _transactions, _ranges_and_history, _tokens, _cluster):
+        scenario(node)
     assert node.succeeded == {(path, method) for path, methods in DOCUMENT["paths"].items() for method in methods}
     unseen = DOCUMENT["components"]["headers"].keys() - node.headers_seen
     assert unseen == {"Allow", "Vaultdb-Missing-Before"}
@@ -254,12 +254,12 @@ def _ranges_and_history(ask: SchemaCheckedNode) -> None:
 
 def _tokens(ask: SchemaCheckedNode) -> None:
     ask("PUT /auth/roles/desk", {"read": ["a"], "write": ["a"], "purge": ["a"], "may": ["metrics"]})
-    made = ask("POST /auth/tokens", {"name": "one", "role": "desk", "ttl_ms": 600_000}, status=201)
-    ask("PUT /key/n", b"1", tokens.headers(made["token"]), status=403)
+    created = ask("POST /auth/tokens", {"name": "one", "role": "desk", "ttl_ms": 600_000}, status=201)
+    ask("PUT /key/n", b"1", tokens.headers(created["token"]), status=403)
     ask("GET /key/n", None, tokens.headers(tokens.generate()), status=401)
     ask("POST /auth/roles/desk/limits", {"reads": 1000, "written_bytes": None})
     ask("POST /auth/tokens/one/limits", {"writes": 0, "connections": 9})
-    ask("PUT /key/a", b"1", tokens.headers(made["token"]), status=429)
+    ask("PUT /key/a", b"1", tokens.headers(created["token"]), status=429)
     ask("GET /load")
     for path in ("tokens", "roles", "self"):
         ask(f"GET /auth/{path}")

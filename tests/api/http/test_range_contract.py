@@ -272,7 +272,7 @@ class TestStreams:
         with frontend.open("GET", "/keys", NDJSON) as (_, _, chunks):
             next(chunks)
             next(chunks)
-        assert frontend.call(lambda: frontend.world.gateway.scans.streams) == 0
+        assert frontend.call(lambda: frontend.node.gateway.scans.streams) == 0
         frontend.run(turns())
         assert not views(frontend)
 
@@ -293,7 +293,7 @@ class TestStreams:
 
 class TestLevels:
     @pytest.mark.parametrize(
-        ("query", "level", "staleness", "asked"),
+        ("query", "level", "staleness", "index_requests"),
         [
             ("", "linearizable", "0", [-1]),
             ("consistency=linearizable&min_revision=2", "linearizable", "0", [-1]),
@@ -304,20 +304,26 @@ class TestLevels:
     )
     @pytest.mark.parametrize("path", ["/key/k0000", "/keys"])
     def test_each_level_sends_the_required_requests_and_is_reported(
-        self, frontend: RangeFrontend, path: str, query: str, level: str, staleness: str | None, asked: list[int]
+        self,
+        frontend: RangeFrontend,
+        path: str,
+        query: str,
+        level: str,
+        staleness: str | None,
+        index_requests: list[int],
     ) -> None:
         fill(frontend, 3)
-        frontend.world.consensus.age_ms = int(staleness or 0)
+        frontend.node.consensus.age_ms = int(staleness or 0)
         reply = frontend.request("GET", f"{path}?{query}")
         assert reply.status == 200
         assert reply.headers["vaultdb-consistency"] == level
         assert reply.headers.get("vaultdb-staleness-ms") == staleness
-        assert [message[4] if len(message) > 4 else -1 for message in frontend.world.consensus.sent] == asked
-        (question,) = frontend.world.storage.sent
+        assert [message[4] if len(message) > 4 else -1 for message in frontend.node.consensus.sent] == index_requests
+        (question,) = frontend.node.storage.sent
         assert question[4] == (2 if "min_revision" in query else 0)
 
     def test_too_stale_is_503(self, frontend: RangeFrontend) -> None:
-        frontend.world.consensus.refusal = ("too_stale", "no leader was heard for 900 ms")
+        frontend.node.consensus.refusal = ("too_stale", "no leader was heard for 900 ms")
         for path in ("/key/k", "/keys"):
             reply = frontend.request("GET", f"{path}?consistency=bounded&max_staleness_ms=250")
             assert "900 ms" in problem(reply, 503, "too_stale")
@@ -440,8 +446,8 @@ class TestWatches:
     def test_a_disconnected_client_leaks_nothing(self, frontend: RangeFrontend) -> None:
         with frontend.open("GET", "/watch") as (_, _, chunks):
             next(chunks)
-        assert frontend.call(len, frontend.world.gateway.watches) == 0
+        assert frontend.call(len, frontend.node.gateway.watches) == 0
 
     def test_without_a_leader_it_is_refused(self, frontend: RangeFrontend) -> None:
-        frontend.world.consensus.refusal = ("unavailable", "there is no leader")
+        frontend.node.consensus.refusal = ("unavailable", "there is no leader")
         problem(frontend.request("GET", "/watch"), 503, "unavailable")

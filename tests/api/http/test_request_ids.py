@@ -67,9 +67,9 @@ def test_an_answer_has_the_id_of_its_own_request(request_: bytes) -> None:
         node.cache = {b"a": b"1"}
         with conversation_with(node) as conversation:
             for name in (b"one", b"one", b"", b"two", b"", b"one"):
-                conversation.say(named(request_, name) if name else request_)
+                conversation.send(named(request_, name) if name else request_)
                 await turns()
-            assert ids(conversation.client.got) == [b"one", b"one", b"", b"two", b"", b"one"]
+            assert ids(conversation.client.received) == [b"one", b"one", b"", b"two", b"", b"one"]
 
     asyncio.run(scenario())
 
@@ -87,10 +87,10 @@ def test_an_answer_has_the_id_of_its_own_request(request_: bytes) -> None:
 def test_a_refusal_has_the_id_too(request_: bytes) -> None:
     async def scenario() -> None:
         with conversation_with(Keys()) as conversation:
-            conversation.say(request_.replace(b"HTTP/1.1\r\n", b"HTTP/1.1\r\nX-Request-Id: r1\r\n"))
+            conversation.send(request_.replace(b"HTTP/1.1\r\n", b"HTTP/1.1\r\nX-Request-Id: r1\r\n"))
             await turns()
             assert conversation.client.statuses[0] >= 400
-            assert ids(conversation.client.got) == [b"r1"]
+            assert ids(conversation.client.received) == [b"r1"]
 
     asyncio.run(scenario())
 
@@ -99,8 +99,8 @@ def test_a_refusal_has_the_id_too(request_: bytes) -> None:
 def test_an_id_that_is_not_safe_is_replaced(name: bytes) -> None:
     async def scenario() -> None:
         with conversation_with(Keys()) as conversation:
-            conversation.say(named(GET.replace(b"/key/a", b"/nothing"), name))
-            (given,) = ids(conversation.client.got)
+            conversation.send(named(GET.replace(b"/key/a", b"/nothing"), name))
+            (given,) = ids(conversation.client.received)
             assert re.fullmatch(b"[0-9a-f]{16}", given)
 
     asyncio.run(scenario())
@@ -140,14 +140,14 @@ def test_a_slow_write_is_logged_with_its_stages_and_without_its_data(clock: Cloc
         with conversation_with(node.gateway, slow_ms=1_000) as conversation, capture_logs() as lines:
             for name, consensus_ms in ((b"quick", 699), (b"slow", 700), (b"", 700)):
                 request = PUT.replace(b"/key/a", b"/key/secret").replace(b"\r\n\r\nv", b"\r\n\r\ns")
-                conversation.say(named(request, name) if name else request)
+                conversation.send(named(request, name) if name else request)
                 clock.pass_ms(100)
                 await turn()
                 *_, payload = node.consensus.take(ipc.PROPOSE)
-                came_ns = clock.pass_ms(consensus_ms)
+                arrived_ns = clock.pass_ms(consensus_ms)
                 clock.pass_ms(200)
-                node.storage.say(
-                    ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in node.requests_of(payload)], came_ns
+                node.storage.send(
+                    ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in node.requests_of(payload)], arrived_ns
                 )
             assert conversation.client.statuses == [200] * 3
         first, second = slow_ones(lines)
@@ -167,18 +167,18 @@ def test_a_slow_read_is_logged_with_its_stages(clock: Clock, path: str) -> None:
     @scripted
     async def scenario(node: ScriptedNode) -> None:
         with conversation_with(node.gateway, slow_ms=1) as conversation, capture_logs() as lines:
-            conversation.say(GET.replace(b"/key/a", path.encode()))
+            conversation.send(GET.replace(b"/key/a", path.encode()))
             await turns()
             number, *_ = node.consensus.take(ipc.READ_INDEX)
             clock.pass_ms(30)
-            node.consensus.say(ipc.READ_STATE, number, 5, 0)
+            node.consensus.send(ipc.READ_STATE, number, 5, 0)
             await turns()
             kind, _, number, *_ = node.storage.sent.pop()
             clock.pass_ms(4)
             if kind == ipc.READ:
-                node.storage.say(ipc.VALUES, number, 5, 5, [[b"v", 5]])
+                node.storage.send(ipc.VALUES, number, 5, 5, [[b"v", 5]])
             else:
-                node.storage.say(ipc.PAGE, number, 5, 5, 0, [], False, 0, b"")
+                node.storage.send(ipc.PAGE, number, 5, 5, 0, [], False, 0, b"")
             await turns()
             assert conversation.client.statuses == [200]
         (line,) = slow_ones(lines)
@@ -195,11 +195,11 @@ def test_a_flood_of_slow_requests_is_counted_and_not_logged(clock: Clock, monkey
     async def scenario() -> None:
         node = Keys()
         with conversation_with(node, slow_ms=1) as conversation, capture_logs() as lines:
-            conversation.say(PUT)
+            conversation.send(PUT)
             for _ in range(LINES_MAX + 3):
                 clock.pass_ms(1)
                 node.release()
-                conversation.say(PUT)
+                conversation.send(PUT)
             assert len(slow_ones(lines)) == LINES_MAX
             await asyncio.sleep(0.01)
             assert [line["left_out"] for line in lines if "left_out" in line] == [3]

@@ -277,7 +277,7 @@ class TestTransactions:
         assert frontend.backends.data == {b"n": (b"5", 1)}
 
     @pytest.mark.parametrize(
-        ("document", "code", "sentence", "about"),
+        ("document", "code", "message", "about"),
         [
             (
                 {"then": [{"increment": "position", "by": 50, "max": 300}, {"increment": "cash", "by": -50, "min": 0}]},
@@ -306,7 +306,7 @@ class TestTransactions:
         ],
     )
     def test_the_failure_names_the_operation(
-        self, frontend: Frontend, document: Any, code: str, sentence: str, about: dict[str, Any]
+        self, frontend: Frontend, document: Any, code: str, message: str, about: dict[str, Any]
     ) -> None:
         """Promise: both people and programs can see which operation failed, such as a position limit or a cash check. A
         retry gets the same code.
@@ -314,7 +314,7 @@ class TestTransactions:
         post(frontend, "/key", {"cash": "40", "position": "200", "name": "ten"})
         named = {"Idempotency-Key": "order-1"}
         reply = post(frontend, "/txn", document, named)
-        assert problem(reply, 404 if code == "lease_not_found" else 409, code) == sentence
+        assert problem(reply, 404 if code == "lease_not_found" else 409, code) == message
         assert {name: reply.json.get(name) for name in about} == about
         again = post(frontend, "/txn", document, named)
         problem(again, reply.status, code)

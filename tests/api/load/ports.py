@@ -33,12 +33,12 @@ class HttpClient(MemoryConnection):
     async def ask(self, method: str, target: str, body: object = "") -> tuple[int, Any]:
         """Return the status and the JSON of the response, or (0, None) if there is none yet."""
         text = body if isinstance(body, str) else json.dumps(body)
-        self.client.got = b""
+        self.client.received = b""
         head = f"{method} {target} HTTP/1.1\r\nHost: x\r\n{self.headers}Content-Length: {len(text)}\r\n\r\n"
-        self.say((head + text).encode())
+        self.send((head + text).encode())
         await turns()
-        got = self.client.got
-        return (self.client.statuses[0], json.loads(got.partition(b"\r\n\r\n")[2])) if got else (0, None)
+        received = self.client.received
+        return (self.client.statuses[0], json.loads(received.partition(b"\r\n\r\n")[2])) if received else (0, None)
 
 
 class Ports(AuthNode):
@@ -61,11 +61,11 @@ class Ports(AuthNode):
 
     async def create(self, name: str, **fields: object) -> None:
         fields = fields or {"read": [""], "write": [""]}
-        made = await self.order(token_requests.CREATE, body=json.dumps({"name": name, **fields}).encode())
-        self.secrets[name] = made["token"]
+        created = await self.token_request(token_requests.CREATE, body=json.dumps({"name": name, **fields}).encode())
+        self.secrets[name] = created["token"]
 
     async def limit(self, name: str, operation: str = token_requests.LIMIT_TOKEN, **values: object) -> dict[str, Any]:
-        return dict((await self.order(operation, name, json.dumps(values).encode()))["limits"])
+        return dict((await self.token_request(operation, name, json.dumps(values).encode()))["limits"])
 
     def http(self, token: str = "", user_agent: str = "") -> HttpClient:
         client = HttpClient(self._http.handle, connections=self._http)

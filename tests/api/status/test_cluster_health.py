@@ -20,29 +20,33 @@ from vaultdb.config import NodeConfig
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeCluster]:
     monkeypatch.setattr(cluster_health, "TIMEOUT_MS", 30_000)
-    made = FakeCluster()
-    yield made
-    made.stop()
+    created = FakeCluster()
+    yield created
+    created.stop()
 
 
-def examined(cluster: FakeCluster, *, token: str = "") -> Fields:
+def check_health(cluster: FakeCluster, *, token: str = "") -> Fields:
     """Return the result of a health check by node 1."""
     config = configuration(cluster.http_ports)
     return asyncio.run(cluster_health.check_cluster(NodeConfig(config, config.nodes[1]), status(1), token))
 
 
 def test_any_node_reports_the_health_of_the_whole_cluster(cluster: FakeCluster) -> None:
-    assert examined(cluster) == {"observer": "node1", "serves": True, "leader": "node0", "findings": []}
+    assert check_health(cluster) == {"observer": "node1", "serves": True, "leader": "node0", "findings": []}
     sync = {"typical_ms": 300, "since_ms": 1}
     cluster.nodes[3].update(consensus=status(3)["consensus"] | {"sync": sync})
-    (finding,) = examined(cluster)["findings"]
+    (finding,) = check_health(cluster)["findings"]
     assert (finding["code"], finding["node"], finding["severity"]) == ("slow_disk", "node3", "warning")
     assert finding["sentence"].startswith("The disk of node3 takes 300 ms a sync")
 
 
-@pytest.mark.parametrize(("shown", "token"), [(b"Bearer vault_a", "vault_a"), (b"Basic vault_a", ""), (None, "")])
-def test_the_route_passes_the_token_on(shown: bytes | None, token: str) -> None:
-    planned = routes.plan("GET", b"/cluster/health", b"", {} if shown is None else {b"authorization": shown})
+@pytest.mark.parametrize(
+    ("authorization", "token"), [(b"Bearer vault_a", "vault_a"), (b"Basic vault_a", ""), (None, "")]
+)
+def test_the_route_passes_the_token_on(authorization: bytes | None, token: str) -> None:
+    planned = routes.plan(
+        "GET", b"/cluster/health", b"", {} if authorization is None else {b"authorization": authorization}
+    )
     answer = asyncio.run(dispatch.execute(LoopNode(), planned, b""))
     assert isinstance(answer, HttpResponse)
     assert json.loads(answer.body)["token"] == token
@@ -51,7 +55,7 @@ def test_the_route_passes_the_token_on(shown: bytes | None, token: str) -> None:
 def test_it_needs_no_leader(cluster: FakeCluster) -> None:
     """The check also ignores the observer's own view, if it has not yet noticed that its leader has stepped down."""
     cluster.elect(None, 4)
-    result = examined(cluster)
+    result = check_health(cluster)
     assert (result["serves"], result["leader"]) == (False, None)
     assert [one["code"] for one in result["findings"]] == ["no_leader"]
 
@@ -60,7 +64,7 @@ def test_the_others_are_asked_with_the_token_of_the_client(cluster: FakeCluster)
     """Planted bug: a client with a certificate but no token gets findings that four nodes do not report their state."""
     for node in cluster.nodes:
         node.token = "vault_a"
-    assert examined(cluster, token="vault_a")["findings"] == []
-    assert [one["code"] for one in examined(cluster, token="vault_b")["findings"]] == ["no_report"] * 4
-    alone = examined(cluster)
+    assert check_health(cluster, token="vault_a")["findings"] == []
+    assert [one["code"] for one in check_health(cluster, token="vault_b")["findings"]] == ["no_report"] * 4
+    alone = check_health(cluster)
     assert (alone["leader"], alone["findings"]) == ("node0", [])

@@ -36,21 +36,21 @@ def test_members_come_from_the_log() -> None:
     """Promise: /status has the address of a leader that joined later, and does not list a removed node as a
     follower.
     """
-    shown = compose(leader=7, membership={"members": [row(0, "node0"), row(7, "new", "10.0.0.7"), row(2, "node2")]})
-    assert shown["leader"] == {"id": "new", "address": "10.0.0.7:12007", "http": "http://10.0.0.7:11007"}
-    assert [follower["id"] for follower in shown["followers"]] == ["node0", "node2"]
+    document = compose(leader=7, membership={"members": [row(0, "node0"), row(7, "new", "10.0.0.7"), row(2, "node2")]})
+    assert document["leader"] == {"id": "new", "address": "10.0.0.7:12007", "http": "http://10.0.0.7:11007"}
+    assert [follower["id"] for follower in document["followers"]] == ["node0", "node2"]
 
 
 def test_an_ipv6_address_is_bracketed() -> None:
-    shown = compose(leader=7, membership={"members": [row(7, "new", "2001:db8::7")]})
-    assert shown["leader"] == {"id": "new", "address": "[2001:db8::7]:12007", "http": "http://[2001:db8::7]:11007"}
+    document = compose(leader=7, membership={"members": [row(7, "new", "2001:db8::7")]})
+    assert document["leader"] == {"id": "new", "address": "[2001:db8::7]:12007", "http": "http://[2001:db8::7]:11007"}
 
 
 def test_members_come_from_the_configuration_until_the_log_has_them() -> None:
     for consensus in ({"leader": 1}, {"leader": 1, "membership": None}, {"leader": 1, "membership": {"members": []}}):
-        shown = compose(**consensus)
-        assert shown["leader"]["id"] == "node1"
-        assert [follower["id"] for follower in shown["followers"]] == ["node0", "node2"]
+        document = compose(**consensus)
+        assert document["leader"]["id"] == "node1"
+        assert [follower["id"] for follower in document["followers"]] == ["node0", "node2"]
 
 
 def test_a_forming_cluster_takes_addresses_from_the_configuration() -> None:
@@ -58,9 +58,9 @@ def test_a_forming_cluster_takes_addresses_from_the_configuration() -> None:
     not configured is omitted.
     """
     unknown = dict.fromkeys(("name", "host", "http_port", "peer_port", "native_port"))
-    shown = compose(leader=1, membership={"members": [{"id": i, **unknown} for i in (0, 1, 9)]})
-    assert shown["leader"]["http"] == "http://127.0.0.1:11001"
-    assert [follower["id"] for follower in shown["followers"]] == ["node0"]
+    document = compose(leader=1, membership={"members": [{"id": i, **unknown} for i in (0, 1, 9)]})
+    assert document["leader"]["http"] == "http://127.0.0.1:11001"
+    assert [follower["id"] for follower in document["followers"]] == ["node0"]
 
 
 def test_a_leader_that_is_not_a_known_member_is_null() -> None:

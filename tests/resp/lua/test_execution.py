@@ -37,11 +37,11 @@ class Client(Connection):
         return (await self.ask_all([request]))[0]
 
     async def ask_all(self, requests: Sequence[Request]) -> list[Any]:
-        self.client.got = b""
+        self.client.received = b""
         self.protocol.data_received(b"".join(encoded(*request) for request in [*requests, ("ECHO", "the end")]))
-        while not self.client.got.endswith(b"the end\r\n"):
+        while not self.client.received.endswith(b"the end\r\n"):
             await asyncio.sleep(0.001)
-        return replies_of(self.client.got)[:-1]
+        return replies_of(self.client.received)[:-1]
 
     async def multi(self, *requests: Request) -> Any:
         return (await self.ask_all([("MULTI",), *requests, ("EXEC",)]))[-1]
@@ -363,7 +363,7 @@ async def log_in(client: Client) -> None:
     """Log in with a token that may read and write `own:`, and read `public:`."""
     assert isinstance(client.node, AuthNode)
     rights = b'{"name": "app", "read": ["own:", "public:"], "write": ["own:"]}'
-    assert await client.ask("AUTH", (await client.node.order("create", "", rights))["token"]) == b"OK"
+    assert await client.ask("AUTH", (await client.node.token_request("create", "", rights))["token"]) == b"OK"
 
 
 @pytest.mark.parametrize("earlier", [0, 20])

@@ -205,8 +205,8 @@ def test_leases_and_sessions() -> None:
         _, session = await ask(client, "VAULT.IDEMPOTENT me VAULT.SESSION OPEN 60000")
         assert await ask(client, "VAULT.IDEMPOTENT me VAULT.SESSION OPEN 60000") == [2, session]
         assert await ask(client, f"VAULT.SESSION CLOSE {session.decode()}") == [2, session]
-        gone = await ask(client, f"VAULT.ONCE {session.decode()} 1 1 VAULT.PUT a 1")
-        assert fields_of(gone)["code"] == "session_not_found"
+        reply = await ask(client, f"VAULT.ONCE {session.decode()} 1 1 VAULT.PUT a 1")
+        assert fields_of(reply)["code"] == "session_not_found"
 
     scenario(run)
 

@@ -8,9 +8,9 @@ from typing import Any, cast
 import hiredis
 
 from tests.api.conversation import MemoryTransport
-from tests.api.ranges import RangeNode, in_world, settle
+from tests.api.ranges import RangeNode, settle, with_range_node
 from tests.resp.node import IDENTITY
-from tests.resp.wire import encoded, shown
+from tests.resp.wire import comparable, encoded
 from vaultdb.api.gateway.watches.stream import CHUNK_BYTES
 from vaultdb.api.model.node import Node
 from vaultdb.api.resp.connection import RedisConnections
@@ -26,9 +26,9 @@ class Reader(MemoryTransport):
     received.
     """
 
-    def __init__(self, world: RangeNode, protocol: int = 3) -> None:
+    def __init__(self, node: RangeNode, protocol: int = 3) -> None:
         super().__init__()
-        gateway = world.gateway
+        gateway = node.gateway
         self.connections = RedisConnections(
             cast(Node, gateway), PubSubBroker(gateway.revision, gateway.changes), IDENTITY, 10, 1_000
         )
@@ -49,7 +49,7 @@ class Reader(MemoryTransport):
             if isinstance(reply, hiredis.PushNotification):
                 self.pushes.append([part for part in reply])  # noqa: C416
             else:
-                self.answers.append(shown(reply))
+                self.answers.append(comparable(reply))
         if self.stops_within and self._reader.has_data():
             self.stops_within = False
             self.protocol.pause_writing()
@@ -90,90 +90,90 @@ async def end(client: Reader) -> None:
     await settle()
 
 
-@in_world
-async def test_a_watch_pushes_every_change_and_resumes_without_a_gap(world: RangeNode) -> None:
+@with_range_node
+async def test_a_watch_pushes_every_change_and_resumes_without_a_gap(node: RangeNode) -> None:
     """Promise: a watch delivers every matching change exactly once, from any revision and on any connection."""
-    first = Reader(world)
+    first = Reader(node)
     for number in range(5):
-        world.write((b"a%d" % number, b"%d" % number))
+        node.write((b"a%d" % number, b"%d" % number))
     assert await first.ask("VAULT.WATCH", "w", "PREFIX", "a", "FROM", 3) == 2
-    world.write((b"b", b"not asked for"))
-    world.write((b"a0", None), (b"a1", b"\xff\r\n"))
+    node.write((b"b", b"not asked for"))
+    node.write((b"a0", None), (b"a1", b"\xff\r\n"))
     await until(lambda: first.changes()[-1:] == [(7, {b"a0": None, b"a1": b"\xff\r\n"})])
     assert [revision for revision, _ in first.changes()] == [3, 4, 5, 7]
     await end(first)
     for number in range(50):
-        world.write((b"a", b"%d" % number))
-    second = Reader(world)
+        node.write((b"a", b"%d" % number))
+    second = Reader(node)
     assert await second.ask("VAULT.WATCH", "w", "PREFIX", "a", "FROM", 8) == 7
-    world.write((b"a", b"last"))
+    node.write((b"a", b"last"))
     await until(lambda: second.changes()[-1:] == [(58, {b"a": b"last"})])
     assert [revision for revision, _ in second.changes()] == list(range(8, 59))
     await end(second)
 
 
-@in_world
-async def test_a_connection_has_many_watches_beside_its_commands(world: RangeNode) -> None:
-    client = Reader(world)
+@with_range_node
+async def test_a_connection_has_many_watches_beside_its_commands(node: RangeNode) -> None:
+    client = Reader(node)
     await client.ask("VAULT.WATCH", "one", "KEY", "k")
     await client.ask("VAULT.WATCH", "two", "START", "a", "END", "c", "KEYS")
     assert str(await client.ask("VAULT.WATCH", "one")).startswith('-ERR this connection has a watch "one" already')
-    world.write((b"k", b"v"))
-    world.write((b"b", b"v"))
+    node.write((b"k", b"v"))
+    node.write((b"b", b"v"))
     assert await client.ask("VAULT.GET", "linearizable", "k") == [2, b"v", 1]
     await until(lambda: client.changes(b"one") and client.changes(b"two"))
     assert client.changes(b"one") == [(1, {b"k": b"v"})]
     assert client.changes(b"two") == [(2, {b"b": b""})]
     assert await client.ask("VAULT.UNWATCH", "one") == 1
     assert await client.ask("VAULT.UNWATCH", "one") == 0
-    world.write((b"k", b"w"), (b"b", b"w"))
+    node.write((b"k", b"w"), (b"b", b"w"))
     await until(lambda: len(client.changes(b"two")) == 2)
     assert len(client.changes(b"one")) == 1
-    assert len(world.gateway.watches) == 1
+    assert len(node.gateway.watches) == 1
     await client.ask("RESET")
-    await until(lambda: len(world.gateway.watches) == 0)
+    await until(lambda: len(node.gateway.watches) == 0)
     await end(client)
 
 
-@in_world
-async def test_a_watch_that_is_reset_before_its_first_push_leaves_nothing(world: RangeNode) -> None:
+@with_range_node
+async def test_a_watch_that_is_reset_before_its_first_push_leaves_nothing(node: RangeNode) -> None:
     """Catches: the watch's task was cancelled before it had started, so it never released its id and its slot."""
-    client = Reader(world)
+    client = Reader(node)
     client.protocol.data_received(encoded("VAULT.WATCH", "w") + encoded("RESET") + encoded("HELLO", 3))
     await until(lambda: len(client.answers) == 4)
-    await until(lambda: len(world.gateway.watches) == 0)
+    await until(lambda: len(node.gateway.watches) == 0)
     assert await client.ask("VAULT.WATCH", "w") == 0
     await end(client)
 
 
-@in_world
-async def test_a_watch_that_ends_reports_the_reason(world: RangeNode) -> None:
+@with_range_node
+async def test_a_watch_that_ends_reports_the_reason(node: RangeNode) -> None:
     """`compacted` means that the next changes are gone, and `dropped` that the watch can be resumed."""
-    client = Reader(world)
-    world.storage.keep_history(1_500)
-    world.storage.write(*[{b"k": b"v"}] * 2_000)
+    client = Reader(node)
+    node.storage.keep_history(1_500)
+    node.storage.write(*[{b"k": b"v"}] * 2_000)
     await client.ask("VAULT.WATCH", "old", "FROM", 5)
     await until(lambda: client.pushes and client.pushes[-1][0] == b"vault.end")
     assert client.pushes[-1][1:3] == [b"old", b"compacted"]
     assert client.pushes[-1][4] == 501
     assert str(await client.ask("VAULT.WATCH", "new", "FROM", 9_999)).startswith("-ERR the watch would begin behind")
     assert await client.ask("VAULT.WATCH", "new") == 2_000
-    world.gateway.stop_streams()
+    node.gateway.stop_streams()
     await until(lambda: client.pushes[-1][:3] == [b"vault.end", b"new", b"dropped"])
     await end(client)
 
 
-@in_world
-async def test_nothing_comes_between_the_pieces_of_a_large_change(world: RangeNode) -> None:
+@with_range_node
+async def test_nothing_comes_between_the_pieces_of_a_large_change(node: RangeNode) -> None:
     """Promise: replies and other watches wait until a push has been sent completely, even if its watch is cancelled
     meanwhile. Planted bug: replies are written immediately.
     """
-    client = Reader(world)
+    client = Reader(node)
     value = b"x" * (5 * CHUNK_BYTES)
     for id_ in ("w", "other"):
         await client.ask("VAULT.WATCH", id_)
     client.stops_within = True
-    world.write((b"large", value))
+    node.write((b"large", value))
     await until(lambda: not client.stops_within)
     client.protocol.dispatcher.is_write_paused = False  # Simulate commands that were already executing.
     client.send("PING")
@@ -188,16 +188,16 @@ async def test_nothing_comes_between_the_pieces_of_a_large_change(world: RangeNo
     await end(client)
 
 
-@in_world
-async def test_a_client_that_does_not_read_is_cut_off(world: RangeNode) -> None:
+@with_range_node
+async def test_a_client_that_does_not_read_is_cut_off(node: RangeNode) -> None:
     """Promise: no data piles up for the client, and it is eventually disconnected."""
-    client = Reader(world)
+    client = Reader(node)
     await client.ask("VAULT.WATCH", "w")
     await until(lambda: client.pushes)
     client.protocol.pause_writing()
     count = len(client.pushes)
     for _ in range(100):
-        world.write((b"k", b"v"))
+        node.write((b"k", b"v"))
     await settle()
     assert len(client.pushes) == count
     client.protocol.resume_writing()
@@ -208,24 +208,24 @@ async def test_a_client_that_does_not_read_is_cut_off(world: RangeNode) -> None:
     await end(client)
 
 
-@in_world
-async def test_version_2_has_no_pushes(world: RangeNode) -> None:
-    client = Reader(world, protocol=2)
+@with_range_node
+async def test_version_2_has_no_pushes(node: RangeNode) -> None:
+    client = Reader(node, protocol=2)
     assert "HELLO 3" in str(await client.ask("VAULT.WATCH", "w"))
     await client.ask("HELLO", 3)
     await client.ask("VAULT.WATCH", "w")
     await client.ask("HELLO", 2)
-    await until(lambda: len(world.gateway.watches) == 0)
+    await until(lambda: len(node.gateway.watches) == 0)
     await end(client)
 
 
-@in_world
-async def test_a_slow_reader_may_have_the_latest_only(world: RangeNode) -> None:
-    client = Reader(world)
+@with_range_node
+async def test_a_slow_reader_may_have_the_latest_only(node: RangeNode) -> None:
+    client = Reader(node)
     await client.ask("VAULT.WATCH", "w", "CONFLATE")
     await until(lambda: client.pushes)
     client.protocol.pause_writing()
-    world.storage.write(*({b"k%d" % (number % 2): b"%d" % number} for number in range(500)))
+    node.storage.write(*({b"k%d" % (number % 2): b"%d" % number} for number in range(500)))
     await settle()
     client.protocol.resume_writing()
     await until(lambda: client.changes()[-1:] and client.changes()[-1][0] == 500)
@@ -234,25 +234,25 @@ async def test_a_slow_reader_may_have_the_latest_only(world: RangeNode) -> None:
     await end(client)
 
 
-@in_world
-async def test_authors_are_included_only_on_request(world: RangeNode) -> None:
+@with_range_node
+async def test_authors_are_included_only_on_request(node: RangeNode) -> None:
     """Both watches cover the same range, and must not share their encoded events."""
     for by in ("ann", TTL_EXPIRED, [LEASE_REVOKED, "bob"]):
-        world.storage.write({b"a": None}, author=by)
-    world.write((b"a", b"1"))
-    client = Reader(world)
+        node.storage.write({b"a": None}, author=by)
+    node.write((b"a", b"1"))
+    client = Reader(node)
     await client.ask("VAULT.WATCH", "with", "FROM", 1, "AUTHORS")
     await client.ask("VAULT.WATCH", "without", "FROM", 1)
 
-    def told(id_: bytes) -> list[list[Any]]:
+    def events_for(id_: bytes) -> list[list[Any]]:
         return [push[5:] for push in client.pushes if push[:2] == [b"vault.change", id_]]
 
-    await until(lambda: len(told(b"with")) == len(told(b"without")) == 4)
-    assert told(b"with") == [
+    await until(lambda: len(events_for(b"with")) == len(events_for(b"without")) == 4)
+    assert events_for(b"with") == [
         [b"ann", None, b"a", None],
         [None, b"ttl_over", b"a", None],
         [b"bob", b"lease_revoked", b"a", None],
         [None, None, b"a", b"1"],
     ]
-    assert told(b"without") == [row[2:] for row in told(b"with")]
+    assert events_for(b"without") == [row[2:] for row in events_for(b"with")]
     await end(client)
