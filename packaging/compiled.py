@@ -36,17 +36,19 @@ def extensions() -> list[Any]:
 
     found = {str(path) for folder in COMPILED for path in Path("vaultdb", folder).rglob("*.py")}
     modules = [path for path in sorted(found.difference(SOURCES)) if not path.endswith("__init__.py")]
-    made: list[Any] = mypycify(["--ignore-missing-imports", *modules], opt_level="1", debug_level="0", multi_file=True)
-    return made
+    compiled: list[Any] = mypycify(
+        ["--ignore-missing-imports", *modules], opt_level="1", debug_level="0", multi_file=True
+    )
+    return compiled
 
 
 def main(directory: Path) -> None:
     """Replace `directory` with a compiled copy of this checkout."""
     shutil.rmtree(directory, ignore_errors=True)
-    shutil.copytree(ROOT, directory, ignore=_left_out, symlinks=True)
+    shutil.copytree(ROOT, directory, ignore=_ignored, symlinks=True)
     (directory / ".venv").symlink_to(ROOT / ".venv")
-    told = subprocess.check_output([sys.executable, "-I", ROOT / "vaultdb" / "cli" / "commit.py"])
-    (directory / "vaultdb" / "cli" / "commit.txt").write_bytes(told)
+    commit = subprocess.check_output([sys.executable, "-I", ROOT / "vaultdb" / "cli" / "commit.py"])
+    (directory / "vaultdb" / "cli" / "commit.txt").write_bytes(commit)
     command = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace", f"--parallel={os.cpu_count() or 1}"]
     done = subprocess.run(command, cwd=directory, env={**os.environ, "VAULTDB_COMPILED": "1"}, capture_output=True)
     if done.returncode:
@@ -55,7 +57,7 @@ def main(directory: Path) -> None:
     print(f"{directory}/launcher.py runs the compiled modules")
 
 
-def _left_out(folder: str, names: list[str]) -> set[str]:
+def _ignored(folder: str, names: list[str]) -> set[str]:
     return LEFT_OUT(folder, names) if Path(folder) == ROOT else {"__pycache__"}.intersection(names)
 
 

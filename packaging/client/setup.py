@@ -22,14 +22,14 @@ from setuptools.command.build_py import build_py
 HERE = Path(__file__).resolve().parent
 SOURCE = HERE.parents[1]
 DIRECTORY = "vaultdb-client"
-TOLD = f"""The modules of the package {DIRECTORY}. Python finds them by vaultdb.py, beside this directory.
+README_TEXT = f"""The modules of the package {DIRECTORY}. Python finds them by vaultdb.py, beside this directory.
 """
 """The text of a README that explains the directory. It is also needed because pip does not remove a directory that
 contains only subdirectories.
 """
 
 
-LEADS_THERE = f'''"""Loads the package `vaultdb` from {DIRECTORY}, or from a checkout that is in sys.path too."""
+LOADER_SOURCE = f'''"""Loads the package `vaultdb` from {DIRECTORY}, or from a checkout that is in sys.path too."""
 
 import os
 import sys
@@ -79,9 +79,9 @@ class BuildBeside(build_py):
 
     def run(self) -> None:
         super().run()
-        Path(self.site_packages, "vaultdb.py").write_text(LEADS_THERE, encoding="ascii")
+        Path(self.site_packages, "vaultdb.py").write_text(LOADER_SOURCE, encoding="ascii")
         Path(self.site_packages, f"{DIRECTORY}.pth").write_text(f"{DIRECTORY}\n", encoding="ascii")
-        Path(self.build_lib, "README.txt").write_text(TOLD, encoding="ascii")
+        Path(self.build_lib, "README.txt").write_text(README_TEXT, encoding="ascii")
 
 
 if not (HERE / "PKG-INFO").exists():  # a source distribution already contains the modules
