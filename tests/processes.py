@@ -29,8 +29,8 @@ def wait_until(condition: Callable[[], object], what: str, seconds: float = PATI
 
 def set_the_clock(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
     """Simulate setting the wall clock forward by `seconds`, which makes psutil report later process start times."""
-    told = psutil.Process.create_time
-    monkeypatch.setattr(psutil.Process, "create_time", lambda process: told(process) + seconds)
+    create_time = psutil.Process.create_time
+    monkeypatch.setattr(psutil.Process, "create_time", lambda process: create_time(process) + seconds)
 
 
 def kill_all(processes: Iterable[psutil.Process]) -> None:

@@ -332,7 +332,7 @@ def test_kubernetes_service_variables_are_ignored(tmp_path: Path, service: str) 
     """Kubernetes sets these variables in every container, so a Service named vaultdb would otherwise prevent all nodes
     from starting.
     """
-    made = {
+    variables = {
         f"{service}_SERVICE_HOST": "10.96.0.17",
         f"{service}_SERVICE_PORT": "11000",
         f"{service}_SERVICE_PORT_HTTP_API": "11000",
@@ -342,7 +342,7 @@ def test_kubernetes_service_variables_are_ignored(tmp_path: Path, service: str) 
         f"{service}_PORT_11000_TCP_PORT": "11000",
         f"{service}_PORT_11000_TCP_ADDR": "10.96.0.17",
     }
-    assert load(tmp_path, NODE, environment={**made, "VAULTDB_MONITOR__PORT": "11200"}).monitor.port == 11200
+    assert load(tmp_path, NODE, environment={**variables, "VAULTDB_MONITOR__PORT": "11200"}).monitor.port == 11200
 
 
 def test_client_variables_are_ignored(tmp_path: Path) -> None:

@@ -17,14 +17,14 @@ Run = Callable[..., Result]
 
 @pytest.fixture
 def node() -> Iterator[MemoryNode]:
-    with MemoryNode() as made:
-        yield made
+    with MemoryNode() as node:
+        yield node
 
 
 @pytest.fixture
 def run(node: MemoryNode) -> Run:
-    def run(*words: str) -> Result:
-        return CliRunner().invoke(cli, [*words, "--nodes", node.address])
+    def run(*arguments: str) -> Result:
+        return CliRunner().invoke(cli, [*arguments, "--nodes", node.address])
 
     return run
 
@@ -60,7 +60,7 @@ def test_a_prefix_cannot_inject_terminal_escapes(run: Run) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "reason"),
+    ("arguments", "reason"),
     [
         (("set", "x"), "Write --all"),
         (("set", "x", "--all", "--count", "3"), "Write --all"),
@@ -68,8 +68,8 @@ def test_a_prefix_cannot_inject_terminal_escapes(run: Run) -> None:
         (("remove", "x"), 'no rule for the prefix "x"'),
     ],
 )
-def test_a_mistake_is_reported(run: Run, words: tuple[str, ...], reason: str) -> None:
-    failed = run("retention", *words)
+def test_a_mistake_is_reported(run: Run, arguments: tuple[str, ...], reason: str) -> None:
+    failed = run("retention", *arguments)
     assert failed.exit_code != 0
     assert reason in failed.output
 

@@ -69,17 +69,17 @@ def client(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> I
     monkeypatch.setattr(executor, "ATTEMPT_TIMEOUT_S_MAX", PATIENCE_S)
     kind, way = request.param.split("-")
     address = request.getfixturevalue("in_memory_address" if way == "memory" else "address")
-    know = know_ports if way == "native" else know_no_ports
+    set_ports = know_ports if way == "native" else know_no_ports
     if kind == "blocking":
         with Client(address) as blocking:
-            know(blocking)
+            set_ports(blocking)
             if way == "native":
                 use_transport(blocking, NativeOnlyPool())
             yield blocking
         return
     loop = asyncio.new_event_loop()
     client = AsyncClient(address)
-    know(client)
+    set_ports(client)
     if way == "native":
         use_transport(client, AsyncNativeOnlyPool())
     driven = SyncAdapter(client, loop)

@@ -18,8 +18,8 @@ Script = Callable[[list[bytes]], bytes]
 
 
 class NativeNode(socketserver.ThreadingTCPServer):
-    """A server that starts listening at once. `asked` records every command after the handshake, and `accepted` counts
-    the connections.
+    """A server that starts listening at once. `requests` records every command after the handshake, and `accepted`
+    counts the connections.
     """
 
     allow_reuse_address = True
@@ -30,7 +30,7 @@ class NativeNode(socketserver.ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.script = script
         self.cluster = cluster
-        self.asked: list[list[bytes]] = []
+        self.requests: list[list[bytes]] = []
         self.accepted = 0
         self.connections: list[socket.socket] = []
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
@@ -82,5 +82,5 @@ class _Handler(socketserver.BaseRequestHandler):
             return b"%1\r\n+server\r\n+redis\r\n"
         if command[0] == b"VAULT.CLUSTER":
             return b"$%d\r\n%b\r\n" % (len(self.server.cluster), self.server.cluster.encode())
-        self.server.asked.append(command)
+        self.server.requests.append(command)
         return self.server.script(command)

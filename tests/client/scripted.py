@@ -39,11 +39,11 @@ class Stream:
 
 
 class Cluster:
-    """A Transport whose replies come from a script. `asked` records each request with its node and WriteId."""
+    """A Transport whose replies come from a script. `requests` records each request with its node and WriteId."""
 
     def __init__(self, script: Script | None = None, nodes: int = 3, seed: int = 1) -> None:
         self.now_ns = 0
-        self.asked: list[tuple[NodeEndpoint, Request, WriteId | None]] = []
+        self.requests: list[tuple[NodeEndpoint, Request, WriteId | None]] = []
         self.watched: list[tuple[NodeEndpoint, WatchRequest]] = []
         self.streams: list[Stream] = []
         self._script = script
@@ -58,7 +58,7 @@ class Cluster:
         node = port.node
         if isinstance(request, WatchRequest):
             return NodeReply(self.listen(node, request, timeout_s), 0)
-        self.asked.append((node, request, write_id))
+        self.requests.append((node, request, write_id))
         assert self._script is not None
         result = self._script(self, node, request, write_id)
         if isinstance(result, VaultError):

@@ -22,8 +22,8 @@ class SyncAdapter:
         return self._call(found) if callable(found) else found
 
     def _call(self, method: Callable[..., Any]) -> Callable[..., Any]:
-        def call(*arguments: Any, **named: Any) -> Any:
-            return self._resolve(method(*arguments, **named))
+        def call(*arguments: Any, **kwargs: Any) -> Any:
+            return self._resolve(method(*arguments, **kwargs))
 
         return call
 

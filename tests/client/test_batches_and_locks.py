@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.client.transports import beside
+from tests.client.transports import second_client
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import Client, errors
 from vaultdb.client import JSON, Key
@@ -40,7 +40,7 @@ def test_a_deletion_that_a_read_has_seen_advances_the_session(client: Any) -> No
         with client.batch() as batch:
             batch.get(keys[0])
 
-    with beside(client) as other:
+    with second_client(client) as other:
         for read in (client.get_many, in_batch):
             other.put("a", b"1")
             deleted = other.txn(then=Key("a").delete()).revision
@@ -89,13 +89,13 @@ def test_a_batch_reports_the_outcome_of_each_operation(client: Any, monkeypatch:
     batch = other.batch()
     operations = batch.__enter__()
     unreadable = operations.get("k")
-    laters = [operations.increment("n") for _ in range(2_500)]
+    deferred = [operations.increment("n") for _ in range(2_500)]
     with pytest.raises(errors.Undecided):
         batch.__exit__(None, None, None)
     assert sent == [1_000, 1_000]
     assert type(unreadable.error) is errors.Unreadable
-    assert laters[998].value == 999
-    assert [type(laters[at].error) for at in (999, 1_998, 1_999)] == [
+    assert deferred[998].value == 999
+    assert [type(deferred[at].error) for at in (999, 1_998, 1_999)] == [
         errors.Undecided,
         errors.Undecided,
         errors.Unavailable,
@@ -159,7 +159,7 @@ def test_a_lease_is_kept_until_the_end(client: Any) -> None:
 
 
 def test_a_lock_has_one_holder_at_a_time(client: Any) -> None:
-    with beside(client) as other:
+    with second_client(client) as other:
         with client.lock("nightly", owner="ann") as lock:
             assert client.get("lock/nightly") == b"ann"
             with pytest.raises(errors.Taken, match="held by ann"), other.lock("nightly", wait_s=0):
@@ -189,7 +189,7 @@ def test_a_waiter_gets_the_lock_when_it_is_released(address: str) -> None:
 def test_a_lost_lock_is_reported(client: Any) -> None:
     results: list[bool] = []
     with client.lock("nightly", ttl_s=TTL_S, on_lost=lambda: results.append(True)) as lock:
-        with beside(client) as other:
+        with second_client(client) as other:
             other._run(other._calls.executor.read(RevokeLease(lock.id), PATIENCE_S))
         wait_until(lambda: client.get("none") or results, "the holder hears of it")
         assert not lock.is_held

@@ -34,14 +34,14 @@ def test_percentiles_cover_all_calls() -> None:
     assert durations.percentile_ms(90) < 1000
 
 
-class Stalling(AsyncClient[bytes]):
+class StallingClient(AsyncClient[bytes]):
     """A fake client whose puts block until `together` of them are waiting, and whose gets always fail."""
 
     def __init__(self, together: int) -> None:
         super().__init__("127.0.0.1:1")
-        self._together = together
+        self._concurrency = together
         self._waiting = 0
-        self._goes_on = asyncio.Event()
+        self._resume = asyncio.Event()
 
     async def put_many(self, *_: Any, **__: Any) -> int:
         return 1
@@ -51,9 +51,9 @@ class Stalling(AsyncClient[bytes]):
 
     async def put(self, *_: Any, **__: Any) -> int:
         self._waiting += 1
-        if self._waiting == self._together:
-            self._goes_on.set()
-        await self._goes_on.wait()
+        if self._waiting == self._concurrency:
+            self._resume.set()
+        await self._resume.wait()
         return 1
 
     async def get(self, *_: Any, **__: Any) -> bytes:
@@ -72,18 +72,18 @@ def test_an_open_loop_counts_from_when_a_call_was_due(monkeypatch: pytest.Monkey
     """
     monkeypatch.setattr(load_generator, "IN_FLIGHT_MAX", 1)
     monkeypatch.setattr(load_generator, "_LATE_NS_MAX", 600_000 * NS_PER_MS)
-    with BenchRunner(Stalling(201), "b/", plan()) as bench:
+    with BenchRunner(StallingClient(201), "b/", plan()) as bench:
         client: Any = bench._client
 
-        async def go_on_later() -> None:
+        async def resume_later() -> None:
             while not client._waiting:
                 await asyncio.sleep(0)
             await asyncio.sleep(0.105)
-            client._goes_on.set()
+            client._resume.set()
 
-        going_on = bench._runner.get_loop().create_task(go_on_later())
+        resume_task = bench._runner.get_loop().create_task(resume_later())
         durations = bench._runner.run(bench._run("put", 0.2)).kinds["put"]
-        assert going_on.done()
+        assert resume_task.done()
     assert durations.longest_ns >= 99 * NS_PER_MS
     assert durations.percentile_ms(75) >= 49
 
@@ -92,25 +92,25 @@ def test_calls_that_could_not_start_count_as_failed(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(
         load_generator, "_LATE_NS_MAX", 600_000 * NS_PER_MS
     )  # A busy machine must still begin 900 calls.
-    with BenchRunner(Stalling(901), "b/", plan(rate=100_000)) as bench:
+    with BenchRunner(StallingClient(901), "b/", plan(rate=100_000)) as bench:
         client: Any = bench._client
 
-        async def go_on_when_it_is_over() -> None:
+        async def resume_after_the_run() -> None:
             while len(bench._in_flight) < 900:
                 await asyncio.sleep(0)
             await asyncio.sleep(0.25)
-            client._goes_on.set()
+            client._resume.set()
 
-        going_on = bench._runner.get_loop().create_task(go_on_when_it_is_over())
+        resume_task = bench._runner.get_loop().create_task(resume_after_the_run())
         durations = bench._runner.run(bench._run("put", 0.2)).kinds["put"]
-        assert going_on.done()
+        assert resume_task.done()
     assert (durations.answered, dict(durations.failed)) == (900, {OVERLOAD: 20_000 - 900})
     assert durations.percentile_ms(90) == math.inf
 
 
 def test_failures_are_counted_by_their_code(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(load_generator, "monotonic_ns", itertools.count(0, 10_000).__next__)
-    with BenchRunner(Stalling(1), "b/", plan(rate=None, seconds=0.01)) as bench:
+    with BenchRunner(StallingClient(1), "b/", plan(rate=None, seconds=0.01)) as bench:
         kinds = bench.measure("mixed").kinds
     assert kinds["mixed-get"].failed.keys() == {"unavailable"}
     assert kinds["mixed-put"].answered > 0
@@ -118,7 +118,7 @@ def test_failures_are_counted_by_their_code(monkeypatch: pytest.MonkeyPatch) -> 
 
 def test_a_new_key_is_read_once_all_before_it_are_there() -> None:
     """Planted bug: a key can be chosen for reading as soon as its own write is acknowledged."""
-    with BenchRunner(Stalling(2), "b/", plan(keys=10)) as bench:
+    with BenchRunner(StallingClient(2), "b/", plan(keys=10)) as bench:
 
         async def insert_two() -> list[int]:
             first = asyncio.ensure_future(bench._insert())

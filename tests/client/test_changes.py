@@ -29,9 +29,9 @@ HISTORY = 5
 
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[ListeningNode]:
-    with ListeningNode(history_revisions=HISTORY, start_ms=1_700_000_000_000, announces_native_port=True) as made:
-        monkeypatch.setenv("VAULTDB_NODES", f"{HOST}:{made.http_port}")
-        yield made
+    with ListeningNode(history_revisions=HISTORY, start_ms=1_700_000_000_000, announces_native_port=True) as node:
+        monkeypatch.setenv("VAULTDB_NODES", f"{HOST}:{node.http_port}")
+        yield node
 
 
 @pytest.fixture
@@ -172,8 +172,8 @@ def test_the_command_lists_a_prefix(vault: Client[bytes]) -> None:
         ("1", "put", "risk/a", "1"),
         ("2", "deleted", "risk/a"),
     ]
-    shown = json.loads(output_of("history", "--prefix", "risk/", "--from", "2", "--to", lines[1][1], "--json"))
-    assert shown == {"key": "risk/a", "revision": 2, "time": lines[1][1], "deleted": True}
+    output = json.loads(output_of("history", "--prefix", "risk/", "--from", "2", "--to", lines[1][1], "--json"))
+    assert output == {"key": "risk/a", "revision": 2, "time": lines[1][1], "deleted": True}
     push_out_of_history(vault)
     assert "before revision 4 may be missing" in run("history", "--prefix", "risk/").stderr
     for wrong in ([], ["a", "--prefix", "a"], ["a", "--from", "1"], ["a", "--csv"], ["--prefix=a", "--csv", "--json"]):
@@ -205,24 +205,24 @@ def test_a_watch_replays_what_a_rule_keeps_up_to_a_gap(
 
 def test_a_revert_restores_the_stored_bytes_unless_a_key_has_changed(any_client: Any) -> None:
     client = any_client.using(codec=JSON)
-    begun = any_client.put_many({"r/a": b"1.50", "r/b": b"1"})
+    start_revision = any_client.put_many({"r/a": b"1.50", "r/b": b"1"})
     client.txn(then=[Key("r/a").put(2), Key("r/b").delete(), Key("r/c").put(3)])
-    preview = client.preview_revert("r/", to=begun)
+    preview = client.preview_revert("r/", to=start_revision)
     assert [one.before for one in preview.differences] == [
-        Entry("r/a", 1.5, begun), Entry("r/b", 1, begun), Entry("r/c", None, 0),
+        Entry("r/a", 1.5, start_revision), Entry("r/b", 1, start_revision), Entry("r/c", None, 0),
     ]  # fmt: skip
     client.put("r/c", 4)
     with pytest.raises(PreconditionFailed):
         client.revert(preview)
-    revision = client.revert("r/", to=begun)
+    revision = client.revert("r/", to=start_revision)
     assert any_client.snapshot("r/") == (revision, {"r/a": b"1.50", "r/b": b"1"})
-    assert client.revert("r/", to=begun) is None
-    for target, moment in (("", begun), ("r/", None), (preview, begun)):
+    assert client.revert("r/", to=start_revision) is None
+    for target, moment in (("", start_revision), ("r/", None), (preview, start_revision)):
         with pytest.raises(BadRequest):
             client.revert(target, to=moment)
     client.put("r/a", 5, ttl_s=600)
     with pytest.raises(Conflict):
-        client.revert("r/", to=begun)
+        client.revert("r/", to=start_revision)
 
 
 @pytest.mark.parametrize("pushed_out", ["nothing", "the writes", "everything"])
@@ -230,19 +230,19 @@ def test_a_preview_warns_of_keys_that_had_a_ttl(node: ListeningNode, vault: Clie
     vault.set_retention("r/")
     with Client(token=node.token("desk7")) as desk:
         bound = [Key(key).put(b"1", ttl_s=1) for key in ("r/expired", "r/overwritten")]
-        begun = desk.txn(then=[Key("r/plain").put(b"1"), *bound, Key("r/renewed").put(b"1")]).revision
+        start_revision = desk.txn(then=[Key("r/plain").put(b"1"), *bound, Key("r/renewed").put(b"1")]).revision
     with closing(Wire(node.native_port)) as redis:
         redis.ask("PEXPIRE", "r/renewed", 1_000)
     if pushed_out == "the writes":
         push_out_of_history(vault)
-        begun += HISTORY + 1
+        start_revision += HISTORY + 1
     vault.put_many({"r/overwritten": b"2", "r/plain": b"2"})
     node.advance(1)
     if pushed_out == "everything":
         push_out_of_history(vault)
-    assert vault.preview_revert("r/", to=begun).had_ttl == ["r/expired", "r/overwritten", "r/renewed"]
+    assert vault.preview_revert("r/", to=start_revision).had_ttl == ["r/expired", "r/overwritten", "r/renewed"]
     assert [one.by for one in vault.changes("r/", limit=1)] == ["desk7"]
-    assert run("revert", "r/", "--to", str(begun), "--yes").stderr.count("will never expire") == 3
+    assert run("revert", "r/", "--to", str(start_revision), "--yes").stderr.count("will never expire") == 3
 
 
 def test_the_programs_of_the_documentation(

@@ -124,9 +124,9 @@ def test_stored_data_cannot_inject_terminal_escapes(client: Client[bytes]) -> No
     """A stored escape sequence could change the window title, or falsify the output of later commands."""
     client.put("k\x1b", b"two\nlines \x1b]0;title\x07\xff")
     assert output_of("get", "k\x1b") == "two\nlines \\x1b]0;title\\x07\\xff\n"
-    shown = output_of("scan")
-    assert "\x1b]" not in shown
-    assert "two\\nlines" in shown
+    output = output_of("scan")
+    assert "\x1b]" not in output
+    assert "two\\nlines" in output
 
 
 @pytest.mark.usefixtures("client")

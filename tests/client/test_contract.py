@@ -208,7 +208,7 @@ def test_a_key_expires_after_its_ttl(client: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("method", "arguments", "named", "sentence"),
+    ("method", "arguments", "options", "message"),
     [
         ("get", [b"k"], {}, "a key is a str, not bytes"),
         ("get", [""], {}, "one character"),
@@ -237,10 +237,10 @@ def test_a_key_expires_after_its_ttl(client: Any) -> None:
     ],
 )
 def test_bad_arguments_are_named(
-    client: Any, method: str, arguments: list[Any], named: dict[str, Any], sentence: str
+    client: Any, method: str, arguments: list[Any], options: dict[str, Any], message: str
 ) -> None:
-    with pytest.raises(errors.Rejected, match=sentence):
-        getattr(client, method)(*arguments, **named)
+    with pytest.raises(errors.Rejected, match=message):
+        getattr(client, method)(*arguments, **options)
 
 
 def test_the_error_of_a_refused_write_does_not_mention_a_batch(client: Any) -> None:

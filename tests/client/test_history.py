@@ -107,21 +107,21 @@ def test_reading_a_key_at_a_past_time(client: Any) -> None:
 
 def test_a_diff_lists_the_changed_keys(client: Any) -> None:
     client.put_many({"r/a": b"1", "r/b": b"1", "r/c": b"1"})
-    begun = client.put("other", b"1")
+    start_revision = client.put("other", b"1")
     changed = client.put_many({"r/a": b"2", "r/d": b"2", "r/c": b"1", "other": b"2"})
     client.delete("r/b")
     expected = [
-        Difference("r/a", Entry("r/a", b"1", begun - 1), Entry("r/a", b"2", changed), False),
-        Difference("r/b", Entry("r/b", b"1", begun - 1), Entry("r/b", None, 0), False),
+        Difference("r/a", Entry("r/a", b"1", start_revision - 1), Entry("r/a", b"2", changed), False),
+        Difference("r/b", Entry("r/b", b"1", start_revision - 1), Entry("r/b", None, 0), False),
         Difference("r/d", Entry("r/d", None, 0), Entry("r/d", b"2", changed), False),
     ]
-    found = client.diff("r/", from_revision=begun)
+    found = client.diff("r/", from_revision=start_revision)
     # Once older changes are discarded, the node cannot know that a key did not exist before.
     assert found[:2] == expected[:2]
     assert found[2]._replace(before=expected[2].before) == expected[2]
-    assert [one.key for one in client.diff("r/", from_revision=begun, to_revision=changed)] == ["r/a", "r/d"]
+    assert [one.key for one in client.diff("r/", from_revision=start_revision, to_revision=changed)] == ["r/a", "r/d"]
     client.put("r/a", b"3", ttl_s=60)
-    assert client.diff(start="r/a", end="r/b", from_revision=begun)[0].bound
+    assert client.diff(start="r/a", end="r/b", from_revision=start_revision)[0].bound
 
 
 def test_the_commands_show_history(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -134,13 +134,13 @@ def test_the_commands_show_history(address: str, monkeypatch: pytest.MonkeyPatch
     assert output_of("scan", "shown/", "--at", str(first)) == "shown/a\t1\n"
     assert run("scan", "shown/", "--at", str(first), "--reverse").exit_code == 2
     assert output_of("export", "-", "--format", "csv", "--prefix", "shown/", "--at", str(first)).endswith("shown/a,1\n")
-    shown = [line.split("\t") for line in output_of("history", "shown/a").splitlines()]
-    assert [(words[0], *words[2:]) for words in shown] == [
+    rows = [line.split("\t") for line in output_of("history", "shown/a").splitlines()]
+    assert [(fields[0], *fields[2:]) for fields in rows] == [
         (str(first + 2), "deleted"),
         (str(first + 1), "put", "\\x1b[2J"),
         (str(first), "put", "1"),
     ]
-    assert output_of("get", "shown/a", "--at", shown[2][1]) == "1\n", "the time that is shown is one to ask for"
+    assert output_of("get", "shown/a", "--at", rows[2][1]) == "1\n", "the time that is shown is one to ask for"
     assert run("get", "shown/a", "--at", "tomorrow").exit_code == 2
     assert json.loads(output_of("history", "shown/a", "--limit", "1", "--json"))["deleted"]
     assert output_of("diff", "shown/", "--from", str(first)) == "-\tshown/a\t1\n"
@@ -154,15 +154,15 @@ def test_a_revert_is_one_step_and_shows_what_it_does(address: str, monkeypatch: 
     """
     monkeypatch.setenv("VAULTDB_NODES", address)
     with Client(address) as client:
-        begun = client.put_many({"r/a": b"1", "r/b": b"1"})
+        start_revision = client.put_many({"r/a": b"1", "r/b": b"1"})
         client.put("r/a", b"2")
         client.delete("r/b")
-        assert run("revert", "r/", "--to", str(begun)).exit_code == 2, "nobody was asked"
+        assert run("revert", "r/", "--to", str(start_revision)).exit_code == 2, "nobody was asked"
         assert client.get("r/a") == b"2"
-        shown = output_of("revert", "r/", "--to", str(begun), "--yes")
-        assert shown == f"-\tr/a\t2\n+\tr/a\t1\n+\tr/b\t1\n{begun + 3}\n"
-        assert client.snapshot("r/") == (begun + 3, {"r/a": b"1", "r/b": b"1"})
-        assert "Nothing to do" in run("revert", "r/", "--to", str(begun), "--yes").stderr
+        output = output_of("revert", "r/", "--to", str(start_revision), "--yes")
+        assert output == f"-\tr/a\t2\n+\tr/a\t1\n+\tr/b\t1\n{start_revision + 3}\n"
+        assert client.snapshot("r/") == (start_revision + 3, {"r/a": b"1", "r/b": b"1"})
+        assert "Nothing to do" in run("revert", "r/", "--to", str(start_revision), "--yes").stderr
 
         def changed_meanwhile(*_: object, **__: object) -> None:
             client.put("r/a", b"mine")
@@ -170,16 +170,16 @@ def test_a_revert_is_one_step_and_shows_what_it_does(address: str, monkeypatch: 
         client.put("r/a", b"2")
         monkeypatch.setattr("vaultdb.cli.data.history.is_interactive", lambda: True)
         monkeypatch.setattr("vaultdb.cli.data.history.click.confirm", changed_meanwhile)
-        assert run("revert", "r/", "--to", str(begun)).exit_code == EXIT_NO
+        assert run("revert", "r/", "--to", str(start_revision)).exit_code == EXIT_NO
         assert client.get("r/a") == b"mine"
 
 
 def test_a_revert_makes_no_key_permanent_and_guesses_nothing(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("VAULTDB_NODES", address)
     with Client(address) as client:
-        begun = client.put("r/a", b"1")
+        start_revision = client.put("r/a", b"1")
         client.put("r/a", b"2", ttl_s=60)
-        assert "has a ttl or a lease" in run("revert", "r/", "--to", str(begun), "--yes").stderr
+        assert "has a ttl or a lease" in run("revert", "r/", "--to", str(start_revision), "--yes").stderr
         for _ in range(HISTORY_REVISIONS):
             client.put("other", b"1")
         kept = client.put("other", b"1")

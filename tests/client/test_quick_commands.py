@@ -26,14 +26,14 @@ def loaded(*arguments: str, **variables: str) -> set[str]:
     return {line.rpartition("|")[2].strip() for line in lines[1:]}
 
 
-@pytest.mark.parametrize("words", [("put", "price", "100.50"), ("get", "price")], ids=["put", "get"])
-def test_a_key_command_imports_few_modules(words: tuple[str, ...], node: LocalCluster, tmp_path: Path) -> None:
+@pytest.mark.parametrize("arguments", [("put", "price", "100.50"), ("get", "price")], ids=["put", "get"])
+def test_a_key_command_imports_few_modules(arguments: tuple[str, ...], node: LocalCluster, tmp_path: Path) -> None:
     """Planted bug: every invocation parses the configuration and queries all nodes, and imports the modules for
     that.
     """
     node.put(0, "price", "100")
     budget = 2 * len(loaded("import click, asyncio"))
-    line = (PROGRAM, str(PROJECT), *words, "--config", str(node.config_path))
+    line = (PROGRAM, str(PROJECT), *arguments, "--config", str(node.config_path))
     first = loaded(*line, XDG_CACHE_HOME=str(tmp_path))
     assert "pydantic" in first
     again = loaded(*line, XDG_CACHE_HOME=str(tmp_path))

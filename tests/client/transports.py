@@ -70,7 +70,7 @@ def use_transport(client: Client[bytes] | AsyncClient[bytes], transport: Any, *,
     return client._batcher
 
 
-def beside(client: Any) -> Client[bytes]:
+def second_client(client: Any) -> Client[bytes]:
     """Return a second client for the same node."""
     (node,) = client._calls.executor.nodes.all
     return Client(node.name)

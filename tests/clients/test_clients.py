@@ -69,10 +69,10 @@ def test_a_client_puts_gets_compares_scans_deletes_and_watches(node: LocalCluste
         timeout=4 * PATIENCE_S,  # Go may have to compile its standard library first
     )
     assert done.returncode == 0, (done.stdout, done.stderr)
-    put, got, refused, changed, *scanned, deleted, begin, first, second, last = done.stdout.decode().splitlines()
+    put, fetched, refused, changed, *scanned, deleted, begin, first, second, last = done.stdout.decode().splitlines()
     key = PLAIN_KEY if client.key == PLAIN_KEY else KEY
     revision = json.loads(put)["revision"]
-    assert json.loads(got) == {key: "100.50 €"}
+    assert json.loads(fetched) == {key: "100.50 €"}
     assert json.loads(refused)["status"] == 412
     assert json.loads(changed) == {"revision": revision + 1}
     assert [json.loads(line) for line in scanned] == [

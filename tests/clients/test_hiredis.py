@@ -37,6 +37,6 @@ def test_a_program_in_c(node: LocalCluster, tmp_path: Path) -> None:
         f"[{revision} 101 {revision} nil 0]",
         *[f"[{revision + 1} 0]"] * 2,
     ]
-    sentence = f'ERR the condition does not hold: the key "price" has revision {revision}'
+    message = f'ERR the condition does not hold: the key "price" has revision {revision}'
     fields = f'{{"code":"precondition_failed","outcome":"rejected","revision":{revision}}}'
-    assert refusal == f"{sentence}\t{fields}"
+    assert refusal == f"{message}\t{fields}"

@@ -100,8 +100,8 @@ def token(cluster: StandaloneCluster) -> str:
     numbers, found = count(), {}
 
     def is_created() -> bool:
-        wanted = {"name": f"desk{next(numbers)}", "read": ["position/"], "write": ["position/"]}
-        found.update(cluster.request(0, "POST", "/auth/tokens", json.dumps(wanted).encode()).json)
+        body = {"name": f"desk{next(numbers)}", "read": ["position/"], "write": ["position/"]}
+        found.update(cluster.request(0, "POST", "/auth/tokens", json.dumps(body).encode()).json)
         return "token" in found
 
     wait_until(is_created, "a token is created")

@@ -21,8 +21,8 @@ async def main(node: str, key: str) -> None:
         async with session.put(path, data="100.50 €") as put:
             print(await put.text())
             revision = (await put.json())["revision"]
-        async with session.get(path) as got:
-            print(await got.text())
+        async with session.get(path) as fetched:
+            print(await fetched.text())
         async with session.put(path, data="0", headers={"If-None-Match": "*"}) as refused:
             print(await refused.text())
         async with session.put(path, data=chunks(), headers={"If-Match": put.headers["ETag"]}) as changed:

@@ -70,7 +70,7 @@ class ChaosMember(Member):
         self.reachable = set()
         for other in self.cluster.members:
             other.reachable.discard(self.node.id)
-        self._tell_storage(ipc.SUBSCRIBE)
+        self._report_from_storage(ipc.SUBSCRIBE)
 
     def send(self, peer: NodeId, item: PeerItem) -> None:
         if peer not in self.connected:
@@ -95,21 +95,21 @@ class ChaosMember(Member):
         """Apply some of the streamed entries, and occasionally report the applied index."""
         if self.subscribe_due:
             self.subscribe_due = False
-            self._tell_storage(ipc.SUBSCRIBE)
+            self._report_from_storage(ipc.SUBSCRIBE)
         for _ in range(min(len(self.stream), self.cluster.rng.randrange(6))):
             _, instance_id, first, payloads = unpack(self.stream.popleft())
             if instance_id != self.instance_id:
                 continue
             if first > self.applied + 1:
-                self._tell_storage(ipc.SUBSCRIBE)
+                self._report_from_storage(ipc.SUBSCRIBE)
                 continue
             for index, payload in enumerate(payloads, first):
                 assert self.entries.setdefault(index, payload) == payload, f"entry {index} has two contents"
                 self.applied = max(self.applied, index)
         if self.cluster.rng.random() < 0.2:
-            self._tell_storage(ipc.APPLIED)
+            self._report_from_storage(ipc.APPLIED)
 
-    def _tell_storage(self, kind: int) -> None:
+    def _report_from_storage(self, kind: int) -> None:
         self.driver.on_storage([kind, self.instance_id, self.applied, 0, 0, 0])
 
     def take_turn(self, *, is_first: bool) -> None:
@@ -203,7 +203,7 @@ class Run:
                     member.start()
             self.kills_left = 2
             for tick in range(DISTURBED_TICKS):
-                self.ask_for_something()
+                self.submit_random_requests()
                 self.disturb(tick)
                 self.cluster.heal_connections(0.1)
                 self.cluster.tick()
@@ -217,12 +217,12 @@ class Run:
             self.cluster.tick()
         return self.assert_outcomes()
 
-    def ask_for_something(self) -> None:
+    def submit_random_requests(self) -> None:
         for member in self.cluster.up:
             if not member.is_paused and self.rng.random() < 0.3:
-                self.ask(member, queued=self.rng.random() < 0.2)
+                self.submit_requests(member, queued=self.rng.random() < 0.2)
 
-    def ask(self, member: ChaosMember, *, queued: bool = False) -> int:
+    def submit_requests(self, member: ChaosMember, *, queued: bool = False) -> int:
         """Submit a write and a read, and return the write's batch number. The read uses the negated number."""
         self.batches += 1
         now_ns = self.cluster.now_ns
@@ -269,10 +269,10 @@ class Run:
 
     def assert_serves(self, phase: int) -> None:
         """Check that every running node commits a write and gets a read index."""
-        asked = [(member, self.ask(member)) for member in self.cluster.up]
+        submitted = [(member, self.submit_requests(member)) for member in self.cluster.up]
         for _ in range(ANSWER_TICKS):
             self.cluster.tick()
-        for member, batch in asked:
+        for member, batch in submitted:
             who = f"phase {phase}, node {member.node.id}, {member.raft.role.value} in term {member.raft.term}"
             assert (member.node.id, batch) in member.committed_batches(), f"{who}: a write is stuck"
             assert [a[0] for a in member.answers_to(-batch)] == [ipc.READ_STATE], f"{who}: a read is stuck"

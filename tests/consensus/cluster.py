@@ -71,7 +71,7 @@ class NoSnapshots(SnapshotSending, SnapshotReceiving):
     def serve(self, _sender: Sender, _fetch: Fetch) -> None:
         pass
 
-    def on_checkpoint(self, _life: int, _batch: int, _made: bool, _name: str, _index: int) -> None:
+    def on_checkpoint(self, _life: int, _batch: int, _created: bool, _name: str, _index: int) -> None:
         pass
 
     def storage_subscribed(self) -> None:
@@ -270,7 +270,7 @@ class Member:
     def propose(self, batch: int, *, queued: bool = False, payload: bytes = PAYLOAD) -> None:
         self.driver.on_api([ipc.PROPOSE, 1, batch, FAR_NS, queued, payload], self.cluster.now_ns)
 
-    def ask_read(self, batch: int, max_staleness_ms: int = -1) -> None:
+    def submit_read(self, batch: int, max_staleness_ms: int = -1) -> None:
         self.driver.on_api([ipc.READ_INDEX, 1, batch, FAR_NS, max_staleness_ms], self.cluster.now_ns)
 
     def answers_to(self, batch: int) -> list[list[Any]]:
@@ -293,7 +293,7 @@ class Member:
 
     def turn(self) -> None:
         if self.is_up:
-            self.tell_connections()
+            self.report_connections()
             now_ns = self.cluster.now_ns
             self.driver.run_once(now_ns, now_ns // NS_PER_MS + self.wall_offset_ms, now_ns + self.boot_offset_ns)
             if self.applies and self.entries:
@@ -305,9 +305,9 @@ class Member:
         """Return the log time and the time of the next expiry, as storage reports them."""
         return 0, 0
 
-    def tell_connections(self) -> None:
-        made, self.new_connections = self.new_connections, []
-        for peer in made:
+    def report_connections(self) -> None:
+        peers, self.new_connections = self.new_connections, []
+        for peer in peers:
             if peer in self.connected:
                 self.driver.on_connection(peer, connected=True)
 
@@ -353,17 +353,17 @@ class Cluster:
         self.members: list[Member] = []
         self.config = config(nodes, data_dir)
         self.members = [member(files.get(n, self.config).node(n), self) for n in range(nodes)]
-        for made in self.members:
-            made.start()
+        for created in self.members:
+            created.start()
 
     def join(self, n: NodeId, *, knows: int | None = None, member: type[Member] = Member) -> Member:
         """Start a newly added member whose configuration lists the first `knows` nodes."""
         listed = self.config.nodes[:knows]
         joiner = Config(nodes=(*(node for node in listed if node.id != n), address(n)), data_dir=self.config.data_dir)
-        made = member(joiner.node(n, joins=True), self)
-        self.members[n:] = [made, *self.members[n + 1 :]]
-        made.start()
-        return made
+        created = member(joiner.node(n, joins=True), self)
+        self.members[n:] = [created, *self.members[n + 1 :]]
+        created.start()
+        return created
 
     def step(self, ms: int = 10, loss: float = 0.0) -> None:
         """Advance the clock, deliver the frames in flight, complete syncs, and run each node's loop."""

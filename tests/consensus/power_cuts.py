@@ -32,7 +32,7 @@ class PowerCuts:
         self._synced: State = {}
         self._uncut: State = {}
         """The previous contents of the files that were truncated since their last sync."""
-        self._noted: dict[tuple[tuple[str, bytes], ...], bool] = {}
+        self._recorded: dict[tuple[tuple[str, bytes], ...], bool] = {}
         self.is_acknowledged = False
         """Set by the test once a write is acknowledged. From then on, the write must survive."""
 
@@ -68,13 +68,13 @@ class PowerCuts:
     def note(self) -> None:
         for state in self._possible():
             key = tuple(sorted(state.items()))
-            self._noted[key] = self._noted.get(key, False) or self.is_acknowledged
+            self._recorded[key] = self._recorded.get(key, False) or self.is_acknowledged
 
     def take(self) -> list[tuple[State, bool]]:
         """Return the states recorded since the last call, each with whether it can occur after the acknowledgement."""
         self.note()
-        taken = [(dict(state), is_acknowledged) for state, is_acknowledged in self._noted.items()]
-        self._noted.clear()
+        taken = [(dict(state), is_acknowledged) for state, is_acknowledged in self._recorded.items()]
+        self._recorded.clear()
         self.is_acknowledged = False
         return taken
 
@@ -101,8 +101,8 @@ class PowerCuts:
 
     def _possible(self) -> Iterator[State]:
         seen = self._contents()
-        made, gone = seen.keys() - self._names, self._names - seen.keys()
-        kept_names = [{*seen}, {*seen} - made] if made else [{*seen}]
+        created, gone = seen.keys() - self._names, self._names - seen.keys()
+        kept_names = [{*seen}, {*seen} - created] if created else [{*seen}]
         for written in ("all", "uncut", "first half", "second half", "nothing"):
             contents = {name: self._reached(name, data, written) for name, data in seen.items()}
             for names in kept_names:

@@ -20,10 +20,10 @@ NEWER = Versions(peers=6, log=3, database=3, commands=6)
 
 class Program(NamedTuple):
     newest: Versions
-    introduces_itself: bool = True
+    announces_version: bool = True
 
 
-RELEASED = Program(FIRST, introduces_itself=False)
+RELEASED = Program(FIRST, announces_version=False)
 """Behaves like the first release. It does not announce its versions, drops any frame that has an unknown item, and
 treats every notice as one about its disk.
 """
@@ -65,7 +65,7 @@ class Node(Member):
             super().sync()
 
     def send(self, peer: NodeId, item: PeerItem) -> None:
-        if type(item) is VersionAnnouncement and not self.program.introduces_itself:
+        if type(item) is VersionAnnouncement and not self.program.announces_version:
             return
         before = len(self.cluster.network)
         super().send(peer, item)
@@ -76,7 +76,7 @@ class Node(Member):
         with self.runs():
             try:
                 decoded = decode(frame)
-                if self.program.introduces_itself:
+                if self.program.announces_version:
                     self.driver.on_frame(decoded, self.cluster.now_ns)
                 elif type(decoded.items[0]) is Notice:
                     self.driver._admission.on_notice(decoded.items[0])
@@ -87,7 +87,7 @@ class Node(Member):
             except Fatal as error:
                 self._end(error)
 
-    def becomes(self, program: Program) -> None:
+    def restart_as(self, program: Program) -> None:
         """Restart the node as `program`, and wait until there is a leader and the node has caught up."""
         if self.is_up:
             self.kill()

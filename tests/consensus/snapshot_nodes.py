@@ -69,7 +69,7 @@ class Node:
         peer = self.node.peers[0]
         self.bus.set_members({peer.id: (PeerAddress(PEER_HOST, peer.peer_port),)}, self.sender)
 
-    def tell_storage(self, message: bytes) -> bool:
+    def send_to_storage(self, message: bytes) -> bool:
         self.to_storage.append(unpack(message))
         return True
 
@@ -97,7 +97,7 @@ class SendingNode(Node):
         self.log = SimpleNamespace(base_index=0)
         self.storage = SimpleNamespace(applied_index=0, next_index=1)
         self.now_ns = monotonic_ns()
-        self.made: list[tuple[NodeId, int]] = []
+        self.created: list[tuple[NodeId, int]] = []
         self.failed: list[NodeId] = []
         self.fetches: list[Fetch] = []
         self.before_piece: Callable[[Fetch], bool] = lambda _fetch: True
@@ -109,14 +109,14 @@ class SendingNode(Node):
             cast(Any, self.log),
             cast(Any, self.storage),
             self.bus,
-            self.tell_storage,
+            self.send_to_storage,
             self.sender.instance_id,
             now=lambda: self.now_ns,
         )
         self.snapshots.set_listener(self)
 
     def snapshot_made(self, peer: NodeId, index: int) -> None:
-        self.made.append((peer, index))
+        self.created.append((peer, index))
 
     def snapshot_failed(self, peer: NodeId) -> None:
         self.failed.append(peer)
@@ -144,7 +144,7 @@ class SendingNode(Node):
 
     def offer(self, *, term: int = TERM) -> None:
         """Offer the most recent snapshot to the receiver."""
-        peer, index = self.made[-1]
+        peer, index = self.created[-1]
         assert self.snapshots.send(InstallSnapshot(SENDER, peer, term, index, 1, b"{}"))
 
     def close(self) -> None:
@@ -157,7 +157,13 @@ class ReceivingNode(Node):
         super().__init__(config, RECEIVER)
         self.messages: list[InstallSnapshot] = []
         self.received = SnapshotReceiver(
-            self.node.received_dir, "local", self.context, reserve_bytes, self.tell_storage, self.peer_names, self.keys
+            self.node.received_dir,
+            "local",
+            self.context,
+            reserve_bytes,
+            self.send_to_storage,
+            self.peer_names,
+            self.keys,
         )
         self.received.set_listener(self)
 

@@ -26,14 +26,14 @@ class PartitionedCluster(Cluster):
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[PartitionedCluster]:
-    made = PartitionedCluster(3, tmp_path)
-    yield made
-    made.close()
+    cluster = PartitionedCluster(3, tmp_path)
+    yield cluster
+    cluster.close()
 
 
-def ask(member: Member, batch: int, max_staleness_ms: int) -> list[list[Any]]:
+def submit_read(member: Member, batch: int, max_staleness_ms: int) -> list[list[Any]]:
     """Submit a bounded read, run one loop iteration, and return the replies so far."""
-    member.ask_read(batch, max_staleness_ms)
+    member.submit_read(batch, max_staleness_ms)
     member.turn()
     return member.answers_to(batch)
 
@@ -43,7 +43,7 @@ def test_the_first_read_waits_for_a_leader_and_later_ones_are_local(cluster: Par
     follower = cluster.follower()
     follower.propose(1)
     cluster.run(100)
-    assert ask(follower, 2, 500) == []
+    assert submit_read(follower, 2, 500) == []
     cluster.run(50)
     [[kind, _, _, index, age_ms]] = follower.answers_to(2)
     assert kind == ipc.READ_STATE
@@ -51,7 +51,7 @@ def test_the_first_read_waits_for_a_leader_and_later_ones_are_local(cluster: Par
     assert 0 <= age_ms <= 50
     cluster.network.clear()
     cluster.now_ns += 100 * NS_PER_MS
-    [[kind, _, _, again, age_ms]] = ask(follower, 3, 500)
+    [[kind, _, _, again, age_ms]] = submit_read(follower, 3, 500)
     assert (kind, again) == (ipc.READ_STATE, index)
     assert 100 <= age_ms <= 200
     assert not cluster.network  # the index is recent enough, so no message was sent
@@ -69,14 +69,14 @@ def test_a_node_that_is_cut_off_answers_until_its_last_confirmation_is_too_old(
     leader = cluster.elect()
     node = leader if role == "leader" else cluster.follower()
     for batch in range(1, 4):
-        ask(node, batch, 300)
+        submit_read(node, batch, 300)
         cluster.run(100)
     cluster.isolated = {node.node.id}
     answers = []
     for batch in range(10, 60):
-        asked_ns = cluster.now_ns
-        ask(node, batch, 300)
-        answers.append((asked_ns, batch))
+        requested_ns = cluster.now_ns
+        submit_read(node, batch, 300)
+        answers.append((requested_ns, batch))
         cluster.step()
     cluster.run(500)
     kinds = [node.answers_to(batch)[0] for _, batch in answers]
@@ -91,14 +91,14 @@ def test_a_node_that_is_cut_off_answers_until_its_last_confirmation_is_too_old(
 def test_a_read_is_refused_as_soon_as_a_reply_would_be_too_late(cluster: PartitionedCluster) -> None:
     leader = cluster.elect()
     cluster.isolated = {leader.node.id}
-    assert ask(leader, 1, 100) == []
+    assert submit_read(leader, 1, 100) == []
     cluster.run(160)  # includes the interval between timeout checks
     [[kind, _, _, code, _, retry_after_s]] = leader.answers_to(1)
     assert (kind, code, retry_after_s) == (ipc.REJECTED, "too_stale", 1)
 
 
 def test_without_a_known_leader_it_is_refused_at_once(cluster: PartitionedCluster) -> None:
-    [[kind, _, _, code, *_]] = ask(cluster.members[0], 1, 1000)
+    [[kind, _, _, code, *_]] = submit_read(cluster.members[0], 1, 1000)
     assert (kind, code) == (ipc.REJECTED, "too_stale")
 
 
@@ -106,19 +106,19 @@ def test_time_spent_suspended_counts_towards_staleness(cluster: PartitionedClust
     """The node's tick clock stopped during the suspend, while the clocks of the other nodes kept running."""
     cluster.elect()
     follower = cluster.follower()
-    ask(follower, 1, 500)
+    submit_read(follower, 1, 500)
     cluster.run(100)
     follower.boot_offset_ns = 60 * NS_PER_S
-    assert ask(follower, 2, 500) == []
+    assert submit_read(follower, 2, 500) == []
 
 
 def test_steady_reads_renew_the_index_and_never_wait(cluster: PartitionedCluster) -> None:
     cluster.elect()
     follower = cluster.follower()
-    ask(follower, 1, 200)
+    submit_read(follower, 1, 200)
     cluster.run(50)
     for batch in range(2, 60):
-        [[kind, *_, age_ms]] = ask(follower, batch, 200)
+        [[kind, *_, age_ms]] = submit_read(follower, batch, 200)
         assert kind == ipc.READ_STATE
         assert age_ms <= 150
         cluster.run(20)
@@ -139,7 +139,7 @@ def test_staleness_is_never_understated(tmp_path: Path, seed: int) -> None:
     rng, batch, answered = cluster.rng, 0, 0
     committed: list[tuple[int, int]] = []
     """Pairs of a time and the highest commit index at that time."""
-    questions: dict[int, Member] = {}
+    origins: dict[int, Member] = {}
     for _ in range(25):
         kept = list(cluster.network)
         leader = cluster.leader()
@@ -149,14 +149,14 @@ def test_staleness_is_never_understated(tmp_path: Path, seed: int) -> None:
         for _ in range(rng.randrange(2, 40)):
             batch += 2
             rng.choice(cluster.members).propose(batch)
-            asked = rng.choice(cluster.members)
-            asked.ask_read(batch + 1, rng.choice((30, 200, 1000, 5000)))
-            questions[batch + 1] = asked
+            origin = rng.choice(cluster.members)
+            origin.submit_read(batch + 1, rng.choice((30, 200, 1000, 5000)))
+            origins[batch + 1] = origin
             cluster.step()
             committed.append((cluster.now_ns, max(member.raft.commit_index for member in cluster.members)))
-            for number, member in list(questions.items()):
+            for number, member in list(origins.items()):
                 for answer in member.answers_to(number):
-                    del questions[number]
+                    del origins[number]
                     if answer[0] == ipc.READ_STATE:
                         answered += 1
                         before = cluster.now_ns - (answer[4] + 10) * NS_PER_MS
@@ -167,13 +167,13 @@ def test_staleness_is_never_understated(tmp_path: Path, seed: int) -> None:
 
 
 def test_no_background_refresh_is_sent_while_a_request_is_in_flight() -> None:
-    questions = PendingReads(wait_ms=100, retry_ms=30, first_context=1)
-    questions.refresh()
-    assert questions.wants_context
-    context = questions.open_context(0, 7)
-    questions.refresh()
-    assert not questions.wants_context
-    assert questions.opened_at(context) == 7
-    assert questions.confirmed(context) == []
-    questions.refresh()
-    assert questions.wants_context
+    reads = PendingReads(wait_ms=100, retry_ms=30, first_context=1)
+    reads.refresh()
+    assert reads.wants_context
+    context = reads.open_context(0, 7)
+    reads.refresh()
+    assert not reads.wants_context
+    assert reads.opened_at(context) == 7
+    assert reads.confirmed(context) == []
+    reads.refresh()
+    assert reads.wants_context

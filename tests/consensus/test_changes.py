@@ -86,7 +86,7 @@ def test_a_removed_members_id_may_be_given_again_and_its_old_disk_is_retired() -
 
 
 @pytest.mark.parametrize(
-    ("argument", "error", "sentence"),
+    ("argument", "error", "message"),
     [
         (None, BadRequest, "at least one"),
         ([], BadRequest, "at least one"),
@@ -115,8 +115,8 @@ def test_a_removed_members_id_may_be_given_again_and_its_old_disk_is_retired() -
         ([ADD, ADD], ChangeRefused, "node 4"),
     ],
 )
-def test_invalid_changes_are_refused_with_a_reason(argument: Any, error: type[VaultError], sentence: str) -> None:
-    with pytest.raises(error, match=sentence):
+def test_invalid_changes_are_refused_with_a_reason(argument: Any, error: type[VaultError], message: str) -> None:
+    with pytest.raises(error, match=message):
         changes.plan(argument, MEMBERSHIP, ROSTER)
 
 
@@ -126,7 +126,7 @@ def test_a_node_is_not_added_to_a_cluster_that_is_not_formed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("fields", "is_so"),
+    ("fields", "expected"),
     [
         ({"change": "promote", "id": 1}, True),
         ({"change": "promote", "id": 2}, False),
@@ -141,7 +141,7 @@ def test_a_node_is_not_added_to_a_cluster_that_is_not_formed() -> None:
         ({}, False),
     ],
 )
-def test_whether_a_change_is_in_effect(fields: dict[str, Any], is_so: bool) -> None:
-    assert changes.is_in_effect([fields], MEMBERSHIP, ROSTER) is is_so
-    assert changes.is_in_effect([fields, {"change": "promote", "id": 0}], MEMBERSHIP, ROSTER) is is_so
+def test_whether_a_change_is_in_effect(fields: dict[str, Any], expected: bool) -> None:
+    assert changes.is_in_effect([fields], MEMBERSHIP, ROSTER) is expected
+    assert changes.is_in_effect([fields, {"change": "promote", "id": 0}], MEMBERSHIP, ROSTER) is expected
     assert not changes.is_in_effect("nonsense", MEMBERSHIP, ROSTER)

@@ -36,8 +36,15 @@ def test_one_line_when_it_begins_and_one_with_its_duration_when_it_ends() -> Non
 def test_brief_conditions_are_not_logged_and_long_ones_count_from_the_start() -> None:
     condition = LoggedCondition("it rains", "it is dry", grace_ms=2_000)
     with capture_logs() as lines:
-        for now_ms, is_so in [(0, True), (1_900, True), (1_950, False), (3_000, True), (4_999, True), (5_000, True)]:
-            condition.report(is_so, now_ms * NS_PER_MS)
+        for now_ms, is_active in [
+            (0, True),
+            (1_900, True),
+            (1_950, False),
+            (3_000, True),
+            (4_999, True),
+            (5_000, True),
+        ]:
+            condition.report(is_active, now_ms * NS_PER_MS)
         condition.report(False, 6_500 * NS_PER_MS)
     assert lines == [line("it rains", "warning"), line("it is dry", "info", lasted_s=3.5)]
 

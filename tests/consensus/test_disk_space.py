@@ -25,14 +25,14 @@ RESERVE = 64 * limits.MIB
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    made = Cluster(3, tmp_path)
-    made.elect()
-    made.run(200)
-    yield made
-    made.close()
+    cluster = Cluster(3, tmp_path)
+    cluster.elect()
+    cluster.run(200)
+    yield cluster
+    cluster.close()
 
 
-class Forwards:
+class ForwardCounter:
     """Counts the Forward messages that the nodes send after this object is created."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -107,7 +107,7 @@ def test_with_all_disks_full_writes_are_refused_and_reads_continue(cluster: Clus
     assert first is not None
     first.kill()
     second = cluster.elect()
-    second.ask_read(3)
+    second.submit_read(3)
     cluster.run(300)
     assert [answer[0] for answer in second.answers_to(3)] == [ipc.READ_STATE]
     for member in cluster.members:
@@ -198,7 +198,7 @@ def test_writes_pending_during_a_handover_are_written_by_the_next_leader(
     cluster.run(50)
     leader.disk_free_bytes = 0
     cluster.run(110)
-    forwards = Forwards(monkeypatch)
+    forwards = ForwardCounter(monkeypatch)
     other.propose(1)
     cluster.run(150)
     assert (leader.raft.role, other.answers_to(1)) == (Role.LEADER, [])
@@ -227,7 +227,7 @@ def test_a_full_leader_without_a_successor_refuses_proposals(cluster: Cluster, m
     cluster.run(200)
     leader.disk_free_bytes = 0
     cluster.run(200)
-    forwards = Forwards(monkeypatch)
+    forwards = ForwardCounter(monkeypatch)
     prompt = 0
     for batch in range(1, 51):
         slow.propose(batch)
@@ -273,7 +273,7 @@ def test_a_stalled_leader_is_not_retried_in_every_loop_iteration(
     leader.propose(0)
     cluster.run(50)
     leader.disk_busy_ms = 2_000
-    forwards = Forwards(monkeypatch)
+    forwards = ForwardCounter(monkeypatch)
     others[0].propose(1)
     wait_ms = leader.node.config.api.leader_wait_ms
     cluster.run(wait_ms + 1_500)  # allow for the last transfer attempt
@@ -336,7 +336,7 @@ def test_reads_continue_after_a_leader_change_among_full_nodes(cluster: Cluster)
     # Without this node, the other follower cannot win an election.
     next(member for member in cluster.members if member is not leader).kill()
     cluster.until(lambda: cluster.leader() is leader)
-    leader.ask_read(9)
+    leader.submit_read(9)
     cluster.run(500)
     assert [answer[0] for answer in leader.answers_to(9)] == [ipc.READ_STATE]
     assert leader.raft.commit_index > last_index
@@ -359,7 +359,7 @@ def test_reads_continue_on_the_first_node_to_see_the_full_disk(cluster: Cluster)
     for member in cluster.members:
         member.disk_free_bytes = 12 * limits.MIB
     cluster.until(lambda: first.committed_batches() == leader.committed_batches())
-    first.ask_read(2)
+    first.submit_read(2)
     cluster.run(100)
     [[kind, _, _, index, _]] = first.answers_to(2)
     assert kind == ipc.READ_STATE
@@ -374,14 +374,14 @@ def test_a_full_node_that_falls_behind_reports_it_immediately(cluster: Cluster) 
     cluster.run(110)
     leader.propose(1)
     cluster.run(1_500)
-    full.ask_read(2)
-    full.ask_read(3, max_staleness_ms=500)
+    full.submit_read(2)
+    full.submit_read(3, max_staleness_ms=500)
     cluster.run(100)
     assert (refusals(full, 2), refusals(full, 3)) == (["unavailable"], ["too_stale"])
     assert "the disk of node" in full.answers_to(2)[0][4]
     full.disk_free_bytes = 2 * RESERVE
     cluster.until(lambda: full.committed_batches() == leader.committed_batches())
-    full.ask_read(4)
+    full.submit_read(4)
     cluster.run(100)
     assert [answer[0] for answer in full.answers_to(4)] == [ipc.READ_STATE]
 
@@ -392,14 +392,14 @@ def test_each_node_uses_only_its_share_of_space_between_disk_checks(cluster: Clu
     voters = (tuple(other.node.id for other in cluster.members),)
     space = disk_space_of(member, RESERVE // 16 + 3_000)
     entries = [Entry(3, index, EntryKind.COMMAND, bytes(600)) for index in (1, 2)]
-    lot = Append(1, 0, 3, 0, 0, 0, entries)
-    assert space.trim_to_fit(lot, voters) is None
+    large_append = Append(1, 0, 3, 0, 0, 0, entries)
+    assert space.trim_to_fit(large_append, voters) is None
     space.on_space(1, SpaceReport(has_space=False))
-    assert space.trim_to_fit(lot, voters) == lot._replace(entries=entries[:1])
-    assert space.trim_to_fit(lot, voters) is None
+    assert space.trim_to_fit(large_append, voters) == large_append._replace(entries=entries[:1])
+    assert space.trim_to_fit(large_append, voters) is None
     lowest = disk_space_of(member, RESERVE // 16)
     lowest.on_space(1, SpaceReport(has_space=False))
-    assert lowest.trim_to_fit(lot, voters) is None
+    assert lowest.trim_to_fit(large_append, voters) is None
 
 
 def test_which_entries_a_full_node_accepts(cluster: Cluster) -> None:

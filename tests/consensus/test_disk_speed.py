@@ -91,9 +91,9 @@ def test_an_idle_log_is_written_until_the_disk_is_known_to_be_quick() -> None:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    made = Cluster(3, tmp_path)
-    yield made
-    made.close()
+    cluster = Cluster(3, tmp_path)
+    yield cluster
+    cluster.close()
 
 
 def write(cluster: Cluster, ms: int, until: Callable[[], bool] = lambda: False) -> None:

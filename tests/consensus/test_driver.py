@@ -32,9 +32,9 @@ from vaultdb.wire.codec import pack
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    made = Cluster(3, tmp_path)
-    yield made
-    made.close()
+    cluster = Cluster(3, tmp_path)
+    yield cluster
+    cluster.close()
 
 
 def test_a_proposal_of_any_node_reaches_every_storage_with_its_origin(cluster: Cluster) -> None:
@@ -75,7 +75,7 @@ def test_without_a_quorum_proposals_and_reads_are_refused_in_bounded_time(cluste
         if member is not leader:
             member.kill()
     leader.propose(1)
-    leader.ask_read(2)
+    leader.submit_read(2)
     cluster.run(1600)
     for batch in (1, 2):
         [answer] = leader.answers_to(batch)
@@ -94,7 +94,7 @@ def test_a_node_without_leader_contact_reports_what_to_do(cluster: Cluster) -> N
     """The node was removed before it received any entries. Planted bug: it reports an election in progress forever."""
     cluster.elect()
     stranger = cluster.join(3)
-    stranger.ask_read(1)
+    stranger.submit_read(1)
     cluster.run(1600)
     [answer] = stranger.answers_to(1)
     assert answer[3] == "unavailable"
@@ -220,7 +220,7 @@ def test_a_late_refusal_from_an_earlier_term_is_ignored(tmp_path: Path, verdict:
     """Planted bug: BUSY is accepted from any term, so the client gets a refusal for a write that then commits."""
     cluster = Cluster(3, tmp_path)
     old, follower, _ = wake_after_election(cluster)
-    say(follower, old, ForwardAnswer(old.raft.term, [(1, 1, verdict)]))
+    send_frame(follower, old, ForwardAnswer(old.raft.term, [(1, 1, verdict)]))
     cluster.run(1000)
     assert follower.committed_batches().count((follower.node.id, 1)) == 1
     assert follower.answers_to(1) == []
@@ -233,7 +233,7 @@ def test_a_forward_of_another_term_is_never_proposed(cluster: Cluster) -> None:
     follower = cluster.follower()
     before = leader.raft.last_index
     for term in (leader.raft.term - 1, leader.raft.term + 1):
-        say(leader, follower, Forward(term, [(1, 77, False, PAYLOAD)]))
+        send_frame(leader, follower, Forward(term, [(1, 77, False, PAYLOAD)]))
     leader.turn()
     assert leader.raft.last_index == before
 
@@ -241,12 +241,12 @@ def test_a_forward_of_another_term_is_never_proposed(cluster: Cluster) -> None:
 def test_a_node_that_does_not_lead_refuses_forwards_at_once_and_in_their_term(cluster: Cluster) -> None:
     """Planted bug: keeping the forwards, so that they are never freed and their origin waits for a reply."""
     leader = cluster.elect()
-    refuser, origin = (member for member in cluster.members if member is not leader)
+    rejecting, origin = (member for member in cluster.members if member is not leader)
     cluster.network.clear()
-    say(refuser, origin, Forward(refuser.raft.term, [(1, 77, False, PAYLOAD)]))
-    refuser.turn()
-    answers = [item for src, _, frame in cluster.network if src == refuser.node.id for item in decode(frame).items]
-    assert ForwardAnswer(refuser.raft.term, [[1, 77, REFUSED_LEADER]]) in answers
+    send_frame(rejecting, origin, Forward(rejecting.raft.term, [(1, 77, False, PAYLOAD)]))
+    rejecting.turn()
+    answers = [item for src, _, frame in cluster.network if src == rejecting.node.id for item in decode(frame).items]
+    assert ForwardAnswer(rejecting.raft.term, [[1, 77, REFUSED_LEADER]]) in answers
 
 
 def test_an_unsent_forward_is_retried_in_the_same_term(cluster: Cluster) -> None:
@@ -412,7 +412,7 @@ def test_reads_of_a_follower_get_an_index_that_covers_every_acknowledged_write(c
     follower = cluster.follower()
     follower.propose(1)
     cluster.run(100)
-    follower.ask_read(2)
+    follower.submit_read(2)
     cluster.run(100)
     [[kind, _, _, index, age_ms]] = follower.answers_to(2)
     assert (kind, age_ms) == (ipc.READ_STATE, 0)
@@ -426,14 +426,14 @@ def test_a_lease_answers_reads_without_a_round_and_a_suspended_machine_has_none(
     """
     leader = cluster.elect()
     for batch in range(10):
-        leader.ask_read(batch)
+        leader.submit_read(batch)
         cluster.run(100)
     assert leader.driver.status()["has_lease"]
-    leader.ask_read(50)
+    leader.submit_read(50)
     leader.turn()
     assert [answer[0] for answer in leader.answers_to(50)] == [ipc.READ_STATE]
     leader.boot_offset_ns = 10_000 * NS_PER_MS
-    leader.ask_read(51)
+    leader.submit_read(51)
     leader.turn()
     assert leader.answers_to(51) == []
     cluster.run(200)
@@ -489,20 +489,20 @@ def test_every_proposal_commits_at_most_once_and_a_refused_one_never(tmp_path: P
     """
     cluster = Cluster(5 if seed % 2 else 3, tmp_path, seed)
     rng = random.Random(seed)
-    asked: dict[tuple[int, int], int] = {}
-    lives = [0] * len(cluster.members)
+    submitted: dict[tuple[int, int], int] = {}
+    instance_ids = [0] * len(cluster.members)
     batch = 0
     for _ in range(1500):
         for member in cluster.members:
             if member.is_up and rng.random() < 0.2:
                 batch += 1
                 member.propose(batch)
-                asked[(member.node.id, batch)] = lives[member.node.id]
+                submitted[(member.node.id, batch)] = instance_ids[member.node.id]
         if rng.random() < 0.01:
             victim = rng.choice(cluster.members)
             if victim.is_up:
                 victim.kill()
-                lives[victim.node.id] += 1
+                instance_ids[victim.node.id] += 1
         if rng.random() < 0.02:
             down = [member for member in cluster.members if not member.is_up]
             if down:
@@ -520,8 +520,8 @@ def test_every_proposal_commits_at_most_once_and_a_refused_one_never(tmp_path: P
     assert not refused & set(sequences[0]), "a refused proposal was committed"
     assert len(sequences[0]) > 100
     if seed % 3 == 0:
-        owed = {key for key, life in asked.items() if lives[key[0]] == life} - refused
-        assert owed <= set(sequences[0]), "a proposal vanished without a refusal"
+        unanswered = {key for key, instance_id in submitted.items() if instance_ids[key[0]] == instance_id} - refused
+        assert unanswered <= set(sequences[0]), "a proposal vanished without a refusal"
     cluster.close()
 
 
@@ -529,7 +529,7 @@ def deliver(member: Member, _src: int, frame: bytes) -> None:
     member.receive(frame)
 
 
-def say(member: Member, src: Member, *items: PeerItem) -> None:
+def send_frame(member: Member, src: Member, *items: PeerItem) -> None:
     member.driver.on_frame(PeerFrame(src.sender, member.node.id, list(items)), member.cluster.now_ns)
 
 
@@ -539,15 +539,15 @@ def test_a_quiet_node_applies_in_steps_without_delaying_waiters(cluster: Cluster
         member.is_read = False
     leader = cluster.elect()
     cluster.run(200)
-    asked, other = (member for member in cluster.members if member is not leader)
+    origin, other = (member for member in cluster.members if member is not leader)
     index = leader.raft.last_index + 1
-    asked.propose(1)
-    while asked.raft.commit_index < index:
+    origin.propose(1)
+    while origin.raft.commit_index < index:
         cluster.step()
-    assert index in asked.entries
+    assert index in origin.entries
     assert index not in leader.entries
     assert leader.driver.wakes_at_ns is not None
-    other.ask_read(2)
+    other.submit_read(2)
     while other.raft.commit_index < index or not other.answers_to(2):
         cluster.step()
     assert index in other.entries

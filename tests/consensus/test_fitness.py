@@ -16,9 +16,9 @@ from vaultdb.wire.sockets import PacketCounts
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    made = Cluster(3, tmp_path)
-    yield made
-    made.close()
+    cluster = Cluster(3, tmp_path)
+    yield cluster
+    cluster.close()
 
 
 def run(cluster: Cluster, seconds: int, lossy: Collection[int] = ()) -> None:

@@ -12,7 +12,7 @@ from vaultdb.raft.messages import Heartbeat, VoteRequest
 
 PATIENCE_NS = 10
 HELLO = Hello("127.0.0.1", 1)
-THERE = "ab" * 16
+EXISTING_ID = "ab" * 16
 """The id of an existing cluster."""
 
 
@@ -59,8 +59,8 @@ def test_a_newly_seen_node_restarts_the_wait() -> None:
 def test_a_vote_request_from_a_founder_ends_the_wait() -> None:
     """A vote request ends the wait, but founding still requires a majority."""
     five = founding(5)
-    stands = VoteRequest(1, 0, 1, 0, 0, False, True)
-    five.on_frame(frame(1, stands), 1)
+    vote_request = VoteRequest(1, 0, 1, 0, 0, False, True)
+    five.on_frame(frame(1, vote_request), 1)
     assert five.decide(1) is None
     five.on_frame(frame(2), 1)
     assert five.decide(1) == Membership((0, 1, 2, 3, 4))
@@ -73,10 +73,10 @@ def test_no_cluster_is_founded_if_a_peer_already_has_one(src: int) -> None:
     Planted bug: the node founds a new cluster after the timeout.
     """
     three = founding(3)
-    three.on_frame(frame(src, cluster_id=THERE), 1)
+    three.on_frame(frame(src, cluster_id=EXISTING_ID), 1)
     three.on_frame(frame(2), 1)
     assert three.decide(100 * PATIENCE_NS) is None
-    assert three.cluster_id == THERE
+    assert three.cluster_id == EXISTING_ID
     assert "`vaultdb add node0`" in three.description
 
 
@@ -93,15 +93,15 @@ def test_no_cluster_is_founded_if_a_peer_has_log_entries() -> None:
 
 def test_a_member_begins_with_what_its_leader_sends() -> None:
     three = founding(3)
-    three.on_frame(frame(1, cluster_id=THERE), 1)
-    three.on_frame(frame(1, Heartbeat(1, 0, 3, 0, 0, 0), THERE), 2)
+    three.on_frame(frame(1, cluster_id=EXISTING_ID), 1)
+    three.on_frame(frame(1, Heartbeat(1, 0, 3, 0, 0, 0), EXISTING_ID), 2)
     assert three.decide(2) == NOBODY_YET
 
 
 def test_an_abandoned_cluster_does_not_block_founding() -> None:
     """The only node that reported the cluster has been wiped, and is now as empty as the others."""
     three = founding(3)
-    three.on_frame(frame(1, cluster_id=THERE), 1)
+    three.on_frame(frame(1, cluster_id=EXISTING_ID), 1)
     three.on_frame(frame(2), 1)
     three.on_frame(frame(1), 2)
     assert three.decide(2) == Membership((0, 1, 2))
@@ -118,7 +118,7 @@ def test_unknown_peers_without_a_cluster_are_not_counted() -> None:
 def test_a_node_exits_if_it_does_not_support_the_formats_of_the_cluster() -> None:
     """Planted bug: the node drops all other messages, and so waits forever to be added."""
     with pytest.raises(WrongRelease, match="peers 9"):
-        founding(3).on_frame(frame(1, VersionAnnouncement("9.0", [("peers", 9, 9)]), THERE), 1)
+        founding(3).on_frame(frame(1, VersionAnnouncement("9.0", [("peers", 9, 9)]), EXISTING_ID), 1)
 
 
 def test_an_empty_node_among_empty_peers_suggests_recovery_without_quorum() -> None:
@@ -127,7 +127,7 @@ def test_an_empty_node_among_empty_peers_suggests_recovery_without_quorum() -> N
     Planted bug: suggesting `vaultdb recover` when only one disk was wiped.
     """
     five = founding(5)
-    five.on_frame(frame(1, cluster_id=THERE), 1)
+    five.on_frame(frame(1, cluster_id=EXISTING_ID), 1)
     five.on_frame(frame(2), 1)
     assert "recover" not in five.description
     five.on_frame(frame(3), 1)

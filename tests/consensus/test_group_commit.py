@@ -21,12 +21,12 @@ _batches = itertools.count(1)
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     """Return a five-node cluster whose leader has measured a cost of 3 ms per entry."""
-    made = Cluster(5, tmp_path)
-    leader = made.elect()
+    cluster = Cluster(5, tmp_path)
+    leader = cluster.elect()
     leader.turn_ms = 3
-    in_turn(made, [leader] * 30)
-    yield made
-    made.close()
+    in_turn(cluster, [leader] * 30)
+    yield cluster
+    cluster.close()
 
 
 def in_turn(cluster: Cluster, members: Iterable[Member], payload: bytes = SEVERAL, queued: bool = False) -> list[int]:

@@ -16,7 +16,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from tests.consensus.cluster import Cluster, Member, config
-from tests.consensus.test_membership import asked, formed, lives, roster_of
+from tests.consensus.test_membership import admin_request, formed, roster_of, status_of
 from vaultdb.config import Config, LoggingSettings
 from vaultdb.consensus.members.administration import CHANGE, TRANSFER
 from vaultdb.raft.messages import NodeId
@@ -49,7 +49,7 @@ def with_port(whole: Config, node: NodeId, peer_port: int) -> Config:
 def led_by(cluster: Cluster, node: NodeId) -> Member:
     leader = formed(cluster)
     if leader.node.id != node:
-        asked(cluster, leader, 900, TRANSFER, node)
+        admin_request(cluster, leader, 900, TRANSFER, node)
         cluster.until(lambda: (found := cluster.leader()) is not None and found.node.id == node)
         cluster.run(300)
     return cluster.members[node]
@@ -83,11 +83,11 @@ def test_a_wrong_address_in_the_leaders_file_is_reported_and_isolates_no_node(
         cluster.until(partial(has_stored, misplaced, LEADER))
         cluster.run(2_000)
         assert roster_of(misplaced).members[MISPLACED].peer_port == 2002
-        sentence = "the configuration file of node0 has node2 at 127.0.0.1:9; it is reached at 127.0.0.1:2002"
-        assert lives(leader)["address_faults"] == [sentence]
-        assert lives(misplaced)["address_faults"] == []
+        message = "the configuration file of node0 has node2 at 127.0.0.1:9; it is reached at 127.0.0.1:2002"
+        assert status_of(leader)["address_faults"] == [message]
+        assert status_of(misplaced)["address_faults"] == []
         logged = events(lines, "a member's address is misconfigured")
-        assert [line["sentence"] for line in logged] == [sentence] * (1 + was_rebuilt)
+        assert [line["sentence"] for line in logged] == [message] * (1 + was_rebuilt)
 
 
 def test_nodes_move_to_other_ports_one_after_the_other(tmp_path: Path) -> None:
@@ -107,7 +107,7 @@ def test_nodes_move_to_other_ports_one_after_the_other(tmp_path: Path) -> None:
             cluster.until(partial(has_stored, member, member.node.id))
         cluster.run(2_000)
         assert [member.peer_port for member in roster_of(cluster.members[0]).members.values()] == [5000, 5001, 5002]
-        assert [lives(member)["address_faults"] for member in cluster.members] == [[], [], []]
+        assert [status_of(member)["address_faults"] for member in cluster.members] == [[], [], []]
 
 
 def test_a_lost_quorum_and_a_lost_member_each_log_two_lines(tmp_path: Path) -> None:
@@ -137,7 +137,7 @@ def test_each_member_logs_a_still_running_removed_node_once(tmp_path: Path) -> N
     with running(tmp_path) as (cluster, lines):
         leader = formed(cluster)
         removed = cluster.follower()
-        asked(cluster, leader, 1, CHANGE, [{"change": "remove", "id": removed.node.id}])
+        admin_request(cluster, leader, 1, CHANGE, [{"change": "remove", "id": removed.node.id}])
         cluster.run(5_000)
         result = events(lines, "ignoring messages from an excluded node")
         assert 1 <= len(result) <= 2
@@ -158,7 +158,7 @@ def test_no_membership_change_is_suggested_after_a_majority_was_wiped(tmp_path: 
         for member in wiped:
             member.start()
         cluster.run(5_000)
-        for notice in (lives(member)["notice"] for member in wiped):
+        for notice in (status_of(member)["notice"] for member in wiped):
             assert "`rebuild`" not in notice
             assert "`vaultdb restore`" in notice
         leader.propose(7)

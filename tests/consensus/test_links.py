@@ -61,7 +61,7 @@ class LinkScenario:
         assert peer == 3
         return self.seen
 
-    def look(self, times: int, *, lost: int = 0, sent: int = 50, round_trip_ms: float = 0.5) -> int | None:
+    def simulate(self, times: int, *, lost: int = 0, sent: int = 50, round_trip_ms: float = 0.5) -> int | None:
         """Simulate `times` periods. Return the second at which the link became bad, or None if it is good."""
         for _ in range(times):
             for second in range(5):
@@ -75,53 +75,53 @@ class LinkScenario:
 
 def test_a_lossy_link_stays_bad_until_it_has_long_been_healthy() -> None:
     scenario = LinkScenario()
-    assert scenario.look(10) is None
-    assert scenario.look(1, lost=10) == 51
+    assert scenario.simulate(10) is None
+    assert scenario.simulate(1, lost=10) == 51
     assert scenario.links.stats(3, 0)["lost_percent"] == 20
     assert scenario.links.lossy == {3}
-    assert scenario.look(4) == 51
-    assert scenario.look(3) is None
+    assert scenario.simulate(4) == 51
+    assert scenario.simulate(3) is None
     assert scenario.links.clean == {3}
 
 
 def test_a_slow_link_and_one_that_is_only_a_little_better() -> None:
     scenario = LinkScenario()
-    assert scenario.look(2, round_trip_ms=99) is None
-    assert scenario.look(2, round_trip_ms=101) == 11
-    assert scenario.look(9, round_trip_ms=90) == 11
-    assert scenario.look(1, round_trip_ms=60) == 11
-    assert scenario.look(6, round_trip_ms=60) is None
+    assert scenario.simulate(2, round_trip_ms=99) is None
+    assert scenario.simulate(2, round_trip_ms=101) == 11
+    assert scenario.simulate(9, round_trip_ms=90) == 11
+    assert scenario.simulate(1, round_trip_ms=60) == 11
+    assert scenario.simulate(6, round_trip_ms=60) is None
 
 
 def test_a_link_whose_round_trip_swings_stays_bad() -> None:
     """Planted bug: the link alternates between bad and good, with an alert each time."""
     scenario = LinkScenario()
-    assert scenario.look(1, round_trip_ms=105) == 1
+    assert scenario.simulate(1, round_trip_ms=105) == 1
     for _ in range(10):
-        assert scenario.look(1, round_trip_ms=65) == 1
-        assert scenario.look(1, round_trip_ms=105) == 1
+        assert scenario.simulate(1, round_trip_ms=65) == 1
+        assert scenario.simulate(1, round_trip_ms=105) == 1
 
 
 def test_isolated_losses_on_a_quiet_link_are_ignored() -> None:
     """Planted bug: reporting 20% loss because one of five packets was retransmitted."""
     scenario = LinkScenario()
-    assert scenario.look(1, sent=5, lost=1) is None
-    assert scenario.look(20, sent=30) is None
-    assert scenario.look(1, sent=30, lost=4) is None
-    assert scenario.look(6, sent=30) is None
+    assert scenario.simulate(1, sent=5, lost=1) is None
+    assert scenario.simulate(20, sent=30) is None
+    assert scenario.simulate(1, sent=30, lost=4) is None
+    assert scenario.simulate(6, sent=30) is None
 
 
 def test_a_link_that_loses_a_few_packets_again_and_again_is_bad() -> None:
     scenario = LinkScenario()
-    assert scenario.look(2, lost=2) is None
-    assert scenario.look(1, lost=2) == 11
+    assert scenario.simulate(2, lost=2) is None
+    assert scenario.simulate(1, lost=2) == 11
 
 
 def test_a_new_connection_counts_from_its_beginning() -> None:
     scenario = LinkScenario()
-    scenario.look(5)
+    scenario.simulate(5)
     scenario.seen = PacketCounts(0, 0, 500)
-    scenario.look(1, lost=10)
+    scenario.simulate(1, lost=10)
     assert scenario.links.lossy == {3}
     scenario.connected = set()
     scenario.links.update(scenario.now_s * NS_PER_S)

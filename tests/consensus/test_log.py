@@ -29,9 +29,9 @@ SHRUNK = Membership((1, 2), context='{"size": "two"}')
 
 @pytest.fixture
 def harness(tmp_path: Path) -> Iterator[Harness]:
-    made = Harness(tmp_path / "log")
-    yield made
-    made.close()
+    harness = Harness(tmp_path / "log")
+    yield harness
+    harness.close()
 
 
 def test_a_fresh_log_is_empty(harness: Harness) -> None:
@@ -222,22 +222,22 @@ def test_recovery_writes_the_last_record_again_and_syncs_it(tmp_path: Path, monk
     harness.append(entry(1))
     harness.append(entry(2))
     harness.close()
-    asked: list[str] = []
+    calls: list[str] = []
     write, fsync = os.pwrite, os.fsync
 
-    def noting_write(fd: int, data: bytes, offset: int) -> int:
-        asked.append("write")
+    def recording_write(fd: int, data: bytes, offset: int) -> int:
+        calls.append("write")
         return write(fd, data, offset)
 
-    def noting_fsync(fd: int) -> None:
-        asked.append("sync")
+    def recording_fsync(fd: int) -> None:
+        calls.append("sync")
         fsync(fd)
 
-    monkeypatch.setattr(os, "pwrite", noting_write)
-    monkeypatch.setattr(os, "fsync", noting_fsync)
+    monkeypatch.setattr(os, "pwrite", recording_write)
+    monkeypatch.setattr(os, "fsync", recording_fsync)
     harness.open()
     monkeypatch.undo()
-    assert asked == ["write", "sync", "sync", "write"], "the record, the file, the directory; then the mark"
+    assert calls == ["write", "sync", "sync", "write"], "the record, the file, the directory; then the mark"
     assert harness.read_all() == [entry(1), entry(2)]
     harness.close()
 
@@ -367,10 +367,10 @@ def test_a_crash_while_a_segment_is_begun_leaves_the_log_whole(harness: Harness,
         harness.append(entry(index))
     number = harness.log.segments
     newest = segment_path(harness.directory, number)
-    unborn = segment_path(harness.directory, number + 1)
-    unborn.write_bytes(newest.read_bytes()[:length])
+    incomplete = segment_path(harness.directory, number + 1)
+    incomplete.write_bytes(newest.read_bytes()[:length])
     harness.reopen()
-    assert not unborn.exists()
+    assert not incomplete.exists()
     assert [e.index for e in harness.read_all()] == list(range(1, 11))
 
 
@@ -628,12 +628,12 @@ def test_a_torn_segment_that_would_have_begun_the_log_leaves_the_old_one(harness
     number = harness.log.segments + 1
     harness.append(snapshot=Snapshot(20, 4, SHRUNK), hard_state=HardState(4, 1, 20))
     harness.close()
-    begun = segment_path(harness.directory, number)
-    os.truncate(begun, length)
+    new_segment = segment_path(harness.directory, number)
+    os.truncate(new_segment, length)
     for path, data in kept.items():
         path.write_bytes(data)
     harness.open()
-    assert not begun.exists()
+    assert not new_segment.exists()
     assert harness.read_all() == before
     assert harness.log.memberships == ((0, VOTERS), (11, GROWN))
     assert harness.log.hard_state == HardState(1, 2, 0)
@@ -669,19 +669,19 @@ def test_damage_in_a_header_that_begins_the_log_never_brings_the_old_one_back(ha
     old = {path: path.read_bytes() for path in harness.files}
     number = harness.log.segments + 1
     harness.append(snapshot=Snapshot(20, 1, GROWN))
-    begun = segment_path(harness.directory, number)
+    new_segment = segment_path(harness.directory, number)
     harness.close()
-    _, _, write = begun.read_bytes().rpartition(fmt.MAGIC)
-    os.truncate(begun, begun.stat().st_size - len(fmt.MAGIC) - len(write))
+    _, _, write = new_segment.read_bytes().rpartition(fmt.MAGIC)
+    os.truncate(new_segment, new_segment.stat().st_size - len(fmt.MAGIC) - len(write))
     for path, data in old.items():
         path.write_bytes(data)
     harness.open()
     for path, data in old.items():
         path.write_bytes(data)
-    damaged = bytearray(begun.read_bytes())
+    damaged = bytearray(new_segment.read_bytes())
     damaged[30] ^= 1
-    begun.write_bytes(damaged)
-    with pytest.raises(CorruptData, match=begun.name):
+    new_segment.write_bytes(damaged)
+    with pytest.raises(CorruptData, match=new_segment.name):
         open_log(harness.directory)
 
 

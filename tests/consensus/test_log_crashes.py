@@ -37,8 +37,8 @@ class CrashScenario:
             self.harness.append(entry(index))
         self.before = image_of(self.harness.log)._replace(notes=b"notes")
 
-    def kill_at(self, point: str, occurrence: int, act: Callable[[], object]) -> bool:
-        """Run `act` with a kill at the given occurrence of `point`, and return whether that occurrence was reached.
+    def kill_at(self, point: str, occurrence: int, action: Callable[[], object]) -> bool:
+        """Run `action` with a kill at the given occurrence of `point`, and return whether that occurrence was reached.
 
         If it was, the log is reopened in the state in which the kill left it.
         """
@@ -53,7 +53,7 @@ class CrashScenario:
         with self._monkeypatch.context() as patch:
             patch.setitem(failpoints.armed, point, kill)
             try:
-                act()
+                action()
             except Killed:
                 self.harness.close()
                 self.harness.open()
@@ -73,25 +73,25 @@ class CrashScenario:
 
 
 @pytest.fixture
-def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CrashScenario:
-    made = CrashScenario(tmp_path / "log", monkeypatch)
-    made.harness.reopen()
-    made.before = image_of(made.harness.log)
-    return made
+def scenario(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CrashScenario:
+    scene = CrashScenario(tmp_path / "log", monkeypatch)
+    scene.harness.reopen()
+    scene.before = image_of(scene.harness.log)
+    return scene
 
 
 @pytest.mark.parametrize("point", ["log.segment.closed", "log.segment.written", "log.segment.created"])
-def test_killed_while_a_segment_is_begun(scene: CrashScenario, point: str) -> None:
+def test_killed_while_a_segment_is_begun(scenario: CrashScenario, point: str) -> None:
     """All acknowledged entries survive.
 
     The entry that triggered the new segment is missing, because it is written after all of these failpoints.
     """
-    harness = scene.harness
+    harness = scenario.harness
     while harness.tail._size < harness.segment_bytes:
         harness.append(entry(harness.log.last_index + 1))
     before = harness.read_all()
-    assert scene.kill_at(point, 1, lambda: harness.append(entry(harness.log.last_index + 1)))
-    assert scene.found().entries == before
+    assert scenario.kill_at(point, 1, lambda: harness.append(entry(harness.log.last_index + 1)))
+    assert scenario.found().entries == before
 
 
 @pytest.mark.parametrize("occurrence", [1, 2, 3, 10])
@@ -99,18 +99,18 @@ def test_killed_while_a_segment_is_begun(scene: CrashScenario, point: str) -> No
     "point",
     ["log.segment.closed", "log.segment.written", "log.segment.created", "log.anew.durable", "log.void.removed"],
 )
-def test_killed_while_the_log_is_reset(scene: CrashScenario, point: str, occurrence: int) -> None:
+def test_killed_while_the_log_is_reset(scenario: CrashScenario, point: str, occurrence: int) -> None:
     """Recovery finds either the old or the new log, intact, and no file of the other.
 
     A new segment that has only its header counts as the new log, without entries.
     """
-    harness = scene.harness
+    harness = scenario.harness
     snapshot = Snapshot(50, 4, VOTERS)
 
-    def begin_anew() -> None:
+    def reset_to_snapshot() -> None:
         harness.append(entry(51, term=4), hard_state=HardState(4, 3, 50), snapshot=snapshot, notes=b"new")
 
-    if not scene.kill_at(point, occurrence, begin_anew):
+    if not scenario.kill_at(point, occurrence, reset_to_snapshot):
         assert occurrence > 1, "every point is reached once at least"
         return
     found = image_of(harness.log)
@@ -124,20 +124,20 @@ def test_killed_while_the_log_is_reset(scene: CrashScenario, point: str, occurre
         assert found.notes == b"new"
         assert not segment_path(harness.directory, 1).exists(), "recovery deletes what became void"
     else:
-        assert found == scene.before
-    scene.found()
+        assert found == scenario.before
+    scenario.found()
 
 
 @pytest.mark.parametrize("occurrence", range(1, 6))
-def test_killed_while_the_log_is_cut(scene: CrashScenario, occurrence: int) -> None:
+def test_killed_while_the_log_is_cut(scenario: CrashScenario, occurrence: int) -> None:
     """Each segment is durably deleted before the next, so the remaining log starts at or before the requested index."""
-    harness = scene.harness
-    assert scene.kill_at("log.cut.removed", occurrence, lambda: harness.cut(28))
-    found = scene.found()
+    harness = scenario.harness
+    assert scenario.kill_at("log.cut.removed", occurrence, lambda: harness.cut(28))
+    found = scenario.found()
     base = found.restored.base_index
     assert 0 < base <= 28
-    assert found.entries == [one for one in scene.before.entries if one.index > base]
-    assert found.restored.hard_state == scene.before.restored.hard_state
+    assert found.entries == [one for one in scenario.before.entries if one.index > base]
+    assert found.restored.hard_state == scenario.before.restored.hard_state
     assert found.restored.memberships == ((base, GROWN),)
 
 
@@ -212,22 +212,22 @@ def test_a_crash_point_in_the_log_kills_a_real_process(tmp_path: Path, monkeypat
 
 
 @pytest.mark.sources
-@pytest.mark.parametrize("made_before", [False, True])
+@pytest.mark.parametrize("created_before", [False, True])
 def test_every_directory_that_was_made_is_durable_before_the_log_is_used(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, made_before: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, created_before: bool
 ) -> None:
     """The parent of a new directory must be synced, even if a killed earlier process created it.
 
     Planted bugs: not syncing the parents; syncing only the parents of the directories that this process created.
     """
     directory = tmp_path / "all" / "data" / "node" / "log"
-    if made_before:
+    if created_before:
         directory.mkdir(parents=True)
     synced: list[Path] = []
     before_the_first_segment: set[Path] = set()
     create_segment, fsync = log_files.create_segment, os.fsync
 
-    def noting(fd: int) -> None:
+    def recording_fsync(fd: int) -> None:
         synced.append(Path(os.readlink(f"/proc/self/fd/{fd}")))
         fsync(fd)
 
@@ -236,7 +236,7 @@ def test_every_directory_that_was_made_is_durable_before_the_log_is_used(
         return create_segment(path, header)
 
     with monkeypatch.context() as patch:
-        patch.setattr(os, "fsync", noting)
+        patch.setattr(os, "fsync", recording_fsync)
         patch.setattr("vaultdb.consensus.log.wal.create_segment", creating)
         open_log(directory).close()
     assert before_the_first_segment >= {tmp_path, *list(directory.parents)[:3]}

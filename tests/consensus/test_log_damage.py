@@ -24,13 +24,13 @@ GROWN = Membership((1, 2, 3, 4), context='{"size": "four"}')
 @pytest.fixture
 def harness(tmp_path: Path) -> Iterator[Harness]:
     """Yield a log of at least three segments, the newest of which ends with the mark and zeros."""
-    made = Harness(tmp_path / "log")
-    made.append(change(1, GROWN), hard_state=HardState(1, 2, 0), notes=b"notes")
+    harness = Harness(tmp_path / "log")
+    harness.append(change(1, GROWN), hard_state=HardState(1, 2, 0), notes=b"notes")
     for index in range(2, 12):
-        made.append(entry(index), hard_state=HardState(1, 2, index - 1))
-    assert made.log.segments >= 3
-    yield made
-    made.close()
+        harness.append(entry(index), hard_state=HardState(1, 2, index - 1))
+    assert harness.log.segments >= 3
+    yield harness
+    harness.close()
 
 
 def flipped(data: bytes, position: int) -> bytes:

@@ -27,12 +27,12 @@ GROWN = Membership((1, 2, 3, 4), context='{"cluster_id": "abc"}')
 
 @pytest.fixture
 def harness(tmp_path: Path) -> Iterator[Harness]:
-    made = Harness(tmp_path / "node" / "log")
-    made.append(Entry(1, 1, EntryKind.NOOP, b""), change(2, GROWN), hard_state=HardState(1, 2, 0), notes=b"notes")
+    harness = Harness(tmp_path / "node" / "log")
+    harness.append(Entry(1, 1, EntryKind.NOOP, b""), change(2, GROWN), hard_state=HardState(1, 2, 0), notes=b"notes")
     for index in range(3, 12):
-        made.append(entry(index), hard_state=HardState(1, 2, index - 1))
-    yield made
-    made.close()
+        harness.append(entry(index), hard_state=HardState(1, 2, index - 1))
+    yield harness
+    harness.close()
 
 
 def run(*arguments: str | Path) -> Result:
@@ -44,9 +44,9 @@ def content_of(directory: Path) -> State:
 
 
 def rows_of(path: Path) -> list[dict[str, Any]]:
-    shown = run("dump", "--json", path)
-    assert shown.exit_code == 0, shown.output
-    return [json.loads(line) for line in shown.output.splitlines()]
+    result = run("dump", "--json", path)
+    assert result.exit_code == 0, result.output
+    return [json.loads(line) for line in result.output.splitlines()]
 
 
 def test_a_dump_has_every_segment_record_and_entry(harness: Harness) -> None:

@@ -41,9 +41,9 @@ def image_on(state: State, directory: Path) -> Image:
 
 @pytest.fixture
 def harness(tmp_path: Path) -> Iterator[Harness]:
-    made = Harness(tmp_path / "log")
-    yield made
-    made.close()
+    harness = Harness(tmp_path / "log")
+    yield harness
+    harness.close()
 
 
 def write_a_log(harness: Harness) -> None:
@@ -104,14 +104,14 @@ def test_a_power_cut_while_recovery_deletes_what_a_snapshot_voided(
     old = image_of(harness.log)
     number = harness.log.segments + 1
     written = harness.tail.write(None, [], SMALL_SEGMENT_BYTES, snapshot=Snapshot(20, 4, VOTERS))
-    begun = segment_path(harness.directory, number)
-    data = begun.read_bytes()[: written.end]
+    new_segment = segment_path(harness.directory, number)
+    data = new_segment.read_bytes()[: written.end]
     header = data[: read_header(harness.directory, number)[1]]
     harness.close()
-    restore(old_files | {begun.name: header if is_bare else data}, harness.directory)
+    restore(old_files | {new_segment.name: header if is_bare else data}, harness.directory)
     disk = PowerCuts(harness.directory)
     with monkeypatch.context() as patch:
-        disk.watch(patch, unsynced={begun.name: b"" if is_bare else header})
+        disk.watch(patch, unsynced={new_segment.name: b"" if is_bare else header})
         harness.open()
         disk.is_acknowledged = True
         new = image_of(harness.log)
@@ -139,15 +139,15 @@ class Model:
     def write(
         self, hard_state: HardState | None, entries: list[Entry], snapshot: Snapshot | None, notes: bytes
     ) -> Model:
-        made = Model(*(getattr(self, name) for name in self.__dataclass_fields__))
+        clone = Model(*(getattr(self, name) for name in self.__dataclass_fields__))
         if snapshot is not None:
-            made.base_index, made.base_term, made.base_membership = snapshot
-            made.entries = []
+            clone.base_index, clone.base_term, clone.base_membership = snapshot
+            clone.entries = []
         if entries:
-            made.entries = [*made.entries[: entries[0].index - made.base_index - 1], *entries]
-        made.hard_state = hard_state or self.hard_state
-        made.notes = notes or self.notes
-        return made
+            clone.entries = [*clone.entries[: entries[0].index - clone.base_index - 1], *entries]
+        clone.hard_state = hard_state or self.hard_state
+        clone.notes = notes or self.notes
+        return clone
 
     def image(self, base_index: int) -> Image:
         """Return the expected state of the log after a cut at `base_index`."""
@@ -190,7 +190,7 @@ class History:
         term = self.harness.log.last_term + (first <= model.last_index) + (rng.random() < 0.1)
         entries = self.some_entries(first, max(term, 1), rng.randint(0, 3))
         last = entries[-1].index if entries else model.last_index
-        self.ask(self.some_hard_state(max(term, 1), last), entries, None)
+        self.write_and_check(self.some_hard_state(max(term, 1), last), entries, None)
 
     def snapshot(self) -> None:
         index = self.rng.randint(
@@ -199,7 +199,7 @@ class History:
         term = self.harness.log.last_term + 1
         entries = self.some_entries(index + 1, term, self.rng.randint(0, 2))
         snapshot = Snapshot(index, term, self.some_membership(index))
-        self.ask(HardState(term, 1, self.rng.randint(index, index + len(entries))), entries, snapshot)
+        self.write_and_check(HardState(term, 1, self.rng.randint(index, index + len(entries))), entries, snapshot)
 
     def cut(self) -> None:
         before = self.harness.log.base_index
@@ -220,7 +220,7 @@ class History:
         for state, _ in self.disk.take():
             assert image_on(state, self.cut_directory) == self.model.image(base)
 
-    def ask(self, hard_state: HardState | None, entries: list[Entry], snapshot: Snapshot | None) -> None:
+    def write_and_check(self, hard_state: HardState | None, entries: list[Entry], snapshot: Snapshot | None) -> None:
         """Perform the write, and check every disk state that a power cut could leave."""
         notes = self.rng.randbytes(4) if self.rng.random() < 0.2 else b""
         before = self.model.image(self.harness.log.base_index)

@@ -127,7 +127,7 @@ def test_log_time_never_runs_ahead_for_any_log() -> None:
 
 def _check_never_early(rng: random.Random) -> None:
     nodes = [Node(rng.randrange(10 * NS_PER_S)) for _ in range(3)]
-    made_ns: dict[tuple[int, int], int] = {}
+    created_ns: dict[tuple[int, int], int] = {}
     now_ns = NS_PER_S
     for node in nodes:
         node.time.reported(0, 0, 0)
@@ -137,7 +137,7 @@ def _check_never_early(rng: random.Random) -> None:
         for _ in range(rng.randrange(4)):
             now_ns += rng.choice((1, 20, 3_000, 60_000)) * NS_PER_MS + rng.randrange(NS_PER_MS)
             entry = command(len(leader.log) + 1, leader.time.now_ms(now_ns + leader.offset_ns), term)
-            made_ns[term, entry.index] = now_ns
+            created_ns[term, entry.index] = now_ns
             leader.log.append(entry)
             leader.time.appended([entry], term, now_ns + leader.offset_ns)
         for follower in nodes:
@@ -152,7 +152,7 @@ def _check_never_early(rng: random.Random) -> None:
             restarted.time.update(now_ns + restarted.offset_ns, WALL_MS)
         for node in nodes:
             for first, second in zip(node.log, node.log[1:], strict=False):
-                real_ns = made_ns[second.term, second.index] - made_ns[first.term, first.index]
+                real_ns = created_ns[second.term, second.index] - created_ns[first.term, first.index]
                 logged_ms = stamp_of(second.payload) - stamp_of(first.payload)
                 assert 0 <= logged_ms <= real_ns / NS_PER_MS + 1, (first, second, real_ns)
 
@@ -274,12 +274,12 @@ def timed(member: Member) -> TimedMember:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    made = Cluster(3, tmp_path, member=TimedMember)
-    for n, member in enumerate(made.members):
+    cluster = Cluster(3, tmp_path, member=TimedMember)
+    for n, member in enumerate(cluster.members):
         member.wall_offset_ms = n * HOUR_MS
         member.boot_offset_ns = (2 - n) * 77 * NS_PER_S
-    yield made
-    made.close()
+    yield cluster
+    cluster.close()
 
 
 def expired_after_ms(cluster: Cluster, key: tuple[NodeId, int], put_ns: int) -> list[float]:

@@ -57,8 +57,8 @@ def test_an_old_log_opens_with_all_its_contents(directory: Path) -> None:
 
 def test_an_old_log_gets_a_persistent_log_id(directory: Path) -> None:
     """Planted bug: the new log id is not written to disk, so it changes after a restart."""
-    for drawn in (LOG_ID, 7):
-        log = open_log(directory, log_id=drawn)
+    for log_id in (LOG_ID, 7):
+        log = open_log(directory, log_id=log_id)
         assert log.log_id == LOG_ID
         assert log.segments == 4, "opened once, it is of this version"
         log.close()

@@ -25,9 +25,9 @@ GROWN = Membership((1, 2, 3, 4), context='{"size": "four"}')
 
 @pytest.fixture
 def harness(tmp_path: Path) -> Iterator[Harness]:
-    made = Harness(tmp_path / "log")
-    yield made
-    made.close()
+    harness = Harness(tmp_path / "log")
+    yield harness
+    harness.close()
 
 
 @pytest.mark.sources

@@ -29,9 +29,9 @@ class WriterHarness:
         self.synced_by: list[str] = []
         self._number = 0
         self.thread = LogWriter(harness.log.tail(), 1 << 20)
-        self.writer = self.with_patience(disk_ms=5_000, loop_ms=5_000)
+        self.writer = self.with_timeouts(disk_ms=5_000, loop_ms=5_000)
 
-    def with_patience(self, *, disk_ms: int, loop_ms: int) -> LoopWriter:
+    def with_timeouts(self, *, disk_ms: int, loop_ms: int) -> LoopWriter:
         return LoopWriter(self.thread, stall_timeout_ms=disk_ms, silence_timeout_ms=loop_ms)
 
     def fdatasync(self, _fd: int) -> None:
@@ -53,12 +53,12 @@ class WriterHarness:
 @pytest.fixture
 def harness(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[WriterHarness]:
     harness = Harness(tmp_path / "log")
-    made = WriterHarness(harness)
-    monkeypatch.setattr(os, "fdatasync", made.fdatasync)
+    writer_harness = WriterHarness(harness)
+    monkeypatch.setattr(os, "fdatasync", writer_harness.fdatasync)
     for module in ("loop_writer", "writer"):
-        monkeypatch.setattr(f"vaultdb.consensus.log.{module}.monotonic_ns", lambda: made.now_ns)
-    yield made
-    made.thread.close()
+        monkeypatch.setattr(f"vaultdb.consensus.log.{module}.monotonic_ns", lambda: writer_harness.now_ns)
+    yield writer_harness
+    writer_harness.thread.close()
     harness.close()
 
 
@@ -91,7 +91,7 @@ def test_a_disk_that_hung_once_does_not_block_the_loop_again(harness: WriterHarn
 
 def test_the_thread_writes_if_the_disk_timeout_exceeds_the_loop_timeout(harness: WriterHarness) -> None:
     """Planted bug: a sync within `log.stall_timeout_ms` blocks heartbeats for so long that the process is killed."""
-    harness.writer = harness.with_patience(disk_ms=30_000, loop_ms=5_000)
+    harness.writer = harness.with_timeouts(disk_ms=30_000, loop_ms=5_000)
     assert {harness.write() for _ in range(5)} == {THREAD}
 
 

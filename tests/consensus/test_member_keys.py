@@ -35,9 +35,9 @@ def raw(number: int) -> bytes:
 
 @pytest.fixture
 def config(tmp_path: Path) -> Config:
-    made = configured(tmp_path)
-    credentials.generate(made)
-    return made
+    config = configured(tmp_path)
+    credentials.generate(config)
+    return config
 
 
 @pytest.fixture
@@ -49,18 +49,18 @@ def roster(config: Config) -> Roster:
 def test_the_leader_records_announced_keys_and_retires_replaced_ones(config: Config, roster: Roster) -> None:
     """Planted bug: the old key remains valid."""
 
-    def said(before: Roster, *keys: int) -> Roster:
+    def with_keys(before: Roster, *keys: int) -> Roster:
         return rosters.reconciled(before, NODES, config.nodes, {}, "", keys={1: [key(one) for one in keys]})
 
-    first = said(roster, 1)
-    both = said(first, 1, 2)
-    second = said(both, 2)
+    first = with_keys(roster, 1)
+    both = with_keys(first, 1, 2)
+    second = with_keys(both, 2)
     assert [one.members[1].keys for one in (first, both, second)] == [(key(1),), (key(1), key(2)), (key(2),)]
     assert [rosters.is_retired(one, key(1)) for one in (first, both, second)] == [False, False, True]
-    assert said(second, 1) == second, "a key that gave way does not come back"
-    assert said(second, 2) == second
+    assert with_keys(second, 1) == second, "a key that gave way does not come back"
+    assert with_keys(second, 2) == second
     assert rosters.parse(rosters.render(both)) == both
-    older = said(roster._replace(versions=FIRST), 1)
+    older = with_keys(roster._replace(versions=FIRST), 1)
     assert older.members[1].keys == (), "a program of the release before could not read them"
 
 
@@ -102,14 +102,14 @@ def test_re_adding_a_node_reinstates_its_old_key(roster: Roster) -> None:
     again = {"change": "add", **ADDRESS, "name": "node1"}
     membership = Membership((0,))
     assert rosters.is_retired(changes.plan([again], membership, gone).roster, key(1))
-    named = changes.plan([{**again, "public_key": key(1)}], membership, gone).roster
-    assert not rosters.is_retired(named, key(1))
-    filed = changes.plan([again], membership, gone, keys_of=lambda name: [key(1)] if name == "node1" else []).roster
-    assert not rosters.is_retired(filed, key(1))
+    from_request = changes.plan([{**again, "public_key": key(1)}], membership, gone).roster
+    assert not rosters.is_retired(from_request, key(1))
+    from_file = changes.plan([again], membership, gone, keys_of=lambda name: [key(1)] if name == "node1" else []).roster
+    assert not rosters.is_retired(from_file, key(1))
 
 
 @dataclass
-class Inbox:
+class FakePeers:
     """A fake of the peer connections, with only what KeyExchange needs."""
 
     connected: set[NodeId] = field(default_factory=lambda: {1})
@@ -122,13 +122,13 @@ class Inbox:
 def test_a_node_whose_log_lags_behind_learns_of_newer_members(config: Config, roster: Roster) -> None:
     """Otherwise, it could reject a new leader's key and never catch up. Planted bug: no node sends it the new keys."""
     ahead, behind = (PeerKeys(config.node(node)) for node in range(2))
-    peers = Inbox()
-    teller = KeyExchange(0, peers, ahead)  # type: ignore[arg-type]
+    peers = FakePeers()
+    exchange = KeyExchange(0, peers, ahead)  # type: ignore[arg-type]
     newer = changes.plan([{"change": "add", **ADDRESS, "public_key": key(7)}], NODES, roster).roster
-    teller.membership_changed(9, newer, None)
+    exchange.membership_changed(9, newer, None)
     (result,) = peers.sent
     assert isinstance(result, PublicKeys)
-    learner = KeyExchange(1, Inbox(set()), behind)  # type: ignore[arg-type]
+    learner = KeyExchange(1, FakePeers(set()), behind)  # type: ignore[arg-type]
     learner.membership_changed(3, roster, None)
     assert behind.owner(raw(7)) is None
     learner.on_public_keys(0, result, is_member=True)
@@ -140,7 +140,7 @@ def test_a_node_whose_log_lags_behind_learns_of_newer_members(config: Config, ro
 
 def test_keys_announced_before_a_membership_change_are_ignored(config: Config, roster: Roster) -> None:
     """Planted bug: a leader that was partitioned in the meantime retires the key that a member is about to use."""
-    exchange = KeyExchange(0, Inbox(), PeerKeys(config.node(0)))  # type: ignore[arg-type]
+    exchange = KeyExchange(0, FakePeers(), PeerKeys(config.node(0)))  # type: ignore[arg-type]
     exchange.membership_changed(3, roster, None)
     exchange.on_public_keys(1, PublicKeys(3, [(1, key(1))]), is_member=True)
     assert exchange.announced[1] == [key(1)]
@@ -151,7 +151,7 @@ def test_keys_announced_before_a_membership_change_are_ignored(config: Config, r
 
 
 def test_a_new_key_in_the_file_is_announced_before_it_is_used(config: Config, roster: Roster) -> None:
-    peers, keys = Inbox(), PeerKeys(config.node(0))
+    peers, keys = FakePeers(), PeerKeys(config.node(0))
     exchange = KeyExchange(0, peers, keys)  # type: ignore[arg-type]
     exchange.membership_changed(3, roster, None)
     before = keys.listener_curve

@@ -16,12 +16,12 @@ from vaultdb.raft.progress import Progress
 
 CLUSTER_ID = "ab" * 16
 A, B, C = (f"{n:016x}" for n in (1, 2, 3))
-EVERYBODY = Membership((0, 1, 2))
+ALL_VOTERS = Membership((0, 1, 2))
 
 
-def formed(tmp_path: Path, **heard: str) -> Roster:
-    spoken = {int(node[1:]): log_id for node, log_id in heard.items()}
-    return rosters.reconciled(UNFORMED, EVERYBODY, config(3, tmp_path).nodes, spoken, CLUSTER_ID)
+def formed(tmp_path: Path, **announced: str) -> Roster:
+    log_ids = {int(node[1:]): log_id for node, log_id in announced.items()}
+    return rosters.reconciled(UNFORMED, ALL_VOTERS, config(3, tmp_path).nodes, log_ids, CLUSTER_ID)
 
 
 def test_the_first_leader_sets_the_cluster_id_and_binds_known_log_ids(tmp_path: Path) -> None:
@@ -67,9 +67,9 @@ def test_a_log_id_is_bound_once_and_never_reused(tmp_path: Path) -> None:
     assert rosters.with_log_id(roster, 0, B) == roster
     removed = rosters.without_member(roster, 0)
     assert removed.retired == (A,)
-    anew = rosters.with_member(removed, 0, roster.members[0]._replace(log_id=""))
-    assert rosters.with_log_id(anew, 0, A) == anew
-    assert rosters.with_log_id(anew, 0, B).members[0].log_id == B
+    readded = rosters.with_member(removed, 0, roster.members[0]._replace(log_id=""))
+    assert rosters.with_log_id(readded, 0, A) == readded
+    assert rosters.with_log_id(readded, 0, B).members[0].log_id == B
 
 
 def test_ids_are_never_reused(tmp_path: Path) -> None:
@@ -92,10 +92,10 @@ def test_a_leader_corrects_addresses_from_its_own_configuration(tmp_path: Path) 
     roster = formed(tmp_path, n0=A)
     whole = config(3, tmp_path)
     moved = replace(whole, nodes=(replace(whole.nodes[0], host="elsewhere"), *whole.nodes[1:]))
-    found = rosters.reconciled(roster, EVERYBODY, moved.nodes, {}, "unused")
+    found = rosters.reconciled(roster, ALL_VOTERS, moved.nodes, {}, "unused")
     assert found.members[0] == roster.members[0]._replace(host="elsewhere")
     assert found.cluster_id == CLUSTER_ID
-    assert rosters.reconciled(found, EVERYBODY, moved.nodes, {}, "unused") == found
+    assert rosters.reconciled(found, ALL_VOTERS, moved.nodes, {}, "unused") == found
 
 
 @pytest.mark.parametrize("listed", [slice(0, 3), slice(1, 2)], ids=["by a founder", "by a node that joined"])
@@ -108,7 +108,7 @@ def test_only_an_address_at_which_a_member_was_found_is_published(tmp_path: Path
     wrong = (replace(whole.nodes[0], peer_port=9), *whole.nodes[1:])[listed]
 
     def published(place: tuple[str, int] | None) -> Roster:
-        return rosters.reconciled(roster, EVERYBODY, wrong, {}, "unused", ambiguous={0: place})
+        return rosters.reconciled(roster, ALL_VOTERS, wrong, {}, "unused", ambiguous={0: place})
 
     assert published(None) == roster
     assert published(("127.0.0.1", 2000)) == roster

@@ -26,9 +26,9 @@ BIG = pack([[1, [1, [b"k", b"v" * 30_000]]]])
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    made = Cluster(3, tmp_path)
-    yield made
-    made.close()
+    cluster = Cluster(3, tmp_path)
+    yield cluster
+    cluster.close()
 
 
 def formed(cluster: Cluster) -> Member:
@@ -59,7 +59,7 @@ def add_of(n: NodeId) -> dict[str, Any]:
     }
 
 
-def asked(cluster: Cluster, member: Member, batch: int, operation: str, argument: Any = None) -> Any:
+def admin_request(cluster: Cluster, member: Member, batch: int, operation: str, argument: Any = None) -> Any:
     """Send an admin request, and return the reply document, or [code, message] if it is refused."""
     member.administer(batch, operation, argument)
     cluster.until(lambda: bool(member.answers_to(batch)), 4_900)
@@ -76,7 +76,7 @@ def row_of(document: dict[str, Any], node: NodeId) -> dict[str, Any]:
     return dict(row)
 
 
-def lives(member: Member) -> dict[str, Any]:
+def status_of(member: Member) -> dict[str, Any]:
     return member.driver.status()
 
 
@@ -100,7 +100,7 @@ def test_the_cluster_keeps_its_id_over_leaders_and_restarts(cluster: Cluster) ->
     leader.start()
     cluster.run(500)
     assert roster_of(leader).cluster_id == before
-    assert lives(leader)["admitted"]
+    assert status_of(leader)["admitted"]
 
 
 def test_nothing_is_appended_when_the_roster_needs_no_correction(cluster: Cluster) -> None:
@@ -118,7 +118,7 @@ def test_a_node_is_added_catches_up_and_is_promoted_via_a_follower(cluster: Clus
     formed(cluster)
     cluster.members[0].propose(1)
     follower = cluster.follower()
-    assert roles(asked(cluster, follower, 10, CHANGE, [add_of(3)])) == {
+    assert roles(admin_request(cluster, follower, 10, CHANGE, [add_of(3)])) == {
         0: "voter",
         1: "voter",
         2: "voter",
@@ -126,7 +126,7 @@ def test_a_node_is_added_catches_up_and_is_promoted_via_a_follower(cluster: Clus
     }
     joiner = cluster.join(3)
     cluster.until(lambda: joiner.committed_batches() == [(0, 1)] and roster_of(joiner).members[3].log_id != "")
-    document = asked(cluster, follower, 11, CHANGE, [{"change": "promote", "id": 3}])
+    document = admin_request(cluster, follower, 11, CHANGE, [{"change": "promote", "id": 3}])
     assert roles(document)[3] == "voter"
     assert document["committed"]
     assert not document["joint"]
@@ -160,28 +160,28 @@ def test_no_node_compacts_entries_that_a_new_member_needs(cluster: Cluster) -> N
 def test_several_voters_change_together_by_way_of_a_joint_membership(cluster: Cluster) -> None:
     formed(cluster)
     follower = cluster.follower()
-    asked(cluster, follower, 10, CHANGE, [add_of(3), add_of(4)])
+    admin_request(cluster, follower, 10, CHANGE, [add_of(3), add_of(4)])
     for n in (3, 4):
         cluster.join(n)
     cluster.until(lambda: all(cluster.members[n].raft.membership == follower.raft.membership for n in (3, 4)))
     cluster.until(lambda: all(known.log_id for known in roster_of(follower).members.values()))
     cluster.run(200)
-    document = asked(cluster, follower, 11, CHANGE, [{"change": "promote", "id": n} for n in (3, 4)])
+    document = admin_request(cluster, follower, 11, CHANGE, [{"change": "promote", "id": n} for n in (3, 4)])
     assert set(roles(document).values()) == {"voter"}
     assert not document["joint"]
     leader = cluster.elect()
     gone = [member.node.id for member in cluster.members if member is not leader][:2]
-    document = asked(cluster, leader, 12, CHANGE, [{"change": "remove", "id": n} for n in gone])
+    document = admin_request(cluster, leader, 12, CHANGE, [{"change": "remove", "id": n} for n in gone])
     assert not set(gone) & set(roles(document))
     cluster.until(lambda: settled(leader) and len(roster_of(leader).retired) == 2)
 
 
-@pytest.mark.parametrize("asks", ["leader", "follower"])
-def test_a_leader_removes_itself_and_the_caller_gets_a_success_reply(cluster: Cluster, asks: str) -> None:
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_a_leader_removes_itself_and_the_caller_gets_a_success_reply(cluster: Cluster, role: str) -> None:
     """The reply does not depend on the removed leader."""
     leader = formed(cluster)
-    asker = leader if asks == "leader" else cluster.follower()
-    document = asked(cluster, asker, 10, CHANGE, [{"change": "remove", "id": leader.node.id}])
+    origin = leader if role == "leader" else cluster.follower()
+    document = admin_request(cluster, origin, 10, CHANGE, [{"change": "remove", "id": leader.node.id}])
     assert leader.node.id not in roles(document)
     cluster.run(1_000)
     rest = [member for member in cluster.members if member is not leader]
@@ -190,8 +190,8 @@ def test_a_leader_removes_itself_and_the_caller_gets_a_success_reply(cluster: Cl
     term = successor.raft.term
     cluster.run(3_000)
     assert (successor.raft.role, successor.raft.term) == (Role.LEADER, term), "the removed node disturbs"
-    assert not lives(leader)["admitted"]
-    assert "not a member of the cluster any more" in lives(leader)["notice"]
+    assert not status_of(leader)["admitted"]
+    assert "not a member of the cluster any more" in status_of(leader)["notice"]
 
 
 def test_two_changes_at_once_are_made_one_after_the_other(cluster: Cluster) -> None:
@@ -200,7 +200,10 @@ def test_two_changes_at_once_are_made_one_after_the_other(cluster: Cluster) -> N
     leader.administer(10, CHANGE, [add_of(3)])
     cluster.follower().administer(11, CHANGE, [add_of(4)])
     cluster.run(1_000)
-    assert roles(asked(cluster, leader, 12, MEMBERS)) == dict.fromkeys(range(3), "voter") | {3: "learner", 4: "learner"}
+    assert roles(admin_request(cluster, leader, 12, MEMBERS)) == dict.fromkeys(range(3), "voter") | {
+        3: "learner",
+        4: "learner",
+    }
     assert roster_of(leader).next_id == 5
 
 
@@ -235,7 +238,7 @@ def test_a_change_whose_answer_was_lost_is_answered_and_not_made_twice(cluster: 
     lost = cluster.members[follower.node.id]
     assert lost is follower
     cluster.until(lambda: 3 in leader.raft.membership.nodes)
-    document = asked(cluster, follower, 11, MEMBERS)
+    document = admin_request(cluster, follower, 11, MEMBERS)
     assert list(roles(document)).count(3) == 1
 
 
@@ -247,12 +250,12 @@ def test_a_retried_add_is_not_repeated_after_the_node_was_removed(cluster: Clust
     leader = formed(cluster)
     follower = cluster.follower()
     add = add_of(3) | {"id": 3}
-    assert 3 in roles(asked(cluster, leader, 10, CHANGE, [add]))
-    assert 3 not in roles(asked(cluster, leader, 11, CHANGE, [{"change": "remove", "id": 3}]))
+    assert 3 in roles(admin_request(cluster, leader, 10, CHANGE, [add]))
+    assert 3 not in roles(admin_request(cluster, leader, 11, CHANGE, [{"change": "remove", "id": 3}]))
     follower.send(leader.node.id, Admin(999, CHANGE, [add], True))
     cluster.run(500)
     assert leader.raft.membership.nodes == (0, 1, 2)
-    assert 3 in roles(asked(cluster, follower, 12, CHANGE, [add])), "it is no second sending"
+    assert 3 in roles(admin_request(cluster, follower, 12, CHANGE, [add])), "it is no second sending"
 
 
 def has(frame: bytes, kind: type) -> bool:
@@ -260,44 +263,44 @@ def has(frame: bytes, kind: type) -> bool:
 
 
 @pytest.mark.parametrize(
-    ("argument", "code", "sentence"),
+    ("argument", "code", "message"),
     [
         ([{"change": "remove", "id": 9}], "not_found", "node 9 is not a member"),
         ([{"change": "promote", "id": 0}], "change_refused", "voter already"),
         ([{"change": "grow"}], "bad_request", "grow"),
     ],
 )
-def test_refusals_reach_the_node_that_was_asked(cluster: Cluster, argument: Any, code: str, sentence: str) -> None:
+def test_refusals_reach_the_node_that_was_asked(cluster: Cluster, argument: Any, code: str, message: str) -> None:
     formed(cluster)
     for batch, member in enumerate(cluster.members, 10):
-        found = asked(cluster, member, batch, CHANGE, argument)
+        found = admin_request(cluster, member, batch, CHANGE, argument)
         assert found[0] == code
-        assert sentence in found[1]
+        assert message in found[1]
 
 
 def test_a_learner_that_has_not_caught_up_is_not_promoted(cluster: Cluster) -> None:
     leader = formed(cluster)
-    asked(cluster, leader, 10, CHANGE, [add_of(3)])
-    assert asked(cluster, leader, 11, CHANGE, [{"change": "promote", "id": 3}])[0] == "change_refused"
+    admin_request(cluster, leader, 10, CHANGE, [add_of(3)])
+    assert admin_request(cluster, leader, 11, CHANGE, [{"change": "promote", "id": 3}])[0] == "change_refused"
     assert leader.raft.membership.voters == (0, 1, 2)
 
 
 def test_a_learner_reported_as_caught_up_is_promoted(cluster: Cluster) -> None:
     """Planted bug: reporting "caught_up" as soon as it replicates, although promotion needs its log id to be bound."""
     leader = formed(cluster)
-    asked(cluster, leader, 10, CHANGE, [add_of(3)])
+    admin_request(cluster, leader, 10, CHANGE, [add_of(3)])
     cluster.join(3)
     batches = count(11)
-    while not (row := row_of(asked(cluster, leader, next(batches), MEMBERS), 3))["caught_up"]:
+    while not (row := row_of(admin_request(cluster, leader, next(batches), MEMBERS), 3))["caught_up"]:
         cluster.step()
     assert row["incarnation"]
-    assert roles(asked(cluster, leader, next(batches), CHANGE, [{"change": "promote", "id": 3}]))[3] == "voter"
+    assert roles(admin_request(cluster, leader, next(batches), CHANGE, [{"change": "promote", "id": 3}]))[3] == "voter"
 
 
 def test_a_promotion_waits_briefly_for_a_learner_that_has_not_replied_yet(cluster: Cluster) -> None:
     """A new leader may not know yet what the old leader has reported. Planted bug: refusing immediately."""
     leader = formed(cluster)
-    asked(cluster, leader, 10, CHANGE, [add_of(3)])
+    admin_request(cluster, leader, 10, CHANGE, [add_of(3)])
     leader.administer(11, CHANGE, [{"change": "promote", "id": 3}])
     cluster.run(100)
     assert not leader.answers_to(11)
@@ -315,7 +318,7 @@ def test_a_node_can_be_added_after_log_compaction(cluster: Cluster) -> None:
         leader.propose(batch, payload=BIG)
         cluster.step()
     cluster.until(lambda: leader.log.base_index > 0)
-    assert roles(asked(cluster, leader, 100, CHANGE, [add_of(3)]))[3] == "learner"
+    assert roles(admin_request(cluster, leader, 100, CHANGE, [add_of(3)]))[3] == "learner"
 
 
 def test_without_a_quorum_member_requests_fail_but_the_local_view_works(cluster: Cluster) -> None:
@@ -330,7 +333,7 @@ def test_without_a_quorum_member_requests_fail_but_the_local_view_works(cluster:
         [answer] = leader.answers_to(batch)
         assert answer[:1] + answer[3:4] == [ipc.REJECTED, "unavailable"]
         assert "no quorum: 1 of 3" in answer[4]
-    assert roles(asked(cluster, leader, 12, MEMBERS_HERE)) == dict.fromkeys(range(3), "voter")
+    assert roles(admin_request(cluster, leader, 12, MEMBERS_HERE)) == dict.fromkeys(range(3), "voter")
 
 
 def test_requests_about_the_members_are_bounded_and_unknown_ones_are_refused(cluster: Cluster) -> None:
@@ -358,16 +361,16 @@ def test_a_wiped_node_neither_votes_nor_campaigns_until_it_is_readmitted(cluster
     wiped.kill()
     wiped.wipe()
     wiped.start()
-    cluster.until(lambda: not lives(wiped)["admitted"])
-    assert "`rebuild`" in lives(wiped)["notice"]
-    assert lives(wiped)["lost_data"]
-    assert not lives(leader)["lost_data"]
+    cluster.until(lambda: not status_of(wiped)["admitted"])
+    assert "`rebuild`" in status_of(wiped)["notice"]
+    assert status_of(wiped)["lost_data"]
+    assert not status_of(leader)["lost_data"]
     leader.kill()
     lagging.start()
     cluster.run(5_000)
     assert cluster.leader() is None, "a disk that was wiped made a leader"
     wiped.propose(2)
-    wiped.ask_read(3)
+    wiped.submit_read(3)
     cluster.run(2_000)
     for batch in (2, 3):
         [answer] = wiped.answers_to(batch)
@@ -376,11 +379,11 @@ def test_a_wiped_node_neither_votes_nor_campaigns_until_it_is_readmitted(cluster
     leader.start()
     assert cluster.elect() is not wiped
     cluster.run(500)
-    asked(cluster, lagging, 10, CHANGE, [{"change": "remove", "id": wiped.node.id}])
-    asked(cluster, lagging, 11, CHANGE, [add_of(wiped.node.id) | {"id": wiped.node.id}])
-    cluster.until(lambda: lives(wiped)["admitted"] and wiped.committed_batches() == leader.committed_batches())
+    admin_request(cluster, lagging, 10, CHANGE, [{"change": "remove", "id": wiped.node.id}])
+    admin_request(cluster, lagging, 11, CHANGE, [add_of(wiped.node.id) | {"id": wiped.node.id}])
+    cluster.until(lambda: status_of(wiped)["admitted"] and wiped.committed_batches() == leader.committed_batches())
     cluster.run(500)
-    asked(cluster, lagging, 12, CHANGE, [{"change": "promote", "id": wiped.node.id}])
+    admin_request(cluster, lagging, 12, CHANGE, [{"change": "promote", "id": wiped.node.id}])
     wiped.propose(4)
     cluster.run(300)
     assert (wiped.node.id, 4) in leader.committed_batches()
@@ -422,8 +425,8 @@ def test_an_old_copy_of_a_disk_is_recognised_by_the_leader_and_by_its_successor(
         other.start()
     old.start()
     cluster.run(3_000)
-    assert not lives(old)["admitted"]
-    assert "old copy" in lives(old)["notice"]
+    assert not status_of(old)["admitted"]
+    assert "old copy" in status_of(old)["notice"]
     assert old.raft.role is Role.FOLLOWER
     if not leader_survives:
         assert cluster.leader() is None, "an old copy made a leader"
@@ -451,14 +454,14 @@ def test_an_old_disk_copy_is_still_detected_after_a_restart(cluster: Cluster, tm
     cluster.run(1_500)
     put_back(old, tmp_path / "copy")
     old.start()
-    cluster.until(lambda: not lives(old)["admitted"])
+    cluster.until(lambda: not status_of(old)["admitted"])
     cluster.isolated.add(other.node.id)  # so that it receives no further notices
     cluster.step()
     old.kill()
     cluster.isolated.add(leader.node.id)
     old.start()
     cluster.run(500)
-    assert "old copy" in lives(old)["notice"]
+    assert "old copy" in status_of(old)["notice"]
 
 
 def test_promises_survive_process_restarts(cluster: Cluster) -> None:
@@ -488,8 +491,8 @@ def test_restarts_never_get_a_healthy_node_rejected(cluster: Cluster) -> None:
         victim.start()
         cluster.run(1_200)
         assert not any(has(frame, Notice) for _, _, frame in cluster.network)
-        assert all(lives(member)["admitted"] for member in cluster.members)
-    assert all(lives(member)["counters"]["inadmissible_items_total"] == 0 for member in cluster.members)
+        assert all(status_of(member)["admitted"] for member in cluster.members)
+    assert all(status_of(member)["counters"]["inadmissible_items_total"] == 0 for member in cluster.members)
 
 
 def test_a_follower_that_missed_its_leader_joining_is_caught_up_by_it(cluster: Cluster) -> None:
@@ -503,14 +506,14 @@ def test_a_follower_that_missed_its_leader_joining_is_caught_up_by_it(cluster: C
     for batch in range(100, 100 + 2 * limits.APPEND_BYTES_MAX // len(BIG)):
         leader.propose(batch, payload=BIG)
         cluster.step()
-    asked(cluster, leader, 10, CHANGE, [add_of(3)])
+    admin_request(cluster, leader, 10, CHANGE, [add_of(3)])
     joiner = cluster.join(3)
     cluster.until(
         lambda: joiner.raft.membership == leader.raft.membership and bool(roster_of(joiner).members[3].log_id)
     )
     cluster.run(200)
-    asked(cluster, leader, 11, CHANGE, [{"change": "promote", "id": 3}])
-    asked(cluster, leader, 12, TRANSFER, 3)
+    admin_request(cluster, leader, 11, CHANGE, [{"change": "promote", "id": 3}])
+    admin_request(cluster, leader, 12, TRANSFER, 3)
     absent.start()
     assert 3 not in absent.raft.membership.nodes
     cluster.run(1_000)
@@ -526,16 +529,16 @@ def test_a_follower_that_missed_its_leader_joining_is_caught_up_by_it(cluster: C
 def test_leadership_moves_to_the_requested_node_and_the_caller_is_notified(cluster: Cluster) -> None:
     leader = formed(cluster)
     first, second = (member for member in cluster.members if member is not leader)
-    document = asked(cluster, second, 10, TRANSFER, first.node.id)
+    document = admin_request(cluster, second, 10, TRANSFER, first.node.id)
     assert document["leader"] == first.node.id
     assert cluster.elect() is first
-    document = asked(cluster, first, 11, TRANSFER, NOBODY)
+    document = admin_request(cluster, first, 11, TRANSFER, NOBODY)
     assert document["leader"] != first.node.id
     now = cluster.elect()
-    assert asked(cluster, now, 12, TRANSFER, now.node.id)["leader"] == now.node.id
-    code, sentence = asked(cluster, first, 13, TRANSFER, 9)
+    assert admin_request(cluster, now, 12, TRANSFER, now.node.id)["leader"] == now.node.id
+    code, message = admin_request(cluster, first, 13, TRANSFER, 9)
     assert code == "change_refused"
-    assert "node 9" in sentence
+    assert "node 9" in message
 
 
 def test_a_transfer_to_a_node_that_does_not_take_over_reports_failure(cluster: Cluster) -> None:
@@ -613,7 +616,7 @@ def test_followers_and_single_nodes_stop_at_once_and_no_stop_hangs(cluster: Clus
 def test_the_log_is_kept_for_a_learner_that_lags(cluster: Cluster) -> None:
     """Planted bug: the compaction floor considers only voters, so entries that the new node needs are deleted."""
     leader = formed(cluster)
-    asked(cluster, leader, 10, CHANGE, [add_of(3)])
+    admin_request(cluster, leader, 10, CHANGE, [add_of(3)])
     for batch in range(20, 40):
         leader.propose(batch, payload=BIG)
         cluster.step()
@@ -642,7 +645,7 @@ def test_a_leader_of_another_cluster_with_the_same_name_is_ignored(cluster: Clus
 
 def grown(cluster: Cluster, leader: Member, node: NodeId) -> Member:
     """Add a learner, and return it once it has caught up and its log id is bound."""
-    asked(cluster, leader, 900 + node, CHANGE, [add_of(node)])
+    admin_request(cluster, leader, 900 + node, CHANGE, [add_of(node)])
     learner = cluster.join(node)
     cluster.until(
         lambda: (
@@ -685,16 +688,16 @@ def test_a_voter_that_missed_the_change_votes_for_a_new_member(cluster: Cluster,
     """
     leader = formed(cluster)
     if leader.node.id != 2:
-        asked(cluster, leader, 1, TRANSFER, 2)
+        admin_request(cluster, leader, 1, TRANSFER, 2)
     leader = cluster.members[2]
     cluster.until(lambda: cluster.leader() is leader)
     cluster.run(300)
     cluster.isolated = {1}
     cluster.run(300)
     newcomer = grown(cluster, leader, 3)
-    asked(cluster, leader, 2, CHANGE, [{"change": "promote", "id": 3}])
+    admin_request(cluster, leader, 2, CHANGE, [{"change": "promote", "id": 3}])
     cluster.run(300)
-    asked(cluster, leader, 3, CHANGE, [{"change": "remove", "id": 0}])
+    admin_request(cluster, leader, 3, CHANGE, [{"change": "remove", "id": 0}])
     cluster.run(500)
     cluster.members[0].kill()
     cluster.members[2].kill()

@@ -90,9 +90,9 @@ def nodes(tmp_path: Path) -> Iterator[Nodes]:
     """Two nodes with keys, not started yet."""
     config = configured(tmp_path)
     credentials.generate(config)
-    made = Nodes(config)
-    yield made
-    made.close()
+    nodes = Nodes(config)
+    yield nodes
+    nodes.close()
 
 
 def test_nodes_that_know_each_others_keys_can_communicate(nodes: Nodes) -> None:

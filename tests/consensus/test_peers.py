@@ -114,9 +114,9 @@ class Pair:
 
 @pytest.fixture
 def pair(tmp_path: Path) -> Iterator[Pair]:
-    made = Pair(tmp_path)
-    yield made
-    made.close()
+    pair = Pair(tmp_path)
+    yield pair
+    pair.close()
 
 
 def test_items_of_one_loop_iteration_arrive_in_order_in_one_message(pair: Pair) -> None:
@@ -148,15 +148,15 @@ def test_the_packets_to_a_peer_are_counted(pair: Pair) -> None:
 def test_version_independent_items_get_their_own_frame(pair: Pair) -> None:
     """The first release drops a whole frame if it contains an unknown item."""
     assert pair.change(0) == ConnectionChange(1, True)
-    spoken = VersionAnnouncement("0.2.0", [])
-    for item in (Floor(3, 1), spoken, Floor(3, 2)):
+    announcement = VersionAnnouncement("0.2.0", [])
+    for item in (Floor(3, 1), announcement, Floor(3, 2)):
         pair.buses[0].send(1, item)
     pair.buses[0].flush()
     frames: list[list[PeerItem]] = []
     while len(frames) < 2:
         assert pair.buses[1].listener.poll(PATIENCE_MS)
         frames += [frame.items for frame in pair.buses[1].receive()]
-    assert frames == [[spoken], [Floor(3, 1), Floor(3, 2)]]
+    assert frames == [[announcement], [Floor(3, 1), Floor(3, 2)]]
 
 
 @needs_ipv6
@@ -262,20 +262,20 @@ def test_unknown_senders_and_malformed_frames_are_dropped_and_counted(pair: Pair
     listener = pair.config.node(1).me
     dealer = connect_dealer(pair.contexts[0], f"tcp://{listener.peer_address}")
     assert dealer.poll(PATIENCE_MS, zmq.POLLOUT)
-    nonsense = [
+    malformed = [
         peer_format.encode(sender(0, "other"), 1, [Floor(1, 1)]),
         peer_format.encode(sender(0), 0, [Floor(1, 1)]),
         peer_format.encode(sender(1), 1, [Floor(1, 1)]),
         peer_format.encode(sender(-1), 1, [Floor(1, 1)]),
         b"\xc1",
     ]
-    for frame in (*nonsense, peer_format.encode(sender(0), 1, [Floor(1, 2)])):
+    for frame in (*malformed, peer_format.encode(sender(0), 1, [Floor(1, 2)])):
         assert try_send(dealer, frame)
     found: list[tuple[int, PeerItem]] = []
     while not found:
         found = pair.received(1)
     assert found == [(0, Floor(1, 2))]
-    assert pair.buses[1].malformed_total == len(nonsense)
+    assert pair.buses[1].malformed_total == len(malformed)
 
 
 def test_a_removed_peer_is_disconnected_and_reconnects_when_re_added(pair: Pair) -> None:
@@ -324,7 +324,7 @@ def test_a_peer_is_found_at_the_address_where_it_answers(pair: Pair) -> None:
     """Another server listens at the first address. Planted bug: accepting an address just because it connects."""
     peer = pair.config.nodes[1]
     port = free_ports(1)
-    somebody = bind_router(pair.contexts[1], f"tcp://127.0.0.1:{port}")
+    router = bind_router(pair.contexts[1], f"tcp://127.0.0.1:{port}")
     true, wrong = PeerAddress(peer.host, peer.peer_port), PeerAddress("127.0.0.1", port)
     pair.buses[0].set_members({1: (wrong, true)}, sender(0))
     pair.until_reached(0, {true})
@@ -333,7 +333,7 @@ def test_a_peer_is_found_at_the_address_where_it_answers(pair: Pair) -> None:
     while (found := pair.received(1)) == []:
         pass
     assert (0, Floor(3, 1)) in found
-    somebody.close()
+    router.close()
 
 
 def test_every_address_is_tried_and_an_equivalent_one_is_not_flagged(pair: Pair) -> None:

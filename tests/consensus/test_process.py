@@ -31,10 +31,10 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ConsensusP
         supervision = SupervisorLink(beats.fileno(), os.getppid())
         log = process.open_log(configured, supervision)
         assert log is not None
-        made = ConsensusProcess(configured, supervision, log)
-        yield made
+        consensus = ConsensusProcess(configured, supervision, log)
+        yield consensus
         supervision.stopping = True
-        made.run()
+        consensus.run()
     shutil.rmtree(configured.runtime_dir.parent)
 
 

@@ -30,17 +30,17 @@ class Recording(Member):
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    made = Cluster(3, tmp_path, member=Recording)
-    formed(made)
-    made.until(lambda: all(member.driver._admission.in_use == versions.NEWEST for member in made.members))
-    yield made
-    made.close()
+    cluster = Cluster(3, tmp_path, member=Recording)
+    formed(cluster)
+    cluster.until(lambda: all(member.driver._admission.in_use == versions.NEWEST for member in cluster.members))
+    yield cluster
+    cluster.close()
 
 
 def read(member: Member) -> None:
     """Do what the api does for a linearizable read while it has no lease."""
     member.lease.record_read(member.cluster.now_ns // NS_PER_US)
-    member.ask_read(member.cluster.now_ns)
+    member.submit_read(member.cluster.now_ns)
 
 
 def holder_of(cluster: Cluster) -> Member:

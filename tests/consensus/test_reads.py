@@ -10,16 +10,16 @@ from vaultdb.errors import Busy
 from vaultdb.runtime.clock import NS_PER_MS
 
 
-def questions() -> PendingReads:
+def pending_reads() -> PendingReads:
     return PendingReads(wait_ms=100, retry_ms=30, first_context=1000)
 
 
 def batches(found: list[ReadIndexRequest]) -> list[int]:
-    return [question.batch for question in found]
+    return [read.batch for read in found]
 
 
 def test_all_waiting_reads_share_one_context() -> None:
-    reads = questions()
+    reads = pending_reads()
     reads.add(7, 1, 10**12, 0)
     reads.add(7, 2, 10**12, 0)
     context = reads.open_context(0)
@@ -30,7 +30,7 @@ def test_all_waiting_reads_share_one_context() -> None:
 
 def test_a_later_read_is_not_answered_by_an_earlier_context() -> None:
     """Planted bug: a retry reuses its context, so an old confirmation can answer it."""
-    reads = questions()
+    reads = pending_reads()
     reads.add(7, 1, 10**12, 0)
     first = reads.open_context(0)
     reads.add(7, 2, 10**12, 0)
@@ -45,7 +45,7 @@ def test_a_later_read_is_not_answered_by_an_earlier_context() -> None:
 
 
 def test_an_unanswered_context_is_abandoned_and_retried() -> None:
-    reads = questions()
+    reads = pending_reads()
     reads.add(7, 1, 10**12, 0)
     lost = reads.open_context(0)
     assert reads.expire(30 * NS_PER_MS) == []
@@ -54,7 +54,7 @@ def test_an_unanswered_context_is_abandoned_and_retried() -> None:
 
 
 def test_a_read_is_refused_on_timeout() -> None:
-    reads = questions()
+    reads = pending_reads()
     reads.add(7, 1, 10**12, 0)
     reads.add(7, 2, 50 * NS_PER_MS, 0)
     assert batches(reads.expire(60 * NS_PER_MS)) == [2]
@@ -62,7 +62,7 @@ def test_a_read_is_refused_on_timeout() -> None:
 
 
 def test_the_number_of_pending_reads_is_bounded() -> None:
-    reads = questions()
+    reads = pending_reads()
     for batch in range(limits.READS_WAITING_MAX):
         reads.add(7, batch, 10**12, 0)
     with pytest.raises(Busy):

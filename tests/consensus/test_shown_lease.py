@@ -18,9 +18,9 @@ from vaultdb.raft.state import Role
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    made = Cluster(3, tmp_path)
-    yield made
-    made.close()
+    cluster = Cluster(3, tmp_path)
+    yield cluster
+    cluster.close()
 
 
 def lease_of(cluster: Cluster) -> Member:
@@ -30,7 +30,7 @@ def lease_of(cluster: Cluster) -> Member:
     while leader.shown_index() is None:
         batch += 1
         assert batch < 1_100, "it gets no lease"
-        leader.ask_read(batch)
+        leader.submit_read(batch)
         cluster.run(30)
     return leader
 
@@ -41,7 +41,7 @@ def test_a_commit_is_published_to_the_api_first(cluster: Cluster) -> None:
     for batch in range(50):
         leader.propose(batch)
         cluster.follower().propose(100 + batch)
-        leader.ask_read(200 + batch)
+        leader.submit_read(200 + batch)
         cluster.step()
         assert leader.shown_index() == leader.raft.commit_index
     assert leader.compared > 100
@@ -78,7 +78,7 @@ def test_the_lease_ends_when_reads_or_peer_replies_stop(cluster: Cluster) -> Non
     leader = lease_of(cluster)
     cluster.isolated = {member.node.id for member in cluster.members if member is not leader}
     for batch in range(20):
-        leader.ask_read(batch)
+        leader.submit_read(batch)
         cluster.run(10)
     assert leader.shown_index() is None
     cluster.isolated = set()
@@ -103,7 +103,7 @@ def test_storage_is_sent_all_entries_up_to_the_published_index(cluster: Cluster)
     leader = lease_of(cluster)
     leader.is_read = False
     for batch in range(5):
-        leader.ask_read(batch)
+        leader.submit_read(batch)
         cluster.follower().propose(100 + batch)
         cluster.step()
         assert max(leader.entries) == leader.shown_index()

@@ -70,7 +70,7 @@ def offered(sending: SendingNode, receiving: ReceivingNode, index: int = 50, fil
     until(lambda: RECEIVER in sending.bus.connected, sending, receiving)
     assert sending.snapshots.prepare(RECEIVER)
     path = sending.answer_checkpoint(index, files)
-    assert sending.made[-1] == (RECEIVER, index)
+    assert sending.created[-1] == (RECEIVER, index)
     sending.offer()
     return path.name.removeprefix(CHECKPOINT_PREFIX)
 
@@ -495,7 +495,7 @@ def test_concurrent_receivers_share_one_checkpoint(sending: SendingNode) -> None
     assert sending.snapshots.needed_index == 0
     sending.answer_checkpoint(50, FILES)
     assert sending.snapshots.prepare(8)
-    assert sending.made == [(RECEIVER, 50), (7, 50), (8, 50)]
+    assert sending.created == [(RECEIVER, 50), (7, 50), (8, 50)]
     assert len(sending.to_storage) == 1
     sending.log.base_index = 51
     assert sending.snapshots.prepare(8), "what the log does not follow any more is of no use"
@@ -520,7 +520,7 @@ def test_an_idle_receiver_times_out(sending: SendingNode, receiving: ReceivingNo
     until(lambda: receiving.received.failure, sending, receiving)
 
 
-def given_up(sending: SendingNode) -> int:
+def time_out_offer(sending: SendingNode) -> int:
     """Let the receiver's offer time out, and return the backoff in seconds until it can get another one."""
     sending.now_ns += snapshot_sender.IDLE_NS + 2 * NS_PER_S
     failures = len(sending.failed)
@@ -542,7 +542,7 @@ def test_a_full_or_slow_peer_is_offered_the_same_checkpoint_with_backoff(sending
     """
     assert sending.snapshots.prepare(RECEIVER)
     sending.answer_checkpoint(50, FILES)
-    assert [given_up(sending) for _ in range(8)] == [5, 10, 20, 40, 80, 160, 300, 300]
+    assert [time_out_offer(sending) for _ in range(8)] == [5, 10, 20, 40, 80, 160, 300, 300]
     assert len(sending.to_storage) == 1
     assert sending.snapshots.prepare(7), "the others are served meanwhile"
     sending.raft.progress[7] = SimpleNamespace(match_index=50)
@@ -551,7 +551,7 @@ def test_a_full_or_slow_peer_is_offered_the_same_checkpoint_with_backoff(sending
     sending.snapshots.clean_up(sending.now_ns)
     assert sending.snapshots.prepare(RECEIVER)
     sending.answer_checkpoint(60, FILES)
-    assert given_up(sending) == 5, "who got one begins anew"
+    assert time_out_offer(sending) == 5, "who got one begins anew"
 
 
 @pytest.mark.parametrize("why", ["log", "role", "time"])
@@ -598,7 +598,7 @@ def test_storage_that_fails_or_is_restarted_is_not_waited_for(sending: SendingNo
     sending.snapshots.on_checkpoint(order[1], order[2], False, "no room", 0)
     assert sending.failed == [RECEIVER] * 2
     late = sending.answer_checkpoint(50, FILES)
-    assert sending.made == []
+    assert sending.created == []
     assert not late.exists(), "nobody waits for it any more"
 
 
@@ -607,14 +607,14 @@ def test_out_of_range_chunk_requests_are_not_served(sending: SendingNode) -> Non
     assert sending.snapshots.prepare(RECEIVER)
     name = sending.answer_checkpoint(50, FILES).name.removeprefix(CHECKPOINT_PREFIX)
     size, piece = len(FILES["000012.sst"]), limits.SNAPSHOT_PIECE_BYTES
-    asker = introduction(RECEIVER, 1)
+    requester = introduction(RECEIVER, 1)
     past = [(0, size - 5, 6), (0, size, 1), (0, -1, 1), (0, 0, 0), (0, 0, piece + 1), (-1, 0, 1), (len(FILES), 0, 1)]
     for file, offset, length in past:
-        sending.snapshots.serve(asker, Fetch(name, file, offset, length))
+        sending.snapshots.serve(requester, Fetch(name, file, offset, length))
         assert sending.snapshots.transfers()[0]["bytes_done"] == 0, (file, offset, length)
-    sending.snapshots.serve(asker, Fetch("1f-1", 0, 0, 1))
+    sending.snapshots.serve(requester, Fetch("1f-1", 0, 0, 1))
     for offset, length in ((size - 5, 5), (piece, piece)):
-        sending.snapshots.serve(asker, Fetch(name, 0, offset, length))
+        sending.snapshots.serve(requester, Fetch(name, 0, offset, length))
         assert sending.snapshots.transfers()[0]["bytes_done"] == offset
 
 

@@ -26,8 +26,8 @@ class SnapshotMember(Member):
     can_make = can_carry = True
     is_slow = False
     """Whether the snapshots that it creates stay unfinished."""
-    made = carried = installed = 0
-    brought: dict[int, bytes] | None = None
+    created = transferred = installed = 0
+    received_snapshot: dict[int, bytes] | None = None
     """The snapshot that has been received but not installed yet."""
     refuses_to_install = False
     """Whether storage accepts install requests without executing them, as if it had crashed."""
@@ -61,18 +61,18 @@ class FakeSnapshotTransfer(NoSnapshots):
 
     def prepare(self, peer: NodeId) -> bool:
         member = self._member
-        member.made += 1
+        member.created += 1
         if member.can_make and not member.is_slow:
             member.driver.snapshot_made(peer, member.log.base_index)
         return member.can_make
 
     def send(self, message: InstallSnapshot) -> bool:
         member = self._member
-        member.carried += 1
+        member.transferred += 1
         receiver = member.cluster.members[message.dst]
         assert isinstance(receiver, SnapshotMember)
         if member.can_carry:
-            receiver.brought = {n: payload for n, payload in member.entries.items() if n <= message.index}
+            receiver.received_snapshot = {n: payload for n, payload in member.entries.items() if n <= message.index}
             receiver.driver.snapshot_received(member.sender, message)
             # Otherwise, the next offer would delete the snapshot.
             assert receiver.log_ends_at == receiver.raft.last_index
@@ -86,7 +86,7 @@ class FakeSnapshotTransfer(NoSnapshots):
 
     def install(self, first: int, last: int) -> bool:
         member = self._member
-        if member.brought is None or not first <= max(member.brought) <= last:
+        if member.received_snapshot is None or not first <= max(member.received_snapshot) <= last:
             return False
         if member.refuses_to_install:
             return True
@@ -94,16 +94,16 @@ class FakeSnapshotTransfer(NoSnapshots):
             member.loses_orders -= 1
             return True
         member.installed += 1
-        member.entries, member.brought = member.brought, None
+        member.entries, member.received_snapshot = member.received_snapshot, None
         member.subscribes_at = max(member.entries)
         return True
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    made = Cluster(3, tmp_path, member=SnapshotMember)
-    yield made
-    made.close()
+    cluster = Cluster(3, tmp_path, member=SnapshotMember)
+    yield cluster
+    cluster.close()
 
 
 def left_behind(cluster: Cluster) -> tuple[SnapshotMember, SnapshotMember]:
@@ -135,7 +135,7 @@ def test_a_peer_behind_the_compacted_log_catches_up_from_a_snapshot(cluster: Clu
     follower.start()
     follower.propose(40)
     cluster.run(1_000)
-    assert (leader.made, leader.carried) == (1, 1)
+    assert (leader.created, leader.transferred) == (1, 1)
     assert follower.log.base_index > 0
     assert follower.log.memberships[0][1] == leader.raft.membership
     assert follower.committed_batches() == leader.committed_batches()
@@ -167,7 +167,7 @@ def test_temporary_failures_are_retried(cluster: Cluster, what: str) -> None:
     setattr(leader, what, False)
     follower.start()
     cluster.run(1_000)
-    assert leader.made > 2
+    assert leader.created > 2
     assert len(follower.committed_batches()) == 1
     setattr(leader, what, True)
     cluster.run(1_000)
@@ -211,20 +211,20 @@ def test_storage_installs_a_snapshot_only_once_the_log_begins_after_it(cluster: 
     leader, follower = left_behind(cluster)
     follower.start()
     follower.syncs = False
-    cluster.until(lambda: leader.carried > 0)
+    cluster.until(lambda: leader.transferred > 0)
     cluster.step()
     applied = max(follower.entries)
     follower.driver.on_storage([ipc.SUBSCRIBE, 2, applied, applied, 0, 0])
     cluster.run(200)
     assert follower.installed == 0
     assert max(follower.entries) == applied
-    brought = follower.brought
+    received = follower.received_snapshot
     follower.syncs = True
     follower.refuses_to_install = True
     cluster.step()
     assert follower.log.base_index > applied
     follower.kill()
-    follower.brought, follower.refuses_to_install = brought, False
+    follower.received_snapshot, follower.refuses_to_install = received, False
     follower.start()
     assert follower.installed == 1, "storage came up below the log"
     cluster.until(lambda: follower.committed_batches() == leader.committed_batches())
@@ -235,7 +235,7 @@ def test_storage_behind_the_log_without_a_matching_snapshot_is_corrupt(cluster: 
     follower.start()
     cluster.until(lambda: follower.log.base_index > 0)
     cluster.run(300)
-    follower.brought = {1: b""}
+    follower.received_snapshot = {1: b""}
     with pytest.raises(CorruptData, match="lost or replaced"):
         follower.driver.on_storage([ipc.SUBSCRIBE, 2, 0, 0, 0, 0])
     with pytest.raises(CorruptData, match="lost or replaced"):
@@ -248,7 +248,7 @@ def test_a_snapshot_older_than_the_log_start_is_not_offered(cluster: Cluster) ->
     leader, follower = left_behind(cluster)
     leader.is_slow = True
     follower.start()
-    cluster.until(lambda: leader.made > 0)
+    cluster.until(lambda: leader.created > 0)
     leader.is_slow = False
     leader.driver.snapshot_made(follower.node.id, leader.log.base_index - 1)
     cluster.run(1_000)

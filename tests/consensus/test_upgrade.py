@@ -9,7 +9,7 @@ import pytest
 
 from tests.consensus.cluster import Cluster, Member
 from tests.consensus.programs import NEWER, NEXT, RELEASED, SAME, NextNode, Node, Program, SameNode, in_use
-from tests.consensus.test_membership import add_of, asked, formed, roster_of
+from tests.consensus.test_membership import add_of, admin_request, formed, roster_of
 from vaultdb import versions
 from vaultdb.consensus.members.administration import CHANGE, MEMBERS_HERE, UPGRADE, VERSIONS
 from vaultdb.errors import WrongRelease
@@ -28,10 +28,10 @@ def _tests_read_everything(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     """Three nodes of the first release."""
-    made = Cluster(3, tmp_path, member=Node)
-    formed(made)
-    yield made
-    made.close()
+    cluster = Cluster(3, tmp_path, member=Node)
+    formed(cluster)
+    yield cluster
+    cluster.close()
 
 
 def node(cluster: Cluster, n: NodeId) -> Node:
@@ -57,29 +57,29 @@ def is_bound(member: Member) -> bool:
 def renew(cluster: Cluster) -> None:
     """Restart all nodes with the next release."""
     for n in range(3):
-        node(cluster, n).becomes(NEXT)
+        node(cluster, n).restart_as(NEXT)
 
 
 def upgrade(cluster: Cluster) -> None:
     """Restart all nodes with the next release, and enable its formats."""
     renew(cluster)
-    assert asked(cluster, cluster.follower(), 900, UPGRADE)["in_use"] == NEWER._asdict()
+    assert admin_request(cluster, cluster.follower(), 900, UPGRADE)["in_use"] == NEWER._asdict()
     cluster.until(lambda: in_use(cluster) == [NEWER] * 3)
 
 
 def test_clients_learn_of_read_leases_only_after_the_upgrade(cluster: Cluster) -> None:
     """Until then, the leader answers their reads more quickly than a follower does."""
     renew(cluster)
-    assert asked(cluster, cluster.follower(), 800, MEMBERS_HERE)["read_leases"] is False
+    assert admin_request(cluster, cluster.follower(), 800, MEMBERS_HERE)["read_leases"] is False
     upgrade(cluster)
-    assert asked(cluster, cluster.follower(), 801, MEMBERS_HERE)["read_leases"] is True
+    assert admin_request(cluster, cluster.follower(), 801, MEMBERS_HERE)["read_leases"] is True
 
 
 def test_rolling_upgrade_and_downgrade(cluster: Cluster) -> None:
     """No new format is sent or written in the meantime, whichever node is the leader."""
     steps = [(0, NEXT), (1, NEXT), (2, NEXT), (2, SAME), (0, RELEASED), (1, RELEASED), (2, RELEASED)]
     for batch, (n, program) in enumerate(steps):
-        node(cluster, n).becomes(program)
+        node(cluster, n).restart_as(program)
         check_writes(cluster, batch)
     assert {version for n in range(3) for version in node(cluster, n).sent} == {FIRST.peers}
     assert '"versions"' not in cluster.elect().raft.membership.context
@@ -88,23 +88,23 @@ def test_rolling_upgrade_and_downgrade(cluster: Cluster) -> None:
 
 def test_newer_formats_are_enabled_once_all_members_have_reported(cluster: Cluster) -> None:
     """Planted bug: assuming that an unreachable member supports all formats."""
-    node(cluster, 0).becomes(NEXT)
-    node(cluster, 1).becomes(NEXT)
-    code, sentence = asked(cluster, cluster.members[0], 10, UPGRADE)
-    assert (code, f"node2 runs a release that does not know {LACKING}" in sentence) == ("change_refused", True)
+    node(cluster, 0).restart_as(NEXT)
+    node(cluster, 1).restart_as(NEXT)
+    code, message = admin_request(cluster, cluster.members[0], 10, UPGRADE)
+    assert (code, f"node2 runs a release that does not know {LACKING}" in message) == ("change_refused", True)
 
-    node(cluster, 2).becomes(NEXT)
+    node(cluster, 2).restart_as(NEXT)
     cluster.members[2].kill()
     cluster.elect()
-    assert "node2 is not heard" in asked(cluster, cluster.members[0], 11, UPGRADE)[1]
+    assert "node2 is not heard" in admin_request(cluster, cluster.members[0], 11, UPGRADE)[1]
     assert in_use(cluster) == [FIRST] * 2
 
-    node(cluster, 2).becomes(NEXT)
-    document = asked(cluster, cluster.follower(), 12, UPGRADE)
+    node(cluster, 2).restart_as(NEXT)
+    document = admin_request(cluster, cluster.follower(), 12, UPGRADE)
     assert (document["in_use"], document["obstacles"]) == (NEWER._asdict(), [])
     cluster.until(lambda: in_use(cluster) == [NEWER] * 3)
     for n in range(3):
-        assert asked(cluster, cluster.members[n], 13, VERSIONS)["in_use"] == NEWER._asdict()
+        assert admin_request(cluster, cluster.members[n], 13, VERSIONS)["in_use"] == NEWER._asdict()
         node(cluster, n).sent.clear()
     check_writes(cluster, 14)
     assert {version for n in range(3) for version in node(cluster, n).sent} == {NEWER.peers}
@@ -112,13 +112,13 @@ def test_newer_formats_are_enabled_once_all_members_have_reported(cluster: Clust
 
 def test_learners_must_support_the_newer_formats_too(cluster: Cluster) -> None:
     renew(cluster)
-    asked(cluster, cluster.members[0], 20, CHANGE, [add_of(3)])
-    assert "node3 is not heard" in asked(cluster, cluster.members[0], 21, UPGRADE)[1]
+    admin_request(cluster, cluster.members[0], 20, CHANGE, [add_of(3)])
+    assert "node3 is not heard" in admin_request(cluster, cluster.members[0], 21, UPGRADE)[1]
     joiner = cluster.join(3, member=Node)
     cluster.until(lambda: is_bound(joiner))
-    assert "node3 runs a release" in asked(cluster, cluster.members[0], 22, UPGRADE)[1]
-    node(cluster, 3).becomes(NEXT)
-    assert asked(cluster, cluster.members[0], 23, UPGRADE)["in_use"] == NEWER._asdict()
+    assert "node3 runs a release" in admin_request(cluster, cluster.members[0], 22, UPGRADE)[1]
+    node(cluster, 3).restart_as(NEXT)
+    assert admin_request(cluster, cluster.members[0], 23, UPGRADE)["in_use"] == NEWER._asdict()
 
 
 def test_active_formats_survive_elections_and_restarts_and_reach_new_nodes(cluster: Cluster) -> None:
@@ -134,7 +134,7 @@ def test_active_formats_survive_elections_and_restarts_and_reach_new_nodes(clust
     leader = cluster.elect()
     cluster.until(lambda: in_use(cluster) == [NEWER] * 3)
     check_writes(cluster, 30)
-    asked(cluster, leader, 31, CHANGE, [add_of(3)])
+    admin_request(cluster, leader, 31, CHANGE, [add_of(3)])
     joiner = cluster.join(3, member=NextNode)
     cluster.until(lambda: is_bound(joiner) and in_use(cluster) == [NEWER] * 4)
 
@@ -154,18 +154,18 @@ def test_storage_learns_of_the_upgrade_through_the_entry_stream(cluster: Cluster
 def test_entries_carry_the_time_of_day_after_the_upgrade(cluster: Cluster) -> None:
     """Planted bug: the next release writes such entries while other nodes would still treat them as corrupt."""
 
-    def telling() -> list[int]:
+    def timestamped_indexes() -> list[int]:
         entries = cluster.members[0].entries.items()
         return [index for index, payload in entries if payload and len(unpack(payload)) == 3]
 
     renew(cluster)
     check_writes(cluster, 36)
-    assert telling() == []
-    assert asked(cluster, cluster.follower(), 900, UPGRADE)["in_use"] == NEWER._asdict()
+    assert timestamped_indexes() == []
+    assert admin_request(cluster, cluster.follower(), 900, UPGRADE)["in_use"] == NEWER._asdict()
     cluster.until(lambda: in_use(cluster) == [NEWER] * 3)
     for batch in (37, 38):
         check_writes(cluster, batch)
-        assert len(telling()) == 1, "it has not changed"
+        assert len(timestamped_indexes()) == 1, "it has not changed"
 
 
 def test_an_older_release_waiting_to_be_added_learns_of_the_upgrade(cluster: Cluster) -> None:
@@ -175,7 +175,7 @@ def test_an_older_release_waiting_to_be_added_learns_of_the_upgrade(cluster: Clu
     cluster.run(200)
     stranger = node(cluster, 3)
     assert stranger.ended is None
-    asked(cluster, cluster.members[0], 36, UPGRADE)
+    admin_request(cluster, cluster.members[0], 36, UPGRADE)
     cluster.until(lambda: stranger.ended is not None)
     assert isinstance(stranger.ended, WrongRelease)
 
@@ -183,7 +183,7 @@ def test_an_older_release_waiting_to_be_added_learns_of_the_upgrade(cluster: Clu
 def test_upgrading_again_changes_nothing(cluster: Cluster) -> None:
     upgrade(cluster)
     before = cluster.elect().raft.last_index
-    assert asked(cluster, cluster.follower(), 40, UPGRADE)["in_use"] == NEWER._asdict()
+    assert admin_request(cluster, cluster.follower(), 40, UPGRADE)["in_use"] == NEWER._asdict()
     assert cluster.elect().raft.last_index == before
 
 
@@ -201,7 +201,7 @@ def miss_the_switch(cluster: Cluster, program: Program) -> tuple[Node, Member]:
     away = node(cluster, cluster.follower().node.id)
     cluster.isolated.add(away.node.id)
     leader = cluster.elect()
-    asked(cluster, leader, 50, UPGRADE)
+    admin_request(cluster, leader, 50, UPGRADE)
     away.kill()
     cluster.isolated.clear()
     away.program = program
@@ -229,13 +229,13 @@ def test_an_older_release_that_missed_the_upgrade_exits(cluster: Cluster) -> Non
 def test_a_lost_version_announcement_is_requested_again(cluster: Cluster) -> None:
     """Planted bug: the node stays excluded until it reconnects."""
     upgrade(cluster)
-    speaker, listener = cluster.members[0], cluster.members[1]
-    listener.driver._admission.peer_versions.retain([1, 2])
-    listener.driver._admission._assessments.clear()
-    cluster.until(lambda: listener.driver._admission.peer_versions.get(speaker.node.id) is not None)
+    sender, receiver = cluster.members[0], cluster.members[1]
+    receiver.driver._admission.peer_versions.retain([1, 2])
+    receiver.driver._admission._assessments.clear()
+    cluster.until(lambda: receiver.driver._admission.peer_versions.get(sender.node.id) is not None)
     cluster.run(1_500)
     check_writes(cluster, 60)
-    assert listener.driver._admission.peer_versions.get(0) == speaker.driver._admission.peer_versions.get(0)
+    assert receiver.driver._admission.peer_versions.get(0) == sender.driver._admission.peer_versions.get(0)
 
 
 def test_a_new_cluster_starts_with_the_newest_formats(tmp_path: Path) -> None:
@@ -247,12 +247,12 @@ def test_a_new_cluster_starts_with_the_newest_formats(tmp_path: Path) -> None:
 
 
 def test_a_new_mixed_release_cluster_starts_with_formats_both_support(tmp_path: Path) -> None:
-    class Mixed(Node):
+    class MixedVersionNode(Node):
         def start(self) -> None:
             self.program = RELEASED if self.node.id == 1 else NEXT
             super().start()
 
-    cluster = Cluster(3, tmp_path, member=Mixed)
+    cluster = Cluster(3, tmp_path, member=MixedVersionNode)
     formed(cluster)
     check_writes(cluster, 80)
     assert in_use(cluster) == [FIRST] * 3

@@ -114,20 +114,20 @@ def commands(block: Block) -> list[Command]:
     if block.language != "sh" and not has_prompts:
         return []
     found: list[Command] = []
-    begun = ""
+    continued = ""
     for number, line in enumerate(block.text.splitlines(), block.line):
-        if begun:
-            begun += f"\n{line}"
+        if continued:
+            continued += f"\n{line}"
         elif not has_prompts:
-            begun = line
+            continued = line
         elif line.startswith(_PROMPT):
-            begun = line.removeprefix(_PROMPT)
+            continued = line.removeprefix(_PROMPT)
         else:
             found[-1] = found[-1]._replace(answer=f"{found[-1].answer}{line}\n")
             continue
-        if is_whole(begun):
-            if begun.strip():
-                found.append(Command(block.page, number - begun.count("\n"), begun, ""))
-            begun = ""
-    assert not begun, f"{block.page}:{block.line}: a command without its end"
+        if is_whole(continued):
+            if continued.strip():
+                found.append(Command(block.page, number - continued.count("\n"), continued, ""))
+            continued = ""
+    assert not continued, f"{block.page}:{block.line}: a command without its end"
     return found

@@ -11,7 +11,7 @@ from bench.harness.cluster import LocalCluster
 from tests.documentation.pages import PROJECT
 from tests.monitor.browser import FLAGS
 
-PICTURE = PROJECT / "docs" / "getting-started" / "monitor.png"
+SCREENSHOT = PROJECT / "docs" / "getting-started" / "monitor.png"
 
 
 def main() -> None:
@@ -22,7 +22,7 @@ def main() -> None:
         page.goto(f"http://{cluster.host}:{cluster.monitor_port}")
         load = subprocess.Popen(cluster.command("bench", "mixed", "--rate", "300", "--seconds", "45"))
         page.wait_for_timeout(40_000)
-        page.screenshot(path=PICTURE)
+        page.screenshot(path=SCREENSHOT)
         load.wait()
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.documentation.pages import PAGES, PROJECT, Block, Command, blocks, commands
-from tests.documentation.workplace import Workplace
+from tests.documentation.workplace import Sandbox
 
 pytestmark = pytest.mark.system
 
@@ -106,17 +106,17 @@ def of_page(page: str) -> list[Command]:
 
 
 @pytest.fixture
-def workplace() -> Iterator[Workplace]:
-    with Workplace() as place:
-        yield place
+def sandbox() -> Iterator[Sandbox]:
+    with Sandbox() as sandbox:
+        yield sandbox
 
 
 @pytest.mark.parametrize(
     "page", [pytest.param(page, marks=[] if page in QUICK else pytest.mark.long) for page in PAGES if of_page(page)]
 )
-def test_the_commands_of_a_page_run(page: str, workplace: Workplace) -> None:
+def test_the_commands_of_a_page_run(page: str, sandbox: Sandbox) -> None:
     for command in of_page(page):
-        workplace.run(command)
+        sandbox.run(command)
 
 
 def test_no_block_is_left_out() -> None:

@@ -47,15 +47,15 @@ _ASSIGNMENT = re.compile(r"(\w+)=\$\(.*\)")
 _PORT = re.compile(r"\b1([13])00(\d)\b")
 """Matches the documented HTTP and Redis ports."""
 _LAUNCHER_PID, _PROCESS_PID = "4711", "4712"
-_BRIEFLY = "--seconds 0.5"
+_SHORT_RUN = "--seconds 0.5"
 """Shortens each workload of `vaultdb bench`, which keeps both processors busy."""
 _A_LEASE = "5d0c…"
-_TYPED = "the others are lost"
+_CONFIRMATION = "the others are lost"
 _PATIENT = "[api]\nleader_wait_ms = 15_000\nrequest_timeout_ms = 30_000\n"
 """curl and redis-cli do not retry, so the nodes wait for the end of an election instead of refusing a request."""
 
 
-class Workplace:
+class Sandbox:
     """Owns a cluster and any commands that keep running in the background, until `close` is called."""
 
     def __init__(self) -> None:
@@ -65,8 +65,8 @@ class Workplace:
         self.directory = self.cluster.directory / "checkout"
         self._second: LocalCluster | None = None
         self._runs = False
-        self._under_way: list[subprocess.Popen[str]] = []
-        self._drawn: dict[str, str] = {}
+        self._background: list[subprocess.Popen[str]] = []
+        self._actual_ids: dict[str, str] = {}
         self._variables: dict[str, str] = {}
         self._make_checkout()
 
@@ -107,7 +107,7 @@ class Workplace:
         """Run a command, and raise AssertionError if it fails or its output differs from the page."""
         line, comment = _without_comment(command.text)
         self._prepare(line)
-        text = self._here(line)
+        text = self._localize(line)
         if assignment := _ASSIGNMENT.fullmatch(line):
             text += f' && printf %s "${assignment[1]}"'
         if _ENDLESS.search(line):
@@ -116,7 +116,7 @@ class Workplace:
         else:
             done = subprocess.run(
                 ["sh", "-c", text], cwd=self.directory, env=self._environment(),
-                capture_output=True, text=True, input=f"{_TYPED}\n", timeout=90,
+                capture_output=True, text=True, input=f"{_CONFIRMATION}\n", timeout=90,
             )  # fmt: skip
             assert done.returncode != NOT_FOUND, (
                 f"{command}\nNo rule covers this command. Add its program to tests/documentation/workplace.py if it can"
@@ -129,19 +129,19 @@ class Workplace:
             assert output, f"{command}\nsets an empty variable"
             self._variables[assignment[1]] = output
         if command.answer:
-            shown = command.answer.replace(f": {_TYPED}\n", ": ")
-            is_right = answers.is_shown(shown, output, exactly=line.startswith("curl"))
-            assert is_right, f"{command}\nanswers\n{output}\nand not\n{shown}"
-            self._drawn |= answers.drawn(shown, output)
+            documented = command.answer.replace(f": {_CONFIRMATION}\n", ": ")
+            is_right = answers.is_shown(documented, output, exactly=line.startswith("curl"))
+            assert is_right, f"{command}\nanswers\n{output}\nand not\n{documented}"
+            self._actual_ids |= answers.match_random_ids(documented, output)
         else:
             assert "urn:vaultdb:problem:" not in output, f"{command}\nis refused: {output}"
         if comment.startswith("{"):
             assert answers.begins_with(comment, output), f"{command}\nanswers {output}"
 
-    def _here(self, text: str) -> str:
+    def _localize(self, text: str) -> str:
         """Rewrite the ids, paths, pids and ports in a command for the test cluster."""
-        for shown, drawn in self._drawn.items():
-            text = text.replace(shown, drawn)
+        for documented, actual in self._actual_ids.items():
+            text = text.replace(documented, actual)
         for place, mine in {
             "/etc/vaultdb/production.toml": "config/local.toml",
             "/var/lib/vaultdb": "data",
@@ -155,11 +155,11 @@ class Workplace:
             lease = self.cluster.request(0, "POST", "/lease", b'{"ttl_ms": 600000}').json["lease"]
             text = text.replace(_A_LEASE, lease)
         text = re.sub(r"examples\.\w+", rf"\g<0> --nodes {self._nodes()}", text)
-        text = re.sub(r"^vaultdb bench\b.*", rf"\g<0> {_BRIEFLY}", text)
+        text = re.sub(r"^vaultdb bench\b.*", rf"\g<0> {_SHORT_RUN}", text)
         return _PORT.sub(self._port, text)
 
-    def _port(self, shown: re.Match[str]) -> str:
-        return str(self.cluster.ports(int(shown[2]))["http" if shown[1] == "1" else "native"])
+    def _port(self, match: re.Match[str]) -> str:
+        return str(self.cluster.ports(int(match[2]))["http" if match[1] == "1" else "native"])
 
     def _launcher_pid(self) -> int:
         (pid,) = re.findall(r"^launcher: pid (\d+)$", self.cluster.launch("status").stdout, re.MULTILINE)
@@ -200,16 +200,16 @@ class Workplace:
             wait_until(self._have_learners_caught_up, "the learner has caught up")
 
     def _have_learners_caught_up(self) -> bool:
-        shown = self.cluster.launch("members", "--json", is_checked=False)
-        if shown.returncode:
+        result = self.cluster.launch("members", "--json", is_checked=False)
+        if result.returncode:
             return False
-        return all(row["caught_up"] for row in json.loads(shown.stdout)["members"] if row["role"] == "learner")
+        return all(row["caught_up"] for row in json.loads(result.stdout)["members"] if row["role"] == "learner")
 
     def _stop(self) -> None:
         """Stop the cluster in the way that matches how it was started: with Ctrl-C or with the stop command."""
-        for process in self._under_way:
+        for process in self._background:
             _interrupt(process)
-        self._under_way.clear()
+        self._background.clear()
         if self.cluster.processes():
             self.cluster.stop()
 
@@ -219,7 +219,7 @@ class Workplace:
             ["sh", "-c", f"exec {text}"], cwd=self.directory, env=self._environment(), text=True, process_group=0,
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
         )  # fmt: skip
-        self._under_way.append(process)
+        self._background.append(process)
         assert process.stdout is not None
         return process.stdout.readline()
 

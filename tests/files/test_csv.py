@@ -20,9 +20,9 @@ ROWS = {
 }
 
 
-def read(path: Path, text: str | bytes, **wishes: object) -> list[ImportRecord | RecordError]:
+def read(path: Path, text: str | bytes, **options: object) -> list[ImportRecord | RecordError]:
     path.write_bytes(text if isinstance(text, bytes) else text.encode())
-    return list(sources.inspect(path, None, ImportOptions(**wishes)).records())  # type: ignore[arg-type]
+    return list(sources.inspect(path, None, ImportOptions(**options)).records())  # type: ignore[arg-type]
 
 
 def pairs(found: list[ImportRecord | RecordError]) -> dict[str, str]:
@@ -281,7 +281,7 @@ def test_the_largest_key_and_value_are_accepted(path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "sentence"),
+    ("text", "message"),
     [
         (b"", "the file is empty"),
         (b"\n\n", "no rows"),
@@ -294,8 +294,8 @@ def test_the_largest_key_and_value_are_accepted(path: Path) -> None:
         ("imię;miasto\nŁukasz;Łódź\n".encode("cp1250"), "--encoding, such as cp1250"),
     ],
 )
-def test_an_unreadable_file_is_refused_with_a_remedy(path: Path, text: bytes, sentence: str) -> None:
-    with pytest.raises(UnreadableFile, match=sentence):
+def test_an_unreadable_file_is_refused_with_a_remedy(path: Path, text: bytes, message: str) -> None:
+    with pytest.raises(UnreadableFile, match=message):
         read(path, text)
 
 

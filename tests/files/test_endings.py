@@ -63,7 +63,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Cluster:
 
 
 @pytest.fixture
-def heard() -> Iterator[list[int]]:
+def received_signals() -> Iterator[list[int]]:
     """Install handlers that record SIGTERM and SIGHUP instead of ending the process, and yield the recorded signals."""
     found: list[int] = []
     numbers = (signal.SIGTERM, signal.SIGHUP)
@@ -82,13 +82,13 @@ def run(*arguments: str, status: int = 0, stdin: str | None = None) -> Result:
 @pytest.mark.parametrize("target", ["keys.jsonl", "keys/", "."])
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
 def test_a_stopped_export_leaves_nothing(
-    cluster: Cluster, heard: list[int], target: str, number: signal.Signals
+    cluster: Cluster, received_signals: list[int], target: str, number: signal.Signals
 ) -> None:
     cluster.on_row = lambda: os.kill(os.getpid(), number)
     run("export", target, status=128 + number)
     assert not os.listdir()
     os.kill(os.getpid(), number)
-    assert heard == [number], "afterwards the signal does what it did before"
+    assert received_signals == [number], "afterwards the signal does what it did before"
 
 
 def test_an_export_continues_without_a_total(cluster: Cluster) -> None:
@@ -96,13 +96,13 @@ def test_an_export_continues_without_a_total(cluster: Cluster) -> None:
     assert "2 keys" in run("export", "keys.jsonl").stdout
 
 
-def test_a_stopped_import_reports_its_progress(cluster: Cluster, heard: list[int]) -> None:
+def test_a_stopped_import_reports_its_progress(cluster: Cluster, received_signals: list[int]) -> None:
     cluster.on_put = lambda: os.kill(os.getpid(), signal.SIGTERM)
     result = run("import", "-", "--json", stdin="key,value\na,1\n", status=128 + signal.SIGTERM)
     reply = json.loads(result.stdout)
     assert (reply["rows"], reply["written"], reply["error"]) == (1, 0, "interrupted")
     assert "--resume" in result.stderr
-    assert not heard
+    assert not received_signals
 
 
 @pytest.mark.parametrize(

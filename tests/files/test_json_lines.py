@@ -12,9 +12,9 @@ from vaultdb.files.layout import ImportOptions
 from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile
 
 
-def read(path: Path, text: str | bytes, **wishes: object) -> list[ImportRecord | RecordError]:
+def read(path: Path, text: str | bytes, **options: object) -> list[ImportRecord | RecordError]:
     path.write_bytes(text if isinstance(text, bytes) else text.encode())
-    return list(sources.inspect(path, None, ImportOptions(**wishes)).records())  # type: ignore[arg-type]
+    return list(sources.inspect(path, None, ImportOptions(**options)).records())  # type: ignore[arg-type]
 
 
 @pytest.fixture

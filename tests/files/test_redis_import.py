@@ -37,17 +37,17 @@ class Source:
 
 class Cluster:
     def __init__(self) -> None:
-        self.asked: list[RedisRequest] = []
+        self.requests: list[RedisRequest] = []
 
     def pipeline(self, requests: Sequence[RedisRequest]) -> list[Any]:
-        self.asked += requests
+        self.requests += requests
         return [b"OK"] * len(requests)
 
 
 def copied(source: Source, *, persist_fields: bool = False) -> tuple[CopyProgress, list[RedisRequest]]:
     target = Cluster()
     (step,) = redis_import.copy(cast(RedisClient, source), cast(ImportTarget, target), persist_fields=persist_fields)
-    return step, target.asked
+    return step, target.requests
 
 
 def test_a_key_in_its_last_millisecond_does_not_become_permanent() -> None:

@@ -19,9 +19,9 @@ from vaultdb.files.layout import ImportOptions
 from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile
 from vaultdb.files.sources import FileFormat
 
-SIGNS = st.text(alphabet="=+-@'\t\r\n ,;\"|aé0.%/\0", max_size=6)
-KEYS = st.text(alphabet=st.characters(codec="utf-8"), min_size=1, max_size=8) | SIGNS.filter(bool)
-TEXTS = SIGNS | st.text(alphabet=st.characters(codec="utf-8"), max_size=20)
+SPECIAL_TEXT = st.text(alphabet="=+-@'\t\r\n ,;\"|aé0.%/\0", max_size=6)
+KEYS = st.text(alphabet=st.characters(codec="utf-8"), min_size=1, max_size=8) | SPECIAL_TEXT.filter(bool)
+TEXTS = SPECIAL_TEXT | st.text(alphabet=st.characters(codec="utf-8"), max_size=20)
 ROWS = st.dictionaries(KEYS, TEXTS, max_size=5)
 
 
@@ -44,7 +44,7 @@ def imported(target: Path, kind: FileFormat) -> dict[str, bytes]:
     return {one.key: one.value for one in found if isinstance(one, ImportRecord)}
 
 
-def there_and_back(
+def round_trip(
     rows: dict[str, bytes], kind: FileFormat, writer: CsvWriter | None = None, encoding: str = "utf-8"
 ) -> None:
     with tempfile.TemporaryDirectory() as place:
@@ -63,14 +63,14 @@ def there_and_back(
 @example({"key": "value", "value": "key", "a": "1"}, ",", "utf-8")
 @example({"\ufeff": "\ufeff"}, ";", "utf-16")
 def test_csv(rows: dict[str, str], delimiter: str, encoding: str) -> None:
-    there_and_back({key: value.encode() for key, value in rows.items()}, "csv", CsvWriter(delimiter), encoding)
+    round_trip({key: value.encode() for key, value in rows.items()}, "csv", CsvWriter(delimiter), encoding)
 
 
 @settings(max_examples=100, deadline=None)
 @given(st.dictionaries(KEYS, st.binary(max_size=20), max_size=5))
 def test_bytes(rows: dict[str, bytes]) -> None:
-    there_and_back(rows, "csv", CsvWriter(is_base64=True))
-    there_and_back(rows, "jsonl")
+    round_trip(rows, "csv", CsvWriter(is_base64=True))
+    round_trip(rows, "jsonl")
 
 
 @settings(max_examples=300, deadline=None)
@@ -78,10 +78,10 @@ def test_bytes(rows: dict[str, bytes]) -> None:
 @example({"a": b"1", "a/b": b"2", "a/b/c": b"3", "/": b"4", "..": b"5", "../x": b"6", "a//": b"7", "%2F": b"8"})
 @example({".DS_Store": b"1"})
 def test_a_directory(rows: dict[str, bytes]) -> None:
-    there_and_back(rows, "directory")
+    round_trip(rows, "directory")
 
 
-@given(SIGNS | TEXTS)
+@given(SPECIAL_TEXT | TEXTS)
 def test_no_cell_begins_like_a_formula(text: str) -> None:
     cell = escape(text)
     assert unescape(cell) == text
@@ -124,8 +124,8 @@ def test_the_columns_of_a_key_round_trip(tmp_path: Path) -> None:
     rows = {f"SAP/{time}": b'{"bid": "1", "ask": "2"}' for time in ("9:30", "9:31")}
     exported(rows, "csv", tmp_path / "a.csv", writer, "utf-8")
     assert (tmp_path / "a.csv").read_text().splitlines() == ["symbol,time,bid,ask", "SAP,9:30,1,2", "SAP,9:31,1,2"]
-    wishes = ImportOptions(keys=("symbol", "time"))
-    assert {one.key: one.value for one in sources.inspect(tmp_path / "a.csv", None, wishes).records()} == rows  # type: ignore[union-attr]
+    options = ImportOptions(keys=("symbol", "time"))
+    assert {one.key: one.value for one in sources.inspect(tmp_path / "a.csv", None, options).records()} == rows  # type: ignore[union-attr]
     for key in ("SAP", "SAP/9:30/1", "SAP/"):
         with pytest.raises(UnreadableFile, match="cannot be divided at '/' into the columns symbol, time"):
             writer.line(key, b'{"bid": "1", "ask": "2"}')

@@ -16,13 +16,13 @@ class Node(ThreadingHTTPServer):
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Answer)
-        self.asked: list[str] = []
+        self.requests: list[str] = []
 
 
 class _Answer(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         assert isinstance(self.server, Node)
-        self.server.asked.append(self.path)
+        self.server.requests.append(self.path)
         is_count = "count=true" in self.path
         body = b'{"code":"timeout","detail":"it took too long"}' if is_count else (
             b'{"revision":7}\n{"key":"a","value":"1","revision":3}\n{"count":1,"more":false,"cursor":null}\n'
@@ -52,5 +52,5 @@ def test_a_count_that_takes_too_long_is_left_out_and_no_other_node_is_asked(node
     assert store.count("p/") is None
     revision, rows = store.scan("p/")
     assert (revision, list(rows)) == (7, [("a", b"1")])
-    assert [len(node.asked) for node in nodes] == [2, 0]
+    assert [len(node.requests) for node in nodes] == [2, 0]
     store.close()

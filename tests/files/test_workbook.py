@@ -15,8 +15,8 @@ from vaultdb.files.layout import ImportOptions
 from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile
 
 
-def read(path: Path, **wishes: object) -> list[ImportRecord | RecordError]:
-    return list(sources.inspect(path, None, ImportOptions(**wishes)).records())  # type: ignore[arg-type]
+def read(path: Path, **options: object) -> list[ImportRecord | RecordError]:
+    return list(sources.inspect(path, None, ImportOptions(**options)).records())  # type: ignore[arg-type]
 
 
 def pairs(found: list[ImportRecord | RecordError]) -> dict[str, str]:

@@ -27,12 +27,14 @@ def answer(node_id: int, **changes: Any) -> dict[str, Any]:
 
     `changes` replace its fields, or are merged into fields that are objects. `machine` sets `api.machine`.
     """
-    made = with_members(status(node_id), *(member(i) for i in range(5)))
-    made["api"]["time_ms"] = NOW_MS
-    made["api"]["machine"] = changes.pop("machine", {})
+    document = with_members(status(node_id), *(member(i) for i in range(5)))
+    document["api"]["time_ms"] = NOW_MS
+    document["api"]["machine"] = changes.pop("machine", {})
     for name, value in changes.items():
-        made[name] = made[name] | value if isinstance(made.get(name), dict) and isinstance(value, dict) else value
-    return made
+        document[name] = (
+            document[name] | value if isinstance(document.get(name), dict) and isinstance(value, dict) else value
+        )
+    return document
 
 
 def observed(node_id: int, reply: dict[str, Any] | str, *, host: str = "127.0.0.1", **changes: Any) -> NodeObservation:

@@ -36,12 +36,12 @@ ODD: list[Any] = [
 ]
 
 
-def places(value: Any) -> Iterator[tuple[str | int, ...]]:
+def field_paths(value: Any) -> Iterator[tuple[str | int, ...]]:
     """Yield the path of every field, at any depth."""
     items = value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list) else ()
     for key, inner in items:
         yield (key,)
-        for path in places(inner):
+        for path in field_paths(inner):
             yield (key, *path)
 
 
@@ -81,7 +81,7 @@ def test_the_local_read_share_is_relative_to_linearizable_reads() -> None:
 @pytest.mark.long
 def test_no_field_of_any_type_breaks_parsing() -> None:
     """Guards: a null or invalid field becomes None instead of raising, and the result is finite UTF-8 JSON."""
-    for path in places(with_members(status(1), member(1), member(5, role="learner"))):
+    for path in field_paths(with_members(status(1), member(1), member(5, role="learner"))):
         for odd in ODD:
             answer = with_members(status(1), member(1), member(5, role="learner"))
             target: Any = answer
@@ -136,7 +136,7 @@ def test_a_process_exit_is_reported_with_its_last_error() -> None:
 
 
 @pytest.mark.parametrize(
-    ("last_exit", "words"),
+    ("last_exit", "expected"),
     [
         (None, None),
         (-9, "killed by SIGKILL"),
@@ -148,6 +148,6 @@ def test_a_process_exit_is_reported_with_its_last_error() -> None:
         ({}, None),
     ],
 )
-def test_exits_are_described_in_words(last_exit: object, words: str | None) -> None:
+def test_exits_are_described_in_words(last_exit: object, expected: str | None) -> None:
     """Guards: operators see the signal's name or the exit code's meaning, not just a number."""
-    assert describe_exit(last_exit) == words
+    assert describe_exit(last_exit) == expected

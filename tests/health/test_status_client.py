@@ -23,15 +23,17 @@ def node() -> Iterator[FakeNode]:
     fake.stop()
 
 
-def ask(node: FakeNode, scenario: Callable[[StatusClient], Awaitable[None]], *, timeout_ms: int = 60_000) -> None:
-    async def tell() -> None:
+def run_scenario(
+    node: FakeNode, scenario: Callable[[StatusClient], Awaitable[None]], *, timeout_ms: int = 60_000
+) -> None:
+    async def run() -> None:
         client = StatusClient(configuration([node.port]).nodes[0], timeout_ms)
         try:
             await scenario(client)
         finally:
             client.close()
 
-    asyncio.run(tell())
+    asyncio.run(run())
 
 
 def test_one_connection_serves_many_polls(node: FakeNode) -> None:
@@ -43,7 +45,7 @@ def test_one_connection_serves_many_polls(node: FakeNode) -> None:
         assert node.requests == 5
         assert len(node.connections) == 1
 
-    ask(node, scenario)
+    run_scenario(node, scenario)
 
 
 def test_a_closed_connection_is_opened_again_within_the_same_poll(node: FakeNode) -> None:
@@ -55,7 +57,7 @@ def test_a_closed_connection_is_opened_again_within_the_same_poll(node: FakeNode
         node.start()
         assert (await client.fetch()).term == 3
 
-    ask(node, scenario)
+    run_scenario(node, scenario)
 
 
 def test_a_refused_connection(node: FakeNode) -> None:
@@ -68,7 +70,7 @@ def test_a_refused_connection(node: FakeNode) -> None:
             await client.fetch()
         assert failure.value.refused
 
-    ask(node, scenario)
+    run_scenario(node, scenario)
 
 
 def test_a_hanging_node_times_out_and_is_polled_again(node: FakeNode) -> None:
@@ -83,7 +85,7 @@ def test_a_hanging_node_times_out_and_is_polled_again(node: FakeNode) -> None:
         node.update(term=9)
         assert (await client.fetch()).term == 9
 
-    ask(node, scenario, timeout_ms=2000)
+    run_scenario(node, scenario, timeout_ms=2000)
 
 
 def test_an_observer_pause_is_not_counted_as_a_node_timeout(node: FakeNode) -> None:
@@ -93,7 +95,7 @@ def test_an_observer_pause_is_not_counted_as_a_node_timeout(node: FakeNode) -> N
         asyncio.get_running_loop().call_soon(sleep_ms, 2_500)
         assert (await client.observe()).status is not None
 
-    ask(node, scenario, timeout_ms=2000)
+    run_scenario(node, scenario, timeout_ms=2000)
 
 
 @pytest.mark.parametrize(
@@ -118,7 +120,7 @@ def test_replies_that_are_not_a_status(node: FakeNode, answer: tuple[int, bytes]
         node.raw = None
         assert (await client.fetch()).node == "node0"
 
-    ask(node, scenario)
+    run_scenario(node, scenario)
 
 
 @pytest.mark.parametrize("why", ["node3 must be up first", ""])
@@ -130,4 +132,4 @@ def test_a_node_without_data_says_so_although_it_cannot_check_tokens(node: FakeN
         [finding] = [one for one in evaluate(ClusterObservation((await client.observe(),), 0)) if one.node]
         assert (finding.code, finding.why) == ("rebuild", why)
 
-    ask(node, scenario)
+    run_scenario(node, scenario)

@@ -35,7 +35,7 @@ def leaderless(*gone: int) -> State:
     return without(*gone, role="candidate", leader_id=None, leader=None, **UNREADY)
 
 
-OF_CLUSTER = [
+CLUSTER_FINDINGS = [
     ("no_token", [observed(i, "no token", refuses_status=True, rejects_token=True) for i in range(5)]),
     ("no_quorum", without(0, 1, 2, 3, 4)),
     ("no_quorum", leaderless(2, 3, 4)),
@@ -43,7 +43,7 @@ OF_CLUSTER = [
     ("quorum_at_risk", without(3, 4)),
 ]
 BEHIND = [observed(i, answer(i, commit_index=9_000, applied_index=10 if i == 2 else 9_000)) for i in range(5)]
-OF_MEMBER = [
+MEMBER_FINDINGS = [
     ("node_down", without(2)),
     ("no_report", [observed(2, "it cannot check tokens", refuses_status=True)]),
     ("rebuild", node2(processes=[process("rebuild", 8)], **UNREADY)),
@@ -53,7 +53,7 @@ OF_MEMBER = [
     ("behind", BEHIND),
 ]
 FULL = ("disk_full", node2(consensus={"disk_full": True}))
-OF_MACHINE = [
+MACHINE_FINDINGS = [
     FULL,
     ("disk_fills", node2(machine={"disk_full_in_s": 600})),
     ("slow_writes", node2(machine={"writes": {"p99_ms": 2_000, "since_ms": NOW_MS - 100_000}})),
@@ -66,20 +66,20 @@ DIFFERENT = [
 ]
 TOKEN = ("token_ends", without(machine={"tokens": [{"name": "app", "ends_ms": NOW_MS + 1}]}))
 PAIRS = [
-    *(pair for pair in combinations(OF_CLUSTER, 2) if pair[0][0] != pair[1][0]),
-    *combinations(OF_MEMBER, 2),
-    *((worse, milder) for worse in (*OF_MEMBER[:2], *OF_CLUSTER[:2]) for milder in OF_MACHINE),
-    *((("no_leader", leaderless()), milder) for milder in (*OF_MEMBER[-2:], OF_MACHINE[2])),
-    (FULL, OF_MACHINE[1]),
+    *(pair for pair in combinations(CLUSTER_FINDINGS, 2) if pair[0][0] != pair[1][0]),
+    *combinations(MEMBER_FINDINGS, 2),
+    *((worse, milder) for worse in (*MEMBER_FINDINGS[:2], *CLUSTER_FINDINGS[:2]) for milder in MACHINE_FINDINGS),
+    *((("no_leader", leaderless()), milder) for milder in (*MEMBER_FINDINGS[-2:], MACHINE_FINDINGS[2])),
+    (FULL, MACHINE_FINDINGS[1]),
     (("not_serving", [observed(2, answer(2, **UNREADY) | {"consensus": None})]), FULL),
-    (OF_MEMBER[0], ("states_differ", DIFFERENT)),
-    (OF_CLUSTER[1], TOKEN),
+    (MEMBER_FINDINGS[0], ("states_differ", DIFFERENT)),
+    (CLUSTER_FINDINGS[1], TOKEN),
 ]
 
 
 class Observer:
     def __init__(self) -> None:
-        self._lasting, self._now_ms = FindingTracker(), NOW_MS
+        self._tracker, self._now_ms = FindingTracker(), NOW_MS
 
     def watch(self, state: State, seconds: int = 20) -> tuple[list[str], list[str]]:
         """Return the codes of the findings that begin and of those that end."""
@@ -88,9 +88,9 @@ class Observer:
         for _ in range(seconds):
             self._now_ms += 1_000
             now = replace(unchanged, now_ms=self._now_ms)
-            self._lasting.update(evaluate(now), self._now_ms, now.unresponsive)
-            begun += [finding.code for finding in self._lasting.started]
-            ended += [one.finding.code for one in self._lasting.resolved]
+            self._tracker.update(evaluate(now), self._now_ms, now.unresponsive)
+            begun += [finding.code for finding in self._tracker.started]
+            ended += [one.finding.code for one in self._tracker.resolved]
         return begun, ended
 
 
@@ -107,7 +107,9 @@ def test_a_replaced_finding_stays_open(worse: tuple[str, State], milder: tuple[s
     assert observer.watch([])[1].count(milder[0]) == 1
 
 
-@pytest.mark.parametrize("states", [OF_CLUSTER[2:], [OF_MEMBER[0], *OF_MEMBER[-2:]], OF_MEMBER[:2]])
+@pytest.mark.parametrize(
+    "states", [CLUSTER_FINDINGS[2:], [MEMBER_FINDINGS[0], *MEMBER_FINDINGS[-2:]], MEMBER_FINDINGS[:2]]
+)
 def test_the_steps_of_a_recovery_are_not_announced(states: list[tuple[str, State]]) -> None:
     observer = Observer()
     announced = observer.watch(states[0][1])[0]
@@ -121,7 +123,7 @@ def test_the_steps_of_a_recovery_are_not_announced(states: list[tuple[str, State
 
 def test_a_finding_that_is_only_kept_open_suppresses_no_other() -> None:
     observer = Observer()
-    observer.watch(dict(OF_MEMBER)["receiving_snapshot"])
+    observer.watch(dict(MEMBER_FINDINGS)["receiving_snapshot"])
     without_consensus = [observed(2, answer(2, **UNREADY) | {"consensus": None})]
     assert observer.watch(without_consensus) == (["not_serving"], [])
 
@@ -136,6 +138,6 @@ def test_a_recovery_that_stops_halfway_is_announced() -> None:
 def test_a_rebuild_that_ends_without_data_is_announced() -> None:
     """A secure node without data refuses to report its state."""
     observer = Observer()
-    assert observer.watch(dict(OF_MEMBER)["rebuild"])[0] == ["rebuild"]
+    assert observer.watch(dict(MEMBER_FINDINGS)["rebuild"])[0] == ["rebuild"]
     refusing = [observed(2, "it cannot check tokens", refuses_status=True, has_lost_data=True)]
     assert observer.watch(refusing)[0] == ["not_admitted"]

@@ -18,7 +18,7 @@ from vaultdb.kv import deduplication, rows
 DONE, REFUSED, FAILED = 0, 1, 2
 
 
-class Fails(Exception):
+class CommandFailed(Exception):
     pass
 
 
@@ -87,7 +87,7 @@ class Model:
             self._remove([key for _, _, keys in order for key in keys])
         else:
             for letter, why in ((b"d", 1), (b"l", 2)):
-                self._remove([key for _, its, keys in order for key in keys if its == letter], why)
+                self._remove([key for _, kind, keys in order for key in keys if kind == letter], why)
         for _, name in ended:
             del state.leases[name]
         for session_name in [name for name, session in state.sessions.items() if session.deadline <= self.clock]:
@@ -119,7 +119,7 @@ class Model:
             return self._shown(self._execute(command), replayed=False)
         try:
             answer = self._find(once)
-        except Fails as failed:
+        except CommandFailed as failed:
             return [FAILED, self.revision, 0, failed.args[0], False]
         if answer is not None:
             return [*answer, True]
@@ -143,18 +143,18 @@ class Model:
                 return None
             _, fingerprint, answer = self.keys[once[1]]
             if fingerprint != once[2]:
-                raise Fails("idempotency_mismatch")
+                raise CommandFailed("idempotency_mismatch")
             return answer
         _, name, sequence, lowest, fingerprint = once
         if name not in self.state.sessions:
-            raise Fails("session_not_found")
+            raise CommandFailed("session_not_found")
         session = self.state.sessions[name]
         lowest = max(lowest, session.lowest)
         if sequence < lowest or sequence >= lowest + limits.SESSION_WINDOW:
-            raise Fails("sequence_not_open")
+            raise CommandFailed("sequence_not_open")
         kept = session.answers.get(sequence)
         if kept is not None and kept[0] != fingerprint:
-            raise Fails("idempotency_mismatch")
+            raise CommandFailed("idempotency_mismatch")
         session.lowest = lowest
         session.answers = {number: kept for number, kept in session.answers.items() if number >= lowest}
         if self.clock - session.used > session.ttl // 8:
@@ -169,8 +169,8 @@ class Model:
             body = self._run(command)
             for name in self.state.leases:
                 if len(self._members(name)) > limits.LEASE_KEYS_MAX:
-                    raise Fails("lease_full")
-        except Fails as failed:
+                    raise CommandFailed("lease_full")
+        except CommandFailed as failed:
             self.state = before
             return [FAILED, self.revision, 0, failed.args[0]]
         touched = [key for key, is_written in self.state.touched.items() if is_written]
@@ -202,9 +202,9 @@ class Model:
         elif kind == c.LEASE_GRANT:
             name, ttl = operands
             if name in state.leases:
-                raise Fails("lease_exists")
+                raise CommandFailed("lease_exists")
             if len(state.leases) == limits.LEASES_MAX:
-                raise Fails("too_many")
+                raise CommandFailed("too_many")
             state.leases[name] = Lease(ttl, self.clock + ttl)
             return ttl
         elif kind == c.LEASE_KEEP:
@@ -219,12 +219,12 @@ class Model:
         elif kind == c.SESSION_OPEN:
             session_name, ttl = operands
             if session_name in state.sessions:
-                raise Fails("session_exists")
+                raise CommandFailed("session_exists")
             if len(state.sessions) == limits.SESSIONS_MAX:
-                raise Fails("too_many")
+                raise CommandFailed("too_many")
             state.sessions[session_name] = Session(ttl, self.clock)
         elif operands[0] not in state.sessions:
-            raise Fails("session_not_found")
+            raise CommandFailed("session_not_found")
         elif kind == c.SESSION_KEEP:
             state.sessions[operands[0]].used = self.clock
         else:
@@ -266,13 +266,13 @@ class Model:
             total = delta
             if item is not None:
                 if not re.fullmatch(rb"-?[0-9]{1,20}", item.value) or not -(2**63) <= int(item.value) < 2**63:
-                    raise Fails("not_a_number")
+                    raise CommandFailed("not_a_number")
                 total += int(item.value)
             bounds = [-(2**63), 2**63 - 1]
             for place, bound in enumerate((minimum, maximum)):
                 bounds[place] = bounds[place] if bound is None else bound
             if not bounds[0] <= total <= bounds[1]:
-                raise Fails("out_of_range")
+                raise CommandFailed("out_of_range")
             old = item or Item(b"", 0)
             state.data[key] = Item(str(total).encode(), revision, old.deadline, old.lease)
             state.touched[key] = True
@@ -302,12 +302,12 @@ class Model:
             try:
                 actual, operand = Fraction(actual.decode()), Fraction(operand.decode())
             except ValueError:
-                raise Fails("not_a_number") from None
+                raise CommandFailed("not_a_number") from None
         return bool([actual == operand, actual != operand, actual < operand, actual > operand][relation])
 
     def _lease(self, name: int) -> Lease:
         if name not in self.state.leases:
-            raise Fails("lease_not_found")
+            raise CommandFailed("lease_not_found")
         return self.state.leases[name]
 
     def _members(self, name: int) -> list[bytes]:

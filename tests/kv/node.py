@@ -42,8 +42,8 @@ class Node:
         outcome, revision, count, body, _ = self.do(command, once=once, at=at)
         assert (outcome, revision, count) == (FAILED, self.machine.revision, 0)
         assert (self.store.data, self.store.events) == before
-        code, sentence, _ = body
-        assert sentence
+        code, message, _ = body
+        assert message
         return str(code)
 
     def entry(self, *requests: Any, at: int = 0) -> list[list[Any]]:

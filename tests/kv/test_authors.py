@@ -19,7 +19,7 @@ def put(key: bytes, **bound: int) -> commands.Command:
     return commands.put([(key, b"v")], **bound)
 
 
-def makers(node: Node) -> list[object]:
+def authors(node: Node) -> list[object]:
     """Return the author or cause of each revision, or None where the event records neither."""
     return [event[3] if len(event) == 4 else None for event in node.store.events]
 
@@ -37,7 +37,7 @@ def test_an_author_applies_to_the_requests_that_follow_it(node: Node) -> None:
         "",
         [6, commands.delete([b"a"])],
     )
-    assert makers(node) == [None, "ada", "ada", "ada", "bob", None]
+    assert authors(node) == [None, "ada", "ada", "ada", "bob", None]
 
 
 def test_an_author_applies_only_within_its_proposal(node: Node) -> None:
@@ -48,7 +48,7 @@ def test_an_author_applies_only_within_its_proposal(node: Node) -> None:
     machine.apply(as_decoded([[2, put(b"b")]]), continues_proposal=True)
     machine.apply(as_decoded([[1, put(b"c")]]))
     machine.write()
-    assert makers(node) == ["ada", "ada", None]
+    assert authors(node) == ["ada", "ada", None]
 
 
 def test_automatic_deletions_record_their_cause(node: Node) -> None:
@@ -72,4 +72,4 @@ def test_no_author_is_recorded_before_the_feature_is_enabled() -> None:
     node.entry(at=200)
     node.do(commands.lease_grant(1, 100))
     node.entry("ada", [1, put(b"a", lease=1)], [2, commands.lease_revoke(1)])
-    assert makers(node) == [None] * 5
+    assert authors(node) == [None] * 5

@@ -130,8 +130,8 @@ def test_a_command_too_large_for_any_entry_gets_a_permanent_error(node: Node, mo
     """Planted bug: the client is asked to retry a command that can never succeed."""
     monkeypatch.setattr(limits, "ENTRY_READ_BYTES_MAX", 250)
     fill(node, 9, b"v" * 100)
-    looks = commands.txn([], [commands.op_get_revision(b"%03d" % number) for number in range(9)], [])
-    assert codes(node.entry([1, looks], [2, READS["look"](b"001")])) == ["answer_too_large", "too_much_at_once"]
+    reads = commands.txn([], [commands.op_get_revision(b"%03d" % number) for number in range(9)], [])
+    assert codes(node.entry([1, reads], [2, READS["look"](b"001")])) == ["answer_too_large", "too_much_at_once"]
     twice = commands.txn([commands.compare_exists(b"001")], [commands.op_get_revision(b"001")] * 9, [])
     assert codes(node.entry([1, twice])) == [""], "what was read already is not read again"
     gets = commands.txn([], [commands.op_get(b"001")] * 2, [])

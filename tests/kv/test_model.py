@@ -52,9 +52,9 @@ LONG_TTLS = st.sampled_from([3, 40, 400])
 LEASES = st.sampled_from([1, 1, 1, 2, 2, 3, 4])
 SESSIONS = st.sampled_from([b"S", b"S", b"S", b"SS", b"T"])
 BOUNDS = st.none() | st.integers(-3, 3)
-INCREMENTS = st.tuples(KEYS, st.integers(-4, 4), BOUNDS, BOUNDS).map(lambda drawn: [c.INCREMENT, *drawn])
+INCREMENTS = st.tuples(KEYS, st.integers(-4, 4), BOUNDS, BOUNDS).map(lambda fields: [c.INCREMENT, *fields])
 TAPES = st.sampled_from([b"b", b"b", b"b0"])
-APPENDS = st.tuples(TAPES, VALUES, st.just(0) | TTLS).map(lambda drawn: [c.APPEND, *drawn])
+APPENDS = st.tuples(TAPES, VALUES, st.just(0) | TTLS).map(lambda fields: [c.APPEND, *fields])
 BINDINGS = st.one_of(st.just((0, 0)), TTLS.map(lambda ttl: (ttl, 0)), LEASES.map(lambda lease: (0, lease)))
 RELATIONS = st.integers(0, 3)
 STATES = st.lists(st.integers(0, 9), min_size=1, max_size=1) | st.tuples(st.integers(0, 9), TTLS, st.just(0)).map(list)
@@ -66,12 +66,12 @@ COMPARES = st.one_of(
     st.tuples(KEYS, st.just(c.STATE), st.just(c.EQUAL), STATES).map(list),
 )
 OPS = st.one_of(
-    st.tuples(KEYS, VALUES).map(lambda drawn: [c.PUT, *drawn]),
-    st.tuples(KEYS, VALUES, BINDINGS).map(lambda drawn: [c.PUT, drawn[0], drawn[1], *drawn[2]]),
+    st.tuples(KEYS, VALUES).map(lambda fields: [c.PUT, *fields]),
+    st.tuples(KEYS, VALUES, BINDINGS).map(lambda fields: [c.PUT, fields[0], fields[1], *fields[2]]),
     KEYS.map(lambda key: [c.DELETE, key]),
     KEYS.map(lambda key: [c.GET, key]),
     KEYS.map(lambda key: [c.GET_REVISION, key]),
-    st.tuples(KEYS, st.just(0) | TTLS).map(lambda drawn: [c.EXPIRE, *drawn]),
+    st.tuples(KEYS, st.just(0) | TTLS).map(lambda fields: [c.EXPIRE, *fields]),
     INCREMENTS,
     APPENDS,
     TAPES.map(lambda prefix: [c.LAST, prefix]),
@@ -81,30 +81,32 @@ FLATS = st.lists(st.tuples(KEYS, VALUES), min_size=1, max_size=4).map(
 )
 COMMANDS = st.one_of(
     FLATS.map(lambda flat: [c.PUT, flat]),
-    st.tuples(FLATS, BINDINGS).map(lambda drawn: [c.PUT, drawn[0], *drawn[1]]),
-    st.tuples(FLATS, BINDINGS).map(lambda drawn: [c.PUT, drawn[0], *drawn[1]]),
+    st.tuples(FLATS, BINDINGS).map(lambda fields: [c.PUT, fields[0], *fields[1]]),
+    st.tuples(FLATS, BINDINGS).map(lambda fields: [c.PUT, fields[0], *fields[1]]),
     st.lists(KEYS, min_size=1, max_size=4).map(lambda keys: [c.DELETE, keys]),
     st.tuples(st.lists(COMPARES, max_size=2), st.lists(OPS, max_size=4), st.lists(OPS, max_size=2)).map(
-        lambda drawn: [c.TXN, *drawn]
+        lambda fields: [c.TXN, *fields]
     ),
     INCREMENTS,
     APPENDS,
-    st.tuples(TAPES, st.integers(1, 6)).map(lambda drawn: [c.PUT, [c.entry_key(*drawn), b"put"]]),
-    st.tuples(KEYS | st.just(b""), KEYS | st.just(b""), st.integers(1, 4)).map(lambda drawn: [c.DELETE_RANGE, *drawn]),
-    st.tuples(LEASES, LONG_TTLS).map(lambda drawn: [c.LEASE_GRANT, *drawn]),
+    st.tuples(TAPES, st.integers(1, 6)).map(lambda fields: [c.PUT, [c.entry_key(*fields), b"put"]]),
+    st.tuples(KEYS | st.just(b""), KEYS | st.just(b""), st.integers(1, 4)).map(
+        lambda fields: [c.DELETE_RANGE, *fields]
+    ),
+    st.tuples(LEASES, LONG_TTLS).map(lambda fields: [c.LEASE_GRANT, *fields]),
     st.tuples(st.sampled_from([c.LEASE_KEEP, c.LEASE_KEEP, c.LEASE_REVOKE]), LEASES).map(list),
-    st.tuples(SESSIONS, LONG_TTLS).map(lambda drawn: [c.SESSION_OPEN, *drawn]),
+    st.tuples(SESSIONS, LONG_TTLS).map(lambda fields: [c.SESSION_OPEN, *fields]),
     st.tuples(st.sampled_from([c.SESSION_KEEP] * 4 + [c.SESSION_CLOSE]), SESSIONS).map(list),
 )
 MALFORMED = st.sampled_from([[c.PUT, [b"a"]], [99, [b"a"]], [c.TXN, [], [[c.PUT, b"a", b"1"], [c.DELETE]], []], None])
 FINGERPRINTS = st.sampled_from([b"f" * 16, b"f" * 16, b"f" * 16, b"g" * 16])
-ONCE = st.one_of(
+DEDUP_KEYS = st.one_of(
     st.none(),
     st.none(),
     st.tuples(st.just(0), st.sampled_from([b"1", b"2", b"3", b"4", b"5"]), FINGERPRINTS).map(list),
     st.tuples(st.just(1), SESSIONS, st.integers(1, 6), st.sampled_from([1, 1, 1, 2, 3]), FINGERPRINTS).map(list),
 )
-REQUESTS = st.lists(st.tuples(COMMANDS | MALFORMED, ONCE), max_size=5)
+REQUESTS = st.lists(st.tuples(COMMANDS | MALFORMED, DEDUP_KEYS), max_size=5)
 ELAPSED = st.sampled_from([0, 0, 0, 1, 2, 5, 13, 60, -3])
 
 SMALL_LIMITS = {
@@ -157,13 +159,13 @@ class Replicas(RuleBasedStateMachine):
         first = [c.SESSION_OPEN, b"S", 400], [c.LEASE_GRANT, 1, 400], [c.LEASE_GRANT, 2, 400], [c.PUT, [b"n", b"1"]]
         self.entry(0, [(command, None) for command in first])
 
-    @rule(elapsed=ELAPSED, drawn=REQUESTS)
-    def entry_without_time(self, elapsed: int, drawn: list[tuple[Any, Any]]) -> None:
-        self.entry(min(elapsed, 0), drawn)
+    @rule(elapsed=ELAPSED, requests=REQUESTS)
+    def entry_without_time(self, elapsed: int, requests: list[tuple[Any, Any]]) -> None:
+        self.entry(min(elapsed, 0), requests)
 
-    @rule(elapsed=ELAPSED, drawn=REQUESTS)
-    def one_entry(self, elapsed: int, drawn: list[tuple[Any, Any]]) -> None:
-        self.entry(elapsed, drawn)
+    @rule(elapsed=ELAPSED, requests=REQUESTS)
+    def one_entry(self, elapsed: int, fields: list[tuple[Any, Any]]) -> None:
+        self.entry(elapsed, fields)
 
     @rule(back=st.integers(0, 9), elapsed=st.sampled_from([0, 1, 30]))
     def retry(self, back: int, elapsed: int) -> None:
@@ -171,14 +173,14 @@ class Replicas(RuleBasedStateMachine):
         if self.sent:
             self.entry(elapsed, [self.sent[-1 - back % len(self.sent)]])
 
-    def entry(self, elapsed: int, drawn: list[tuple[Any, Any]]) -> None:
+    def entry(self, elapsed: int, fields: list[tuple[Any, Any]]) -> None:
         stamp = max(self.clock + elapsed, 0)
         self.clock = max(stamp, self.clock)
         requests = [
             [number, command] if once is None else [number, command, once]
-            for number, (command, once) in enumerate(drawn)
+            for number, (command, once) in enumerate(fields)
         ]
-        self.sent += [(command, once) for command, once in drawn if once is not None]
+        self.sent += [(command, once) for command, once in fields if once is not None]
         self.log.append((stamp, requests))
         machine = self.eager.machine
         machine.begin(len(self.log), stamp)
@@ -186,12 +188,12 @@ class Replicas(RuleBasedStateMachine):
         machine.write()
         self.results.append(results)
         if self.expires_at_once:
-            self.compare_with_model(stamp, drawn, results)
+            self.compare_with_model(stamp, fields, results)
         self.lazy.follow(self.log, self.results)
 
-    def compare_with_model(self, stamp: int, drawn: list[tuple[Any, Any]], results: list[Any]) -> None:
+    def compare_with_model(self, stamp: int, fields: list[tuple[Any, Any]], results: list[Any]) -> None:
         self.model.begin(stamp)
-        for (command, once), (_, *result) in zip(drawn, results, strict=True):
+        for (command, once), (_, *result) in zip(fields, results, strict=True):
             shown = list(result)
             if result[0] == FAILED:
                 shown[3] = result[3][0]

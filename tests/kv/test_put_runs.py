@@ -73,10 +73,10 @@ def check_together(requests: list[Any]) -> None:
     together, alone = Node(), Node()
     for node in (together, alone):
         node.do(commands.session_open(b"S", 80_000))
-    told = together.entry(*requests)
+    results = together.entry(*requests)
     alone.restart()  # Without the cached session, the machine looks up each sequence number.
     alone.machine.begin(alone.machine.applied_index + 1, 0)
-    assert [result for request in requests for result in alone.machine.apply(as_decoded([request]))] == told
+    assert [result for request in requests for result in alone.machine.apply(as_decoded([request]))] == results
     alone.machine.write()
     assert alone.store.__dict__ == together.store.__dict__
 

@@ -107,7 +107,7 @@ class Log:
         )
 
 
-def told(result: list[Any]) -> list[Any]:
+def without_message(result: list[Any]) -> list[Any]:
     """Return the result with only the code of a failure, because its message may change between releases."""
     return [*result[:4], result[4][0], *result[5:]] if result[1] == FAILED else result
 
@@ -120,7 +120,7 @@ def sum_of(seed: int) -> str:
     for index in range(2, 400):
         clock_ms += log.random.choice([0, 0, 1, 1, 10, 300, 20_000])
         machine.begin(index, clock_ms)
-        summed.update(repr([told(result) for result in machine.apply(log.entry())]).encode())
+        summed.update(repr([without_message(result) for result in machine.apply(log.entry())]).encode())
         if index % 3 == 0:
             machine.write()
     machine.write()

@@ -96,11 +96,11 @@ def test_the_cost_of_a_sequence_jump_depends_on_the_stored_replies(
     """Planted bugs: if timestamps are used as sequence numbers, each write causes a thousand deletions; the range read
     begins at 0, and so steps over everything that was ever deleted.
     """
-    looks: list[bytes] = []
+    scans: list[bytes] = []
     rows_in = node.store.rows_in
 
     def watched(start: bytes, end: bytes, limit: int) -> list[tuple[bytes, bytes]]:
-        looks.append(start)
+        scans.append(start)
         return rows_in(start, end, limit)
 
     monkeypatch.setattr(node.store, "rows_in", watched)
@@ -112,7 +112,7 @@ def test_the_cost_of_a_sequence_jump_depends_on_the_stored_replies(
         node.machine.begin(node.machine.applied_index + 1, 0)
         node.machine.apply(as_decoded([[1, PUT, by_session(b"S", at, lowest=at)]]))
         assert node.machine.unwritten_count < 10
-        assert looks[-1:] == ([rows.answer(b"S", max(1, at - 1_000_000))] if restarts else [])
+        assert scans[-1:] == ([rows.answer(b"S", max(1, at - 1_000_000))] if restarts else [])
         node.machine.write()
         assert sum(key.startswith(b"\x02a") for key in node.store.bookkeeping) == 1
 

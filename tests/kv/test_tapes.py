@@ -126,7 +126,7 @@ def test_a_cluster_that_is_not_upgraded_refuses_tapes() -> None:
         assert [node.do(command)[0], node.do(command, once=by_session(b"S", 1))[0]] == [REFUSED, REFUSED]
 
 
-ODD_ONES: list[Any] = [
+ODD_COMMANDS: list[Any] = [
     ONE,
     commands.append(b"u/", b""),
     commands.append(b"new/", b""),
@@ -140,7 +140,7 @@ ODD_ONES: list[Any] = [
 ]
 
 
-@pytest.mark.parametrize("odd", ODD_ONES, ids=range(len(ODD_ONES)))
+@pytest.mark.parametrize("odd", ODD_COMMANDS, ids=range(len(ODD_COMMANDS)))
 @pytest.mark.parametrize("in_session", [range(0), range(9), range(4)], ids=["none", "all", "some"])
 def test_a_run_of_appends_has_the_effect_of_single_ones(
     odd: Any, in_session: range, monkeypatch: pytest.MonkeyPatch

@@ -259,8 +259,8 @@ def test_get_revision_returns_the_revision_without_the_value(node: Node) -> None
         commands.op_get_revision(b"a"),
     ]
     assert node.do(commands.txn([], ops)) == [DONE, 4, 2, [True, [3, 0, None, 4, 1, 0]], False]
-    looks = [commands.op_get_revision(b"large")] * 1_000
-    assert node.do(commands.txn([], looks), once=[0, b"key", bytes(16)])[3] == [True, [3] * 1_000]
+    reads = [commands.op_get_revision(b"large")] * 1_000
+    assert node.do(commands.txn([], reads), once=[0, b"key", bytes(16)])[3] == [True, [3] * 1_000]
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -285,9 +285,9 @@ def test_the_fast_path_for_many_puts_gives_the_same_result(monkeypatch: pytest.M
 
     requests = []
     for number in range(60):
-        named = [[1, b"s", rng.randrange(1, 40), 1, b"f" * 16]] if rng.random() < 0.3 else []
+        dedup_key = [[1, b"s", rng.randrange(1, 40), 1, b"f" * 16]] if rng.random() < 0.3 else []
         other = [commands.session_open(b"s", 10_000), commands.put([(b"b", b"x")], ttl_ms=40), commands.delete([b"a"])]
-        requests.append([number, rng.choice(other) if rng.random() < 0.2 else puts(), *named])
+        requests.append([number, rng.choice(other) if rng.random() < 0.2 else puts(), *dedup_key])
 
     def run() -> tuple[Any, ...]:
         store = MemoryStore()

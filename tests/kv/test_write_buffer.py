@@ -48,11 +48,11 @@ def test_buffered_deletes_are_skipped_only_once() -> None:
     time.
     """
     stored = [(b"%06d" % number, number) for number in range(20_000)]
-    listed = questions = 0
+    listed = calls = 0
 
     def pages(start: bytes, end: bytes, limit: int) -> list[tuple[bytes, int]]:
-        nonlocal listed, questions
-        questions += 1
+        nonlocal listed, calls
+        calls += 1
         assert not end
         first = int(start.rstrip(b"\x00") or b"0")
         found = [pair for pair in stored[first : first + limit + 1] if start <= pair[0]][:limit]
@@ -65,7 +65,7 @@ def test_buffered_deletes_are_skipped_only_once() -> None:
         unwritten.changes.update(dict.fromkeys(keys))
     unwritten.changes.update(dict.fromkeys(key for key, _ in stored[10_000:15_000]))
     assert unwritten.merged_range(pages, b"", b"", 1) == [(b"015000", 15_000)]
-    assert (listed < 150_000, questions < 400) == (True, True), (listed, questions)
+    assert (listed < 150_000, calls < 400) == (True, True), (listed, calls)
 
 
 def test_keys_between_two_scanned_ranges_are_found() -> None:

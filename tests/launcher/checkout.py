@@ -50,12 +50,12 @@ class Checkout:
     def lock(self, version: str) -> None:
         """Build a wheel of this version of `needle`, and pin it in requirements.lock."""
         path = self.wheels / f"needle-{version}-py3-none-any.whl"
-        about = f"needle-{version}.dist-info"
+        dist_info = f"needle-{version}.dist-info"
         files = {
             "needle.py": f"version = {version!r}\n",
-            f"{about}/METADATA": f"Metadata-Version: 2.1\nName: needle\nVersion: {version}\n",
-            f"{about}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
-            f"{about}/RECORD": f"needle.py,,\n{about}/METADATA,,\n{about}/WHEEL,,\n{about}/RECORD,,\n",
+            f"{dist_info}/METADATA": f"Metadata-Version: 2.1\nName: needle\nVersion: {version}\n",
+            f"{dist_info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+            f"{dist_info}/RECORD": f"needle.py,,\n{dist_info}/METADATA,,\n{dist_info}/WHEEL,,\n{dist_info}/RECORD,,\n",
         }
         with zipfile.ZipFile(path, "w") as wheel:
             for name, text in files.items():
@@ -99,10 +99,10 @@ class Checkout:
         launcher = self.launch(python=python, **variables)
         output, errors = finish(launcher)
         assert (launcher.returncode, output) == (1, ""), errors
-        *_, sentence = errors.splitlines()
+        *_, message = errors.splitlines()
         assert errors.count("Error") == 1
         assert "Traceback" not in errors
-        return sentence
+        return message
 
 
 def finish(launcher: subprocess.Popen[str], number: signal.Signals | None = None) -> tuple[str, str]:

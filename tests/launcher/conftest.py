@@ -99,7 +99,7 @@ class LaunchedCluster:
         """
 
         def is_started() -> bool:
-            alive = {str(process.pid) for process in self.living()}
+            alive = {str(process.pid) for process in self.live_processes()}
             running = Counter(event[0] for event in self.events if event[2:3] == ["started"] and event[3] in alive)
             has_monitor = running.pop("monitor", 0) == 1
             written = {path.parent.name for path in self.directory.rglob("supervisor.json")}
@@ -133,7 +133,7 @@ class LaunchedCluster:
         """Return the pid of the parent of the node's most recent consensus process."""
         return next(int(event[4]) for event in reversed(self.events) if event[:2] == [node, "consensus"])
 
-    def living(self) -> list[psutil.Process]:
+    def live_processes(self) -> list[psutil.Process]:
         """Return all processes of the cluster that are still running, including the launcher."""
         pids = {int(pid) for event in self.events if event[2:3] == ["started"] for pid in event[3:]}
         alive = []
@@ -147,7 +147,7 @@ class LaunchedCluster:
         return alive
 
     def wait_until_gone(self) -> None:
-        wait_until(lambda: not self.living(), f"all processes are gone, but there are {self.living()}")
+        wait_until(lambda: not self.live_processes(), f"all processes are gone, but there are {self.live_processes()}")
 
     @property
     def runtime_files(self) -> list[Path]:
@@ -162,7 +162,7 @@ class LaunchedCluster:
             if process.poll() is None:
                 process.kill()
             process.communicate()
-        kill_all(self.living())
+        kill_all(self.live_processes())
         shutil.rmtree(self.directory, ignore_errors=True)
 
 

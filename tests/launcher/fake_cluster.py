@@ -39,7 +39,7 @@ class FakeMembers:
         self.leader = 0
         self.cluster_id = "ab" * 16
         self.next_id = 5
-        self.asked: list[Any] = []
+        self.admin_requests: list[Any] = []
         self.failure: VaultError | None = None
         self.failure_after: VaultError | None = None
         self.versions: Document = {"in_use": {"peers": 3, "commands": 2}, "newest": {"peers": 3, "commands": 3}}
@@ -54,7 +54,7 @@ class FakeMembers:
 
     def change(self, *changes: Document) -> Document:
         self._fail()
-        self.asked += changes
+        self.admin_requests += changes
         for change in changes:
             self._apply(dict(change))
         failure, self.failure_after = self.failure_after, None
@@ -64,7 +64,7 @@ class FakeMembers:
 
     def transfer(self, member: int | None) -> Document:
         self._fail()
-        self.asked.append(member)
+        self.admin_requests.append(member)
         self.leader = member if member is not None and member >= 0 else self.rows[-1]["id"]
         return {"leader": self.leader, "term": 5}
 
@@ -119,9 +119,9 @@ class FakeApi:
                 level = json.loads(self.rfile.read(int(self.headers["Content-Length"])))["level"]
                 self._answer(lambda: {"level": level, "configured": "info"})
 
-            def _answer(self, carry_out: Any) -> None:
+            def _answer(self, execute: Any) -> None:
                 try:
-                    status, document = 200, carry_out()
+                    status, document = 200, execute()
                 except VaultError as error:
                     outcome = "unknown" if isinstance(error, Unknown) else "rejected"
                     status, document = error.http_status, {"detail": str(error), "code": error.code, "outcome": outcome}

@@ -135,8 +135,8 @@ class SteppedArchiver(Archiver):
 
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    made = Cluster(tmp_path)
-    monkeypatch.setattr(clock, "wall_ms", lambda: made.now_ms)
+    cluster = Cluster(tmp_path)
+    monkeypatch.setattr(clock, "wall_ms", lambda: cluster.now_ms)
     monkeypatch.setattr(limits, "ARCHIVER_LEASE_MS", 1_000 * HOUR_MS)
     monkeypatch.setattr("vaultdb.maintenance.archive.archiver._RENEW_MS", 0)
     monkeypatch.setattr(
@@ -144,8 +144,8 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster
         "restored_hash",
         lambda _, timeline, index, scratch, __: check.state_hash(timeline, index, SMALL, scratch),
     )
-    with contextlib.closing(made.state):
-        yield made
+    with contextlib.closing(cluster.state):
+        yield cluster
 
 
 def spans(cluster: Cluster) -> list[tuple[int, int]]:
@@ -296,7 +296,7 @@ def test_a_rollback_is_also_found_by_an_archiver_that_kept_running(
 
 
 def test_a_refusal_by_s3_is_shown_without_the_session_token(monkeypatch: pytest.MonkeyPatch) -> None:
-    class Refusing(BaseHTTPRequestHandler):
+    class RejectingHandler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             self.send_response(400)
             self.end_headers()
@@ -304,7 +304,7 @@ def test_a_refusal_by_s3_is_shown_without_the_session_token(monkeypatch: pytest.
                 b"<Error><Code>ExpiredToken</Code><Message>Old.</Message><Token-0>secret</Token-0></Error>"
             )
 
-    with HTTPServer(("127.0.0.1", 0), Refusing) as server:
+    with HTTPServer(("127.0.0.1", 0), RejectingHandler) as server:
         for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"):
             monkeypatch.setenv(name, "secret")
         monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.server_port}")
@@ -322,14 +322,14 @@ def test_an_upload_to_gcs_or_azure_is_conditional(
 ) -> None:
     requests = []
 
-    class Accepting(BaseHTTPRequestHandler):
+    class AcceptingHandler(BaseHTTPRequestHandler):
         def do_PUT(self) -> None:
             requests.append((self.path, self.headers[header], self.rfile.read(int(self.headers["Content-Length"]))))
             self.send_response(200)
             self.send_header("ETag", '"1"')
             self.end_headers()
 
-    with HTTPServer(("127.0.0.1", 0), Accepting) as server:
+    with HTTPServer(("127.0.0.1", 0), AcceptingHandler) as server:
         endpoint = f"http://127.0.0.1:{server.server_port}"
         account = {"private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": True}
         google = {"GOOGLE_BASE_URL": endpoint, "GOOGLE_SERVICE_ACCOUNT_KEY": json.dumps(account)}

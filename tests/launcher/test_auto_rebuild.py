@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.launcher.test_rebuild import Members, assert_rebuilt, cluster, config, short_patience
+from tests.launcher.test_rebuild import Members, assert_rebuilt, cluster, config, short_timeouts
 from vaultdb.config import Config
 from vaultdb.errors import NotRebuilt
 from vaultdb.maintenance import auto_rebuild
 from vaultdb.runtime import clock, disks
 from vaultdb.supervisor.ownership import DataLock
 
-__all__ = ["cluster", "config", "short_patience"]
+__all__ = ["cluster", "config", "short_timeouts"]
 
 
 def replace(config: Config, cluster: Members) -> None:
@@ -28,7 +28,7 @@ def replace(config: Config, cluster: Members) -> None:
 
 def test_the_two_steps_are_equivalent_to_the_rebuild_command(config: Config, cluster: Members) -> None:
     replace(config, cluster)
-    assert [change["change"] for change in cluster.asked] == ["remove", "add"]
+    assert [change["change"] for change in cluster.admin_requests] == ["remove", "add"]
     assert not config.node(2).log_dir.exists()
     auto_rebuild.rejoin(config.node(2), cluster, lambda _: None)
     assert_rebuilt(config, cluster)
@@ -36,13 +36,13 @@ def test_the_two_steps_are_equivalent_to_the_rebuild_command(config: Config, clu
 
 def test_nothing_is_left_to_do_for_a_healthy_node(config: Config, cluster: Members) -> None:
     auto_rebuild.rejoin(config.node(2), cluster, lambda _: None)
-    assert cluster.asked == []
+    assert cluster.admin_requests == []
 
 
 def assert_refused(config: Config, cluster: Members, why: str) -> None:
     with pytest.raises(NotRebuilt, match=why):
         replace(config, cluster)
-    assert cluster.asked == []
+    assert cluster.admin_requests == []
     assert config.node(2).log_dir.exists()
 
 
@@ -59,7 +59,7 @@ def test_auto_rebuild_runs_at_most_once_a_day(config: Config, cluster: Members) 
     assert_refused(config, cluster, "within the last 24 hours")
     (config.data_path / f"node2.damaged-{now_s - 3600}").rename(config.data_path / f"node2.damaged-{now_s - 90_000}")
     replace(config, cluster)
-    assert cluster.asked
+    assert cluster.admin_requests
 
 
 def test_there_must_be_disk_space_for_the_old_and_the_new_data(

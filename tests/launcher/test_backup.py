@@ -359,7 +359,7 @@ def test_a_damaged_file_is_reported_by_name(source: Path, tmp_path: Path) -> Non
     assert_nothing_is_left(tmp_path / "b")
 
 
-def made_tar(*members: tuple[str, bytes], kind: bytes = tarfile.REGTYPE) -> bytes:
+def make_tar(*members: tuple[str, bytes], kind: bytes = tarfile.REGTYPE) -> bytes:
     """Return a tar of `members`. The first is a regular file, and the others have the type `kind`."""
     output = io.BytesIO()
     with tarfile.open(fileobj=output, mode="w", format=tarfile.GNU_FORMAT) as tar:
@@ -394,27 +394,27 @@ GOOD = ("000001.sst", b"table")
         b"\0" * 10_240,
         b"<html>404</html>".ljust(512, b" "),
         os.urandom(2_048),
-        made_tar(GOOD),
-        made_tar((MANIFEST_NAME, b"nonsense")),
-        made_tar((MANIFEST_NAME, b"\xff\xfe")),
-        made_tar((MANIFEST_NAME, b"[" * 100_000)),
-        made_tar((MANIFEST_NAME, b"[]")),
-        made_tar((MANIFEST_NAME, b"{}")),
-        made_tar((MANIFEST_NAME, manifest_of(GOOD, format=2)), GOOD),
-        made_tar((MANIFEST_NAME, manifest_of(GOOD, index=-1)), GOOD),
-        made_tar((MANIFEST_NAME, manifest_of(GOOD, index="1")), GOOD),
-        made_tar((MANIFEST_NAME, manifest_of(GOOD, GOOD)), GOOD, GOOD),
-        made_tar((MANIFEST_NAME, manifest_of(("../escape", b"x"))), ("../escape", b"x")),
-        made_tar((MANIFEST_NAME, manifest_of(("/tmp/escape", b"x"))), ("/tmp/escape", b"x")),
-        made_tar((MANIFEST_NAME, manifest_of((MANIFEST_NAME, b"x"))), (MANIFEST_NAME, b"x")),
-        made_tar((MANIFEST_NAME, manifest_of(GOOD))),
-        made_tar((MANIFEST_NAME, manifest_of(GOOD)), ("000002.sst", b"table")),
-        made_tar((MANIFEST_NAME, manifest_of(GOOD)), ("000001.sst", b"tab")),
-        made_tar((MANIFEST_NAME, manifest_of(GOOD)), ("000001.sst", b"tablE")),
-        made_tar((MANIFEST_NAME, manifest_of(GOOD)), GOOD, ("more", b"x")),
-        made_tar((MANIFEST_NAME, manifest_of(("000001.sst", b""))), ("000001.sst", b""), kind=tarfile.SYMTYPE),
-        made_tar((MANIFEST_NAME, manifest_of(("000001.sst", b""))), ("000001.sst", b""), kind=tarfile.DIRTYPE),
-        made_tar((MANIFEST_NAME, manifest_of(("000001.sst", b""))), ("000001.sst", b""), kind=tarfile.CHRTYPE),
+        make_tar(GOOD),
+        make_tar((MANIFEST_NAME, b"nonsense")),
+        make_tar((MANIFEST_NAME, b"\xff\xfe")),
+        make_tar((MANIFEST_NAME, b"[" * 100_000)),
+        make_tar((MANIFEST_NAME, b"[]")),
+        make_tar((MANIFEST_NAME, b"{}")),
+        make_tar((MANIFEST_NAME, manifest_of(GOOD, format=2)), GOOD),
+        make_tar((MANIFEST_NAME, manifest_of(GOOD, index=-1)), GOOD),
+        make_tar((MANIFEST_NAME, manifest_of(GOOD, index="1")), GOOD),
+        make_tar((MANIFEST_NAME, manifest_of(GOOD, GOOD)), GOOD, GOOD),
+        make_tar((MANIFEST_NAME, manifest_of(("../escape", b"x"))), ("../escape", b"x")),
+        make_tar((MANIFEST_NAME, manifest_of(("/tmp/escape", b"x"))), ("/tmp/escape", b"x")),
+        make_tar((MANIFEST_NAME, manifest_of((MANIFEST_NAME, b"x"))), (MANIFEST_NAME, b"x")),
+        make_tar((MANIFEST_NAME, manifest_of(GOOD))),
+        make_tar((MANIFEST_NAME, manifest_of(GOOD)), ("000002.sst", b"table")),
+        make_tar((MANIFEST_NAME, manifest_of(GOOD)), ("000001.sst", b"tab")),
+        make_tar((MANIFEST_NAME, manifest_of(GOOD)), ("000001.sst", b"tablE")),
+        make_tar((MANIFEST_NAME, manifest_of(GOOD)), GOOD, ("more", b"x")),
+        make_tar((MANIFEST_NAME, manifest_of(("000001.sst", b""))), ("000001.sst", b""), kind=tarfile.SYMTYPE),
+        make_tar((MANIFEST_NAME, manifest_of(("000001.sst", b""))), ("000001.sst", b""), kind=tarfile.DIRTYPE),
+        make_tar((MANIFEST_NAME, manifest_of(("000001.sst", b""))), ("000001.sst", b""), kind=tarfile.CHRTYPE),
         tar_header(MANIFEST_NAME, -1),
         tar_header(MANIFEST_NAME, -(1 << 40)),
     ],
@@ -638,7 +638,7 @@ def test_history_after_the_backup_is_reported_as_unknown(config: Config, tmp_pat
     """
     node = Node(tmp_path)
     node.rule(PrefixRule(b"risk/"))
-    node.rest()
+    node.run_until_idle()
     switch_times(HistoryHarness(node.engine), 5_000_000, 0)
     node.write({b"risk/A": b"1"})
     node.clock_ms += 60_000
@@ -653,11 +653,11 @@ def test_history_after_the_backup_is_reported_as_unknown(config: Config, tmp_pat
     desk = HistoryHarness(engine)
     assert [desk.value(b"risk/A", revision) for revision in (last, restored.revision)] == [[b"2", last]] * 2
     for revision in (last + 1, restored.revision - 1):
-        assert desk.ask(ipc.VALUE, b"risk/A", b"risk/A\x00", revision).oldest == restored.revision + 1
-        assert desk.ask(ipc.DIFFERENCES, b"risk/", b"risk0", last - 1, revision).rows == []
+        assert desk.request(ipc.VALUE, b"risk/A", b"risk/A\x00", revision).oldest == restored.revision + 1
+        assert desk.request(ipc.DIFFERENCES, b"risk/", b"risk0", last - 1, revision).rows == []
     time_ms = 5_000_000 + clock_ms
     results = [
-        desk.ask(ipc.REVISION_AT_TIME, b"risk/A", b"risk/A\x00", at) for at in (time_ms - 1, time_ms + 1, wall_ms())
+        desk.request(ipc.REVISION_AT_TIME, b"risk/A", b"risk/A\x00", at) for at in (time_ms - 1, time_ms + 1, wall_ms())
     ]
     assert [[row[0] for row in one.rows] for one in results] == [[last - 1], [], [restored.revision]]
     assert results[1].next[0] == restored.revision
@@ -1028,11 +1028,11 @@ def test_a_follower_that_has_caught_up_is_asked_first(
     leader.
     """
     rows = [row(i, f"node{i}", 100 + i) | {"caught_up": is_there} for i, is_there in enumerate(caught_up)]
-    asked: list[int] = []
+    probed: list[int] = []
 
     def answer(_self: ClusterAdmin, _host: str, port: int, _method: str, path: str, _body: object) -> dict[str, Any]:
         if path == "/health/ready":
-            asked.append(port - 100)
+            probed.append(port - 100)
             raise Unavailable("not now")
         if leader is None:
             raise Unavailable("no leader")
@@ -1041,7 +1041,7 @@ def test_a_follower_that_has_caught_up_is_asked_first(
     monkeypatch.setattr(ClusterAdmin, "_request", answer)
     with pytest.raises(Unavailable, match="no node makes a backup now"):
         ClusterAdmin([("127.0.0.1", 100 + i) for i in range(3)], timeout_s=1).backup()
-    assert asked == order
+    assert probed == order
 
 
 def test_a_refused_token_is_reported_once(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -44,9 +44,9 @@ def run(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> Run:
 
 
 def test_status_without_a_cluster_fails(run: Run) -> None:
-    shown = run("status")
-    assert shown.exit_code == 1
-    assert "Nothing is running on" in shown.stdout
+    result = run("status")
+    assert result.exit_code == 1
+    assert "Nothing is running on" in result.stdout
     record = json.loads(run("status", "--json").stdout)
     assert [(node["node"], node["role"]) for node in record["nodes"]] == [(f"node{i}", "down") for i in range(3)]
 
@@ -77,7 +77,7 @@ def test_the_command_that_stops_a_cluster_can_be_pasted(
     assert shlex.split(ClusterOptions(options[1], options[3]).command_line("stop")) == [*typed, "stop", *options]
 
 
-def looked_at(cluster: LaunchedCluster, members: list[dict[str, Any]], *serving: int) -> view.ClusterView:
+def view_of(cluster: LaunchedCluster, members: list[dict[str, Any]], *serving: int) -> view.ClusterView:
     """Return a view in which node0 leads `members`. Of the configured nodes, only those in `serving` respond."""
     loaded = config.load(cluster.directory / "config.toml", environment={})
     peers = [
@@ -107,7 +107,7 @@ def test_only_voters_count_toward_the_quorum(
     cluster: LaunchedCluster, members: list[dict[str, Any]], serving: tuple[int, ...], serves: bool, serves_fully: bool
 ) -> None:
     """Promise: `status` counts all voters, including nodes that joined later, but not removed nodes or learners."""
-    seen = looked_at(cluster, members, *serving)
+    seen = view_of(cluster, members, *serving)
     assert (seen.serves, seen.all_serve_except()) == (serves, serves_fully)
 
 
@@ -183,9 +183,9 @@ def test_addresses_can_be_copied_from_a_terminal_of_80_columns(cluster: Launched
     console.print(
         tables.nodes(view.ClusterView([view.ProbedNode(loaded.node(0), answer, None, not_ready_reason="no quorum")]))
     )
-    shown = console.file.getvalue()  # type: ignore[attr-defined]
+    output = console.file.getvalue()  # type: ignore[attr-defined]
     for whole in (loaded.url_of(loaded.nodes[0]), "pre-candidate", "ready", "1234567"):
-        assert whole in shown
+        assert whole in output
 
 
 @pytest.mark.parametrize("command", ["start", "start --detach", "status", "stop", "logs", "kill node0", "node --id 0"])
@@ -202,7 +202,7 @@ def test_a_bad_configuration_is_refused_with_all_its_errors(cluster: LaunchedClu
 
 
 @pytest.mark.parametrize(
-    ("command", "sentence"),
+    ("command", "message"),
     [
         ("start --config nowhere.toml", "nowhere.toml: cannot be read: No such file or directory"),
         ("start --nodes 9", "--nodes 9: the file has 3 nodes"),
@@ -213,25 +213,25 @@ def test_a_bad_configuration_is_refused_with_all_its_errors(cluster: LaunchedClu
         ("dance", "No such command 'dance'"),
     ],
 )
-def test_wrong_usage_exits_with_2(run: Run, command: str, sentence: str) -> None:
+def test_wrong_usage_exits_with_2(run: Run, command: str, message: str) -> None:
     refused = run(*command.split())
     assert refused.exit_code == 2
-    assert sentence in refused.stderr
+    assert message in refused.stderr
 
 
 @pytest.mark.parametrize("command", ["start", "start --detach", "node --id 0"])
 @pytest.mark.parametrize(
-    ("data", "sentence"),
+    ("data", "message"),
     [
         ("/dev/null", "cannot be made: /dev/null is not a directory"),
         ("/proc/x", "cannot be made: the file system of /proc takes no new directories"),
     ],
 )
-def test_an_unusable_data_directory_reports_a_one_line_error(run: Run, command: str, data: str, sentence: str) -> None:
+def test_an_unusable_data_directory_reports_a_one_line_error(run: Run, command: str, data: str, message: str) -> None:
     refused = run(*command.split(), "--data", data)
     assert refused.exit_code == (ExitCode.IO_FAILED if command.startswith("node") else 1)
     assert refused.stderr.startswith(f"Error: the directory {data}")
-    assert sentence in refused.stderr
+    assert message in refused.stderr
     assert refused.stderr.count("\n") == 1
 
 
@@ -249,10 +249,10 @@ def test_starting_on_a_full_disk_reports_a_one_line_error(
 
 
 @pytest.mark.parametrize(
-    ("seconds", "shown"),
+    ("seconds", "expected"),
     [(0, "0s"), (59.9, "59s"), (60, "1m00s"), (205, "3m25s"), (7_500, "2h05m"), (86_400 * 12 + 7 * 3600, "12d07h")],
 )
-def test_the_process_table_fits_80_columns(cluster: LaunchedCluster, seconds: float, shown: str) -> None:
+def test_the_process_table_fits_80_columns(cluster: LaunchedCluster, seconds: float, expected: str) -> None:
     """Each process takes one line and its name is not truncated, even with a long uptime and high memory use."""
     node = config.load(cluster.directory / "config.toml", environment={}).node(0)
     numbers = {"pid": 4_194_304, "uptime_s": seconds, "restarts": 1234, "rss_bytes": 9_999 << 20, "cpu_percent": 100.0}
@@ -262,11 +262,11 @@ def test_the_process_table_fits_80_columns(cluster: LaunchedCluster, seconds: fl
     lines = console.file.getvalue().splitlines()  # type: ignore[attr-defined]
     assert len(lines) == 3
     words = lines[2].replace("│", " ").split()
-    assert words == ["node0", "supervisor", "starting", "4194304", shown, "1234", "9999.0", "MiB", "100", "%"]
+    assert words == ["node0", "supervisor", "starting", "4194304", expected, "1234", "9999.0", "MiB", "100", "%"]
 
 
 @pytest.mark.parametrize(
-    ("command", "sentence"),
+    ("command", "message"),
     [
         ("kill node9", "there is no node 'node9'; the cluster has node0, node1, node2"),
         ("restart node1", "no launcher is running here; start the cluster first"),
@@ -274,10 +274,10 @@ def test_the_process_table_fits_80_columns(cluster: LaunchedCluster, seconds: fl
         ("kill node1 storage", "storage of node1 is not running"),
     ],
 )
-def test_commands_that_cannot_be_executed(run: Run, command: str, sentence: str) -> None:
+def test_commands_that_cannot_be_executed(run: Run, command: str, message: str) -> None:
     refused = run(*command.split())
     assert refused.exit_code == 1
-    assert refused.stderr == f"Error: {sentence}\n"
+    assert refused.stderr == f"Error: {message}\n"
 
 
 def test_logs_of_one_node_and_of_all(cluster: LaunchedCluster, run: Run) -> None:

@@ -42,10 +42,10 @@ def run(home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
     return call
 
 
-def data_told(shown: Result) -> str:
+def reported_data_dir(result: Result) -> str:
     """Return the data directory in which `status` looked for a cluster."""
-    assert shown.exit_code == 1, shown.stderr
-    first, _how_to_start = shown.stdout.splitlines()
+    assert result.exit_code == 1, result.stderr
+    first, _how_to_start = result.stdout.splitlines()
     return first.removeprefix("Nothing is running on ").removesuffix(" on this machine.")
 
 
@@ -53,22 +53,22 @@ def test_without_a_configuration_the_data_is_in_the_users_folder(
     run: Run, home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Promise: the default data directory does not depend on the working directory, and every override takes effect."""
-    assert data_told(run("status")) == f"{home}/.local/share/vaultdb"
-    assert data_told(run("status", "--data", "here")) == f"{tmp_path}/empty/here"
-    assert data_told(run("status", "--set", "data_dir=/srv/a")) == "/srv/a"
+    assert reported_data_dir(run("status")) == f"{home}/.local/share/vaultdb"
+    assert reported_data_dir(run("status", "--data", "here")) == f"{tmp_path}/empty/here"
+    assert reported_data_dir(run("status", "--set", "data_dir=/srv/a")) == "/srv/a"
     monkeypatch.setenv("XDG_DATA_HOME", "relative/to/nothing")
-    assert data_told(run("status")) == f"{home}/.local/share/vaultdb"
+    assert reported_data_dir(run("status")) == f"{home}/.local/share/vaultdb"
     monkeypatch.setenv("XDG_DATA_HOME", f"{tmp_path}/xdg")
-    assert data_told(run("status")) == f"{tmp_path}/xdg/vaultdb"
+    assert reported_data_dir(run("status")) == f"{tmp_path}/xdg/vaultdb"
     monkeypatch.setenv("VAULTDB_DATA_DIR", "/srv/b")
-    assert data_told(run("status")) == "/srv/b"
+    assert reported_data_dir(run("status")) == "/srv/b"
 
 
 def test_a_configuration_in_the_folder_is_used(run: Run, tmp_path: Path) -> None:
     (tmp_path / "empty" / "config").mkdir()
     path = tmp_path / "empty" / "config" / "local.toml"
     path.write_text(defaults.LOCAL.read_text())
-    assert data_told(run("status")) == f"{tmp_path}/empty/data"
+    assert reported_data_dir(run("status")) == f"{tmp_path}/empty/data"
     path.write_text("nonsense")
     assert run("status").exit_code == 2
     path.unlink()
@@ -83,9 +83,9 @@ def test_a_missing_home_directory_is_reported_with_a_remedy(run: Run, monkeypatc
         assert refused.exit_code == 2
         assert "no home directory" in refused.stderr
         assert "--data DIR" in refused.stderr
-    assert data_told(run("status", "--data", "/srv/a")) == "/srv/a"
+    assert reported_data_dir(run("status", "--data", "/srv/a")) == "/srv/a"
     monkeypatch.setenv("VAULTDB_DATA_DIR", "/srv/b")
-    assert data_told(run("status")) == "/srv/b"
+    assert reported_data_dir(run("status")) == "/srv/b"
     assert "/srv/b" in run("config", "init").stdout
 
 

@@ -43,7 +43,7 @@ def config(cluster: LaunchedCluster, monkeypatch: pytest.MonkeyPatch) -> Config:
 
 
 @pytest.fixture
-def examine(cluster: LaunchedCluster, config: Config) -> Examine:
+def run_doctor(cluster: LaunchedCluster, config: Config) -> Examine:
     """A function that runs `doctor`, and returns the exit status and the checks by name."""
     assert config.nodes
     setting = Setting(cluster.directory / "config.toml", lambda: parts(cluster.directory))
@@ -88,23 +88,23 @@ def test_a_sync_is_measured_and_leaves_nothing(tmp_path: Any, monkeypatch: pytes
     synced: list[list[str]] = []
     fdatasync = os.fdatasync
 
-    def noted(fd: int) -> None:
+    def recording_fdatasync(fd: int) -> None:
         synced.append(os.listdir(tmp_path))
         fdatasync(fd)
 
-    monkeypatch.setattr(os, "fdatasync", noted)
+    monkeypatch.setattr(os, "fdatasync", recording_fdatasync)
     assert doctor.sync_ms(tmp_path) > 0
     assert synced == [[]] * doctor.SYNCS
 
 
 def test_each_problem_is_reported_with_a_remedy(
-    config: Config, examine: Examine, monkeypatch: pytest.MonkeyPatch
+    config: Config, run_doctor: Examine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Promise: only errors change the exit status."""
     monkeypatch.setattr(doctor, "sync_ms", lambda _: 250.0)
     monkeypatch.setattr(memory, "_limits", lambda _: iter([1 << 27]))
     monkeypatch.setattr(open_files, "_INTERNAL_FILES", 1 << 40)
-    status, checks = examine()
+    status, checks = run_doctor()
     assert status == 0
     warnings = {name: check["text"] for name, check in checks.items() if check["verdict"] == "warning"}
     assert warnings.keys() == {"disk speed", "memory", "open files"}
@@ -113,49 +113,49 @@ def test_each_problem_is_reported_with_a_remedy(
     assert checks["open files"]["command"] is None, "no unit runs the node"
     assert "dmesg" in checks["disk speed"]["command"]
     with socket.create_server(("127.0.0.1", config.nodes[1].http_port)):
-        status, checks = examine()
+        status, checks = run_doctor()
         assert (status, checks["ports"]["verdict"]) == (1, "error")
         assert f"{config.nodes[1].http_address} (node1 http): Address already in use by" in checks["ports"]["text"]
-        assert examine("node0")[0] == 0
-    assert examine("--set", "disk.reserve_bytes=17_000_000_000_000")[1]["disk space"]["verdict"] == "error"
+        assert run_doctor("node0")[0] == 0
+    assert run_doctor("--set", "disk.reserve_bytes=17_000_000_000_000")[1]["disk space"]["verdict"] == "error"
 
 
-def test_a_configuration_that_cannot_be_used_is_an_error(examine: Examine) -> None:
-    status, checks = examine("--set", "raft.tick_ms=0")
+def test_a_configuration_that_cannot_be_used_is_an_error(run_doctor: Examine) -> None:
+    status, checks = run_doctor("--set", "raft.tick_ms=0")
     assert (status, [*checks]) == (1, ["configuration"])
     assert "raft.tick_ms" in checks["configuration"]["text"]
     missing = ("--set", "security.cert_file=/none.crt", "--set", "security.key_file=/none.key")
-    status, checks = examine(*missing)
+    status, checks = run_doctor(*missing)
     assert (status, checks["keys"]["verdict"]) == (1, "error")
     assert "/none.crt" in checks["keys"]["text"]
     assert checks["certificates"]["verdict"] == "warning", "they were not read, so nobody knows who accepts them"
 
 
-def test_clocks_and_releases_are_compared_with_the_other_nodes(config: Config, examine: Examine) -> None:
+def test_clocks_and_releases_are_compared_with_the_other_nodes(config: Config, run_doctor: Examine) -> None:
     run_here(config, 1)
-    _, checks = examine("node0")
+    _, checks = run_doctor("node0")
     assert checks["clocks"]["verdict"] == "warning"
     assert "not compared" in checks["clocks"]["text"]
     with closing(FakeNode(config.nodes[1], membership(config.nodes))) as other:
         other.status["version"] = "0.0.1"
-        _, checks = examine("node0")
+        _, checks = run_doctor("node0")
         assert [checks["clocks"][field] for field in ("verdict", "command", "host")] == ["ok", None, None]
         assert checks["release"]["text"].startswith("node1 runs 0.0.1, and ")
         other.status["api"] = {"time_ms": 1_000}
-        _, checks = examine("node0")
+        _, checks = run_doctor("node0")
         assert checks["clocks"]["verdict"] == "warning"
         assert "behind" in checks["clocks"]["text"]
 
 
 def test_a_node_of_another_user_is_not_mistaken_for_stopped(
-    cluster: LaunchedCluster, config: Config, examine: Examine
+    cluster: LaunchedCluster, config: Config, run_doctor: Examine
 ) -> None:
     """Planted bug: the node's own ports are reported as taken."""
     node = config.node(1)
     lock = DataLock.acquire(node.lock_path)
     try:
         with socket.create_server(("127.0.0.1", node.me.http_port)), closed(cluster, node.lock_path):
-            _, checks = examine("node1")
+            _, checks = run_doctor("node1")
     finally:
         lock.release()
     owner = pwd.getpwuid(os.getuid()).pw_name
@@ -165,52 +165,52 @@ def test_a_node_of_another_user_is_not_mistaken_for_stopped(
 
 
 def test_an_inaccessible_data_directory_is_reported_as_a_check(
-    cluster: LaunchedCluster, config: Config, examine: Examine
+    cluster: LaunchedCluster, config: Config, run_doctor: Examine
 ) -> None:
     """Planted bug: the permission error aborts the whole command."""
     config.data_path.mkdir()
     with closed(cluster, config.data_path):
-        status, checks = examine()
+        status, checks = run_doctor()
     assert (status, checks["data"]["verdict"]) == (1, "error")
     assert checks["data"]["text"].startswith(f"{config.data_path} cannot be read: Permission denied; check as ")
     assert checks["data"]["command"].startswith("sudo -u ")
     assert {"configuration", "memory", "release"} < checks.keys()
 
 
-def test_arm_is_mentioned(examine: Examine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_arm_is_mentioned(run_doctor: Examine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(platform, "machine", lambda: "aarch64")
-    status, checks = examine()
+    status, checks = run_doctor()
     assert (status, checks["processor"]["verdict"]) == (0, "warning")
     assert checks["processor"]["text"].startswith(
         "aarch64 is not x86-64, so the api uses neither the cache nor a lease"
     )
 
 
-def test_a_missing_directory_of_backups_is_reported(cluster: LaunchedCluster, examine: Examine) -> None:
+def test_a_missing_directory_of_backups_is_reported(cluster: LaunchedCluster, run_doctor: Examine) -> None:
     setting = ("--set", f"backup.target_dir={cluster.directory}/my backups/daily")
-    check = examine(*setting)[1]["backups"]
+    check = run_doctor(*setting)[1]["backups"]
     assert (check["verdict"], "does not exist" in check["text"]) == ("warning", True)
     subprocess.run(["sh", "-c", check["command"]], check=True)
-    assert examine(*setting)[1]["backups"]["verdict"] == "ok"
-    check = examine("--set", f"backup.target_dir={cluster.directory}/config.toml")[1]["backups"]
+    assert run_doctor(*setting)[1]["backups"]["verdict"] == "ok"
+    check = run_doctor("--set", f"backup.target_dir={cluster.directory}/config.toml")[1]["backups"]
     assert (check["verdict"], "Not a directory" in check["text"]) == ("warning", True)
     subprocess.run(["sh", "-c", check["command"]], check=True, capture_output=True)
 
 
 def test_an_inaccessible_backup_directory_is_reported(
-    cluster: LaunchedCluster, config: Config, examine: Examine
+    cluster: LaunchedCluster, config: Config, run_doctor: Examine
 ) -> None:
     """Planted bug: only this user's permissions are checked, and the error that a running node reports is ignored."""
     directory = cluster.directory / "kept" / "backups"
     directory.mkdir(parents=True)
     setting = ("--set", f"backup.target_dir={directory}")
-    assert examine(*setting)[1]["backups"]["verdict"] == "ok"
+    assert run_doctor(*setting)[1]["backups"]["verdict"] == "ok"
     with closed(cluster, directory.parent):
-        status, checks = examine(*setting)
+        status, checks = run_doctor(*setting)
     assert (status, checks["backups"]["verdict"]) == (0, "warning")
     assert f"{directory} cannot be read: Permission denied" in checks["backups"]["text"]
     run_here(config, 1)
     with closing(FakeNode(config.nodes[1], membership(config.nodes))) as node:
         backup = {"dir": str(directory), "created_ms": 0, "age_max_ms": 1, "fault": "Permission denied"}
         node.status["api"] = {"machine": {"backup": backup}}
-        assert examine("node1", *setting)[1]["backups"]["verdict"] == "warning"
+        assert run_doctor("node1", *setting)[1]["backups"]["verdict"] == "warning"

@@ -29,7 +29,7 @@ def fresh(tmp_path: Path) -> Checkout:
 
 
 @pytest.fixture(scope="module")
-def _made(tmp_path_factory: pytest.TempPathFactory) -> Checkout:
+def _prepared(tmp_path_factory: pytest.TempPathFactory) -> Checkout:
     """A checkout whose environment was created by a start that had to discard the remains of an interrupted one."""
     checkout = Checkout(tmp_path_factory.mktemp("made") / "checkout")
     leftover = checkout.environment / "bin" / "python"
@@ -46,34 +46,34 @@ def _made(tmp_path_factory: pytest.TempPathFactory) -> Checkout:
 
 
 @pytest.fixture
-def made(_made: Checkout, tmp_path: Path) -> Checkout:
+def prepared(_prepared: Checkout, tmp_path: Path) -> Checkout:
     """A checkout in which the launcher has run before, with a complete environment."""
     checkout = Checkout(tmp_path / "checkout")
-    shutil.copytree(_made.environment, checkout.environment, symlinks=True)
-    shutil.copy2(_made.directory / "requirements.lock", checkout.directory)
+    shutil.copytree(_prepared.environment, checkout.environment, symlinks=True)
+    shutil.copy2(_prepared.directory / "requirements.lock", checkout.directory)
     return checkout
 
 
 @pytest.mark.long
-def test_an_existing_environment_is_used_silently(made: Checkout) -> None:
+def test_an_existing_environment_is_used_silently(prepared: Checkout) -> None:
     """Promise: the launcher re-executes itself there with the same pid and arguments, and exits with the program's
     status.
     """
-    result, output = made.start("logs", "node 0", "-f")
-    assert (result["prefix"], result["needle"], output) == (str(made.environment), "1.0", "")
+    result, output = prepared.start("logs", "node 0", "-f")
+    assert (result["prefix"], result["needle"], output) == (str(prepared.environment), "1.0", "")
 
 
 @pytest.mark.long
-def test_the_project_is_importable_in_the_environment(made: Checkout, tmp_path: Path) -> None:
+def test_the_project_is_importable_in_the_environment(prepared: Checkout, tmp_path: Path) -> None:
     """Promise: with `.venv/bin` on the PATH, the `vaultdb` command and `import vaultdb` work in any directory.
 
     Planted bug: neither is set up. The commands in the documentation are then not found, and a program outside the
     checkout fails with "No module named 'vaultdb'".
     """
-    made.start()  # this adds both to an environment that an earlier release created
+    prepared.start()  # this adds both to an environment that an earlier release created
     elsewhere = tmp_path / "a program's place"
     elsewhere.mkdir()
-    variables = made.variables(PATH=f"{made.environment / 'bin'}:{os.environ['PATH']}")
+    variables = prepared.variables(PATH=f"{prepared.environment / 'bin'}:{os.environ['PATH']}")
 
     def run(*command: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(command, cwd=elsewhere, env=variables, capture_output=True, text=True)
@@ -81,40 +81,40 @@ def test_the_project_is_importable_in_the_environment(made: Checkout, tmp_path: 
     done = run("vaultdb", "put", "a b", "-1")
     assert (done.returncode, done.stderr) == (EXIT_STATUS, "")
     result = json.loads(done.stdout)
-    assert (result["arguments"], result["prefix"]) == (["put", "a b", "-1"], str(made.environment))
-    assert result["config"] == str(made.directory / "config" / "local.toml")
+    assert (result["arguments"], result["prefix"]) == (["put", "a b", "-1"], str(prepared.environment))
+    assert result["config"] == str(prepared.directory / "config" / "local.toml")
     (elsewhere / "first.py").write_text("import vaultdb.cli; print(vaultdb.cli.__file__)")
-    assert run("python", "first.py").stdout.strip() == str(made.directory / "vaultdb" / "cli.py")
+    assert run("python", "first.py").stdout.strip() == str(prepared.directory / "vaultdb" / "cli.py")
 
 
 @pytest.mark.long
 @pytest.mark.skipif(shutil.which("make") is None, reason="make is missing")
-def test_make_and_the_launcher_do_not_repeat_each_others_work(made: Checkout) -> None:
+def test_make_and_the_launcher_do_not_repeat_each_others_work(prepared: Checkout) -> None:
     """Planted bug: the launcher writes a stamp file that make considers out of date."""
 
     def make(*arguments: str) -> int:
-        return subprocess.run(["make", *arguments], cwd=made.directory, env=made.variables()).returncode
+        return subprocess.run(["make", *arguments], cwd=prepared.directory, env=prepared.variables()).returncode
 
     assert make("--question", ".venv/run.stamp") == 0
-    made.lock("2.0")
+    prepared.lock("2.0")
     assert make("--question", ".venv/run.stamp") == 1
     assert make("--silent", ".venv/run.stamp") == 0
-    result, output = made.start()
+    result, output = prepared.start()
     assert (result["needle"], output) == ("2.0", "")
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("python", ["another", "its own"])
-def test_changed_requirements_are_installed(made: Checkout, python: str) -> None:
+def test_changed_requirements_are_installed(prepared: Checkout, python: str) -> None:
     """They are installed only once, even if the lock file's modification time is in the future."""
-    made.lock("2.0")
-    ahead_ns = (made.directory / "requirements.lock").stat().st_mtime_ns + 10**13
-    os.utime(made.directory / "requirements.lock", ns=(ahead_ns, ahead_ns))
-    program = made.environment / "bin" / "python" if python == "its own" else sys.executable
-    result, output = made.start(python=program)
+    prepared.lock("2.0")
+    ahead_ns = (prepared.directory / "requirements.lock").stat().st_mtime_ns + 10**13
+    os.utime(prepared.directory / "requirements.lock", ns=(ahead_ns, ahead_ns))
+    program = prepared.environment / "bin" / "python" if python == "its own" else sys.executable
+    result, output = prepared.start(python=program)
     assert (result["needle"], output.count("\n")) == ("2.0", 1)
     assert output.startswith("Installing the packages of requirements.lock")
-    assert made.start(python=program)[1] == ""
+    assert prepared.start(python=program)[1] == ""
 
 
 def test_a_python_that_has_the_packages_is_kept(fresh: Checkout, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -140,40 +140,44 @@ def test_a_python_that_has_the_packages_is_kept(fresh: Checkout, monkeypatch: py
     assert not fresh.environment.exists()
 
 
-def is_made_anew(checkout: Checkout) -> bool:
+def is_recreated(checkout: Checkout) -> bool:
     """Return whether a start begins by recreating the environment. The launcher is killed before it finishes."""
     launcher = checkout.launch()
     assert launcher.stderr is not None
-    sentences = (line for line in launcher.stderr if not line.startswith("Waiting"))
-    output = next(sentences, "")
+    messages = (line for line in launcher.stderr if not line.startswith("Waiting"))
+    output = next(messages, "")
     finish(launcher, signal.SIGKILL)
     return output == f"Making the virtual environment {checkout.environment}.\n"
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("damage", ["the system's Python was replaced", "its configuration is lost", "no Python"])
-def test_a_broken_environment_is_recreated(made: Checkout, damage: str) -> None:
+def test_a_broken_environment_is_recreated(prepared: Checkout, damage: str) -> None:
     if damage == "no Python":
-        (made.environment / "bin" / "python").unlink()
-        (made.environment / "bin" / "python").symlink_to("/nowhere/python3")
+        (prepared.environment / "bin" / "python").unlink()
+        (prepared.environment / "bin" / "python").symlink_to("/nowhere/python3")
     elif damage == "its configuration is lost":
-        (made.environment / "pyvenv.cfg").unlink()
+        (prepared.environment / "pyvenv.cfg").unlink()
     else:
-        (made.environment / "lib" / f"python3.{sys.version_info.minor}").rename(made.environment / "lib" / "python3.1")
-    assert is_made_anew(made)
+        (prepared.environment / "lib" / f"python3.{sys.version_info.minor}").rename(
+            prepared.environment / "lib" / "python3.1"
+        )
+    assert is_recreated(prepared)
 
 
 @pytest.mark.long
-def test_a_link_to_the_environment_of_another_checkout_changes_nothing_there(made: Checkout, tmp_path: Path) -> None:
+def test_a_link_to_the_environment_of_another_checkout_changes_nothing_there(
+    prepared: Checkout, tmp_path: Path
+) -> None:
     """Promise: a linked environment is used unchanged, even if it is out of date, and is never emptied."""
     elsewhere = tmp_path / "elsewhere"
-    made.environment.rename(elsewhere)
-    made.environment.symlink_to(elsewhere)
-    made.lock("2.0")
-    result, output = made.start()
+    prepared.environment.rename(elsewhere)
+    prepared.environment.symlink_to(elsewhere)
+    prepared.lock("2.0")
+    result, output = prepared.start()
     assert (result["needle"], output) == ("1.0", "")
     (elsewhere / "pyvenv.cfg").unlink()
-    assert "does not work; mend it there, or delete the link" in made.refuse()
+    assert "does not work; mend it there, or delete the link" in prepared.refuse()
     assert (elsewhere / "run.stamp").exists()
 
 
@@ -183,21 +187,21 @@ def break_off(checkout: Checkout) -> None:
         url = f"http://127.0.0.1:{silent_index.getsockname()[1]}/"
         launcher = checkout.launch(PIP_NO_INDEX="0", PIP_FIND_LINKS="", PIP_INDEX_URL=url)
         silent_index.settimeout(300)
-        asked, _ = silent_index.accept()
-        with asked:
+        connection, _ = silent_index.accept()
+        with connection:
             _, errors = finish(launcher, signal.SIGINT)
     assert launcher.returncode == 130
     assert "Traceback" not in errors
 
 
 @pytest.mark.long
-def test_an_environment_left_incomplete_by_ctrl_c_is_repaired(made: Checkout) -> None:
+def test_an_environment_left_incomplete_by_ctrl_c_is_repaired(prepared: Checkout) -> None:
     """Promise: an environment in which an interrupted pip has half removed a package is recreated."""
-    made.lock("2.0")
-    break_off(made)
-    (packages,) = made.environment.glob("lib/python*/site-packages")
+    prepared.lock("2.0")
+    break_off(prepared)
+    (packages,) = prepared.environment.glob("lib/python*/site-packages")
     (packages / "needle.py").rename(packages / "~eedle.py")
-    assert is_made_anew(made)
+    assert is_recreated(prepared)
 
 
 @pytest.fixture
@@ -211,13 +215,15 @@ def no_network() -> Iterator[dict[str, str]]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("python", ["another", "its own"])
-def test_compatible_installed_packages_suffice_offline(made: Checkout, no_network: dict[str, str], python: str) -> None:
+def test_compatible_installed_packages_suffice_offline(
+    prepared: Checkout, no_network: dict[str, str], python: str
+) -> None:
     """Promise: a changed requirements.lock does not prevent an offline start if the installed packages are suitable.
     The launcher prints one notice, and updates them once the network is back.
     """
-    made.lock("2.0")
-    program = made.environment / "bin" / "python" if python == "its own" else sys.executable
-    result, output = made.start("status", python=program, **no_network)
+    prepared.lock("2.0")
+    program = prepared.environment / "bin" / "python" if python == "its own" else sys.executable
+    result, output = prepared.start("status", python=program, **no_network)
     assert result["needle"] == "1.0"
     begun, kept = output.splitlines()
     assert begun.startswith("Installing")
@@ -225,45 +231,45 @@ def test_compatible_installed_packages_suffice_offline(made: Checkout, no_networ
         "Going on with the packages that are here, which fit as well:"
         " the package index cannot be reached (Connection refused)."
     )
-    result, output = made.start()
+    result, output = prepared.start()
     assert (result["needle"], output.count("\n")) == ("2.0", 1)
 
 
 @pytest.mark.long
-def test_ctrl_c_while_packages_are_fetched_changes_nothing(made: Checkout, no_network: dict[str, str]) -> None:
+def test_ctrl_c_while_packages_are_fetched_changes_nothing(prepared: Checkout, no_network: dict[str, str]) -> None:
     """Promise: an environment that worked before still works, even offline. Planted bug: it is recreated from
     scratch.
     """
-    made.lock("2.0")
-    break_off(made)
-    result, output = made.start(**no_network)
+    prepared.lock("2.0")
+    break_off(prepared)
+    result, output = prepared.start(**no_network)
     assert result["needle"] == "1.0"
     assert "Making" not in output
-    result, output = made.start()
+    result, output = prepared.start()
     assert (result["needle"], output.count("\n")) == ("2.0", 1)
-    assert not (made.directory / ".venv.unfinished").exists()
+    assert not (prepared.directory / ".venv.unfinished").exists()
 
 
 @pytest.mark.long
-def test_missing_packages_are_listed_when_offline(made: Checkout, no_network: dict[str, str]) -> None:
+def test_missing_packages_are_listed_when_offline(prepared: Checkout, no_network: dict[str, str]) -> None:
     """Promise: the launcher prints one error message, and leaves the environment intact."""
-    made.lock("2.0")
-    (made.directory / "pyproject.toml").write_text('[project]\ndependencies = ["needle>=2"]\n')
-    output = made.refuse(**no_network)
+    prepared.lock("2.0")
+    (prepared.directory / "pyproject.toml").write_text('[project]\ndependencies = ["needle>=2"]\n')
+    output = prepared.refuse(**no_network)
     assert output.startswith(
         "Error: the package index cannot be reached (Connection refused), and packages are missing"
     )
     assert output.endswith(": needle>=2.")
-    assert made.start()[1].startswith("Installing")
+    assert prepared.start()[1].startswith("Installing")
 
 
 @pytest.mark.long
-def test_pip_errors_are_reported(made: Checkout) -> None:
+def test_pip_errors_are_reported(prepared: Checkout) -> None:
     """Here, pip rejects a package whose hash differs from the one in the lock file."""
-    made.lock("2.0")
-    lock = made.directory / "requirements.lock"
+    prepared.lock("2.0")
+    lock = prepared.directory / "requirements.lock"
     lock.write_text(lock.read_text().replace("sha256:", "sha256:0")[:-2] + "\n")
-    assert "the packages cannot be installed: THESE PACKAGES DO NOT MATCH THE HASHES" in made.refuse()
+    assert "the packages cannot be installed: THESE PACKAGES DO NOT MATCH THE HASHES" in prepared.refuse()
 
 
 def start_changed(checkout: Checkout, change: str) -> tuple[int, str]:
@@ -296,11 +302,11 @@ def test_an_old_python_is_reported(fresh: Checkout, version: tuple[int, ...]) ->
 
 
 @pytest.mark.long
-def test_an_old_python_switches_to_an_existing_environment(made: Checkout) -> None:
+def test_an_old_python_switches_to_an_existing_environment(prepared: Checkout) -> None:
     """Promise: once the environment exists (see `make run PYTHON=...`), the launcher also works with an old system
     Python.
     """
-    assert start_changed(made, old((3, 6, 15))) == (EXIT_STATUS, "")
+    assert start_changed(prepared, old((3, 6, 15))) == (EXIT_STATUS, "")
 
 
 def old(version: tuple[int, ...]) -> str:

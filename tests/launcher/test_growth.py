@@ -23,12 +23,12 @@ NODES = tuple(
 )
 
 
-def growth_in(directory: Path, cluster: FakeMembers, say: Callable[[str], None] = print) -> ClusterExpansion:
+def growth_in(directory: Path, cluster: FakeMembers, progress: Callable[[str], None] = print) -> ClusterExpansion:
     """Return a ClusterExpansion for nodes that all have a data directory in `directory`."""
     config = Config(nodes=NODES, data_dir=str(directory))
     for node in NODES:
         config.node(node.id).data_dir.mkdir(exist_ok=True)
-    return ClusterExpansion([config.node(node.id) for node in NODES], cluster, say)
+    return ClusterExpansion([config.node(node.id) for node in NODES], cluster, progress)
 
 
 def seen(cluster: FakeMembers, waiting: list[int]) -> ClusterView:
@@ -52,12 +52,12 @@ def test_new_nodes_are_added_and_promoted_once_they_have_caught_up(tmp_path: Pat
     for _ in range(2):
         growth.step(seen(cluster, [1, 2]))
         cluster.rows[-1]["caught_up"] = False
-    assert [(change["change"], change["id"]) for change in cluster.asked] == [("add", 1), ("add", 2)]
+    assert [(change["change"], change["id"]) for change in cluster.admin_requests] == [("add", 1), ("add", 2)]
     assert growth.is_in_progress(seen(cluster, []))
     for one in cluster.rows[1:]:
         one |= {"caught_up": one["id"] == 2, "incarnation": "00ff"}
     growth.step(seen(cluster, []))
-    assert cluster.asked[2:] == [{"change": "promote", "id": 2}]
+    assert cluster.admin_requests[2:] == [{"change": "promote", "id": 2}]
     cluster.rows[1]["caught_up"] = True
     growth.step(seen(cluster, []))
     growth.step(seen(cluster, []))
@@ -75,18 +75,18 @@ def test_a_refused_change_is_retried_and_reported_if_it_keeps_failing(tmp_path: 
         growth.step(view)
     assert messages == ["node1 cannot join the cluster yet: the leader has no time"]
     growth.step(seen(cluster, [1]))
-    assert [change["id"] for change in cluster.asked] == [1]
+    assert [change["id"] for change in cluster.admin_requests] == [1]
 
 
 def test_a_refused_node_does_not_block_the_others(tmp_path: Path) -> None:
     """Planted bug: the first node, whose address belongs to another member, is retried forever and blocks the rest."""
     cluster = FakeMembers(row(0, "node0", 100))
     growth = growth_in(tmp_path, cluster)
-    looked = seen(cluster, [1, 2])
+    current_view = seen(cluster, [1, 2])
     cluster.failure = ChangeRefused("that address is taken")
-    growth.step(looked)
-    growth.step(looked)
-    assert [change["id"] for change in cluster.asked] == [2]
+    growth.step(current_view)
+    growth.step(current_view)
+    assert [change["id"] for change in cluster.admin_requests] == [2]
 
 
 def test_a_node_added_before_a_stop_is_promoted_after_the_restart(tmp_path: Path) -> None:
@@ -98,24 +98,24 @@ def test_a_node_added_before_a_stop_is_promoted_after_the_restart(tmp_path: Path
     for _ in range(2):
         assert growth.is_in_progress(seen(cluster, []))
         growth.step(seen(cluster, []))
-    assert cluster.asked[1:] == [{"change": "promote", "id": 1}]
+    assert cluster.admin_requests[1:] == [{"change": "promote", "id": 1}]
     assert not growth_in(tmp_path, cluster).is_in_progress(seen(cluster, []))
 
 
 def test_a_node_that_is_just_starting_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: a node that is not yet waiting to be added is reported as not running."""
     cluster = FakeMembers(row(0, "node0", 100))
-    looks = iter([seen(cluster, []), seen(cluster, [])])
+    views = iter([seen(cluster, []), seen(cluster, [])])
 
-    def look_at(_config: Config) -> ClusterView:
+    def fetch_view(_config: Config) -> ClusterView:
         for member in cluster.rows[1:]:
             member |= {"caught_up": True, "incarnation": "00ff"}
-        return next(looks, None) or seen(cluster, [] if len(cluster.rows) > 1 else [1])
+        return next(views, None) or seen(cluster, [] if len(cluster.rows) > 1 else [1])
 
-    monkeypatch.setattr(view, "probe_cluster", look_at)
+    monkeypatch.setattr(view, "probe_cluster", fetch_view)
     monkeypatch.setattr(clock, "sleep_ms", lambda _ms: None)
     add_node(Config(nodes=NODES, data_dir=str(tmp_path)), "node1", cluster, print)
-    assert [change["change"] for change in cluster.asked] == ["add", "promote"]
+    assert [change["change"] for change in cluster.admin_requests] == ["add", "promote"]
 
 
 def test_a_node_that_has_not_heard_of_the_cluster_yet_is_waited_for(
@@ -125,17 +125,17 @@ def test_a_node_that_has_not_heard_of_the_cluster_yet_is_waited_for(
     cluster = FakeMembers(row(0, "node0", 100))
     leader, waiting, _ = seen(cluster, [1]).nodes
     deaf = replace(waiting, answer={"role": "waiting", "consensus": {"notice": "silent: node0"}})
-    looks = iter([ClusterView([leader, deaf]), ClusterView([leader, deaf])])
+    views = iter([ClusterView([leader, deaf]), ClusterView([leader, deaf])])
 
-    def look_at(_config: Config) -> ClusterView:
+    def fetch_view(_config: Config) -> ClusterView:
         for member in cluster.rows[1:]:
             member |= {"caught_up": True, "incarnation": "00ff"}
-        return next(looks, None) or seen(cluster, [] if len(cluster.rows) > 1 else [1])
+        return next(views, None) or seen(cluster, [] if len(cluster.rows) > 1 else [1])
 
-    monkeypatch.setattr(view, "probe_cluster", look_at)
+    monkeypatch.setattr(view, "probe_cluster", fetch_view)
     monkeypatch.setattr(clock, "sleep_ms", lambda _ms: None)
     add_node(Config(nodes=NODES, data_dir=str(tmp_path)), "node1", cluster, print)
-    assert [change["change"] for change in cluster.asked] == ["add", "promote"]
+    assert [change["change"] for change in cluster.admin_requests] == ["add", "promote"]
 
 
 def test_an_existing_learner_is_not_promoted(tmp_path: Path) -> None:
@@ -143,4 +143,4 @@ def test_an_existing_learner_is_not_promoted(tmp_path: Path) -> None:
     cluster = FakeMembers(row(0, "node0", 100), row(1, "node1", 101, role="learner"))
     growth = growth_in(tmp_path, cluster)
     growth.step(seen(cluster, []))
-    assert cluster.asked == []
+    assert cluster.admin_requests == []

@@ -126,7 +126,7 @@ def test_another_nodes_answer_does_not_count(config: Config, start: Nodes) -> No
 
 
 @pytest.mark.parametrize(
-    ("change", "sentence"),
+    ("change", "message"),
     [
         ({"admitted": False, "notice": "its disk is not known"}, "is not admitted: its disk is not known"),
         (
@@ -141,7 +141,7 @@ def test_another_nodes_answer_does_not_count(config: Config, start: Nodes) -> No
     ],
 )
 def test_health_says_what_a_node_lacks(
-    config: Config, start: Nodes, run: Run, change: dict[str, object], sentence: str
+    config: Config, start: Nodes, run: Run, change: dict[str, object], message: str
 ) -> None:
     """Promise: the exit status is 1 even if a leader and a quorum serve. Without --all, only local nodes are
     checked.
@@ -154,7 +154,7 @@ def test_health_says_what_a_node_lacks(
     assert run("health").exit_code == 0
     failed = run("health", "--all")
     assert failed.exit_code == 1
-    assert f"node1 {sentence}" in failed.stdout
+    assert f"node1 {message}" in failed.stdout
     assert run("status").exit_code == 0
 
 
@@ -165,15 +165,15 @@ def test_a_node_that_cannot_serve_is_unhealthy(config: Config, start: Nodes, run
     nodes[1].refusal = "storage did not answer"
     assert run("health").stdout.startswith("node1 does not serve: storage did not answer; ")
     nodes[1].status["applied_index"] = 5
-    sentence = "node1 does not serve and is 12 entries behind: storage did not answer; "
-    assert run("health").stdout.startswith(sentence)
-    shown = run("status")
-    assert sentence in shown.stdout
-    assert "follower, not ready" in shown.stdout
-    assert shown.exit_code == 0
+    message = "node1 does not serve and is 12 entries behind: storage did not answer; "
+    assert run("health").stdout.startswith(message)
+    result = run("status")
+    assert message in result.stdout
+    assert "follower, not ready" in result.stdout
+    assert result.exit_code == 0
     nodes[1].status["not_ready_ms"] = 205_000
-    sentence = "node1 does not serve and is 12 entries behind (for 3m25s): storage did not answer; "
-    assert run("health").stdout.startswith(sentence)
+    message = "node1 does not serve and is 12 entries behind (for 3m25s): storage did not answer; "
+    assert run("health").stdout.startswith(message)
     [row] = [row for row in json.loads(run("status", "--json").stdout)["nodes"] if row["node"] == "node1"]
     assert (row["ready"], row["not_ready_reason"], row["not_ready_ms"]) == (False, "storage did not answer", 205_000)
 
@@ -198,15 +198,15 @@ def test_why_and_since_when_a_node_is_down(config: Config, start: Nodes, run: Ru
     for node, ms in zip(nodes, (205_000, 999_000), strict=True):
         others = [{"id": 1 - node.status["id"], "connected": True, "disconnected_ms": None}]
         node.status["consensus"]["peers"] = [{"id": 2, "connected": False, "disconnected_ms": ms}, *others]
-    sentence = "node2 is down (for 3m25s): connection refused; "
+    message = "node2 is down (for 3m25s): connection refused; "
     result = run("health", "--all").stdout.splitlines()
     assert [one.partition(" restart ")[0] for one in result] == [
         f"Only 2 of 3 voters are up (for 3m25s); if one more is lost, writes are refused. Run: {program()}",
-        f"{sentence}its clients have to use another node. Run: {program()}",
+        f"{message}its clients have to use another node. Run: {program()}",
     ]
     waited = run("status", "--wait", "0")
     assert waited.exit_code == 1
-    assert sentence in waited.stdout
+    assert message in waited.stdout
     assert run("status").exit_code == 0
 
 
@@ -229,10 +229,10 @@ def test_warnings_are_shown_and_do_not_make_a_node_unhealthy(config: Config, sta
     run_here(config, 1)
     nodes = [start(one, membership(config.nodes)) for one in config.nodes]
     nodes[1].status["consensus"]["sync"] = {"typical_ms": 300, "since_ms": 1}
-    shown = run("health")
-    assert shown.exit_code == 0
-    assert "The disk of node1 takes 300 ms a sync" in shown.stdout
-    assert "Up, admitted and caught up: node1." in shown.stdout
+    health_result = run("health")
+    assert health_result.exit_code == 0
+    assert "The disk of node1 takes 300 ms a sync" in health_result.stdout
+    assert "Up, admitted and caught up: node1." in health_result.stdout
     result = json.loads(run("status", "--json").stdout)
     assert [(one["code"], one["node"]) for one in result["findings"]] == [("slow_disk", "node1")]
     assert result["troubles"][0].startswith(result["findings"][0]["sentence"])

@@ -68,7 +68,7 @@ def test_a_new_node_is_added_and_remembers_it(config: Config, cluster: FakeMembe
     ports = wanted_ports()
     node = joining.join(config, "extra", ports, cluster)
     me = {"name": "extra", "host": "127.0.0.1", **ports}
-    assert cluster.asked == [{"change": "add", **me}]
+    assert cluster.admin_requests == [{"change": "add", **me}]
     assert (node.id, node.name, node.joins) == (5, "extra", True)
     assert node.data_dir == config.data_path / "extra"
     assert [address.id for address in node.config.nodes] == [0, 1, 2, 5]
@@ -89,7 +89,7 @@ def test_a_restarted_node_sends_no_join_request(config: Config, cluster: FakeMem
     joining.join(config, "extra", ports, cluster)
     cluster.rows.append(row(6, "later", 40_000))
     again = joining.join(config, "extra", ports, cluster)
-    assert len(cluster.asked) == 1
+    assert len(cluster.admin_requests) == 1
     assert (again.id, again.joins) == (5, True)
     assert [address.id for address in again.config.nodes] == [0, 1, 2, 6, 5], "it learned who joined meanwhile"
     without_flags = joining.join(config, "extra", {}, cluster)
@@ -103,7 +103,7 @@ def test_a_host_may_be_written_as_in_a_url(config: Config, cluster: FakeMembers)
     """
     wanted = {"host": "[::1]", **wanted_ports()}
     assert joining.join(config, "extra", wanted, cluster).http_url.startswith("http://[::1]:")
-    assert cluster.asked[0]["host"] == "::1"
+    assert cluster.admin_requests[0]["host"] == "::1"
     assert joining.join(config, "extra", wanted, cluster).me.host == "::1"
 
 
@@ -114,7 +114,7 @@ def test_the_listen_address_is_remembered(config: Config, cluster: FakeMembers) 
     ports = wanted_ports()
     first = joining.join(config, "extra", ports, cluster, "0.0.0.0")
     assert (first.listen_host, first.me.host, first.has_listen) == ("0.0.0.0", "127.0.0.1", True)
-    assert "listen" not in cluster.asked[0]
+    assert "listen" not in cluster.admin_requests[0]
     record = json.loads(first.identity_path.read_text())
     assert (record["version"], record["listen"], "listen" in record["me"]) == (1, "0.0.0.0", False)
     assert joining.join(config, "extra", ports, cluster).listen_host == "0.0.0.0"
@@ -151,12 +151,12 @@ def test_ports_are_above_all_others_by_default(config: Config, cluster: FakeMemb
     """Promise: two nodes that join without specifying ports get different ones."""
     highest = {"http_port": 62_000, "peer_port": 62_100, "native_port": 62_200}
     cluster.rows.append(row(4, "node4", 1) | highest)
-    asked = {"host": "127.0.0.1", **{port: number + 1 for port, number in highest.items()}}
+    requested = {"host": "127.0.0.1", **{port: number + 1 for port, number in highest.items()}}
     with socket.create_server(("127.0.0.1", 62_101)), pytest.raises(AddressTaken, match=r"62101 \(extra peer\)"):
         joining.join(config, "extra", {}, cluster)
-    assert cluster.asked == [], "a node that cannot run here was added"
+    assert cluster.admin_requests == [], "a node that cannot run here was added"
     joining.join(config, "extra", {}, cluster)
-    assert cluster.asked == [{"change": "add", "name": "extra", **asked}]
+    assert cluster.admin_requests == [{"change": "add", "name": "extra", **requested}]
 
 
 def test_ports_of_the_configuration_are_refused(config: Config, cluster: FakeMembers) -> None:
@@ -166,7 +166,7 @@ def test_ports_of_the_configuration_are_refused(config: Config, cluster: FakeMem
     with pytest.raises(ConfigInvalid) as error:
         joining.join(config, "extra", wanted_ports() | {"peer_port": taken.http_port}, cluster)
     assert error.value.faults == [f"peer_port {taken.http_port} is the http_port of node2 in the configuration"]
-    assert cluster.asked == []
+    assert cluster.admin_requests == []
 
 
 def test_ports_of_a_member_are_refused(config: Config, cluster: FakeMembers) -> None:
@@ -174,22 +174,22 @@ def test_ports_of_a_member_are_refused(config: Config, cluster: FakeMembers) -> 
     cluster.rows.append(row(6, "other", 1) | ports)
     with pytest.raises(ConfigInvalid, match="is used twice"):
         joining.join(config, "extra", ports, cluster)
-    assert cluster.asked == []
+    assert cluster.admin_requests == []
 
 
 @pytest.mark.parametrize(
-    ("name", "wanted", "sentence"),
+    ("name", "wanted", "message"),
     [
         ("Extra", {}, "name: must be 1 to 32 small letters"),
         ("extra", {"http_port": 0}, "http_port: must be greater than"),
     ],
 )
 def test_an_invalid_address_is_refused(
-    config: Config, cluster: FakeMembers, name: str, wanted: dict[str, int], sentence: str
+    config: Config, cluster: FakeMembers, name: str, wanted: dict[str, int], message: str
 ) -> None:
-    with pytest.raises(ConfigInvalid, match=sentence):
+    with pytest.raises(ConfigInvalid, match=message):
         joining.join(config, name, wanted, cluster)
-    assert cluster.asked == []
+    assert cluster.admin_requests == []
 
 
 def test_a_name_that_another_member_has_is_refused(config: Config, cluster: FakeMembers) -> None:
@@ -200,7 +200,7 @@ def test_a_name_that_another_member_has_is_refused(config: Config, cluster: Fake
     for name in ("node1", "extra"):
         with pytest.raises(ChangeRefused, match="is already a member"):
             joining.join(config, name, {}, cluster)
-    assert cluster.asked == []
+    assert cluster.admin_requests == []
 
 
 def test_an_interrupted_join_is_completed(config: Config, cluster: FakeMembers) -> None:
@@ -212,7 +212,7 @@ def test_an_interrupted_join_is_completed(config: Config, cluster: FakeMembers) 
     with pytest.raises(ChangeRefused, match="is already a member"):
         joining.join(config, "extra", wanted_ports(), cluster)
     node = joining.join(config, "extra", {}, cluster)
-    assert (len(cluster.asked), node.id, node.me.http_port) == (1, 5, ports["http_port"])
+    assert (len(cluster.admin_requests), node.id, node.me.http_port) == (1, 5, ports["http_port"])
 
 
 def test_a_wiped_node_of_the_configuration_joins_under_its_id_and_address(config: Config, cluster: FakeMembers) -> None:
@@ -222,7 +222,7 @@ def test_a_wiped_node_of_the_configuration_joins_under_its_id_and_address(config
     cluster.rows = [one for one in cluster.rows if one["name"] != "node1"]
     node = joining.join(config, "node1", {}, cluster)
     assert node.me == config.nodes[1]
-    assert cluster.asked[0]["id"] == 1
+    assert cluster.admin_requests[0]["id"] == 1
 
 
 def test_a_log_without_an_identity_is_refused(config: Config, cluster: FakeMembers) -> None:
@@ -230,7 +230,7 @@ def test_a_log_without_an_identity_is_refused(config: Config, cluster: FakeMembe
     (config.data_path / "extra" / "log").mkdir(parents=True)
     with pytest.raises(WrongIdentity, match="has the log of a node that did not join; empty it first"):
         joining.join(config, "extra", wanted_ports(), cluster)
-    assert cluster.asked == []
+    assert cluster.admin_requests == []
 
 
 def test_a_cluster_that_is_being_formed_is_refused(config: Config, cluster: FakeMembers) -> None:
@@ -281,13 +281,13 @@ def test_a_joined_node_runs_in_the_foreground_and_starts_again(make_cluster: obj
     api = FakeApi(members)
     flags = [f"--{port.replace('_', '-')}={number}" for port, number in wanted_ports().items()]
     try:
-        for life in (1, 2):
+        for attempt in (1, 2):
             node = launched.launch("node", "--join", api.url, "--name", "extra", *flags)
-            wait_until(lambda life=life: len(launched.starts("extra", "api")) == life, "the node runs")  # type: ignore[misc]
+            wait_until(lambda attempt=attempt: len(launched.starts("extra", "api")) == attempt, "the node runs")  # type: ignore[misc]
             code, output = launched.finish(node, signal.SIGTERM)
             assert code == 0, output
             assert "extra is member 5 of the cluster" in output
-        assert len(members.asked) == 1
+        assert len(members.admin_requests) == 1
         members.rows.pop()
         removed = launched.command("node", "--join", api.url, "--name", "extra", *flags)
         assert removed.returncode == ExitCode.CONFIG
@@ -298,4 +298,4 @@ def test_a_joined_node_runs_in_the_foreground_and_starts_again(make_cluster: obj
         assert launched.finish(node, signal.SIGTERM)[0] == 0
     finally:
         api.close()
-    assert not launched.living()
+    assert not launched.live_processes()

@@ -39,11 +39,11 @@ def test_a_foreground_cluster_starts_and_stops(cluster: LaunchedCluster, number:
     leaves no processes or runtime files.
     """
     launcher = cluster.start()
-    wait_until(lambda: len(cluster.living()) == 3 * 4 + 2, "the nodes, the launcher and the monitor run")
+    wait_until(lambda: len(cluster.live_processes()) == 3 * 4 + 2, "the nodes, the launcher and the monitor run")
     code, output = cluster.finish(launcher, number)
     assert code == 0, output
     assert "Traceback" not in output
-    assert not cluster.living()
+    assert not cluster.live_processes()
     assert not cluster.runtime_files
 
 
@@ -55,7 +55,7 @@ def test_start_is_the_default_command(cluster: LaunchedCluster) -> None:
 def test_every_process_has_a_name(cluster: LaunchedCluster) -> None:
     """`ps` shows titles for the launcher, the monitor, and the four processes of each node."""
     cluster.start()
-    titles = sorted(" ".join(process.cmdline()).strip() for process in cluster.living())
+    titles = sorted(" ".join(process.cmdline()).strip() for process in cluster.live_processes())
     expected = [f"vaultdb node{i} {name}" for i in range(3) for name in ("api", "consensus", "storage", "supervisor")]
     assert titles == ["vaultdb launcher", "vaultdb monitor", *expected]
 
@@ -70,7 +70,7 @@ def test_other_commands_respect_a_reduced_node_count(cluster: LaunchedCluster) -
     stopped = cluster.command("stop")
     assert (stopped.returncode, stopped.stdout) == (0, "The cluster is stopped.\n")
     assert cluster.finish(launcher)[0] == 0
-    assert not cluster.living()
+    assert not cluster.live_processes()
     assert not cluster.runtime_files
 
 
@@ -79,11 +79,11 @@ def test_status_lists_nodes_and_processes(cluster: LaunchedCluster) -> None:
     whether the cluster serves.
     """
     cluster.start()
-    shown = cluster.command("status")
-    assert shown.returncode == 0, shown.stdout
+    result = cluster.command("status")
+    assert result.returncode == 0, result.stdout
     for words in ("node2", "follower", "leader", "17", "16", "supervisor", "uptime", "restarts", "MiB", "quorum serve"):
-        assert words in shown.stdout
-    assert str(cluster.supervisor_of("node1")) in shown.stdout
+        assert words in result.stdout
+    assert str(cluster.supervisor_of("node1")) in result.stdout
 
 
 def test_detached_start_returns_when_the_cluster_serves(cluster: LaunchedCluster) -> None:
@@ -98,7 +98,7 @@ def test_detached_start_returns_when_the_cluster_serves(cluster: LaunchedCluster
     identity = ProcessIdentity.of(launcher)
     assert cluster.command("stop").returncode == 0
     assert not identity.is_alive()
-    assert not cluster.living()
+    assert not cluster.live_processes()
     assert not cluster.runtime_files
 
 
@@ -131,7 +131,7 @@ def test_detached_start_reports_why_it_failed(cluster: LaunchedCluster) -> None:
     started = cluster.command("start", "--detach")
     assert started.returncode == 1
     assert "record 17 of node" in started.stderr
-    assert not cluster.living()
+    assert not cluster.live_processes()
     assert not cluster.runtime_files
 
 
@@ -142,8 +142,8 @@ def test_a_second_start_is_refused(cluster: LaunchedCluster) -> None:
     launcher = cluster.start()
     second = cluster.command("start")
     assert second.returncode == 1
-    *_, cure = second.stderr.partition(f"Error: {cluster.data.resolve()} is in use by pid {launcher.pid}: ")
-    assert cure == "the cluster is already running; `status` shows it, and `stop` stops it\n"
+    *_, advice = second.stderr.partition(f"Error: {cluster.data.resolve()} is in use by pid {launcher.pid}: ")
+    assert advice == "the cluster is already running; `status` shows it, and `stop` stops it\n"
     assert cluster.status()["serves"]
     assert cluster.finish(launcher, signal.SIGINT)[0] == 0
 
@@ -158,7 +158,7 @@ def test_a_single_node_and_a_cluster_do_not_share_data(cluster: LaunchedCluster)
     again = cluster.command("node", "--id", "1")
     assert again.returncode == ExitCode.ALREADY_OWNED
     assert cluster.finish(single, signal.SIGTERM)[0] == 0
-    assert not cluster.living()
+    assert not cluster.live_processes()
     assert not cluster.runtime_files
 
 
@@ -196,8 +196,8 @@ def test_ports_in_use_are_all_reported_and_nothing_starts(cluster: LaunchedClust
     assert started.returncode == 1
     taken = [f"127.0.0.1:{cluster.ports[0]} (node0 http)", f"127.0.0.1:{cluster.ports[7]} (node2 peer)"]
     me = f"{psutil.Process().name()} (pid {os.getpid()})"
-    sentence = ", ".join(f"{address}: Address already in use by {me}" for address in taken)
-    assert started.stderr == f"Error: cannot listen on {sentence}\n"
+    message = ", ".join(f"{address}: Address already in use by {me}" for address in taken)
+    assert started.stderr == f"Error: cannot listen on {message}\n"
     assert not cluster.data.exists()
     assert not cluster.events
     assert not cluster.runtime_files
@@ -211,7 +211,7 @@ def test_a_node_that_fails_at_once_stops_the_start(cluster: LaunchedCluster) -> 
     assert "the cluster did not start: node" in started.stderr
     assert "ended with exit code 65 (CORRUPT_DATA)" in started.stderr
     assert " is damaged" in started.stderr
-    assert not cluster.living()
+    assert not cluster.live_processes()
     assert not cluster.runtime_files
 
 
@@ -230,8 +230,8 @@ def test_a_node_with_damaged_data_does_not_keep_the_others_down(cluster: Launche
         if "Ctrl-C stops" in line:
             break
     assert "it stays down until `rebuild node1`" in "".join(messages)
-    shown = cluster.command("status").stdout
-    assert "record 17 of node1 is damaged" in shown
+    output = cluster.command("status").stdout
+    assert "record 17 of node1 is damaged" in output
     assert cluster.finish(started, signal.SIGTERM)[0] == 0
 
 
@@ -275,7 +275,9 @@ def test_kill_lists_every_process_of_the_node(cluster: LaunchedCluster, monkeypa
 
     def signal_and_wait(self: ProcessIdentity, number: signal.Signals) -> bool:
         taken = signal_one(self, number)
-        wait_until(lambda: not [child for child in cluster.living() if child.pid in running], "all of it is gone")
+        wait_until(
+            lambda: not [child for child in cluster.live_processes() if child.pid in running], "all of it is gone"
+        )
         return taken
 
     monkeypatch.setattr(ProcessIdentity, "signal", signal_and_wait)
@@ -301,7 +303,7 @@ def test_the_cluster_is_found_after_the_clock_was_set(
     assert call("kill", "node2").exit_code == 0
     assert call("stop").stdout == "The cluster is stopped.\n"
     assert cluster.finish(launcher)[0] == 0
-    assert not cluster.living()
+    assert not cluster.live_processes()
 
 
 @pytest.mark.long
@@ -354,7 +356,7 @@ def test_a_killed_node_stays_down_until_restarted(cluster: LaunchedCluster) -> N
     assert code == 0
     assert "node2 was killed by SIGKILL; it stays down until `restart node2`" in output
     assert "node2 was started again" in output
-    assert not cluster.living()
+    assert not cluster.live_processes()
 
 
 def test_a_node_that_dies_is_started_again(cluster: LaunchedCluster) -> None:
@@ -432,7 +434,7 @@ def test_stop_includes_a_node_that_the_launcher_did_not_start(cluster: LaunchedC
     single = cluster.launch("node", "--id", "2")
     wait_until(lambda: sum(path.name == "supervisor.json" for path in cluster.runtime_files) == 3, "node2 runs")
     assert cluster.command("stop").stdout == "The cluster is stopped.\n"
-    assert not cluster.living()
+    assert not cluster.live_processes()
     assert (cluster.finish(single)[0], cluster.finish(launcher)[0]) == (0, 0)
 
 
@@ -449,7 +451,7 @@ def test_a_launcher_with_another_runtime_directory_is_found(cluster: LaunchedClu
     launcher = cluster.announced(cluster.launch("start", temporary=temporary))
     cluster.restart("node1")
     assert cluster.command("stop").stdout == "The cluster is stopped.\n"
-    assert not cluster.living()
+    assert not cluster.live_processes()
     assert cluster.finish(launcher)[0] == 0
 
 
@@ -483,7 +485,9 @@ def test_a_second_ctrl_c_kills_hard(make_cluster: ClusterFactory) -> None:
     os.kill(cluster.starts("node1", "storage")[0], signal.SIGKILL)
     wait_until(lambda: ["storage", "stubborn"] in cluster.events, "the stubborn process runs")
     launcher.send_signal(signal.SIGINT)
-    wait_until(lambda: len(cluster.living()) == 3, "only the stubborn one, its supervisor and the launcher are left")
+    wait_until(
+        lambda: len(cluster.live_processes()) == 3, "only the stubborn one, its supervisor and the launcher are left"
+    )
     code, _ = cluster.finish(launcher, signal.SIGINT)
     assert code == 0
     cluster.wait_until_gone()  # the launcher only waits for the supervisor
@@ -508,7 +512,7 @@ def test_the_launcher_ends_when_no_node_is_left(make_cluster: ClusterFactory) ->
     code, output = cluster.finish(launcher)
     assert code == 1
     assert "node0 ended with exit code 79 (ORPHANED): storage ended 3 times" in output
-    assert not cluster.living()
+    assert not cluster.live_processes()
 
 
 def test_logs_follow_what_is_appended(cluster: LaunchedCluster) -> None:
@@ -532,5 +536,5 @@ def test_a_single_node_runs_in_the_foreground(cluster: LaunchedCluster) -> None:
     code, output = cluster.finish(node, signal.SIGTERM)
     assert code == 0
     assert '"node stopped"' in output
-    assert not cluster.living()
+    assert not cluster.live_processes()
     assert not cluster.runtime_files

@@ -43,13 +43,13 @@ def run(cluster: LaunchedCluster, members: FakeMembers, monkeypatch: pytest.Monk
 
 def test_members_are_shown(run: Run) -> None:
     """Promise: all members are listed with id, address and role, including those that joined later or are down."""
-    shown = run("members")
-    assert shown.exit_code == 0, shown.output
-    lines = [line.replace("│", " ").split() for line in shown.stdout.splitlines()]
+    result = run("members")
+    assert result.exit_code == 0, result.output
+    lines = [line.replace("│", " ").split() for line in result.stdout.splitlines()]
     assert ["0", "node0", "127.0.0.1:20001", "leader", "yes", "7", "replicate", "yes"] in lines
     assert ["1", "node1", "127.0.0.1:20011", "voter", "yes", "7", "replicate", "yes"] in lines
     assert ["5", "extra", "127.0.0.1:20051", "learner", "no", "7", "probe", "no"] in lines
-    assert "term 4; this membership (log index 9) is committed" in shown.stdout
+    assert "term 4; this membership (log index 9) is committed" in result.stdout
 
 
 def test_members_as_json(run: Run, members: FakeMembers) -> None:
@@ -82,13 +82,13 @@ def test_versions_and_upgrade_blockers_are_shown(run: Run, members: FakeMembers)
         {"id": 2, "name": "node2", "release": None, "newest": None},
     ]
     members.versions["obstacles"] = ["node2 is not heard"]
-    shown = run("cluster", "version").stdout
-    lines = [line.replace("│", " ").split() for line in shown.splitlines()]
+    output = run("cluster", "version").stdout
+    lines = [line.replace("│", " ").split() for line in output.splitlines()]
     assert ["node0", "0.2.0", "3", "3"] in lines
     assert ["node1", "-", "3", "2"] in lines
     assert ["node2", "-", "-", "-"] in lines
     assert ["in", "use", "3", "2"] in lines
-    assert "Cannot switch to newer formats yet: node2 is not heard." in shown
+    assert "Cannot switch to newer formats yet: node2 is not heard." in output
     assert json.loads(run("cluster", "version", "--json").stdout) == members.versions
 
 
@@ -111,7 +111,7 @@ def test_cluster_version_fails_if_the_release_has_no_version_support(run: Run, m
 def test_a_learner_is_promoted_by_name_or_id(run: Run, members: FakeMembers) -> None:
     for wanted in ("extra", "5"):
         assert run("promote", wanted).stdout == "extra is now a voter.\n"
-    assert members.asked == [{"change": "promote", "id": 5}] * 2
+    assert members.admin_requests == [{"change": "promote", "id": 5}] * 2
 
 
 def test_a_member_is_removed(run: Run, members: FakeMembers) -> None:
@@ -127,7 +127,7 @@ def test_a_member_is_removed(run: Run, members: FakeMembers) -> None:
 def test_the_leadership_is_handed_over(run: Run, members: FakeMembers) -> None:
     assert run("transfer", "node2").stdout == "node2 now leads, in term 5.\n"
     assert run("transfer").stdout == "extra now leads, in term 5.\n"
-    assert members.asked == [2, -1]
+    assert members.admin_requests == [2, -1]
 
 
 def test_a_refusal_shows_the_clusters_error_message(run: Run, members: FakeMembers) -> None:
@@ -148,7 +148,7 @@ def test_a_missing_cluster_reports_a_one_line_error(
     assert refused.stderr.count("\n") == 1
 
 
-class TestAsking:
+class TestRetries:
     """Tests of when ClusterAdmin retries a request on the next node."""
 
     @pytest.fixture
@@ -166,7 +166,7 @@ class TestAsking:
         admin, first, second = pair
         first.failure = failure
         admin.change({"change": "remove", "id": 1})
-        assert (len(first.asked), len(second.asked)) == (0, 1)
+        assert (len(first.admin_requests), len(second.admin_requests)) == (0, 1)
 
     @pytest.mark.parametrize("failure", [Unknown("silence"), ChangeRefused("a change is in progress")])
     def test_a_refused_or_indeterminate_request_is_not_retried_elsewhere(
@@ -177,7 +177,7 @@ class TestAsking:
         first.failure_after = failure
         with pytest.raises(type(failure), match=str(failure)):
             admin.change({"change": "remove", "id": 1})
-        assert (len(first.asked), len(second.asked)) == (1, 0)
+        assert (len(first.admin_requests), len(second.admin_requests)) == (1, 0)
 
     def test_a_nodes_error_is_preferred_to_a_connection_error(
         self, pair: tuple[ClusterAdmin, FakeMembers, FakeMembers]
@@ -189,7 +189,7 @@ class TestAsking:
         first.failure = Unavailable("there is no leader")
         with pytest.raises(Unavailable, match="there is no leader"):
             alone.members()
-        assert second.asked == []
+        assert second.admin_requests == []
 
 
 @pytest.mark.parametrize("url", ["http://10.0.0.1:11000", "https://10.0.0.1:11000/", "10.0.0.1:11000"])

@@ -42,10 +42,12 @@ def test_no_command_is_missing_from_the_list() -> None:
     assert listed == set(modules)
 
 
-@pytest.mark.parametrize(("typed", "meant"), [("set", "put"), ("delete", "del"), ("stauts", "status"), ("x9", None)])
-def test_a_wrong_command_name_suggests_the_right_one(typed: str, meant: str | None) -> None:
+@pytest.mark.parametrize(
+    ("typed", "suggestion"), [("set", "put"), ("delete", "del"), ("stauts", "status"), ("x9", None)]
+)
+def test_a_wrong_command_name_suggests_the_right_one(typed: str, suggestion: str | None) -> None:
     refused = CliRunner().invoke(cli, [typed, "a"], obj=Setting())
-    hint = f" Did you mean '{meant}'?" if meant else ""
+    hint = f" Did you mean '{suggestion}'?" if suggestion else ""
     assert refused.exit_code == 2
     assert refused.stderr.endswith(f"\nError: No such command '{typed}'.{hint}\n")
 
@@ -66,7 +68,7 @@ def _elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None
         yield
 
 
-def way(nodes: list[str]) -> ClusterEndpoints:
+def endpoints_of(nodes: list[str]) -> ClusterEndpoints:
     return ClusterEndpoints(nodes, cacert="ca.crt", cert=("a.crt", "a.key"), token_file="token")
 
 
@@ -77,8 +79,8 @@ def test_a_local_endpoint_is_cached_while_its_supervisor_runs(
     """Planted bug: only the address is cached, so writes go to another cluster that later takes over the port."""
     place = DiscoveredNode(URL, "127.0.0.1", ProcessIdentity.of(supervisor.pid))
     assert endpoint_cache.load(OPTIONS, None) is None
-    endpoint_cache.save([place], way([URL]), OPTIONS, None)
-    assert endpoint_cache.load(OPTIONS, None) == way([URL])
+    endpoint_cache.save([place], endpoints_of([URL]), OPTIONS, None)
+    assert endpoint_cache.load(OPTIONS, None) == endpoints_of([URL])
     assert endpoint_cache.load(ClusterOptions("cluster.toml", "elsewhere"), None) is None
     with monkeypatch.context() as changed:
         changed.setenv("VAULTDB_DATA_DIR", "elsewhere")
@@ -91,8 +93,8 @@ def test_a_local_endpoint_is_cached_while_its_supervisor_runs(
 @pytest.mark.usefixtures("_elsewhere")
 def test_remote_endpoints_are_cached_for_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
     near, far = DiscoveredNode(URL, "127.0.0.1", None), DiscoveredNode("http://vault0:11000", "vault0", None)
-    endpoint_cache.save([near, far], way([near.url, far.url]), OPTIONS, None)
-    assert endpoint_cache.load(OPTIONS, None) == way([far.url]), "who has the port here is not known"
+    endpoint_cache.save([near, far], endpoints_of([near.url, far.url]), OPTIONS, None)
+    assert endpoint_cache.load(OPTIONS, None) == endpoints_of([far.url]), "who has the port here is not known"
     now_ms = clock.wall_ms()
     for moved_ms in (-1_000, 61_000):
         monkeypatch.setattr(clock, "wall_ms", lambda moved_ms=moved_ms: now_ms + moved_ms)
@@ -103,7 +105,7 @@ def test_remote_endpoints_are_cached_for_a_minute(monkeypatch: pytest.MonkeyPatc
 @pytest.mark.usefixtures("_elsewhere")
 def test_a_changed_configuration_is_read_again() -> None:
     endpoint_cache.save(
-        [DiscoveredNode("http://vault0:11000", "vault0", None)], way(["http://vault0:11000"]), OPTIONS, None
+        [DiscoveredNode("http://vault0:11000", "vault0", None)], endpoints_of(["http://vault0:11000"]), OPTIONS, None
     )
     assert endpoint_cache.load(OPTIONS, None) is not None
     Path("cluster.toml").write_text("# changed")

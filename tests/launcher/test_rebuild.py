@@ -81,7 +81,7 @@ def cluster(config: Config) -> Members:
 
 
 @pytest.fixture(autouse=True)
-def short_patience(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rebuild, "STALLED_MS", 200)
     monkeypatch.setattr(rebuild, "_POLL_MS", 5)
 
@@ -98,15 +98,15 @@ def run(config: Config, cluster: FakeMembers, name: str = "node2", **options: An
     return messages
 
 
-def asides(config: Config) -> list[Path]:
+def damaged_directories(config: Config) -> list[Path]:
     return list(config.data_path.glob("node2.damaged-*"))
 
 
 def assert_rebuilt(config: Config, cluster: Members) -> None:
     [row] = [row for row in cluster.rows if row["name"] == "node2"]
     assert (row["id"], row["role"]) == (2, "voter")
-    [aside] = asides(config)
-    assert (aside / "log" / "0000000000000001.log").read_bytes() == b"damaged"
+    [moved] = damaged_directories(config)
+    assert (moved / "log" / "0000000000000001.log").read_bytes() == b"damaged"
     node = config.node(2)
     assert sorted(path.name for path in node.data_dir.iterdir()) == ["identity.json", "lock"]
     identity = JoinedIdentity.read(node.identity_path)
@@ -120,9 +120,9 @@ def test_the_steps_run_in_order(config: Config, cluster: Members) -> None:
     """Promise: the damaged data is kept, and the node becomes a voter again with the same id and addresses."""
     output = run(config, cluster)
     added = {"change": "add", "id": 2, **{k: v for k, v in as_row(config.nodes[2]).items() if k in ADDED_FIELDS}}
-    assert cluster.asked == [REMOVED, added, PROMOTED]
+    assert cluster.admin_requests == [REMOVED, added, PROMOTED]
     assert_rebuilt(config, cluster)
-    assert any("start it now" in sentence for sentence in output), "nobody was told to start the node"
+    assert any("start it now" in line for line in output), "nobody was told to start the node"
 
 
 def test_the_rebuild_ends_when_the_node_is_ready(config, cluster, monkeypatch):
@@ -171,19 +171,19 @@ def test_files_rebuilt_by_root_belong_to_the_data_owner(config: Config, cluster:
 def test_a_lost_disk_is_rebuilt_too(config: Config, cluster: Members) -> None:
     shutil.rmtree(config.node(2).data_dir)
     run(config, cluster)
-    assert cluster.asked[-1] == PROMOTED
+    assert cluster.admin_requests[-1] == PROMOTED
 
 
 def test_discard_deletes_the_damaged_data_at_the_end(config: Config, cluster: Members) -> None:
     run(config, cluster, discard=True)
-    assert asides(config) == []
+    assert damaged_directories(config) == []
     assert config.node(2).identity_path.exists()
 
 
 def test_a_learner_is_rebuilt_as_a_learner(config: Config, cluster: Members) -> None:
     cluster.rows[2]["role"] = "learner"
     run(config, cluster)
-    assert PROMOTED not in cluster.asked
+    assert PROMOTED not in cluster.admin_requests
 
 
 def test_a_node_that_joined_gets_the_id_that_the_cluster_gives(config: Config, cluster: Members) -> None:
@@ -191,7 +191,7 @@ def test_a_node_that_joined_gets_the_id_that_the_cluster_gives(config: Config, c
     cluster.rows[2]["connected"] = True
     cluster.rows.append(as_row(joined) | {"connected": False})
     run(config, cluster, "late")
-    assert "id" not in cluster.asked[1]
+    assert "id" not in cluster.admin_requests[1]
     identity = JoinedIdentity.read(config.data_path / "late" / "identity.json")
     assert identity is not None
     assert identity.me.id == 5
@@ -212,7 +212,7 @@ def test_the_node_is_not_removed_if_its_data_cannot_be_moved_aside(config: Confi
         directory.symlink_to(disk)
         with pytest.raises(Unavailable, match="is on another disk than"):
             run(config, cluster)
-    assert cluster.asked == []
+    assert cluster.admin_requests == []
 
 
 @pytest.mark.parametrize(
@@ -262,7 +262,7 @@ def test_a_leader_is_rebuilt_by_force_only(config: Config, cluster: Members, mon
     runs_here(monkeypatch, cluster.rows[2])
     with pytest.raises(Unavailable, match="node2 leads, so its disk works"):
         run(config, cluster)
-    assert cluster.asked == []
+    assert cluster.admin_requests == []
     assert config.node(2).log_dir.exists()
     cluster.rows.insert(0, cluster.rows.pop(0))
 
@@ -280,8 +280,8 @@ def test_a_leader_is_rebuilt_by_force_only(config: Config, cluster: Members, mon
 def test_a_non_member_is_not_rebuilt(config: Config, cluster: Members, name: str) -> None:
     with pytest.raises(VaultError):
         run(config, cluster, name)
-    assert cluster.asked == []
-    assert asides(config) == []
+    assert cluster.admin_requests == []
+    assert damaged_directories(config) == []
 
 
 def test_locked_data_is_not_moved(config: Config, cluster: Members, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -295,18 +295,18 @@ def test_locked_data_is_not_moved(config: Config, cluster: Members, monkeypatch:
     finally:
         lock.release()
     run(config, cluster)
-    assert cluster.asked[-1] == PROMOTED
+    assert cluster.admin_requests[-1] == PROMOTED
 
 
 def test_waiting_for_a_node_that_does_not_come_up_times_out(config: Config, cluster: Members) -> None:
     apply = cluster._apply
 
-    def added_and_never_heard_of(change: Document) -> None:
+    def added_but_never_caught_up(change: Document) -> None:
         apply(change)
         for row in cluster.rows:
             row["caught_up"] &= row["id"] != 2
 
-    cluster._apply = added_and_never_heard_of  # type: ignore[method-assign]
+    cluster._apply = added_but_never_caught_up  # type: ignore[method-assign]
     with pytest.raises(Unavailable, match=r"stands at index \d+, for .* given again, goes on"):
         run(config, cluster)
     cluster.rows[-1]["caught_up"] = True
@@ -331,7 +331,7 @@ def test_a_malformed_plan_reports_a_one_line_error(config: Config, cluster: Memb
     (config.data_path / "node2.rebuild.json").write_text(text)
     with pytest.raises(Unavailable, match="is no plan of a rebuild"):
         run(config, cluster)
-    assert cluster.asked == []
+    assert cluster.admin_requests == []
 
 
 def test_a_plan_cannot_name_a_path_outside_the_data_directory(config: Config, cluster: Members) -> None:
@@ -384,7 +384,7 @@ def test_rerunning_the_command_resumes_the_rebuild(config: Config, cluster: Memb
     assert "goes on" in output[0]
     assert_rebuilt(config, cluster)
     assert not config.node(2).log_dir.exists()
-    kinds = [change["change"] for change in cluster.asked]
+    kinds = [change["change"] for change in cluster.admin_requests]
     assert kinds == ["remove", "add", "promote"][: len(kinds)] or point == "caught_up"
 
 
@@ -420,7 +420,7 @@ def test_a_node_that_runs_elsewhere_is_not_removed(
     cluster.rows[2]["connected"] = True
     with pytest.raises(Unavailable, match="node2 still runs, on another machine: give this command there"):
         run(config, cluster)
-    assert cluster.asked == []
+    assert cluster.admin_requests == []
     assert not config.node(2).data_dir.exists()
     assert not (config.data_path / "node2.rebuild.json").exists()
 
@@ -436,7 +436,7 @@ def test_a_stopped_node_is_not_removed_while_the_others_see_it_connected(
     with pytest.raises(Unavailable, match="on another machine"):
         run(config, cluster)
     assert not here["connected"]
-    assert cluster.asked == []
+    assert cluster.admin_requests == []
     assert (config.node(2).log_dir / "0000000000000001.log").exists()
 
 
@@ -454,7 +454,7 @@ def test_the_quorum_is_counted_again_before_the_removal(config: Config, cluster:
                 run(config, cluster)
     finally:
         del failpoints.armed["rebuild.planned"]
-    assert cluster.asked == []
+    assert cluster.admin_requests == []
     assert (config.node(2).log_dir / "0000000000000001.log").exists()
 
 
@@ -475,8 +475,8 @@ def test_a_plan_from_earlier_damage_is_recreated(config: Config, cluster: Member
     """
     leave_plan(config, incarnation="00ee", moved=moved)
     output = run(config, cluster)
-    assert not any("goes on" in sentence for sentence in output)
-    assert cluster.asked[0] == REMOVED
+    assert not any("goes on" in line for line in output)
+    assert cluster.admin_requests[0] == REMOVED
     (config.data_path / "node2.damaged-1").rmdir()
     assert_rebuilt(config, cluster)
 
@@ -486,7 +486,7 @@ def test_a_plan_for_a_healthy_node_is_just_closed(config: Config, cluster: Membe
     leave_plan(config, incarnation="00ee")
     cluster.rows[2]["connected"] = True
     run(config, cluster)
-    assert cluster.asked == []
+    assert cluster.admin_requests == []
     assert config.node(2).log_dir.exists()
     assert not (config.data_path / "node2.rebuild.json").exists()
 
@@ -510,7 +510,7 @@ def test_discard_ends_the_plan_before_it_deletes(config: Config, cluster: Member
     finally:
         del failpoints.armed["rebuild.ended"]
     assert not (config.data_path / "node2.rebuild.json").exists()
-    assert len(asides(config)) == 1
+    assert len(damaged_directories(config)) == 1
     assert config.node(2).identity_path.exists()
 
 
@@ -526,12 +526,12 @@ def test_damaged_data_that_was_deleted_by_hand_is_not_moved_again(config: Config
             run(config, cluster)
     finally:
         del failpoints.armed["rebuild.identified"]
-    shutil.rmtree(asides(config)[0])
+    shutil.rmtree(damaged_directories(config)[0])
     (config.node(2).log_dir).mkdir()
     run(config, cluster, discard=True)
-    assert asides(config) == []
+    assert damaged_directories(config) == []
     assert config.node(2).log_dir.exists(), "the new data was taken for the damaged"
-    assert [change["change"] for change in cluster.asked] == ["remove", "add", "promote"]
+    assert [change["change"] for change in cluster.admin_requests] == ["remove", "add", "promote"]
 
 
 def test_a_failed_deletion_reports_a_one_line_error(
@@ -559,13 +559,13 @@ def test_no_other_process_can_use_the_data_during_a_rebuild(config: Config, clus
     """
     seen: list[bool] = []
 
-    def look() -> None:
+    def record_state() -> None:
         node = config.node(2)
         with pytest.raises(AlreadyOwned):
             DataLock.acquire(node.lock_path)
         seen.append(node.log_dir.exists() or node.joins)
 
-    failpoints.armed[f"rebuild.{point}"] = look
+    failpoints.armed[f"rebuild.{point}"] = record_state
     try:
         run(config, cluster)
     finally:

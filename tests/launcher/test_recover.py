@@ -70,7 +70,7 @@ def content_of(directory: Path) -> dict[str, bytes]:
     return {str(path.relative_to(directory)): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-def asides(config: Config) -> list[Path]:
+def old_directories(config: Config) -> list[Path]:
     return list(config.data_path.glob("*.old-*"))
 
 
@@ -98,9 +98,9 @@ def test_a_survivor_becomes_a_new_cluster_with_all_its_data(config: Config) -> N
     assert roster.cluster_id not in ("", CLUSTER_ID), "nodes of the old cluster would be listened to"
     log.close()
 
-    [aside] = asides(config)
-    assert content_of(aside) == before
-    assert sorted(path.name for path in config.data_path.iterdir()) == ["launcher.lock", "node3", aside.name]
+    [moved] = old_directories(config)
+    assert content_of(moved) == before
+    assert sorted(path.name for path in config.data_path.iterdir()) == ["launcher.lock", "node3", moved.name]
     preflight.check(config)
 
 
@@ -133,7 +133,9 @@ def test_the_less_up_to_date_survivor_is_refused(config: Config) -> None:
     assert content_of(config.data_path).keys() - before.keys() == set(), "something was begun"
     done = recover(config, newer)
     assert done.exit_code == 0, done.output
-    assert {path.name.partition(".")[0] for path in asides(config)} == {"node3", "node4"}, "one would start on old data"
+    assert {path.name.partition(".")[0] for path in old_directories(config)} == {"node3", "node4"}, (
+        "one would start on old data"
+    )
     assert not longer.exists()
 
 
@@ -148,7 +150,7 @@ def test_a_survivor_in_another_place_is_compared_too(config: Config, tmp_path: P
     assert done.exit_code == 0, done.output
     assert len(values_in(config.node(4).database_dir)) == 60
     assert (copy / "log").is_dir(), "data in another place was moved"
-    assert [path.name.partition(".")[0] for path in asides(config)] == ["node3"]
+    assert [path.name.partition(".")[0] for path in old_directories(config)] == ["node3"]
 
 
 def test_recovery_is_refused_while_a_majority_survives(config: Config) -> None:
@@ -197,7 +199,7 @@ def test_empty_nodes_that_were_started_in_place_of_the_lost_ones_do_not_count(co
     assert f"{empty.data_dir} has nothing in its log" in refused.output
     done = recover(config, leave(config, 3, LOG, applied=40))
     assert done.exit_code == 0, done.output
-    assert len(asides(config)) == 1
+    assert len(old_directories(config)) == 1
 
 
 def test_a_script_confirms_with_an_option(config: Config) -> None:
@@ -216,7 +218,7 @@ def test_a_running_node_is_refused(config: Config) -> None:
         lock.release()
     assert refused.exit_code == 1
     assert f"{source} is in use by pid {os.getpid()}" in refused.output
-    assert asides(config) == []
+    assert old_directories(config) == []
 
 
 def test_wrong_directories_are_refused_with_a_one_line_error(config: Config, tmp_path: Path) -> None:
@@ -239,7 +241,7 @@ def test_wrong_directories_are_refused_with_a_one_line_error(config: Config, tmp
         refused = recover(config, directory, "--yes", *options)
         assert (refused.exit_code, phrase in refused.output) == (1, True), refused.output
         assert "Traceback" not in refused.output
-    assert asides(config) == []
+    assert old_directories(config) == []
 
 
 def seen(config: Config, node: int, **consensus: Any) -> ProbedNode:
@@ -280,9 +282,9 @@ def assert_recovered(config: Config, source: Path, before: dict[str, bytes]) -> 
     assert done.exit_code == 0, done.output
     assert f"the next revision is {BUMP + 61}" in done.output
     assert len(values_in(source / "db")) == 60
-    [aside] = asides(config)
-    assert content_of(aside) == before
-    assert sorted(path.name for path in config.data_path.iterdir()) == ["launcher.lock", "node3", aside.name]
+    [moved] = old_directories(config)
+    assert content_of(moved) == before
+    assert sorted(path.name for path in config.data_path.iterdir()) == ["launcher.lock", "node3", moved.name]
     preflight.check(config)
 
 
@@ -472,14 +474,14 @@ def test_a_running_node_is_asked_for_its_local_state(
     config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Promise: this works without a leader, and the output says that the node's log may have later entries."""
-    made = tmp_path / "made"
+    backup_dir = tmp_path / "made"
     source = leave(config, 3, LOG, applied=60)
-    assert back_up(config, str(made)).exit_code == 0
-    tar = b"".join(Backup(made, checkpoint.load(made), lambda: None).chunks())
-    asked: list[tuple[int, str]] = []
+    assert back_up(config, str(backup_dir)).exit_code == 0
+    tar = b"".join(Backup(backup_dir, checkpoint.load(backup_dir), lambda: None).chunks())
+    requests: list[tuple[int, str]] = []
 
     def begin(_self: ClusterAdmin, _host: str, port: int, query: str) -> Answer:
-        asked.append((port, query))
+        requests.append((port, query))
         return Answer(tar)
 
     monkeypatch.setattr(ClusterAdmin, "_begin_backup", begin)
@@ -490,7 +492,7 @@ def test_a_running_node_is_asked_for_its_local_state(
     finally:
         lock.release()
     assert done.exit_code == 0, done.output
-    assert asked == [(config.nodes[3].http_port, "?consistency=stale")]
+    assert requests == [(config.nodes[3].http_port, "?consistency=stale")]
     assert (
         "what node3 had applied, up to index 60. Its log ended at term 2, index 64. To get the rest, stop node3 and"
         in done.output

@@ -93,9 +93,9 @@ class World:
             CliRunner().invoke(command, arguments, obj=Setting(), catch_exceptions=False, standalone_mode=False).stdout
         )
 
-    def note(self, *words: object) -> None:
+    def note(self, *parts: object) -> None:
         """Add a line to the trace that a failure prints."""
-        self.trace.append(" ".join(map(str, words)))
+        self.trace.append(" ".join(map(str, parts)))
 
     def changed_no_key(self) -> None:
         """Let the model catch up with the revisions that the node has used for something other than keys."""

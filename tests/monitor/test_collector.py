@@ -43,7 +43,7 @@ class ScriptedCluster:
         assert isinstance(answer, dict)
         self.answers[node_id] = answer | {"api": answer["api"] | changes}
 
-    def tell(self, *members: dict[str, Any], index: int) -> None:
+    def report_membership(self, *members: dict[str, Any], index: int) -> None:
         """Make all nodes that answer report this membership."""
         for i, answer in self.answers.items():
             if isinstance(answer, dict):
@@ -68,7 +68,7 @@ class ScriptedCluster:
         address = NodeAddress(**{name: value for name, value in row.items() if name != "role"})
         if isinstance(answer, str):
             return NodeObservation(address=address, error=answer, is_down=answer == "refused")
-        gone = {i for i, told in self.answers.items() if isinstance(told, str) and not self.is_cut_off}
+        gone = {i for i, reply in self.answers.items() if isinstance(reply, str) and not self.is_cut_off}
         peers = [
             peer | {"connected": peer["connected"] and peer["id"] not in gone} for peer in answer["consensus"]["peers"]
         ]
@@ -420,16 +420,16 @@ FIVE = [member(i) for i in range(5)]
 
 def test_a_node_that_joins_is_watched(script: ScriptedCluster) -> None:
     """A node that joins appears without a configuration change, first as a learner and then as a voter."""
-    script.tell(*FIVE, index=1)
+    script.report_membership(*FIVE, index=1)
     script.poll(2)
-    script.tell(*FIVE, member(5, role="learner"), index=9)
+    script.report_membership(*FIVE, member(5, role="learner"), index=9)
     assert script.poll() == ["node5 joined as a learner"]
     assert [view.address.http_port for view in script.collector.nodes][-1] == 21_006
     script.answers[5] = with_members(status(5), *FIVE, member(5, role="learner"), index=9)
     assert script.poll() == []
     assert script.report()["nodes"][5]["status"]["role"] == "learner"
     assert (script.summary()["nodes_total"], script.summary()["quorum"]) == (6, 3)
-    script.tell(*FIVE, member(5), index=12)
+    script.report_membership(*FIVE, member(5), index=12)
     assert script.poll() == ["node5 is now a voter"]
     assert script.report()["nodes"][5]["status"]["role"] == "follower"
     assert script.summary()["quorum"] == 4
@@ -437,10 +437,10 @@ def test_a_node_that_joins_is_watched(script: ScriptedCluster) -> None:
 
 def test_a_node_that_was_removed_is_gone(script: ScriptedCluster) -> None:
     """The monitor ignores a removed node, whether it stops responding or still reports the old membership."""
-    script.tell(*FIVE, index=1)
+    script.report_membership(*FIVE, index=1)
     script.poll()
     old = script.answers[4]
-    script.tell(*FIVE[:4], index=20)
+    script.report_membership(*FIVE[:4], index=20)
     script.answers[4] = old
     assert script.poll() == ["node4 was removed from the cluster"]
     assert script.names() == ["node0", "node1", "node2", "node3"]
@@ -452,14 +452,14 @@ def test_a_node_that_was_removed_is_gone(script: ScriptedCluster) -> None:
 
 def test_the_initial_membership_is_not_an_event(script: ScriptedCluster) -> None:
     """A monitor that starts late does not report earlier membership changes as events."""
-    script.tell(*FIVE[:3], member(7), index=40)
+    script.report_membership(*FIVE[:3], member(7), index=40)
     assert script.poll() == ["node0 leads in term 3"]
     assert script.names() == ["node0", "node1", "node2", "node7"]
 
 
 def test_an_older_membership_changes_nothing(script: ScriptedCluster) -> None:
     """An outdated membership, such as one from a lagging follower or a removed node, does not replace a newer one."""
-    script.tell(*FIVE, member(5), index=9)
+    script.report_membership(*FIVE, member(5), index=9)
     script.poll()
     script.answers[3] = with_members(status(3), *FIVE, index=1)
     assert script.poll() == []
@@ -471,11 +471,11 @@ def test_an_older_membership_changes_nothing(script: ScriptedCluster) -> None:
 
 def test_a_reverted_membership_change_is_reverted_in_the_monitor(script: ScriptedCluster) -> None:
     """A membership takes effect as soon as it is in the log, and is reverted if a new leader discards that entry."""
-    script.tell(*FIVE, index=1)
+    script.report_membership(*FIVE, index=1)
     script.poll()
-    script.tell(*FIVE, member(5), index=9)
+    script.report_membership(*FIVE, member(5), index=9)
     script.poll()
-    script.tell(*FIVE, index=1)
+    script.report_membership(*FIVE, index=1)
     script.elect(1, 4)
     for i in range(5):
         script.answers[i] = with_members(status(i, leader_id=1, term=4), *FIVE, index=1)
@@ -485,25 +485,25 @@ def test_a_reverted_membership_change_is_reverted_in_the_monitor(script: Scripte
 
 def test_a_joined_node_may_lead(script: ScriptedCluster) -> None:
     """A node that joined later is recognized as the leader."""
-    script.tell(*FIVE, member(5), index=9)
+    script.report_membership(*FIVE, member(5), index=9)
     script.poll()
     script.answers[5] = with_members(status(5, leader_id=5, term=4), *FIVE, member(5), index=9)
     script.elect(5, 4)
-    script.tell(*FIVE, member(5), index=9)
+    script.report_membership(*FIVE, member(5), index=9)
     assert "node0 → node5 is the new leader, term 3 → 4" in script.poll()
     assert script.summary()["leader"] == "node5"
 
 
-@pytest.mark.parametrize("told_by", ["both", "one"])
-def test_two_clusters_with_the_same_name(script: ScriptedCluster, told_by: str) -> None:
+@pytest.mark.parametrize("reported_by", ["both", "one"])
+def test_two_clusters_with_the_same_name(script: ScriptedCluster, reported_by: str) -> None:
     """The page must not show "Serving" while nodes hold different data. A report from a single node is enough, because
     the monitor may be showing only the members of that node's cluster.
     """
     script.poll()
-    for i in (0, 1) if told_by == "both" else (0,):
+    for i in (0, 1) if reported_by == "both" else (0,):
         answer = script.answers[i]
         assert isinstance(answer, dict)
-        foreign = [{"id": 1, "cluster_id": "b"}] if told_by == "one" else []
+        foreign = [{"id": 1, "cluster_id": "b"}] if reported_by == "one" else []
         own = {"cluster_id": "ab"[i]}
         script.answers[i] = answer | {"consensus": answer["consensus"] | {"membership": own, "foreign": foreign}}
     script.poll()
@@ -518,7 +518,7 @@ def test_learners_do_not_count_toward_the_quorum(script: ScriptedCluster) -> Non
     learners = [member(i, role="learner") for i in (5, 6)]
     for i in (5, 6):
         script.answers[i] = status(i)
-    script.tell(*FIVE, *learners, index=9)
+    script.report_membership(*FIVE, *learners, index=9)
     script.poll(2)
     lonely = script.answers[0]
     assert isinstance(lonely, dict)
@@ -534,13 +534,13 @@ def test_columns_follow_the_nodes(script: ScriptedCluster) -> None:
     """After a node is removed, no chart line continues with another node's values, and clients receive the full state
     again.
     """
-    script.tell(*FIVE, index=1)
+    script.report_membership(*FIVE, index=1)
     script.poll(2)
     script.api(3, writes_total=5000 + 70)
     script.poll()
     before = script.report()
     assert before["samples"][-1][1] == [0.0, 0.0, 0.0, 70.0, 0.0]
-    script.tell(FIVE[0], *FIVE[2:], member(5), index=9)
+    script.report_membership(FIVE[0], *FIVE[2:], member(5), index=9)
     script.poll()
     after = script.report(before["version"])
     assert after["full"]

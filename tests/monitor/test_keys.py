@@ -21,7 +21,7 @@ from vaultdb.config import SecuritySettings
 from vaultdb.health.status_client import StatusClient
 from vaultdb.net import tokens
 
-VISITOR, OWN = "vault_visitor", "vault_own"
+USER_TOKEN, MONITOR_TOKEN = "vault_visitor", "vault_own"
 SAME = {"host": "127.0.0.1:11100"}
 
 
@@ -35,25 +35,25 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNode]:
 
 
 class KeyBrowser:
-    """Sends requests to an in-memory monitor. If `has_login` is true, it logs in with the token VISITOR."""
+    """Sends requests to an in-memory monitor. If `has_login` is true, it logs in with USER_TOKEN."""
 
     def __init__(self, *ports: int, has_login: bool = True, writes: bool = False, address: str = "127.0.0.1") -> None:
         self._address = address
         config = configuration(list(ports))
-        security = SecuritySettings(tokens=has_login, root_token_sha256=tokens.digest_of(OWN))
+        security = SecuritySettings(tokens=has_login, root_token_sha256=tokens.digest_of(MONITOR_TOKEN))
         config = replace(config, security=security, monitor=replace(config.monitor, writes=writes, host="watch.desk"))
-        self._logins = LoginSessions(self._judge, has_tls=False) if has_login else None
+        self._logins = LoginSessions(self._is_valid, has_tls=False) if has_login else None
         self._app = MonitorApp(Collector(config), {}, self._logins)
 
-    async def _judge(self, token: str) -> bool:
-        return token == VISITOR
+    async def _is_valid(self, token: str) -> bool:
+        return token == USER_TOKEN
 
-    def ask(self, method: str, target: str, **headers: str) -> tuple[int, dict[str, str], bytes]:
-        return asyncio.run(self._ask(method, target, SAME | headers))
+    def request(self, method: str, target: str, **headers: str) -> tuple[int, dict[str, str], bytes]:
+        return asyncio.run(self._request(method, target, SAME | headers))
 
-    async def _ask(self, method: str, target: str, headers: dict[str, str]) -> tuple[int, dict[str, str], bytes]:
+    async def _request(self, method: str, target: str, headers: dict[str, str]) -> tuple[int, dict[str, str], bytes]:
         if self._logins is not None and "cookie" not in headers:
-            headers["cookie"] = (await self._logins.log_in(VISITOR)).decode().partition(";")[0]
+            headers["cookie"] = (await self._logins.log_in(USER_TOKEN)).decode().partition(";")[0]
         sent: list[Message] = []
 
         async def receive() -> Message:
@@ -67,8 +67,8 @@ class KeyBrowser:
         scope = {"type": "http", "method": method, "path": path, "query_string": query.encode(), "headers": raw}
         scope["client"] = (self._address, 40_000)
         await self._app(scope, receive, send)
-        told = {name.decode(): value.decode() for name, value in sent[0]["headers"]}
-        return sent[0]["status"], told, sent[1]["body"]
+        response_headers = {name.decode(): value.decode() for name, value in sent[0]["headers"]}
+        return sent[0]["status"], response_headers, sent[1]["body"]
 
 
 @pytest.mark.parametrize(
@@ -78,15 +78,15 @@ def test_only_the_users_own_token_is_forwarded_to_a_node(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
     """Promise: users cannot read keys with the monitor's own rights. Planted bug: the monitor sends its own token."""
-    monkeypatch.setenv(tokens.VARIABLE, OWN)
-    told = ((True, VISITOR, 200), (True, OWN, 401), (False, OWN, 401), (False, "", 200))
+    monkeypatch.setenv(tokens.VARIABLE, MONITOR_TOKEN)
+    cases = ((True, USER_TOKEN, 200), (True, MONITOR_TOKEN, 401), (False, MONITOR_TOKEN, 401), (False, "", 200))
     no_token = (False, "none", 200)  # sent so that the node ignores the monitor's client certificate
-    for has_login, wanted, expected in (*told, no_token):
+    for has_login, wanted, expected in (*cases, no_token):
         node.token = wanted
-        assert KeyBrowser(node.port, has_login=has_login).ask("GET", path)[0] == expected, (has_login, wanted)
-    asked = node.requests
-    assert KeyBrowser(node.port).ask("GET", path, cookie="vaultdb-monitor=guessed")[0] == 401
-    assert node.requests == asked
+        assert KeyBrowser(node.port, has_login=has_login).request("GET", path)[0] == expected, (has_login, wanted)
+    requests_before = node.requests
+    assert KeyBrowser(node.port).request("GET", path, cookie="vaultdb-monitor=guessed")[0] == 401
+    assert node.requests == requests_before
 
 
 def test_a_nodes_error_message_is_passed_through(node: FakeNode, silent_port: int) -> None:
@@ -94,9 +94,9 @@ def test_a_nodes_error_message_is_passed_through(node: FakeNode, silent_port: in
     problem = json.dumps({"detail": "this token may not read all keys"}).encode()
     for code in (401, 403, 503):
         node.raw = (code, problem)
-        answered, _, body = KeyBrowser(silent_port, node.port).ask("GET", "/api/keys?prefix=")
+        answered, _, body = KeyBrowser(silent_port, node.port).request("GET", "/api/keys?prefix=")
         assert (answered, body) == (code, problem)
-    answered, _, body = KeyBrowser(silent_port).ask("GET", "/api/keys?prefix=")
+    answered, _, body = KeyBrowser(silent_port).request("GET", "/api/keys?prefix=")
     assert (answered, json.loads(body)["detail"]) == (503, "no node answers; node0: connection refused")
 
 
@@ -115,21 +115,24 @@ def test_cross_site_requests_are_refused(node: FakeNode, has_login: bool, header
     """Promise: a page from another site, or from another port of this machine, can neither use the user's session nor
     access a cluster that requires no tokens.
     """
-    visitor = KeyBrowser(node.port, has_login=has_login, writes=has_login)
+    browser = KeyBrowser(node.port, has_login=has_login, writes=has_login)
     for method in ("GET", "PUT", "DELETE") if has_login else ("GET",):
-        assert visitor.ask(method, "/api/key?key=a", if_match='"1"', **headers)[0] == 403
+        assert browser.request(method, "/api/key?key=a", if_match='"1"', **headers)[0] == 403
     assert node.requests == 0
-    assert visitor.ask("GET", "/api/key?key=a", origin="http://127.0.0.1:11100", sec_fetch_site="same-origin")[0] == 200
+    assert (
+        browser.request("GET", "/api/key?key=a", origin="http://127.0.0.1:11100", sec_fetch_site="same-origin")[0]
+        == 200
+    )
 
 
 def test_an_open_cluster_is_shown_only_to_local_clients(node: FakeNode) -> None:
     """Promise: giving remote users access to the monitor's statistics does not expose keys and values to them."""
-    assert KeyBrowser(node.port, has_login=False, address="10.0.0.9").ask("GET", "/api/keys?prefix=")[0] == 403
-    visitor = KeyBrowser(node.port, has_login=False)
-    assert visitor.ask("GET", "/api/keys?prefix=", x_forwarded_for="10.0.0.9")[0] == 403
+    assert KeyBrowser(node.port, has_login=False, address="10.0.0.9").request("GET", "/api/keys?prefix=")[0] == 403
+    browser = KeyBrowser(node.port, has_login=False)
+    assert browser.request("GET", "/api/keys?prefix=", x_forwarded_for="10.0.0.9")[0] == 403
     assert node.requests == 0
-    assert visitor.ask("GET", "/api/keys?prefix=")[0] == 200
-    assert KeyBrowser(node.port, address="10.0.0.9").ask("GET", "/api/keys?prefix=")[0] == 200
+    assert browser.request("GET", "/api/keys?prefix=")[0] == 200
+    assert KeyBrowser(node.port, address="10.0.0.9").request("GET", "/api/keys?prefix=")[0] == 200
 
 
 @pytest.mark.parametrize(
@@ -147,7 +150,7 @@ def test_an_open_cluster_is_shown_only_to_local_clients(node: FakeNode) -> None:
 )
 def test_an_open_cluster_is_shown_only_for_known_host_names(node: FakeNode, host: str, expected: int) -> None:
     """Promise: if no login is required, a site whose name resolves to this machine (DNS rebinding) cannot read keys."""
-    assert KeyBrowser(node.port, has_login=False).ask("GET", "/api/keys?prefix=", host=host)[0] == expected
+    assert KeyBrowser(node.port, has_login=False).request("GET", "/api/keys?prefix=", host=host)[0] == expected
 
 
 def test_the_load_view_shows_keys_only_to_authorized_users(node: FakeNode, silent_port: int) -> None:
@@ -157,59 +160,59 @@ def test_the_load_view_shows_keys_only_to_authorized_users(node: FakeNode, silen
     keys = {"keys": [{"key": "secret/a", **rates}], "prefixes": [{"prefix": "secret/", **rates}], "hidden_keys": 0}
     node.status = {"node": "node0", "window_s": 5, "clients": [], "limits": [], **keys}
     node.update(slow=[{**slow, "key": "secret/\\xff", "key_base64": "c2VjcmV0L/8="}])
-    code, _, body = KeyBrowser(node.port, silent_port, has_login=False, address="10.0.0.9").ask("GET", "/api/load")
+    code, _, body = KeyBrowser(node.port, silent_port, has_login=False, address="10.0.0.9").request("GET", "/api/load")
     assert (code, json.loads(body)["missing"]) == (200, {"node1": "connection refused"})
     assert b"feed" in body
     assert b"secret" not in body
     assert b"c2VjcmV0" not in body
-    node.token = VISITOR
-    assert KeyBrowser(node.port).ask("GET", "/api/load")[2].count(b"secret") == 3
-    node.token = OWN
-    assert KeyBrowser(node.port).ask("GET", "/api/load")[0] == 503
+    node.token = USER_TOKEN
+    assert KeyBrowser(node.port).request("GET", "/api/load")[2].count(b"secret") == 3
+    node.token = MONITOR_TOKEN
+    assert KeyBrowser(node.port).request("GET", "/api/load")[0] == 503
 
 
 @pytest.mark.parametrize("query", ["", "put=a", "prefix=a&value=b", "&".join(["prefix=a"] * 51)])
 def test_a_request_for_tapes_names_only_prefixes(node: FakeNode, query: str) -> None:
-    assert KeyBrowser(node.port).ask("GET", f"/api/key/tapes?{query}")[0] == 400
+    assert KeyBrowser(node.port).request("GET", f"/api/key/tapes?{query}")[0] == 400
 
 
 def test_changes_need_the_setting_a_login_and_a_revision(node: FakeNode) -> None:
     """Promise: writes require `monitor.writes`, and never change a value that the user has not seen."""
-    for visitor in (KeyBrowser(node.port), KeyBrowser(node.port, has_login=False, writes=True)):
+    for browser in (KeyBrowser(node.port), KeyBrowser(node.port, has_login=False, writes=True)):
         for method in ("PUT", "DELETE"):
-            assert visitor.ask(method, "/api/key?key=a", if_match='"1"')[0] == 405
-        assert visitor.ask("GET", "/api/key?key=a")[1]["allow"] == "GET"
+            assert browser.request(method, "/api/key?key=a", if_match='"1"')[0] == 405
+        assert browser.request("GET", "/api/key?key=a")[1]["allow"] == "GET"
     writer = KeyBrowser(node.port, writes=True)
-    assert writer.ask("GET", "/api/key?key=a")[1]["allow"] == "GET, PUT, DELETE"
+    assert writer.request("GET", "/api/key?key=a")[1]["allow"] == "GET, PUT, DELETE"
     for condition in ({}, {"if_match": "*"}, {"if_match": '"1", "2"'}):
-        assert writer.ask("DELETE", "/api/key?key=a", **condition)[0] == 400
-    assert writer.ask("DELETE", "/api/keys?prefix=", if_match='"1"')[0] == 405
+        assert writer.request("DELETE", "/api/key?key=a", **condition)[0] == 400
+    assert writer.request("DELETE", "/api/keys?prefix=", if_match='"1"')[0] == 405
 
 
 def test_a_change_without_an_answer_is_not_sent_to_another_node(node: FakeNode, silent_port: int) -> None:
     """Promise: the user is informed that the outcome is unknown. Planted bug: the write is retried on the next node, as
     a read would be.
     """
-    answered, _, body = KeyBrowser(silent_port, node.port, writes=True).ask("PUT", "/api/key?key=a", if_match='"1"')
-    told = json.loads(body)
-    assert (answered, told["code"], told["outcome"]) == (504, "unknown_outcome", "unknown")
+    answered, _, body = KeyBrowser(silent_port, node.port, writes=True).request("PUT", "/api/key?key=a", if_match='"1"')
+    document = json.loads(body)
+    assert (answered, document["code"], document["outcome"]) == (504, "unknown_outcome", "unknown")
 
 
 def test_a_key_is_not_shown_if_its_ttl_is_unknown(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """Promise: editing a key never removes its TTL. Planted bug: an unknown TTL is treated as no TTL."""
-    told = b'{"consensus": {"log_time_ms": 1000}}'
+    status_body = b'{"consensus": {"log_time_ms": 1000}}'
 
     async def request(_client: StatusClient, _method: str, target: str, *_: object, **__: object) -> Response:
-        return Response(200, {"vaultdb-expires-at": "1250"}, told if target == "/status" else b"1")
+        return Response(200, {"vaultdb-expires-at": "1250"}, status_body if target == "/status" else b"1")
 
     monkeypatch.setattr(StatusClient, "request", request)
-    assert KeyBrowser(node.port).ask("GET", "/api/key?key=a")[1]["vaultdb-ttl-ms"] == "250"
-    told = b'{"consensus": null}'
-    assert KeyBrowser(node.port).ask("GET", "/api/key?key=a")[0] == 503
+    assert KeyBrowser(node.port).request("GET", "/api/key?key=a")[1]["vaultdb-ttl-ms"] == "250"
+    status_body = b'{"consensus": null}'
+    assert KeyBrowser(node.port).request("GET", "/api/key?key=a")[0] == 503
 
 
 @pytest.mark.parametrize(
     "query", ["", "key=", "key=a&key=b", "key=%ff", "&".join(["key=a", *("b=c" for _ in range(9))])]
 )
 def test_a_key_must_be_specified_exactly_once(node: FakeNode, query: str) -> None:
-    assert KeyBrowser(node.port).ask("GET", f"/api/key?{query}")[0] == 400
+    assert KeyBrowser(node.port).request("GET", f"/api/key?{query}")[0] == 400

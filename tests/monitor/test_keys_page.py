@@ -27,7 +27,7 @@ ODD = f"odd/{MARKUP}/../?a=b#c%2F&+ \u202egpj.exe\x00\x1b[31m"
 SHOWN = f"odd/{MARKUP}/../?a=b#c%2F&+ \\u{{202e}}gpj.exe\\u{{0}}\\u{{1b}}[31m"
 
 
-class Desk:
+class KeysCluster:
     """A cluster that requires tokens and allows writes from the monitor, and a user who may read `odd/` and `orders/`
     and write `orders/`.
     """
@@ -39,8 +39,8 @@ class Desk:
         self.redis = RedisAddress("127.0.0.1", cluster.ports(0)["native"], password=ROOT_TOKEN)
         rights = {"name": "desk", "read": ["odd/", "orders/"], "write": ["orders/"], "may": ["metrics"]}
         headers = {"Authorization": f"Bearer {ROOT_TOKEN}"}
-        made = cluster.request(0, "POST", "/auth/tokens", json.dumps(rights).encode(), headers)
-        self.token = made.json["token"]
+        reply = cluster.request(0, "POST", "/auth/tokens", json.dumps(rights).encode(), headers)
+        self.token = reply.json["token"]
 
     def open(self, watched: WatchedPage, place: str = "", token: str = "") -> None:
         watched.page.goto(f"{self.url}/#/keys{place}")
@@ -61,7 +61,7 @@ class Desk:
 
 
 @pytest.fixture(scope="module")
-def desk() -> Iterator[Desk]:
+def keys_cluster() -> Iterator[KeysCluster]:
     settings = {
         "security.root_token_sha256": tokens.digest_of(ROOT_TOKEN),
         "security.tokens": "true",
@@ -73,7 +73,7 @@ def desk() -> Iterator[Desk]:
         kept.write(ROOT_TOKEN)
     cluster._settings += ["--set", f"security.token_file={file}"]
     with cluster:
-        found = Desk(cluster)
+        found = KeysCluster(cluster)
         with found.client:
             yield found
 
@@ -84,14 +84,14 @@ def choose(watched: WatchedPage, name: str) -> None:
     watched.page.wait_for_selector(".key-value")
 
 
-def test_keys_are_listed_in_pages(desk: Desk, watched_page: WatchedPage) -> None:
+def test_keys_are_listed_in_pages(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:
     """Promise: paging forwards and backwards neither skips nor repeats a key, even if the keys at a page boundary are
     not UTF-8.
     """
     page = watched_page.page
     names = [f"pages/{i:03}" for i in range(120)]
-    desk.client.put_many(dict.fromkeys(names, b"1"))
-    with RedisClient(desk.redis) as redis:
+    keys_cluster.client.put_many(dict.fromkeys(names, b"1"))
+    with RedisClient(keys_cluster.redis) as redis:
         for i in range(55):
             redis.execute("SET", b"pages/039\xff%02d" % i, "binary")
     rows = page.locator(".keys-list tbody th")
@@ -101,7 +101,7 @@ def test_keys_are_listed_in_pages(desk: Desk, watched_page: WatchedPage) -> None
         watched_page.wait_for_text(".keys-list tbody th", first)
         return rows.all_inner_texts()
 
-    desk.open(watched_page, "?prefix=pages/", ROOT_TOKEN)
+    keys_cluster.open(watched_page, "?prefix=pages/", ROOT_TOKEN)
     watched_page.wait_for_text(".keys-list tbody th", "pages/000")
     found = first = rows.all_inner_texts()
     assert len(first) == 40  # the next page must start after a key that can be written in a URL
@@ -120,18 +120,18 @@ def test_keys_are_listed_in_pages(desk: Desk, watched_page: WatchedPage) -> None
     assert rows.all_inner_texts() == first
 
 
-def test_each_value_is_shown_as_it_is(desk: Desk, watched_page: WatchedPage, tmp_path: Path) -> None:
+def test_each_value_is_shown_as_it_is(keys_cluster: KeysCluster, watched_page: WatchedPage, tmp_path: Path) -> None:
     """Promise: any text is displayed literally, JSON numbers keep all their digits, and a truncated value can be
     downloaded in full.
     """
     page = watched_page.page
-    desk.client.put(ODD, f"{MARKUP}\u202e\n".encode())
-    desk.client.put("odd/binary", b"\x00\xffab")
-    desk.client.put("odd/document", b'{"id":12345678901234567890,"legs":[1.0,{}]}')
-    desk.client.put("odd/large", large := b"0123456789" * 100_000)
-    desk.client.put("odd/passing", b"1", ttl_s=3600)
-    desk.client.put("odd/" + "x" * 4092, b"long")
-    desk.open(watched_page)
+    keys_cluster.client.put(ODD, f"{MARKUP}\u202e\n".encode())
+    keys_cluster.client.put("odd/binary", b"\x00\xffab")
+    keys_cluster.client.put("odd/document", b'{"id":12345678901234567890,"legs":[1.0,{}]}')
+    keys_cluster.client.put("odd/large", large := b"0123456789" * 100_000)
+    keys_cluster.client.put("odd/passing", b"1", ttl_s=3600)
+    keys_cluster.client.put("odd/" + "x" * 4092, b"long")
+    keys_cluster.open(watched_page)
     watched_page.wait_for_text(".keys-state", "this token may not")
     page.get_by_role("link", name="odd/", exact=True).click()
 
@@ -157,9 +157,9 @@ def test_each_value_is_shown_as_it_is(desk: Desk, watched_page: WatchedPage, tmp
     assert downloading.value.suggested_filename == "large"
     assert (tmp_path / "value").read_bytes() == large
 
-    desk.client.put("odd/document", b"2")
-    desk.client.delete("odd/document")
-    page.goto(f"{desk.url}/#/keys?prefix=odd/&key=odd/document")
+    keys_cluster.client.put("odd/document", b"2")
+    keys_cluster.client.delete("odd/document")
+    page.goto(f"{keys_cluster.url}/#/keys?prefix=odd/&key=odd/document")
     watched_page.wait_for_text(".key-note", 'there is no key "odd/document"')
     page.get_by_role("button", name="History").click()
     watched_page.wait_for_text(".key-history", "deleted")
@@ -169,13 +169,15 @@ def test_each_value_is_shown_as_it_is(desk: Desk, watched_page: WatchedPage, tmp
     ]
 
 
-def test_the_history_shows_when_and_by_whom_a_key_was_purged(desk: Desk, watched_page: WatchedPage) -> None:
-    desk.client.put("odd/password", b"leaked")
-    desk.client.put("odd/password", b"changed")
-    desk.client.purge("odd/password")
-    (purge,) = desk.client.history("odd/password").purges
+def test_the_history_shows_when_and_by_whom_a_key_was_purged(
+    keys_cluster: KeysCluster, watched_page: WatchedPage
+) -> None:
+    keys_cluster.client.put("odd/password", b"leaked")
+    keys_cluster.client.put("odd/password", b"changed")
+    keys_cluster.client.purge("odd/password")
+    (purge,) = keys_cluster.client.history("odd/password").purges
     assert purge.time is not None
-    desk.open(watched_page, "?prefix=odd/password")
+    keys_cluster.open(watched_page, "?prefix=odd/password")
     choose(watched_page, "odd/password")
     watched_page.page.get_by_role("button", name="History").click()
     watched_page.wait_for_text(".key-history", "changed")
@@ -185,14 +187,14 @@ def test_the_history_shows_when_and_by_whom_a_key_was_purged(desk: Desk, watched
     assert "leaked" not in shown
 
 
-def test_edits_are_conditional_on_the_displayed_revision(desk: Desk, watched_page: WatchedPage) -> None:
+def test_edits_are_conditional_on_the_displayed_revision(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:
     """Promise: users cannot overwrite or delete a value that they have not seen, and every deletion must be
     confirmed.
     """
-    page, client = watched_page.page, desk.client
+    page, client = watched_page.page, keys_cluster.client
     client.delete_range("orders/")
     client.put("orders/1", b"old", ttl_s=3600)
-    desk.open(watched_page, "?prefix=orders/")
+    keys_cluster.open(watched_page, "?prefix=orders/")
     choose(watched_page, "orders/1")
 
     page.get_by_role("button", name="Edit").click()
@@ -226,19 +228,19 @@ def test_edits_are_conditional_on_the_displayed_revision(desk: Desk, watched_pag
     assert client.get("orders/1") is None
 
     client.put("odd/foreign", b"1")
-    page.goto(f"{desk.url}/#/keys?prefix=odd/foreign&key=odd/foreign")
+    page.goto(f"{keys_cluster.url}/#/keys?prefix=odd/foreign&key=odd/foreign")
     page.get_by_role("button", name="Delete").click()
     page.locator("dialog[open]").get_by_role("button", name="Delete").click()
     watched_page.wait_for_text(".key-note", "this token may not")
 
 
-def test_the_keys_page_is_accessible(desk: Desk, watched_page: WatchedPage) -> None:
+def test_the_keys_page_is_accessible(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:
     """Promise: the page works by keyboard, on phones and in dark mode, and axe-core finds no violations."""
     page, axe = watched_page.page, Axe()
-    desk.client.put("orders/2", b'{"a": 1}')
-    desk.client.put("orders/" + "long" * 1000, b"v" * 1000)
-    page.goto(desk.url)
-    desk.log_in(watched_page)
+    keys_cluster.client.put("orders/2", b'{"a": 1}')
+    keys_cluster.client.put("orders/" + "long" * 1000, b"v" * 1000)
+    page.goto(keys_cluster.url)
+    keys_cluster.log_in(watched_page)
     watched_page.wait_for_text("#headline-text", "Serving")
     page.keyboard.press("k")
     page.wait_for_selector("#keys-prefix")
@@ -264,11 +266,11 @@ def test_the_keys_page_is_accessible(desk: Desk, watched_page: WatchedPage) -> N
     assert found.violations_count == 0, found.generate_report()
 
 
-def test_stale_reads_are_announced_only_while_they_work(desk: Desk, watched_page: WatchedPage) -> None:
+def test_stale_reads_are_announced_only_while_they_work(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:
     page = watched_page.page
-    desk.client.put("orders/3", b"1")
+    keys_cluster.client.put("orders/3", b"1")
     page.route(re.compile("consistency=linearizable"), lambda route: route.fulfill(status=503))
-    desk.open(watched_page, "?prefix=orders/3")
+    keys_cluster.open(watched_page, "?prefix=orders/3")
     watched_page.wait_for_text("#link-text", "stale")
     page.wait_for_selector(".folders")
     page.route(re.compile("consistency=stale"), lambda route: route.fulfill(status=503, json={"detail": "cut off"}))
@@ -277,12 +279,12 @@ def test_stale_reads_are_announced_only_while_they_work(desk: Desk, watched_page
     page.wait_for_selector(".folders", state="hidden")
 
 
-def test_a_hot_key_that_is_not_utf8_has_no_link(desk: Desk, watched_page: WatchedPage) -> None:
+def test_a_hot_key_that_is_not_utf8_has_no_link(keys_cluster: KeysCluster, watched_page: WatchedPage) -> None:
     page, rates = watched_page.page, {"reads_per_s": 80, "writes_per_s": 0}
     keys = [{"key": "a\\xff", "key_base64": "Yf8=", **rates}, {"key": "b\\xff", "key_base64": None, **rates}]
     empty: dict[str, list[object]] = {name: [] for name in ("nodes", "clients", "prefixes", "slow", "limits")}
     page.route(re.compile("/api/load"), lambda route: route.fulfill(json={**empty, "keys": keys, "missing": {}}))
-    desk.open(watched_page)
+    keys_cluster.open(watched_page)
     page.get_by_role("link", name="Load").click()
     watched_page.wait_for_text('table[aria-label="Hot keys"]', "a\\xff")
     assert page.locator('table[aria-label="Hot keys"] a').all_inner_texts() == ["b\\xff"]

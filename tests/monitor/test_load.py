@@ -11,7 +11,7 @@ from vaultdb.health.node_status import NodeStatus, parse_status
 from vaultdb.runtime.clock import NS_PER_S
 
 
-def told(node_id: int, *, api: dict[str, Any], consensus: dict[str, Any] | None = None) -> NodeStatus:
+def status_with(node_id: int, *, api: dict[str, Any], consensus: dict[str, Any] | None = None) -> NodeStatus:
     """Return a parsed status with these histograms and counters."""
     now = status(node_id)
     return parse_status(now | {"api": now["api"] | api, "consensus": now["consensus"] | {"times": consensus or {}}})
@@ -22,10 +22,12 @@ def test_latencies_are_those_of_the_last_seconds_on_all_nodes() -> None:
     meter = LoadMeter()
     old = [900.0] * 500
     for node in (0, 1):
-        meter.observe(node, told(node, api={"times": times(write_answered=old)}), 0)
+        meter.observe(node, status_with(node, api={"times": times(write_answered=old)}), 0)
     quick, slow = old + [3.0] * 90, old + [400.0] * 10
-    meter.observe(0, told(0, api={"times": times(write_answered=quick)}, consensus=times(write_synced=[])), NS_PER_S)
-    meter.observe(1, told(1, api={"times": times(write_answered=slow)}), NS_PER_S)
+    meter.observe(
+        0, status_with(0, api={"times": times(write_answered=quick)}, consensus=times(write_synced=[])), NS_PER_S
+    )
+    meter.observe(1, status_with(1, api={"times": times(write_answered=slow)}), NS_PER_S)
     half, most, *stages = meter.load(NS_PER_S).write_ms
     assert half is not None
     assert most is not None
@@ -37,8 +39,8 @@ def test_read_levels_are_merged_and_stages_are_reported_separately() -> None:
     meter = LoadMeter()
     before = {"times": times(read_stale=[], read_linearizable=[])}
     after = {"times": times(read_stale=[0.05] * 3, read_linearizable=[40.0])}
-    meter.observe(0, told(0, api=before, consensus=times(write_synced=[])), 0)
-    meter.observe(0, told(0, api=after, consensus=times(write_synced=[20.0])), NS_PER_S)
+    meter.observe(0, status_with(0, api=before, consensus=times(write_synced=[])), 0)
+    meter.observe(0, status_with(0, api=after, consensus=times(write_synced=[20.0])), NS_PER_S)
     load = meter.load(NS_PER_S)
     assert load.read_ms[0] is not None
     assert load.read_ms[1] is not None
@@ -53,18 +55,18 @@ def test_failures_per_second() -> None:
     """
     meter = LoadMeter()
     requests = {"done": 5, "rejected": 70, "unknown": 1, "failed": 1, "refused": 9}
-    meter.observe(0, told(0, api={"requests_total": requests, "unserved_total": 10}), 0)
+    meter.observe(0, status_with(0, api={"requests_total": requests, "unserved_total": 10}), 0)
     assert meter.load(0) == NO_LOAD
     more = requests | {"rejected": 99, "failed": 5, "unknown": 3}
-    meter.observe(0, told(0, api={"requests_total": more, "unserved_total": 30}), 2 * NS_PER_S)
+    meter.observe(0, status_with(0, api={"requests_total": more, "unserved_total": 30}), 2 * NS_PER_S)
     assert meter.load(2 * NS_PER_S).failures_per_s == (3.0, 10.0)
     assert meter.load(60 * NS_PER_S) == NO_LOAD
 
 
 def test_a_restarted_process_counts_from_zero() -> None:
     meter = LoadMeter()
-    meter.observe(0, told(0, api={"times": times(write_answered=[900.0] * 50)}), 0)
-    meter.observe(0, told(0, api={"times": times(write_answered=[0.05] * 2)}), NS_PER_S)
+    meter.observe(0, status_with(0, api={"times": times(write_answered=[900.0] * 50)}), 0)
+    meter.observe(0, status_with(0, api={"times": times(write_answered=[0.05] * 2)}), NS_PER_S)
     half, most, *_ = meter.load(NS_PER_S).write_ms
     assert half is not None
     assert most is not None

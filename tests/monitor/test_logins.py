@@ -27,13 +27,13 @@ class LoginApp:
     def __init__(self, *, has_tls: bool = False) -> None:
         self.valid: dict[str, bool | None] = {"vault_good": True}
         self.app = MonitorApp(
-            Collector(configuration([1001])), load_page(PAGE_DIRECTORY), LoginSessions(self.judge, has_tls=has_tls)
+            Collector(configuration([1001])), load_page(PAGE_DIRECTORY), LoginSessions(self.is_valid, has_tls=has_tls)
         )
 
-    async def judge(self, token: str) -> bool | None:
+    async def is_valid(self, token: str) -> bool | None:
         return self.valid.get(token, False)
 
-    async def ask(self, method: str, path: str, body: object = None, **headers: str) -> tuple[int, dict[str, str]]:
+    async def request(self, method: str, path: str, body: object = None, **headers: str) -> tuple[int, dict[str, str]]:
         sent: list[Message] = []
         messages = [{"type": "http.request", "body": b"" if body is None else json.dumps(body).encode()}]
 
@@ -50,7 +50,7 @@ class LoginApp:
         return sent[0]["status"], {name.decode(): value.decode() for name, value in sent[0]["headers"]}
 
     async def log_in(self, token: str) -> tuple[int, str]:
-        status, headers = await self.ask("POST", "/api/login", {"token": token}, content_type="application/json")
+        status, headers = await self.request("POST", "/api/login", {"token": token}, content_type="application/json")
         return status, headers.get("set-cookie", "")
 
 
@@ -59,19 +59,19 @@ def test_the_data_of_the_monitor_page_requires_a_login() -> None:
 
     async def scenario() -> None:
         page = LoginApp()
-        assert (await page.ask("GET", "/"))[0] == 200
-        assert (await page.ask("GET", "/api/state"))[0] == 401
-        assert (await page.ask("GET", "/api/stream"))[0] == 401
+        assert (await page.request("GET", "/"))[0] == 200
+        assert (await page.request("GET", "/api/state"))[0] == 401
+        assert (await page.request("GET", "/api/stream"))[0] == 401
         assert (await page.log_in("vault_bad"))[0] == 403
         status, cookie = await page.log_in("vault_good")
         assert status == 204
         name, *terms = cookie.split("; ")
         assert terms == ["Path=/", "HttpOnly", "SameSite=Strict"]
         assert "vault_good" not in cookie
-        assert (await page.ask("GET", "/api/state", cookie=f"other=1; {name}"))[0] == 200
+        assert (await page.request("GET", "/api/state", cookie=f"other=1; {name}"))[0] == 200
         json_type = "application/json"
-        assert (await page.ask("POST", "/api/logout", {}, cookie=name, content_type=json_type))[0] == 204
-        assert (await page.ask("GET", "/api/state", cookie=name))[0] == 401
+        assert (await page.request("POST", "/api/logout", {}, cookie=name, content_type=json_type))[0] == 204
+        assert (await page.request("GET", "/api/state", cookie=name))[0] == 401
 
     asyncio.run(scenario())
 
@@ -88,7 +88,7 @@ def test_a_token_is_revalidated_periodically(monkeypatch: pytest.MonkeyPatch) ->
         monkeypatch.setattr(logins, "monotonic_ns", lambda: next(later_ns))
         for verdict, expected in ((None, 200), (False, 401), (True, 401)):
             page.valid["vault_good"] = verdict
-            assert (await page.ask("GET", "/api/state", cookie=name))[0] == expected
+            assert (await page.request("GET", "/api/state", cookie=name))[0] == expected
 
     asyncio.run(scenario())
 
@@ -113,11 +113,11 @@ def test_the_first_token_opens_the_page_while_no_node_answers(silent_port: int) 
 def test_no_other_site_can_log_in_and_logins_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         page = LoginApp()
-        assert (await page.ask("POST", "/api/login", {"token": "vault_good"}, content_type="text/plain"))[0] == 400
-        assert (await page.ask("GET", "/api/login"))[0] == 405
+        assert (await page.request("POST", "/api/login", {"token": "vault_good"}, content_type="text/plain"))[0] == 400
+        assert (await page.request("GET", "/api/login"))[0] == 405
         monkeypatch.setattr(limits, "LOGINS_MAX", 1)
         _, first = await page.log_in("vault_good")
         await page.log_in("vault_good")
-        assert (await page.ask("GET", "/api/state", cookie=first.split("; ")[0]))[0] == 401
+        assert (await page.request("GET", "/api/state", cookie=first.split("; ")[0]))[0] == 401
 
     asyncio.run(scenario())

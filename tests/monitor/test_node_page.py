@@ -71,7 +71,7 @@ def test_every_page_is_accessible(cluster: FakeCluster, free_port: int, watched_
     """
     page, axe = watched_page.page, Axe()
 
-    def judge(what: str) -> None:
+    def assert_accessible(what: str) -> None:
         found = axe.run(page)
         assert found.violations_count == 0, f"{what}: {found.generate_report()}"
 
@@ -87,7 +87,7 @@ def test_every_page_is_accessible(cluster: FakeCluster, free_port: int, watched_
                     page.keyboard.press("?")
                 else:
                     page.evaluate("place => { location.hash = place; }", place)
-                judge(f"{place} {scheme} {width}")
+                assert_accessible(f"{place} {scheme} {width}")
             page.keyboard.press("Escape")
         page.evaluate("() => { location.hash = '#/'; }")
         assert page.evaluate("() => document.documentElement.scrollWidth") <= 390
@@ -98,12 +98,12 @@ def test_every_page_is_accessible(cluster: FakeCluster, free_port: int, watched_
     for scheme in ("dark", "light"):
         page.emulate_media(color_scheme=scheme)  # type: ignore[arg-type]
         watched_page.wait_for_text("#lost", "The connection to the monitor is lost")
-        judge(f"without the monitor, {scheme}")
+        assert_accessible(f"without the monitor, {scheme}")
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250) as monitor:
         page.route("**/api/*", lambda route: route.fulfill(status=401))
         page.goto(f"{monitor.url}/?again")
         watched_page.wait_for_text("#login", "This cluster requires a token")
-        judge("login")
+        assert_accessible("login")
 
 
 @pytest.mark.system

@@ -48,18 +48,18 @@ class MonitorRuns(ScriptedCluster):
 
 
 @pytest.fixture
-def lives(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MonitorRuns:
+def runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> MonitorRuns:
     return MonitorRuns(tmp_path, monkeypatch)
 
 
-def test_charts_and_events_survive_a_restart(lives: MonitorRuns) -> None:
-    lives.watch(20)
-    lives.elect(2, 9)
-    lives.watch(20)
-    before = lives.report()
-    lives.restart(away_ms=60_000)
-    lives.watch(1)
-    after = lives.report()
+def test_charts_and_events_survive_a_restart(runs: MonitorRuns) -> None:
+    runs.watch(20)
+    runs.elect(2, 9)
+    runs.watch(20)
+    before = runs.report()
+    runs.restart(away_ms=60_000)
+    runs.watch(1)
+    after = runs.report()
     assert after["samples"][:-1] == before["samples"]
     assert after["events"][: len(before["events"])] == before["events"]
     assert [event["text"] for event in after["events"][len(before["events"]) :]] == [
@@ -67,76 +67,76 @@ def test_charts_and_events_survive_a_restart(lives: MonitorRuns) -> None:
     ]
     numbers = [event["number"] for event in after["events"]]
     assert numbers == sorted(set(numbers))
-    assert lives.collector.history.availability(lives.wall_ms)[0].watched_ms == 39_000
+    assert runs.collector.history.availability(runs.wall_ms)[0].watched_ms == 39_000
 
 
-def test_an_ongoing_finding_is_not_announced_again(lives: MonitorRuns) -> None:
+def test_an_ongoing_finding_is_not_announced_again(runs: MonitorRuns) -> None:
     """Planted bug: the first responses of the other nodes resolve the finding, because node3 might still be
     starting.
     """
-    lives.answers[3] = "refused"
-    assert any(DOWN in text for text in lives.watch(20))
-    lives.restart(away_ms=5_000)
-    assert lives.watch(20) == []
-    (finding,) = lives.report()["findings"]
+    runs.answers[3] = "refused"
+    assert any(DOWN in text for text in runs.watch(20))
+    runs.restart(away_ms=5_000)
+    assert runs.watch(20) == []
+    (finding,) = runs.report()["findings"]
     assert finding["code"] == "node_down"
-    assert finding["since_ms"] < lives.wall_ms - 40_000
+    assert finding["since_ms"] < runs.wall_ms - 40_000
 
 
-def test_a_finding_that_ended_meanwhile_is_resolved(lives: MonitorRuns) -> None:
-    lives.answers[3] = "refused"
-    lives.watch(20)
-    lives.answers[3] = lives.answers[4]
-    lives.restart(away_ms=600_000)
-    _, resolved = lives.watch(20)
+def test_a_finding_that_ended_meanwhile_is_resolved(runs: MonitorRuns) -> None:
+    runs.answers[3] = "refused"
+    runs.watch(20)
+    runs.answers[3] = runs.answers[4]
+    runs.restart(away_ms=600_000)
+    _, resolved = runs.watch(20)
     assert resolved.startswith("Resolved after ")
     assert resolved.endswith(f"or more: {DOWN}")
-    lives.restart()
-    assert lives.watch(20) == []
+    runs.restart()
+    assert runs.watch(20) == []
 
 
-def test_a_new_leader_is_announced_and_an_unchanged_one_is_not(lives: MonitorRuns) -> None:
-    lives.watch(5)
-    lives.restart()
-    assert lives.watch(5) == []
-    lives.elect(2, 9)
-    lives.restart()
-    assert lives.watch(5) == ["node0 → node2 is the new leader, term 3 → 9"]
+def test_a_new_leader_is_announced_and_an_unchanged_one_is_not(runs: MonitorRuns) -> None:
+    runs.watch(5)
+    runs.restart()
+    assert runs.watch(5) == []
+    runs.elect(2, 9)
+    runs.restart()
+    assert runs.watch(5) == ["node0 → node2 is the new leader, term 3 → 9"]
 
 
-def test_a_history_that_opens_late_keeps_the_events_in_it(lives: MonitorRuns, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_history_that_opens_late_keeps_the_events_in_it(runs: MonitorRuns, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the new monitor numbers its events from 1, and overwrites the old ones."""
     monkeypatch.setattr(limits, "STORE_WAIT_MS", 1)
-    lives.watch(5)
-    lives.elect(2, 9)
-    old = lives.watch(5)
-    predecessor = lives.store
-    lives.collector = ScriptedCluster().collector
-    lives.begin()
-    assert "locked" in lives.store.fault
-    new = lives.watch(5)
+    runs.watch(5)
+    runs.elect(2, 9)
+    old = runs.watch(5)
+    predecessor = runs.store
+    runs.collector = ScriptedCluster().collector
+    runs.begin()
+    assert "locked" in runs.store.fault
+    new = runs.watch(5)
     predecessor.close()
-    lives.restart()
-    texts = [event.news.text for event in lives.collector.events.since(0)]
+    runs.restart()
+    texts = [event.news.text for event in runs.collector.events.since(0)]
     assert old
     assert new
     assert texts[-len(new) :] == new
     assert set(old) <= set(texts[: -len(new)])
 
 
-def test_the_file_holds_as_many_events_as_the_page(lives: MonitorRuns, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_file_holds_as_many_events_as_the_page(runs: MonitorRuns, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: a cluster that changes constantly fills the file within a week."""
     monkeypatch.setattr(limits, "EVENTS_MAX", 3)
     for term in range(4, 12):
-        lives.elect(term % 2, term)
-        lives.watch(2)
-    lives.store.close()
-    assert len(MonitorStore(lives.directory, KEPT_MS).load(EVENTS, MonitorEvent)) == 3
+        runs.elect(term % 2, term)
+        runs.watch(2)
+    runs.store.close()
+    assert len(MonitorStore(runs.directory, KEPT_MS).load(EVENTS, MonitorEvent)) == 3
 
 
-def test_the_history_says_when_it_is_damaged_or_not_kept(lives: MonitorRuns, tmp_path: Path) -> None:
-    lives.watch(5)
-    lives.store.close()
+def test_the_history_says_when_it_is_damaged_or_not_kept(runs: MonitorRuns, tmp_path: Path) -> None:
+    runs.watch(5)
+    runs.store.close()
     (tmp_path / "history.sqlite").write_bytes(b"?" * 10_000)
-    lives.restart()
-    assert lives.watch(1)[0].startswith("The history of the monitor was damaged")
+    runs.restart()
+    assert runs.watch(1)[0].startswith("The history of the monitor was damaged")

@@ -73,7 +73,7 @@ def test_a_silence_ends_in_time_and_outlives_the_monitor(store: MonitorStore, tm
     assert [one.reason for one in silences.current] == ["new disk"]
     silences.expire(now_ms + HOUR_MS)
     assert silences.current == []
-    assert [news.text for news in silences.pending_events] == ["Alerts about node3 are sent again"]
+    assert [event.text for event in silences.pending_events] == ["Alerts about node3 are sent again"]
     later.close()
 
 
@@ -91,7 +91,7 @@ class SilenceApiClient:
         requests = SilenceApi(self.silences, collector, store, self.logins)
         self._app = MonitorApp(collector, load_page(PAGE_DIRECTORY), None, requests)
 
-    def ask(self, method: str, body: object = None, **headers: str) -> tuple[int, Any]:
+    def request(self, method: str, body: object = None, **headers: str) -> tuple[int, Any]:
         sent: list[Message] = []
         messages = [{"type": "http.request", "body": json.dumps(body).encode()}]
 
@@ -117,26 +117,26 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNode]:
 
 def test_silences_are_created_listed_and_ended(store: MonitorStore, node: FakeNode) -> None:
     client = SilenceApiClient(store, node)
-    code, result = client.ask("POST", {"node": "0", "duration_ms": HOUR_MS, "reason": "<b>disk</b>"}, **JSON)
+    code, result = client.request("POST", {"node": "0", "duration_ms": HOUR_MS, "reason": "<b>disk</b>"}, **JSON)
     assert (code, result["unsaved"]) == (200, None)
-    assert result == {**client.ask("GET")[1], "silences": result["silences"]}
+    assert result == {**client.request("GET")[1], "silences": result["silences"]}
     (silence,) = result["silences"]
     assert (silence["node"], silence["reason"]) == ("node0", "<b>disk</b>")
     assert silence["sentence"].startswith("No alerts about node0 are sent until 20")
     assert silence["sentence"].endswith(": <b>disk</b>")
-    assert client.ask("DELETE", {"node": "node0"}, **JSON)[1]["silences"] == []
-    assert client.ask("DELETE", {"node": "node0"}, **JSON)[0] == 404
+    assert client.request("DELETE", {"node": "node0"}, **JSON)[1]["silences"] == []
+    assert client.request("DELETE", {"node": "node0"}, **JSON)[0] == 404
 
 
 def test_the_silence_of_a_node_that_was_removed_can_be_ended(store: MonitorStore, node: FakeNode) -> None:
     client, now_ms = SilenceApiClient(store, node), wall_ms()
     client.silences.begin(Silence("gone", now_ms + HOUR_MS), now_ms)
-    assert [one["node"] for one in client.ask("GET")[1]["silences"]] == ["gone"]
-    assert client.ask("DELETE", {"node": "gone"}, **JSON)[1]["silences"] == []
+    assert [one["node"] for one in client.request("GET")[1]["silences"]] == ["gone"]
+    assert client.request("DELETE", {"node": "gone"}, **JSON)[1]["silences"] == []
 
 
 @pytest.mark.parametrize(
-    ("body", "code", "sentence"),
+    ("body", "code", "message"),
     [
         ({"node": "node9", "duration_ms": HOUR_MS}, 404, "there is no node 'node9'; the cluster has node0"),
         ({"node": "node0", "duration_ms": 1}, 400, "a silence lasts at least a minute and at most 7 days"),
@@ -148,23 +148,27 @@ def test_the_silence_of_a_node_that_was_removed_can_be_ended(store: MonitorStore
     ],
 )
 def test_invalid_requests_are_refused(
-    store: MonitorStore, node: FakeNode, body: object, code: int, sentence: str
+    store: MonitorStore, node: FakeNode, body: object, code: int, message: str
 ) -> None:
     client = SilenceApiClient(store, node)
-    answered, problem = client.ask("POST", body, **JSON)
+    answered, problem = client.request("POST", body, **JSON)
     assert (answered, problem["outcome"]) == (code, "rejected")
-    assert problem["detail"].startswith(sentence)
-    assert client.ask("GET")[1]["silences"] == []
+    assert problem["detail"].startswith(message)
+    assert client.request("GET")[1]["silences"] == []
 
 
 def test_a_page_of_another_site_cannot_silence_anything(store: MonitorStore, node: FakeNode) -> None:
     assert (
-        SilenceApiClient(store, node).ask("POST", {"node": None, "duration_ms": HOUR_MS}, content_type="text/plain")[0]
+        SilenceApiClient(store, node).request(
+            "POST", {"node": None, "duration_ms": HOUR_MS}, content_type="text/plain"
+        )[0]
         == 400
     )
     for sign in ({"origin": "http://evil.example"}, {"sec_fetch_site": "same-origin"}):  # DNS rebinding
         headers = JSON | sign | {"host": "evil.example"}
-        assert SilenceApiClient(store, node).ask("POST", {"node": None, "duration_ms": HOUR_MS}, **headers)[0] == 403
+        assert (
+            SilenceApiClient(store, node).request("POST", {"node": None, "duration_ms": HOUR_MS}, **headers)[0] == 403
+        )
 
 
 def test_the_page_silences_with_the_rights_of_its_login(store: MonitorStore, node: FakeNode) -> None:
@@ -173,33 +177,33 @@ def test_the_page_silences_with_the_rights_of_its_login(store: MonitorStore, nod
     cookie = asyncio.run(client.logins.log_in(node.token)).decode().partition(";")[0]
     page = JSON | {"host": "watch:11100", "origin": "http://watch:11100", "cookie": cookie}
     node.raw = (200, b'{"name": "scraper", "may": ["metrics"]}')
-    assert client.ask("POST", order, **page)[0] == 403
+    assert client.request("POST", order, **page)[0] == 403
     node.raw = (200, b'{"name": "ann", "may": ["members"]}')
-    assert client.ask("POST", order, **page | {"origin": "http://watch:3000"})[0] == 403
-    assert client.ask("POST", order, **page | {"cookie": "vaultdb-monitor=ended"})[0] == 401
-    assert client.ask("POST", order, **page)[1]["silences"][0]["by"] == "ann"
-    assert client.ask("DELETE", order, **page, authorization="Basic YW5uOnByb3h5")[1]["silences"] == []
+    assert client.request("POST", order, **page | {"origin": "http://watch:3000"})[0] == 403
+    assert client.request("POST", order, **page | {"cookie": "vaultdb-monitor=ended"})[0] == 401
+    assert client.request("POST", order, **page)[1]["silences"][0]["by"] == "ann"
+    assert client.request("DELETE", order, **page, authorization="Basic YW5uOnByb3h5")[1]["silences"] == []
 
 
 def test_an_empty_token_does_not_get_the_rights_of_the_monitor(store: MonitorStore, node: FakeNode) -> None:
     """The node accepts requests without a token, as it does if the monitor's client certificate names one."""
     node.raw = (200, b'{"name": "caller", "may": ["metrics", "members"]}')
     client, order = SilenceApiClient(store, node, root="vault_root"), {"node": None, "duration_ms": HOUR_MS}
-    assert client.ask("POST", order, authorization="Bearer", **JSON)[0] == 401
+    assert client.request("POST", order, authorization="Bearer", **JSON)[0] == 401
 
 
 def test_silencing_requires_a_token_with_the_members_permission(store: MonitorStore, node: FakeNode) -> None:
     """Planted bug: a token that may only read metrics can silence alerts, and so hide an outage."""
     client, order = SilenceApiClient(store, node, root="vault_root"), {"node": None, "duration_ms": HOUR_MS}
-    assert client.ask("GET")[0] == 401
+    assert client.request("GET")[0] == 401
     node.token = "vault_some"
     node.raw = (200, b'{"name": "scraper", "may": ["metrics"]}')
-    assert client.ask("GET", authorization="Bearer vault_some")[0] == 200
-    code, problem = client.ask("POST", order, authorization="Bearer vault_some", **JSON)
+    assert client.request("GET", authorization="Bearer vault_some")[0] == 200
+    code, problem = client.request("POST", order, authorization="Bearer vault_some", **JSON)
     assert (code, problem["detail"]) == (403, 'this token lacks the right "members"')
-    assert client.ask("POST", order, authorization="Bearer vault_other", **JSON)[0] == 401
+    assert client.request("POST", order, authorization="Bearer vault_other", **JSON)[0] == 401
     node.raw = (200, b'{"name": "ann", "may": ["members"]}')
-    assert client.ask("POST", order, authorization="Bearer vault_some", **JSON)[1]["silences"][0]["by"] == "ann"
+    assert client.request("POST", order, authorization="Bearer vault_some", **JSON)[1]["silences"][0]["by"] == "ann"
     node.stop()
-    assert client.ask("POST", order, authorization="Bearer vault_some", **JSON)[0] == 503
-    assert client.ask("DELETE", order, authorization="Bearer vault_root", **JSON)[0] == 200
+    assert client.request("POST", order, authorization="Bearer vault_some", **JSON)[0] == 503
+    assert client.request("DELETE", order, authorization="Bearer vault_root", **JSON)[0] == 200

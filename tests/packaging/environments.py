@@ -19,12 +19,12 @@ SOURCE = (
 PIP = [sys.executable, "-m", "pip"]
 BUILD = ["--quiet", "--disable-pip-version-check", "--no-index", "--no-build-isolation"]
 """Options that make pip build offline, with the setuptools of this interpreter."""
-_OURS = ("VAULTDB_", "PYTHON", "XDG_", "PIP_")
+_VARIABLE_PREFIXES = ("VAULTDB_", "PYTHON", "XDG_", "PIP_")
 
 
 def run(*command: str | Path, cwd: Path, **variables: str) -> str:
     """Run a command without this test run's environment variables, assert that it succeeds, and return its output."""
-    environment = {name: value for name, value in os.environ.items() if not name.startswith(_OURS)}
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(_VARIABLE_PREFIXES)}
     done = subprocess.run(
         command,
         cwd=cwd,
@@ -68,9 +68,9 @@ class Environment:
         if others is None:
             (self.packages / "others.pth").write_text("\n".join(site.getsitepackages()))
         for name in others or ():
-            self._lend(name)
+            self._copy_package(name)
 
-    def _lend(self, name: str) -> None:
+    def _copy_package(self, name: str) -> None:
         for file in metadata.files(name) or ():
             if ".." not in file.parts:
                 (self.packages / file).parent.mkdir(parents=True, exist_ok=True)

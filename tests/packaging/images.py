@@ -50,7 +50,7 @@ exec chroot . setpriv --reuid "${user%:*}" --regid "${user#*:}" --clear-groups -
 NAMESPACES = ("unshare", "--mount", "--pid", "--fork", "--kill-child")
 
 
-def why_not() -> str | None:
+def skip_reason() -> str | None:
     """Return the reason why this machine cannot build images, or None if it can."""
     if os.geteuid() != 0:
         return "only root can make images"
@@ -109,9 +109,9 @@ class Image:
             stage = self._stages[rest.split()[0].removeprefix("--from=")]
             _call("cp", "--archive", str(stage / source.lstrip("/")), str(to))
         else:
-            shutil.copytree(self._context / source, to, ignore=self._left_out, symlinks=True)
+            shutil.copytree(self._context / source, to, ignore=self._ignored_names, symlinks=True)
 
-    def _left_out(self, folder: str, names: list[str]) -> list[str]:
+    def _ignored_names(self, folder: str, names: list[str]) -> list[str]:
         """As in Docker, a pattern without `**/` matches only at the top of the context."""
         patterns = [one for one in self._ignored if one.startswith("**/") or Path(folder) == self._context]
         return [name for name in names if any(fnmatch(name, one.removeprefix("**/")) for one in patterns)]

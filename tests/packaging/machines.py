@@ -31,7 +31,7 @@ BOOT_S = 120.0
 COMMAND_S = 600.0
 
 
-def why_not() -> str | None:
+def skip_reason() -> str | None:
     """Return the reason why this host cannot run such machines, or None if it can."""
     missing = [name for name in ("dpkg", "dpkg-deb", "apt-get", "nsenter") if shutil.which(name) is None]
     if os.geteuid() != 0:
@@ -132,8 +132,8 @@ class Machine:
         empty. Files that are installed on the host in the meantime are visible through the overlay, but are not
         included.
         """
-        made = self.directory / "changes"
-        layers = {f"/{path.relative_to(made)}" for path in made.rglob("*")}
+        changes_dir = self.directory / "changes"
+        layers = {f"/{path.relative_to(changes_dir)}" for path in changes_dir.rglob("*")}
         rest = self.run("find", "/", "/run", "-xdev").splitlines()
         return {path for path in layers if not os.path.lexists(path)} | set(rest)
 

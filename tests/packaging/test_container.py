@@ -19,7 +19,7 @@ from vaultdb.cluster.provisioning import template
 
 PROJECT = Path(__file__).parents[2]
 CONTAINER = PROJECT / "packaging" / "container"
-PLACE = "/etc/vaultdb/production.toml"
+CONFIG_PATH = "/etc/vaultdb/production.toml"
 PRODUCTION = config.load(defaults.PRODUCTION, environment={})
 
 
@@ -51,7 +51,7 @@ def test_the_services_match_the_configured_nodes() -> None:
         assert service["read_only"]
         assert int(service["stop_grace_period"].rstrip("s")) * 1000 > PRODUCTION.supervisor.stop_deadline_ms
         mounted = dict(volume.split(":")[1::-1] for volume in service["volumes"])
-        assert (CONTAINER / mounted[PLACE]).resolve() == defaults.PRODUCTION
+        assert (CONTAINER / mounted[CONFIG_PATH]).resolve() == defaults.PRODUCTION
         if name == "archiver":
             assert mounted[PRODUCTION.data_dir] in document["volumes"]
             continue
@@ -89,16 +89,16 @@ def test_the_stateful_set_matches_the_nodes() -> None:
     assert ports == {"http": first.http_port, "peers": first.peer_port, "native": first.native_port}
     routes = {route.path for route in ROUTES}
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
-        asked = container[probe]["httpGet"]
-        assert (asked["port"], asked["path"] in routes) == ("http", True), probe
+        http_get = container[probe]["httpGet"]
+        assert (http_get["port"], http_get["path"] in routes) == ("http", True), probe
     assert container["readinessProbe"]["httpGet"]["path"] == "/health/ready"
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
-    assert mounts == {"data": PRODUCTION.data_dir, "configuration": str(Path(PLACE).parent), "tmp": "/tmp"}
+    assert mounts == {"data": PRODUCTION.data_dir, "configuration": str(Path(CONFIG_PATH).parent), "tmp": "/tmp"}
 
     shell, option, line = container["command"]
     output = subprocess.run(
         [shell, option, line.replace("exec vaultdb", "echo")], env={"HOSTNAME": hosts[3].split(".")[0]},
         capture_output=True, text=True, check=True,
     )  # fmt: skip
-    assert output.stdout == f"node --id 3 --config {PLACE}\n"
+    assert output.stdout == f"node --id 3 --config {CONFIG_PATH}\n"
     cli(output.stdout.split(), standalone_mode=False, obj=Setting())

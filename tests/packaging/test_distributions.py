@@ -18,8 +18,10 @@ from tests.patient import PatientCluster
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1800)]
 
-_TOLD = tomllib.loads((PROJECT / "packaging" / "client" / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-CLIENT_NEEDS = [name.partition(">=")[0] for name in _TOLD["dependencies"]]
+_CLIENT_METADATA = tomllib.loads((PROJECT / "packaging" / "client" / "pyproject.toml").read_text(encoding="utf-8"))[
+    "project"
+]
+CLIENT_NEEDS = [name.partition(">=")[0] for name in _CLIENT_METADATA["dependencies"]]
 """The dependencies that pip would install along with vaultdb-client."""
 _ANSWERS = "from vaultdb import AsyncClient, Client, client; print(*(getattr(client, name) for name in client.__all__))"
 
@@ -101,9 +103,9 @@ def test_git_is_asked_for_the_version_only(source: Path, tmp_path: Path) -> None
     """Planted bug: Git is run to look up the commit whenever the CLI is loaded."""
     (tmp_path / "git").write_text(f"#!/bin/sh\ntouch {tmp_path}/asked\n")
     (tmp_path / "git").chmod(0o755)
-    for argument, is_asked in (("--help", False), ("--version", True)):
+    for argument, runs_git in (("--help", False), ("--version", True)):
         run(sys.executable, "-m", "vaultdb.cli", argument, cwd=source, PATH=str(tmp_path) + os.pathsep + os.defpath)
-        assert (tmp_path / "asked").exists() == is_asked, argument
+        assert (tmp_path / "asked").exists() == runs_git, argument
 
 
 def test_every_package_names_the_copyright_holder_as_author() -> None:
@@ -114,7 +116,7 @@ def test_every_package_names_the_copyright_holder_as_author() -> None:
         r"^Copyright \(c\) \d+ (.+)$", (PROJECT / "LICENSE").read_text(encoding="utf-8"), re.MULTILINE
     )
     whole = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    assert whole["authors"] == _TOLD["authors"] == [{"name": holder}]
+    assert whole["authors"] == _CLIENT_METADATA["authors"] == [{"name": holder}]
 
 
 @pytest.mark.long
@@ -127,8 +129,8 @@ def test_the_client_package_does_everything_its_page_shows(light: Environment) -
     with PatientCluster(1) as cluster:
         address = f"127.0.0.1:{cluster.base_port}"
         text = "\n".join(block.text for block in page).replace('"127.0.0.1"', f'"{address}"')
-        said = light.run("python", "-c", text)
-    assert said.splitlines() == [line for block in page for line in printed(block)]
+        output = light.run("python", "-c", text)
+    assert output.splitlines() == [line for block in page for line in printed(block)]
 
 
 @pytest.mark.long
@@ -141,7 +143,7 @@ def test_the_client_package_declares_all_its_dependencies(light: Environment) ->
                 needed.add((node.module or "").split(".")[0])
             elif isinstance(node, ast.Import):
                 needed |= {alias.name.split(".")[0] for alias in node.names}
-    named = {*CLIENT_NEEDS, *_TOLD["optional-dependencies"]}
+    named = {*CLIENT_NEEDS, *_CLIENT_METADATA["optional-dependencies"]}
     for_type_checkers = {"typing_extensions"}  # type checkers have it built in
     assert needed - set(sys.stdlib_module_names) - for_type_checkers - {"vaultdb"} == named, (
         "packaging/client/pyproject.toml asks for others"

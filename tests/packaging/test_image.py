@@ -24,7 +24,7 @@ START_S = 300.0
 
 def test_a_node_runs_in_the_image(tmp_path: Path) -> None:
     """Promise: the node runs without root, capabilities or a separate init process, on a read-only root file system."""
-    if reason := images.why_not():
+    if reason := images.skip_reason():
         pytest.skip(f"NOT TESTED: {reason}")
     image = Image(PROJECT / "packaging" / "container" / "Dockerfile", PROJECT, tmp_path)
     ports = free_ports(3)
@@ -38,8 +38,8 @@ def test_a_node_runs_in_the_image(tmp_path: Path) -> None:
     command = image.command(data, "node", "--id", "0", "--config", "/etc/vaultdb/production.toml")
     with (tmp_path / "log").open("wb") as log, subprocess.Popen(command, stdout=log, stderr=log) as container:
         try:
-            wait_until(lambda: asked(ports[0], "GET", "/health/ready") == 200, "the node serves", START_S)
-            assert asked(ports[0], "PUT", "/key/price") == 200
+            wait_until(lambda: status_of(ports[0], "GET", "/health/ready") == 200, "the node serves", START_S)
+            assert status_of(ports[0], "PUT", "/key/price") == 200
             (first,) = psutil.Process(container.pid).children()
             for process in first.children(recursive=True):
                 assert str(process.uids().effective) == image.user.partition(":")[0]
@@ -51,7 +51,7 @@ def test_a_node_runs_in_the_image(tmp_path: Path) -> None:
     assert (data / "node0").is_dir()
 
 
-def asked(port: int, method: str, path: str) -> int:
+def status_of(port: int, method: str, path: str) -> int:
     """Send a request and return its status code, or 0 if there is no response."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=START_S)
     try:

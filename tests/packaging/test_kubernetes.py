@@ -155,10 +155,10 @@ def pods(tmp_path: Path) -> Iterator[list[Pod]]:
     port, file = free_ports(3), tmp_path / "production.toml"
     file.write_text(re.sub(r"_port = 1([123])000", lambda m: f"_port = {port + int(m[1]) - 1}", file.read_text()))
     with tempfile.TemporaryDirectory(prefix="vdb") as roots, contextlib.ExitStack() as cleanup:  # short socket paths
-        made = [Pod(Path(roots, str(ordinal)), ordinal, host, port) for ordinal, host in enumerate(hosts)]
-        for pod in made:
+        pods = [Pod(Path(roots, str(ordinal)), ordinal, host, port) for ordinal, host in enumerate(hosts)]
+        for pod in pods:
             cleanup.callback(pod.stop)
-        yield made
+        yield pods
 
 
 @pytest.mark.system

@@ -12,7 +12,7 @@ from tests.patient import PatientNodes
 
 pytestmark = pytest.mark.system
 
-_TELLING = """
+_LOG_IMPORTS = """
 import os, sys
 class Telling:
     def find_spec(self, name, path=None, target=None):
@@ -23,12 +23,12 @@ main()
 """
 
 
-class TellingNode(PatientNodes):
+class ImportLoggingNode(PatientNodes):
     """Runs nodes that log every module that they import."""
 
     def _spawn(self, node: int, command: list[str], output: IO[bytes]) -> subprocess.Popen[bytes]:
         _, _launcher, *arguments = command
-        return super()._spawn(node, [sys.executable, "-c", _TELLING, *arguments], output)
+        return super()._spawn(node, [sys.executable, "-c", _LOG_IMPORTS, *arguments], output)
 
 
 @pytest.mark.long
@@ -36,7 +36,7 @@ def test_processes_load_no_package_after_their_fork() -> None:
     """Planted bug: a package is imported only when a process starts to serve. A process that restarts after an upgrade
     would then load the new release's version, or fail to find it.
     """
-    with TellingNode(1) as cluster:
+    with ImportLoggingNode(1) as cluster:
         assert cluster.put(0, "price", "100.50").status == 200
         assert cluster.get(0, "price") == "100.50"
         assert cluster.request(0, "GET", "/no/such/route").status == 404

@@ -95,7 +95,7 @@ def test_alerts_match_the_documented_findings() -> None:
         code = found[1] if found else rule["labels"].get("code")
         if code is not None:
             severities.setdefault(code, set()).add(rule["labels"]["severity"])
-    findings = {code: worth for code, found in documented().items() if (worth := found - {"info"})}
+    findings = {code: alerting for code, found in documented().items() if (alerting := found - {"info"})}
     assert findings.keys() - severities.keys() == ONLY_TOGETHER
     assert {code: found - {"info"} for code, found in severities.items()} == {
         code: findings[code] for code in severities

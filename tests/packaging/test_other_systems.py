@@ -79,6 +79,6 @@ def test_the_client_and_the_commands_work_with_a_cluster(tmp_path: Path) -> None
 def test_running_a_node_is_refused_with_a_one_line_error(arguments: tuple[str, ...], tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": MACOS}
     done = subprocess.run([sys.executable, *arguments], cwd=tmp_path, env=environment, capture_output=True, text=True)
-    (sentence,) = done.stderr.splitlines()
-    assert "needs Linux" in sentence
+    (message,) = done.stderr.splitlines()
+    assert "needs Linux" in message
     assert (done.returncode, done.stdout, list(tmp_path.iterdir())) == (1, "", [])

@@ -48,7 +48,7 @@ wait_until = partial(cluster.wait_until, within_ms=LONG_S * 1000, poll_ms=500)
 
 @pytest.fixture(scope="module")
 def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    if reason := machines.why_not():
+    if reason := machines.skip_reason():
         pytest.skip(f"NOT TESTED: {reason}")
     directory = tmp_path_factory.mktemp("package")
     built = subprocess.run([PROJECT / "packaging" / "build_deb.sh", directory], capture_output=True, text=True)
@@ -72,7 +72,7 @@ class Host(Machine):
         self.run("rm", "/tmp/vaultdb.deb")
         return output
 
-    def install_and_tell(self, package: Path, field: str) -> str:
+    def install_and_query(self, package: Path, field: str) -> str:
         self.install(package)
         return self.run("dpkg-query", "--show", f"--showformat=${{{field}}}\\n", "vaultdb")
 
@@ -209,7 +209,7 @@ def upgraded(package: Path, directory: Path) -> Path:
 
 def test_a_secure_cluster_has_a_monitor(host: Host, package: Path) -> None:
     """Planted bug: the monitor runs as a separate user, so it exits with status 2 and stays down."""
-    assert re.fullmatch(r".+ <\S+@\S+>\n", host.install_and_tell(package, "Maintainer"))
+    assert re.fullmatch(r".+ <\S+@\S+>\n", host.install_and_query(package, "Maintainer"))
     host.run("vaultdb", "config", "init", "--secure", "--hosts", host.address, CONFIGURATION)
     host.run("chown", "-R", "vaultdb:", "/etc/vaultdb/keys")
     with host.path("/etc/vaultdb/node.env").open("a", encoding="ascii") as file:
@@ -356,8 +356,8 @@ def test_advice_under_systemd(package: Path, tmp_path: Path) -> None:
             found: list[dict[str, Any]] = []
 
             def is_found() -> bool:
-                shown = first.command("vaultdb", "status", "--json", "--config", CONFIGURATION).stdout
-                found.extend(one for one in json.loads(shown)["findings"] if one["code"] == code)
+                output = first.command("vaultdb", "status", "--json", "--config", CONFIGURATION).stdout
+                found.extend(one for one in json.loads(output)["findings"] if one["code"] == code)
                 return bool(found)
 
             wait_until(is_found, f"the finding {code}")
@@ -383,10 +383,8 @@ def test_advice_under_systemd(package: Path, tmp_path: Path) -> None:
         last.run("rm", "-r", "/var/lib/vaultdb/node2")
         follow("node_down")
         wait_until(lambda: " rebuild " in finding("not_admitted")["command"], "rebuild is advised")
-        start_when_asked = ' | while read -r line; do echo "$line"; case $line in *"start it now"*) START;; esac; done'
-        assert "node2 is rebuilt" in follow(
-            "not_admitted", start_when_asked.replace("START", "systemctl start vaultdb")
-        )
+        start_on_prompt = ' | while read -r line; do echo "$line"; case $line in *"start it now"*) START;; esac; done'
+        assert "node2 is rebuilt" in follow("not_admitted", start_on_prompt.replace("START", "systemctl start vaultdb"))
         wait_until_well()
 
         for _ in range(STARTS_MAX):

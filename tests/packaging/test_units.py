@@ -57,8 +57,8 @@ def test_systemd_accepts_the_unit_and_rates_it_as_sandboxed(unit: str, analyze: 
     copy = tmp_path / unit
     copy.write_text(text.replace("/usr/bin/vaultdb", sys.executable))  # systemd checks that the program exists
     verified = subprocess.run([analyze, "verify", "--man=no", copy], capture_output=True, text=True)
-    about_it = [line for line in verified.stderr.splitlines() if unit in line]
-    assert (verified.returncode, about_it) == (0, [])
+    unit_messages = [line for line in verified.stderr.splitlines() if unit in line]
+    assert (verified.returncode, unit_messages) == (0, [])
     judge = [analyze, "security", "--offline=yes", "--no-pager", f"--threshold={EXPOSURE_MAX}", str(copy)]
     judged = subprocess.run(judge, capture_output=True, text=True)
     assert judged.returncode == 0, judged.stdout + judged.stderr
@@ -133,8 +133,10 @@ def test_directories_and_timeouts_are_consistent() -> None:
     assert int(node["LimitNOFILE"][0]) >= OPEN_FILES_MAX
     (user,) = re.findall(r"^u (\S+) - \"[^\"]+\" (\S+)$", (PACKAGING / "vaultdb.sysusers").read_text(), re.MULTILINE)
     assert user == (node["User"][0], production.data_dir)
-    (made,) = re.findall(r"^d (\S+) 0755 (\S+) (\S+)$", (PACKAGING / "vaultdb.tmpfiles").read_text(), re.MULTILINE)
-    assert made == (production.data_dir, user[0], user[0])
+    (tmpfiles_entry,) = re.findall(
+        r"^d (\S+) 0755 (\S+) (\S+)$", (PACKAGING / "vaultdb.tmpfiles").read_text(), re.MULTILINE
+    )
+    assert tmpfiles_entry == (production.data_dir, user[0], user[0])
 
 
 def test_the_package_preserves_local_edits() -> None:

@@ -59,7 +59,7 @@ class Member:
         return [term for _, term in self.log()]
 
 
-def tells_commit_only(message: Message) -> bool:
+def is_commit_notice(message: Message) -> bool:
     return isinstance(message, Heartbeat) and message.round == NO_ANSWER
 
 
@@ -126,7 +126,7 @@ class Cluster:
             for node in nodes or self.nodes:
                 self.members[node].now_us += self._tick_us
                 self[node].tick()
-                self.obey(node)
+                self.process_readys(node)
 
     def elect(self, node: NodeId) -> None:
         """Report the leader as unreachable on all nodes, let `node` campaign first, and assert that it wins."""
@@ -143,25 +143,25 @@ class Cluster:
     def propose(self, node: NodeId, *payloads: bytes) -> tuple[int, int]:
         self.note(f"-- {name(node)} is asked to write {', '.join(payload.decode() for payload in payloads)}")
         position = self[node].propose(payloads)
-        self.obey(node)
+        self.process_readys(node)
         return position
 
     def change(self, node: NodeId, *changes: Change, joint: bool | None = None) -> tuple[int, int]:
         text = ", ".join(f"{name(change.node)} {CHANGED[change.kind]}" for change in changes)
         self.note(f"-- {name(node)} is asked to change members: {text}")
         position = self[node].propose_membership(changes, joint=joint)
-        self.obey(node)
+        self.process_readys(node)
         return position
 
     def transfer(self, node: NodeId, target: NodeId) -> None:
         self.note(f"-- {name(node)} is asked to hand over to {name(target)}")
         self[node].transfer_leadership(target)
-        self.obey(node)
+        self.process_readys(node)
 
     def read(self, node: NodeId, context: int) -> None:
         self.note(f"-- {name(node)} is asked for read {context}")
         self[node].request_read(context)
-        self.obey(node)
+        self.process_readys(node)
 
     def grow(self, leader: NodeId, *nodes: NodeId) -> None:
         """Add `nodes` as learners, let them catch up, and promote them to voters."""
@@ -183,7 +183,7 @@ class Cluster:
     def send_snapshot(self, node: NodeId, peer: NodeId, index: int) -> None:
         self.note(f"-- {name(node)} has a state of {index} for {name(peer)}")
         self[node].send_snapshot(peer, index)
-        self.obey(node)
+        self.process_readys(node)
 
     def isolate(self, *nodes: NodeId) -> None:
         """Partition `nodes` from the rest of the cluster."""
@@ -191,7 +191,7 @@ class Cluster:
         inside = set(nodes)
         self.cut |= {(a, b) for a in self.nodes for b in self.nodes if (a in inside) != (b in inside)}
 
-    def mend(self) -> None:
+    def heal_links(self) -> None:
         self.note("-- all links mended")
         self.cut.clear()
 
@@ -217,11 +217,11 @@ class Cluster:
         self.cut = {link for link in self.cut if node not in link}
         member.core = self._new_core(node, member.disk, **changed)
         member.reads, member.readys = {}, []
-        self.obey(node)
+        self.process_readys(node)
 
     # Messages and disks.
 
-    def obey(self, node: NodeId) -> None:
+    def process_readys(self, node: NodeId) -> None:
         """Process the node's Readys as the driver would: send their messages and submit their writes."""
         member = self.members[node]
         if member.now_us:
@@ -251,7 +251,7 @@ class Cluster:
                 member.core.applied(write.snapshot.index)
             if count is not None:
                 count -= 1
-                self.obey(node)
+                self.process_readys(node)
 
     def send(self, messages: Sequence[Message]) -> None:
         for message in messages:
@@ -263,14 +263,14 @@ class Cluster:
     def deliver(self, message: Message) -> None:
         self.note(message_text(message))
         self[message.dst].step(message)
-        self.obey(message.dst)
+        self.process_readys(message.dst)
 
     def settle(self, only: Callable[[Message], bool] = lambda _: True) -> None:
         """Deliver messages in order, including the replies, until none are left. Drop those for which `only` is
         false.
         """
         for node in self.nodes:
-            self.obey(node)
+            self.process_readys(node)
         while self.wire:
             message = self.wire.pop(0)
             if (message.src, message.dst) in self.cut or not only(message):

@@ -132,7 +132,7 @@ class TestWhenAChangeMayBegin:
         for changes in ([remove(3)], [learner(7)], [], [voter(4)]):
             with pytest.raises(ChangeRefused, match="the change at index 2 is not committed yet"):
                 cluster[0].propose_membership(changes, context="new")
-        cluster.mend()
+        cluster.heal_links()
         for _ in range(5):
             cluster.heartbeat(0)
         cluster.change(0, remove(3))
@@ -153,7 +153,7 @@ class TestWhenAChangeMayBegin:
         for joint in (False, True):
             with pytest.raises(ChangeRefused, match="the membership is joint"):
                 cluster[0].propose_membership([remove(1)], joint=joint)
-        cluster.obey(0)
+        cluster.process_readys(0)
         cluster.settle()
         assert cluster[0].membership == Membership((0, 1, 2, 3, 4))
 
@@ -321,7 +321,7 @@ class TestInForceWhenAppended:
         cluster.settle()
         assert memberships(cluster, 0, 1) == {(0, 1, 2, 3)}
         cluster.elect(2)
-        cluster.mend()
+        cluster.heal_links()
         for _ in range(5):
             cluster.heartbeat(2)
         assert memberships(cluster, *range(5)) == {(0, 1, 2, 3, 4)}
@@ -371,7 +371,7 @@ class TestRemoval:
         cluster.read(0, 7)
         cluster.settle()
         assert (cluster[0].commit_index, cluster[1].last_index, cluster.members[0].reads) == (1, 2, {})
-        cluster.mend()
+        cluster.heal_links()
         cluster.cut = {(a, b) for a in range(4) for b in range(4) if 3 in (a, b)}
         for _ in range(4):
             cluster.heartbeat(0)
@@ -454,7 +454,7 @@ class TestRemoval:
                 cluster.change(0, remove(2))
                 cluster.settle()
                 assert (cluster[2].membership.voters == (0, 1)) is is_notified
-                cluster.mend()
+                cluster.heal_links()
                 for _ in range(10 * 20):
                     cluster.tick()
                     cluster.settle()
@@ -470,7 +470,7 @@ class TestRemoval:
         cluster.tick(4, count=100 * 20)
         cluster.change(0, remove(3))
         cluster.settle()
-        cluster.mend()
+        cluster.heal_links()
         for _ in range(100):
             cluster.tick()
             cluster.settle()
@@ -524,7 +524,7 @@ class TestRemoval:
             message = cluster.wire.pop(0)
             cluster[message.dst].step(message)
             if message.dst != 0 or cluster[0].membership.is_joint:
-                cluster.obey(message.dst)
+                cluster.process_readys(message.dst)
         assert 3 not in cluster[0].membership.nodes
         cluster.wipe(3)
         return cluster
@@ -569,7 +569,7 @@ class TestRemoval:
         cluster.isolate(0)
         cluster.propose(0, b"alone")
         assert cluster[0].commit_index == 4
-        cluster.mend()
+        cluster.heal_links()
         cluster.grow(0, 1, 2)
         assert [cluster[node].membership for node in range(3)] == [Membership((0, 1, 2))] * 3
 
@@ -687,7 +687,7 @@ class TestJoint:
             cluster.tick(*side)
             cluster.settle()
         assert cluster.leaders() == [0], "the dead one"
-        cluster.mend()
+        cluster.heal_links()
         cluster.crash(0)
         for _ in range(100):
             cluster.tick(1, 2, 3, 4)
@@ -702,10 +702,10 @@ class TestJoint:
         cluster.read(0, 7)
         for node in side:
             cluster[0].step(HeartbeatResponse(node, 0, 1, 1, 0))
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert cluster.members[0].reads == {}
         cluster[0].step(HeartbeatResponse(4 if side == (1, 2) else 1, 0, 1, 1, 0))
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert cluster.members[0].reads == {7: 2}
 
     def test_a_read_round_uses_the_current_membership(self) -> None:
@@ -713,7 +713,7 @@ class TestJoint:
         cluster = led(4)
         cluster.read(0, 7)
         cluster[0].step(HeartbeatResponse(1, 0, 1, 1, 0))
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert cluster.members[0].reads == {}
         cluster.change(0, remove(3))
         assert cluster.members[0].reads == {7: 1}

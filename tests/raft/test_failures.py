@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.raft.cluster import Cluster, tells_commit_only
+from tests.raft.cluster import Cluster, is_commit_notice
 from vaultdb.errors import BrokenInvariant, Busy, IoFailed
 from vaultdb.raft.membership import Change, ChangeKind, Membership, encode
 from vaultdb.raft.messages import (
@@ -65,7 +65,7 @@ class TestLogAndVoteSafety:
         """Figure 8 (e): once an entry of term 4 is on a majority, n4 cannot win any more."""
         cluster = figure_8()
         assert cluster[0].commit_index == 3
-        cluster.mend()
+        cluster.heal_links()
         cluster.crash(0)
         for node in (1, 2, 3):
             cluster[node].leader_unreachable()
@@ -110,7 +110,7 @@ class TestLogAndVoteSafety:
         append = Append(2, 1, 5, 0, 0, 0, entries(1, 5, 5))
         for _ in range(2):
             cluster[1].step(append)
-            cluster.obey(1)
+            cluster.process_readys(1)
         assert cluster.wire == []
         cluster.sync(1)
         assert [message.index for message in cluster.wire if isinstance(message, AppendResponse)] == [2, 2]
@@ -119,12 +119,12 @@ class TestLogAndVoteSafety:
         """Planted bug: the hard state omits the vote."""
         cluster = Cluster()
         cluster[0].step(VoteRequest(1, 0, 5, 0, 0, pre=False, transfer=False))
-        cluster.obey(0)
+        cluster.process_readys(0)
         cluster.crash(0)
         cluster.restart(0)
         cluster.wire.clear()
         cluster[0].step(VoteRequest(2, 0, 5, 9, 4, pre=False, transfer=False))
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert cluster.wire == [VoteResponse(0, 2, 5, granted=False, pre=False)]
 
     def test_a_candidate_does_not_stand_twice_in_a_term(self) -> None:
@@ -155,7 +155,7 @@ class TestLogAndVoteSafety:
         cluster.propose(0, b"x")
         assert (cluster[0].role, cluster[0].term, cluster.wire, cluster.lost) == (Role.LEADER, 2, [], [])
         cluster.sync(0)
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert {message.dst for message in cluster.wire} == {1}
         cluster.settle()
         assert cluster.members[1].committed() == [b"x"]
@@ -214,7 +214,7 @@ class TestLogAndVoteSafety:
         cluster.cut |= {(0, 2)}
         cluster.propose(0, b"x")
         cluster.settle()
-        cluster.mend()
+        cluster.heal_links()
         cluster.tick(0, count=3)
         beats = [message for message in cluster.wire if isinstance(message, Heartbeat) and message.dst == 2]
         assert all(beat.commit <= cluster[0].progress[2].match_index for beat in beats)
@@ -265,7 +265,7 @@ class TestLogAndVoteSafety:
         follower.core.compact(3)
         for append in (late, late._replace(prev_index=0, prev_term=0, entries=[])):
             follower.core.step(append)
-            cluster.obey(1)
+            cluster.process_readys(1)
             answer = cluster.wire.pop()
             assert isinstance(answer, AppendResponse)
             assert (answer.accepted, answer.index) == (True, 4)
@@ -278,7 +278,7 @@ class TestLogAndVoteSafety:
         """A candidate with an outdated log raises the term but gets no vote. Planted bug: its log is not checked."""
         cluster = Cluster(logs=[[1, 1], [1, 1], [1]], pre_vote=False)
         cluster[0].step(VoteRequest(2, 0, 8, 1, 1, pre=False, transfer=False))
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert cluster.wire == [VoteResponse(0, 2, 8, granted=False, pre=False)]
         assert cluster[0].term == 8
         for _ in range(100):
@@ -314,7 +314,7 @@ class TestLogAndVoteSafety:
     def test_malformed_appends_change_nothing(self, append: Append) -> None:
         cluster = Cluster(logs=[[1, 1], [], []])
         cluster[0].step(append)
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert cluster.members[0].terms() == [1, 1]
         assert cluster.wire == []
 
@@ -326,9 +326,9 @@ class TestLogAndVoteSafety:
         follower = cluster.members[0]
         follower.holds_writes = True
         cluster[0].step(Append(1, 0, 1, 0, 0, 0, entries(1, 1, 1, 1)))
-        cluster.obey(0)
+        cluster.process_readys(0)
         cluster[0].step(Append(2, 0, 2, 1, 1, 0, entries(2, 2, 2)))
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert cluster[0].stable_index == 0
         cluster.sync(0, count=1)
         assert cluster[0].stable_index == 1
@@ -368,7 +368,7 @@ class TestReads:
         cluster = Cluster()
         cluster.elect(0)
         cluster.propose(0, b"x")
-        cluster.settle(only=lambda message: not tells_commit_only(message))
+        cluster.settle(only=lambda message: not is_commit_notice(message))
         assert (cluster[0].commit_index, cluster[1].commit_index) == (2, 1)
         cluster.crash(0)
         cluster[2].leader_unreachable()
@@ -396,7 +396,7 @@ class TestReads:
         cluster.wire.clear()
         cluster.read(0, 2)
         cluster[0].step(HeartbeatResponse(1, 0, 1, early[0].round, 0))
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert cluster.members[0].reads == {1: 1}
         cluster.settle()
         assert cluster.members[0].reads == {1: 1, 2: 1}
@@ -410,7 +410,7 @@ class TestReads:
         cluster.read(0, 3)
         for number in (0, 1, 2, 99):
             cluster[0].step(HeartbeatResponse(1, 0, 1, number, 0))
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert 3 not in cluster.members[0].reads
 
     def test_reads_are_dropped_when_the_term_changes(self) -> None:
@@ -435,7 +435,7 @@ class TestReads:
         cluster.elect(1)
         cluster.propose(1, b"x")
         cluster.settle()
-        cluster.mend()
+        cluster.heal_links()
         cluster.settle()
         cluster.tick(0, count=3)
         cluster.settle()
@@ -457,14 +457,14 @@ class TestReads:
         cluster.elect(1)
         cluster.elect(0)
         cluster[1].step(late)
-        cluster.obey(1)
+        cluster.process_readys(1)
         answers = [message for message in cluster.wire if isinstance(message, HeartbeatResponse)]
         cluster.wire.clear()
         assert [answer.term for answer in answers] == [cluster[0].term]
         cluster.read(0, 2)
         for answer in answers:
             cluster[0].step(answer)
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert 2 not in cluster.members[0].reads
 
 
@@ -589,7 +589,7 @@ class TestLiveness:
         cluster.isolate(2)
         cluster.propose(0, b"x")
         cluster.settle()
-        cluster.mend()
+        cluster.heal_links()
         cluster.isolate(0)
         for _ in range(5 * 20):
             cluster.tick()
@@ -604,7 +604,7 @@ class TestLiveness:
         for _ in range(100 * 20):
             cluster.tick()
             cluster.settle()
-        cluster.mend()
+        cluster.heal_links()
         for _ in range(5 * 20):
             cluster.tick()
             cluster.settle()
@@ -709,7 +709,7 @@ class TestOverload:
         with pytest.raises(Busy, match="100 bytes wait for commit; the limit is 100"):
             cluster.propose(0, b"x")
         assert cluster[0].last_index == 3
-        cluster.mend()
+        cluster.heal_links()
         for _ in range(5):
             cluster.heartbeat(0)
         assert (cluster[0].commit_index, cluster[0].uncommitted_bytes) == (3, 0)
@@ -766,7 +766,7 @@ def test_odd_messages_do_no_harm(incoming: list[Message], leads: bool) -> None:
             cluster[0].step(message._replace(dst=0) if rng.random() < 0.9 else message)
         except BrokenInvariant:
             return
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert cluster[0].term >= term
         assert commit <= cluster[0].commit_index <= cluster[0].last_index
 
@@ -779,7 +779,7 @@ def test_misaddressed_messages_are_ignored(src: int) -> None:
     assert cluster[0].term == 0
 
 
-class TestStrangers:
+class TestNonMembers:
     """The driver decides which peers to accept. Even so, the core must never count a non-member towards a quorum."""
 
     def test_votes_from_a_non_member_are_not_counted(self) -> None:
@@ -808,7 +808,7 @@ class TestStrangers:
         for stranger in (7, 8, 9):
             cluster[0].step(AppendResponse(stranger, 0, 1, accepted=True, index=2, hint_index=0, hint_term=0))
             cluster[0].step(AppendResponse(stranger, 0, 1, accepted=False, index=1, hint_index=0, hint_term=0))
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert (cluster[0].commit_index, sorted(cluster[0].progress)) == (1, [1, 2])
 
     def test_a_non_member_confirms_neither_reads_nor_leases(self) -> None:
@@ -819,7 +819,7 @@ class TestStrangers:
         cluster.read(0, 7)
         for stranger in (7, 8, 9):
             cluster[0].step(HeartbeatResponse(stranger, 0, 1, 1, cluster.members[0].now_us + 8000))
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert (cluster.members[0].reads, cluster[0].has_lease) == ({}, False)
 
     def test_a_non_member_does_not_keep_a_leader_from_stepping_down(self) -> None:
@@ -837,7 +837,7 @@ class TestStrangers:
         """The candidate may be a member that this node does not know about yet."""
         cluster = Cluster()
         cluster[0].step(VoteRequest(9, 0, 1, 0, 0, pre=False, transfer=False))
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert cluster.wire == [VoteResponse(0, 9, 1, granted=True, pre=False)]
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.raft.cluster import Cluster, tells_commit_only
+from tests.raft.cluster import Cluster, is_commit_notice
 from vaultdb.raft.messages import NO_ANSWER, HeartbeatResponse
 
 
@@ -42,7 +42,7 @@ def test_the_next_heartbeat_replaces_a_lost_commit_notice(*, leader_hears: bool)
     cluster.propose(0, b"x")
     cluster.settle()
     cluster[0].broadcast_commit()
-    cluster.settle(only=lambda message: not tells_commit_only(message))
+    cluster.settle(only=lambda message: not is_commit_notice(message))
     assert {cluster[node].commit_index for node in (1, 2)} == {1}
     if not leader_hears:
         cluster.cut |= {(1, 0), (2, 0)}
@@ -57,7 +57,7 @@ def test_an_answer_to_a_notice_confirms_no_read() -> None:
     cluster.wire.clear()
     for peer in (1, 2):
         cluster[0].step(HeartbeatResponse(peer, 0, 1, NO_ANSWER, 0))
-    cluster.obey(0)
+    cluster.process_readys(0)
     assert cluster.members[0].reads == {}
     cluster.heartbeat(0)
     assert cluster.members[0].reads == {7: 1}

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.raft.cluster import Cluster, tells_commit_only
+from tests.raft.cluster import Cluster, is_commit_notice
 from vaultdb.raft.membership import Change, ChangeKind
 from vaultdb.raft.messages import (
     NOBODY,
@@ -91,7 +91,7 @@ class TestReadsByLease:
         cluster.members[0].now_us += 60_000_000
         cluster.read(0, 2)
         assert 2 not in cluster.members[0].reads
-        cluster.mend()
+        cluster.heal_links()
         cluster.heartbeat(0)
         assert cluster.members[0].reads[2] == 2
 
@@ -100,7 +100,7 @@ class TestReadsByLease:
         cluster.isolate(0)
         cluster.tick(0, count=7)
         assert (cluster[0].role, cluster[0].has_lease) == (Role.LEADER, False)
-        cluster.mend()
+        cluster.heal_links()
         cluster.read(0, 2)
         assert {beat.round for beat in beats(cluster)} == {2}
         cluster.settle()
@@ -197,7 +197,7 @@ class TestNoLease:
         cluster = Cluster(tick_us=1000, lease_us=LEASE_US)
         cluster.elect(0)
         cluster.propose(0, b"x")
-        cluster.settle(only=lambda message: not tells_commit_only(message))
+        cluster.settle(only=lambda message: not is_commit_notice(message))
         assert (cluster[0].commit_index, cluster[1].commit_index) == (2, 1)
 
         def not_append(message: Message) -> bool:
@@ -316,7 +316,7 @@ class TestPromises:
         """Return a cluster with identical logs, in which n1 has just made a promise to n0."""
         cluster = Cluster(logs=[[1], [1], [1]], term=1, lease_us=lease_us, tick_us=1000)
         cluster[1].step(Heartbeat(0, 1, 1, 0, 0, 500))
-        cluster.obey(1)
+        cluster.process_readys(1)
         assert cluster.wire == [HeartbeatResponse(1, 0, 1, 0, 500 + lease_us)]
         cluster.wire.clear()
         return cluster
@@ -325,7 +325,7 @@ class TestPromises:
     def supports(cluster: Cluster, *, pre: bool, transfer: bool = False) -> bool:
         cluster.wire.clear()
         cluster[1].step(VoteRequest(2, 1, cluster[1].term + 1, 1, 1, pre, transfer))
-        cluster.obey(1)
+        cluster.process_readys(1)
         return any(isinstance(message, VoteResponse) and message.granted for message in cluster.wire)
 
     @pytest.mark.parametrize("pre", [False, True])
@@ -379,22 +379,22 @@ class TestPromises:
         cluster = Cluster(tick_us=1000, lease_us=LEASE_US)
         cluster.members[1].holds_writes = True
         cluster[1].step(Heartbeat(0, 1, 1, 0, 3, 500))
-        cluster.obey(1)
+        cluster.process_readys(1)
         assert cluster.wire == [HeartbeatResponse(1, 0, 1, 3, 0)]
         cluster[1].step(Append(0, 1, 1, 0, 0, 0, [Entry(1, 1, EntryKind.NOOP, b"")]))
         cluster[1].step(Heartbeat(0, 1, 1, 0, 3, 600))
-        cluster.obey(1)
+        cluster.process_readys(1)
         assert cluster.wire[-1] == HeartbeatResponse(1, 0, 1, 3, 0)
         cluster.sync(1)
         cluster[1].step(Heartbeat(0, 1, 1, 0, 3, 700))
-        cluster.obey(1)
+        cluster.process_readys(1)
         assert cluster.wire[-1] == HeartbeatResponse(1, 0, 1, 3, 700 + LEASE_US)
 
     def test_a_node_with_leases_off_promises_nothing(self) -> None:
         """It would not keep the promise after a restart, whatever the leader's settings. Planted bug: it promises."""
         cluster = Cluster(logs=[[1], [1], [1]], term=1)
         cluster[1].step(Heartbeat(0, 1, 1, 0, 3, 500))
-        cluster.obey(1)
+        cluster.process_readys(1)
         assert cluster.wire == [HeartbeatResponse(1, 0, 1, 3, 0)]
         cluster[1].leader_unreachable()
         assert self.supports(cluster, pre=True)
@@ -415,7 +415,7 @@ class TestPromises:
         assert cluster[1].role is Role.LEADER
         cluster[1].step(HeartbeatResponse(2, 1, 3, 0, 0))
         cluster[1].step(VoteRequest(2, 1, 3, 9, 2, pre=False, transfer=False))
-        cluster.obey(1)
+        cluster.process_readys(1)
         assert cluster.wire == [VoteResponse(1, 2, 3, granted=True, pre=False)]
 
     def test_with_leases_off_a_restarted_node_is_not_bound(self) -> None:
@@ -432,7 +432,7 @@ class TestPromises:
         assert not self.supports(cluster, pre=True)
         cluster.wire.clear()
         cluster[1].step(VoteRequest(2, 1, 7, 1, 1, pre=False, transfer=False))
-        cluster.obey(1)
+        cluster.process_readys(1)
         assert cluster.wire == [VoteResponse(1, 2, 7, granted=False, pre=False)]
 
     def test_a_leadership_transfer_releases_the_promise(self) -> None:
@@ -451,7 +451,7 @@ class TestPromises:
     def test_a_node_in_a_newer_term_neither_promises_nor_confirms(self) -> None:
         cluster = Cluster(logs=[[1], [1], [1]], term=5, lease_us=LEASE_US)
         cluster[1].step(Heartbeat(0, 1, 4, 0, 3, 500))
-        cluster.obey(1)
+        cluster.process_readys(1)
         assert cluster.wire == [HeartbeatResponse(1, 0, 5, 0, 0)]
 
     @pytest.mark.parametrize("promise_ticks", [5, 20])
@@ -554,10 +554,10 @@ def test_a_read_by_lease_names_the_commit_index_of_the_leader() -> None:
     cluster.isolate(1)
     cluster.propose(0, b"y")
     cluster.settle()
-    cluster.mend()
+    cluster.heal_links()
     cluster[1].request_read(9)
     assert cluster[1].ready().messages_now == [ReadIndex(1, 0, 1, 9)]
     cluster[0].step(ReadIndex(1, 0, 1, 9))
-    cluster.obey(0)
+    cluster.process_readys(0)
     cluster.settle()
     assert (cluster.members[1].reads, cluster[1].commit_index) == ({9: 3}, 2)

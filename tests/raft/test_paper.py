@@ -63,7 +63,7 @@ class TestTerms:
         for message in (Append(1, 0, 4, 0, 0, 0, [entry(4, 1)]), Heartbeat(1, 0, 4, 0, 0, 0)):
             cluster[0].step(message)
         cluster[0].step(VoteRequest(2, 0, 4, 9, 4, pre=False, transfer=False))
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert cluster.wire == [
             AppendResponse(0, 1, 5, accepted=False, index=0, hint_index=0, hint_term=0),
             HeartbeatResponse(0, 1, 5, 0, 0),
@@ -145,7 +145,7 @@ class TestElection:
         cluster = Cluster()
         for candidate in (1, 2, 1):
             cluster[0].step(VoteRequest(candidate, 0, 1, 0, 0, pre=False, transfer=False))
-        cluster.obey(0)
+        cluster.process_readys(0)
         granted = {(message.dst, message.granted) for message in cluster.wire if isinstance(message, VoteResponse)}
         assert granted == {(1, True), (2, False)}
 
@@ -165,15 +165,15 @@ class TestElection:
     def test_timeouts_are_random_within_the_interval_and_drawn_anew(self) -> None:
         """§9.3: randomized timeouts resolve split votes."""
         cluster = Cluster(pre_vote=False)
-        drawn = set()
+        timeouts = set()
         for _ in range(200):
             before = cluster[0].term
             ticks = 0
             while cluster[0].term == before:
                 cluster[0].tick()
                 ticks += 1
-            drawn.add(ticks)
-        assert drawn == set(range(10, 20))
+            timeouts.add(ticks)
+        assert timeouts == set(range(10, 20))
 
 
 class TestElectionRestriction:
@@ -189,7 +189,7 @@ class TestElectionRestriction:
     ) -> None:
         cluster = Cluster(logs=[[1, 1, 2], [], []])
         cluster[0].step(VoteRequest(1, 0, 7, last_index, last_term, pre, transfer=False))
-        cluster.obey(0)
+        cluster.process_readys(0)
         (answer,) = cluster.wire
         assert isinstance(answer, VoteResponse)
         assert answer.granted is granted
@@ -205,7 +205,7 @@ class TestReplication:
         assert cluster.propose(0, b"x", b"y") == (1, 2)
         cluster.settle()
         assert [cluster[node].commit_index for node in range(5)] == [3, 3, 3, 1, 1]
-        cluster.mend()
+        cluster.heal_links()
         for _ in range(4):
             cluster.heartbeat(0)
         assert [member.committed() for member in cluster.members] == [[b"x", b"y"]] * 5
@@ -227,7 +227,7 @@ class TestReplication:
         cluster = Cluster(logs=[FIGURE_7["leader"], FIGURE_7["leader"], FIGURE_7[follower]], term=7)
         cluster.isolate(2)
         cluster.elect(0)
-        cluster.mend()
+        cluster.heal_links()
         cluster.heartbeat(0)
         assert cluster.members[2].log() == cluster.members[0].log()
         assert cluster.members[0].terms() == [*FIGURE_7["leader"], 8]
@@ -238,7 +238,7 @@ class TestReplication:
         cluster = Cluster(logs=[[1] + [5] * 50, [1] + [5] * 50, [1] + [2] * 40 + [3] * 40], term=5)
         cluster.isolate(2)
         cluster.elect(0)
-        cluster.mend()
+        cluster.heal_links()
         cluster.trace.clear()
         cluster.heartbeat(0)
         assert cluster.members[2].log() == cluster.members[0].log()
@@ -250,7 +250,7 @@ class TestReplication:
     def test_the_consistency_check(self, prev_index: int, prev_term: int, accepted: bool) -> None:
         cluster = Cluster(logs=[[1, 1, 2], [], []])
         cluster[0].step(Append(1, 0, 3, prev_index, prev_term, 0, []))
-        cluster.obey(0)
+        cluster.process_readys(0)
         (answer,) = cluster.wire
         assert isinstance(answer, AppendResponse)
         assert answer.accepted is accepted
@@ -383,7 +383,7 @@ class TestPreVote:
         assert cluster[0].role is Role.FOLLOWER
         cluster.wire.clear()
         cluster[0].step(VoteRequest(1, 0, 2, 5, 5, pre=True, transfer=False))
-        cluster.obey(0)
+        cluster.process_readys(0)
         answer = cluster.wire[-1]
         assert isinstance(answer, VoteResponse)
         assert answer.granted is (silence_ticks >= 10)
@@ -445,7 +445,7 @@ class TestReads:
         cluster.elect(0)
         for context in range(100):
             cluster[0].request_read(context)
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert sum(isinstance(message, Heartbeat) for message in cluster.wire) == 2
         cluster.settle()
         assert cluster.members[0].reads == dict.fromkeys(range(100), 1)
@@ -512,7 +512,7 @@ class TestReads:
         monkeypatch.setattr("vaultdb.limits.READS_WAITING_MAX", 3)
         for context in range(5):
             cluster[0].step(ReadIndex(1, 0, 1, context))
-        cluster.obey(0)
+        cluster.process_readys(0)
         cluster.settle()
         assert cluster[0].role is Role.LEADER
 
@@ -564,11 +564,11 @@ class TestTicks:
 def test_the_same_seed_gives_the_same_timeouts() -> None:
     def timeouts(seed: int) -> list[int]:
         core = RaftNode(RaftConfig(id=0), fresh((0, 1, 2)), SimulatedDisk(), random.Random(seed))
-        drawn = []
+        samples = []
         for _ in range(20):
-            drawn.append(core.ticks_until_due())
-            for _ in range(drawn[-1]):
+            samples.append(core.ticks_until_due())
+            for _ in range(samples[-1]):
                 core.tick()
-        return drawn
+        return samples
 
     assert timeouts(1) == timeouts(1) != timeouts(2)

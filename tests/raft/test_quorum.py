@@ -155,8 +155,8 @@ VoterSets = tuple[Collection[int], Collection[int]]
 
 def quorums(voter_sets: VoterSets) -> list[frozenset[int]]:
     """Return every group that contains more than half of each non-empty voter set."""
-    everybody = sorted({*voter_sets[0], *voter_sets[1]})
-    groups = (frozenset(group) for size in range(len(everybody) + 1) for group in combinations(everybody, size))
+    all_voters = sorted({*voter_sets[0], *voter_sets[1]})
+    groups = (frozenset(group) for size in range(len(all_voters) + 1) for group in combinations(all_voters, size))
     return [
         group for group in groups if all(2 * len(group & {*voters}) > len(voters) for voters in voter_sets if voters)
     ]

@@ -43,7 +43,7 @@ def behind(**settings: Any) -> Cluster:
     cluster.propose(0, *[b"%d" % n for n in range(2, 8)])
     cluster.settle()
     cluster.cut_log(0, 5)
-    cluster.mend()
+    cluster.heal_links()
     cluster[0].peer_unreachable(2)
     cluster.settle()
     return cluster
@@ -119,7 +119,7 @@ class TestLeader:
         cluster = behind()
         for times in range(2, 5):
             cluster[0].snapshot_failed(2)
-            cluster.obey(0)
+            cluster.process_readys(0)
             cluster.settle()
             assert len(cluster.members[0].snapshots_wanted) == times - 1, "not before the next heartbeat is answered"
             cluster.heartbeat(0)
@@ -181,13 +181,13 @@ class TestLeader:
         cluster = Cluster(logs=[[1, 1, 1], [1, 1, 1], []], append_bytes_max=1)
         cluster.isolate(2)
         cluster.elect(0)
-        cluster.mend()
+        cluster.heal_links()
         cluster.heartbeat(0)
         assert cluster[0].progress[2].match_index == 4
         cluster.cut_log(0, 3)
         cluster[0].peer_unreachable(2)
         cluster[0].step(AppendResponse(2, 0, 2, accepted=False, index=4, hint_index=0, hint_term=0))
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert cluster.members[0].snapshots_wanted == []
         cluster.heartbeat(0)
         assert cluster[0].progress[2].state is ProgressState.REPLICATE
@@ -260,12 +260,12 @@ class TestFollower:
         cluster.send_snapshot(0, 2, 5)
         cluster.settle()
         cluster[2].step(Heartbeat(0, 2, 1, 7, 0, 0))
-        cluster.obey(2)
+        cluster.process_readys(2)
         assert cluster[2].commit_index == 5
         assert [ready.commit_index for ready in cluster.members[2].readys][-2:] == [1, 1]
         assert cluster[2].entries(6, 100) == []
         cluster.sync(2)
-        cluster.obey(2)
+        cluster.process_readys(2)
         assert cluster.members[2].readys[-1].commit_index == 5
 
     def test_a_crash_before_it_is_durable_leaves_the_old_state(self) -> None:
@@ -293,7 +293,7 @@ class TestFollower:
         cluster.members[0].holds_writes = True
         for index in (5, 9):
             cluster[0].step(install(index, 2, term=2))
-            cluster.obey(0)
+            cluster.process_readys(0)
         cluster.sync(0, count=1)
         assert cluster.members[0].readys[-1].commit_index == 0
         assert answers(cluster, 0) == [5]
@@ -319,10 +319,10 @@ class TestFollower:
         """
         cluster = Cluster()
         cluster[0].step(Append(1, 0, 1, 0, 0, 4, entries(1, 1, 1, 1, 1, 1, 1)))
-        cluster.obey(0)
+        cluster.process_readys(0)
         cluster.wire.clear()
         cluster[0].step(install(index, 1, term=1))
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert cluster.members[0].log() == [(n, 1) for n in range(1, 7)]
         assert (cluster[0].commit_index, answers(cluster, 0)) == (4, [4])
 
@@ -330,10 +330,10 @@ class TestFollower:
         """Planted bug: the snapshot is installed although the log matches, so later acknowledged entries are lost."""
         cluster = Cluster()
         cluster[0].step(Append(1, 0, 1, 0, 0, 0, entries(1, 1, 1, 1, 1, 1, 1)))
-        cluster.obey(0)
+        cluster.process_readys(0)
         cluster.wire.clear()
         cluster[0].step(install(5, 1, term=1))
-        cluster.obey(0)
+        cluster.process_readys(0)
         assert cluster.members[0].log() == [(n, 1) for n in range(1, 7)]
         assert (cluster[0].commit_index, answers(cluster, 0)) == (5, [5])
         assert all(ready.snapshot is None for ready in cluster.members[0].readys)
@@ -351,7 +351,7 @@ class TestFollower:
             acknowledged = commit = applied = 0
             for message in [*order, *order, *messages]:
                 cluster[0].step(message)
-                cluster.obey(0)
+                cluster.process_readys(0)
                 acknowledged = max([acknowledged, *answers(cluster, 0)])
                 assert cluster[0].last_index >= acknowledged
                 assert cluster[0].commit_index >= commit
@@ -364,7 +364,7 @@ class TestFollower:
     def test_a_snapshot_of_a_former_term_is_refused(self) -> None:
         cluster = Cluster(logs=[[1, 1], [], []], term=5)
         cluster[0].step(install(9, 4, term=4))
-        cluster.obey(0)
+        cluster.process_readys(0)
         (answer,) = cluster.wire
         assert isinstance(answer, AppendResponse)
         assert (answer.accepted, answer.term, cluster[0].last_index) == (False, 5, 2)
@@ -377,7 +377,7 @@ class TestFollower:
         cluster.isolate(2)
         cluster.elect(0)
         cluster.cut_log(0, 5)
-        cluster.mend()
+        cluster.heal_links()
         cluster[0].peer_unreachable(2)
         cluster.settle()
         cluster.heartbeat(0)
@@ -421,7 +421,7 @@ class TestFollower:
         """Its vote requests carry the snapshot's index and term."""
         cluster = Cluster(logs=[[1], [1], [1]], term=2)
         cluster[0].step(install(5, 2, term=2))
-        cluster.obey(0)
+        cluster.process_readys(0)
         cluster.wire.clear()
         cluster.tick(0, count=20)
         assert {(m.last_index, m.last_term) for m in cluster.wire if isinstance(m, VoteRequest)} == {(5, 2)}
@@ -442,7 +442,7 @@ class TestBounds:
                     cluster[0].propose([b"x" * 50])
                 except (Busy, NotLeader):
                     refused += 1
-                cluster.obey(0)
+                cluster.process_readys(0)
             cluster.tick(0)
             assert cluster[0].log_memory_bytes <= 1000
             for progress in cluster[0].progress.values():

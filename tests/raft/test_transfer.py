@@ -46,7 +46,7 @@ def test_the_target_catches_up_first() -> None:
     cluster.isolate(2)
     cluster.propose(0, b"y", b"z")
     cluster.settle()
-    cluster.mend()
+    cluster.heal_links()
     cluster.transfer(0, 2)
     assert (orders(cluster), cluster[0].transferring) == ([], 2)
     cluster[0].peer_unreachable(2)
@@ -129,7 +129,7 @@ def test_the_best_voter_is_chosen_if_none_is_named() -> None:
     cluster.isolate(1)
     cluster.propose(0, b"x")
     cluster.settle(only=lambda message: message.dst != 2 or not isinstance(message, Append))
-    cluster.mend()
+    cluster.heal_links()
     cluster.transfer(0, NOBODY)
     assert cluster[0].transferring == 3
     cluster.settle()
@@ -209,7 +209,7 @@ def test_a_late_timeout_now_from_this_term_only_costs_an_election() -> None:
     cluster.isolate(2)
     cluster.propose(0, b"y")
     cluster.settle()
-    cluster.mend()
+    cluster.heal_links()
     cluster.wire.clear()
     cluster.deliver(late)
     cluster.settle()
@@ -233,10 +233,10 @@ def test_late_transfer_vote_requests_do_not_disrupt_a_later_election() -> None:
     cluster.isolate(3)
     cluster.crash(0)
     cluster.elect(1)
-    cluster.mend()
+    cluster.heal_links()
     for request in requests[1:]:
         cluster[request.dst].step(request)
-        cluster.obey(request.dst)
+        cluster.process_readys(request.dst)
     assert not any(isinstance(message, VoteResponse) and message.granted for message in cluster.wire)
     assert cluster[1].role is Role.LEADER
 
@@ -245,7 +245,7 @@ def test_the_vote_still_needs_the_longer_log() -> None:
     """A transfer does not bypass the election restriction (§5.4.1)."""
     cluster = led()
     cluster[1].step(VoteRequest(2, 1, 2, last_index=1, last_term=1, pre=False, transfer=True))
-    cluster.obey(1)
+    cluster.process_readys(1)
     assert cluster.wire == [VoteResponse(1, 2, 2, granted=False, pre=False)]
 
 
@@ -287,5 +287,5 @@ def test_an_acknowledgement_from_another_node_does_not_advance_the_transfer() ->
     cluster.propose(0, b"y")
     cluster.transfer(0, 2)
     cluster[0].step(AppendResponse(1, 0, 1, accepted=True, index=3, hint_index=0, hint_term=0))
-    cluster.obey(0)
+    cluster.process_readys(0)
     assert orders(cluster) == []

@@ -30,10 +30,10 @@ PROJECT = HERE.parents[1]
 
 def record_http(release: Path) -> None:
     recorded: dict[str, Any] = {}
-    for world, asked in http_requests.REQUESTS.items():
+    for world, requests in http_requests.REQUESTS.items():
         with WORLDS[world]() as cluster:
             client = http_exchanges.Client(cluster.base_port)
-            recorded[world] = [client.record(exchange) for exchange in asked]
+            recorded[world] = [client.record(exchange) for exchange in requests]
     _write(release / HTTP, recorded)
 
 
@@ -42,9 +42,9 @@ def record_redis(release: Path) -> None:
     if left_out := {name.decode() for name in COMMANDS_OF_REDIS} - names:
         raise SystemExit(f"tests/released/redis_requests.py must ask {', '.join(sorted(left_out))}")
     recorded: dict[str, Any] = {}
-    for world, asked in redis_requests.REQUESTS.items():
+    for world, requests in redis_requests.REQUESTS.items():
         with WORLDS[world]() as cluster, redis_exchanges.Client(cluster.ports(0)["native"]) as client:
-            recorded[world] = [client.record(exchange) for exchange in asked]
+            recorded[world] = [client.record(exchange) for exchange in requests]
     _write(release / REDIS, recorded)
 
 
@@ -56,8 +56,8 @@ def record_commands(release: Path) -> None:
     if left_out := list(commands.left_out()):
         raise SystemExit(f"tests/released/command_runs.py must run {', '.join(left_out)}")
     recorded: dict[str, Any] = {"exit_codes": commands.exit_codes(), "usage": commands.usage()}
-    for name, (begun, runs) in commands.CLUSTERS.items():
-        with begun() as cluster:
+    for name, (start_cluster, runs) in commands.CLUSTERS.items():
+        with start_cluster() as cluster:
             places = commands.places_of(cluster)
             recorded[name] = [commands.recorded_run(arguments, places) for arguments in runs]
     _write(release / COMMANDS, recorded)

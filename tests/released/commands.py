@@ -24,7 +24,7 @@ from vaultdb.net import tokens
 _WORD = "1"
 """A value that is valid for any option that accepts arbitrary text or numbers."""
 
-OF_DATA = ("del", "diff", "get", "incr", "put", "revert", "scan", "txn", "watch")
+DATA_COMMANDS = ("del", "diff", "get", "incr", "put", "revert", "scan", "txn", "watch")
 """The commands whose entire output is meant to be machine-readable. The same applies to `export -`."""
 
 
@@ -55,7 +55,7 @@ def run(arguments: list[str], places: dict[str, str]) -> Document:
     given = line.pop() if STDIN in line else None
     done = CliRunner().invoke(cli, [word for word in line if word != STDIN], input=given, obj=Setting())
     result: Document = {"arguments": arguments, "exit": done.exit_code}
-    is_data = arguments[0] in OF_DATA or arguments[:2] == ["export", "-"]
+    is_data = arguments[0] in DATA_COMMANDS or arguments[:2] == ["export", "-"]
     if "--json" not in arguments:
         return result | ({"output": done.stdout} if is_data else {})
     if is_data or arguments[0] in ("history", "retention"):
@@ -81,13 +81,13 @@ def recorded_run(arguments: list[str], places: dict[str, str]) -> Document:
 def run_faults(recorded: list[Document], places: dict[str, str]) -> Iterator[str]:
     """Repeat the recorded runs, and yield a message for each difference in their results."""
     for one in recorded:
-        look = partial(_run_faults, one, places)
-        yield from in_the_end(look) if one["arguments"][0] in ("status", "health", "doctor") else look()
+        check = partial(_run_faults, one, places)
+        yield from in_the_end(check) if one["arguments"][0] in ("status", "health", "doctor") else check()
 
 
 def _run_faults(recorded: Document, places: dict[str, str]) -> list[str]:
     arguments = recorded["arguments"]
-    return [f"{' '.join(arguments)}: {sentence}" for sentence in differences(recorded, run(arguments, places))]
+    return [f"{' '.join(arguments)}: {message}" for message in differences(recorded, run(arguments, places))]
 
 
 # The parameters of each command.
@@ -145,8 +145,8 @@ def usage_faults(recorded: Document, group: click.Group = cli) -> Iterator[str]:
             yield from usage_faults(was["commands"], command)
         else:
             for line in _lines(was):
-                if (sentence := _refusal(command, line)) is not None:
-                    yield f"{name} {' '.join(line)}: {sentence}"
+                if (message := _refusal(command, line)) is not None:
+                    yield f"{name} {' '.join(line)}: {message}"
             defaults = {one.opts[0]: one.default for one in command.params if isinstance(one, click.Option)}
             for option, value in was["defaults"].items():
                 if defaults.get(option) != value:

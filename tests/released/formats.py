@@ -16,7 +16,7 @@ FORMATS = {
 }
 """The modules that define the storage and peer formats, by the names used in recordings."""
 _CONSTANT = re.compile(r"_?([A-Z]+_)*(VERSION(_\d+)?|FORMATS_READ)")
-_SENTENCE = re.compile(r"\b[Ff]ormat version (\d+)\b")
+_FORMAT_VERSION = re.compile(r"\b[Ff]ormat version (\d+)\b")
 _FIELD = "version"
 
 
@@ -37,7 +37,7 @@ def numbers_in(module: Path) -> set[int]:
     and in the phrase "format version N" in the first paragraph of the module's docstring.
     """
     tree = ast.parse(module.read_text(encoding="utf-8"))
-    found = {int(number) for number in _SENTENCE.findall((ast.get_docstring(tree) or "").partition("\n\n")[0])}
+    found = {int(number) for number in _FORMAT_VERSION.findall((ast.get_docstring(tree) or "").partition("\n\n")[0])}
     for node in ast.walk(tree):
         match node:
             case ast.Assign(targets=[ast.Name(id=name)], value=value) if _CONSTANT.fullmatch(name):

@@ -25,7 +25,7 @@ from tests.released.documents import Document, differences, filled, in_the_end, 
 _STATUS = "/status"
 _DIGITS = "<digits>"
 """A placeholder for a numeric header value that differs from run to run."""
-_OF_THE_CONNECTION = frozenset(("connection", "content-length", "date", "keep-alive", "server", "transfer-encoding"))
+_CONNECTION_HEADERS = frozenset(("connection", "content-length", "date", "keep-alive", "server", "transfer-encoding"))
 _LISTS = frozenset(("allow", "vary"))
 """Headers whose value is a set of names."""
 _DIFFERENT_HEADERS = frozenset(("vaultdb-applied-index", "vaultdb-expires-at", "vaultdb-staleness-ms"))
@@ -40,7 +40,7 @@ class Client:
 
     def record(self, exchange: Document) -> Document:
         """Send the request of `exchange`, and return the exchange with the response in its recorded form."""
-        answer = self._ask(exchange["request"])
+        answer = self._send(exchange["request"])
         for name, field in exchange.get("keep", {}).items():
             self._kept[name] = answer["json"][field]
         answer = named(answer, self._kept)
@@ -54,20 +54,20 @@ class Client:
     def faults(self, exchanges: Iterable[Document]) -> Iterator[str]:
         """Replay the exchanges, and yield a message for each difference from the recorded responses."""
         for exchange in exchanges:
-            look = partial(self._faults, exchange)
-            yield from in_the_end(look) if exchange["request"]["target"] == _STATUS else look()
+            check = partial(self._faults, exchange)
+            yield from in_the_end(check) if exchange["request"]["target"] == _STATUS else check()
 
     def _faults(self, exchange: Document) -> list[str]:
         request = exchange["request"]
-        answer = self._ask(request)
+        answer = self._send(request)
         for name, field in exchange.get("keep", {}).items():
             self._kept[name] = (answer.get("json") or {}).get(field, "")
         if exchange["answer"]["status"] == 202 and answer["headers"].get("vaultdb-ack") == "committed":
             return []  # The result of a queued write may overtake its acknowledgement, as in every release.
-        sentences = _differences(filled(exchange["answer"], self._kept), answer)
-        return [f"{request['method']} {request['target']}: {sentence}" for sentence in sentences]
+        messages = _differences(filled(exchange["answer"], self._kept), answer)
+        return [f"{request['method']} {request['target']}: {message}" for message in messages]
 
-    def _ask(self, recorded: Document) -> Document:
+    def _send(self, recorded: Document) -> Document:
         request = filled(recorded, self._kept)
         connection = http.client.HTTPConnection("127.0.0.1", self._port, timeout=PATIENCE_S)
         try:
@@ -76,7 +76,7 @@ class Client:
             headers = {name.lower(): value for name, value in response.getheaders()}
             answer: Document = {
                 "status": response.status,
-                "headers": {name: value for name, value in headers.items() if name not in _OF_THE_CONNECTION},
+                "headers": {name: value for name, value in headers.items() if name not in _CONNECTION_HEADERS},
             }
             if "events" in request and response.status == 200:
                 return answer | {"events": list(_events(response, request["events"]))}
@@ -130,13 +130,13 @@ def _events(response: http.client.HTTPResponse, count: int) -> Iterator[Document
 def _differences(recorded: Document, answer: Document) -> Iterator[str]:
     headers = recorded["headers"]
     found = {
-        name: headers[name] if name in headers and _is_as_good(name, headers[name], value) else value
+        name: headers[name] if name in headers and _is_equivalent(name, headers[name], value) else value
         for name, value in answer["headers"].items()
     }
     yield from differences(recorded, answer | {"headers": found})
 
 
-def _is_as_good(name: str, was: str, is_now: str) -> bool:
+def _is_equivalent(name: str, was: str, is_now: str) -> bool:
     if name in _LISTS:
         return _names(was) <= _names(is_now)
     return was == _DIGITS and is_now.isdigit()

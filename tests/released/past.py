@@ -32,19 +32,17 @@ SETTINGS = {"storage.history_revisions": "20", "storage.flush_interval_ms": "100
 def answers(cluster: LocalCluster, last: int) -> Document:
     """Query the history up to revision `last`, and return the responses on which all nodes agree."""
     first, *others = [_answers_of(cluster, node, last) for node in range(state.NODES)]
-    return {
-        question: result for question, result in first.items() if all(other.get(question) == result for other in others)
-    }
+    return {target: result for target, result in first.items() if all(other.get(target) == result for other in others)}
 
 
 def _answers_of(cluster: LocalCluster, node: int, last: int) -> Document:
     result: Document = {}
     revisions = range(1, last)
     for key in KEYS:
-        for question in (f"/history?key={key}&revision={last}", *(f"/key/{key}?revision={at}" for at in revisions)):
-            reply = cluster.request(node, "GET", question)
+        for target in (f"/history?key={key}&revision={last}", *(f"/key/{key}?revision={at}" for at in revisions)):
+            reply = cluster.request(node, "GET", target)
             if reply.status != _COMPACTED:
-                result[question] = reply.json.get("changes", reply.json.get(key))
+                result[target] = reply.json.get("changes", reply.json.get(key))
                 if reply.json.get("purges"):
                     result[f"purges of {key}"] = reply.json["purges"]
     return result
@@ -65,7 +63,7 @@ def record(release: Path) -> None:
     """Write past.tar.xz and past.json to the folder `release`."""
     root = tokens.generate()
     security = {"security.tokens": "true", "security.root_token_sha256": tokens.digest_of(root)}
-    cluster = _Guarded(root, settings=security | SETTINGS)
+    cluster = _TokenCluster(root, settings=security | SETTINGS)
     with cluster:
         _write(cluster)
         last = cluster.digests()["revision"]
@@ -85,7 +83,7 @@ def record(release: Path) -> None:
 _TOKEN_FILE = "root.token"
 
 
-class _Guarded(LocalCluster):
+class _TokenCluster(LocalCluster):
     def __init__(self, root: str, settings: dict[str, str]) -> None:
         super().__init__(state.NODES, settings=settings)
         self.root = root
@@ -98,39 +96,39 @@ class _Guarded(LocalCluster):
         return tokens.headers(self.root)
 
 
-def _write(cluster: _Guarded) -> None:
+def _write(cluster: _TokenCluster) -> None:
     logins = {}
     for name in ("ada", "desk7"):
         rights = json.dumps({"name": name, "read": [""], "write": [""], "purge": ["limits/"]}).encode()
         logins[name] = tokens.headers(cluster.request(0, "POST", "/auth/tokens", rights).json["token"])
 
-    def ask(name: str, method: str, target: str, body: bytes = b"") -> Any:
+    def send(name: str, method: str, target: str, body: bytes = b"") -> Any:
         reply = cluster.request(len(target) % state.NODES, method, target, body, logins.get(name))
         assert reply.status in (200, 201, 404, 405), reply  # older releases lack some routes
         return reply.json
 
-    ask("ada", "PUT", "/key/limits/a", b"before the rule")
-    ask("", "PUT", "/retention?prefix=limits/")
-    ask("", "PUT", "/retention?prefix=locks/&count=100&age_ms=300000000000")
+    send("ada", "PUT", "/key/limits/a", b"before the rule")
+    send("", "PUT", "/retention?prefix=limits/")
+    send("", "PUT", "/retention?prefix=locks/&count=100&age_ms=300000000000")
     wait_for_rules(cluster, range(state.NODES))
-    ask("ada", "PUT", "/key/limits/a", b"500")
-    ask("desk7", "POST", "/key", b'{"limits/a": "900", "limits/b": "1"}')
-    ask("ada", "DELETE", "/key/limits/b")
+    send("ada", "PUT", "/key/limits/a", b"500")
+    send("desk7", "POST", "/key", b'{"limits/a": "900", "limits/b": "1"}')
+    send("ada", "DELETE", "/key/limits/b")
     for value in (b"1", b"2", b"3"):
-        ask("ada", "PUT", "/key/locks/eod", value)
-    ask("desk7", "PUT", "/key/locks/eod?ttl_ms=100", b"AAPL")
+        send("ada", "PUT", "/key/locks/eod", value)
+    send("desk7", "PUT", "/key/locks/eod?ttl_ms=100", b"AAPL")
     wait_until(lambda: cluster.get(0, "locks/eod") is None, "the key expires")
     for price in range(30):
-        ask("", "PUT", "/key/prices/a", b"%d" % price)
-    ask("ada", "PUT", "/key/limits/renewed?ttl_ms=600000", b"lives")
+        send("", "PUT", "/key/prices/a", b"%d" % price)
+    send("ada", "PUT", "/key/limits/renewed?ttl_ms=600000", b"lives")
     with RedisClient(RedisAddress("127.0.0.1", cluster.ports(0)["native"], password=cluster.root)) as client:
         assert client.execute("PEXPIRE", "limits/renewed", 300_000_000_000) == 1
-    lease = ask("ada", "POST", "/lease", b'{"ttl_ms": 600000}')["lease"]
-    ask("ada", "PUT", f"/key/locks/leased?lease={lease}", b"held")
-    ask("desk7", "DELETE", f"/lease/{lease}")
+    lease = send("ada", "POST", "/lease", b'{"ttl_ms": 600000}')["lease"]
+    send("ada", "PUT", f"/key/locks/leased?lease={lease}", b"held")
+    send("desk7", "DELETE", f"/lease/{lease}")
     for value in (b"hunter2", b"right"):
-        ask("ada", "PUT", "/key/limits/purged", value)
-    ask("ada", "DELETE", "/history?key=limits/purged")
+        send("ada", "PUT", "/key/limits/purged", value)
+    send("ada", "DELETE", "/history?key=limits/purged")
     below_limit = {"key": "limits/a", "number": "1000.5", "relation": "<"}
-    ask("desk7", "POST", "/txn", json.dumps({"compare": [below_limit], "then": [{"increment": "limits/b"}]}).encode())
-    ask("desk7", "PUT", "/key/limits/b", b"2")
+    send("desk7", "POST", "/txn", json.dumps({"compare": [below_limit], "then": [{"increment": "limits/b"}]}).encode())
+    send("desk7", "PUT", "/key/limits/b", b"2")

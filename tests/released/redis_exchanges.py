@@ -21,9 +21,9 @@ from tests.released.documents import Document, differences, filled, named
 from tests.resp.wire import encoded
 
 _END = b"\r\n"
-_DRAWN = "<drawn>"
+_RANDOM = "<drawn>"
 _FIRST = "first"
-_OWN_WORDS = ("-CLUSTERDOWN", "-OOM", "-TRYAGAIN", "-UNKNOWN")
+_OWN_ERROR_CODES = ("-CLUSTERDOWN", "-OOM", "-TRYAGAIN", "-UNKNOWN")
 """The error codes that Redis does not have, or uses with a different meaning."""
 _PROGRESS = b"vault.progress"
 _PROGRESS_WITHIN = 30
@@ -47,25 +47,25 @@ class Client:
 
     def record(self, exchange: Document) -> Document:
         """Send the command of `exchange`, and return the exchange with the reply in its recorded form."""
-        answer = self._ask(exchange)
+        answer = self._send(exchange)
         if any(name not in self._kept for name in exchange.get("keep", {})):
             raise ValueError(f"{exchange} keeps nothing of {answer!r}")
-        return exchange | {"answer": _without_drawn(exchange, named(answer, self._kept))}
+        return exchange | {"answer": _mask_random(exchange, named(answer, self._kept))}
 
     def faults(self, exchanges: Iterable[Document]) -> Iterator[str]:
         """Replay the exchanges, and yield a message for each reply that differs from the recording."""
         for exchange in exchanges:
-            found = _without_drawn(exchange, named(self._ask(exchange), self._kept))
+            found = _mask_random(exchange, named(self._send(exchange), self._kept))
             if not _is_the_same(exchange["answer"], found):
                 yield f"{' '.join(exchange['send'])}: {found!r}, and was {exchange['answer']!r}"
 
-    def _ask(self, exchange: Document) -> str:
+    def _send(self, exchange: Document) -> str:
         name = exchange.get("connection", _FIRST)
         if name not in self._connections:
             self._connections[name] = Connection(self._port)
         connection = self._connections[name]
         words = [word.encode("latin-1") for word in filled(exchange["send"], self._kept)]
-        answer = connection.ask(words, exchange.get("answers", 1), exchange.get("progress", False))
+        answer = connection.send(words, exchange.get("answers", 1), exchange.get("progress", False))
         for kept, pattern in exchange.get("keep", {}).items():
             if found := re.search(pattern, answer):
                 self._kept[kept] = found[0]
@@ -77,7 +77,7 @@ class Connection:
         self._socket = socket.create_connection(("127.0.0.1", port), timeout=PATIENCE_S)
         self._received = b""
 
-    def ask(self, words: list[bytes], answers: int, with_progress: bool) -> str:
+    def send(self, words: list[bytes], answers: int, with_progress: bool) -> str:
         if words:
             self._socket.sendall(encoded(*words))
         found: list[bytes] = []
@@ -117,8 +117,8 @@ def _end_of(data: bytes, begin: int) -> int:
     return end
 
 
-def _without_drawn(exchange: Document, answer: str) -> str:
-    return re.sub(exchange["drawn"], _DRAWN, answer) if "drawn" in exchange else answer
+def _mask_random(exchange: Document, answer: str) -> str:
+    return re.sub(exchange["drawn"], _RANDOM, answer) if "drawn" in exchange else answer
 
 
 def _is_the_same(recorded: str, found: str) -> bool:
@@ -130,8 +130,8 @@ def _is_the_same_line(was: str, now: str) -> bool:
     """Compare two lines, ignoring the message text of VaultDB's own errors. Programs rely only on the first word and on
     the JSON after the tab.
     """
-    sentence, _, result = was.partition("\t")
-    word = sentence.split(" ")[0]
-    if was == now or now.split(" ")[0] != word or not (result or word in _OWN_WORDS):
+    message, _, result = was.partition("\t")
+    word = message.split(" ")[0]
+    if was == now or now.split(" ")[0] != word or not (result or word in _OWN_ERROR_CODES):
         return was == now
     return not result or not list(differences(json.loads(result), json.loads(now.partition("\t")[2] or "{}")))

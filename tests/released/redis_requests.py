@@ -14,22 +14,22 @@ ID = "[0-9a-f]{32}"
 NUMBER = r"\d+"
 
 
-def ask(line: str, connection: str = "", *, drawn: str = "", answers: int = 1, **keep: str) -> Document:
+def exchange(line: str, connection: str = "", *, random_part: str = "", answers: int = 1, **keep: str) -> Document:
     """Build an exchange. `line` is split as in a shell. An empty line sends nothing and only waits for `answers`
     replies.
     """
-    optional = {"connection": connection, "drawn": drawn, "keep": keep, "answers": answers if answers != 1 else 0}
+    optional = {"connection": connection, "drawn": random_part, "keep": keep, "answers": answers if answers != 1 else 0}
     return {name: value for name, value in optional.items() if value} | {"send": shlex.split(line)}
 
 
-def ask_all(lines: Iterable[str], connection: str = "") -> list[Document]:
-    return [ask(line, connection) for line in lines]
+def exchanges(lines: Iterable[str], connection: str = "") -> list[Document]:
+    return [exchange(line, connection) for line in lines]
 
 
 def own(connection: str) -> list[Document]:
     """Return exchanges for VaultDB's own commands, which are described in docs/developing/protocol.md."""
     name = connection.replace(" ", "-")
-    before = ask_all(
+    before = exchanges(
         [
             "VAULT.PUT a one",
             "vault.put a two ttl 600000",
@@ -84,30 +84,32 @@ def own(connection: str) -> list[Document]:
     lease = r"(?<=\r\n)[0-9a-f]{4,16}(?=\r\n)"  # one id in eight has fewer than 16 digits
     return [
         *before,
-        ask("VAULT.MPUT c/1 one c/2 two c/3 three", connection),
-        ask("VAULT.SCAN linearizable PREFIX c/ LIMIT 2", connection, cursor=cursor, drawn=r"\$\d+(?=\r\n{cursor})"),
-        ask("VAULT.NEXT {cursor} LIMIT 2", connection),
-        ask("VAULT.LEASE GRANT 600000", connection, lease=lease, drawn=r"\$\d+(?=\r\n{lease})"),
-        ask("VAULT.PUT held 1 LEASE {lease}", connection),
-        ask("VAULT.LEASE KEEP {lease}", connection),
-        ask("VAULT.LEASE REVOKE {lease}", connection),
-        ask("VAULT.LEASE KEEP {lease}", connection),
-        ask("VAULT.PUT held 1 LEASE {lease}", connection),
-        ask("VAULT.LEASE GRANT soon", connection),
-        ask("VAULT.SESSION OPEN 600000", connection, session=ID),
-        ask("VAULT.ONCE {session} 1 1 VAULT.INCREMENT n BY 10", connection),
-        ask("VAULT.ONCE {session} 1 1 VAULT.INCREMENT n BY 10", connection),
-        ask("VAULT.ONCE {session} 1 1 VAULT.INCREMENT n BY 11", connection),
-        ask("VAULT.ONCE {session} 2 1 INCRBY n 10", connection),
-        ask("VAULT.ONCE {session} 3 3 VAULT.BATCH PUT a 1 GET none", connection),
-        ask("VAULT.ONCE {session} 1 1 VAULT.INCREMENT n", connection),
-        ask("VAULT.SESSION KEEP {session}", connection),
-        ask("VAULT.SESSION CLOSE {session}", connection),
-        ask("VAULT.ONCE {session} 5 5 VAULT.INCREMENT n", connection),
-        ask("VAULT.CLUSTER", connection, drawn=ID),
-        ask("VAULT.LEADER", connection, drawn=r"(?<=:)\d+"),
-        ask("SENTINEL SENTINELS local", connection),
-        ask("VAULT.DELETERANGE PREFIX ''", connection),
+        exchange("VAULT.MPUT c/1 one c/2 two c/3 three", connection),
+        exchange(
+            "VAULT.SCAN linearizable PREFIX c/ LIMIT 2", connection, cursor=cursor, random_part=r"\$\d+(?=\r\n{cursor})"
+        ),
+        exchange("VAULT.NEXT {cursor} LIMIT 2", connection),
+        exchange("VAULT.LEASE GRANT 600000", connection, lease=lease, random_part=r"\$\d+(?=\r\n{lease})"),
+        exchange("VAULT.PUT held 1 LEASE {lease}", connection),
+        exchange("VAULT.LEASE KEEP {lease}", connection),
+        exchange("VAULT.LEASE REVOKE {lease}", connection),
+        exchange("VAULT.LEASE KEEP {lease}", connection),
+        exchange("VAULT.PUT held 1 LEASE {lease}", connection),
+        exchange("VAULT.LEASE GRANT soon", connection),
+        exchange("VAULT.SESSION OPEN 600000", connection, session=ID),
+        exchange("VAULT.ONCE {session} 1 1 VAULT.INCREMENT n BY 10", connection),
+        exchange("VAULT.ONCE {session} 1 1 VAULT.INCREMENT n BY 10", connection),
+        exchange("VAULT.ONCE {session} 1 1 VAULT.INCREMENT n BY 11", connection),
+        exchange("VAULT.ONCE {session} 2 1 INCRBY n 10", connection),
+        exchange("VAULT.ONCE {session} 3 3 VAULT.BATCH PUT a 1 GET none", connection),
+        exchange("VAULT.ONCE {session} 1 1 VAULT.INCREMENT n", connection),
+        exchange("VAULT.SESSION KEEP {session}", connection),
+        exchange("VAULT.SESSION CLOSE {session}", connection),
+        exchange("VAULT.ONCE {session} 5 5 VAULT.INCREMENT n", connection),
+        exchange("VAULT.CLUSTER", connection, random_part=ID),
+        exchange("VAULT.LEADER", connection, random_part=r"(?<=:)\d+"),
+        exchange("SENTINEL SENTINELS local", connection),
+        exchange("VAULT.DELETERANGE PREFIX ''", connection),
     ]
 
 
@@ -116,25 +118,25 @@ def watches() -> list[Document]:
     ms = r"(?<=:)\d{6,}"
 
     def watch(line: str, connection: str, answers: int = 2) -> list[Document]:
-        begun = ask(line, connection, answers=answers, drawn=ms) | {"progress": True}
-        return [ask("HELLO 3", connection, drawn=HELLO), begun]
+        first = exchange(line, connection, answers=answers, random_part=ms) | {"progress": True}
+        return [exchange("HELLO 3", connection, random_part=HELLO), first]
 
     return [
-        ask("VAULT.WATCH w"),
+        exchange("VAULT.WATCH w"),
         *watch("VAULT.WATCH w PREFIX w/", "watch"),
         *watch("VAULT.WATCH w PREFIX w/ KEYS", "keys"),
-        ask("VAULT.WATCH w", "watch"),
-        ask("VAULT.WATCH", "watch"),
-        ask("VAULT.PUT w/1 one"),
-        ask("VAULT.MPUT w/1 two w/2 two other 1"),
-        ask("VAULT.DELETERANGE PREFIX w/"),
-        ask("", "watch", answers=3, drawn=ms),
-        ask("", "keys", answers=3, drawn=ms),
+        exchange("VAULT.WATCH w", "watch"),
+        exchange("VAULT.WATCH", "watch"),
+        exchange("VAULT.PUT w/1 one"),
+        exchange("VAULT.MPUT w/1 two w/2 two other 1"),
+        exchange("VAULT.DELETERANGE PREFIX w/"),
+        exchange("", "watch", answers=3, random_part=ms),
+        exchange("", "keys", answers=3, random_part=ms),
         *watch("VAULT.WATCH w PREFIX w/ FROM 1", "again", 4),
         *watch("VAULT.WATCH w PREFIX w/ FROM 1 CONFLATE", "latest", 3),
-        ask("VAULT.UNWATCH w", "watch"),
-        ask("VAULT.UNWATCH w", "watch"),
-        ask("PING", "watch"),
+        exchange("VAULT.UNWATCH w", "watch"),
+        exchange("VAULT.UNWATCH w", "watch"),
+        exchange("PING", "watch"),
     ]
 
 
@@ -329,63 +331,66 @@ def of_redis(connection: str) -> list[Document]:
         *(
             exchange
             for lines in (STRINGS, HASHES, KEYS, TRANSACTIONS, CONNECTION, SCRIPTS)
-            for exchange in ask_all(lines.split("\n")[1:-1], connection)
+            for exchange in exchanges(lines.split("\n")[1:-1], connection)
         ),
-        ask("SET timed 1 EX 600", connection),
-        *(ask(f"{name} timed", connection, drawn=NUMBER) for name in ("TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME")),
-        ask("TIME", connection, drawn=NUMBER),
-        ask("CLIENT ID", connection, drawn=NUMBER),
-        ask("INFO server", connection, drawn=r"(?<=^\$)\d+|(?<=vaultdb_version:)[^\r]*|(?<=tcp_port:)\d+"),
-        ask("FLUSHDB", connection),
-        ask("RANDOMKEY", connection),
-        ask("SET only 1", connection),
-        ask("RANDOMKEY", connection),
-        ask("FLUSHALL", connection),
-        ask("RESET", connection),
+        exchange("SET timed 1 EX 600", connection),
+        *(
+            exchange(f"{name} timed", connection, random_part=NUMBER)
+            for name in ("TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME")
+        ),
+        exchange("TIME", connection, random_part=NUMBER),
+        exchange("CLIENT ID", connection, random_part=NUMBER),
+        exchange("INFO server", connection, random_part=r"(?<=^\$)\d+|(?<=vaultdb_version:)[^\r]*|(?<=tcp_port:)\d+"),
+        exchange("FLUSHDB", connection),
+        exchange("RANDOMKEY", connection),
+        exchange("SET only 1", connection),
+        exchange("RANDOMKEY", connection),
+        exchange("FLUSHALL", connection),
+        exchange("RESET", connection),
     ]
 
 
 def messages(connection: str) -> list[Document]:
     """Return Pub/Sub exchanges in which `connection` is the subscriber."""
     return [
-        ask("SUBSCRIBE news trades", connection, answers=2),
-        ask("PSUBSCRIBE n*s __keyspace@0__:told", connection, answers=2),
-        ask("PUBLISH news hello"),
-        ask("PUBLISH none hello"),
-        ask("", connection, answers=2),
-        ask("SET told 1"),
-        ask("DEL told"),
-        ask("", connection, answers=2),
-        ask("PING", connection),
-        ask("GET told", connection),
-        ask("UNSUBSCRIBE news", connection),
-        ask("UNSUBSCRIBE", connection),
-        ask("PUNSUBSCRIBE", connection, answers=2),
-        ask("QUIT", connection),
+        exchange("SUBSCRIBE news trades", connection, answers=2),
+        exchange("PSUBSCRIBE n*s __keyspace@0__:told", connection, answers=2),
+        exchange("PUBLISH news hello"),
+        exchange("PUBLISH none hello"),
+        exchange("", connection, answers=2),
+        exchange("SET told 1"),
+        exchange("DEL told"),
+        exchange("", connection, answers=2),
+        exchange("PING", connection),
+        exchange("GET told", connection),
+        exchange("UNSUBSCRIBE news", connection),
+        exchange("UNSUBSCRIBE", connection),
+        exchange("PUNSUBSCRIBE", connection, answers=2),
+        exchange("QUIT", connection),
     ]
 
 
 THREE = "version 3"
 A_NODE = [
     *watches(),
-    ask("HELLO", drawn=HELLO),
-    ask("HELLO 3", THREE, drawn=HELLO),
+    exchange("HELLO", random_part=HELLO),
+    exchange("HELLO 3", THREE, random_part=HELLO),
     *own(""),
     *own(THREE),
     *of_redis(""),
-    ask("HELLO 3", THREE, drawn=HELLO),
+    exchange("HELLO 3", THREE, random_part=HELLO),
     *of_redis(THREE),
     *messages("subscriber"),
-    ask("HELLO 3", "subscriber of version 3", drawn=HELLO),
+    exchange("HELLO 3", "subscriber of version 3", random_part=HELLO),
     *messages("subscriber of version 3"),
 ]
-REFUSED = ask_all(
+REFUSED = exchanges(
     ["SET a 1", "INCR a", "GET a", "VAULT.PUT a 1", "VAULT.TXN THEN PUT a 1", "VAULT.GET linearizable a", "EXISTS a"]
 )
 REQUESTS = {
     "one node": A_NODE,
     "full disk": REFUSED,
-    "no leader": [*REFUSED, *ask_all(["VAULT.GET stale a", "SELECT 2", "GET a", "VAULT.LEADER"])],
+    "no leader": [*REFUSED, *exchanges(["VAULT.GET stale a", "SELECT 2", "GET a", "VAULT.LEADER"])],
     "storage hangs": REFUSED[:3],
 }
 """The commands for each cluster state in worlds.py."""

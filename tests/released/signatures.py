@@ -50,8 +50,8 @@ def refusals(where: str, was: list[str], called: Callable[..., Any]) -> Iterator
         ([], dict.fromkeys(needed)),
     )
     for places, names in calls:
-        if (sentence := _refusal(signature, places, names)) is not None:
-            yield f"{where}({', '.join(was)}): {sentence}"
+        if (message := _refusal(signature, places, names)) is not None:
+            yield f"{where}({', '.join(was)}): {message}"
             return
     for part in was:
         name, _, default = part.partition("=")
@@ -68,4 +68,6 @@ def _refusal(signature: Signature, places: list[str], names: dict[str, None]) ->
         reached = signature.bind(*places, **names).arguments
     except TypeError as error:
         return str(error)
-    return next((f"{name} is now {got}" for got, name in reached.items() if name is not None and name != got), None)
+    return next(
+        (f"{name} is now {actual}" for actual, name in reached.items() if name is not None and name != actual), None
+    )

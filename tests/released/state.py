@@ -36,8 +36,8 @@ NODES = 3
 EXPECTED = "expected.json"
 IDENTITY = "identity.json"
 _UNFLUSHED = {"storage.flush_interval_ms": "3600000"}
-_ONCE = {"key": "released-once", "method": "PUT", "path": "/key/once", "body": "1"}
-_FOR_PEOPLE = {"cluster.toml", "launcher.log", "monitor.log", *(f"node{node}.log" for node in range(NODES))}
+_IDEMPOTENT_WRITE = {"key": "released-once", "method": "PUT", "path": "/key/once", "body": "1"}
+_HUMAN_READABLE = {"cluster.toml", "launcher.log", "monitor.log", *(f"node{node}.log" for node in range(NODES))}
 _ROCKSDB_LOG = "LOG"
 _DAY_MS = 86_400_000
 
@@ -127,7 +127,7 @@ def record(release: Path) -> None:
         "version": __version__,
         "formats": formats.versions(),
         "digest": digest,
-        "idempotency_key": _ONCE | {"answer": answer},
+        "idempotency_key": _IDEMPOTENT_WRITE | {"answer": answer},
         "keys": {key: value.hex() for key, value in keys.items()},
         "late": {key: value.encode().hex() for key, value in late.items()},
     }
@@ -154,7 +154,7 @@ def _written(cluster: LocalCluster) -> tuple[dict[str, bytes], Any]:
     lease = _posted(cluster, "/lease", {"ttl_ms": 3_650 * _DAY_MS}).json["lease"]
     _done(cluster.request(0, "PUT", f"/key/lease/key?lease={lease}", b"held"))
     _done(_posted(cluster, "/txn", {"then": [{"put": "txn/done", "value": "yes"}]}))
-    answer = _done(write_once(cluster, 0, _ONCE)).json
+    answer = _done(write_once(cluster, 0, _IDEMPOTENT_WRITE)).json
     more = {"many/1": b"one", "many/2": b"two", "pos/AAPL": b"120", "ttl/long": b"years", "lease/key": b"held"}
     return keys | more | {"txn/done": b"yes", "once": b"1"}, answer
 
@@ -172,5 +172,5 @@ def _done(reply: HttpReply) -> HttpReply:
 def pack(directory: Path, archive: Path, name: str) -> None:
     with tarfile.open(archive, "w:xz") as tar:
         for path in (directory, *sorted(directory.rglob("*"))):
-            if path.name not in _FOR_PEOPLE and not path.name.startswith(_ROCKSDB_LOG):
+            if path.name not in _HUMAN_READABLE and not path.name.startswith(_ROCKSDB_LOG):
                 tar.add(path, Path(name) / path.relative_to(directory), recursive=False)

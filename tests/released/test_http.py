@@ -21,7 +21,7 @@ of_each_with_redis = pytest.mark.parametrize("release", WITH_REDIS, ids=[release
 ONE_NODE = "one node"
 
 
-class Trouble(NamedTuple):
+class FailingCluster(NamedTuple):
     """A cluster in a failure state. Writes cannot complete, so all tests can share it."""
 
     world: str
@@ -29,9 +29,9 @@ class Trouble(NamedTuple):
 
 
 @pytest.fixture(scope="module", params=[world for world in WORLDS if world != ONE_NODE])
-def trouble(request: pytest.FixtureRequest) -> Iterator[Trouble]:
+def failing(request: pytest.FixtureRequest) -> Iterator[FailingCluster]:
     with WORLDS[request.param]() as cluster:
-        yield Trouble(request.param, cluster)
+        yield FailingCluster(request.param, cluster)
 
 
 def check_http(release: Path, world: str, cluster: StandaloneCluster) -> None:
@@ -59,11 +59,11 @@ def test_commands_of_redis_are_answered_as_before(release: Path) -> None:
 
 @pytest.mark.long
 @of_each_release
-def test_requests_are_refused_as_before(release: Path, trouble: Trouble) -> None:
-    check_http(release, *trouble)
+def test_requests_are_refused_as_before(release: Path, failing: FailingCluster) -> None:
+    check_http(release, *failing)
 
 
 @pytest.mark.long
 @of_each_with_redis
-def test_commands_of_redis_are_refused_as_before(release: Path, trouble: Trouble) -> None:
-    check_redis(release, *trouble)
+def test_commands_of_redis_are_refused_as_before(release: Path, failing: FailingCluster) -> None:
+    check_redis(release, *failing)

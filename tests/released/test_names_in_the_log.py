@@ -78,21 +78,21 @@ def write_all_kinds(cluster: SecureNodes, node: int, name: str) -> None:
     token = done(cluster.request(node, "POST", "/auth/tokens", json.dumps(rights).encode())).json["token"]
     login = tokens.headers(token)
 
-    def ask(method: str, target: str, document: object = None, **headers: str) -> HttpReply:
+    def send(method: str, target: str, document: object = None, **headers: str) -> HttpReply:
         body = None if document is None else json.dumps(document).encode()
         return done(cluster.request(node, method, target, body, {**login, **headers}))
 
-    ask("PUT", f"/key/{LIMITS}{name}", 500)
+    send("PUT", f"/key/{LIMITS}{name}", 500)
     operations = [{"put": f"{name}/{number}", "value": "v" * 4_000} for number in range(100)]
-    ask("POST", "/batch", {"operations": [*operations, {"delete": f"{name}/7"}]})
+    send("POST", "/batch", {"operations": [*operations, {"delete": f"{name}/7"}]})
     for _ in range(2):
-        ask("POST", f"/key/{name}/once/increment", {"by": 3}, **{"Idempotency-Key": "once"})
-    lease = ask("POST", "/lease", {"ttl_ms": 600_000}).json["lease"]
-    ask("PUT", f"/key/{name}/held?lease={lease}", 1)
-    ask("PUT", f"/key/{name}/short?ttl_ms=50", 1)
-    ask("POST", "/txn", {"then": [{"put": f"{name}/txn", "value": "1"}, {"delete": f"{name}/8"}]})
-    ask("DELETE", f"/lease/{lease}")
-    ask("DELETE", f"/keys?prefix={name}/9")
+        send("POST", f"/key/{name}/once/increment", {"by": 3}, **{"Idempotency-Key": "once"})
+    lease = send("POST", "/lease", {"ttl_ms": 600_000}).json["lease"]
+    send("PUT", f"/key/{name}/held?lease={lease}", 1)
+    send("PUT", f"/key/{name}/short?ttl_ms=50", 1)
+    send("POST", "/txn", {"then": [{"put": f"{name}/txn", "value": "1"}, {"delete": f"{name}/8"}]})
+    send("DELETE", f"/lease/{lease}")
+    send("DELETE", f"/keys?prefix={name}/9")
 
 
 def test_names_of_tokens_in_the_log_leave_the_same_state_with_an_older_program(release: Path, tmp_path: Path) -> None:

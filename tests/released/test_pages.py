@@ -9,7 +9,7 @@ import pytest
 
 from bench.harness.cluster import LocalCluster
 from tests.documentation import tutorial
-from tests.documentation.workplace import Workplace
+from tests.documentation.workplace import Sandbox
 from tests.patient import PatientCluster
 from tests.released import pages
 from tests.released.releases import PAGES, RELEASES, read
@@ -43,6 +43,6 @@ def test_the_programs_of_a_page_run(
 @pytest.mark.long
 @pytest.mark.parametrize(("release", "page"), RECORDED, ids=named)
 def test_the_commands_of_a_page_run(release: Path, page: str) -> None:
-    with Workplace() as place:
+    with Sandbox() as place:
         for command in pages.commands(read(release, PAGES), page):
             place.run(command)

@@ -45,12 +45,12 @@ def _check_times(cluster: LocalCluster, recorded: Document) -> None:
     for key in ("limits/a", "limits/b", "locks/eod", "locks/leased"):
         changes = recorded["answers"][f"/history?key={key}&revision={recorded['revision']}"]
         timed = [(parse_time("", one["time"]) if "time" in one else 0, one.get("value")) for one in changes]
-        for asked_ms in {time_ms - before for time_ms, _ in timed if time_ms for before in (0, 1)}:
-            reply = cluster.request(1, "GET", f"/key/{key}?at={format_time(asked_ms)}")
+        for query_ms in {time_ms - before for time_ms, _ in timed if time_ms for before in (0, 1)}:
+            reply = cluster.request(1, "GET", f"/key/{key}?at={format_time(query_ms)}")
             if reply.status == 410:
-                assert asked_ms < parse_time("", reply.json["oldest_time"])
+                assert query_ms < parse_time("", reply.json["oldest_time"])
                 continue
-            value = next((value for time_ms, value in timed if time_ms <= asked_ms), None)
+            value = next((value for time_ms, value in timed if time_ms <= query_ms), None)
             assert (reply.status, reply.json.get(key)) == (404 if value is None else 200, value), reply
             answered += 1
     assert answered >= 4

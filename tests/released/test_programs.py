@@ -31,16 +31,16 @@ def test_exit_codes_keep_their_meaning(release: Path) -> None:
 @pytest.mark.system
 def test_commands_end_as_before_with_the_same_fields(release: Path) -> None:
     recorded = read(release, COMMANDS)
-    for name, (begun, _) in commands.CLUSTERS.items():
+    for name, (start_cluster, _) in commands.CLUSTERS.items():
         if name in recorded:
-            with begun() as cluster:
+            with start_cluster() as cluster:
                 assert_none(commands.run_faults(recorded[name], commands.places_of(cluster)))
 
 
 def test_configuration_keeps_its_meaning(release: Path) -> None:
     for load in read(release, CONFIGURATION):
         now = configurations.load_values(release / CONFIG_FILES, load)
-        assert_none(f"{load['file']}: {sentence}" for sentence in differences(load["values"], now))
+        assert_none(f"{load['file']}: {message}" for message in differences(load["values"], now))
 
 
 def test_what_programs_import_can_be_called_as_before(release: Path) -> None:

@@ -48,12 +48,16 @@ class Refusal(NamedTuple):
     """The module in which that release parses a roster."""
 
 
-OF_THE_FIRST = Refusal(ExitCode.CORRUPT_DATA, "is no roster of a version known here", "vaultdb.consensus.members")
-OF_OTHERS = Refusal(ExitCode.CONFIG, "install the release that the other nodes run", "vaultdb.consensus.peers.roster")
+FIRST_RELEASE_REFUSAL = Refusal(
+    ExitCode.CORRUPT_DATA, "is no roster of a version known here", "vaultdb.consensus.members"
+)
+LATER_RELEASE_REFUSAL = Refusal(
+    ExitCode.CONFIG, "install the release that the other nodes run", "vaultdb.consensus.peers.roster"
+)
 
 
 def refusal_of(release: Path) -> Refusal:
-    return OF_THE_FIRST if release.name == "ac90281" else OF_OTHERS
+    return FIRST_RELEASE_REFUSAL if release.name == "ac90281" else LATER_RELEASE_REFUSAL
 
 
 class MixedNodes(PatientNodes):
@@ -69,9 +73,9 @@ class MixedNodes(PatientNodes):
     def replace(self, node: int, program: Path) -> None:
         """Stop `node`, restart it with `program`, and wait until it is ready."""
         self.terminate(node)
-        self.go_on(node, program)
+        self.start_with(node, program)
 
-    def go_on(self, node: int, program: Path) -> None:
+    def start_with(self, node: int, program: Path) -> None:
         """Start the stopped `node` with `program`, and wait until it is ready."""
         self._programs[node] = program
         self.restart(node)
@@ -85,7 +89,7 @@ class MixedNodes(PatientNodes):
         for node in [*({*self._programs} - {leader}), leader]:
             self.terminate(node)
             self.check_writes({*self._programs} - {node})
-            self.go_on(node, program)
+            self.start_with(node, program)
             self.check_writes()
 
     def check_writes(self, nodes: Iterable[int] | None = None) -> None:
@@ -136,7 +140,7 @@ def _patient_writer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(steady, "_FINISH_TIMEOUT_S", 2 * PATIENCE_S)
 
 
-def tells_time(cluster: MixedNodes) -> bool:
+def has_timestamp(cluster: MixedNodes) -> bool:
     """Return whether the last write has a wall-clock timestamp."""
     (change,) = cluster.request(1, "GET", "/history?key=by/1&limit=1").json["changes"]
     return "time" in change
@@ -181,15 +185,15 @@ def test_newer_formats_are_switched_on_under_writes_and_older_programs_refused(
                 lambda: cluster.request(1, "GET", "/cluster/version").json.get("obstacles") == [], "all nodes are heard"
             )
             knows_times = state.expected(release)["formats"]["commands"] >= COMMANDS_WITH_TIME
-            assert tells_time(cluster) == knows_times, "an older program would take such entries for damage"
+            assert has_timestamp(cluster) == knows_times, "an older program would take such entries for damage"
             assert cluster.request(1, "POST", "/cluster/version").json["in_use"] == NEWER._asdict()
             cluster.check_writes()
-            assert tells_time(cluster)
+            assert has_timestamp(cluster)
             cluster.terminate(2)
-            for program, refusal in ((older, refusal_of(release)), (ROOT, OF_OTHERS)):
+            for program, refusal in ((older, refusal_of(release)), (ROOT, LATER_RELEASE_REFUSAL)):
                 code, words = cluster.refusal(2, program)
                 assert (code, refusal.words in words) == (refusal.exit_code, True), words
-            cluster.go_on(2, newer)
+            cluster.start_with(2, newer)
             cluster.check_writes()
         assert writer.given_up == 0
         assert lost_writes(cluster, writer) == []

@@ -18,7 +18,7 @@ NEW_MS = 1_767_409_445_000
 DAY_MS = 24 * 3600 * 1000
 
 
-async def told(directory: str) -> object:
+async def backup_status(directory: str) -> object:
     """Return the backup status that a node reports after it has searched `directory`."""
     last = LastBackup(BackupSettings(target_dir=directory), asyncio.get_running_loop())
     last.sweep(1)
@@ -51,9 +51,9 @@ def test_a_node_reports_the_newest_backup_without_blocking(tmp_path: Path) -> No
     (tmp_path / "new").mkdir()
     verified_backups.record_verified(tmp_path / "new", NEW)
     known = {"dir": str(tmp_path), "created_ms": NEW_MS, "age_max_ms": BackupSettings().age_max_ms, "fault": None}
-    assert asyncio.run(told(str(tmp_path))) == known
-    assert asyncio.run(told(str(tmp_path / "none"))) is None
-    assert asyncio.run(told("")) is None
+    assert asyncio.run(backup_status(str(tmp_path))) == known
+    assert asyncio.run(backup_status(str(tmp_path / "none"))) is None
+    assert asyncio.run(backup_status("")) is None
 
 
 def test_a_node_reports_a_permission_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -65,4 +65,4 @@ def test_a_node_reports_a_permission_error(tmp_path: Path, monkeypatch: pytest.M
     for name in ("stat", "read_bytes"):
         monkeypatch.setattr(Path, name, refuse)
     known = {"dir": str(tmp_path), "created_ms": 0, "age_max_ms": BackupSettings().age_max_ms}
-    assert asyncio.run(told(str(tmp_path))) == known | {"fault": "Permission denied"}
+    assert asyncio.run(backup_status(str(tmp_path))) == known | {"fault": "Permission denied"}

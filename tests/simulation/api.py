@@ -16,7 +16,7 @@ from vaultdb.wire.lease import SharedLease
 
 _LOCAL_MS = (0.05, 0.5)
 """The range of latencies between two processes of a node."""
-_ASKS_EVERY_NS = 100 * NS_PER_MS
+_REQUEST_INTERVAL_NS = 100 * NS_PER_MS
 """An api that does not report its reads sends a READ_INDEX this often, which keeps the leader's lease active."""
 
 Done = Callable[..., None]
@@ -42,7 +42,7 @@ class Pending(NamedTuple):
 class LocalProcesses(Protocol):
     """The other processes of the node."""
 
-    def tell_driver(self, message: list[Any]) -> None: ...
+    def send_to_driver(self, message: list[Any]) -> None: ...
 
     def read_storage(self, min_index: int, key: int, answer: Callable[[int, int], None]) -> None: ...
 
@@ -72,7 +72,7 @@ class SimulatedApi:
         self._wants_lease = wants_lease
         self._neighbours = neighbours
         self._lease = lease
-        self._asks_at_ns = 0
+        self._next_request_ns = 0
         self.leased_total = 0
         """The number of reads that used the lease instead of sending a READ_INDEX."""
         self.instance_id = world.rng.getrandbits(30)
@@ -81,19 +81,19 @@ class SimulatedApi:
         self.is_dead = False
 
     def write(self, payload: bytes, *, queued: bool, timeout_ms: float, done: Done) -> None:
-        self._ask(ipc.PROPOSE, 0, done, timeout_ms, queued, payload)
+        self._submit(ipc.PROPOSE, 0, done, timeout_ms, queued, payload)
 
     def read(self, key: int, *, timeout_ms: float, done: Done) -> None:
         now_ns = self._clock.now_ns()
         if self._wants_lease:
             self._lease.record_read(now_ns // NS_PER_US)
-        if self._lease is not None and (self._wants_lease or now_ns < self._asks_at_ns):
+        if self._lease is not None and (self._wants_lease or now_ns < self._next_request_ns):
             index = self._lease.index(now_ns // NS_PER_US)
             if index is not None:
                 self._read_by_lease(key, index, timeout_ms, done)
                 return
-        self._asks_at_ns = now_ns + _ASKS_EVERY_NS
-        self._ask(ipc.READ_INDEX, key, done, timeout_ms, -1)
+        self._next_request_ns = now_ns + _REQUEST_INTERVAL_NS
+        self._submit(ipc.READ_INDEX, key, done, timeout_ms, -1)
 
     def _read_by_lease(self, key: int, index: int, timeout_ms: float, done: Done) -> None:
         self.leased_total += 1
@@ -108,20 +108,20 @@ class SimulatedApi:
             return
         self._read_storage(self._batches, key, index)
         if index > self._lease.committed:
-            self._world.after(UNCOMMITTED_WAIT_NS, self._ask_again, self._batches, timeout_ms)
+            self._world.after(UNCOMMITTED_WAIT_NS, self._retry, self._batches, timeout_ms)
 
-    def _ask_again(self, batch: int, timeout_ms: float) -> None:
+    def _retry(self, batch: int, timeout_ms: float) -> None:
         if (pending := self._pending.pop(batch, None)) is not None and not self.is_dead:
-            self._ask(ipc.READ_INDEX, pending.key, pending.done, timeout_ms, -1)
+            self._submit(ipc.READ_INDEX, pending.key, pending.done, timeout_ms, -1)
 
     def administer(self, operation: str, argument: Any, *, timeout_ms: float, done: Done) -> None:
-        self._ask(ipc.ADMIN, 0, done, timeout_ms, operation, argument)
+        self._submit(ipc.ADMIN, 0, done, timeout_ms, operation, argument)
 
-    def _ask(self, kind: int, key: int, done: Done, timeout_ms: float, *rest: Any) -> None:
+    def _submit(self, kind: int, key: int, done: Done, timeout_ms: float, *rest: Any) -> None:
         self._batches += 1
         self._pending[self._batches] = Pending(kind, key, done)
         deadline_ns = self._clock.now_ns() + int(timeout_ms * NS_PER_MS)
-        self._neighbours.tell_driver([kind, self.instance_id, self._batches, deadline_ns, *rest])
+        self._neighbours.send_to_driver([kind, self.instance_id, self._batches, deadline_ns, *rest])
 
     # Replies.
 

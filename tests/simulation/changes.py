@@ -13,10 +13,10 @@ from vaultdb.raft.messages import NOBODY, NodeId
 
 VOTERS_MAX = 5
 TIMEOUT_MS = 2_000.0
-_AIM = 0.4
-_HASTE = 0.3
+_PARTITION_CHANCE = 0.4
+_EARLY_CHANGE_CHANCE = 0.3
 
-Wish = tuple[str, NodeId]
+ChangeSpec = tuple[str, NodeId]
 """One item of the ipc.ADMIN operation "change", without a new member's address."""
 
 _KINDS = {"promote": ChangeKind.VOTER, "demote": ChangeKind.LEARNER, "remove": ChangeKind.REMOVE}
@@ -29,52 +29,54 @@ class Administrator:
     leader, to cover changes that the api cannot express.
     """
 
-    def __init__(self, surroundings: NemesisTarget) -> None:
-        self._around = surroundings
-        self._world = surroundings.world
+    def __init__(self, target: NemesisTarget) -> None:
+        self._target = target
+        self._world = target.world
         self.is_over = False
         self.counts: dict[str, int] = {}
 
     def begin(self) -> None:
-        self._world.after(self._world.around_ms(self._around.plan.change_ms), self._act)
+        self._world.after(self._world.around_ms(self._target.plan.change_ms), self._act)
 
     def _act(self) -> None:
         if self.is_over:
             return
-        alive = [member for member in self._around.servers() if member.is_up]
+        alive = [member for member in self._target.servers() if member.is_up]
         leaders = [member for member in alive if member.is_leader]
         if alive and leaders:
             membership = self._world.rng.choice(leaders).raft.membership
-            asked = self._world.rng.choice(alive)
+            origin = self._world.rng.choice(alive)
             if self._world.chance(0.3):
-                self._ask(asked, "transfer", self._world.rng.choice([NOBODY, *membership.nodes]))
-            elif (wishes := self._drawn(membership, leaders[0].id)) and self._world.chance(0.6):
-                self._ask(asked, "change", [self._fields(wish) for wish in wishes])
-                if self._world.chance(_AIM):
-                    self._aim(leaders[0])
-            elif wishes and all(what in _KINDS for what, _ in wishes):
+                self._submit(origin, "transfer", self._world.rng.choice([NOBODY, *membership.nodes]))
+            elif (changes := self._random_changes(membership, leaders[0].id)) and self._world.chance(0.6):
+                self._submit(origin, "change", [self._fields(change) for change in changes])
+                if self._world.chance(_PARTITION_CHANCE):
+                    self._partition_leader(leaders[0])
+            elif changes and all(what in _KINDS for what, _ in changes):
                 leader = leaders[0]
-                leader.before_turn(lambda: self._propose(leader, [Change(_KINDS[what], node) for what, node in wishes]))
+                leader.before_turn(
+                    lambda: self._propose(leader, [Change(_KINDS[what], node) for what, node in changes])
+                )
         self.begin()
 
     def led_by(self, leader: Member) -> None:
         """Sometimes request a change from a newly elected `leader` before it has committed anything."""
-        if not self.is_over and self._world.chance(_HASTE):
-            wishes = [w for w in self._drawn(leader.raft.membership, leader.id) if w[0] in _KINDS]
-            if wishes:
-                wanted = [Change(_KINDS[what], node) for what, node in wishes]
+        if not self.is_over and self._world.chance(_EARLY_CHANGE_CHANCE):
+            changes = [one for one in self._random_changes(leader.raft.membership, leader.id) if one[0] in _KINDS]
+            if changes:
+                wanted = [Change(_KINDS[what], node) for what, node in changes]
                 leader.before_turn(lambda: self._propose(leader, wanted))
 
-    def _aim(self, leader: Member) -> None:
+    def _partition_leader(self, leader: Member) -> None:
         """Partition the leader during a change, either alone or with the non-voters and a few voters."""
         side = {leader.id}
         if self._world.chance(0.7):
-            side |= {node for node in self._around.members if node not in leader.raft.membership.voters}
+            side |= {node for node in self._target.members if node not in leader.raft.membership.voters}
             side |= {node for node in leader.raft.membership.voters if self._world.chance(0.2)}
         delay_ns = self._world.between_ms(0.0, 40.0)
-        self._world.after(delay_ns, self._around.nemesis.part, side)
+        self._world.after(delay_ns, self._target.nemesis.part, side)
 
-    def _ask(self, member: Member, operation: str, argument: Any) -> None:
+    def _submit(self, member: Member, operation: str, argument: Any) -> None:
         self._world.note(f"n{member.id} is asked for a {operation}: {argument}")
 
         def done(outcome: str, answer: Any) -> None:
@@ -89,8 +91,8 @@ class Administrator:
             taken = [self._propose_once(leader, changes, self._world.rng.choice((None, True, False)))]
         else:
             taken = [self._propose_once(leader, [change], False) for change in changes]
-        if any(taken) and self._world.chance(_AIM):
-            self._aim(leader)
+        if any(taken) and self._world.chance(_PARTITION_CHANCE):
+            self._partition_leader(leader)
 
     def _propose_once(self, leader: Member, changes: list[Change], joint: bool | None) -> bool:
         """Propose `changes`, and return whether the core accepted them.
@@ -112,23 +114,23 @@ class Administrator:
 
     def remove_the_lost(self) -> None:
         """Keep removing the members that have lost their disks, as an operator is advised to do."""
-        leaders = [member for member in self._around.members.values() if member.is_leader]
+        leaders = [member for member in self._target.members.values() if member.is_leader]
         for leader in leaders:
             for node in leader.raft.membership.nodes:
-                if self._around.members[node].is_lost:
-                    self._ask(leader, "change", [self._fields(("remove", node))])
+                if self._target.members[node].is_lost:
+                    self._submit(leader, "change", [self._fields(("remove", node))])
                     break
         self._world.after(self._world.around_ms(300), self.remove_the_lost)
 
-    def _drawn(self, now: Membership, leader: NodeId) -> list[Wish]:
+    def _random_changes(self, now: Membership, leader: NodeId) -> list[ChangeSpec]:
         """Return a random list of changes that is valid, or nearly valid."""
         rng = self._world.rng
-        strangers = self._around.strangers()
+        strangers = self._target.unstarted_nodes()
         voters, learners = list(now.voters), list(now.learners)
-        options: list[list[Wish]] = []
+        options: list[list[ChangeSpec]] = []
         if strangers and len(now.nodes) <= VOTERS_MAX:
             options += 3 * [[("add", rng.choice(strangers))]]
-        if learners and not self._around.plan.loses_disks:
+        if learners and not self._target.plan.loses_disks:
             learner = rng.choice(learners)
             options.append([("remove", learner)])
             if len(voters) < VOTERS_MAX:
@@ -137,7 +139,7 @@ class Administrator:
             options.append([("promote", learner), ("demote", rng.choice(voters))])
             gone = rng.sample(voters, min(len(voters), len(learners)))
             options += 2 * [[*(("promote", node) for node in learners), *(("remove", node) for node in gone)]]
-        if self._around.plan.loses_disks:
+        if self._target.plan.loses_disks:
             return options[0] if options else []
         if len(voters) > 2:
             options.append([("demote", rng.choice(voters))])
@@ -145,12 +147,12 @@ class Administrator:
             options.append([("remove", leader)])
         return rng.choice(options) if options else []
 
-    def _fields(self, wish: Wish) -> dict[str, Any]:
-        what, node = wish
+    def _fields(self, change: ChangeSpec) -> dict[str, Any]:
+        what, node = change
         if what != "add":
             return {"change": what, "id": node}
-        self._around.restart(self._around.members[node])
-        me = self._around.members[node].node.me
+        self._target.restart(self._target.members[node])
+        me = self._target.members[node].node.me
         return {
             "change": what,
             "id": node,

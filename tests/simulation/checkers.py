@@ -30,7 +30,7 @@ def log_of(raft: RaftNode) -> RaftLog:
     return raft._log
 
 
-class Observed(Protocol):
+class ObservedNode(Protocol):
     """A node as the checkers see it."""
 
     id: NodeId
@@ -59,11 +59,11 @@ class ElectionSafety:
 
     def on_sent(self, item: Any) -> None:
         if isinstance(item, VoteResponse) and item.granted and not item.pre:
-            self._cast(item.src, item.term, item.dst)
+            self._record_vote(item.src, item.term, item.dst)
         elif isinstance(item, VoteRequest) and not item.pre:
-            self._cast(item.src, item.term, item.src)
+            self._record_vote(item.src, item.term, item.src)
 
-    def _cast(self, voter: NodeId, term: int, candidate: NodeId) -> None:
+    def _record_vote(self, voter: NodeId, term: int, candidate: NodeId) -> None:
         first = self._votes.setdefault((voter, term), candidate)
         if first != candidate:
             raise Violation(f"n{voter} voted in term {term} for n{first} and for n{candidate}")
@@ -108,7 +108,7 @@ class CommitSafety:
     term in which its leader committed it.
     """
 
-    def __init__(self, everyone: Mapping[NodeId, Observed]) -> None:
+    def __init__(self, everyone: Mapping[NodeId, ObservedNode]) -> None:
         self._everyone = everyone
         self._committed: list[tuple[int, int]] = []
         self._commit: dict[NodeId, int] = {}
@@ -131,7 +131,7 @@ class CommitSafety:
         self._leading.pop(node, None)
         self._watermark.pop(node, None)
 
-    def on_step(self, observed: Observed, raft: RaftNode) -> None:
+    def on_step(self, observed: ObservedNode, raft: RaftNode) -> None:
         """Check a node after it has handled any input."""
         log, leads = log_of(raft), raft.term if raft.role is Role.LEADER else 0
         if leads and leads not in self._led:
@@ -203,7 +203,7 @@ class TruthfulDurability:
         if item.index > disk.image.last_index:
             raise Violation(f"n{item.src} acknowledged {item.index}, durable is {disk.image.last_index}")
 
-    def on_step(self, observed: Observed, raft: RaftNode) -> None:
+    def on_step(self, observed: ObservedNode, raft: RaftNode) -> None:
         stable, log = raft.stable_index, log_of(raft)
         if stable > log.last_index:
             raise Violation(f"n{observed.id} takes {stable} for durable, but its log ends at {log.last_index}")
@@ -232,7 +232,7 @@ class FreshReads:
         self.by_marks = 0
         """Reads that were answered at once, although writes of other keys were pending."""
 
-    def on_asked(self, node: NodeId, context: int, commit_index: int) -> None:
+    def on_read_requested(self, node: NodeId, context: int, commit_index: int) -> None:
         self._floors[node, context] = commit_index
 
     def on_shown(self, node: NodeId, index: int | None, commit_index: int) -> None:
@@ -260,7 +260,7 @@ class LogTimes:
     """
 
     def __init__(self) -> None:
-        self._made_ns: dict[tuple[int, bytes], int] = {}
+        self._created_ns: dict[tuple[int, bytes], int] = {}
         """Maps (index, payload) to the time of the loop iteration in which the leader created that entry."""
         self._last = (0, 0)
         """The timestamp in ms and the creation time of the last command entry that was applied."""
@@ -269,18 +269,18 @@ class LogTimes:
     def on_ready(self, ready: Ready, now_ns: int) -> None:
         for entry in ready.entries:
             if entry.kind == EntryKind.COMMAND:
-                self._made_ns.setdefault((entry.index, entry.payload), now_ns)
+                self._created_ns.setdefault((entry.index, entry.payload), now_ns)
 
     def applied(self, index: int, payload: bytes) -> None:
         """Check an entry when the first node applies it."""
         stamp_ms, proposals, *_ = unpack(payload)
         self.empty_entries += not proposals
-        made_ns = self._made_ns[index, payload]
+        created_ns = self._created_ns[index, payload]
         last_ms, last_ns = self._last
-        passed_ms = (made_ns - last_ns) * CLOCK_PERMILLE_MAX // 1000 / NS_PER_MS
+        passed_ms = (created_ns - last_ns) * CLOCK_PERMILLE_MAX // 1000 / NS_PER_MS
         if last_ms and not 0 <= stamp_ms - last_ms <= passed_ms + 1:
             raise Violation(f"log time moves by {stamp_ms - last_ms} ms at {index}, within {passed_ms:.1f} ms")
-        self._last = stamp_ms, made_ns
+        self._last = stamp_ms, created_ns
 
 
 class Ledger:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 from tests.simulation.api import QUEUED, READ, REJECTED, WRITTEN, SimulatedApi
-from tests.simulation.history import Operation, Swap, Witness
+from tests.simulation.history import HistoryChecker, Operation, Swap
 from tests.simulation.plan import Plan
 from tests.simulation.storage import swap
 from tests.simulation.world import World
@@ -57,7 +57,7 @@ class Client:
         world: World,
         plan: Plan,
         servers: Callable[[], Sequence[Server]],
-        witness: Witness,
+        witness: HistoryChecker,
         history: list[Operation],
         numbers: Numbers,
     ) -> None:
@@ -65,7 +65,7 @@ class Client:
         self._world = world
         self._plan = plan
         self._servers = servers
-        self._witness = witness
+        self._history_checker = witness
         self._history = history
         self._numbers = numbers
         self._session, self._sequence = numbers.session(), 0
@@ -93,14 +93,14 @@ class Client:
         rng = self._world.rng
         key = rng.randrange(self._plan.keys)
         is_read = rng.random() < self._plan.reads
-        self.ask(key, is_read=is_read)
+        self.start_operation(key, is_read=is_read)
 
-    def ask(self, key: int, *, is_read: bool, of: NodeId | None = None) -> Operation:
+    def start_operation(self, key: int, *, is_read: bool, of: NodeId | None = None) -> Operation:
         """Start an operation at the node `of`, or at a random node."""
         new = None if is_read else self._numbers.value()
         operation = Operation(self.number, Swap(key, new), self._world.now_ns)
         self._operation = operation
-        self._witness.invoked(operation)
+        self._history_checker.invoked(operation)
         self._history.append(operation)
         self._may_have_happened = False
         self._is_queued = not is_read and of is None and self._world.chance(self._plan.queued)
@@ -170,7 +170,7 @@ class Client:
                 assert outcome == READ
                 operation.output, operation.position = what[0], (what[1], END_OF_ENTRY)
             self._world.note(str(operation))
-            self._witness.returned(operation)
+            self._history_checker.returned(operation)
             self._end()
 
     def _retry_later(self) -> None:

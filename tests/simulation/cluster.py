@@ -23,7 +23,7 @@ from tests.simulation.checkers import (
     Violation,
 )
 from tests.simulation.clients import Client, Numbers
-from tests.simulation.history import Operation, Witness
+from tests.simulation.history import HistoryChecker, Operation
 from tests.simulation.lease_ambushes import LeaseAmbushes
 from tests.simulation.leases import ReadLeaseChecker
 from tests.simulation.liveness import Liveness
@@ -120,7 +120,7 @@ class Cluster:
         for node in range(self.plan.nodes, self.plan.nodes + self.plan.spares):
             self._add(self._config(node).node(node, joins=True))
         self.history: list[Operation] = []
-        self.witness = Witness()
+        self.history_checker = HistoryChecker()
         self.numbers = Numbers()
         self.clients = [self.client(number) for number in range(self.plan.clients)]
         self.nemesis = Nemesis(self)
@@ -141,7 +141,7 @@ class Cluster:
             self.world,
             self.plan,
             self.servers,
-            self.witness,
+            self.history_checker,
             self.history,
             self.numbers,
         )
@@ -182,14 +182,14 @@ class Cluster:
         """Return the nodes that clients may contact: usually the members known to a leader, and occasionally all
         nodes.
         """
-        everybody = list(self.members.values())
-        known = {node for member in everybody if member.is_leader for node in member.raft.membership.nodes}
+        members = list(self.members.values())
+        known = {node for member in members if member.is_leader for node in member.raft.membership.nodes}
         if not known or self.world.chance(0.03):
-            return everybody
+            return members
         return [self.members[node] for node in sorted(known)]
 
-    def strangers(self) -> list[NodeId]:
-        return [node for node, member in self.members.items() if not member.life]
+    def unstarted_nodes(self) -> list[NodeId]:
+        return [node for node, member in self.members.items() if not member.incarnation]
 
     def _sent(self, src: NodeId, item: object) -> None:
         member = self.members[src]
@@ -205,7 +205,7 @@ class Cluster:
         self.nemesis.is_over = self.administrator.is_over = True
         self.administrator.remove_the_lost()
         self.network.is_hostile = self.transfers.is_hostile = False
-        self.network.mend()
+        self.network.heal_links()
         for client in self.clients:
             client.is_stopped = True
         for member in self.members.values():
@@ -214,7 +214,7 @@ class Cluster:
             member.pace.slowness = 1.0
             if member.is_up:
                 member.writer.release()
-            elif member.life:
+            elif member.incarnation:
                 member.start()
 
     def _check_history(self) -> None:
@@ -241,11 +241,11 @@ class Cluster:
                     "expired": max(member.storage.state.expired for member in self.members.values()),
                     "reads_confirmed": checks.reads.confirmed,
                     "reads_by_lease": checks.reads.by_lease,
-                    "reads_without_question": sum(m.api.leased_total for m in self.members.values() if m.life),
+                    "reads_without_question": sum(m.api.leased_total for m in self.members.values() if m.incarnation),
                     "reads_by_marks": checks.reads.by_marks,
                     "operations": len(self.history),
                     "answered": sum(operation.returned_ns is not None for operation in self.history),
-                    "crashes": sum(member.life - 1 for member in self.members.values()),
+                    "crashes": sum(member.incarnation - 1 for member in self.members.values()),
                     "logs_cut": sum(member.disk.image.base_index > 0 for member in self.members.values()),
                     "snapshots_installed": self.snapshots_installed,
                     "messages": self.network.sent_total,

@@ -1,4 +1,4 @@
-"""The history of client operations, and `Witness`, which checks it against the log.
+"""The history of client operations, and `HistoryChecker`, which checks it against the log.
 
 bench.checkers.linearizability checks the same history independently, without using the log.
 """
@@ -43,7 +43,7 @@ class Operation(history.RecordedOp):
         return f"client {self.client} {what} key {command.key} → {self.output} at {self.position}"
 
 
-class Witness:
+class HistoryChecker:
     """Checks linearizability by ordering the operations by their log positions. This also checks strict serializability
     across keys.
     """

@@ -27,7 +27,7 @@ class LeaseAmbushes:
         ambushes = (
             self._freeze_holder,
             self._restart_holder,
-            self._desert_both,
+            self._partition_both,
             self._depose_leader,
             self._demote_leader,
         )
@@ -54,7 +54,7 @@ class LeaseAmbushes:
 
     def _lose_renewal(self, leader: Member, holder: Member) -> None:
         """The leader renews a lease right after a write, and the holder receives neither."""
-        self._nemesis.block([(leader.id, holder.id)], is_told=False)
+        self._nemesis.block([(leader.id, holder.id)], is_reported=False)
         leader.hold(self._world.now_ns + 3 * NS_PER_MS)
         self._write(leader)
 
@@ -75,7 +75,7 @@ class LeaseAmbushes:
             member.crash()
             self._world.after(NS_PER_MS, self._cluster.restart, member)
 
-    def _desert_both(self, leader: Member, holder: Member) -> None:
+    def _partition_both(self, leader: Member, holder: Member) -> None:
         """The leader reaches only the holder, and the others notice at once that it is gone."""
         self._cut([leader.id, holder.id])
         for other in self._members.values():
@@ -105,11 +105,11 @@ class LeaseAmbushes:
         return [(a, b) for a in self._members for b in self._members if (a in side) != (b in side)]
 
     def _cut(self, side: list[NodeId]) -> None:
-        self._nemesis.block(self._links(side), is_told=False)
+        self._nemesis.block(self._links(side), is_reported=False)
 
     def _write(self, leader: Member) -> None:
         if not self._nemesis.is_over:
             self._writers += 1
             writer = self._cluster.client(self._writers)
             writer.is_stopped = True
-            writer.ask(0, is_read=False, of=leader.id)
+            writer.start_operation(0, is_read=False, of=leader.id)

@@ -19,7 +19,7 @@ CONVERGENCE_MS = 9_000
 """Fifteen times the maximum election timeout, since diverged terms and split votes may need several elections."""
 
 
-class Healed(Protocol):
+class HealedCluster(Protocol):
     world: World
     checks: Checks
     members: dict[NodeId, Member]
@@ -28,7 +28,7 @@ class Healed(Protocol):
 
 
 class Liveness:
-    def __init__(self, cluster: Healed) -> None:
+    def __init__(self, cluster: HealedCluster) -> None:
         self._cluster = cluster
         self._world = cluster.world
 
@@ -43,7 +43,7 @@ class Liveness:
             for is_read in (False, True):
                 client = self._cluster.client(number)
                 client.is_stopped = True
-                operation = client.ask(0, is_read=is_read, of=member.id)
+                operation = client.start_operation(0, is_read=is_read, of=member.id)
                 what = f"{'read' if is_read else 'write'} through n{member.id}"
                 self._wait(what, deadline_ns, partial(self._is_settled_for, member, operation))
         self._wait("equal states", deadline_ns, self._is_even)
@@ -58,15 +58,15 @@ class Liveness:
         """Return the members if all follow one leader and no change or transfer is in progress, or else an empty
         list.
         """
-        everybody = self._cluster.members
-        leaders = [member for member in everybody.values() if member.is_leader]
+        all_members = self._cluster.members
+        leaders = [member for member in all_members.values() if member.is_leader]
         if not leaders:
             return []
         leader = max(leaders, key=lambda member: member.raft.term)
         raft = leader.raft
         if raft.membership.is_joint or not raft.is_membership_committed or raft.transferring != NOBODY:
             return []
-        members = [everybody[node] for node in raft.membership.nodes]
+        members = [all_members[node] for node in raft.membership.nodes]
         is_followed = all((member.raft.leader, member.raft.term) == (leader.id, raft.term) for member in members)
         return members if is_followed else []
 

@@ -32,7 +32,7 @@ class NemesisTarget(Protocol):
 
     def servers(self) -> Sequence[Member]: ...
 
-    def strangers(self) -> list[NodeId]:
+    def unstarted_nodes(self) -> list[NodeId]:
         """Return the nodes that have never been started.
 
         Each id is added only once, because a second request to add it could be executed after the node has been
@@ -48,13 +48,13 @@ _REPEATED = 14
 class Nemesis:
     """Injects faults until `is_over` is set. `counts` records how often each fault was injected."""
 
-    def __init__(self, surroundings: NemesisTarget) -> None:
-        self._around = surroundings
-        self._world, self._network = surroundings.world, surroundings.network
+    def __init__(self, target: NemesisTarget) -> None:
+        self._target = target
+        self._world, self._network = target.world, target.network
         self.is_over = False
         self.counts: dict[str, int] = {}
         self._copies: dict[NodeId, tuple[Disk, State]] = {}
-        ambushes = self.ambushes = Ambushes(surroundings, self)
+        ambushes = self.ambushes = Ambushes(target, self)
         repeated = self._world.rng.choice((None, None, None, None, "freeze", "desert", "shake", "pass"))
         self._faults: Sequence[tuple[int, Callable[[Member], None]]] = (
             (4, self.crash),
@@ -69,36 +69,36 @@ class Nemesis:
             (2, self.isolate),
             (2, self.isolate_leader),
             (2 + _REPEATED * (repeated == "freeze"), ambushes.freeze_leader),
-            (2 + _REPEATED * (repeated == "desert"), ambushes.desert_leader),
-            (2 + _REPEATED * (repeated == "shake"), ambushes.shake_loyalty),
+            (2 + _REPEATED * (repeated == "desert"), ambushes.partition_leader),
+            (2 + _REPEATED * (repeated == "shake"), ambushes.restart_promised_voter),
             (2 + _REPEATED * (repeated == "pass"), ambushes.pass_leadership_on),
-            (2, self.mend),
+            (2, self.heal_links),
             (2, self.disconnect),
             (2, self.slow_disk),
             (2, self.stuck_disk),
             (1, self.restart_storage),
             (1, self.stall_storage),
-            (2 * surroundings.plan.loses_disks, self.wipe),
-            (4 * surroundings.plan.loses_disks, self.put_back_an_old_copy),
+            (2 * target.plan.loses_disks, self.wipe),
+            (4 * target.plan.loses_disks, self.put_back_an_old_copy),
         )
 
     def begin(self) -> None:
-        self._world.after(self._world.around_ms(self._around.plan.fault_ms), self._strike)
+        self._world.after(self._world.around_ms(self._target.plan.fault_ms), self._inject_fault)
 
-    def _strike(self) -> None:
+    def _inject_fault(self) -> None:
         if self.is_over:
             return
         weights = [weight for weight, _ in self._faults]
         [(_, fault)] = self._world.rng.choices(self._faults, weights)
         self.counts[fault.__name__] = self.counts.get(fault.__name__, 0) + 1
-        fault(self._anyone())
+        fault(self._random_member())
         self.begin()
 
-    def _anyone(self) -> Member:
-        return self._world.rng.choice([member for member in self._around.members.values() if member.life])
+    def _random_member(self) -> Member:
+        return self._world.rng.choice([member for member in self._target.members.values() if member.incarnation])
 
     def leader(self, otherwise: Member) -> Member:
-        leaders = [member for member in self._around.members.values() if member.is_leader]
+        leaders = [member for member in self._target.members.values() if member.is_leader]
         return self._world.rng.choice(leaders) if leaders else otherwise
 
     # Machines and processes.
@@ -106,19 +106,19 @@ class Nemesis:
     def crash(self, member: Member) -> None:
         if member.is_up:
             member.crash()
-            self._world.after(self._world.around_ms(400), self._around.restart, member)
+            self._world.after(self._world.around_ms(400), self._target.restart, member)
 
     def bounce(self, member: Member) -> None:
         """Crash the node, and restart it before any timeout expires."""
         if member.is_up:
             member.crash()
-            self._world.after(self._world.between_ms(0.5, 60.0), self._around.restart, member)
+            self._world.after(self._world.between_ms(0.5, 60.0), self._target.restart, member)
 
     def crash_leader(self, member: Member) -> None:
         self.crash(self.leader(member))
 
     def crash_all(self, _: Member) -> None:
-        for member in self._around.members.values():
+        for member in self._target.members.values():
             self.crash(member)
 
     def pause(self, member: Member) -> None:
@@ -142,7 +142,7 @@ class Nemesis:
 
         The node and the lagging followers then form a majority that lacks committed entries.
         """
-        others = self._fellow_members(member)
+        others = self._other_members(member)
         if others:
             behind = self._world.rng.sample([other for other in others if not other.is_leader], len(others) // 2)
             self.part({other.id for other in behind})
@@ -150,7 +150,7 @@ class Nemesis:
 
     def _wipe_now(self, member: Member, behind: Sequence[Member]) -> None:
         """Wipe the node only if that is detectable, which requires all other members to have its log id on disk."""
-        others = self._fellow_members(member)
+        others = self._other_members(member)
         known = log_id_text(member.disk.log_id)
         if self.is_over or not others or any(log_id_on(other, member.id) != known for other in others):
             return
@@ -161,8 +161,8 @@ class Nemesis:
             for other in others:
                 if other.is_up and other not in behind:
                     other.crash()
-                    self._world.after(self._world.between_ms(500.0, 2_000.0), self._around.restart, other)
-            self._network.mend()
+                    self._world.after(self._world.between_ms(500.0, 2_000.0), self._target.restart, other)
+            self._network.heal_links()
 
     def put_back_an_old_copy(self, member: Member) -> None:
         """Copy the node's disks, or restore the copy made earlier.
@@ -171,10 +171,10 @@ class Nemesis:
         log was further ahead.
         """
         copy = self._copies.pop(member.id, None)
-        others = self._fellow_members(member)
+        others = self._other_members(member)
         if copy is None:
             self._copies[member.id] = (member.disk.copy(), member.storage.flushed)
-        elif others and all(has_heard_of_more(other, copy[0]) for other in others):
+        elif others and all(knows_later_position(other, copy[0]) for other in others):
             self._world.note(f"old copies of the disks of n{member.id} are put back")
             self._lose(member)
             member.disk, member.storage.flushed = copy
@@ -183,11 +183,11 @@ class Nemesis:
         if member.is_up:
             member.crash()
         member.is_lost = True
-        self._world.after(self._world.around_ms(100), self._around.restart, member)
+        self._world.after(self._world.around_ms(100), self._target.restart, member)
 
-    def _fellow_members(self, member: Member) -> list[Member]:
+    def _other_members(self, member: Member) -> list[Member]:
         """Return the other members, provided that they form a quorum without this one and none has lost its disks."""
-        around = self._around.members
+        around = self._target.members
         leaders = [other for other in around.values() if other.is_leader]
         if len(leaders) != 1 or member.is_lost or leaders[0].raft.membership.is_joint:
             return []
@@ -199,7 +199,7 @@ class Nemesis:
     # Links.
 
     def _ids(self) -> list[NodeId]:
-        return list(self._around.members)
+        return list(self._target.members)
 
     def split(self, _: Member) -> None:
         self.part({node for node in self._ids() if self._world.chance(0.5)})
@@ -236,17 +236,17 @@ class Nemesis:
     def isolate_leader(self, member: Member) -> None:
         self.isolate(self.leader(member))
 
-    def block(self, links: Iterable[Link], *, is_told: bool = True) -> None:
+    def block(self, links: Iterable[Link], *, is_reported: bool = True) -> None:
         """Block `links` for a random time. Do nothing if the faults have already ended."""
         if self.is_over:
             return
         links = list(links)
-        self._network.block(links, is_told=is_told)
-        self._world.after(self._world.around_ms(self._around.plan.partition_ms), self._network.unblock, links)
+        self._network.block(links, is_reported=is_reported)
+        self._world.after(self._world.around_ms(self._target.plan.partition_ms), self._network.unblock, links)
 
-    def mend(self, _: Member) -> None:
+    def heal_links(self, _: Member) -> None:
         self._world.note("all links are mended")
-        self._network.mend()
+        self._network.heal_links()
 
     def disconnect(self, member: Member) -> None:
         """Break one of the node's connections, without blocking the link."""
@@ -272,7 +272,7 @@ def log_id_on(member: Member, node: NodeId) -> str:
     return known.log_id if known is not None else ""
 
 
-def has_heard_of_more(member: Member, copy: Disk) -> bool:
+def knows_later_position(member: Member, copy: Disk) -> bool:
     """Return whether `member` has recorded on disk that the copied log had reached a later position than `copy` has."""
     reached = (copy.hard_state.term, copy.image.last_index)
     rows = PositionTable(member.disk.notes).rows()

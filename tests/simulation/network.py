@@ -19,11 +19,11 @@ Link = tuple[NodeId, NodeId]
 """A directed link, as (source, destination)."""
 
 _RAFT = frozenset(KINDS)
-_GREETINGS = frozenset({VersionAnnouncement, Hello})
+_HANDSHAKE_MESSAGES = frozenset({VersionAnnouncement, Hello})
 """The messages that open a connection."""
 _LATE_ORDER = 0.5
 """The probability that a TimeoutNow is delivered a second time, much later."""
-_TOLD_MS = ((1.0, 30.0), (50.0, 400.0))
+_REPORT_DELAY_MS = ((1.0, 30.0), (50.0, 400.0))
 """The time until a connection over a blocked link breaks, either by a reset or by a heartbeat timeout."""
 _SILENT_BREAK_MS = (300.0, 2_000.0)
 """The time until a connection to a silent peer times out."""
@@ -33,7 +33,7 @@ class Endpoint(Protocol):
     """A node, as the network sees it."""
 
     id: NodeId
-    life: int
+    incarnation: int
 
     @property
     def is_up(self) -> bool: ...
@@ -83,7 +83,7 @@ class Network:
         """Break the connections to a crashed `node`. They are either reset promptly or, as after a power cut,
         time out.
         """
-        is_reset = self._world.chance(self._plan.is_told)
+        is_reset = self._world.chance(self._plan.report_probability)
         for other in self.endpoints.values():
             if other is node:
                 continue
@@ -91,15 +91,17 @@ class Network:
                 self._forget((node.id, other.id))
             self._forget((other.id, node.id))
             delays = self._plan.reset_ms if is_reset else _SILENT_BREAK_MS
-            self._world.after(self._world.between_ms(*delays), self._break_if_dead, (other.id, node.id), node.life)
+            self._world.after(
+                self._world.between_ms(*delays), self._break_if_dead, (other.id, node.id), node.incarnation
+            )
 
-    def block(self, links: Iterable[Link], *, is_told: bool = True) -> None:
-        """Block `links`. If `is_told` is true, their connections may break after a delay. Otherwise they stay open."""
+    def block(self, links: Iterable[Link], *, is_reported: bool = True) -> None:
+        """Block `links`. If `is_reported`, their connections may break after a delay. Otherwise they stay open."""
         for link in sorted(links):
             self.blocked.add(link)
-            if is_told and self._world.chance(self._plan.is_told):
+            if is_reported and self._world.chance(self._plan.report_probability):
                 for way in (link, link[::-1]):
-                    delays = self._world.rng.choice(_TOLD_MS)
+                    delays = self._world.rng.choice(_REPORT_DELAY_MS)
                     self._world.after(self._world.between_ms(*delays), self._break_if_blocked, way)
 
     def unblock(self, links: Iterable[Link]) -> None:
@@ -109,7 +111,7 @@ class Network:
         for way in sorted({*links, *(link[::-1] for link in links)}):
             self.connect_soon(way)
 
-    def mend(self) -> None:
+    def heal_links(self) -> None:
         self.unblock(list(self.blocked))
 
     def break_connection(self, link: Link) -> None:
@@ -133,18 +135,18 @@ class Network:
         if self._is_blocked(link):
             self.break_connection(link)
 
-    def _break_if_dead(self, link: Link, life: int) -> None:
+    def _break_if_dead(self, link: Link, incarnation: int) -> None:
         dead = self.endpoints[link[1]]
-        if not dead.is_up or dead.life != life:
+        if not dead.is_up or dead.incarnation != incarnation:
             self.break_connection(link)
 
     def connect_soon(self, link: Link) -> None:
         delay_ns = self._world.between_ms(*self._plan.reconnect_ms)
-        self._world.after(delay_ns, self._connect, link, self.endpoints[link[0]].life)
+        self._world.after(delay_ns, self._connect, link, self.endpoints[link[0]].incarnation)
 
-    def _connect(self, link: Link, life: int) -> None:
+    def _connect(self, link: Link, incarnation: int) -> None:
         src, dst = (self.endpoints[node] for node in link)
-        if not src.is_up or src.life != life or dst.id in src.connected or dst.id not in src.wanted:
+        if not src.is_up or src.incarnation != incarnation or dst.id in src.connected or dst.id not in src.wanted:
             return
         if not dst.is_up or self._is_blocked(link):
             return  # the connection is retried when the node starts or the link is unblocked
@@ -163,7 +165,7 @@ class Network:
             return
         for item in items:
             if type(item) in _RAFT:
-                self._send_anyhow(link, sender, item)
+                self._send_unordered(link, sender, item)
         others = [item for item in items if type(item) not in _RAFT]
         if others:
             self._send_in_order(link, sender, others)
@@ -174,14 +176,14 @@ class Network:
         A blocked link holds the frame until the link reopens or the connection breaks, as TCP retransmission would. Any
         frame may also be dropped at random, except for the first one of a connection.
         """
-        key = (self._epochs.get(link, 0), self.endpoints[link[1]].life)
+        key = (self._epochs.get(link, 0), self.endpoints[link[1]].incarnation)
         if link in self.blocked:
-            self._noted("held", link, items)
+            self._record("held", link, items)
             self._held.setdefault(link, []).append((key, sender, items))
-        elif type(items[0]) not in _GREETINGS and self._is_lost(items):
-            self._noted("lost", link, items)
+        elif type(items[0]) not in _HANDSHAKE_MESSAGES and self._is_lost(items):
+            self._record("lost", link, items)
         else:
-            self._noted("sent", link, items)
+            self._record("sent", link, items)
             self._pass_on(link, key, sender, items)
 
     def _pass_on(self, link: Link, key: tuple[int, int], sender: Sender, items: Sequence[PeerItem]) -> None:
@@ -192,14 +194,14 @@ class Network:
     def _send_held(self, links: Iterable[Link]) -> None:
         for link in links:
             for key, sender, items in self._held.pop(link, ()):
-                if key == (self._epochs.get(link, 0), self.endpoints[link[1]].life):
+                if key == (self._epochs.get(link, 0), self.endpoints[link[1]].incarnation):
                     self._pass_on(link, key, sender, items)
 
-    def _send_anyhow(self, link: Link, sender: Sender, item: PeerItem) -> None:
+    def _send_unordered(self, link: Link, sender: Sender, item: PeerItem) -> None:
         if link in self.blocked or self._is_lost((item,)):
-            self._noted("lost", link, (item,))
+            self._record("lost", link, (item,))
             return
-        self._noted("sent", link, (item,))
+        self._record("sent", link, (item,))
         for _ in range(2 if self._world.chance(self._plan.duplication) else 1):
             self._world.after(self._delay_ns(), self._deliver, link, None, sender, (item,))
         if type(item) is TimeoutNow and self._world.chance(_LATE_ORDER):
@@ -214,7 +216,7 @@ class Network:
         self.lost_total += len(items) * lost
         return lost
 
-    def _noted(self, what: str, link: Link, items: Sequence[PeerItem]) -> None:
+    def _record(self, what: str, link: Link, items: Sequence[PeerItem]) -> None:
         self.sent_total += len(items)
         for item in items:
             self.on_sent(link[0], item)
@@ -229,7 +231,7 @@ class Network:
 
     def _deliver(self, link: Link, key: tuple[int, int] | None, sender: Sender, items: Sequence[PeerItem]) -> None:
         node = self.endpoints[link[1]]
-        if not node.is_up or (key is not None and key != (self._epochs.get(link, 0), node.life)):
+        if not node.is_up or (key is not None and key != (self._epochs.get(link, 0), node.incarnation)):
             return
         if link in self.blocked:
             if key is not None:
@@ -280,7 +282,7 @@ class SimulatedPeers:
         dropped: dict[NodeId, list[PeerItem]] = {}
         outgoing, self._outgoing = self._outgoing, {}
         for peer, items in outgoing.items():
-            if type(items[0]) not in _GREETINGS and self._network.is_queue_full():
+            if type(items[0]) not in _HANDSHAKE_MESSAGES and self._network.is_queue_full():
                 dropped[peer] = items
             else:
                 self._network.transmit((self._me.id, peer), self._me.sender, items)

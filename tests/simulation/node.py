@@ -42,7 +42,7 @@ _STREAM_WINDOW_BYTES = 2_000
 _SHARED_BYTES = 4_096
 
 
-class RoomyDisk:
+class UnlimitedDisk:
     """A disk that is never full."""
 
     def free_bytes(self) -> int:
@@ -89,7 +89,7 @@ class Member:
         self.shown = SharedLease(self._shared)
         self.new_disk()
         self.connected: set[NodeId] = set()
-        self.life = 0
+        self.incarnation = 0
         self.is_up = False
         self.is_lost = False
         """True if the disks were wiped or replaced by an old copy, so the other nodes must ignore this one."""
@@ -111,7 +111,7 @@ class Member:
 
     def start(self) -> None:
         """Start the node from the contents of its disks."""
-        self.life += 1
+        self.incarnation += 1
         self.is_up = True
         self.paused_until_ns = 0
         self.connected = set()
@@ -152,7 +152,7 @@ class Member:
                 StorageStream(self.storage.send, _STREAM_WINDOW_BYTES),
                 self.snapshots,
                 self.snapshots,
-                RoomyDisk(),
+                UnlimitedDisk(),
                 has_recent_reads=lambda: self.cluster.is_read,
                 lease=lease,
                 write_set=self.write_set,
@@ -174,7 +174,7 @@ class Member:
         self.world.note(f"n{self.id} crashes with {self.writer.pending} writes in progress")
         self.is_up = False
         self.api.is_dead = True
-        self.storage.life += 1
+        self.storage.incarnation += 1
         self.writer.power_cut()
         self.connected = set()
         self.cluster.network.left(self)
@@ -198,7 +198,7 @@ class Member:
         self._connection_changes.append((peer, connected))
         self._wake_soon()
 
-    def tell_driver(self, message: list[Any]) -> None:
+    def send_to_driver(self, message: list[Any]) -> None:
         self._from_local.append((ipc.API, message))
         self._wake_soon()
 
@@ -223,11 +223,11 @@ class Member:
         """
         fitting = [index for index in self.received if first <= index <= last]
         if fitting:
-            self.world.after(_INSTALL_NS, self._install, self.life, self.received[max(fitting)])
+            self.world.after(_INSTALL_NS, self._install, self.incarnation, self.received[max(fitting)])
         return bool(fitting)
 
-    def _install(self, life: int, state: State) -> None:
-        if life != self.life or not self.is_up:
+    def _install(self, incarnation: int, state: State) -> None:
+        if incarnation != self.incarnation or not self.is_up:
             return
         self.world.note(f"n{self.id} installs the state of {state.index}")
         self.cluster.snapshots_installed += 1
@@ -249,19 +249,19 @@ class Member:
     def _wake_by(self, instant_ns: int) -> None:
         if self._wake_at_ns is None or instant_ns < self._wake_at_ns:
             self._wake_at_ns = instant_ns
-            self.world.at(instant_ns, self._wake, self.life, instant_ns)
+            self.world.at(instant_ns, self._wake, self.incarnation, instant_ns)
 
-    def _wake(self, life: int, instant_ns: int) -> None:
-        if life != self.life or not self.is_up or instant_ns != self._wake_at_ns:
+    def _wake(self, incarnation: int, instant_ns: int) -> None:
+        if incarnation != self.incarnation or not self.is_up or instant_ns != self._wake_at_ns:
             return
         self._wake_at_ns = None
         if self.paused_until_ns > self.world.now_ns:
             self._wake_by(self.paused_until_ns)
             return
         if self.cluster.network.is_hostile:
-            self._go_on(life, self._turn(), *self._next_stall())
+            self._advance(incarnation, self._turn(), *self._next_stall())
         else:
-            self._go_on(life, self._turn(), _STEPS, 0)
+            self._advance(incarnation, self._turn(), _STEPS, 0)
 
     def _next_stall(self) -> tuple[int, int]:
         """Return the step before which the process pauses, and the duration. Usually that is (_STEPS, 0), for no
@@ -273,15 +273,15 @@ class Member:
             return self.world.rng.randrange(_STEPS), self.world.around_ms(400)
         return _STEPS, 0
 
-    def _go_on(self, life: int, steps: Iterator[int], stalls_before: int, stall_ns: int) -> None:
+    def _advance(self, incarnation: int, steps: Iterator[int], stalls_before: int, stall_ns: int) -> None:
         """Run a loop iteration until it ends or the process pauses. Do nothing if the node has crashed meanwhile."""
-        if life != self.life or not self.is_up:
+        if incarnation != self.incarnation or not self.is_up:
             return
         for step in steps:
             if step == stalls_before:
                 self.world.note(f"n{self.id} stands still before step {step} for {stall_ns / NS_PER_MS:.1f} ms")
                 self._wake_at_ns = self._busy_until_ns = self.world.now_ns + stall_ns
-                self.world.after(stall_ns, self._go_on, life, steps, _STEPS, 0)
+                self.world.after(stall_ns, self._advance, incarnation, steps, _STEPS, 0)
                 return
 
     def _turn(self) -> Iterator[int]:

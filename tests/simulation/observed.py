@@ -38,5 +38,5 @@ class ObservedRaft(RaftNode):
         return ready
 
     def request_read(self, context: int) -> None:
-        self._checks.reads.on_asked(self.id, context, self._committed)
+        self._checks.reads.on_read_requested(self.id, context, self._committed)
         super().request_read(context)

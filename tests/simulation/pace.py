@@ -20,9 +20,9 @@ class Pace:
 
     def begin(self) -> None:
         """Schedule the flushes and compactions for a node that has just started."""
-        life = self._member.life
-        self._world.after(self._world.around_ms(self._plan.flush_ms), self._flush, life)
-        self._world.after(self._world.around_ms(self._plan.cut_ms), self._cut, life)
+        incarnation = self._member.incarnation
+        self._world.after(self._world.around_ms(self._plan.flush_ms), self._flush, incarnation)
+        self._world.after(self._world.around_ms(self._plan.cut_ms), self._cut, incarnation)
 
     def sync_ns(self) -> int:
         return int(self._world.between_ms(*(self._plan.sync_ms if self._is_hostile else _CALM_MS)) * self.slowness)
@@ -34,19 +34,19 @@ class Pace:
     def _is_hostile(self) -> bool:
         return self._member.cluster.network.is_hostile
 
-    def _is_over(self, life: int) -> bool:
-        return life != self._member.life or not self._member.is_up
+    def _is_over(self, incarnation: int) -> bool:
+        return incarnation != self._member.incarnation or not self._member.is_up
 
-    def _flush(self, life: int) -> None:
-        if not self._is_over(life):
+    def _flush(self, incarnation: int) -> None:
+        if not self._is_over(incarnation):
             self._member.storage.flush()
-            self._world.after(self._world.around_ms(self._plan.flush_ms), self._flush, life)
+            self._world.after(self._world.around_ms(self._plan.flush_ms), self._flush, incarnation)
 
-    def _cut(self, life: int) -> None:
+    def _cut(self, incarnation: int) -> None:
         """Compact the log even if other nodes still need the entries, so that they have to be sent a snapshot."""
-        if self._is_over(life):
+        if self._is_over(incarnation):
             return
-        self._world.after(self._world.around_ms(self._plan.cut_ms), self._cut, life)
+        self._world.after(self._world.around_ms(self._plan.cut_ms), self._cut, incarnation)
         member = self._member
         index = min(member.storage.flushed.index, member.raft.applied_index, member.raft.stable_index)
         if index > member.log.base_index:

@@ -36,7 +36,7 @@ class Plan:
     """The probability that the send queue to a peer is full at the end of a loop iteration."""
     reconnect_ms: tuple[float, float]
     """The interval between two connection attempts."""
-    is_told: float
+    report_probability: float
     """The probability that the transport reports a broken connection promptly."""
     reset_ms: tuple[float, float]
     """The delay of that report when the peer has crashed."""
@@ -126,7 +126,7 @@ class Plan:
             lateness=rng.choice((0.0, 0.005, 0.02)),
             full_queue=rng.choice((0.0, 0.0, 0.01)),
             reconnect_ms=(1.0, 8.0) if is_fast else (5.0, 60.0),
-            is_told=rng.choice((0.3, 0.9)),
+            report_probability=rng.choice((0.3, 0.9)),
             reset_ms=(0.1, 5.0),
             sync_ms=(0.1, 1.0) if is_fast else rng.choice(((0.1, 1.0), (1.0, 12.0), (1.0, 60.0))),
             turn_ms=(0.02, 0.2) if is_fast else rng.choice(((0.02, 0.2), (0.1, 3.0))),
@@ -171,7 +171,7 @@ def undisturbed(round_trip_ms: float) -> Plan:
         lateness=0.0,
         full_queue=0.0,
         reconnect_ms=(5.0, 60.0),
-        is_told=1.0,
+        report_probability=1.0,
         reset_ms=delay_ms,
         sync_ms=(0.2, 2.0),
         turn_ms=(0.1, 0.5),

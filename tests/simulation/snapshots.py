@@ -11,7 +11,7 @@ from tests.simulation.world import World
 from vaultdb.consensus.peers.format import PeerFrame, Sender
 from vaultdb.raft.messages import InstallSnapshot, NodeId
 
-_MAKING_MS = (1.0, 60.0)
+_CREATION_MS = (1.0, 60.0)
 _SENDING_MS = (5.0, 500.0)
 _CALM_SENDING_MS = (1.0, 20.0)
 _FAILURE = 0.1
@@ -30,7 +30,7 @@ class TransferEndpoint(Protocol):
     """A node, as the transfers see it."""
 
     id: NodeId
-    life: int
+    incarnation: int
     sender: Sender
     storage: Storage
 
@@ -51,81 +51,93 @@ class Transfers:
     """All snapshot transfers in progress. `is_passable` returns whether a link is open."""
 
     def __init__(
-        self, world: World, parties: Mapping[NodeId, TransferEndpoint], is_passable: Callable[[NodeId, NodeId], bool]
+        self, world: World, endpoints: Mapping[NodeId, TransferEndpoint], is_passable: Callable[[NodeId, NodeId], bool]
     ) -> None:
         self._world = world
-        self._parties = parties
+        self._endpoints = endpoints
         self._is_passable = is_passable
         self.is_hostile = True
 
     def prepare(
-        self, party: TransferEndpoint, peer: NodeId, made: Callable[[NodeId], None], failed: Callable[[NodeId], None]
+        self,
+        endpoint: TransferEndpoint,
+        peer: NodeId,
+        created: Callable[[NodeId], None],
+        failed: Callable[[NodeId], None],
     ) -> None:
-        action = failed if self._fails() else made
-        self._world.after(self._world.between_ms(*_MAKING_MS), self._if_alive, party, party.life, action, peer)
+        action = failed if self._fails() else created
+        self._world.after(
+            self._world.between_ms(*_CREATION_MS), self._if_alive, endpoint, endpoint.incarnation, action, peer
+        )
 
     def send(
-        self, party: TransferEndpoint, message: InstallSnapshot, state: State, failed: Callable[[NodeId], None]
+        self, endpoint: TransferEndpoint, message: InstallSnapshot, state: State, failed: Callable[[NodeId], None]
     ) -> None:
         delay_ns = self._world.between_ms(*(_SENDING_MS if self.is_hostile else _CALM_SENDING_MS))
         self._world.note(("bulk", (message.src, message.dst), message))
-        self._world.after(delay_ns, self._arrive, party, party.life, party.sender, message, state, failed)
+        self._world.after(
+            delay_ns, self._arrive, endpoint, endpoint.incarnation, endpoint.sender, message, state, failed
+        )
         if self.is_hostile and self._world.chance(_DUPLICATION):
             late_ns = delay_ns + self._world.around_ms(500)
-            self._world.after(late_ns, self._arrive, party, party.life, party.sender, message, state, failed)
+            self._world.after(
+                late_ns, self._arrive, endpoint, endpoint.incarnation, endpoint.sender, message, state, failed
+            )
 
     def _fails(self) -> bool:
         return self.is_hostile and self._world.chance(_FAILURE)
 
     def _arrive(
         self,
-        party: TransferEndpoint,
-        life: int,
+        endpoint: TransferEndpoint,
+        incarnation: int,
         sender: Sender,
         message: InstallSnapshot,
         state: State,
         failed: Callable[[NodeId], None],
     ) -> None:
-        receiver = self._parties[message.dst]
+        receiver = self._endpoints[message.dst]
         if receiver.is_up and self._is_passable(message.src, message.dst) and not self._fails():
             receiver.snapshot_arrived(PeerFrame(sender, message.dst, [message]), message, state)
         else:
-            self._if_alive(party, life, failed, message.dst)
+            self._if_alive(endpoint, incarnation, failed, message.dst)
 
-    def _if_alive(self, party: TransferEndpoint, life: int, action: Callable[[NodeId], None], peer: NodeId) -> None:
-        if party.is_up and party.life == life:
+    def _if_alive(
+        self, endpoint: TransferEndpoint, incarnation: int, action: Callable[[NodeId], None], peer: NodeId
+    ) -> None:
+        if endpoint.is_up and endpoint.incarnation == incarnation:
             action(peer)
 
 
 class Snapshots(NoSnapshots):
     """Implements the driver's `Snapshots` and `SnapshotReceiving` interfaces until the node's next crash."""
 
-    def __init__(self, transfers: Transfers, party: TransferEndpoint) -> None:
+    def __init__(self, transfers: Transfers, endpoint: TransferEndpoint) -> None:
         self._transfers = transfers
-        self._party = party
+        self._endpoint = endpoint
         self._offered: dict[NodeId, State] = {}
         """The state last offered to each peer. A peer may get two offers in one loop iteration."""
 
     def install(self, first: int, last: int) -> bool:
-        return self._party.install_received(first, last)
+        return self._endpoint.install_received(first, last)
 
     def prepare(self, peer: NodeId) -> bool:
-        self._transfers.prepare(self._party, peer, self._made, self._failed)
+        self._transfers.prepare(self._endpoint, peer, self._created, self._failed)
         return True
 
     def send(self, message: InstallSnapshot) -> bool:
-        self._transfers.send(self._party, message, self._offered[message.dst], self._failed)
+        self._transfers.send(self._endpoint, message, self._offered[message.dst], self._failed)
         return True
 
-    def _made(self, peer: NodeId) -> None:
+    def _created(self, peer: NodeId) -> None:
         """Offer the flushed state. It is chosen in the next loop iteration, so the log cannot be compacted past it
         first.
         """
-        self._party.before_turn(lambda: self._offer(peer))
+        self._endpoint.before_turn(lambda: self._offer(peer))
 
     def _offer(self, peer: NodeId) -> None:
-        state = self._offered[peer] = self._party.storage.flushed
-        self._party.driver.snapshot_made(peer, state.index)
+        state = self._offered[peer] = self._endpoint.storage.flushed
+        self._endpoint.driver.snapshot_made(peer, state.index)
 
     def _failed(self, peer: NodeId) -> None:
-        self._party.before_turn(lambda: self._party.driver.snapshot_failed(peer))
+        self._endpoint.before_turn(lambda: self._endpoint.driver.snapshot_failed(peer))

@@ -100,7 +100,7 @@ class Storage:
         self._answered = answered
         self.flushed = State()
         self.state = State()
-        self.life = 0
+        self.incarnation = 0
         self.instance_id = 0
         self._stream: deque[list[Any]] = deque()
         self._reads: list[tuple[int, int, Callable[[int, int], None]]] = []
@@ -110,7 +110,7 @@ class Storage:
 
     def start(self) -> None:
         """Start from the flushed state, and subscribe to the driver's entries."""
-        self.life += 1
+        self.incarnation += 1
         self.instance_id = self._world.rng.getrandbits(30)
         self.state = self.flushed.copy()
         self._stream.clear()
@@ -125,7 +125,7 @@ class Storage:
         self._stream.append(unpack(message))
         if not self._is_working:
             self._is_working = True
-            self._world.after(self._apply_ns(), self._work, self.life)
+            self._world.after(self._apply_ns(), self._work, self.incarnation)
         return True
 
     def read(self, min_index: int, key: int, answer: Callable[[int, int], None]) -> None:
@@ -151,11 +151,11 @@ class Storage:
         due_ms = min(self.state.deadlines.values(), default=0)
         self._to_driver([kind, self.instance_id, self.state.index, self.flushed.index, self.state.clock_ms, due_ms])
 
-    def _work(self, life: int) -> None:
-        if life != self.life:
+    def _work(self, incarnation: int) -> None:
+        if incarnation != self.incarnation:
             return
         if self.stalled_until_ns > self._world.now_ns:
-            self._world.at(self.stalled_until_ns, self._work, life)
+            self._world.at(self.stalled_until_ns, self._work, incarnation)
             return
         for _ in range(min(len(self._stream), _MESSAGES_AT_ONCE_MAX)):
             _, instance_id, first, payloads = self._stream.popleft()
@@ -171,7 +171,7 @@ class Storage:
         self._report(ipc.APPLIED)
         self._is_working = bool(self._stream)
         if self._is_working:
-            self._world.after(self._apply_ns(), self._work, life)
+            self._world.after(self._apply_ns(), self._work, incarnation)
 
     def _apply(self, index: int, payload: bytes) -> None:
         state = self.state

@@ -25,7 +25,7 @@ from vaultdb.wire.sockets import bind_router, connect_dealer, try_send
 
 PROJECT = Path(__file__).parents[2]
 PATIENCE_MS = 120_000
-_LOOK_MS = 250
+_POLL_MS = 250
 API_INSTANCE = 42
 CONFIG = """
 data_dir = "{data_dir}"
@@ -74,30 +74,30 @@ class ProcessHandle:
         return f"storage has ended with {code} and wrote:\n{written}"
 
 
-def receive(socket: zmq.Socket[bytes], what: str, life: ProcessHandle) -> list[bytes]:
+def receive(socket: zmq.Socket[bytes], what: str, handle: ProcessHandle) -> list[bytes]:
     """Return the next message, even if its sender has since exited. Fail as soon as no message can arrive any more."""
     deadline_ns = in_ms(PATIENCE_MS)
-    while not socket.poll(_LOOK_MS):
-        if life.has_ended() and not socket.poll(_LOOK_MS):
-            pytest.fail(f"never came: {what}; {life.condition()}")
+    while not socket.poll(_POLL_MS):
+        if handle.has_ended() and not socket.poll(_POLL_MS):
+            pytest.fail(f"never came: {what}; {handle.condition()}")
         if clock.ms_until(deadline_ns) <= 0:
-            pytest.fail(f"not within {PATIENCE_MS} ms: {what}; {life.condition()}")
+            pytest.fail(f"not within {PATIENCE_MS} ms: {what}; {handle.condition()}")
     return socket.recv_multipart()
 
 
 class FakeConsensus:
     """A fake consensus process: the ROUTER socket to which storage subscribes."""
 
-    def __init__(self, context: zmq.Context[zmq.Socket[bytes]], endpoint: str, life: ProcessHandle) -> None:
+    def __init__(self, context: zmq.Context[zmq.Socket[bytes]], endpoint: str, handle: ProcessHandle) -> None:
         self.socket = bind_router(context, endpoint)
         self.subscriber = 0
         self.times: list[int] = []
         """[clock_ms, next_due_ms] of the last report."""
-        self._life = life
+        self._handle = handle
 
     def expect(self, kind: int) -> list[int]:
         """Receive the next message, which must be of this kind, and return its [applied_index, flushed_index]."""
-        sender, payload = receive(self.socket, f"message {kind} to consensus", self._life)
+        sender, payload = receive(self.socket, f"message {kind} to consensus", self._handle)
         assert sender == ipc.STORAGE
         received, instance_id, *rest = unpack(payload)
         assert received == kind, f"message {received} came where {kind} was expected: {rest}"
@@ -123,12 +123,12 @@ class FakeConsensus:
     def order(self, kind: int, *arguments: Any) -> None:
         self.raw(pack([kind, *arguments]))
 
-    def checkpoint_made(self) -> list[Any]:
+    def checkpoint_reply(self) -> list[Any]:
         """Return the fields after kind, instance_id and batch of the next CHECKPOINT_REPLY. Other messages are
         skipped.
         """
         while True:
-            _, payload = receive(self.socket, "the answer to a checkpoint", self._life)
+            _, payload = receive(self.socket, "the answer to a checkpoint", self._handle)
             kind, _, _, *rest = unpack(payload)
             if kind == ipc.CHECKPOINT_REPLY:
                 return list(rest)
@@ -138,7 +138,7 @@ class FakeConsensus:
         skipped.
         """
         while True:
-            _, payload = receive(self.socket, "a subscription", self._life)
+            _, payload = receive(self.socket, "a subscription", self._handle)
             kind, instance_id, *rest = unpack(payload)
             if kind == ipc.SUBSCRIBE:
                 self.subscriber = instance_id
@@ -160,29 +160,29 @@ class FakeConsensus:
 class FakeApi:
     """A fake api process: the DEALER socket that sends requests to storage."""
 
-    def __init__(self, context: zmq.Context[zmq.Socket[bytes]], endpoint: str, life: ProcessHandle) -> None:
+    def __init__(self, context: zmq.Context[zmq.Socket[bytes]], endpoint: str, handle: ProcessHandle) -> None:
         self.socket = connect_dealer(context, endpoint, ipc.API)
         self.batch = 0
-        self._life = life
+        self._handle = handle
 
     def raw(self, *frames: bytes) -> None:
         """Send the frames, waiting for the connection if necessary."""
         assert self.socket.poll(PATIENCE_MS, zmq.POLLOUT), "storage does not answer its socket"
         assert try_send(self.socket, *frames)
 
-    def ask(self, kind: int, *arguments: Any) -> int:
+    def request(self, kind: int, *arguments: Any) -> int:
         self.batch += 1
         self.raw(pack([kind, API_INSTANCE, self.batch, *arguments]))
         return self.batch
 
     def read(self, *keys: bytes, min_index: int = 0, min_revision: int = 0, deadline_ns: int | None = None) -> int:
-        return self.ask(ipc.READ, min_index, min_revision, deadline_ns or in_ms(PATIENCE_MS), list(keys))
+        return self.request(ipc.READ, min_index, min_revision, deadline_ns or in_ms(PATIENCE_MS), list(keys))
 
     def expect(self, kind: int) -> list[Any]:
         """Receive the next message, which must be of this kind, and return the fields after its kind and instance
         id.
         """
-        (payload,) = receive(self.socket, f"message {kind} to the api", self._life)
+        (payload,) = receive(self.socket, f"message {kind} to the api", self._handle)
         received, instance_id, *rest = unpack(payload)
         assert (received, instance_id) == (kind, API_INSTANCE), f"{kind} was expected: {received, instance_id, rest}"
         return list(rest)
@@ -199,7 +199,7 @@ class FakeApi:
         return list(rest)
 
     def status(self) -> dict[str, Any]:
-        batch = self.ask(ipc.STATUS)
+        batch = self.request(ipc.STATUS)
         answered, status = self.expect(ipc.STATUS_REPLY)
         assert answered == batch
         assert isinstance(status, dict)
@@ -207,7 +207,7 @@ class FakeApi:
 
     def digest(self) -> list[Any]:
         """Request a digest, and return [applied_index, revision, keys, hexdigest]."""
-        batch = self.ask(ipc.DIGEST)
+        batch = self.request(ipc.DIGEST)
         answered, *rest = self.expect(ipc.DIGEST_REPLY)
         assert answered == batch
         return rest
@@ -235,13 +235,13 @@ class StorageNode:
         self.node = config.load(self.config_path, environment={}).node(0)
         os.close(make_private_dir(self.node.runtime_dir, levels=2))
         self.context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
-        self.life = ProcessHandle()
-        self.consensus = FakeConsensus(self.context, self.node.consensus_endpoint, self.life)
-        self.api = FakeApi(self.context, self.node.storage_endpoint, self.life)
+        self.handle = ProcessHandle()
+        self.consensus = FakeConsensus(self.context, self.node.consensus_endpoint, self.handle)
+        self.api = FakeApi(self.context, self.node.storage_endpoint, self.handle)
 
     @property
     def child(self) -> subprocess.Popen[str] | None:
-        return self.life.process
+        return self.handle.process
 
     def start(self, dies_at: str | None = None) -> list[int]:
         """Start storage, and return [applied_index, flushed_index] from its subscription.
@@ -259,7 +259,7 @@ class StorageNode:
             token.touch()
             environment[failpoints.ENVIRONMENT] = f"{dies_at}:{token}"
         command = [sys.executable, "-m", "tests.storage.storage_child", str(self.config_path)]
-        self.life.process = subprocess.Popen(command, cwd=PROJECT, stderr=subprocess.PIPE, text=True, env=environment)
+        self.handle.process = subprocess.Popen(command, cwd=PROJECT, stderr=subprocess.PIPE, text=True, env=environment)
 
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
@@ -281,12 +281,12 @@ class StorageNode:
 
     def ended(self) -> tuple[int, str]:
         """Wait for storage to exit, on its own or after SIGTERM, and return its exit code and its stderr output."""
-        return self.life.ended()
+        return self.handle.ended()
 
     def replace_consensus(self) -> None:
         """Simulate a crash and restart of the consensus process."""
         self.consensus.socket.close(0)
-        self.consensus = FakeConsensus(self.context, self.node.consensus_endpoint, self.life)
+        self.consensus = FakeConsensus(self.context, self.node.consensus_endpoint, self.handle)
 
     def close(self) -> None:
         if self.child is not None and self.child.poll() is None:

@@ -137,11 +137,11 @@ def test_entries_that_came_meanwhile_are_applied_in_order_once_rocksdb_takes_wri
     storage = StorageProcess(node.node, engine, node.context)
 
     def turn_until(condition: Callable[[], object], what: str) -> None:
-        def is_so() -> object:
+        def poll() -> object:
             storage.run_once()
             return condition()
 
-        wait_until(is_so, what)
+        wait_until(poll, what)
 
     try:
         turn_until(lambda: node.consensus.socket.poll(0), "a subscription")
@@ -151,7 +151,7 @@ def test_entries_that_came_meanwhile_are_applied_in_order_once_rocksdb_takes_wri
             node.consensus.stream(index, entries(index, 1))
         node.consensus.order(ipc.CHECKPOINT, 7, 1, "a.b")  # The name is invalid, so the reply needs no checkpoint.
         turn_until(lambda: node.consensus.socket.poll(0), "an answer")
-        assert node.consensus.checkpoint_made()[0] is False
+        assert node.consensus.checkpoint_reply()[0] is False
         assert engine.position().applied_index == 0
         engine.holds_back = False
         turn_until(lambda: engine.position().applied_index == 3, "what had to wait is applied")
@@ -167,10 +167,10 @@ class RefusingEngine(Engine):
 
     refuses = False
 
-    def write(self, *arguments: Any, **named: Any) -> None:
+    def write(self, *arguments: Any, **kwargs: Any) -> None:
         if self.refuses:
             raise IoFailed("No space left on device")
-        super().write(*arguments, **named)
+        super().write(*arguments, **kwargs)
 
 
 def test_what_a_full_disk_refuses_is_applied_later_and_answered_once(tmp_path: Path) -> None:
@@ -232,9 +232,9 @@ class SilentlyFailingEngine(Engine):
     def has_failed_in_background(self) -> bool:
         return False
 
-    def write(self, *arguments: Any, **named: Any) -> None:
+    def write(self, *arguments: Any, **kwargs: Any) -> None:
         try:
-            super().write(*arguments, **named)
+            super().write(*arguments, **kwargs)
         except IoFailed:
             self.refused += 1
             raise
@@ -253,11 +253,11 @@ def test_a_write_that_hits_the_failed_flush_first_is_rolled_back(node: StorageNo
     storage = StorageProcess(node.node, engine, node.context)
 
     def turn_until(condition: Callable[[], object], what: str) -> None:
-        def is_so() -> object:
+        def poll() -> object:
             storage.run_once()
             return condition()
 
-        wait_until(is_so, what)
+        wait_until(poll, what)
 
     def stream(index: int) -> None:
         node.consensus.stream(index, entries(index, 1))
@@ -301,7 +301,7 @@ def test_below_the_reserve_nothing_is_flushed_and_reads_continue(node: StorageNo
     fill(disk, leave_bytes=RESERVE_BYTES - limits.MIB)
     node.consensus.stream(6, entries(6, 5))
     wait_until(lambda: node.api.status()["applied_index"] == 10, "entries are applied, as long as they come")
-    batch = node.api.ask(ipc.CHECKPOINT, "backup-1")
+    batch = node.api.request(ipc.CHECKPOINT, "backup-1")
     assert node.api.expect(ipc.CHECKPOINT_REPLY) == [
         batch, False, f"less than {RESERVE_BYTES} bytes are free on the disk", 0, 0
     ]  # fmt: skip

@@ -228,7 +228,7 @@ def test_requests_are_served_while_a_digest_is_computed(node: StorageNode) -> No
     node.consensus.expect_applied(6)
     greet(node.api)
     with node.paused():
-        digest = node.api.ask(ipc.DIGEST)
+        digest = node.api.request(ipc.DIGEST)
         read = node.api.read(b"00000000")
     assert node.api.values(read) == [6, 6, [[b"v", 1]]], "the answer to the read does not wait for the scan"
     node.consensus.stream(7, [of_another_node(put(b"00000000", b"w"))])
@@ -319,7 +319,7 @@ def test_results_wait_for_an_api_that_connects_late(node: StorageNode) -> None:
     node.start()
     node.consensus.stream(1, [own(put(b"a", b"1"), put(b"b", b"1"))])
     node.consensus.expect_applied(1)
-    node.api = FakeApi(node.context, node.node.storage_endpoint, node.life)
+    node.api = FakeApi(node.context, node.node.storage_endpoint, node.handle)
     results = node.api.results()
     assert [revision for _, _, revision, _ in results] == [1, 2]
     assert node.api.status()["counters"]["results_dropped_total"] == 0

@@ -53,7 +53,7 @@ def apply(node: StorageNode, first: int, *payloads: bytes) -> None:
 
 
 def scan(node: StorageNode, start: bytes, end: bytes, *, view: int = 0, flags: int = 0, keys_max: int = 10) -> int:
-    return node.api.ask(ipc.SCAN, 0, 0, in_ms(PATIENCE_MS), view, start, end, keys_max, flags, 0)
+    return node.api.request(ipc.SCAN, 0, 0, in_ms(PATIENCE_MS), view, start, end, keys_max, flags, 0)
 
 
 def page(node: StorageNode, batch: int) -> list[Any]:
@@ -64,7 +64,7 @@ def page(node: StorageNode, batch: int) -> list[Any]:
 
 
 def history(node: StorageNode, first: int, deadline_ns: int | None = None, bytes_max: int = 1 << 20) -> int:
-    return node.api.ask(ipc.POLL_CHANGES, first, bytes_max, deadline_ns or in_ms(PATIENCE_MS))
+    return node.api.request(ipc.POLL_CHANGES, first, bytes_max, deadline_ns or in_ms(PATIENCE_MS))
 
 
 def changes(node: StorageNode, batch: int) -> list[Any]:
@@ -80,7 +80,7 @@ def test_a_read_waits_for_the_revision_that_its_session_has_seen(node: StorageNo
     node.start()
     later = node.api.read(b"a", min_revision=2)
     sooner = node.api.read(b"a", min_revision=1)
-    waiting_scan = node.api.ask(ipc.SCAN, 0, 2, in_ms(PATIENCE_MS), 0, b"", b"", 10, 0, 0)
+    waiting_scan = node.api.request(ipc.SCAN, 0, 2, in_ms(PATIENCE_MS), 0, b"", b"", 10, 0, 0)
     apply(node, 1, others(put(b"a", b"1")))
     assert node.api.values(sooner) == [1, 1, [[b"1", 1]]]
     apply(node, 2, others())
@@ -93,7 +93,7 @@ def test_a_read_waits_for_the_revision_that_its_session_has_seen(node: StorageNo
 @pytest.mark.system
 def test_a_history_query_waits_for_its_index(node: StorageNode) -> None:
     node.start()
-    waiting = node.api.ask(ipc.HISTORY_QUERY, 2, 0, in_ms(PATIENCE_MS), ipc.VALUE, b"a", b"a\0", 1, ipc.NOW, 1)
+    waiting = node.api.request(ipc.HISTORY_QUERY, 2, 0, in_ms(PATIENCE_MS), ipc.VALUE, b"a", b"a\0", 1, ipc.NOW, 1)
     apply(node, 1, others(put(b"a", b"1")))
     apply(node, 2, others(put(b"a", b"2")))
     assert node.api.expect(ipc.HISTORY_REPLY) == [waiting, 2, 2, 1, [[b"a", [b"1", 1], [b"2", 2]]], None, []]
@@ -246,13 +246,13 @@ def test_consensus_is_notified_immediately_of_an_earlier_deadline(
     storage = StorageProcess(node.node, engine, node.context)
 
     def turn_until(condition: Callable[[], object], what: str) -> None:
-        def is_so() -> object:
+        def poll() -> object:
             storage.run_once()
             return condition()
 
-        wait_until(is_so, what)
+        wait_until(poll, what)
 
-    def told(kind: int) -> list[int]:
+    def reported_times(kind: int) -> list[int]:
         turn_until(lambda: node.consensus.socket.poll(0), "a report")
         node.consensus.expect(kind)
         return node.consensus.times
@@ -263,16 +263,16 @@ def test_consensus_is_notified_immediately_of_an_earlier_deadline(
         storage.run_once()
 
     try:
-        assert told(ipc.SUBSCRIBE) == [0, 0]
+        assert reported_times(ipc.SUBSCRIBE) == [0, 0]
         applied(1, put(b"plain", b"1"), stamp_ms=1_000)
         applied(2, put(b"plain", b"2"), stamp_ms=1_000)
         assert not node.consensus.socket.poll(0)
         applied(3, put(b"a", b"1", ttl_ms=500), stamp_ms=1_000)
-        assert told(ipc.APPLIED) == [1_000, 1_500]
+        assert reported_times(ipc.APPLIED) == [1_000, 1_500]
         applied(4, put(b"b", b"1", ttl_ms=900), stamp_ms=1_000)
         assert not node.consensus.socket.poll(0), "that is later, and can wait"
         applied(5, put(b"c", b"1", ttl_ms=200), stamp_ms=1_000)
-        assert told(ipc.APPLIED) == [1_000, 1_200]
+        assert reported_times(ipc.APPLIED) == [1_000, 1_200]
         applied(6, stamp_ms=1_199)
         assert len(engine.keys_in(b"", b"", 9)) == 4
         applied(7, stamp_ms=1_200)
@@ -300,12 +300,12 @@ def some_entries(count: int) -> list[bytes]:
     time.
     """
     source = random.Random(12)
-    made, clock_ms = [], 1_000
+    generated, clock_ms = [], 1_000
     for number in range(count):
         key = b"key%d" % source.randrange(30)
         lease, session = source.randrange(1, 6), b"session%d" % source.randrange(5)
         clock_ms += source.randrange(200)
-        made.append(
+        generated.append(
             entry(
                 *source.choices(
                     [
@@ -330,8 +330,8 @@ def some_entries(count: int) -> list[bytes]:
             )
         )
     lasting = [commands.lease_grant(99, 5_000), put(b"a", b"leased", lease=99), put(b"b", b"short", ttl_ms=5_000)]
-    made.append(entry(*lasting, commands.session_open(b"fresh", limits.SESSION_TTL_MS_MIN), stamp_ms=clock_ms))
-    return made
+    generated.append(entry(*lasting, commands.session_open(b"fresh", limits.SESSION_TTL_MS_MIN), stamp_ms=clock_ms))
+    return generated
 
 
 def test_replicas_that_batch_differently_agree_on_sessions_and_leases(tmp_path: Path) -> None:

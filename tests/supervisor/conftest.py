@@ -114,7 +114,7 @@ class RunningNode:
         except subprocess.TimeoutExpired:
             pytest.fail(f"the supervisor still runs after {PATIENCE_S} s; its log:\n{self.log}")
 
-    def living(self) -> list[psutil.Process]:
+    def live_processes(self) -> list[psutil.Process]:
         """Return the node's child processes that are still alive."""
         alive = []
         for pid in {int(line[2]) for line in self.events if line[1] == "started"}:
@@ -130,7 +130,7 @@ class RunningNode:
         if self.supervisor.poll() is None:
             self.supervisor.send_signal(signal.SIGKILL)
             self.supervisor.wait()
-        kill_all([*self.seen, *self.living()])
+        kill_all([*self.seen, *self.live_processes()])
 
 
 NodeFactory = Callable[..., RunningNode]

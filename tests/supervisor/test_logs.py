@@ -56,10 +56,13 @@ def test_a_log_level_change_applies_to_all_processes_until_the_node_restarts(cap
     with mmap.mmap(-1, SHARED_BYTES) as shared, mmap.mmap(-1, SHARED_BYTES) as of_next_start:
         SupervisorLink(heartbeat_fd, os.getppid(), shared).set_log_level("debug")
         log.debug("by who was told")
-        for heed in (SupervisorLink(heartbeat_fd, os.getppid(), shared).heartbeat, lambda: apply_log_level(shared)):
+        for apply_level in (
+            SupervisorLink(heartbeat_fd, os.getppid(), shared).heartbeat,
+            lambda: apply_log_level(shared),
+        ):
             logs.configure(LoggingSettings())
             log.debug("before")
-            heed()
+            apply_level()
             log.debug("after")
         logs.configure(LoggingSettings())
         apply_log_level(of_next_start)

@@ -33,7 +33,7 @@ from vaultdb.supervisor.ownership import (
 
 
 @pytest.fixture
-def stranger() -> Iterator[subprocess.Popen[bytes]]:
+def unrelated_process() -> Iterator[subprocess.Popen[bytes]]:
     """Yield a live process that does not belong to any node."""
     process = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
     yield process
@@ -42,31 +42,31 @@ def stranger() -> Iterator[subprocess.Popen[bytes]]:
 
 
 @pytest.mark.system
-def test_an_unrelated_process_with_a_reused_pid_is_not_signalled(stranger: subprocess.Popen[bytes]) -> None:
+def test_an_unrelated_process_with_a_reused_pid_is_not_signalled(unrelated_process: subprocess.Popen[bytes]) -> None:
     """A stale record names a pid that another process now has. Planted bug: comparing only the pid."""
-    now = ProcessIdentity.of(stranger.pid)
+    now = ProcessIdentity.of(unrelated_process.pid)
     earlier = replace(now, start=f"{(now.start or '').partition('/')[0]}/1")
     other_boot = replace(now, start=f"00000000-0000-0000-0000-000000000000/{(now.start or '').partition('/')[2]}")
-    released = ProcessIdentity(stranger.pid, now.create_time - 60)
+    released = ProcessIdentity(unrelated_process.pid, now.create_time - 60)
     for stale in (earlier, other_boot, released):
         assert not stale.is_alive()
         assert not stale.signal(signal.SIGKILL)
-    assert stranger.poll() is None
+    assert unrelated_process.poll() is None
 
 
 @pytest.mark.system
-def test_the_process_itself_is_signalled(stranger: subprocess.Popen[bytes]) -> None:
-    identity = ProcessIdentity.of(stranger.pid)
+def test_the_process_itself_is_signalled(unrelated_process: subprocess.Popen[bytes]) -> None:
+    identity = ProcessIdentity.of(unrelated_process.pid)
     assert identity.is_alive()
     assert identity.signal(signal.SIGKILL)
     wait_until(lambda: not identity.is_alive(), "a zombie is not alive")
-    stranger.wait()
+    unrelated_process.wait()
     assert not identity.signal(signal.SIGKILL)
 
 
 @pytest.mark.system
 def test_a_process_is_still_recognized_after_a_clock_change(
-    stranger: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch
+    unrelated_process: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Setting the clock changes the creation time that the system reports for every process.
 
@@ -74,7 +74,7 @@ def test_a_process_is_still_recognized_after_a_clock_change(
     """
     if not Path("/proc/sys/kernel/random/boot_id").exists():
         pytest.skip("this system tells creation times only")
-    written = json.loads(json.dumps(ProcessIdentity.of(stranger.pid).record()))
+    written = json.loads(json.dumps(ProcessIdentity.of(unrelated_process.pid).record()))
     set_the_clock(monkeypatch, seconds=3_600)
     identity = ProcessIdentity.parse(written)
     assert identity is not None
@@ -83,9 +83,11 @@ def test_a_process_is_still_recognized_after_a_clock_change(
 
 
 @pytest.mark.system
-def test_a_record_of_a_version_without_ticks_names_its_process(stranger: subprocess.Popen[bytes]) -> None:
+def test_a_record_of_a_version_without_ticks_names_its_process(unrelated_process: subprocess.Popen[bytes]) -> None:
     """This version must be able to stop a cluster that an earlier release started."""
-    identity = ProcessIdentity.parse({"pid": stranger.pid, "create_time": psutil.Process(stranger.pid).create_time()})
+    identity = ProcessIdentity.parse(
+        {"pid": unrelated_process.pid, "create_time": psutil.Process(unrelated_process.pid).create_time()}
+    )
     assert identity is not None
     assert identity.is_alive()
 
@@ -93,7 +95,7 @@ def test_a_record_of_a_version_without_ticks_names_its_process(stranger: subproc
 @pytest.mark.system
 @pytest.mark.parametrize("refusal", [errno.ENOSYS, errno.EPERM, errno.EMFILE])
 def test_without_handles_the_pid_is_signalled(
-    stranger: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch, refusal: int
+    unrelated_process: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch, refusal: int
 ) -> None:
     """Old kernels have no pidfd_open, and seccomp filters may block it.
 
@@ -104,11 +106,11 @@ def test_without_handles_the_pid_is_signalled(
         raise OSError(refusal, os.strerror(refusal))
 
     monkeypatch.setattr(os, "pidfd_open", refuse, raising=False)
-    identity = ProcessIdentity.of(stranger.pid)
+    identity = ProcessIdentity.of(unrelated_process.pid)
     assert not replace(identity, create_time=0.0, start=None).signal(signal.SIGKILL)
-    assert stranger.poll() is None
+    assert unrelated_process.poll() is None
     assert identity.signal(signal.SIGKILL)
-    assert stranger.wait() == -signal.SIGKILL
+    assert unrelated_process.wait() == -signal.SIGKILL
     assert not identity.signal(signal.SIGKILL)
 
 

@@ -18,7 +18,7 @@ _READ = "open(sys.argv[1], 'r+b', buffering=0).read(1)"
 
 
 @pytest.mark.parametrize(
-    ("program", "told"),
+    ("program", "activity"),
     [
         (f"import sys; {_READ}", "waiting for read of {path}"),
         (
@@ -31,13 +31,13 @@ _READ = "open(sys.argv[1], 'r+b', buffering=0).read(1)"
     ],
     ids=["disk", "thread", "pipe", "loop", "stop"],
 )
-def test_the_current_activity_of_a_process_is_reported(tmp_path: Path, program: str, told: str) -> None:
+def test_the_current_activity_of_a_process_is_reported(tmp_path: Path, program: str, activity: str) -> None:
     """Promise: the system call and the file are reported for a process that is blocked on a disk, even if its main
     thread is only waiting for the blocked thread.
     """
     path = tmp_path / "pipe"
     os.mkfifo(path)
-    expected = told.format(path=path)
+    expected = activity.format(path=path)
     process = subprocess.Popen([sys.executable, "-c", program, str(path)], stdin=subprocess.PIPE)
     try:
         wait_until(lambda: process_state.activity(process.pid) == expected, expected)

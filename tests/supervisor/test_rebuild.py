@@ -30,7 +30,7 @@ def node(tmp_path: Path) -> NodeConfig:
     return Config(nodes=(NodeAddress(0, "node0", "127.0.0.1", 1, 2, 3),), data_dir=str(tmp_path)).node(0)
 
 
-def made(node: NodeConfig) -> tuple[RebuildScheduler, ProcessSlot]:
+def make_scheduler(node: NodeConfig) -> tuple[RebuildScheduler, ProcessSlot]:
     slot = ProcessSlot(REBUILD, rejoin, RestartPolicy(REBUILD, node.config.supervisor))
     return RebuildScheduler(node, slot, replace, rejoin), slot
 
@@ -40,7 +40,7 @@ def state_of(slot: ProcessSlot) -> tuple[ProcessMain, int | None]:
 
 
 def test_the_data_is_replaced_and_then_the_node_rejoins(node: NodeConfig) -> None:
-    rebuilding, slot = made(node)
+    rebuilding, slot = make_scheduler(node)
     assert not slot.is_needed
     rebuilding.begin("record 17 is damaged", NOW_NS)
     assert state_of(slot) == (replace, NOW_NS)
@@ -57,7 +57,7 @@ def test_the_data_is_replaced_and_then_the_node_rejoins(node: NodeConfig) -> Non
 @pytest.mark.parametrize("exit_code", [ExitCode.UNAVAILABLE, ExitCode.BROKEN_INVARIANT, -9])
 def test_a_rebuild_that_is_not_possible_yet_is_retried_later(node: NodeConfig, exit_code: int) -> None:
     """Planted bug: the processes start although the data was not replaced."""
-    rebuilding, slot = made(node)
+    rebuilding, slot = make_scheduler(node)
     rebuilding.begin(None, NOW_NS)
     slot.restart_at_ns = None
     assert not rebuilding.ended(exit_code, NOW_NS)
@@ -68,7 +68,7 @@ def test_a_rebuild_that_is_not_possible_yet_is_retried_later(node: NodeConfig, e
 
 def test_new_data_that_is_damaged_too_is_not_replaced_at_once(node: NodeConfig) -> None:
     """Planted bug: if a disk corrupts everything, the other nodes copy all their data to it again and again."""
-    rebuilding, slot = made(node)
+    rebuilding, slot = make_scheduler(node)
     rebuilding.begin(None, NOW_NS)
     rebuilding.ended(ExitCode.CLEAN, NOW_NS)
     rebuilding.begin(None, NOW_NS)
@@ -77,7 +77,7 @@ def test_new_data_that_is_damaged_too_is_not_replaced_at_once(node: NodeConfig) 
 
 
 def test_an_interrupted_rebuild_resumes(node: NodeConfig) -> None:
-    rebuilding, slot = made(node)
+    rebuilding, slot = make_scheduler(node)
     rebuilding.resume(NOW_NS)
     assert slot.restart_at_ns is None, "nothing was begun"
     node.rebuild_path.touch()

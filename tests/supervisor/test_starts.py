@@ -27,9 +27,9 @@ class Clock:
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
-    made = Clock()
-    monkeypatch.setattr(starts, "wall_ms", made)
-    return made
+    clock = Clock()
+    monkeypatch.setattr(starts, "wall_ms", clock)
+    return clock
 
 
 @pytest.fixture(autouse=True)
@@ -38,10 +38,10 @@ def _wait_for_a_busy_disk(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def start(directory: Path, boot: str | None = "monday") -> StartHistory:
-    made = StartHistory(directory, boot)
-    made.started()
-    made.wait()
-    return made
+    history = StartHistory(directory, boot)
+    history.started()
+    history.wait()
+    return history
 
 
 def test_repeated_kills_of_a_node_are_reported(tmp_path: Path, clock: Clock) -> None:

@@ -118,7 +118,7 @@ def test_a_crash_loop_ends_the_node_loudly(start_node: NodeFactory) -> None:
     assert last["event"] == "node failed"
     assert "storage ended 4 times" in last["error"]
     assert len(node.starts("storage")) == 4
-    assert not node.living()
+    assert not node.live_processes()
 
 
 @pytest.mark.parametrize(
@@ -151,13 +151,13 @@ def test_an_unwritable_log_does_not_stop_any_process(start_node: NodeFactory) ->
     os.kill(node.process("storage")["pid"], signal.SIGKILL)
     restarts_to(node, "storage", 3)
     assert stop(node) == 0
-    assert not node.living()
+    assert not node.live_processes()
 
 
 def test_a_loop_of_clean_exits_is_a_failure_too(start_node: NodeFactory) -> None:
     node = start_node({"api": "fails_clean"}, crash_loop_restarts=2, backoff_min_ms=1)
     assert node.wait_for_exit() == ExitCode.BROKEN_INVARIANT
-    assert not node.living()
+    assert not node.live_processes()
 
 
 def test_an_incurable_exit_code_ends_the_node_at_once(start_node: NodeFactory) -> None:
@@ -171,7 +171,7 @@ def test_an_incurable_exit_code_ends_the_node_at_once(start_node: NodeFactory) -
     assert node.status["state"] == "failed"
     assert "record 17 of node0 is damaged" in node.status["reason"]
     assert [path.name for path in node.node.runtime_dir.iterdir()] == ["supervisor.json"]
-    assert not node.living()
+    assert not node.live_processes()
 
 
 def test_an_unexpected_exception_is_logged_with_its_traceback(start_node: NodeFactory) -> None:
@@ -223,10 +223,10 @@ def test_a_child_holds_only_its_own_pipe(start_node: NodeFactory) -> None:
 def test_a_killed_supervisor_leaves_no_children(start_node: NodeFactory, behaviour: str) -> None:
     """kill -9 of the supervisor ends its children, even hung ones, and a new supervisor can start immediately."""
     node = start_node(dict.fromkeys(STOP_ORDER, behaviour))
-    wait_until(lambda: len(node.living()) == 3, "three children run")
+    wait_until(lambda: len(node.live_processes()) == 3, "three children run")
     node.supervisor.send_signal(signal.SIGKILL)
     node.supervisor.wait()
-    wait_until(lambda: not node.living(), "the children are gone")
+    wait_until(lambda: not node.live_processes(), "the children are gone")
     node.behaviours = {}
     node.start()
     node.wait_until_running()
@@ -242,7 +242,7 @@ def test_a_clean_stop_has_an_order_and_leaves_nothing(start_node: NodeFactory) -
     node.wait_until_running()
     assert stop(node) == 0
     assert tuple(line[0] for line in node.events if line[1] == "stopping") == STOP_ORDER
-    assert not node.living()
+    assert not node.live_processes()
     assert not node.node.runtime_dir.exists()
     assert not node.node.config.runtime_dir.exists()
     node.start()
@@ -255,7 +255,7 @@ def test_a_stop_while_starting_works(start_node: NodeFactory) -> None:
     wait_until(lambda: node.node.runtime_dir.exists(), "the supervisor takes signals soon")
     wait_until(lambda: node.starts("consensus") or node.supervisor.poll() is not None, "the first child runs")
     assert stop(node) == 0
-    assert not node.living()
+    assert not node.live_processes()
     assert not node.node.runtime_dir.exists()
 
 
@@ -266,7 +266,7 @@ def test_a_late_process_is_killed(start_node: NodeFactory) -> None:
     assert stop(node) == 0
     assert "api did not stop in time" in node.log
     assert [line[0] for line in node.events if line[1] == "stopping"] == ["consensus", "storage"]
-    assert not node.living()
+    assert not node.live_processes()
 
 
 def test_status_file_is_private_and_whole(start_node: NodeFactory) -> None:
@@ -329,7 +329,7 @@ def test_the_status_reports_how_often_a_killed_node_was_started(start_node: Node
     wait_until((node.node.data_dir / FILE_NAME).exists, "the start is recorded")
     node.supervisor.kill()
     node.wait_for_exit()
-    wait_until(lambda: not node.living(), "the children are gone")
+    wait_until(lambda: not node.live_processes(), "the children are gone")
     node.start()
     node.wait_until_running()
     wait_until(lambda: node.status.get("starts") == {"last_hour": 2, "last_end": "SIGKILL"}, f"{node.status}")

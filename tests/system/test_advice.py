@@ -69,20 +69,20 @@ class Site(EncryptedCluster):
         assert shell.returncode == 0, f"{command}: {output}"
         return output
 
-    def findings(self, asked: int | None) -> list[dict[str, Any]]:
-        """Return the findings reported by the node `asked`, or by `status` if it is None."""
-        if asked is None:
+    def findings(self, reporter: int | None) -> list[dict[str, Any]]:
+        """Return the findings reported by the node `reporter`, or by `status` if it is None."""
+        if reporter is None:
             return list(json.loads(self.launch("status", "--json", is_checked=False).stdout)["findings"])
         with contextlib.suppress(Unavailable, Unknown):
-            return list(self.request(asked, "GET", "/cluster/health").json.get("findings", []))
+            return list(self.request(reporter, "GET", "/cluster/health").json.get("findings", []))
         return []
 
-    def advice(self, code: str, asked: int | None = 0) -> str:
+    def advice(self, code: str, reporter: int | None = 0) -> str:
         """Wait for a finding, and return its command."""
         found: list[str] = []
 
         def is_found() -> bool:
-            found.extend(one["command"] or "" for one in self.findings(asked) if one["code"] == code)
+            found.extend(one["command"] or "" for one in self.findings(reporter) if one["code"] == code)
             return bool(found)
 
         wait_until(is_found, f"the finding {code}")
@@ -138,9 +138,9 @@ def test_advice_under_a_launcher(site: Site) -> None:
     site.start()
     site.follow(site.advice("no_backup"))
     assert json.loads((site.backups / "verified.json").read_text())
-    for code, asked in (("node_down", None), ("quorum_at_risk", 0)):
+    for code, reporter in (("node_down", None), ("quorum_at_risk", 0)):
         site.kill(2)
-        assert "node2 serves" in site.follow(site.advice(code, asked))
+        assert "node2 serves" in site.follow(site.advice(code, reporter))
     assert "node2" in site.follow(site.advice("flapping"))
 
     site.kill(2)
@@ -159,9 +159,9 @@ def test_advice_without_a_launcher(site: Site) -> None:
     for node in range(3):
         site.spawn(site.command("node", "--id", str(node)))
     site.wait_until_well()
-    for asked in (None, 0):
+    for reporter in (None, 0):
         site.kill(2)
-        site.spawn(site.advice("node_down", asked))
+        site.spawn(site.advice("node_down", reporter))
         site.wait_until_well()
     frozen = site.pause(2)
     try:

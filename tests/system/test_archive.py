@@ -68,11 +68,11 @@ def test_the_launcher_keeps_an_archive_and_a_restore_begins_a_timeline(tmp_path:
 def test_one_right_suffices_and_a_long_absence_leaves_a_gap(tmp_path: Path) -> None:
     sizes = {"log.segment_bytes": "65536", "log.retain_bytes": "262144", "storage.flush_interval_ms": "100"}
     with PatientCluster(1, settings=sizes, is_secure=True) as cluster:
-        made = cluster.request(0, "POST", "/auth/tokens", b'{"name": "archiver", "may": ["archive"]}').json
+        created = cluster.request(0, "POST", "/auth/tokens", b'{"name": "archiver", "may": ["archive"]}').json
         command = cluster.command("archive", "--set", f"backup.archive={tmp_path}")
 
         def archive_until(field: str) -> None:
-            with subprocess.Popen(command, env=os.environ | {"VAULTDB_TOKEN": made["token"]}) as archiver:
+            with subprocess.Popen(command, env=os.environ | {"VAULTDB_TOKEN": created["token"]}) as archiver:
                 try:
                     wait_for_report(cluster, field)
                 finally:

@@ -80,8 +80,8 @@ def test_a_damaged_follower_is_rebuilt_automatically(cluster: LocalCluster, part
     assert lost_writes(cluster, writer) == []
     cluster.digests()
     if part != "all":
-        [aside] = cluster.directory.glob(f"node{victim}.damaged-*")
-        assert any(path.read_bytes().startswith(b"\x5a" * 100) for path in (aside / part).iterdir())
+        [moved] = cluster.directory.glob(f"node{victim}.damaged-*")
+        assert any(path.read_bytes().startswith(b"\x5a" * 100) for path in (moved / part).iterdir())
     log_ids = [
         {row["id"]: row["incarnation"] for row in membership["members"]}
         for membership in (before, cluster.full_status(victim)["consensus"]["membership"])
@@ -109,10 +109,10 @@ def test_no_node_is_rebuilt_while_another_is_down(is_secure: bool) -> None:
             return bool(refusals)
 
         wait_until(is_refused, "the refusal is told")
-        [told] = refusals
-        assert told["code"] == "rebuild"
-        assert f"node{other} must be up and caught up first" in told["sentence"]
-        assert f"rebuild node{victim}" in told["command"]
+        [refusal] = refusals
+        assert refusal["code"] == "rebuild"
+        assert f"node{other} must be up and caught up first" in refusal["sentence"]
+        assert f"rebuild node{victim}" in refusal["command"]
         assert not list(cluster.directory.glob("*.damaged-*"))
         cluster.restart(other)
         wait_until(lambda: is_voter_again(cluster, victim, seen_by=third), "the node is rebuilt")

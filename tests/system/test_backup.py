@@ -193,9 +193,9 @@ def test_a_node_with_a_damaged_disk_is_rebuilt_by_one_command(cluster: LocalClus
         assert "node9 is no member of the cluster" in again.stderr
     assert lost_writes(cluster, writer) == []
     cluster.digests()
-    asides = list(cluster.directory.glob(f"node{victim}.damaged-*"))
-    assert len(asides) == 1
-    assert (asides[0] / damaged).is_dir()
+    moved = list(cluster.directory.glob(f"node{victim}.damaged-*"))
+    assert len(moved) == 1
+    assert (moved[0] / damaged).is_dir()
     members = cluster.launch("members", "--json").stdout
     assert members.count('"voter"') == NODES
 

@@ -22,9 +22,9 @@ pytestmark = pytest.mark.system
 def test_a_read_of_a_value_that_was_read_before_wakes_the_api_alone() -> None:
     """Planted bug: every cache lookup misses."""
     with PatientCluster(3) as cluster:
-        works = RequestCostMeter(cluster).measure("get stale", 300)
-    assert works["asked: storage"].switches < 0.5
-    assert works["asked: consensus"].switches < 0.5
+        costs = RequestCostMeter(cluster).measure("get stale", 300)
+    assert costs["asked: storage"].switches < 0.5
+    assert costs["asked: consensus"].switches < 0.5
 
 
 @pytest.mark.skipif(not is_supported(), reason="this machine shares no memory in order")
@@ -56,15 +56,15 @@ def test_a_put_wakes_no_api_but_that_of_the_node_that_was_asked() -> None:
     Planted bug: storage notifies the api every time it applies entries.
     """
     with PatientCluster(3) as cluster:
-        works = RequestCostMeter(cluster).measure("put", 300)
-    assert works["leader: api"].switches < 0.5
-    assert works["others: api"].switches < 0.5
+        costs = RequestCostMeter(cluster).measure("put", 300)
+    assert costs["leader: api"].switches < 0.5
+    assert costs["others: api"].switches < 0.5
 
 
 @pytest.mark.parametrize("operation", ["GET, pipelined", "SET, pipelined"])
 def test_requests_that_come_together_share_their_wake_ups(operation: str) -> None:
     """Planted bug: each request is sent to the node's other processes in a separate message."""
     with PatientCluster(3) as cluster:
-        works = RequestCostMeter(cluster).measure(operation, 480)
-    assert works["asked: api"].switches < 1
-    assert works["asked: storage"].switches < 1
+        costs = RequestCostMeter(cluster).measure(operation, 480)
+    assert costs["asked: api"].switches < 1
+    assert costs["asked: storage"].switches < 1

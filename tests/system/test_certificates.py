@@ -17,12 +17,12 @@ pytestmark = pytest.mark.system
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[EncryptedCluster]:
-    made = EncryptedCluster(1, TLS)
-    root = tokens.ensure_root_token(made.directory / "root.token")
+    cluster = EncryptedCluster(1, TLS)
+    root = tokens.ensure_root_token(cluster.directory / "root.token")
     settings = {"client_certs": "optional", "tokens": "true", "root_token_sha256": root}
-    settings["token_file"] = str(made.directory / "root.token")
-    made.settings.extend(part for name, value in settings.items() for part in ("--set", f"security.{name}={value}"))
-    with made as running:
+    settings["token_file"] = str(cluster.directory / "root.token")
+    cluster.settings.extend(part for name, value in settings.items() for part in ("--set", f"security.{name}={value}"))
+    with cluster as running:
         running.launch("put", "own/a", "1")
         yield running
 
@@ -30,13 +30,13 @@ def cluster() -> Iterator[EncryptedCluster]:
 def status(cluster: EncryptedCluster, path: str, *, shows: bool = True, **headers: str) -> int:
     """Return the HTTP status of a GET request. If `shows` is true, the client presents the certificate `client`."""
     keys = cluster.directory / "keys"
-    shown = [str(keys / name) for name in ("client.crt", "client.key") if shows]
-    asked = connection(cluster.host, cluster.base_port, Trust(str(keys / "ca.crt"), *shown), PATIENCE_S)
+    client_files = [str(keys / name) for name in ("client.crt", "client.key") if shows]
+    http = connection(cluster.host, cluster.base_port, Trust(str(keys / "ca.crt"), *client_files), PATIENCE_S)
     try:
-        asked.request("GET", path, headers=headers)
-        return asked.getresponse().status
+        http.request("GET", path, headers=headers)
+        return http.getresponse().status
     finally:
-        asked.close()
+        http.close()
 
 
 def test_a_certificate_has_the_rights_of_the_token_with_its_name(cluster: EncryptedCluster) -> None:

@@ -30,7 +30,7 @@ def test_an_operator_works_in_the_console(watched_page: WatchedPage) -> None:
         find_the_flood(cluster, watched_page)
         find_the_largest_folder(client, watched_page)
         follow_a_key(client, watched_page)
-        look_at_a_tape(client, watched_page)
+        inspect_a_tape(client, watched_page)
         silence_a_node(watched_page)
         assert [error for error in watched_page.errors if "Failed to load resource" not in error] == []
         read_without_a_quorum(cluster, watched_page)
@@ -129,7 +129,7 @@ def follow_a_key(client: Client[bytes], watched: WatchedPage) -> None:
     watched.wait_for_text(".key-value", '"limit": 900')
 
 
-def look_at_a_tape(client: Client[bytes], watched: WatchedPage) -> None:
+def inspect_a_tape(client: Client[bytes], watched: WatchedPage) -> None:
     for _ in range(3):
         client.append("trades/", b"buy")
     client.put("consumer/risk/trades/", b"1")

@@ -270,17 +270,17 @@ def test_the_largest_writes_that_are_accepted_survive_a_restart() -> None:
     """See etcd #14098. The log, its replay and the database can handle any write that the api accepts. A
     write with one more byte or operation is rejected and has no effect.
     """
-    heavy = {f"k{number}": random.Random(number).randbytes(limits.MIB // 2 - 1).hex() for number in range(4)}
-    assert sum(len(key) + len(value) for key, value in heavy.items()) == limits.COMMAND_BYTES_MAX
+    large = {f"k{number}": random.Random(number).randbytes(limits.MIB // 2 - 1).hex() for number in range(4)}
+    assert sum(len(key) + len(value) for key, value in large.items()) == limits.COMMAND_BYTES_MAX
     many = {f"m{number}": str(number) for number in range(limits.COMMAND_OPERATIONS_MAX)}
     long = {"l" * limits.KEY_BYTES_MAX: "v"}
     with PatientCluster(1) as alone:
-        for document in (heavy, many, long):
+        for document in (large, many, long):
             assert post(alone, 0, "/key", document).status == 200
-        assert post(alone, 0, "/key", heavy | {"k0": heavy["k0"] + "0"}).status == 413
+        assert post(alone, 0, "/key", large | {"k0": large["k0"] + "0"}).status == 413
         assert post(alone, 0, "/key", many | {"more": ""}).status == 413
         alone.kill(0)
         alone.restart(0)
-        for key, value in (heavy | long | {"m0": "0", "m9999": "9999", "more": None}).items():
+        for key, value in (large | long | {"m0": "0", "m9999": "9999", "more": None}).items():
             assert alone.get(0, key) == value
         assert alone.full_status(0)["revision"] == 3

@@ -80,9 +80,9 @@ def small_disk(path: Path, ballast_bytes: int = BALLAST_BYTES) -> SmallDisk:
 
 @pytest.fixture
 def disk() -> Iterator[SmallDisk]:
-    made = small_disk(Path(tempfile.mkdtemp(prefix="vdb")))
-    yield made
-    made.close()
+    disk = small_disk(Path(tempfile.mkdtemp(prefix="vdb")))
+    yield disk
+    disk.close()
 
 
 def value_of(number: int) -> str:

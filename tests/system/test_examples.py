@@ -38,7 +38,7 @@ TTL_MS = 5_000
 IDLE_S = 30.0
 """The longest time that `leader_killed` waits for writes. The test may already have finished writing."""
 HISTORY_REVISIONS = 20_000
-UNDER_WAY_REVISIONS = 60
+WARM_UP_REVISIONS = 60
 VOID = "too few replies were lost: the run is void"
 
 
@@ -72,7 +72,7 @@ def leader_killed(cluster: LocalCluster) -> Iterator[threading.Event]:
 
     def kill() -> None:
         begin, deadline_ns = revision(), deadline_after_ms(1_000 * IDLE_S)
-        while revision() < begin + UNDER_WAY_REVISIONS and ms_until(deadline_ns) > 0:
+        while revision() < begin + WARM_UP_REVISIONS and ms_until(deadline_ns) > 0:
             over.wait(0.01)
         kill_now(pids)
         cluster.leader(but=leader, among=[node for node in range(NODES) if node != leader])

@@ -97,7 +97,9 @@ def test_hosts_that_boot_before_their_dns_server_answers_wait_for_it() -> None:
         for node in range(cluster.nodes):
             cluster.run(node)
         for node in range(cluster.nodes):
-            wait_until(partial(says, cluster, node, "waiting for the listen address"), f"a line of node{node}", LONG_MS)
+            wait_until(
+                partial(has_logged, cluster, node, "waiting for the listen address"), f"a line of node{node}", LONG_MS
+            )
         for node in range(cluster.nodes):
             cluster.write_etc_hosts(node)
         cluster.wait_until_up(range(cluster.nodes))
@@ -135,5 +137,5 @@ def has_faults(cluster: HostCluster, node: int, count: int) -> bool:
     return len(cluster.full_status(node)["consensus"]["address_faults"]) == count
 
 
-def says(cluster: HostCluster, node: int, words: str) -> bool:
-    return words in cluster.last_output(node)
+def has_logged(cluster: HostCluster, node: int, text: str) -> bool:
+    return text in cluster.last_output(node)

@@ -38,9 +38,9 @@ def test_a_write_on_one_node_is_read_on_another_though_the_leader_is_killed(clus
     assert cluster.put(0, "price", "100.50").status == 200
     leader = cluster.leader()
     cluster.kill(leader)
-    heir = cluster.leader(but=leader, among=[node for node in range(3) if node != leader])
-    assert cluster.get(heir, "price") == "100.50"
-    assert cluster.put(heir, "price", "101").status == 200
+    successor = cluster.leader(but=leader, among=[node for node in range(3) if node != leader])
+    assert cluster.get(successor, "price") == "100.50"
+    assert cluster.put(successor, "price", "101").status == 200
     cluster.restart(leader)
     assert cluster.get(leader, "price") == "101"
     cluster.digests()

@@ -48,7 +48,7 @@ def test_a_node_joins_with_a_one_time_token_and_is_locked_out_once_removed(clust
     assert cluster.request(0, "DELETE", f"/cluster/members/{NEW}").status == 200
     cluster.run(NEW, "--config", str(cluster.config_of(NEW)), "--join", f"https://{host}:11000", "--name", "node3")
     for node in cluster.founders:
-        wait_until(partial(_has_turned_away, cluster, node, key), f"node{node} turns node3 away")
+        wait_until(partial(_has_rejected, cluster, node, key), f"node{node} turns node3 away")
 
 
 def test_a_node_that_was_away_lets_in_a_leader_that_joined_meanwhile(cluster: SecureHostCluster) -> None:
@@ -87,7 +87,7 @@ def _public_keys(cluster: SecureHostCluster) -> dict[int, list[str]]:
     return {row["id"]: row["public_keys"] for row in cluster.request(0, "GET", "/cluster/members").json["members"]}
 
 
-def _has_turned_away(cluster: SecureHostCluster, node: int, key: str) -> bool:
+def _has_rejected(cluster: SecureHostCluster, node: int, key: str) -> bool:
     return any("rejected a connection" in line and key in line for line in _log(cluster, node).splitlines())
 
 

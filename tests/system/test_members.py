@@ -48,7 +48,7 @@ def test_three_nodes_grow_to_five_and_shrink_to_three_under_load(three: Administ
         assert admin.voters() == [0, 1, 2, 3, 4]
         disturbed = shrink(admin)
     document = admin.members()
-    assert not disturbed or is_calm(admin), disturbed
+    assert not disturbed or is_stable(admin), disturbed
     assert document["joint"] is False
     assert document["committed"] is True
     assert len(document["members"]) == FOUNDERS
@@ -88,7 +88,7 @@ def test_a_leader_that_is_stopped_cleanly_hands_over_first(three: Administrator)
     assert_nothing_lost(admin)
 
 
-def is_calm(admin: Administrator) -> bool:
+def is_stable(admin: Administrator) -> bool:
     """Return whether the leader and term stay the same for several election timeouts. A busy machine may cause one
     election, but not a series.
     """

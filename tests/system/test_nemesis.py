@@ -51,13 +51,13 @@ def hit(cluster: OperatedCluster, name: str, *nodes: int, seed: int = SEED) -> A
     return FAULTS[name].inject(FaultScope(cluster, list(nodes), random.Random(seed)))
 
 
-def tended(cluster: OperatedCluster, condition: Callable[[], object], what: str) -> None:
-    def happens() -> bool:
+def tend_until(cluster: OperatedCluster, condition: Callable[[], object], what: str) -> None:
+    def poll() -> bool:
         messages.extend(cluster.tend())
         return bool(condition())
 
     messages: list[str] = []
-    wait_until(happens, what, PATIENCE_S)
+    wait_until(poll, what, PATIENCE_S)
 
 
 def roles(cluster: OperatedCluster) -> dict[int, str]:
@@ -262,17 +262,17 @@ def test_rebuilt_member(cluster: OperatedCluster) -> None:
 
     before = incarnation()
     with hit(cluster, "rebuilt-member", 1):
-        tended(cluster, lambda: not cluster.changing, "the node is rebuilt")
+        tend_until(cluster, lambda: not cluster.changing, "the node is rebuilt")
         assert incarnation() not in ("", before)
         wait_until(lambda: roles(cluster).get(1) == "voter", "the node is a voter", PATIENCE_S)
 
 
 def test_grown_cluster(cluster: OperatedCluster) -> None:
     with hit(cluster, "grown-cluster", *range(MEMBERS)):
-        tended(cluster, lambda: [*roles(cluster).values()] == ["voter"] * (MEMBERS + 1), "a sixth voter")
+        tend_until(cluster, lambda: [*roles(cluster).values()] == ["voter"] * (MEMBERS + 1), "a sixth voter")
         assert MEMBERS in cluster.addresses()
     assert MEMBERS not in cluster.addresses()
-    tended(cluster, lambda: not cluster.changing, "the node has left")
+    tend_until(cluster, lambda: not cluster.changing, "the node has left")
     wait_until(lambda: [*roles(cluster)] == [*range(MEMBERS)], "the leader lists the old members", PATIENCE_S)
 
 
@@ -341,9 +341,9 @@ def test_left_behind(cluster: OperatedCluster) -> None:
     def is_dropped() -> bool:
         return all(consensus_of(cluster, other)["log_base_index"] >= lacking for other in others)
 
-    def is_brought() -> bool:
+    def has_received_snapshot() -> bool:
         return bool(consensus_of(cluster, node)["counters"]["snapshots_received_total"])
 
     with hit(cluster, "left-behind", node):
         wait_until(is_dropped, "the others have dropped what the node lacks", PATIENCE_S)
-    wait_until(is_brought, "the node is brought a snapshot", PATIENCE_S)
+    wait_until(has_received_snapshot, "the node is brought a snapshot", PATIENCE_S)

@@ -103,13 +103,13 @@ def write_through(cluster: StandaloneCluster, node: int, key: str, value: str) -
         wait_until(is_written, f"a write through node{node}")
     except AssertionError as error:
         error.add_note(f"last answer: {last}")
-        for seer in range(cluster.nodes):
+        for observer in range(cluster.nodes):
             with contextlib.suppress(Unavailable, Unknown):
-                error.add_note(f"node{seer}: {cluster.status(seer)}")
+                error.add_note(f"node{observer}: {cluster.status(observer)}")
         raise
 
 
-def is_calm(cluster: StandaloneCluster, quorum: list[int]) -> bool:
+def is_stable(cluster: StandaloneCluster, quorum: list[int]) -> bool:
     """Return whether the nodes in `quorum` accept every write, in one term, for several election timeouts."""
     term = cluster.status(cluster.leader(among=quorum))["term"]
     end_ns = deadline_after_ms(CALM_TIMEOUTS * ELECTION_TIMEOUT_MS)
@@ -283,7 +283,7 @@ def test_a_connected_quorum_stays_available(
     cluster.partitions.cut(*links)
     for node in quorum:
         write_through(cluster, node, f"through-{node}", "yes")
-    wait_until(lambda: is_calm(cluster, quorum), "a time without an election or a refused write")
+    wait_until(lambda: is_stable(cluster, quorum), "a time without an election or a refused write")
 
 
 @pytest.mark.long

@@ -80,8 +80,8 @@ def disk() -> Iterator[LoopDisk]:
     reason = isolation.missing_requirement()
     if reason is not None:
         pytest.skip(f"NOT TESTED: {reason}")
-    with LoopDisk(64 * MIB) as made:
-        yield made
+    with LoopDisk(64 * MIB) as disk:
+        yield disk
 
 
 def test_a_cut_drops_what_was_not_synced_and_nothing_else(disk: LoopDisk) -> None:

@@ -54,7 +54,7 @@ def test_the_wire_shows_neither_keys_nor_values(shared: SecureHostCluster, tmp_p
             assert shared.put(node, f"{KEY}-{node}", VALUE).status == 200
         for node in range(NODES):
             assert shared.get(node, f"{KEY}-0") == VALUE
-            assert _asked_plainly(shared, node).status == 400
+            assert _request_without_tls(shared, node).status == 400
             wait_until(partial(_has, captures[node], b"sent-without-tls"), "the capture to be written")
     for capture in captures:
         assert not _has(capture, KEY.encode())
@@ -77,7 +77,7 @@ def _has(capture: Path, text: bytes) -> bool:
     return text in capture.read_bytes()
 
 
-def _asked_plainly(cluster: SecureHostCluster, node: int) -> HttpReply:
+def _request_without_tls(cluster: SecureHostCluster, node: int) -> HttpReply:
     trust, cluster.trust = cluster.trust, None
     try:
         return cluster.request(node, "GET", "/key/sent-without-tls")
@@ -98,7 +98,7 @@ def test_a_node_with_a_self_generated_key_is_rejected(shared: SecureHostCluster,
             peers.write(line.replace("node0 ", "node4 ") + "\n")
         shared.run(4)
         for node in range(4):
-            wait_until(partial(_turned_away, shared, node, line.split()[1]), f"node{node} to turn it away")
+            wait_until(partial(_has_rejected, shared, node, line.split()[1]), f"node{node} to turn it away")
         wait_until(lambda: "rejected by a peer" in shared.last_output(4), "node4 to say so itself")
         assert not _is_ready(shared, 4)
         assert shared.put(0, "still", "served").status == 200
@@ -110,7 +110,7 @@ def test_a_node_with_a_self_generated_key_is_rejected(shared: SecureHostCluster,
     wait_until(partial(_is_ready, shared, 4), "node4 to serve with its own key")
 
 
-def _turned_away(cluster: SecureHostCluster, node: int, key: str) -> bool:
+def _has_rejected(cluster: SecureHostCluster, node: int, key: str) -> bool:
     results = [line for line in _log(cluster, node).splitlines() if "rejected a connection" in line]
     return any(key in line and cluster.network.address(4) in line for line in results)
 

@@ -38,12 +38,12 @@ def test_commands_find_the_cluster_by_its_configuration(cluster: EncryptedCluste
 
 def test_the_monitor_sees_the_nodes_and_speaks_tls(cluster: EncryptedCluster) -> None:
     def condition() -> str:
-        asked = connection("127.0.0.1", cluster.monitor_port, cluster.trust, PATIENCE_S)
+        http = connection("127.0.0.1", cluster.monitor_port, cluster.trust, PATIENCE_S)
         try:
-            asked.request("GET", "/api/state")
-            return str(json.loads(asked.getresponse().read())["cluster"]["condition"])
+            http.request("GET", "/api/state")
+            return str(json.loads(http.getresponse().read())["cluster"]["condition"])
         finally:
-            asked.close()
+            http.close()
 
     cluster.wait_for_monitor()
     wait_until(lambda: condition() == "serving", "the monitor to see that the cluster serves")

@@ -179,7 +179,7 @@ def test_every_route_and_command_has_a_declared_right() -> None:
     assert {typed.split()[0] for typed in FAST} == {name.decode() for name in COMMANDS}
 
 
-class Guarded:
+class TokenNode:
     """A node that requires tokens, and the test's tokens by name."""
 
     def __init__(self, cluster: LocalCluster) -> None:
@@ -197,15 +197,15 @@ class Guarded:
             self.make(f"not-{right}", read=[""], write=[""], may=[one for one in everything if one != right])
         self.make("expired", read=[""], write=[""], may=everything, ttl_ms=1)
         self.make("revoked", read=[""], write=[""], may=everything)
-        assert self.ask("root", "DELETE", "/auth/tokens/revoked").status == 200
-        wait_until(lambda: self.ask("expired", "GET", "/auth/self").status == 401, "the token expires")
+        assert self.request_as("root", "DELETE", "/auth/tokens/revoked").status == 200
+        wait_until(lambda: self.request_as("expired", "GET", "/auth/self").status == 401, "the token expires")
 
     def make(self, name: str, **wanted: Any) -> None:
-        reply = self.ask("root", "POST", "/auth/tokens", json.dumps({"name": name, **wanted}).encode())
+        reply = self.request_as("root", "POST", "/auth/tokens", json.dumps({"name": name, **wanted}).encode())
         assert reply.status == 201, reply
         self.tokens[name] = reply.json["token"]
 
-    def ask(self, name: str | None, method: str, target: str, body: bytes = b"") -> HttpReply:
+    def request_as(self, name: str | None, method: str, target: str, body: bytes = b"") -> HttpReply:
         login = {} if name is None else tokens.headers(self.tokens[name])
         return self.cluster.request(0, method, target, body or None, login)
 
@@ -230,7 +230,7 @@ class Guarded:
 
 
 @pytest.fixture(scope="module")
-def node() -> Iterator[Guarded]:
+def node() -> Iterator[TokenNode]:
     settings = {"security.root_token_sha256": tokens.digest_of(ROOT_TOKEN), "security.tokens": "true"}
     cluster = PatientCluster(1, settings=settings)
     file = cluster.directory / "root.token"
@@ -238,7 +238,7 @@ def node() -> Iterator[Guarded]:
         kept.write(ROOT_TOKEN)
     cluster._settings += ["--set", f"security.token_file={file}"]
     with cluster:
-        yield Guarded(cluster)
+        yield TokenNode(cluster)
 
 
 def names_of(right: str) -> tuple[str, str | None]:
@@ -249,7 +249,7 @@ def names_of(right: str) -> tuple[str, str | None]:
 
 
 @pytest.mark.parametrize("name", ROUTES)
-def test_each_route_requires_its_right(node: Guarded, name: str) -> None:
+def test_each_route_requires_its_right(node: TokenNode, name: str) -> None:
     """Promise: the response is 401 without a valid token, 403 without the right, and the normal one otherwise."""
     right, target, body = ROUTES[name]
     method = name.partition(" ")[0]
@@ -262,13 +262,15 @@ def test_each_route_requires_its_right(node: Guarded, name: str) -> None:
         having, lacking = names_of(right)
         if lacking is not None:
             result = node.status(lacking, method_, target, body)
-            answer = b"" if result == 403 or name != "POST /batch" else node.ask(lacking, method_, target, body).body
+            answer = (
+                b"" if result == 403 or name != "POST /batch" else node.request_as(lacking, method_, target, body).body
+            )
             assert result == 403 or b'"status": 403' in answer, f"{lacking}: {method_}"
         assert node.status(having, method_, target, body) not in (401, 403), f"{having}: {method_}"
 
 
 @pytest.mark.parametrize("typed", FAST)
-def test_each_command_requires_its_right(node: Guarded, typed: str) -> None:
+def test_each_command_requires_its_right(node: TokenNode, typed: str) -> None:
     """Promise: the Redis port enforces the same rights as HTTP."""
     right = FAST[typed]
     words: list[Any] = typed.split()
@@ -298,22 +300,22 @@ def is_refused(answer: object, word: str) -> bool:
     return isinstance(answer, hiredis.ReplyError) and str(answer).startswith(word)
 
 
-def test_clients_see_nothing_of_the_tokens(node: Guarded) -> None:
+def test_clients_see_nothing_of_the_tokens(node: TokenNode) -> None:
     """Promise: scanning, counting, watching or deleting all keys never touches the cluster's internal keys."""
-    node.ask("root", "DELETE", "/keys?prefix=")
+    node.request_as("root", "DELETE", "/keys?prefix=")
     watch = node.cluster._connect(0, 30)
     watch.request("GET", "/watch", headers=tokens.headers(ROOT_TOKEN))
     changes = watch.getresponse()
     node.make("seen", read=["own/"])
-    assert node.ask("root", "GET", "/keys").json["keys"] == []
-    assert node.ask("root", "GET", "/keys?reverse=true&keys_only=true").json["keys"] == []
-    assert node.ask("root", "GET", "/keys?count=true").json["count"] == 0
-    assert node.ask("root", "GET", "/digest").json["keys"] == 0
-    assert node.ask("root", "DELETE", "/keys?prefix=").json["deleted"] == 0
+    assert node.request_as("root", "GET", "/keys").json["keys"] == []
+    assert node.request_as("root", "GET", "/keys?reverse=true&keys_only=true").json["keys"] == []
+    assert node.request_as("root", "GET", "/keys?count=true").json["count"] == 0
+    assert node.request_as("root", "GET", "/digest").json["keys"] == 0
+    assert node.request_as("root", "DELETE", "/keys?prefix=").json["deleted"] == 0
     with node.fast("root") as client:
         assert [client.execute("DBSIZE"), client.execute("KEYS", "*"), client.execute("FLUSHALL")] == [0, [], b"OK"]
-    assert node.ask("seen", "GET", "/auth/self").status == 200, "its token is still there"
-    node.ask("root", "PUT", "/key/last", b"1")
+    assert node.request_as("seen", "GET", "/auth/self").status == 200, "its token is still there"
+    node.request_as("root", "PUT", "/key/last", b"1")
     result = b""
     while b'"last"' not in result:
         result += changes.readline()
@@ -322,48 +324,48 @@ def test_clients_see_nothing_of_the_tokens(node: Guarded) -> None:
     assert b"sha256" not in result
 
 
-def test_a_watch_ends_with_its_token(node: Guarded) -> None:
+def test_a_watch_ends_with_its_token(node: TokenNode) -> None:
     """Promise: the watch receives nothing that is written after the revocation."""
     node.make("watcher", read=["own/"])
     watch = node.cluster._connect(0, 30)
     watch.request("GET", "/watch?prefix=own/", headers=tokens.headers(node.tokens["watcher"]))
     changes = watch.getresponse()
-    node.ask("root", "PUT", "/key/own/before", b"1")
+    node.request_as("root", "PUT", "/key/own/before", b"1")
     result = b""
     while b"own/before" not in result:
         result += changes.readline()
-    assert node.ask("root", "DELETE", "/auth/tokens/watcher").status == 200
-    node.ask("root", "PUT", "/key/own/after", b"1")
+    assert node.request_as("root", "DELETE", "/auth/tokens/watcher").status == 200
+    node.request_as("root", "PUT", "/key/own/after", b"1")
     result += changes.read()
     watch.close()
     assert b"event: dropped" in result
     assert b"own/after" not in result
 
 
-def test_a_subscriber_receives_nothing_after_its_token_is_revoked(node: Guarded) -> None:
+def test_a_subscriber_receives_nothing_after_its_token_is_revoked(node: TokenNode) -> None:
     node.make("listener", read=["own/"])
     with node.fast("listener") as client, node.fast("root") as publisher:
         assert client.execute("SUBSCRIBE", "own/c") == [b"subscribe", b"own/c", 1]
-        assert node.ask("root", "DELETE", "/auth/tokens/listener").status == 200
+        assert node.request_as("root", "DELETE", "/auth/tokens/listener").status == 200
         publisher.execute("PUBLISH", "own/c", "secret")
         with pytest.raises(Unknown, match="closed the connection"):
             client.execute("PING")
 
 
-def test_subscriptions_end_with_the_token_that_made_them(node: Guarded) -> None:
+def test_subscriptions_end_with_the_token_that_made_them(node: TokenNode) -> None:
     """Promise: authenticating again with another token does not keep the revoked token's subscriptions alive."""
     node.make("first", read=["own/"])
     with node.fast("first") as client, node.fast("root") as publisher:
         client.execute("HELLO", 3)
         assert client.execute("SUBSCRIBE", "own/c") == [b"subscribe", b"own/c", 1]
         assert client.execute("AUTH", node.tokens["other"]) == b"OK"
-        assert node.ask("root", "DELETE", "/auth/tokens/first").status == 200
+        assert node.request_as("root", "DELETE", "/auth/tokens/first").status == 200
         publisher.execute("PUBLISH", "own/c", "secret")
         with pytest.raises(Unknown, match="closed the connection"):
             client.execute("PING")
 
 
-def test_a_writer_and_a_consumer_of_a_tape_need_only_the_documented_rights(node: Guarded) -> None:
+def test_a_writer_and_a_consumer_of_a_tape_need_only_the_documented_rights(node: TokenNode) -> None:
     node.make("feed", write=["tape/"])
     own = ["consumer/risk/", "lock/consumer/risk/"]
     node.make("risk", read=["tape/", *own], write=own)
@@ -382,7 +384,7 @@ def test_a_writer_and_a_consumer_of_a_tape_need_only_the_documented_rights(node:
         assert risk.history(first.key)[0].by == "feed"
 
 
-def test_idempotency_keys_are_scoped_to_their_token(node: Guarded) -> None:
+def test_idempotency_keys_are_scoped_to_their_token(node: TokenNode) -> None:
     """Promise: a client never gets the result of another token's write, and is never refused because of it."""
     for name in ("idem1", "idem2"):
         node.make(name, read=["own/"], write=["own/"])
@@ -393,19 +395,19 @@ def test_idempotency_keys_are_scoped_to_their_token(node: Guarded) -> None:
     assert replies == [1, 1, 2]
 
 
-def test_lease_ids_are_visible_only_with_full_write_access(node: Guarded) -> None:
+def test_lease_ids_are_visible_only_with_full_write_access(node: TokenNode) -> None:
     """Promise: the right to read a key does not reveal its lease id, which would let the reader revoke the lease."""
-    lease = node.ask("root", "POST", "/lease", b'{"ttl_ms": 600000}').json["lease"]
-    assert node.ask("root", "PUT", f"/key/own/leased?lease={lease}", b"1").status == 200
+    lease = node.request_as("root", "POST", "/lease", b'{"ttl_ms": 600000}').json["lease"]
+    assert node.request_as("root", "PUT", f"/key/own/leased?lease={lease}", b"1").status == 200
     for query in ("", "?consistency=stale", "?consistency=stale"):
-        assert node.ask("root", "GET", f"/key/own/leased{query}").headers["vaultdb-lease"] == lease
-        assert "vaultdb-lease" not in node.ask("desk", "GET", f"/key/own/leased{query}").headers
+        assert node.request_as("root", "GET", f"/key/own/leased{query}").headers["vaultdb-lease"] == lease
+        assert "vaultdb-lease" not in node.request_as("desk", "GET", f"/key/own/leased{query}").headers
 
 
-def test_tokens_do_not_leak_into_logs_status_or_processes(node: Guarded) -> None:
+def test_tokens_do_not_leak_into_logs_status_or_processes(node: TokenNode) -> None:
     """Promise: a token appears only in the response that creates it, and never in files, /status or command lines."""
     files = [path for path in node.cluster.directory.rglob("*") if path.is_file() and path.name != "root.token"]
-    results = [node.ask("root", "GET", "/status").body]
+    results = [node.request_as("root", "GET", "/status").body]
     for path in files:
         with contextlib.suppress(FileNotFoundError):  # the node may delete a file at any time
             results.append(path.read_bytes())
@@ -417,7 +419,7 @@ def test_tokens_do_not_leak_into_logs_status_or_processes(node: Guarded) -> None
     assert b'"event": "login refused"' in logged
 
 
-def test_the_commands_of_the_documentation(node: Guarded, tmp_path: Path) -> None:
+def test_the_commands_of_the_documentation(node: TokenNode, tmp_path: Path) -> None:
     """Promise: the commands in docs/operating/security.md for creating, listing and revoking tokens work."""
     (block,) = [block for block in blocks("docs/operating/security.md") if "token create desk7" in block.text]
     results = []
@@ -431,7 +433,7 @@ def test_the_commands_of_the_documentation(node: Guarded, tmp_path: Path) -> Non
     assert b"vaultdb_" in node.cluster.request(0, "GET", "/metrics", None, scraper).body
 
 
-def test_the_commands_for_roles_of_the_documentation(node: Guarded) -> None:
+def test_the_commands_for_roles_of_the_documentation(node: TokenNode) -> None:
     (block,) = [block for block in blocks("docs/operating/security.md") if "role set trader" in block.text]
     lines = block.text.replace(" --config production.toml", "").splitlines()
     results = [node.cluster.launch(*shlex.split(line)[1:]).stdout for line in lines]
@@ -452,31 +454,33 @@ def test_the_commands_for_roles_of_the_documentation(node: Guarded) -> None:
     node.cluster.launch("role", "delete", "trader")
 
 
-def test_the_history_of_the_documentation_names_who_wrote(node: Guarded) -> None:
+def test_the_history_of_the_documentation_names_who_wrote(node: TokenNode) -> None:
     (block,) = [block for block in blocks("docs/developing/history.md") if "put by desk7" in block.text]
     (command,) = commands(block)
     node.make("desk7", read=["locks/"], write=["locks/"])
-    assert node.ask("desk7", "PUT", "/key/locks/eod?ttl_ms=100", b"AAPL").status == 200
-    node.ask("root", "DELETE", "/auth/tokens/desk7")
-    wait_until(lambda: node.ask("root", "GET", "/key/locks/eod").status == 404, "the key expires")
+    assert node.request_as("desk7", "PUT", "/key/locks/eod?ttl_ms=100", b"AAPL").status == 200
+    node.request_as("root", "DELETE", "/auth/tokens/desk7")
+    wait_until(lambda: node.request_as("root", "GET", "/key/locks/eod").status == 404, "the key expires")
     result = node.cluster.launch(*shlex.split(command.text)[1:]).stdout
     assert is_shown(command.answer, result, exactly=False), result
 
 
-def test_the_right_to_purge_is_given_on_the_command_line(node: Guarded) -> None:
+def test_the_right_to_purge_is_given_on_the_command_line(node: TokenNode) -> None:
     launch = node.cluster.launch
     launch("role", "set", "eraser", "--purge", "customers/")
     for name, *rights in (("privacy", "--purge", "customers/", "--days", "12h"), ("deputy", "--role", "eraser")):
         node.tokens[name] = launch("token", "create", name, *rights).stdout.strip()
-        statuses = [node.ask(name, "DELETE", f"/history?key={key}").status for key in ("customers/1", "orders/1")]
+        statuses = [
+            node.request_as(name, "DELETE", f"/history?key={key}").status for key in ("customers/1", "orders/1")
+        ]
         assert statuses == [200, 403]
-        node.ask("root", "DELETE", f"/auth/tokens/{name}")
+        node.request_as("root", "DELETE", f"/auth/tokens/{name}")
     assert "purge customers/" in launch("role", "list").stdout
     assert "earlier values purged by privacy" in launch("history", "customers/1").stdout
-    node.ask("root", "DELETE", "/auth/roles/eraser")
+    node.request_as("root", "DELETE", "/auth/roles/eraser")
 
 
-def test_commands_say_what_their_token_lacks(node: Guarded, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_say_what_their_token_lacks(node: TokenNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: a cluster that refuses to show its status is reported as not serving."""
     monkeypatch.setenv("VAULTDB_TOKEN", node.tokens["desk"])
     status = node.cluster.launch("status", is_checked=False)
@@ -489,7 +493,7 @@ def test_commands_say_what_their_token_lacks(node: Guarded, monkeypatch: pytest.
         assert result == "Error: VAULTDB_TOKEN_FILE: missing cannot be read: No such file or directory\n"
 
 
-def test_the_page_asks_for_a_token(node: Guarded, watched_page: WatchedPage) -> None:
+def test_the_page_asks_for_a_token(node: TokenNode, watched_page: WatchedPage) -> None:
     """Promise: the monitor's page requires a token with the metrics right, does not keep it in the page, and allows
     logout.
     """

@@ -26,14 +26,14 @@ def put_with_ttl(cluster: LocalCluster, ttl_ms: int) -> tuple[int, int]:
     return sent_ns, monotonic_ns()
 
 
-def lived_ms(cluster: LocalCluster, sent_ns: int, acknowledged_ns: int) -> tuple[float, float]:
+def lifetime_ms(cluster: LocalCluster, sent_ns: int, acknowledged_ns: int) -> tuple[float, float]:
     """Wait for the key to expire. Return upper and lower bounds on its lifetime, measured from the send time and the
     acknowledgement time respectively.
     """
-    seen_ns, asked_ns = acknowledged_ns, monotonic_ns()
+    seen_ns, requested_ns = acknowledged_ns, monotonic_ns()
     while cluster.get(0, "mortal", "stale") is not None:
         sleep_ms(_POLL_MS)
-        seen_ns, asked_ns = asked_ns, monotonic_ns()
+        seen_ns, requested_ns = requested_ns, monotonic_ns()
     return (monotonic_ns() - sent_ns) / NS_PER_MS, (seen_ns - acknowledged_ns) / NS_PER_MS
 
 
@@ -51,7 +51,7 @@ def test_three_killed_leaders_neither_reset_nor_shorten_a_ttl() -> None:
                 killed_ms = (monotonic_ns() - acknowledged_ns) / NS_PER_MS
                 # The killed process restarts quickly, and its node may be elected again.
                 wait_until(partial(_leads_in_another_term, cluster, term), "a leader of another term")
-            longest_ms, shortest_ms = lived_ms(cluster, sent_ns, acknowledged_ns)
+            longest_ms, shortest_ms = lifetime_ms(cluster, sent_ns, acknowledged_ns)
         assert longest_ms >= TTL_MS
         assert shortest_ms < killed_ms + TTL_MS, "the last leader began to count anew"
         cluster.digests()
@@ -63,6 +63,6 @@ def _leads_in_another_term(cluster: LocalCluster, term: int) -> bool:
 
 def test_an_idle_cluster_expires_what_is_due() -> None:
     with LocalCluster(3) as cluster:
-        longest_ms, _ = lived_ms(cluster, *put_with_ttl(cluster, SHORT_TTL_MS))
+        longest_ms, _ = lifetime_ms(cluster, *put_with_ttl(cluster, SHORT_TTL_MS))
         assert longest_ms >= SHORT_TTL_MS
         cluster.digests()

@@ -46,7 +46,7 @@ class GuardedNodes(StandaloneCluster):
         assert reply.status == 201, reply
         self._tokens[name] = reply.json["token"]
 
-    def ask(self, name: str, node: int, method: str, target: str, body: bytes | None = None) -> HttpReply:
+    def request_as(self, name: str, node: int, method: str, target: str, body: bytes | None = None) -> HttpReply:
         return self.request(node, method, target, body, tokens.headers(self._tokens[name]))
 
     def audited(self, event: str) -> list[dict[str, Any]]:
@@ -68,27 +68,34 @@ def cluster() -> Iterator[GuardedNodes]:
 
 def test_every_node_reports_the_author_of_a_write(cluster: GuardedNodes) -> None:
     """The writer's name appears in the history, in watch events and in the audit log."""
-    since = cluster.ask("ada", 0, "PUT", "/key/limits/a", b"1").json["revision"]
-    cluster.ask("bob", 1, "PUT", "/key/limits/a", b"2")
-    lease = cluster.ask("ada", 2, "POST", "/lease", b'{"ttl_ms": 600000}').json["lease"]
-    cluster.ask("ada", 2, "PUT", f"/key/limits/a?lease={lease}", b"3")
-    cluster.ask("bob", 0, "DELETE", f"/lease/{lease}")
-    cluster.ask("ada", 1, "PUT", "/key/limits/a?ttl_ms=50", b"4")
+    since = cluster.request_as("ada", 0, "PUT", "/key/limits/a", b"1").json["revision"]
+    cluster.request_as("bob", 1, "PUT", "/key/limits/a", b"2")
+    lease = cluster.request_as("ada", 2, "POST", "/lease", b'{"ttl_ms": 600000}').json["lease"]
+    cluster.request_as("ada", 2, "PUT", f"/key/limits/a?lease={lease}", b"3")
+    cluster.request_as("bob", 0, "DELETE", f"/lease/{lease}")
+    cluster.request_as("ada", 1, "PUT", "/key/limits/a?ttl_ms=50", b"4")
     wait_until(lambda: cluster.get(0, "limits/a") is None, "the key expires")
-    made = [(None, "ttl_over"), ("ada", None), ("bob", "lease_revoked"), ("ada", None), ("bob", None), ("ada", None)]
+    expected = [
+        (None, "ttl_over"),
+        ("ada", None),
+        ("bob", "lease_revoked"),
+        ("ada", None),
+        ("bob", None),
+        ("ada", None),
+    ]
     for node in range(FOUNDERS):
-        changes = cluster.ask("ada", node, "GET", "/history?key=limits/a").json["changes"]
-        assert [(one.get("by"), one.get("cause")) for one in changes] == made
+        changes = cluster.request_as("ada", node, "GET", "/history?key=limits/a").json["changes"]
+        assert [(one.get("by"), one.get("cause")) for one in changes] == expected
         watch = cluster._connect(node, 30)
         watch.request("GET", f"/watch?prefix=limits/&from_revision={since}", headers=cluster.login())
         answer = watch.getresponse()
-        told: list[dict[str, Any]] = []
-        while len(told) < len(made):
+        events: list[dict[str, Any]] = []
+        while len(events) < len(expected):
             line = answer.readline()
             if line.startswith(b"data: ") and b"limits/a" in line:
-                told.append(json.loads(line[6:]))
+                events.append(json.loads(line[6:]))
         watch.close()
-        assert [(one.get("by"), one.get("cause")) for one in told] == made[::-1]
+        assert [(one.get("by"), one.get("cause")) for one in events] == expected[::-1]
     logged = cluster.audited("write")
     assert sorted((one["revision"], one["identity"]) for one in logged if one["keys"] == ["limits/a"]) == [
         (since, "ada"),
@@ -98,7 +105,7 @@ def test_every_node_reports_the_author_of_a_write(cluster: GuardedNodes) -> None
     ]
 
 
-class Told:
+class RecordingWriter:
     """Writes keys under a prefix, and records their expected state at each revision that it writes."""
 
     def __init__(self, cluster: GuardedNodes, prefix: str) -> None:
@@ -130,35 +137,35 @@ class Told:
                     assert found == state, (node, revision)
 
 
-def be_loud(cluster: GuardedNodes) -> None:
+def flood_history(cluster: GuardedNodes) -> None:
     """Write so many changes to another key that they displace everything else from the event history."""
     operations = [{"put": "prices/A", "value": str(number)} for number in range(HISTORY + 1)]
     assert cluster.request(0, "POST", "/batch", json.dumps({"operations": operations}).encode()).status == 200
 
 
 def test_retained_history_survives_snapshots_crashes_and_restores(cluster: GuardedNodes, tmp_path: Path) -> None:
-    told, founders = Told(cluster, "risk/"), range(FOUNDERS)
-    told.write(0, "a", "1")
-    told.write(1, "b", "1")
+    writer, founders = RecordingWriter(cluster, "risk/"), range(FOUNDERS)
+    writer.write(0, "a", "1")
+    writer.write(1, "b", "1")
     cluster.launch("retention", "set", "risk/", "--all")
     wait_for_rules(cluster, founders)
-    since = told.write(2, "a", "2")
-    be_loud(cluster)
-    told.write(0, "b", None)
-    told.check(cluster, founders, since)
+    since = writer.write(2, "a", "2")
+    flood_history(cluster)
+    writer.write(0, "b", None)
+    writer.check(cluster, founders, since)
 
     follower = next(node for node in founders if node != cluster.leader(among=founders))
     cluster.terminate(follower)
     leader = cluster.leader(among=[node for node in founders if node != follower])
-    told.write(leader, "a", "3")
+    writer.write(leader, "a", "3")
     fill(cluster, "missed")
-    told.write(leader, "c", "1")
+    writer.write(leader, "c", "1")
     cluster.restart(follower)
     cluster.digests(among=founders)
     assert figures(cluster, follower)["counters"]["snapshots_received_total"] == 1
-    told.write(follower, "b", "4")
-    be_loud(cluster)
-    told.check(cluster, founders, since)
+    writer.write(follower, "b", "4")
+    flood_history(cluster)
+    writer.check(cluster, founders, since)
 
     for node in founders:
         cluster.kill(node)
@@ -166,14 +173,14 @@ def test_retained_history_survives_snapshots_crashes_and_restores(cluster: Guard
         cluster.run(node)
     cluster.wait_until_up(founders)
     cluster.leader(among=founders)
-    told.write(0, "c", None)
-    told.check(cluster, founders, since)
+    writer.write(0, "c", None)
+    writer.check(cluster, founders, since)
 
     cluster.join(FOUNDERS, via=0)
-    told.write(1, "c", "5")
-    be_loud(cluster)
+    writer.write(1, "c", "5")
+    flood_history(cluster)
     wait_for_rules(cluster, range(FOUNDERS + 1))
-    told.check(cluster, range(FOUNDERS + 1), since)
+    writer.check(cluster, range(FOUNDERS + 1), since)
 
     cluster.launch("backup", str(tmp_path / "backup"))
     other = GuardedNodes()
@@ -181,7 +188,7 @@ def test_retained_history_survives_snapshots_crashes_and_restores(cluster: Guard
         other.launch("restore", str(tmp_path / "backup"))
         other.start()
         other.digests(among=founders)
-        told.check(other, founders, since)
+        writer.check(other, founders, since)
         assert other.request(1, "GET", "/history?key=risk/a").json["changes"][-1]["value"] == "1"
         (rule,) = other.request(1, "GET", "/retention").json["rules"]
         assert rule == {"prefix": "risk/", "age_ms": None, "count": None}
@@ -193,8 +200,8 @@ def test_reading_the_history_of_a_key_requires_the_right_to_read_it(cluster: Gua
     """The right to read or write a key does not allow purging it or managing retention rules. The "members" right
     does.
     """
-    cluster.ask("ada", 0, "PUT", "/key/limits/secret", b"hunter2")
-    since = cluster.ask("ada", 0, "PUT", "/key/limits/secret", b"right").json["revision"]
+    cluster.request_as("ada", 0, "PUT", "/key/limits/secret", b"hunter2")
+    since = cluster.request_as("ada", 0, "PUT", "/key/limits/secret", b"right").json["revision"]
     for node in range(FOUNDERS):
         for target in (
             "/history?key=limits/secret",
@@ -205,7 +212,7 @@ def test_reading_the_history_of_a_key_requires_the_right_to_read_it(cluster: Gua
             f"/watch?prefix=limits/&from_revision={since - 1}",
         ):
             for name in ("bob", "eve"):
-                assert cluster.ask(name, node, "GET", target).status == 403, (name, target)
+                assert cluster.request_as(name, node, "GET", target).status == 403, (name, target)
         for name in ("ada", "bob"):
             for method, target in (
                 ("DELETE", "/history?key=limits/secret"),
@@ -213,24 +220,24 @@ def test_reading_the_history_of_a_key_requires_the_right_to_read_it(cluster: Gua
                 ("PUT", "/retention?prefix=limits/"),
                 ("DELETE", "/retention?prefix=limits/"),
             ):
-                reply = cluster.ask(name, node, method, target)
+                reply = cluster.request_as(name, node, method, target)
                 assert (reply.status, '"members"' in reply.json["detail"]) == (403, True), reply
-    assert cluster.ask("eve", 1, "DELETE", "/history?key=limits/secret").status == 200
+    assert cluster.request_as("eve", 1, "DELETE", "/history?key=limits/secret").status == 200
     (purged,) = cluster.audited("past of a key purged")
     assert (purged["identity"], purged["asked"]) == ("eve", "key=limits/secret")
     for node in range(FOUNDERS):
-        assert b"hunter2" not in cluster.ask("ada", node, "GET", "/history?key=limits/secret").body
-        assert cluster.ask("ada", node, "GET", f"/key/limits/secret?revision={since - 1}").status == 410
+        assert b"hunter2" not in cluster.request_as("ada", node, "GET", "/history?key=limits/secret").body
+        assert cluster.request_as("ada", node, "GET", f"/key/limits/secret?revision={since - 1}").status == 410
 
 
 def test_a_token_may_purge_chosen_prefixes_and_is_recorded(cluster: GuardedNodes) -> None:
     cluster.make("dpo", purge=["limits/"])
-    cluster.ask("ada", 0, "PUT", "/key/limits/personal", b"private")
-    kept = cluster.ask("ada", 0, "PUT", "/key/limits/personal", b"public").json["revision"]
-    assert cluster.ask("dpo", 1, "DELETE", "/history?key=prices/a").status == 403
-    assert cluster.ask("dpo", 1, "GET", "/history?key=limits/personal").status == 403
-    purged = cluster.ask("dpo", 1, "DELETE", "/history?key=limits/personal").json["revision"]
-    answers = [cluster.ask("ada", node, "GET", "/history?key=limits/personal").json for node in range(FOUNDERS)]
+    cluster.request_as("ada", 0, "PUT", "/key/limits/personal", b"private")
+    kept = cluster.request_as("ada", 0, "PUT", "/key/limits/personal", b"public").json["revision"]
+    assert cluster.request_as("dpo", 1, "DELETE", "/history?key=prices/a").status == 403
+    assert cluster.request_as("dpo", 1, "GET", "/history?key=limits/personal").status == 403
+    purged = cluster.request_as("dpo", 1, "DELETE", "/history?key=limits/personal").json["revision"]
+    answers = [cluster.request_as("ada", node, "GET", "/history?key=limits/personal").json for node in range(FOUNDERS)]
     for answer in answers:
         (purge,) = answer["purges"]
         assert (purge["revision"], purge["by"], purge["time"]) == (purged, "dpo", answers[0]["purges"][0]["time"])

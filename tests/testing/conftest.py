@@ -11,11 +11,11 @@ from vaultdb.testing import MemoryNode
 
 @pytest.fixture
 def node() -> Iterator[MemoryNode]:
-    with MemoryNode() as made:
-        yield made
+    with MemoryNode() as node:
+        yield node
 
 
 @pytest.fixture
 def client(node: MemoryNode) -> Iterator[Client[str]]:
-    with Client(node.address, codec=TEXT) as made:
-        yield made
+    with Client(node.address, codec=TEXT) as client:
+        yield client

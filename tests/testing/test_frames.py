@@ -16,7 +16,7 @@ TIMES = ["2026-01-02T10:31:58.123456789-05:00", "2026-11-01T01:30:00-04:00", "20
 """The last two have the same local time in New York, but are an hour apart."""
 
 
-def made() -> pd.DataFrame:
+def sample_frame() -> pd.DataFrame:
     return pd.DataFrame(
         {
             "symbol": ["AAPL", "Ünal", None],
@@ -33,7 +33,7 @@ def made() -> pd.DataFrame:
 
 
 def test_a_frame_comes_back_as_it_was(client: Client[str]) -> None:
-    frame = made()
+    frame = sample_frame()
     types = {**frame.dtypes, "price": Decimal}
     frames.write(client, frame)
     back = frames.read(client.scan("trades/"), types)
@@ -44,7 +44,7 @@ def test_a_frame_comes_back_as_it_was(client: Client[str]) -> None:
 
 
 def test_without_rows_the_columns_have_their_types(client: Client[str]) -> None:
-    frame = made()[:0]
+    frame = sample_frame()[:0]
     frames.write(client, frame)
     pd.testing.assert_frame_equal(frames.read(client.scan("trades/"), {**frame.dtypes, "price": Decimal}), frame)
 
@@ -64,8 +64,8 @@ def test_many_rows_go_in_several_requests(client: Client[str]) -> None:
 def test_a_frame_can_be_written_again_after_an_unknown_outcome(client: Client[str], node: MemoryNode) -> None:
     node.lose_next_write(done=True)
     with pytest.raises(Undecided):
-        frames.write(client, made())
-    frames.write(client, made())
+        frames.write(client, sample_frame())
+    frames.write(client, sample_frame())
     assert len(frames.read(client.scan(), {"size": "int64"})) == 3
 
 
@@ -80,10 +80,10 @@ def test_nothing_is_written_if_a_key_is_duplicated(client: Client[str]) -> None:
 def test_an_index_of_numbers_is_refused(client: Client[str]) -> None:
     """Converted to strings, the numbers would sort in a different order."""
     with pytest.raises(BadRequest, match="a key is a str, not int: 0"):
-        frames.write(client, made().reset_index())
+        frames.write(client, sample_frame().reset_index())
 
 
 def test_a_column_that_a_row_does_not_have_is_named(client: Client[str]) -> None:
-    frames.write(client, made())
+    frames.write(client, sample_frame())
     with pytest.raises(KeyError, match="prize"):
         frames.read(client.scan(), {"prize": Decimal})

@@ -18,8 +18,8 @@ from vaultdb.testing import MemoryNode
 def desk(node: MemoryNode, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client[bytes]]:
     """A client with the token `desk`. All clients give up after one attempt, instead of at their timeout."""
     monkeypatch.setattr(RetryBudget, "backoff_s", lambda *_: None)
-    with Client(node.address, token=node.token("desk"), timeout_s=PATIENCE_S) as made:
-        yield made
+    with Client(node.address, token=node.token("desk"), timeout_s=PATIENCE_S) as client:
+        yield client
 
 
 def test_an_allowance_is_refilled_only_by_advance(node: MemoryNode, desk: Client[bytes], client: Client[str]) -> None:

@@ -101,12 +101,14 @@ def test_each_lost_write_has_its_own_outcome(vault_node: MemoryNode) -> None:
 
 def test_an_unavailable_node_refuses_until_it_is_back(vault: Client[bytes], vault_node: MemoryNode) -> None:
     vault.put("a", b"1")
-    hasty = vault.using(timeout_s=GIVE_UP_S)
+    short_timeout = vault.using(timeout_s=GIVE_UP_S)
     with vault_node.unavailable():
         with pytest.raises(Unavailable):
-            hasty.get("a", read="stale")  # this uses the existing connection, which is closed after the response
+            short_timeout.get(
+                "a", read="stale"
+            )  # this uses the existing connection, which is closed after the response
         with pytest.raises(Unavailable, match="the test"):
-            hasty.put("a", b"2")
+            short_timeout.put("a", b"2")
         waiting = threading.Thread(target=vault.increment, args=("a",))
         waiting.start()
     waiting.join()

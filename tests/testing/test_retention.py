@@ -18,17 +18,17 @@ HISTORY = 50
 
 @pytest.fixture
 def node() -> Iterator[MemoryNode]:
-    with MemoryNode(history_revisions=HISTORY) as made:
-        yield made
+    with MemoryNode(history_revisions=HISTORY) as node:
+        yield node
 
 
 @pytest.fixture
 def client(node: MemoryNode) -> Iterator[Client[bytes]]:
-    with Client(node.address) as made:
-        yield made
+    with Client(node.address) as client:
+        yield client
 
 
-def be_loud(client: Client[bytes]) -> None:
+def flood_history(client: Client[bytes]) -> None:
     for number in range(2 * HISTORY):
         client.put("prices/A", b"%d" % number)
 
@@ -52,10 +52,10 @@ def test_rules_are_set_listed_and_removed(client: Client[bytes]) -> None:
 def test_a_removal_whose_answer_was_lost_succeeds(client: Client[bytes], monkeypatch: pytest.MonkeyPatch) -> None:
     """Planted bug: the retry raises NotFound."""
     client.set_retention("risk/")
-    ask, lost = BlockingConnection.request, list[object]()
+    original, lost = BlockingConnection.request, list[object]()
 
     def lose_the_first_answer(connection: BlockingConnection, data: bytes, timeout_s: float) -> object:
-        reply = ask(connection, data, timeout_s)
+        reply = original(connection, data, timeout_s)
         if data.startswith(b"DELETE") and not lost:
             lost.append(reply)
             raise Unknown("the connection broke")
@@ -70,11 +70,11 @@ def test_a_removal_whose_answer_was_lost_succeeds(client: Client[bytes], monkeyp
 def test_a_rarely_written_key_keeps_its_history_next_to_a_hot_key(client: Client[bytes]) -> None:
     first = client.put("risk/A", b"500")
     client.set_retention("risk/")
-    be_loud(client)
+    flood_history(client)
     second = client.put("risk/A", b"900")
-    be_loud(client)
+    flood_history(client)
     since = client.put("risk/B", b"1")
-    be_loud(client)
+    flood_history(client)
     assert [(one.revision, one.value) for one in client.history("risk/A")] == [(second, b"900"), (first, b"500")]
     assert client.at(second - 1).get("risk/A") == b"500"
     assert client.at(second).get("risk/A") == b"900"
@@ -88,7 +88,7 @@ def test_a_secret_is_erased_from_the_past(client: Client[bytes], is_kept: bool) 
     """Planted bug: the api keeps serving the changes that it read before the purge."""
     if is_kept:
         client.set_retention("config/")
-        be_loud(client)
+        flood_history(client)
     before = client.put("config/a", b"old")
     secret = client.put("config/a", b"hunter2")
     with client.watch("config/") as live:
@@ -139,7 +139,7 @@ def test_a_purge_is_recorded_and_other_times_stay_readable(
         client.delete(key) if value is None else client.put(key, value)
         states.append((client.history(key)[0].revision, time_of_last_change(client, key), value))
     if is_trimmed:
-        be_loud(client)
+        flood_history(client)
     node.advance(60)
     for key in ("config/a", "config/other", "config/never"):
         client.purge(key)
@@ -157,7 +157,7 @@ def test_a_purge_is_recorded_and_other_times_stay_readable(
     with pytest.raises(Compacted):
         client.diff("config/", from_revision=states[1][0], to_revision=states[2][0])
     client.purge("config/a")
-    be_loud(client)
+    flood_history(client)
     history = client.history("config/a")
     assert [change.value for change in history] == [b"right"]
     assert [purge.time for purge in history.purges] == [states[-1][1] + timedelta(seconds=60)] * 2
@@ -181,7 +181,7 @@ def test_reads_by_time_are_exact_beyond_the_shared_history(node: MemoryNode, cli
         other = client.put("prices/A", b"")
         states.append((time_of_last_change(client, key), state, other))
     node.advance(0.15)
-    be_loud(client)
+    flood_history(client)
     for time, state, other in states:
         assert client.diff("risk/", from_revision=other, to_revision=time) == []
         for moment in (time, time + timedelta(microseconds=149_999)):
@@ -216,7 +216,7 @@ def test_messages_are_not_keys(client: Client[bytes], is_kept: bool) -> None:
     if is_kept:
         client.set_retention("")
     before = client.put("a", b"1")
-    be_loud(client)
+    flood_history(client)
     client.delete("prices/A")
     start = client.put("a", b"1")
     published = client.put(message, b"hello")
@@ -228,14 +228,14 @@ def test_messages_are_not_keys(client: Client[bytes], is_kept: bool) -> None:
     assert client.history(message) == []
     assert client.diff(from_revision=start, to_revision=published) == []
     if is_kept:
-        be_loud(client)
+        flood_history(client)
     for revision in (before, start, published) if is_kept else (start, published):
         assert [entry.key for entry in client.at(revision).scan("")] == ["a"]
 
 
 def test_a_value_from_before_a_recent_rule_is_in_the_history(client: Client[bytes]) -> None:
     first = client.put("risk/A", b"old")
-    be_loud(client)
+    flood_history(client)
     client.set_retention("risk/")
     second = client.put("risk/A", b"new")
     assert client.at(second - 1).entry("risk/A") == ("risk/A", b"old", first)
@@ -256,7 +256,7 @@ def test_removing_an_inner_rule_leaves_the_past_of_other_keys(
         last = client.put_many({"risk": value, "p/a": value})
     client.set_retention("x")  # A change of the rules starts a removal pass.
     client.remove_retention("p/")
-    be_loud(client)
+    flood_history(client)
     assert client.at(first).get("risk") == b"1"
     assert client.at(last).get("p/a") == b"4"
     with pytest.raises(Compacted):
@@ -264,7 +264,7 @@ def test_removing_an_inner_rule_leaves_the_past_of_other_keys(
     if age_s is not None:
         client.put("p/a", b"5")
         node.advance(100)
-        be_loud(client)
+        flood_history(client)
         node.advance(2 * age_s)
         client.remove_retention("x")
         with pytest.raises(Compacted):
@@ -278,7 +278,7 @@ def test_a_range_that_starts_under_an_inner_rule_is_limited_by_it(client: Client
     client.delete("orders/7")
     for _ in range(3):
         node.advance(60)
-        be_loud(client)
+        flood_history(client)
     with pytest.raises(Compacted):
         list(client.at(revision).scan(start="orders/5"))
     with pytest.raises(Compacted):

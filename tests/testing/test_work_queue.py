@@ -60,17 +60,17 @@ def test_the_job_of_a_dead_worker_goes_to_another(node: MemoryNode) -> None:
     """If the first worker resumes, it must remove neither the job nor the second worker's claim."""
     client = client_of(node)
     work_queue.add(client, "q", "report", "")
-    began, goes_on = threading.Event(), threading.Event()
+    began, resume = threading.Event(), threading.Event()
 
     def begin(_name: str, _text: str) -> None:
         began.set()
-        goes_on.wait(PATIENCE_S)
+        resume.wait(PATIENCE_S)
 
-    def fall_silent() -> None:
+    def stall_worker() -> None:
         with client.lease(600) as lease:
             work_queue.do_next(client, "q", "ann", begin, lease)
 
-    silent = threading.Thread(target=fall_silent)
+    silent = threading.Thread(target=stall_worker)
     silent.start()
     assert began.wait(PATIENCE_S)
     with client.lease(6_000) as lease:
@@ -78,7 +78,7 @@ def test_the_job_of_a_dead_worker_goes_to_another(node: MemoryNode) -> None:
         node.advance(600)
 
         def outlive(_name: str, _text: str) -> None:
-            goes_on.set()
+            resume.set()
             silent.join(PATIENCE_S)
             assert client.get("queue/q/claims/report") == "bob"
 
@@ -116,10 +116,10 @@ def test_a_worker_without_a_job_writes_nothing(node: MemoryNode) -> None:
 
     with client.lease(600) as lease:
 
-        def look(_name: str, _text: str) -> None:
+        def check_no_write(_name: str, _text: str) -> None:
             node.lose_next_write(done=False)  # any write would now raise Undecided
             assert not work_queue.do_next(client, "q", "bob", lambda *_: None, lease)
             with pytest.raises(Undecided):
                 client.put("a", "")
 
-        assert work_queue.do_next(client, "q", "ann", look, lease)
+        assert work_queue.do_next(client, "q", "ann", check_no_write, lease)

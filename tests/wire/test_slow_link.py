@@ -28,9 +28,9 @@ HOST = "127.0.0.1"
 
 @pytest.fixture
 def context() -> Iterator[zmq.Context[Socket]]:
-    made: zmq.Context[Socket] = zmq.Context()
-    yield made
-    made.destroy(linger=0)
+    context: zmq.Context[Socket] = zmq.Context()
+    yield context
+    context.destroy(linger=0)
 
 
 @pytest.fixture

@@ -22,9 +22,9 @@ AT_ONCE_MS = 0
 
 @pytest.fixture
 def context() -> Iterator[zmq.Context[Socket]]:
-    made: zmq.Context[Socket] = zmq.Context()
-    yield made
-    made.destroy(linger=0)
+    context: zmq.Context[Socket] = zmq.Context()
+    yield context
+    context.destroy(linger=0)
 
 
 @pytest.fixture

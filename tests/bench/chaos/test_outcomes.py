@@ -44,13 +44,13 @@ NATIVE = {
 class ScriptedReplyNode:
     """A fake node that sends the next reply of its script for each request."""
 
-    def __init__(self, greets: bool, script: Sequence[bytes]) -> None:
-        self._greets = greets
+    def __init__(self, answers_hello: bool, script: Sequence[bytes]) -> None:
+        self._answers_hello = answers_hello
         self._script = iter(script)
         self.received: list[bytes] = []
 
     async def __call__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if self._greets:
+        if self._answers_hello:
             await reader.read(1_000)
             writer.write(b"%0\r\n")
         while received := await reader.read(1_000):

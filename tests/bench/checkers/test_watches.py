@@ -130,7 +130,7 @@ def compacted_without_an_id(trace: WatchTrace) -> None:
     trace.segments[4].frames[0] = WatchFrame(COMPACTED, None, 30)
 
 
-def compacted_and_going_on(trace: WatchTrace) -> None:
+def continues_after_compaction(trace: WatchTrace) -> None:
     trace.segments[4].frames.append(change(30, 17))
 
 
@@ -155,7 +155,7 @@ def compacted_and_going_on(trace: WatchTrace) -> None:
         ("explicit", compacted_needlessly),
         ("explicit", compacted_with_a_revision_as_id),
         ("explicit", compacted_without_an_id),
-        ("explicit", compacted_and_going_on),
+        ("explicit", continues_after_compaction),
     ],
 )
 def test_each_fault_fails_its_property(property_name: str, fault: Callable[[WatchTrace], None]) -> None:

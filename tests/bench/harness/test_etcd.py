@@ -22,7 +22,7 @@ def test_etcd_accepts_the_requests_of_vaultdb(monkeypatch: pytest.MonkeyPatch) -
     with EtcdCluster(3) as cluster:
         cluster.leader_of_all()
 
-        async def ask() -> list[tuple[int, bytes]]:
+        async def send_requests() -> list[tuple[int, bytes]]:
             first, second = cluster.connection(0, PATIENCE_S), cluster.connection(1, PATIENCE_S)
             written = await first.request("PUT", "/key/a/1", b"one")
             found = [await second.request("GET", f"/key/{key}") for key in ("a/1", "a/2")]
@@ -30,7 +30,7 @@ def test_etcd_accepts_the_requests_of_vaultdb(monkeypatch: pytest.MonkeyPatch) -
             second.close()
             return [(written.status, b""), *((response.status, response.body) for response in found)]
 
-        assert asyncio.run(ask()) == [(200, b""), (200, b"one"), (404, b"")]
+        assert asyncio.run(send_requests()) == [(200, b""), (200, b"one"), (404, b"")]
         leader = cluster.leader()
         cluster.kill(leader)
         other = cluster.leader(but=leader)

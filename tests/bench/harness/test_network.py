@@ -19,9 +19,9 @@ PORT = 4000
 def hosts() -> Iterator[Network]:
     if reason := network.missing_requirement():
         pytest.skip(f"NOT TESTED: {reason}")
-    made = Network(3)
-    yield made
-    made.close()
+    hosts = Network(3)
+    yield hosts
+    hosts.close()
 
 
 def arrived(hosts: Network, src: int, dst: int) -> int:

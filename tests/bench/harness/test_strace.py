@@ -34,7 +34,7 @@ def test_a_process_that_exits_at_once_counts_as_attached(tmp_path: Path) -> None
     assert injection.exit_code == 74
 
 
-SYNCS_ONCE_ASKED = """
+SYNCS_ON_REQUEST = """
 import os, sys, time
 with open(sys.argv[1], "w") as file:
     for _ in sys.stdin:
@@ -48,7 +48,7 @@ with open(sys.argv[1], "w") as file:
 def test_a_call_is_late_while_it_is_injected(tmp_path: Path) -> None:
     if reason := missing_requirement():
         pytest.skip(reason)
-    command = [sys.executable, "-c", SYNCS_ONCE_ASKED, str(tmp_path / "file")]
+    command = [sys.executable, "-c", SYNCS_ON_REQUEST, str(tmp_path / "file")]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         orders, times = process.stdin, process.stdout
         assert orders is not None

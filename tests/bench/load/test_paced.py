@@ -15,13 +15,13 @@ from tests.processes import PATIENCE_S
 _REQUEST = b"how are you?"
 
 
-class _Answering(socketserver.BaseRequestHandler):
+class _Handler(socketserver.BaseRequestHandler):
     def handle(self) -> None:
-        asked = b""
+        received = b""
         while data := self.request.recv(4096):
-            asked += data
-            while asked.startswith(_REQUEST):
-                asked = asked[len(_REQUEST) :]
+            received += data
+            while received.startswith(_REQUEST):
+                received = received[len(_REQUEST) :]
                 if self.server.left == 0:  # type: ignore[attr-defined]
                     return
                 self.server.left -= 1  # type: ignore[attr-defined]
@@ -34,7 +34,7 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[socketserver.ThreadingTC
     monkeypatch.setattr(paced, "ANSWER_TIMEOUT_S", PATIENCE_S)
     # Clients reconnect faster than the server accepts, and the kernel retries a dropped connection only after seconds.
     monkeypatch.setattr(socketserver.ThreadingTCPServer, "request_queue_size", 1_000)
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), _Answering) as running:
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), _Handler) as running:
         running.daemon_threads = True
         running.left = 1_000_000  # type: ignore[attr-defined]
         threading.Thread(target=running.serve_forever, daemon=True).start()

@@ -23,19 +23,19 @@ class Server(socketserver.ThreadingTCPServer):
     daemon_threads = True
 
     def __init__(self, answers: dict[bytes, bytes]) -> None:
-        super().__init__(("127.0.0.1", 0), _Answering)
+        super().__init__(("127.0.0.1", 0), _Handler)
         self.answers = answers
-        self.asked: list[list[bytes]] = []
+        self.received: list[list[bytes]] = []
         """The lines received on each connection."""
 
 
-class _Answering(socketserver.StreamRequestHandler):
+class _Handler(socketserver.StreamRequestHandler):
     disable_nagle_algorithm = True
     server: Server
 
     def handle(self) -> None:
         own: list[bytes] = []
-        self.server.asked.append(own)
+        self.server.received.append(own)
         for line in self.rfile:
             own.append(line.strip())
             answer = self.server.answers[line.strip()]
@@ -67,15 +67,15 @@ def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def tape(program: Path, protocol: str, *lines: str, connections: int = 1, pipeline: int = 1) -> RequestTape:
-    made = [TapeRequest(number, f"{line}\r\n".encode()) for number, line in enumerate(lines)]
-    return RequestTape(program, protocol, made, connections=connections, pipeline=pipeline)
+    requests = [TapeRequest(number, f"{line}\r\n".encode()) for number, line in enumerate(lines)]
+    return RequestTape(program, protocol, requests, connections=connections, pipeline=pipeline)
 
 
 @pytest.mark.parametrize("pipeline", [1, 2, 16])
 def test_each_request_is_sent_once_and_counted_by_kind(program: Path, server: Server, pipeline: int) -> None:
     port = server.server_address[1]
     played = tape(program, "redis", "get", "many", "put", connections=1, pipeline=pipeline).play([port])
-    assert server.asked == [[b"get", b"many", b"put"]]
+    assert server.received == [[b"get", b"many", b"put"]]
     assert played.faults == []
     assert played.kinds.keys() == {0, 1, 2}
     assert all(
@@ -86,20 +86,20 @@ def test_each_request_is_sent_once_and_counted_by_kind(program: Path, server: Se
 def test_connections_have_parts_of_their_own(program: Path, server: Server) -> None:
     port = server.server_address[1]
     tape(program, "redis", "get", "get", "put", "put", connections=2).play([port, port])
-    assert sorted(server.asked) == [[b"get", b"get"], [b"put", b"put"]]
+    assert sorted(server.received) == [[b"get", b"get"], [b"put", b"put"]]
 
 
 def test_it_starts_at_the_given_position_and_wraps_around(program: Path, server: Server) -> None:
     requests = [TapeRequest(0, line) for line in (b"get\r\n", b"many\r\n", b"put\r\n")]
-    made = RequestTape(program, "redis", requests, connections=1, rate=8)
-    made.play([server.server_address[1]], seconds=0.5, begin=0.67)
-    assert server.asked == [[b"put", b"get", b"many", b"put"]]
+    request_tape = RequestTape(program, "redis", requests, connections=1, rate=8)
+    request_tape.play([server.server_address[1]], seconds=0.5, begin=0.67)
+    assert server.received == [[b"put", b"get", b"many", b"put"]]
 
 
 def test_a_rate_fixes_the_number_of_requests_however_fast_the_server_is(program: Path, server: Server) -> None:
-    made = RequestTape(program, "redis", [TapeRequest(0, b"get\r\n")] * 8, connections=4, rate=200)
-    played = made.play([server.server_address[1]], seconds=0.5)
-    assert [len(asked) for asked in server.asked] == [25] * 4
+    request_tape = RequestTape(program, "redis", [TapeRequest(0, b"get\r\n")] * 8, connections=4, rate=200)
+    played = request_tape.play([server.server_address[1]], seconds=0.5)
+    assert [len(requests) for requests in server.received] == [25] * 4
     assert (played.answered, played.faults) == (80, []), "the first fifth is a warm-up"
 
 
@@ -108,7 +108,7 @@ def test_an_operation_of_two_requests_counts_as_one(program: Path, server: Serve
     both = [TapeRequest(4, b"get\r\n", is_part=True), TapeRequest(4, b"put\r\n")] * 50
     played = RequestTape(program, "redis", both, connections=1, pipeline=1).play([server.server_address[1]])
     single = RequestTape(program, "redis", both[1:2] * 100, connections=1).play([server.server_address[1]])
-    assert server.asked[0] == [b"get", b"put"] * 50
+    assert server.received[0] == [b"get", b"put"] * 50
     assert (played.answered, single.answered) == (50, 100)
 
 

@@ -19,7 +19,7 @@ from vaultdb.cli.data.workloads import READ, UPDATE
 NAMES = ["VaultDB", "etcd", "Redis"]
 
 
-def played(reads: int, updates: int = 0, *faults: str) -> YcsbRound:
+def round_of(reads: int, updates: int = 0, *faults: str) -> YcsbRound:
     """Return a round that lasted two seconds and used one second of CPU time."""
     counts = {READ: reads, UPDATE: updates}
     kinds = {KINDS.index(kind): Latencies(n, n / 10, n, 2 * n) for kind, n in counts.items() if n}
@@ -32,9 +32,9 @@ def cells(text: str, row: str) -> list[str]:
 
 
 def test_operations_of_all_kinds_are_compared() -> None:
-    rounds = [played(1_000, 1_000), played(3_000, 3_000), played(9_000, 9_000)]
+    rounds = [round_of(1_000, 1_000), round_of(3_000, 3_000), round_of(9_000, 9_000)]
     found = {
-        YcsbRow(HTTP, "A"): {"VaultDB": rounds, "etcd": [played(1_000)]},
+        YcsbRow(HTTP, "A"): {"VaultDB": rounds, "etcd": [round_of(1_000)]},
         YcsbRow(HTTP, "C", "log"): {"VaultDB": rounds},
     }
     text = report.tables(found, NAMES)
@@ -44,8 +44,8 @@ def test_operations_of_all_kinds_are_compared() -> None:
 
 def test_each_protocol_is_compared_with_its_own_peer() -> None:
     found = {
-        YcsbRow(HTTP, "C"): {"VaultDB": [played(2)], "etcd": [played(2)]},
-        YcsbRow(REDIS, "C"): {"VaultDB": [played(2)], "Redis": [played(8)]},
+        YcsbRow(HTTP, "C"): {"VaultDB": [round_of(2)], "etcd": [round_of(2)]},
+        YcsbRow(REDIS, "C"): {"VaultDB": [round_of(2)], "Redis": [round_of(8)]},
     }
     first, second = (part.splitlines() for part in report.tables(found, NAMES).split("\n\n"))
     assert "etcd (ops/s)" in first[0]
@@ -57,14 +57,14 @@ def test_versions_are_compared_round_by_round() -> None:
     """A machine that is slow in the second round does not change the ratio. Planted bug: the report shows the ratio of
     the medians.
     """
-    this, other = [played(900), played(90), played(950)], [played(1_000), played(100), played(1_000)]
+    this, other = [round_of(900), round_of(90), round_of(950)], [round_of(1_000), round_of(100), round_of(1_000)]
     text = report.comparison({YcsbRow(HTTP, "C"): {"this": this, "other": other}}, ["this", "other"])
     assert cells(text, f"{HTTP.name}: C") == ["450", "500", "0.90", "0.90 to 0.95", "1.11", "1.05 to 1.11"]
 
 
 def test_a_fixed_rate_has_its_own_table_with_three_percentiles() -> None:
-    rounds = [played(4_000, 400), played(10, 10), played(9_000, 900)]
-    found = {YcsbRow(HTTP_FIXED, FIXED): {"VaultDB": rounds, "etcd": [played(20, 2)]}}
+    rounds = [round_of(4_000, 400), round_of(10, 10), round_of(9_000, 900)]
+    found = {YcsbRow(HTTP_FIXED, FIXED): {"VaultDB": rounds, "etcd": [round_of(20, 2)]}}
     assert report.tables(found, NAMES) == ""
     assert report.fixed_rate_table(found).splitlines()[2:] == [
         "| reads | VaultDB | 2,000 | 400.00 | 4000.00 | 8000.00 |",
@@ -75,8 +75,8 @@ def test_a_fixed_rate_has_its_own_table_with_three_percentiles() -> None:
 
 
 def test_faults_name_their_row_and_system() -> None:
-    found = {YcsbRow(HTTP, "C"): {"etcd": [played(1), played(1, 0, "one is wrong")]}}
-    assert report.faults(found, {"Redis": played(1, 0, "refused").played}) == [
+    found = {YcsbRow(HTTP, "C"): {"etcd": [round_of(1), round_of(1, 0, "one is wrong")]}}
+    assert report.faults(found, {"Redis": round_of(1, 0, "refused").played}) == [
         "loading, Redis: refused",
         f"{HTTP.name}: C, etcd: one is wrong",
     ]
@@ -84,10 +84,10 @@ def test_faults_name_their_row_and_system() -> None:
 
 def test_the_output_fits_the_page(tmp_path: Path) -> None:
     page = Path(shutil.copy(PAGES["benchmarks"], tmp_path))
-    found = {row: {name: [played(1_000)] for name in NAMES} for row in ROWS if not row.setup.rate}
-    fixed = report.fixed_rate_table({YcsbRow(HTTP_FIXED, FIXED): {name: [played(10, 1)] for name in NAMES[:2]}})
+    found = {row: {name: [round_of(1_000)] for name in NAMES} for row in ROWS if not row.setup.rate}
+    fixed = report.fixed_rate_table({YcsbRow(HTTP_FIXED, FIXED): {name: [round_of(10, 1)] for name in NAMES[:2]}})
     systems = [SystemUnderTest(name, "1.0", {}, {}, []) for name in NAMES]
-    loading = main.load_table(systems, dict.fromkeys(NAMES, played(0, 20).played))
+    loading = main.load_table(systems, dict.fromkeys(NAMES, round_of(0, 20).played))
     tables.update(page, report.HEADING, f"{loading}\n\n{report.tables(found, NAMES)}\n\n{fixed}")
     text = page.read_text(encoding="utf-8")
     assert text.count("| 500 | 100.00 / 1000.0 |  | 1.00 |") == len(found)
@@ -96,6 +96,6 @@ def test_the_output_fits_the_page(tmp_path: Path) -> None:
 
 
 def test_the_chart_is_an_image(tmp_path: Path) -> None:
-    found = {row: {name: [played(1_000)] for name in NAMES} for row in ROWS}
+    found = {row: {name: [round_of(1_000)] for name in NAMES} for row in ROWS}
     chart.draw(found, NAMES[:2], tmp_path)
     assert ElementTree.parse(tmp_path / report.CHART).getroot().tag.endswith("svg")

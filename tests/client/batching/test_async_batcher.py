@@ -48,7 +48,9 @@ class RecordingPool(AsyncConnectionPool):
         return await super().send(port, request, write_id, timeout_s)
 
 
-def gathered(address: str, calls: Callable[[AsyncClient[bytes]], list[Awaitable[Any]]]) -> tuple[list[Any], int]:
+def run_concurrently(
+    address: str, calls: Callable[[AsyncClient[bytes]], list[Awaitable[Any]]]
+) -> tuple[list[Any], int]:
     """Run the calls concurrently. Return the result or error of each, and the total number of requests sent."""
 
     async def main() -> tuple[list[Any], int]:
@@ -79,7 +81,7 @@ def test_each_call_has_its_own_outcome(address: str) -> None:
             client.put("large", b"x" * 500_000),
         ]
 
-    result, requests = gathered(address, calls)
+    result, requests = run_concurrently(address, calls)
     assert result[:101] == [*(b"%d" % number for number in range(100)), None]
     assert sorted(result[101:201]) == list(range(1, 101))
     assert [type(error) for error in result[201:203]] == [errors.NotANumber, errors.OutOfRange]
@@ -99,7 +101,7 @@ def test_large_values_that_do_not_fit_together_are_read_all_the_same(address: st
     with Client(address) as client:
         for key, value in values.items():
             client.put(key, value)
-    result, _ = gathered(address, lambda client: [client.get(key) for key in values])
+    result, _ = run_concurrently(address, lambda client: [client.get(key) for key in values])
     assert result == list(values.values())
 
 
@@ -137,13 +139,13 @@ class AsyncGatedPool(AsyncConnectionPool):
 
     def __init__(self) -> None:
         super().__init__()
-        self.asked: list[Request] = []
+        self.requests: list[Request] = []
         self.go = asyncio.Event()
 
     async def send(self, _port: NodePort, request: Request, _write_id: WriteId | None, _timeout_s: float) -> NodeReply:
         if isinstance(request, OpenSession):
             return NodeReply("s", 0)
-        self.asked.append(request)
+        self.requests.append(request)
         await self.go.wait()
         if isinstance(request, Batch):
             return NodeReply([0] * len(request.operations), 7)
@@ -160,11 +162,11 @@ async def sent(
         slow = AsyncGatedPool()
         use_transport(client, slow, joint_puts=joint_puts)
         calling = asyncio.gather(*calls(client))
-        while len(slow.asked) < held:
+        while len(slow.requests) < held:
             await asyncio.sleep(0)
         slow.go.set()
         await calling
-        return slow.asked
+        return slow.requests
 
 
 def test_joint_puts_of_different_keys_are_one_transaction() -> None:
@@ -173,23 +175,23 @@ def test_joint_puts_of_different_keys_are_one_transaction() -> None:
     def calls(client: AsyncClient[bytes]) -> list[Awaitable[Any]]:
         return [client.put(f"k{number % 20}", b"%d" % number) for number in range(25)]
 
-    asked = asyncio.run(sent(calls, joint_puts=True))
-    groups = [request.keys for request in asked if isinstance(request, PutMany)]
+    requests = asyncio.run(sent(calls, joint_puts=True))
+    groups = [request.keys for request in requests if isinstance(request, PutMany)]
     assert [len(set(keys)) for keys in groups] == [len(keys) for keys in groups]
     assert len(groups[0]) >= 18
-    assert {type(request) for request in asked} == {Put, PutMany}
+    assert {type(request) for request in requests} == {Put, PutMany}
 
 
 def test_joint_puts_of_the_same_key_are_a_batch() -> None:
     """If they were sent one at a time, each would need its own round trip."""
-    asked = asyncio.run(sent(lambda client: [client.put("k", b"%d" % n) for n in range(25)], 1, joint_puts=True))
-    assert [type(request) for request in asked] == [Put, Batch]
+    requests = asyncio.run(sent(lambda client: [client.put("k", b"%d" % n) for n in range(25)], 1, joint_puts=True))
+    assert [type(request) for request in requests] == [Put, Batch]
 
 
 def test_an_unresponsive_node_does_not_block_other_calls() -> None:
     """Planted bug: queued calls wait for the requests in flight to finish, which can use up their whole timeout."""
-    asked = asyncio.run(sent(lambda client: [client.increment(f"k{number}") for number in range(10)], 3))
-    assert [type(request) for request in asked] == [Increment, Increment, Batch]
+    requests = asyncio.run(sent(lambda client: [client.increment(f"k{number}") for number in range(10)], 3))
+    assert [type(request) for request in requests] == [Increment, Increment, Batch]
 
 
 def test_cancelling_a_call_does_not_cancel_others(address: str) -> None:
@@ -224,14 +226,14 @@ def test_stale_reads_are_batched_only_where_multi_key_requests_exist(is_open: bo
     class Echo(AsyncConnectionPool):
         def __init__(self) -> None:
             super().__init__()
-            self.asked = 0
+            self.requests = 0
 
         async def send(
             self, _port: NodePort, request: Request, _write_id: WriteId | None, _timeout_s: float
         ) -> NodeReply:
             assert isinstance(request, GetMany)
             assert request.level == STALE
-            self.asked += 1
+            self.requests += 1
             await asyncio.sleep(0)
             return NodeReply([key.encode() for key in request.keys], 1)
 
@@ -245,6 +247,6 @@ def test_stale_reads_are_batched_only_where_multi_key_requests_exist(is_open: bo
             use_transport(client, echo)
             assert await asyncio.gather(*(client.get(f"k{n}") for n in range(50))) == [b"k%d" % n for n in range(50)]
             assert await client.get_many(["a", "b"]) == {"a": b"a", "b": b"b"}
-            return echo.asked
+            return echo.requests
 
     assert asyncio.run(main()) == (4 if is_open else 51)

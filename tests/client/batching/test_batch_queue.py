@@ -45,19 +45,19 @@ def guarded(_cluster: Cluster, _node: NodeEndpoint, request: Request, _name: Wri
 
 
 @pytest.mark.parametrize(
-    ("call", "told"),
+    ("call", "result_for"),
     [
         (lambda key: GetMany((key,)), lambda key: [key.encode()]),
         (lambda key: GetMany((key,), with_revisions=True), lambda key: [KeyState(key.encode(), 7)]),
         (lambda key: Put(key, b""), lambda _: 7),
     ],
 )
-def test_a_key_that_is_forbidden_to_one_call_harms_no_other(call: Any, told: Any) -> None:
+def test_a_key_that_is_forbidden_to_one_call_harms_no_other(call: Any, result_for: Any) -> None:
     """Planted bug: when one call is forbidden, every call in its batch fails."""
     keys = [f"k{number}" for number in range(100)]
     cluster = Cluster(guarded)
     results = cluster.run(execute_batch(cluster.executor, [*map(call, keys)], 30.0, joint_puts=True))
     assert isinstance(results[13], Forbidden)
-    results[13] = told(SECRET)
-    assert results == [*map(told, keys)]
-    assert len(cluster.asked) < 20
+    results[13] = result_for(SECRET)
+    assert results == [*map(result_for, keys)]
+    assert len(cluster.requests) < 20

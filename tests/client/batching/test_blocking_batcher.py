@@ -27,40 +27,40 @@ class GatedPool(BlockingConnectionPool):
     The key "13" fails with NotANumber.
     """
 
-    def __init__(self, client: Client[bytes], then: Callable[[Request], object] = lambda _: None) -> None:
+    def __init__(self, client: Client[bytes], on_request: Callable[[Request], object] = lambda _: None) -> None:
         super().__init__()
-        self.asked: list[tuple[Request, WriteId | None]] = []
+        self.requests: list[tuple[Request, WriteId | None]] = []
         self.go = threading.Event()
-        self._then = then
+        self._on_request = on_request
         self._timeout_s = client._calls.timeout_s
-        self.gathering = use_transport(client, self)
+        self.batcher = use_transport(client, self)
 
     def send(self, _port: NodePort, request: Request, write_id: WriteId | None, _timeout_s: float) -> NodeReply:
         if isinstance(request, OpenSession):
             return NodeReply("s", 0)
         if write_id is None:
             raise Unknown("who leads?")
-        self.asked.append((request, write_id))
+        self.requests.append((request, write_id))
         self.go.wait(PATIENCE_S)
-        self._then(request)
+        self._on_request(request)
         if isinstance(request, Batch):
-            return NodeReply([self._told(one) for one in request.operations], 9)
-        return NodeReply(self._told(request), 9)
+            return NodeReply([self._result_of(one) for one in request.operations], 9)
+        return NodeReply(self._result_of(request), 9)
 
-    def _told(self, one: Any) -> Any:
+    def _result_of(self, one: Any) -> Any:
         return NotANumber("text") if one.key == "13" else int(one.key)
 
     @property
     def waiting(self) -> int:
-        return len(self.gathering._state.queues(WRITES, self._timeout_s).waiting)
+        return len(self.batcher._state.queues(WRITES, self._timeout_s).waiting)
 
 
-def begun(client: Client[bytes], slow: GatedPool, pool: ThreadPoolExecutor) -> Sequence[Future[int]]:
+def start_calls(client: Client[bytes], slow: GatedPool, pool: ThreadPoolExecutor) -> Sequence[Future[int]]:
     """Start CALLS increments, and return their futures. Two are in flight, and the rest are queued behind them."""
     calls: list[Future[int]] = []
     for number in range(CALLS):
         calls.append(pool.submit(client.increment, str(number)))
-        wait_until(lambda: len(slow.asked) + slow.waiting == len(calls), "it waits, or is in progress")
+        wait_until(lambda: len(slow.requests) + slow.waiting == len(calls), "it waits, or is in progress")
     return calls
 
 
@@ -75,7 +75,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> Client[bytes]:
 def test_threads_share_requests(client: Client[bytes]) -> None:
     slow = GatedPool(client)
     with ThreadPoolExecutor(CALLS) as pool:
-        calls = begun(client, slow, pool)
+        calls = start_calls(client, slow, pool)
         slow.go.set()
         for number, call in enumerate(calls):
             if number == 13:
@@ -83,7 +83,7 @@ def test_threads_share_requests(client: Client[bytes]) -> None:
                     call.result()
             else:
                 assert call.result() == number
-    assert len(slow.asked) == 3
+    assert len(slow.requests) == 3
 
 
 def test_an_error_of_the_whole_batch_reaches_every_caller(client: Client[bytes]) -> None:
@@ -93,7 +93,7 @@ def test_an_error_of_the_whole_batch_reaches_every_caller(client: Client[bytes])
 
     slow = GatedPool(client, refuse)
     with ThreadPoolExecutor(CALLS) as pool:
-        calls = begun(client, slow, pool)
+        calls = start_calls(client, slow, pool)
         slow.go.set()
         results = [call.exception() for call in calls]
     assert [type(one) for one in results] == [type(None)] * 2 + [OutOfRange] * (CALLS - 2)
@@ -113,11 +113,11 @@ def test_interrupting_the_sending_thread_does_not_fail_other_calls(client: Clien
 
     slow = GatedPool(client, interrupt)
     with ThreadPoolExecutor(CALLS) as pool:
-        calls = begun(client, slow, pool)
+        calls = start_calls(client, slow, pool)
         slow.go.set()
         results = [type(call.exception()) for call in calls]
     assert [results.count(kind) for kind in (type(None), KeyboardInterrupt, NotANumber)] == [CALLS - 2, 1, 1]
-    assert slow.asked[2] == slow.asked[3]
+    assert slow.requests[2] == slow.requests[3]
     assert client.increment("1") == 1, "there is room again"
 
 
@@ -127,7 +127,7 @@ def test_an_unresponsive_node_does_not_block_other_calls() -> None:
     slow = GatedPool(client)
     with ThreadPoolExecutor(CALLS) as pool:
         calls = [pool.submit(client.increment, str(number)) for number in range(12)]
-        wait_until(lambda: not slow.waiting and len(slow.asked) > 2, "all are sent")
+        wait_until(lambda: not slow.waiting and len(slow.requests) > 2, "all are sent")
         slow.go.set()
         assert [call.result() for call in calls] == [*range(12)]
 
@@ -141,7 +141,7 @@ def test_a_call_with_a_short_timeout_reports_its_outcome(monkeypatch: pytest.Mon
     slow = GatedPool(client)
     with ThreadPoolExecutor(CALLS) as pool:
         calls = [pool.submit(client.increment, str(number)) for number in range(12)]
-        wait_until(lambda: not slow.waiting and len(slow.asked) > 2, "all are sent")
+        wait_until(lambda: not slow.waiting and len(slow.requests) > 2, "all are sent")
         sleep_ms(100)
         slow.go.set()
         assert [call.result() for call in calls] == [*range(12)]

@@ -39,7 +39,7 @@ class World:
         self._cluster = Cluster()
         self._replica = Replica()
         self._late: list[WriteId] = []
-        self._trouble = self._random.choice([0.1, 0.5, 0.95])
+        self._fault_rate = self._random.choice([0.1, 0.5, 0.95])
         self.sums: list[int] = []
         self.undecided = 0
 
@@ -50,7 +50,7 @@ class World:
         while steps or any(left):
             writer = self._random.randrange(WRITERS)
             if writer in steps:
-                self._go_on(steps, writer)
+                self._advance(steps, writer)
             elif left[writer]:
                 left[writer] -= 1
                 if self._random.random() < 0.02:
@@ -61,15 +61,15 @@ class World:
             self._arrive()
         return int(self._replica.value(COUNTED) or 0)
 
-    def _go_on(self, steps: dict[int, tuple[Steps[NodeReply], Step]], writer: int) -> None:
+    def _advance(self, steps: dict[int, tuple[Steps[NodeReply], Step]], writer: int) -> None:
         write, step = steps.pop(writer)
         try:
             try:
-                came = self._carry_out(step)
+                reply = self._execute(step)
             except VaultError as error:
                 steps[writer] = write, write.throw(error)
             else:
-                steps[writer] = write, write.send(came)
+                steps[writer] = write, write.send(reply)
         except StopIteration as end:
             self.sums.append(end.value.result)
         except Undecided:
@@ -77,7 +77,7 @@ class World:
         except Unavailable:
             pass
 
-    def _carry_out(self, step: Step) -> NodeReply | None:
+    def _execute(self, step: Step) -> NodeReply | None:
         if isinstance(step, SleepStep):
             self._pass(1_000 * step.seconds)
             return None
@@ -85,10 +85,10 @@ class World:
         if self._late and self._random.random() < 0.2:
             self._arrive()
         self._pass(self._random.uniform(0, 3))
-        fate = self._random.random() / self._trouble
-        if fate < 0.3:
+        roll = self._random.random() / self._fault_rate
+        if roll < 0.3:
             raise Unavailable("refused")
-        if fate < 0.6:
+        if roll < 0.6:
             self._pass(1_000 * step.timeout_s)
             if step.write_id is not None and isinstance(step.request, Increment):
                 self._late.append(step.write_id)
@@ -103,7 +103,7 @@ class World:
             answer = self._write(commands.session_keep(bytes.fromhex(step.request.session)), step.write_id)
         else:
             answer = self._write(INCREMENT, step.write_id)
-        if fate < 1:
+        if roll < 1:
             raise Unknown("the answer is lost")
         return answer
 

@@ -51,11 +51,11 @@ from vaultdb.runtime.clock import NS_PER_MS
 WRITE = Increment("n")
 
 
-def answering(*told: NodeReply | VaultError) -> Script:
+def answering(*replies: NodeReply | VaultError) -> Script:
     """Return a script that opens the sessions s1, s2 and so on, and reports node2 as the leader. Other requests get the
     given replies in order, and the last one repeats.
     """
-    left = list(told)
+    left = list(replies)
     keys: list[str] = []
 
     def script(
@@ -73,7 +73,7 @@ def answering(*told: NodeReply | VaultError) -> Script:
 
 
 def names(cluster: Cluster) -> list[WriteId]:
-    return [name for _, _, name in cluster.asked if name is not None]
+    return [name for _, _, name in cluster.requests if name is not None]
 
 
 def test_a_write_is_retried_with_the_same_id_until_its_outcome_is_known() -> None:
@@ -81,8 +81,8 @@ def test_a_write_is_retried_with_the_same_id_until_its_outcome_is_known() -> Non
     cluster = Cluster(answering(Unknown("lost"), Unavailable("no leader"), Unknown("lost"), NodeReply(1, 7)))
     assert cluster.run(cluster.executor.write(WRITE, 30)).result == 1
     assert names(cluster) == [WriteId("s1", 1, 1)] * 4
-    asked = [node for node, request, _ in cluster.asked if request is WRITE]
-    assert len(set(asked[:3])) == 3, "each node is tried before one is tried again"
+    targets = [node for node, request, _ in cluster.requests if request is WRITE]
+    assert len(set(targets[:3])) == 3, "each node is tried before one is tried again"
     assert cluster.executor.revision == 7
 
 
@@ -142,7 +142,7 @@ def test_a_write_that_was_never_sent_is_not_undecided() -> None:
     cluster = Cluster(script)
     with pytest.raises(Unavailable, match="before the request was sent"):
         cluster.run(cluster.executor.write(WRITE, 0.5))
-    assert [type(request) for _, request, _ in cluster.asked] == [OpenSession]
+    assert [type(request) for _, request, _ in cluster.requests] == [OpenSession]
 
 
 def answered(error: VaultError) -> VaultError:
@@ -190,7 +190,7 @@ def test_a_write_without_an_id_is_not_retried_if_it_may_have_executed() -> None:
     cluster = Cluster(answering(Unavailable("no leader"), Unknown("lost"), NodeReply(1, 1)))
     with pytest.raises(Undecided):
         cluster.run(cluster.executor.write(WRITE, 30, once=False))
-    assert [name for _, _, name in cluster.asked] == [None, None]
+    assert [name for _, _, name in cluster.requests] == [None, None]
 
 
 def test_a_write_that_cannot_be_retried_waits_for_the_timeout_of_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -269,7 +269,7 @@ def test_a_write_that_is_forbidden_in_a_retried_batch_is_undecided_and_fenced() 
     assert (type(first), second, read) == (Undecided, 5, forbidden)
     assert "lost; the role has changed" in str(first)
     cluster.run(cluster.executor.write(WRITE, 30, once=False))
-    assert [type(request) for _, request, _ in cluster.asked[-2:]] == [KeepSession, Increment]
+    assert [type(request) for _, request, _ in cluster.requests[-2:]] == [KeepSession, Increment]
 
     cluster = Cluster(answering(reply), nodes=1)
     assert cluster.run(cluster.executor.write(batch, 30)).result == [forbidden, 5, forbidden]
@@ -317,8 +317,8 @@ def test_sequential_calls_go_to_the_leader() -> None:
     cluster = Cluster(answering(NodeReply(KeyState(b"", 1), 1)))
     for _ in range(30):
         cluster.run(cluster.executor.read(Get("k"), 30))
-    assert [node.name for node, _, _ in cluster.asked[-15:]] == ["node2:11000"] * 15
-    assert sum(isinstance(request, ListMembers) for _, request, _ in cluster.asked) == 1
+    assert [node.name for node, _, _ in cluster.requests[-15:]] == ["node2:11000"] * 15
+    assert sum(isinstance(request, ListMembers) for _, request, _ in cluster.requests) == 1
 
 
 def test_an_unresponsive_node_delays_only_occasional_calls() -> None:
@@ -347,14 +347,14 @@ def test_leader_discovery_leaves_time_for_the_call() -> None:
     fails, although other nodes would reply.
     """
 
-    class Hanging(Cluster):
+    class HangingCluster(Cluster):
         def send(self, port: NodePort, request: Request, write_id: WriteId | None, timeout_s: float) -> NodeReply:
             if isinstance(request, ListMembers):
                 self.sleep(timeout_s)
                 raise Unknown("silent")
             return super().send(port, request, write_id, timeout_s)
 
-    cluster = Hanging(answering(NodeReply(KeyState(b"", 1), 1)))
+    cluster = HangingCluster(answering(NodeReply(KeyState(b"", 1), 1)))
     for _ in range(20):
         assert cluster.run(cluster.executor.read(Get("k"), 0.2)).result == KeyState(b"", 1)
     assert cluster.now_ns > 0, "it was asked"
@@ -371,13 +371,15 @@ def test_a_snapshot_restarts_when_its_node_is_gone() -> None:
     cluster = Cluster(answering(page("a", cursor="c"), CursorExpired("gone"), page("a", cursor="d"), page("b")))
     revision, rows = cluster.run(read_range(cluster.executor, KeyRange(""), 30))
     assert (revision, [row[0] for row in rows]) == (5, ["a", "b"])
-    assert cluster.asked[0][0] is cluster.asked[1][0], "pages of a state come from one node"
-    assert [request.cursor for _, request, _ in cluster.asked if isinstance(request, ScanPage)] == ["", "c", "", "d"]
+    assert cluster.requests[0][0] is cluster.requests[1][0], "pages of a state come from one node"
+    assert [request.cursor for _, request, _ in cluster.requests if isinstance(request, ScanPage)] == ["", "c", "", "d"]
 
 
 def test_a_snapshot_ends_if_each_page_goes_to_another_node() -> None:
     """Planted bug: the snapshot restarts forever without reporting an error."""
-    cluster = Cluster(lambda *_: page("a", cursor="c") if len(cluster.asked) % 2 else CursorExpired("of another node"))
+    cluster = Cluster(
+        lambda *_: page("a", cursor="c") if len(cluster.requests) % 2 else CursorExpired("of another node")
+    )
     with pytest.raises(CursorExpired, match="proxy"):
         cluster.run(read_range(cluster.executor, KeyRange(""), 30))
 
@@ -406,7 +408,7 @@ def followed(cluster: Cluster, count: int, watch: WatchRequest | None = None) ->
     follower = ResumingWatcher(cluster.executor, watch or WatchRequest(KeyRange("")), 30)
     revisions: list[int] = []
     while len(revisions) < count:
-        revisions += [told.revision for told in cluster.run(follower.next()) if told.changes]
+        revisions += [event.revision for event in cluster.run(follower.next()) if event.changes]
     return revisions
 
 
@@ -449,7 +451,7 @@ def test_an_interrupted_watch_loses_nothing() -> None:
     revisions: list[int] = []
     while len(revisions) < 3:
         try:
-            revisions += [told.revision for told in cluster.run(follower.next())]
+            revisions += [event.revision for event in cluster.run(follower.next())]
         except KeyboardInterrupt:
             continue
     assert (revisions, interrupts) == ([5, 6, 7], [])
@@ -458,12 +460,12 @@ def test_an_interrupted_watch_loses_nothing() -> None:
 def test_a_closed_watch_does_not_reconnect() -> None:
     """This holds whether the watch is closed before or during a connection attempt."""
 
-    class Ending(Cluster):
-        def listen(self, *told: Any) -> Stream:
+    class EndingCluster(Cluster):
+        def listen(self, *arguments: Any) -> Stream:
             follower.end()
-            return super().listen(*told)
+            return super().listen(*arguments)
 
-    cluster = Ending()
+    cluster = EndingCluster()
     follower = ResumingWatcher(cluster.executor, WatchRequest(KeyRange(""), 5), 1_000_000)
     assert cluster.run(follower.changes()) == ()
     assert len(cluster.watched) == 1

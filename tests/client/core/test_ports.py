@@ -158,7 +158,7 @@ def test_another_cluster_and_an_older_release_are_asked_over_http(
         for _ in range(10):
             assert harness.get(node) == OVER_HTTP
             wait_until(lambda: server.accepted > 0, "the native port was tried")
-        assert len(server.asked) <= 1, "it is not asked again for a while"
+        assert len(server.requests) <= 1, "it is not asked again for a while"
 
 
 def test_a_failing_port_is_retried_with_backoff() -> None:
@@ -177,16 +177,16 @@ def test_a_scan_continues_on_the_port_where_it_began() -> None:
     node, ports = NodeEndpoint("host", 1, 0), PortSelector(lambda: 0)
     node.native = NodePort(node, 2, "c1")
 
-    def asked(request: Request) -> NodePort:
+    def port_for(request: Request) -> NodePort:
         return next(ports.send(node, request, None, 30)).port  # type: ignore[union-attr]
 
     page = ScanPage(KeyRange(""))
-    assert asked(page) is node.native
-    assert asked(page._replace(cursor="1")) is node.http
+    assert port_for(page) is node.native
+    assert port_for(page._replace(cursor="1")) is node.http
     node.native.failed(0)
-    assert asked(page) is node.native, "it may still have a good connection"
-    assert asked(page._replace(cursor="native:1")) is node.native
-    assert asked(ListMembers()) is node.http
+    assert port_for(page) is node.native, "it may still have a good connection"
+    assert port_for(page._replace(cursor="native:1")) is node.native
+    assert port_for(ListMembers()) is node.http
 
 
 def test_a_watch_does_not_wait_for_the_native_port() -> None:

@@ -66,14 +66,14 @@ class Network(Cluster):
 
     def readers(self, count: int = 5, level: ReadLevel = LINEARIZABLE) -> set[str]:
         """Read `count` times, and return the nodes that were asked."""
-        self.asked.clear()
+        self.requests.clear()
         for _ in range(count):
             self.run(self.executor.read(Get("k", level), 30))
-        return {node.host for node, request, _ in self.asked if isinstance(request, Get)}
+        return {node.host for node, request, _ in self.requests if isinstance(request, Get)}
 
     def write(self) -> str:
         self.run(self.executor.write(Increment("n"), 30))
-        return self.asked[-1][0].host
+        return self.requests[-1][0].host
 
     def await_survey(self) -> None:
         self.now_ns += SURVEY_INTERVAL_NS
@@ -109,7 +109,7 @@ def test_a_clearly_nearer_node_is_preferred(seed: int) -> None:
 
 def test_without_read_leases_reads_go_to_the_leader_and_nothing_is_measured() -> None:
     network = Network(has_leases=False, node0=30)
-    assert not any(isinstance(request, CheckHealth) for _, request, _ in network.asked)
+    assert not any(isinstance(request, CheckHealth) for _, request, _ in network.requests)
     assert network.readers() == network.readers(level=STALE) == {LEADER}
     network.has_leases = True  # as after `vaultdb cluster upgrade`
     network.sleep(DISCOVERY_INTERVAL_S)

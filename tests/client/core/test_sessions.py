@@ -71,10 +71,10 @@ def test_a_signal_handler_that_writes_gets_numbers_of_its_own(monkeypatch: pytes
     names = SessionPool("me")
     opened(names, "s")
     results: list[WriteId | str] = []
-    tidy = names._apply_releases
+    apply_releases = names._apply_releases
 
     def interrupted() -> None:
-        monkeypatch.setattr(names, "_apply_releases", tidy)
+        monkeypatch.setattr(names, "_apply_releases", apply_releases)
         key = names.claim()
         results.extend([key, names.opened(str(key), "own")])
 

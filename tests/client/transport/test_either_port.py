@@ -76,18 +76,18 @@ def test_both_ports_give_the_first_answer(address: str, name: str, is_http_first
         (node,) = client._calls.executor.nodes.all
         ways: list[Any] = [(BlockingConnectionPool(), node.http), (NativeOnlyPool(), node.native)]
 
-        def ask(way: int, request: WriteRequest, once: WriteId | None = None) -> Any:
+        def send(way: int, request: WriteRequest, write_id: WriteId | None = None) -> Any:
             transport, port = ways[way]
             try:
-                return transport.send(port, request, once, PATIENCE_S).result
+                return transport.send(port, request, write_id, PATIENCE_S).result
             except PreconditionFailed as error:
                 return str(error), error.key_revision, error.about
 
-        request = WRITES[name](client.put("old", b"1"), ask(0, GrantLease(600_000)))
-        once = WriteId(ask(0, OpenSession(uuid.uuid4().hex, 600_000)), 1, 1)
-        first = ask(not is_http_first, request, once)
+        request = WRITES[name](client.put("old", b"1"), send(0, GrantLease(600_000)))
+        write_id = WriteId(send(0, OpenSession(uuid.uuid4().hex, 600_000)), 1, 1)
+        first = send(not is_http_first, request, write_id)
         after = client.snapshot().values
-        assert ask(is_http_first, request, once) == first
+        assert send(is_http_first, request, write_id) == first
         assert client.snapshot().values == after
         for transport, _ in ways:
             transport.close()

@@ -32,8 +32,8 @@ def port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
     context.load_cert_chain(tmp_path / "n.crt", tmp_path / "n.key")
     found = socket.getaddrinfo
 
-    def resolve(host: Any, *rest: Any, **named: Any) -> Any:
-        return found("127.0.0.1" if host in (NAME, f"{NAME}.") else host, *rest, **named)
+    def resolve(host: Any, *rest: Any, **kwargs: Any) -> Any:
+        return found("127.0.0.1" if host in (NAME, f"{NAME}.") else host, *rest, **kwargs)
 
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
 

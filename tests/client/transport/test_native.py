@@ -162,7 +162,7 @@ def test_a_broken_connection_ends_all_its_calls_as_unknown() -> None:
         native, port = AsyncNativeOnlyPool(), server.native()
         line = await native.line(port, Get("k"))
         calls = [asyncio.create_task(native.send(port, Get(f"k{number}"), None, 30)) for number in range(5)]
-        while not server.asked:
+        while not server.requests:
             await asyncio.sleep(0.001)
         server.hang_up()
         result = await asyncio.gather(*calls, return_exceptions=True)
@@ -197,7 +197,7 @@ def test_no_request_is_sent_to_a_different_cluster() -> None:
             NativeOnlyPool().send(server.native(), Increment("n"), None, 30)
         with pytest.raises(NotNative, match="belongs to another cluster"):
             asyncio.run(AsyncNativeOnlyPool().send(server.native(), Increment("n"), None, 30))
-        assert server.asked == []
+        assert server.requests == []
 
 
 def test_a_server_with_another_protocol_is_not_treated_as_a_node() -> None:

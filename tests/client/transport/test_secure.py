@@ -41,7 +41,7 @@ def test_a_rejected_certificate_is_reported_immediately(secure: tuple[str, str],
     address, _ = secure
     made_certificates(tmp_path)
 
-    async def ask() -> None:
+    async def send_request() -> None:
         async with AsyncClient(address, cacert=f"{tmp_path}/ca.crt", token=TOKEN, timeout_s=10_000) as client:
             await client.get("a")
 
@@ -51,7 +51,7 @@ def test_a_rejected_certificate_is_reported_immediately(secure: tuple[str, str],
         with pytest.raises(Unavailable, match="its certificate is not accepted"):
             client.put("a", b"")
     with pytest.raises(Unavailable, match="its certificate is not accepted"):
-        asyncio.run(ask())
+        asyncio.run(send_request())
 
 
 def test_threads_switch_to_the_native_port(secure: tuple[str, str]) -> None:
@@ -79,38 +79,38 @@ def test_tasks_switch_to_the_native_port(secure: tuple[str, str]) -> None:
     asyncio.run(main())
 
 
-class Rotation:
+class TokenRotator:
     """Rotates a token file. Each call of `next` writes a new token to it and revokes the previous one."""
 
     def __init__(self, admin: ClusterAdmin, file: Path) -> None:
         self.file = file
         self._admin = admin
         self._name = f"program-{uuid.uuid4().hex[:8]}-"
-        self._made = 0
+        self._count = 0
         self.next()
 
     def next(self) -> None:
-        self._made += 1
-        made = self.file.with_suffix(".new")
-        with tokens.new_file(made) as kept:
-            wanted = {"name": f"{self._name}{self._made}", "read": [""], "write": [""]}
-            kept.write(self._admin.create_token(wanted)["token"])
-        made.rename(self.file)
-        if self._made > 1:
-            self._admin.revoke_token(f"{self._name}{self._made - 1}")
+        self._count += 1
+        temporary = self.file.with_suffix(".new")
+        with tokens.new_file(temporary) as kept:
+            body = {"name": f"{self._name}{self._count}", "read": [""], "write": [""]}
+            kept.write(self._admin.create_token(body)["token"])
+        temporary.rename(self.file)
+        if self._count > 1:
+            self._admin.revoke_token(f"{self._name}{self._count - 1}")
 
 
 @pytest.fixture
-def rotation(secure: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Rotation:
+def rotation(secure: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TokenRotator:
     address, cacert = secure
     host, _, port = address.partition(":")
     admin = ClusterAdmin([(host, int(port))], timeout_s=PATIENCE_S, trust=Trust(cacert), token=TOKEN)
-    made = Rotation(admin, tmp_path / "token")
-    monkeypatch.setenv(tokens.FILE_VARIABLE, str(made.file))
-    return made
+    rotation = TokenRotator(admin, tmp_path / "token")
+    monkeypatch.setenv(tokens.FILE_VARIABLE, str(rotation.file))
+    return rotation
 
 
-def test_threads_reload_the_token_from_its_file(secure: tuple[str, str], rotation: Rotation) -> None:
+def test_threads_reload_the_token_from_its_file(secure: tuple[str, str], rotation: TokenRotator) -> None:
     """Promise: programs keep working when their token is rotated. Planted bugs: the file is read only once; open
     connections keep using the old token.
     """
@@ -129,7 +129,7 @@ def test_threads_reload_the_token_from_its_file(secure: tuple[str, str], rotatio
             assert next(iter(changes)).changes == {"threads": b"%d" % (total + 1)}
 
 
-def test_tasks_reload_the_token_from_its_file(secure: tuple[str, str], rotation: Rotation) -> None:
+def test_tasks_reload_the_token_from_its_file(secure: tuple[str, str], rotation: TokenRotator) -> None:
     """Promise: programs that use AsyncClient also keep working when their token is rotated."""
     address, cacert = secure
 

@@ -29,12 +29,12 @@ REPORT = {
 
 def state(report: dict[str, Any] | None, silent_s: int = 0, location: str = "archive") -> ArchiverState:
     """Return the archiver state of a node that started and received `report` `silent_s` seconds ago."""
-    made = ArchiverState(BackupSettings(archive=location))
-    made.update(0)
+    state = ArchiverState(BackupSettings(archive=location))
+    state.update(0)
     if report is not None:
-        made.on_report(REPORT | report, 0)
-    made.update(silent_s * NS_PER_S)
-    return made
+        state.on_report(REPORT | report, 0)
+    state.update(silent_s * NS_PER_S)
+    return state
 
 
 def codes(*states: ArchiverState) -> list[str]:

@@ -86,9 +86,9 @@ def test_nodes_that_cannot_check_tokens_without_a_leader_count_as_reachable() ->
 
 def test_learners_do_not_count_toward_the_quorum() -> None:
     rows = [{"id": i, "role": "voter" if i < 3 else "learner"} for i in range(5)]
-    told = {"peers": disconnected_peers(0, 1, 2), "membership": {"index": 9, "members": rows}}
+    consensus = {"peers": disconnected_peers(0, 1, 2), "membership": {"index": 9, "members": rows}}
     assert "no_quorum" in findings_by_code(
-        observed(0, answer(0, consensus=told)), observed(1, REFUSED), observed(2, REFUSED)
+        observed(0, answer(0, consensus=consensus)), observed(1, REFUSED), observed(2, REFUSED)
     )
 
 
@@ -123,8 +123,8 @@ def test_nothing_is_reported_before_the_first_reply() -> None:
 
 
 def test_two_clusters_with_the_same_name() -> None:
-    told = {"foreign": [{"id": 1, "cluster_id": "b"}], "membership": {"cluster_id": "a", "members": []}}
-    finding = findings_by_code(observed(0, answer(0, consensus=told)))["split"]
+    consensus = {"foreign": [{"id": 1, "cluster_id": "b"}], "membership": {"cluster_id": "a", "members": []}}
+    finding = findings_by_code(observed(0, answer(0, consensus=consensus)))["split"]
     assert finding.what == "There are 2 clusters with the same name but different data"
     assert finding.why == "node0 (id a); node1 (id b)"
 
@@ -133,8 +133,8 @@ def test_replicas_that_differ_at_the_same_log_index() -> None:
     """Hashes taken at different log indexes cannot be compared."""
 
     def hashed(node: int, *hashes: tuple[int, str]) -> NodeObservation:
-        told = [{"applied_index": index, "digest": digest} for index, digest in hashes]
-        return observed(node, answer(node, storage={"state_hashes": told}))
+        reported = [{"applied_index": index, "digest": digest} for index, digest in hashes]
+        return observed(node, answer(node, storage={"state_hashes": reported}))
 
     same = [hashed(0, (70, "a"), (90, "b")), hashed(1, (70, "a"))]
     assert findings_by_code(*same, hashed(2, (80, "c"))) == {}
@@ -146,10 +146,10 @@ def test_replicas_that_differ_at_the_same_log_index() -> None:
 
 
 def test_releases_that_differ_for_longer_than_an_upgrade() -> None:
-    def told(hours: int) -> Any:
+    def observations(hours: int) -> Any:
         old = [{"name": "api", "uptime_s": 3600 * hours}]
         return [observed(i, answer(i, processes=old, version="0.1.0" if i == 3 else "0.2.0")) for i in range(5)]
 
-    assert findings_by_code(*told(23)) == {}
-    finding = findings_by_code(*told(25))["releases_differ"]
+    assert findings_by_code(*observations(23)) == {}
+    finding = findings_by_code(*observations(25))["releases_differ"]
     assert finding.message(NOW_MS).startswith("The nodes run different releases (for 1d01h): 0.2.0 on node0 and")

@@ -25,11 +25,11 @@ def test_a_slow_disk(node: int, effect: str) -> None:
     assert findings_by_code(observed(1, answer(1, consensus={"sync": sync | {"since_ms": None}}))) == {}
 
 
-@pytest.mark.parametrize(("for_ms", "is_told"), [(60_000, False), (125_000, True)])
-def test_slow_writes_are_found_unless_an_election_explains_them(for_ms: int, is_told: bool) -> None:
+@pytest.mark.parametrize(("for_ms", "is_reported"), [(60_000, False), (125_000, True)])
+def test_slow_writes_are_found_unless_an_election_explains_them(for_ms: int, is_reported: bool) -> None:
     machine = {"writes": {"p99_ms": 2_500, "since_ms": NOW_MS - for_ms}}
     results = [one.what for one in findings_by_code(observed(1, answer(1, machine=machine))).values()]
-    assert results == (["One write in a hundred at node1 takes 2,500 ms or longer"] if is_told else [])
+    assert results == (["One write in a hundred at node1 takes 2,500 ms or longer"] if is_reported else [])
 
 
 def test_durations_are_corrected_to_the_observers_clock() -> None:
@@ -79,7 +79,7 @@ def test_the_clock_that_differs_from_most_is_wrong() -> None:
 
 
 @pytest.mark.parametrize(
-    ("left_ms", "told"),
+    ("left_ms", "expected"),
     [
         (31 * DAY_MS, None),
         (5 * DAY_MS, "ends in 5 days"),
@@ -87,31 +87,31 @@ def test_the_clock_that_differs_from_most_is_wrong() -> None:
         (-1, "has ended"),
     ],
 )
-def test_certificates_and_tokens_about_to_expire(left_ms: int, told: str | None) -> None:
+def test_certificates_and_tokens_about_to_expire(left_ms: int, expected: str | None) -> None:
     ends_ms = NOW_MS + left_ms
     machine = {"certificate": {"ends_ms": ends_ms}, "tokens": [{"name": "desk7", "ends_ms": ends_ms}]}
     findings = findings_by_code(*(observed(i, answer(i, machine=machine)) for i in range(5)))
-    if told is None:
+    if expected is None:
         assert findings == {}
     else:
-        assert findings["certificate"].what == f"The certificate of node0 {told}"
-        assert findings["token_ends"].what == f"The token desk7 {told}"
+        assert findings["certificate"].what == f"The certificate of node0 {expected}"
+        assert findings["token_ends"].what == f"The token desk7 {expected}"
 
 
 @pytest.mark.parametrize(
-    ("fault", "told"),
+    ("fault", "expected"),
     [
         ("certificate has expired", "The certificate of node1 has ended; clients"),
         ("unable to get issuer", "The certificate of node1 is not accepted: unable to get issuer; clients"),
     ],
 )
-def test_a_certificate_that_callers_refuse(fault: str, told: str) -> None:
+def test_a_certificate_that_callers_refuse(fault: str, expected: str) -> None:
     """Promise: the finding is the same whether the observer is still connected to the node or cannot connect."""
     connected = observed(1, answer(1, machine={"certificate": {"ends_ms": None, "fault": fault}}))
     for one in (connected, observed(1, f"its certificate is not accepted: {fault}", certificate_error=fault)):
         findings = findings_by_code(one)
         assert [*findings] == ["certificate"]
-        assert findings["certificate"].message(NOW_MS).startswith(told)
+        assert findings["certificate"].message(NOW_MS).startswith(expected)
         assert findings["certificate"].remedy.command == "vaultdb config keys node1"
         assert is_fault(findings["certificate"])
 
@@ -122,7 +122,7 @@ def test_a_certificate_that_expired_since_its_node_last_checked() -> None:
 
 
 @pytest.mark.parametrize(
-    ("ages_ms", "told"),
+    ("ages_ms", "expected"),
     [
         ([None, None], None),
         ([DAY_MS], None),
@@ -131,7 +131,7 @@ def test_a_certificate_that_expired_since_its_node_last_checked() -> None:
         ([NOW_MS, None], "There is no verified backup in /backups"),
     ],
 )
-def test_backups_that_stopped_coming(ages_ms: list[int | None], told: str | None) -> None:
+def test_backups_that_stopped_coming(ages_ms: list[int | None], expected: str | None) -> None:
     """Promise: the newest backup that any node sees is used.
 
     Planted bug: machines without the backup directory report a missing backup.
@@ -144,7 +144,7 @@ def test_backups_that_stopped_coming(ages_ms: list[int | None], told: str | None
 
     nodes = [observed(i, answer(i, machine={"backup": backup(age_ms)})) for i, age_ms in enumerate(ages_ms)]
     finding = findings_by_code(*nodes).get("no_backup")
-    assert (finding and finding.what) == told
+    assert (finding and finding.what) == expected
     assert finding is None or finding.remedy.command.startswith("vaultdb backup /backups/20")
 
 

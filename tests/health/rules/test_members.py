@@ -49,13 +49,13 @@ def test_a_frozen_node_does_not_answer() -> None:
 
 def test_a_machine_that_is_shutting_down_is_not_reported_as_recovered() -> None:
     """Connections are refused at first, and then time out. Planted bug: "Resolved", followed by a new alert."""
-    lasting = FindingTracker()
+    tracker = FindingTracker()
     for at_ms, silence in ((0, REFUSED), (7_000, TIMEOUT), (14_000, TIMEOUT)):
-        lasting.update(
+        tracker.update(
             [finding for finding in findings_by_code(*without(2), observed(2, silence)).values() if finding.node], at_ms
         )
-        assert lasting.resolved == []
-    assert [one.code for one in lasting.current] == ["node_silent"]
+        assert tracker.resolved == []
+    assert [one.code for one in tracker.current] == ["node_silent"]
 
 
 def test_a_node_that_is_rebuilt_without_an_operator() -> None:
@@ -64,8 +64,8 @@ def test_a_node_that_is_rebuilt_without_an_operator() -> None:
     If the rebuild is refused, the finding gives the reason and the command to run.
     """
     away = {"ready": False, "not_ready_reason": "the consensus process of this node does not answer"}
-    works = answer(2, **away, processes=[process("api", 7), process("rebuild", 8)])
-    findings = findings_by_code(observed(2, works))
+    rebuilding = answer(2, **away, processes=[process("api", 7), process("rebuild", 8)])
+    findings = findings_by_code(observed(2, rebuilding))
     assert [*findings] == ["rebuild"]
     assert findings["rebuild"].message(NOW_MS) == (
         "node2 has lost data and is being rebuilt from the other nodes; its clients have to use another node"
@@ -93,7 +93,7 @@ def test_a_node_that_replies_without_a_status(wants_token: bool) -> None:
 
 
 @pytest.mark.parametrize(
-    ("changes", "code", "sentence"),
+    ("changes", "code", "message"),
     [
         (
             {"consensus": {"awaited_cluster_id": "ab"}, "ready": False},
@@ -134,10 +134,10 @@ def test_a_node_that_replies_without_a_status(wants_token: bool) -> None:
         ),
     ],
 )
-def test_findings_for_a_reachable_node(changes: dict[str, Any], code: str, sentence: str) -> None:
+def test_findings_for_a_reachable_node(changes: dict[str, Any], code: str, message: str) -> None:
     findings = findings_by_code(observed(2, answer(2, **changes)))
     assert [*findings] == [code]
-    assert findings[code].message(NOW_MS) == sentence
+    assert findings[code].message(NOW_MS) == message
 
 
 def test_a_follower_that_serves_may_be_far_behind() -> None:
@@ -153,7 +153,7 @@ def test_an_intentional_restart_is_not_flapping() -> None:
 
 
 @pytest.mark.parametrize(
-    ("state", "uptime_s", "told"),
+    ("state", "uptime_s", "expected"),
     [
         ("waiting", 0, f"exited and will be restarted: it hung; {FAILING}"),
         ("hangs", 9_000, f"hangs and has been killed, but cannot exit until its device responds: it hung; {FAILING}"),
@@ -162,7 +162,7 @@ def test_an_intentional_restart_is_not_flapping() -> None:
         ("stopped", 0, None),
     ],
 )
-def test_the_exit_reason_of_a_process_is_reported(state: str, uptime_s: int, told: str | None) -> None:
+def test_the_exit_reason_of_a_process_is_reported(state: str, uptime_s: int, expected: str | None) -> None:
     ended = process("storage", 7, state=state, uptime_s=uptime_s, last_words="it hung")
-    sentences = [one.message(NOW_MS) for one in findings_by_code(observed(1, answer(1, processes=[ended]))).values()]
-    assert sentences == ([f"The storage process of node1 {told}"] if told else [])
+    messages = [one.message(NOW_MS) for one in findings_by_code(observed(1, answer(1, processes=[ended]))).values()]
+    assert messages == ([f"The storage process of node1 {expected}"] if expected else [])

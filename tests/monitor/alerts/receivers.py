@@ -91,26 +91,26 @@ class MailServer:
     def __init__(self, certificate: tuple[str, str] | None = None, **replies: str) -> None:
         """Given a certificate and its key, the server offers STARTTLS, and then AUTH on the encrypted connection."""
         self.commands: list[str] = []
-        self.letters: list[str] = []
+        self.mails: list[str] = []
         self.recipients: list[str] = []
-        """The recipient of each message in `letters`."""
+        """The recipient of each message in `mails`."""
         self.replies = replies
         server = self
 
         class Handler(socketserver.StreamRequestHandler):
             def handle(self) -> None:
-                self._say("220 ready")
+                self._send_line("220 ready")
                 while line := self.rfile.readline().decode().strip():
                     server.commands.append(line)
                     verb = line.split(maxsplit=1)[0].upper()
                     if verb == "RCPT":
                         self._recipient = line.partition("<")[2].rstrip(">")
                         verb = self._recipient if self._recipient in replies else verb
-                    self._say(replies.get(verb) or self._reply(verb))
+                    self._send_line(replies.get(verb) or self._reply(verb))
                     if verb == "STARTTLS":
                         self._encrypt()
                     elif verb == "DATA" and verb not in replies:
-                        self._read_letter()
+                        self._read_mail()
                     elif verb == "QUIT":
                         return
 
@@ -128,15 +128,15 @@ class MailServer:
                 self.connection = context.wrap_socket(self.connection, server_side=True)
                 self.rfile = self.connection.makefile("rb")
 
-            def _read_letter(self) -> None:
+            def _read_mail(self) -> None:
                 lines = []
                 while (line := self.rfile.readline().decode().rstrip("\r\n")) != ".":
                     lines.append(line)
-                server.letters.append("\n".join(lines))
+                server.mails.append("\n".join(lines))
                 server.recipients.append(self._recipient)
-                self._say(replies.get("END", "250 taken"))
+                self._send_line(replies.get("END", "250 taken"))
 
-            def _say(self, text: str) -> None:
+            def _send_line(self, text: str) -> None:
                 if text == SILENCE:
                     self.rfile.read()
                 elif text == HANG_UP:

@@ -40,11 +40,11 @@ class BatchingMonitor:
         self._begin()
 
     def _begin(self, *found: Finding) -> None:
-        self.lasting = FindingTracker()
-        self.lasting.restore(found, NOW_MS + self.now_ms)
+        self.tracker = FindingTracker()
+        self.tracker.restore(found, NOW_MS + self.now_ms)
         self.store = MonitorStore(self._directory, {notifications.KIND: limits.WEEK_MS})
         self.ledger = notifications.NotificationLog(
-            self.receiver, self.store, notifications.load(self.store, self.lasting)
+            self.receiver, self.store, notifications.load(self.store, self.tracker)
         )
         self.digest = AlertBatcher("production", self._severity, self.ledger)
 
@@ -58,9 +58,9 @@ class BatchingMonitor:
         sent: list[AlertMessage] = []
         for _ in range(seconds):
             self.now_ms += 1_000
-            self.lasting.update([replace(one, since_ms=None) for one in found], NOW_MS + self.now_ms)
+            self.tracker.update([replace(one, since_ms=None) for one in found], NOW_MS + self.now_ms)
             now_ms = NOW_MS + self.now_ms
-            self.digest.update(self.lasting, self.now_ms * NS_PER_MS, now_ms, lambda _: self.is_silenced)
+            self.digest.update(self.tracker, self.now_ms * NS_PER_MS, now_ms, lambda _: self.is_silenced)
             for message in self.digest.due(self.now_ms * NS_PER_MS, NOW_MS + self.now_ms):
                 sent.append(message)
                 if not self.is_away:
@@ -114,8 +114,8 @@ def test_alerts_omit_the_error_message_of_a_crashed_process() -> None:
     """
     monitor = BatchingMonitor()
     words = replace(finding(members.PROCESS), why="KeyError: 'customers/ann'", since_ms=None)
-    monitor.lasting.update([words], NOW_MS)
-    monitor.digest.update(monitor.lasting, 0, NOW_MS)
+    monitor.tracker.update([words], NOW_MS)
+    monitor.digest.update(monitor.tracker, 0, NOW_MS)
     (message,) = monitor.digest.flush(NOW_MS)
     assert "node3 is <down> & out" in message.lines[0]
     assert "ann" not in json.dumps([message.lines, [item.to_json(NOW_MS) for item in message.items]])

@@ -57,19 +57,19 @@ def clock() -> Clock:
     return Clock()
 
 
-def courier_to(receiver: FlakyReceiver, clock: Clock) -> AlertSender:
+def sender_to(receiver: FlakyReceiver, clock: Clock) -> AlertSender:
     return AlertSender(receiver, sleep_ms=clock.sleep_ms, wall_ms=clock.wall_ms)
 
 
 def test_delivery_is_retried_with_backoff(clock: Clock) -> None:
     receiver = FlakyReceiver(*[DeliveryFailed("away")] * 8)
-    courier = courier_to(receiver, clock)
+    sender = sender_to(receiver, clock)
     first, second = begun(), ended()
-    courier.enqueue(first)
+    sender.enqueue(first)
     with capture_logs() as lines:
-        courier.deliver_next()
-        courier.enqueue(second)
-        courier.deliver_next()
+        sender.deliver_next()
+        sender.enqueue(second)
+        sender.deliver_next()
     assert receiver.taken == [first, second]
     assert clock.pauses_ms == [1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 60_000, 60_000]
     assert [line["event"] for line in lines] == [
@@ -82,10 +82,10 @@ def test_delivery_is_retried_with_backoff(clock: Clock) -> None:
 def test_delivery_gives_up_after_a_day(clock: Clock) -> None:
     """Retries have a time limit, and the text of the undelivered message is logged."""
     receiver = FlakyReceiver(*[DeliveryFailed("away")] * 10_000)
-    courier = courier_to(receiver, clock)
-    courier.enqueue(begun())
+    sender = sender_to(receiver, clock)
+    sender.enqueue(begun())
     with capture_logs() as lines:
-        courier.deliver_next()
+        sender.deliver_next()
     assert clock.now_ms - NOW_MS <= limits.ALERT_AGE_MS_MAX
     assert lines[-1]["event"] == "an alert was not delivered"
     assert lines[-1]["why"] == "away"
@@ -94,12 +94,12 @@ def test_delivery_gives_up_after_a_day(clock: Clock) -> None:
 
 def test_a_permanent_refusal_does_not_block_other_messages(clock: Clock) -> None:
     receiver = FlakyReceiver(DeliveryFailed("it answers with HTTP status 404", is_final=True))
-    courier = courier_to(receiver, clock)
-    courier.enqueue(begun())
-    courier.enqueue(ended())
+    sender = sender_to(receiver, clock)
+    sender.enqueue(begun())
+    sender.enqueue(ended())
     with capture_logs() as lines:
-        courier.deliver_next()
-        courier.deliver_next()
+        sender.deliver_next()
+        sender.deliver_next()
     assert receiver.taken == [ended()]
     assert [line["event"] for line in lines] == ["an alert was not delivered", "alert sent"]
     assert clock.pauses_ms == []
@@ -109,7 +109,7 @@ def test_one_message_that_is_always_refused_does_not_hold_up_the_others(clock: C
     """Planted bug: a message that always causes HTTP 500 blocks all other messages for a day."""
     bad, good, last = begun(finding(node="node1")), begun(finding(node="node2")), ended()
     receiver = FlakyReceiver()
-    courier = courier_to(receiver, clock)
+    sender = sender_to(receiver, clock)
 
     def send(message: AlertMessage) -> None:
         if message is bad:
@@ -118,12 +118,12 @@ def test_one_message_that_is_always_refused_does_not_hold_up_the_others(clock: C
 
     receiver.send = send  # type: ignore[method-assign]
     for message in (bad, good, last):
-        courier.enqueue(message)
-    courier.deliver_next()
-    courier.deliver_next()
+        sender.enqueue(message)
+    sender.deliver_next()
+    sender.deliver_next()
     assert receiver.taken == [good, last]
     assert clock.now_ms - NOW_MS < 5 * 60_000
-    outcomes = [courier.outcomes.get_nowait() for _ in range(3)]
+    outcomes = [sender.outcomes.get_nowait() for _ in range(3)]
     assert outcomes == [(bad, False), (good, True), (last, True)]
 
 
@@ -131,61 +131,61 @@ def test_one_message_that_is_always_refused_does_not_hold_up_the_others(clock: C
 def test_order_is_preserved_across_a_receiver_outage(clock: Clock, tries: int) -> None:
     """Planted bug: a resolution arrives before the alert that it resolves, so the incident stays open."""
     receiver = FlakyReceiver(*[DeliveryFailed("away")] * tries)
-    courier = courier_to(receiver, clock)
+    sender = sender_to(receiver, clock)
     first, second = begun(), ended()
-    courier.enqueue(first)
-    courier.enqueue(second)
-    courier.deliver_next()
-    courier.deliver_next()
+    sender.enqueue(first)
+    sender.enqueue(second)
+    sender.deliver_next()
+    sender.deliver_next()
     assert receiver.taken[-2:] == [first, second]
-    assert [courier.outcomes.get_nowait() for _ in range(2)] == [(first, True), (second, True)]
+    assert [sender.outcomes.get_nowait() for _ in range(2)] == [(first, True), (second, True)]
 
 
 @pytest.mark.parametrize("tries", [20, 21])
 def test_an_accepted_mail_is_not_repeated_to_restore_the_order(clock: Clock, tries: int) -> None:
     receiver = FlakyReceiver(*[DeliveryFailed("away")] * tries)
     receiver.needs_order = False
-    courier = courier_to(receiver, clock)
+    sender = sender_to(receiver, clock)
     for message in (begun(), ended(), begun(finding(node="node1"))):
-        courier.enqueue(message)
-    while courier.outcomes.qsize() < 3:
-        courier.deliver_next()
+        sender.enqueue(message)
+    while sender.outcomes.qsize() < 3:
+        sender.deliver_next()
     assert len(receiver.taken) == len(set(receiver.taken)) == 3
 
 
 def test_a_newer_message_that_fails_permanently_is_tried_once(clock: Clock) -> None:
     away = [DeliveryFailed("away")] * 7
     receiver = FlakyReceiver(*away, DeliveryFailed("not confirmed", is_final=True), *away)
-    courier = courier_to(receiver, clock)
-    courier.enqueue(begun())
-    courier.enqueue(ended())
-    courier.deliver_next()
+    sender = sender_to(receiver, clock)
+    sender.enqueue(begun())
+    sender.enqueue(ended())
+    sender.deliver_next()
     assert receiver.taken == [begun()]
-    assert [courier.outcomes.get_nowait() for _ in range(2)] == [(ended(), False), (begun(), True)]
+    assert [sender.outcomes.get_nowait() for _ in range(2)] == [(ended(), False), (begun(), True)]
 
 
 def test_no_request_is_made_before_retry_after_has_passed(clock: Clock) -> None:
     receiver = FlakyReceiver(*[DeliveryFailed("busy", retry_after_ms=90_000)] * 9)
-    courier = courier_to(receiver, clock)
-    courier.enqueue(begun())
-    courier.enqueue(ended())
-    courier.deliver_next()
-    courier.deliver_next()
+    sender = sender_to(receiver, clock)
+    sender.enqueue(begun())
+    sender.enqueue(ended())
+    sender.deliver_next()
+    sender.deliver_next()
     assert clock.now_ms - NOW_MS == 9 * 90_000
     assert receiver.taken == [begun(), ended()]
 
 
 def test_the_oldest_messages_are_dropped_when_the_queue_is_full(clock: Clock) -> None:
     """The queue has a size limit, and every dropped message is logged."""
-    courier = courier_to(FlakyReceiver(), clock)
+    sender = sender_to(FlakyReceiver(), clock)
     with capture_logs() as lines:
         for number in range(limits.ALERTS_QUEUED_MAX + 2):
-            courier.enqueue(begun(finding(node=f"node{number}")))
+            sender.enqueue(begun(finding(node=f"node{number}")))
     assert [line["alert"] for line in lines] == [
         "production: node0 is <down> & out",
         "production: node1 is <down> & out",
     ]
     with capture_logs() as lines:
-        courier.close()
+        sender.close()
     assert len(lines) == limits.ALERTS_QUEUED_MAX
     assert {line["why"] for line in lines} == {"the monitor stops"}

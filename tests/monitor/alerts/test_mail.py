@@ -49,13 +49,13 @@ def mail_over(server: MailServer, **settings: Any) -> MailReceiver:
 def test_a_mail_describes_the_findings(mail_server: Start) -> None:
     server = mail_server()
     mail_over(server).send(begun(finding(), finding(node="node4")))
-    letter = email.message_from_string(server.letters[0], policy=email.policy.default)
-    assert letter["Subject"] == "production: node3 is <down> & out (and 1 more)"
-    assert letter["To"] == "a@example.com, b@example.com"
-    assert letter["From"] == "vaultdb@example.com"
-    assert letter["Date"] == "Thu, 31 Dec 2026 06:53:20 +0000"
-    assert "On vault3, run: sudo systemctl restart vaultdb" in " ".join(letter.get_content().split())
-    assert "node4 is" in letter.get_content()
+    delivered = email.message_from_string(server.mails[0], policy=email.policy.default)
+    assert delivered["Subject"] == "production: node3 is <down> & out (and 1 more)"
+    assert delivered["To"] == "a@example.com, b@example.com"
+    assert delivered["From"] == "vaultdb@example.com"
+    assert delivered["Date"] == "Thu, 31 Dec 2026 06:53:20 +0000"
+    assert "On vault3, run: sudo systemctl restart vaultdb" in " ".join(delivered.get_content().split())
+    assert "node4 is" in delivered.get_content()
 
 
 def test_the_login_is_encrypted(mail_server: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -67,7 +67,7 @@ def test_the_login_is_encrypted(mail_server: Start, tmp_path: Path, monkeypatch:
     password.write_text("pass word\n")
     login = {"user": "vaultdb", "password_file": str(password)}
     mail_over(server, encryption="starttls", **login).send(begun())
-    assert len(server.letters) == 1
+    assert len(server.mails) == 1
     verbs = [command.split()[0].upper() for command in server.commands]
     assert verbs.index("STARTTLS") < verbs.index("AUTH")
 
@@ -97,7 +97,7 @@ def test_the_reply_to_quit_does_not_matter(mail_server: Start, reply: str, monke
     monkeypatch.setattr(limits, "ALERT_TIMEOUT_MS", 50)
     server = mail_server(QUIT=reply)
     mail_over(server).send(begun())
-    assert len(server.letters) == 1
+    assert len(server.mails) == 1
 
 
 def test_a_mail_that_is_not_confirmed_in_time_is_not_sent_again(
@@ -105,11 +105,11 @@ def test_a_mail_that_is_not_confirmed_in_time_is_not_sent_again(
 ) -> None:
     confirm, timeouts_s = mail._confirm, []
 
-    def impatiently(server: smtplib.SMTP, timeout_s: float) -> None:
+    def confirm_with_short_timeout(server: smtplib.SMTP, timeout_s: float) -> None:
         timeouts_s.append(timeout_s)
         confirm(server, 0.05)
 
-    monkeypatch.setattr(mail, "_confirm", impatiently)
+    monkeypatch.setattr(mail, "_confirm", confirm_with_short_timeout)
     monkeypatch.setattr(mail, "deadline", lambda *_: contextlib.nullcontext())
     with pytest.raises(DeliveryFailed, match="did not confirm") as caught:
         mail_over(mail_server(END=SILENCE)).send(begun())
@@ -122,27 +122,27 @@ def test_the_content_is_ascii_with_doubled_dots_and_a_stable_id(mail_server: Sta
     message = replace(begun(replace(finding(), why="größer")), cluster="a\n.b")
     mail_over(server).send(message)
     mail_over(server).send(message)
-    assert server.letters[0] == server.letters[1]
-    assert server.letters[0].isascii()
-    assert "\n..b" in server.letters[0]
+    assert server.mails[0] == server.mails[1]
+    assert server.mails[0].isascii()
+    assert "\n..b" in server.mails[0]
 
 
 class MailingMonitor:
     """Runs a monitor's alert manager, with the mail recipients of `settings_for` as its only receivers."""
 
-    def __init__(self, server: MailServer, directory: Path, lasting: FindingTracker) -> None:
+    def __init__(self, server: MailServer, directory: Path, tracker: FindingTracker) -> None:
         config = defaults.load(data_dir=str(directory))
         config = replace(config, monitor=replace(config.monitor, mail=settings_for(server)))
-        self.store, self._lasting = MonitorStore(directory, {notifications.KIND: limits.WEEK_MS}), lasting
-        self.alerts = AlertManager(config, self.store, lasting)
+        self.store, self._tracker = MonitorStore(directory, {notifications.KIND: limits.WEEK_MS}), tracker
+        self.alerts = AlertManager(config, self.store, tracker)
         self._minutes = count(1)
 
     def see(self, *nodes: str) -> None:
         """Let two minutes pass in which these nodes are down."""
         for _ in range(2):
             now_ms = 60_000 * next(self._minutes)
-            self._lasting.update([finding(node=node) for node in nodes], NOW_MS + now_ms)
-            self.alerts.update(self._lasting, now_ms * 10**6, NOW_MS + now_ms, lambda _: False)
+            self._tracker.update([finding(node=node) for node in nodes], NOW_MS + now_ms)
+            self.alerts.update(self._tracker, now_ms * 10**6, NOW_MS + now_ms, lambda _: False)
             self.alerts.tick(now_ms * 10**6)
 
 
@@ -156,25 +156,25 @@ def test_a_deferred_recipient_is_retried_alone(mail_server: Start, tmp_path: Pat
     server.replies.clear()
     wait_until(lambda: len(server.recipients) >= 4, "b has both mails")
     assert server.recipients == ["a@example.com"] * 2 + ["b@example.com"] * 2
-    assert server.letters[:2] == server.letters[2:]
+    assert server.mails[:2] == server.mails[2:]
     monitor.store.close()
 
 
 def test_alerts_sent_to_all_recipients_by_the_last_release_stay_open(mail_server: Start, tmp_path: Path) -> None:
-    store, lasting = MonitorStore(tmp_path, {notifications.KIND: limits.WEEK_MS}), FindingTracker()
+    store, tracker = MonitorStore(tmp_path, {notifications.KIND: limits.WEEK_MS}), FindingTracker()
     old = notifications.NotificationLog(
         hashlib.blake2b(b"mail to a@example.com, b@example.com", digest_size=8).hexdigest(), store
     )
     old.mark_notified(finding())
     old.record_outcome(begun(), has_arrived=True)
     store.close()
-    lasting.restore([finding()], NOW_MS)
+    tracker.restore([finding()], NOW_MS)
     server = mail_server()
-    monitor = MailingMonitor(server, tmp_path, lasting)
+    monitor = MailingMonitor(server, tmp_path, tracker)
     monitor.see("node3")
     monitor.see()
-    wait_until(lambda: len(server.letters) >= 2, "both have a mail")
-    assert ["resolved: node3" in letter for letter in server.letters] == [True, True]
+    wait_until(lambda: len(server.mails) >= 2, "both have a mail")
+    assert ["resolved: node3" in delivered for delivered in server.mails] == [True, True]
     monitor.store.close()
 
 
@@ -183,7 +183,7 @@ def test_a_server_without_encryption_gets_nothing(mail_server: Start) -> None:
     server = mail_server()
     with pytest.raises(DeliveryFailed, match="STARTTLS"):
         mail_over(server, encryption="starttls").send(begun())
-    assert server.letters == []
+    assert server.mails == []
 
 
 def test_a_password_that_cannot_be_sent_is_reported(mail_server: Start, tmp_path: Path) -> None:

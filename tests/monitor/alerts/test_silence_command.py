@@ -28,8 +28,8 @@ def run(monitor: list[str]) -> Run:
     """Return a function that runs another `vaultdb` command with the monitor's configuration."""
     start, config = monitor[:3], monitor[-2:]
 
-    def call(*words: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run([*start, *words, *config], capture_output=True, text=True, check=False)
+    def call(*arguments: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run([*start, *arguments, *config], capture_output=True, text=True, check=False)
 
     return call
 
@@ -61,8 +61,10 @@ def test_no_alert_is_sent_for_a_node_in_maintenance(
         assert "Alerts about node1 are sent again" in process.communicate()[1]
 
 
-@pytest.mark.parametrize("words", [["node1"], ["--all"], ["node1", "2h", "3h"], ["--end"], ["node1", "2h", "--end"]])
-def test_incomplete_commands_show_their_usage(run: Run, words: list[str]) -> None:
-    refused = run("silence", *words)
+@pytest.mark.parametrize(
+    "arguments", [["node1"], ["--all"], ["node1", "2h", "3h"], ["--end"], ["node1", "2h", "--end"]]
+)
+def test_incomplete_commands_show_their_usage(run: Run, arguments: list[str]) -> None:
+    refused = run("silence", *arguments)
     assert refused.returncode == 2
     assert "Write NODE DURATION, --all DURATION" in refused.stderr

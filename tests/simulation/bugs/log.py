@@ -151,8 +151,8 @@ def votes_ignore_the_log(patches: Patches) -> None:
 def a_refusal_counts_as_a_vote(patches: Patches) -> None:
     original = Protocol._count_vote
 
-    def count_vote(self: Protocol, ballot: Any, voter: int, *, granted: bool) -> None:
-        original(self, ballot, voter, granted=granted or not ballot.pre)
+    def count_vote(self: Protocol, request: Any, voter: int, *, granted: bool) -> None:
+        original(self, request, voter, granted=granted or not request.pre)
 
     patches.setattr(Protocol, "_count_vote", count_vote)
 

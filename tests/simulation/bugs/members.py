@@ -42,7 +42,7 @@ def a_change_begins_before_the_terms_first_commit(patches: Patches) -> None:
 
 
 @bug(seeds=2000, pinned=143, symptom=TWO_LEADERS + "|" + LOST, needs=voters_change)
-def two_changes_are_under_way_at_once(patches: Patches) -> None:
+def two_changes_are_in_progress_at_once(patches: Patches) -> None:
     def check_may_begin(_log: RaftLog, replication: Replication) -> None:
         if not replication.has_term_commit:
             raise ChangeRefused("the leader has committed nothing in its term yet")
@@ -56,8 +56,8 @@ def learners_count_towards_the_commit(patches: Patches) -> None:
         held = self._log.membership
         matched = {peer: progress.match_index for peer, progress in self.progress.items()}
         matched[self._config.id] = self._log.stable_index
-        everybody = sorted((matched.get(node, 0) for node in held.nodes), reverse=True)
-        index = min(everybody[majority(len(held.voters)) - 1], committed_index(held.outgoing, matched))
+        indexes = sorted((matched.get(node, 0) for node in held.nodes), reverse=True)
+        index = min(indexes[majority(len(held.voters)) - 1], committed_index(held.outgoing, matched))
         if index >= self.first_index:
             self._log.commit_to(index)
 

@@ -45,12 +45,12 @@ def reads_are_served_before_the_first_commit(patches: Patches) -> None:
 def reads_join_the_running_round(patches: Patches) -> None:
     original = ReadRounds.add
 
-    def ask(self: ReadRounds, origin: int, context: int) -> None:
+    def submit(self: ReadRounds, origin: int, context: int) -> None:
         original(self, origin, context)
         if self._running:
             self._running.append(self._waiting.pop())
 
-    patches.setattr(ReadRounds, "add", ask)
+    patches.setattr(ReadRounds, "add", submit)
 
 
 @bug(seeds=100, pinned=4, symptom=STALE)
@@ -188,14 +188,14 @@ def _shared_leases(plan: Plan) -> bool:
 @bug(seeds=200, pinned=5, symptom=STALE, needs=_shared_leases)
 def the_api_hears_of_commits_when_its_lease_is_renewed(patches: Patches) -> None:
     original = SharedLease.publish
-    told: dict[SharedLease, int] = {}
+    published: dict[SharedLease, int] = {}
 
-    def tell(self: SharedLease, until_us: int, index: int, committed: int) -> None:
-        if told.get(self) != until_us:
-            told[self] = until_us
+    def publish(self: SharedLease, until_us: int, index: int, committed: int) -> None:
+        if published.get(self) != until_us:
+            published[self] = until_us
             original(self, until_us, index, committed)
 
-    patches.setattr(SharedLease, "publish", tell)
+    patches.setattr(SharedLease, "publish", publish)
 
 
 @bug(seeds=200, pinned=42, symptom=STALE, needs=_shared_leases)

@@ -148,7 +148,7 @@ class ReadPathCluster(Cluster):
         """The probability that storage restarts after it has answered a read."""
         self.expire_weight = 3
         """The weight of EXPIRE among the random commands. Those of the others add up to 22."""
-        self.network.mend()
+        self.network.heal_links()
         for member in self.members.values():
             member.pace.slowness = 1.0
             member.writer.release()

@@ -75,7 +75,7 @@ class MachineStorage:
         self._world, self._cluster = member.world, member.cluster
         self.link = Link(member.loop, self._on_request)
         self.memory = mmap.mmap(-1, cache_bytes)
-        self.life = 0
+        self.incarnation = 0
         """The number of the subscription to the consensus process."""
         self._flushed = MemoryStore()
         self._open()
@@ -89,7 +89,7 @@ class MachineStorage:
 
     def start(self) -> None:
         """Subscribe to the entries after the applied index."""
-        self.life += 1
+        self.incarnation += 1
         self._entries: deque[bytes] = deque()
         self._report(ipc.SUBSCRIBE)
 
@@ -106,18 +106,18 @@ class MachineStorage:
 
     def send(self, message: bytes) -> bool:
         """Receive an ENTRIES message from the driver."""
-        _, life, _, payloads = unpack(message)
-        if life == self.life:
+        _, incarnation, _, payloads = unpack(message)
+        if incarnation == self.incarnation:
             if not self._entries:
                 self._apply_later()
             self._entries += payloads
         return True
 
     def _apply_later(self) -> None:
-        self._world.after(self._world.between_ms(*self._cluster.apply_ms), self._apply, self.life)
+        self._world.after(self._world.between_ms(*self._cluster.apply_ms), self._apply, self.incarnation)
 
-    def _apply(self, life: int) -> None:
-        if life != self.life:
+    def _apply(self, incarnation: int) -> None:
+        if incarnation != self.incarnation:
             return
         if self._world.chance(0.5):
             self.flush()  # so that a restart often loses just the last batch
@@ -134,7 +134,7 @@ class MachineStorage:
     def _report(self, kind: int) -> None:
         machine = self.machine
         position = [machine.applied_index, self._flushed.at.applied_index]
-        self._member._from_storage([kind, self.life, *position, machine.clock_ms, machine.next_due_ms])
+        self._member._from_storage([kind, self.incarnation, *position, machine.clock_ms, machine.next_due_ms])
 
     def _on_request(self, message: list[Any]) -> None:
         _, instance_id, batch, *waits_for, keys = message
@@ -164,7 +164,7 @@ class GatewayMember(Member):
         super().__init__(node, cluster)
         self.clock = cluster.clock
         self.loop = SimulatedLoop(self.world)
-        self._link = Link(self.loop, self.tell_driver)
+        self._link = Link(self.loop, self.send_to_driver)
         self.storage = MachineStorage(self, cluster.cache_bytes)
         self.gateway = Gateway(
             self.loop,

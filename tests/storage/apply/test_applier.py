@@ -25,9 +25,9 @@ class RecordingStore(MemoryStore):
         super().__init__()
         self.writes: list[int] = []
 
-    def write(self, changes: Any, *arguments: Any, **named: Any) -> None:
+    def write(self, changes: Any, *arguments: Any, **kwargs: Any) -> None:
         self.writes.append(len(changes))
-        super().write(changes, *arguments, **named)
+        super().write(changes, *arguments, **kwargs)
 
 
 def numbers_of(results: dict[int, list[Result]] | None) -> list[int]:
@@ -124,8 +124,8 @@ def test_error_details_count_towards_the_result_size() -> None:
     """Planted bug: only the error message counts towards the size. Thousands of failures that each include a long key
     then exceed the size limit of a message.
     """
-    about = {"operation": "then[0]", "key": b"k" * limits.KEY_BYTES_MAX}
-    results: list[Result] = [[number, 2, 1, 0, ["code", "sentence", about], False] for number in range(4_000)]
+    details = {"operation": "then[0]", "key": b"k" * limits.KEY_BYTES_MAX}
+    results: list[Result] = [[number, 2, 1, 0, ["code", "sentence", details], False] for number in range(4_000)]
     parts = list(split_into_messages(results))
     assert [result for part in parts for result in part] == results
     assert all(len(pack(part)) <= RESULTS_BYTES_MAX for part in parts)
@@ -134,10 +134,10 @@ def test_error_details_count_towards_the_result_size() -> None:
 class FullStore(RecordingStore):
     is_full = False
 
-    def write(self, *arguments: Any, **named: Any) -> None:
+    def write(self, *arguments: Any, **kwargs: Any) -> None:
         if self.is_full:
             raise IoFailed("No space left on device")
-        super().write(*arguments, **named)
+        super().write(*arguments, **kwargs)
 
 
 def test_after_a_failed_write_the_remaining_entries_are_retried_too(monkeypatch: pytest.MonkeyPatch) -> None:

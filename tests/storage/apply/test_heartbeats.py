@@ -29,23 +29,23 @@ class SlowDisk(MemoryStore):
         self._since_beat = 0
 
     def read(self, keys: Sequence[bytes]) -> list[Versioned | None]:
-        self._look_for(len(keys))
+        self._count_keys(len(keys))
         return super().read(keys)
 
     def existing(self, keys: Sequence[bytes]) -> list[bytes]:
-        self._look_for(len(keys))
+        self._count_keys(len(keys))
         return super().existing(keys)
 
     def rows(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        self._look_for(len(keys))
+        self._count_keys(len(keys))
         return super().rows(keys)
 
     def keys_in(self, start: bytes, end: bytes, limit: int) -> list[bytes]:
         found = super().keys_in(start, end, limit)
-        self._look_for(len(found))
+        self._count_keys(len(found))
         return found
 
-    def _look_for(self, keys: int) -> None:
+    def _count_keys(self, keys: int) -> None:
         self._since_beat += keys
         self.most = max(self.most, self._since_beat)
 

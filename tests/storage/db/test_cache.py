@@ -87,9 +87,9 @@ def test_a_key_has_its_latest_value_or_none(capacity_bytes: int) -> None:
         key = rng.choice(keys)
         truth[key] = rng.choice([None, (value, revision), (value, revision, 2**62, 0)])
         cache.write({key: truth[key]}, START)
-        asked = [key, *rng.sample(keys, 3)]
-        found, misses = cache.lookup(asked)
-        assert found == [None if position in misses else truth[key] for position, key in enumerate(asked)]
+        requested = [key, *rng.sample(keys, 3)]
+        found, misses = cache.lookup(requested)
+        assert found == [None if position in misses else truth[key] for position, key in enumerate(requested)]
     assert cache.hits > 300 or not capacity_bytes
 
 

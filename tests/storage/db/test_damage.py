@@ -29,7 +29,7 @@ END_BYTES = 2_000
 State = dict[bytes, Versioned]
 
 
-class Specimen:
+class SampleDatabase:
     """A database of several levels, with overwritten and deleted keys, and the state that it had at every index."""
 
     def __init__(self, directory: Path) -> None:
@@ -73,13 +73,13 @@ def is_compacted(engine: Engine) -> bool:
 
 
 @pytest.fixture(scope="module")
-def specimen(tmp_path_factory: pytest.TempPathFactory) -> Specimen:
-    made = Specimen(tmp_path_factory.mktemp("specimen") / "db")
-    assert len(made.levels) >= 2, f"the specimen has the levels {made.levels}: too simple to mean anything"
-    return made
+def sample(tmp_path_factory: pytest.TempPathFactory) -> SampleDatabase:
+    specimen = SampleDatabase(tmp_path_factory.mktemp("specimen") / "db")
+    assert len(specimen.levels) >= 2, f"the specimen has the levels {specimen.levels}: too simple to mean anything"
+    return specimen
 
 
-def outcome(directory: Path, specimen: Specimen) -> str:
+def outcome(directory: Path, sample: SampleDatabase) -> str:
     """Return how the damage to a database is detected, or that it is harmless.
 
     A database that has lost the end of its manifest may reopen at an earlier index, as after a crash, provided that it
@@ -91,7 +91,7 @@ def outcome(directory: Path, specimen: Specimen) -> str:
         return "reported when opened"
     try:
         position = engine.position()
-        expected = specimen.history[position.applied_index]
+        expected = sample.history[position.applied_index]
         wrong = wrong_answers(engine, expected)
         scrubbed = scrub(engine)
     finally:
@@ -131,7 +131,7 @@ def scrub(engine: Engine) -> int | None:
         return None
 
 
-def place(source: random.Random, file: Path) -> int:
+def random_offset(source: random.Random, file: Path) -> int:
     """Return a random offset in the file. At least half of the offsets are near its end."""
     size_bytes = file.stat().st_size
     return (
@@ -156,44 +156,44 @@ def check(found: Counter[tuple[str, str]]) -> None:
 
 
 @pytest.mark.parametrize("flips", [60, pytest.param(250, marks=pytest.mark.long)])
-def test_flipped_bits_are_reported_or_harmless(specimen: Specimen, tmp_path: Path, flips: int) -> None:
+def test_flipped_bits_are_reported_or_harmless(sample: SampleDatabase, tmp_path: Path, flips: int) -> None:
     """Planted bug: a scan does not check the iterator's status."""
     source = random.Random(1)
     found: Counter[tuple[str, str]] = Counter()
     for number in range(flips):
-        file = source.choice(specimen.files) if number % 2 else source.choice(specimen.files[-1:] + specimen.files[:3])
-        directory = specimen.copy(tmp_path / "db", file)
+        file = source.choice(sample.files) if number % 2 else source.choice(sample.files[-1:] + sample.files[:3])
+        directory = sample.copy(tmp_path / "db", file)
         with (directory / file.name).open("r+b") as handle:
-            at = place(source, file)
+            at = random_offset(source, file)
             handle.seek(at)
             byte = handle.read(1)[0]
             handle.seek(at)
             handle.write(bytes([byte ^ 1 << source.randrange(8)]))
-        found[kind_of(file), outcome(directory, specimen)] += 1
+        found[kind_of(file), outcome(directory, sample)] += 1
     check(found)
 
 
-def test_files_cut_short_are_reported_or_harmless(specimen: Specimen, tmp_path: Path) -> None:
+def test_files_cut_short_are_reported_or_harmless(sample: SampleDatabase, tmp_path: Path) -> None:
     source = random.Random(2)
     found: Counter[tuple[str, str]] = Counter()
-    manifest = next(file for file in specimen.files if file.name.startswith("MANIFEST"))
+    manifest = next(file for file in sample.files if file.name.startswith("MANIFEST"))
     for number in range(CUTS):
-        file = manifest if number % 3 == 0 else source.choice(specimen.files)
-        directory = specimen.copy(tmp_path / "db", file)
-        os.truncate(directory / file.name, place(source, file))
-        found[kind_of(file), outcome(directory, specimen)] += 1
+        file = manifest if number % 3 == 0 else source.choice(sample.files)
+        directory = sample.copy(tmp_path / "db", file)
+        os.truncate(directory / file.name, random_offset(source, file))
+        found[kind_of(file), outcome(directory, sample)] += 1
     summary = "\n".join(f"{count:5} {kind:10} {result}" for (kind, result), count in sorted(found.items()))
     print(summary)
     assert not any("WRONG" in result or "missed" in result for _, result in found), summary
 
 
-def test_every_file_is_needed(specimen: Specimen, tmp_path: Path) -> None:
+def test_every_file_is_needed(sample: SampleDatabase, tmp_path: Path) -> None:
     """Each file is removed in turn. Files that hold no essential data are recreated."""
     missing = {}
-    for file in specimen.files:
-        directory = specimen.copy(tmp_path / "db", file)
+    for file in sample.files:
+        directory = sample.copy(tmp_path / "db", file)
         (directory / file.name).unlink()
-        missing[kind_of(file)] = outcome(directory, specimen)
+        missing[kind_of(file)] = outcome(directory, sample)
     assert missing == {
         ".sst": "reported when opened",
         "MANIFEST": "reported when opened",
@@ -204,7 +204,7 @@ def test_every_file_is_needed(specimen: Specimen, tmp_path: Path) -> None:
     }
 
 
-def test_the_undamaged_database_is_intact(specimen: Specimen, tmp_path: Path) -> None:
+def test_the_undamaged_database_is_intact(sample: SampleDatabase, tmp_path: Path) -> None:
     """This is the control: the checks above report nothing for an undamaged database."""
-    assert outcome(specimen.copy(tmp_path / "db", specimen.files[0]), specimen) == "harmless"
+    assert outcome(sample.copy(tmp_path / "db", sample.files[0]), sample) == "harmless"
     assert SMALL.memtable_bytes < 1 << 20

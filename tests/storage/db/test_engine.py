@@ -270,13 +270,13 @@ def test_a_second_owner_is_refused(tmp_path: Path) -> None:
 def test_errors_are_told_apart_by_their_text(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str, becomes: type[Fatal]
 ) -> None:
-    class Failing:
+    class FailingDatabase:
         def write(self, *_arguments: Any) -> None:
             raise Exception(text)
 
     engine = open_engine(tmp_path / "db")
     with monkeypatch.context() as patch:
-        patch.setattr(engine, "_db", Failing())
+        patch.setattr(engine, "_db", FailingDatabase())
         with pytest.raises(becomes, match=re.escape(text)):
             engine.write({b"a": (b"1", 1)}, AppliedPosition(1, 1, 0))
         assert engine.position() == AppliedPosition(), "a failed write moves nothing"

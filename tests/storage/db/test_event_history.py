@@ -200,7 +200,7 @@ def test_history_and_data_are_written_atomically(tmp_path: Path) -> None:
     batches = []
     original = engine._db
 
-    class Watching:
+    class RecordingDatabase:
         def __getattr__(self, name: str) -> Any:
             return getattr(original, name)
 
@@ -208,7 +208,7 @@ def test_history_and_data_are_written_atomically(tmp_path: Path) -> None:
             batches.append(batch.len())
             original.write(batch, options)
 
-    engine._db = Watching()  # type: ignore[assignment]
+    engine._db = RecordingDatabase()  # type: ignore[assignment]
     write(engine, 10)
     engine._db = original
     assert batches == [10 + len([b"row", b"history", b"position"])]
@@ -273,13 +273,13 @@ def test_a_checkpoint_has_it_too(engine: Engine, tmp_path: Path) -> None:
 def test_a_failed_write_leaves_it_as_it_was(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     write(engine, 10)
 
-    class Failing:
+    class FailingDatabase:
         def write(self, *_arguments: Any) -> None:
             raise Exception("IO error: No space left on device")
 
     extent = engine.history.extent
     with monkeypatch.context() as patch:
-        patch.setattr(engine, "_db", Failing())
+        patch.setattr(engine, "_db", FailingDatabase())
         with pytest.raises(Exception, match="No space left"):
             write(engine, 10)
     assert engine.history.extent == extent

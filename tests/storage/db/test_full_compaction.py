@@ -77,11 +77,11 @@ class Database:
 
 @pytest.fixture
 def database(tmp_path: Path) -> Iterator[Database]:
-    made = Database(tmp_path)
-    yield made
-    made.flusher.abandon()
-    made.compaction.close()
-    made.engine.close()
+    database = Database(tmp_path)
+    yield database
+    database.flusher.abandon()
+    database.compaction.close()
+    database.engine.close()
 
 
 def test_no_deleted_or_overwritten_value_is_left_in_any_file(database: Database) -> None:

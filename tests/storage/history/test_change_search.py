@@ -30,16 +30,16 @@ Change = tuple[int, bytes, bytes | None]
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:
-    made = Node(tmp_path, history_revisions=5)
-    yield made
-    made.close()
+    node = Node(tmp_path, history_revisions=5)
+    yield node
+    node.close()
 
 
 def listed(node: Node, prefix: bytes, after: int = 0, rows_max: int = 1_000) -> tuple[list[Change], int]:
     """Return the changes on all pages, and the revision from which the first page says that they are complete."""
     desk, found, oldest = HistoryHarness(node.engine), [], []
     while True:
-        page = desk.ask(ipc.CHANGE_LIST, prefix, end_of_prefix(prefix), after, ipc.NOW, rows_max)
+        page = desk.request(ipc.CHANGE_LIST, prefix, end_of_prefix(prefix), after, ipc.NOW, rows_max)
         found += [(row[0], *pair) for row in page.rows for pair in zip(row[2][::2], row[2][1::2], strict=True)]
         oldest.append(page.oldest)
         if page.next is None:
@@ -54,7 +54,7 @@ def write(node: Node, *events: dict[bytes, bytes | None]) -> list[Change]:
 
 def with_rules(node: Node, *rules: PrefixRule) -> int:
     revision = node.rule(*rules)
-    node.rest()
+    node.run_until_idle()
     return revision
 
 
@@ -111,7 +111,7 @@ def test_a_count_leaves_a_gap_only_in_the_ranges_of_its_key(node: Node) -> None:
     push_out_of_history(node)
     kept = write(node, {b"b/1": b"3"}, {b"b/1": None})
     push_out_of_history(node)
-    node.rest()
+    node.run_until_idle()
     for _ in range(2):
         assert listed(node, b"b/") == (quiet + kept, removed[-1][0] + 1)
         assert listed(node, b"b/2") == (quiet, since + 1)
@@ -126,7 +126,7 @@ def test_changes_that_are_pruned_during_a_search_are_reported(node: Node, monkey
     desk = HistoryHarness(node.engine)
     desk.begin(ipc.CHANGE_LIST, b"a", b"b", written[0][0] - 1)
     desk.past.advance(0)
-    node.rest()
+    node.run_until_idle()
     while desk.past.busy:
         desk.past.advance(0)
     (page,) = desk.answers
@@ -148,7 +148,7 @@ def test_a_copied_value_does_not_hide_the_time_of_its_revision(node: Node) -> No
     revision = node.write({b"a": b"1", b"b": b"1"})
     with_rules(node, PrefixRule(b"a"), PrefixRule(b"b"))
     push_out_of_history(node)
-    (row,) = HistoryHarness(node.engine).ask(ipc.CHANGE_LIST, b"a", b"c", 0).rows
+    (row,) = HistoryHarness(node.engine).request(ipc.CHANGE_LIST, b"a", b"c", 0).rows
     assert row[:3] == [revision, node.clock_ms, [b"a", b"1", b"b", b"1"]]
 
 
@@ -158,7 +158,7 @@ def test_purged_values_are_listed_as_such(node: Node) -> None:
     push_out_of_history(node)
     recent, current = write(node, {b"a": b"secret"}, {b"a": b"new"})
     node.write({limits.PURGE_KEY: b"a"})
-    node.rest()
+    node.run_until_idle()
     assert listed(node, b"a")[0] == [(*retained[:2], False), deleted, (*recent[:2], False), current]
 
 
@@ -166,9 +166,9 @@ def test_a_purge_is_listed_after_a_count_has_removed_older_changes(node: Node) -
     with_rules(node, PrefixRule(b"a", count=2))
     _, purged, current = write(node, {b"a": b"old"}, {b"a": b"secret"}, {b"a": b"new"})
     push_out_of_history(node)
-    node.rest()
+    node.run_until_idle()
     node.write({limits.PURGE_KEY: b"a"})
-    node.rest()
+    node.run_until_idle()
     assert listed(node, b"a") == ([(*purged[:2], False), current], purged[0])
 
 
@@ -184,9 +184,9 @@ def test_revisions_that_a_restore_has_lost_are_a_gap(node: Node) -> None:
     assert listed(node, b"a", backup.revision + 1) == ([], gap.restored_revision + 1)
 
 
-@pytest.mark.parametrize("does", ["write", "prune"])
+@pytest.mark.parametrize("action", ["write", "prune"])
 def test_the_index_is_rebuilt_after_a_release_without_it(
-    node: Node, monkeypatch: pytest.MonkeyPatch, does: str
+    node: Node, monkeypatch: pytest.MonkeyPatch, action: str
 ) -> None:
     monkeypatch.setattr(revision_index, "_SLICE_ROWS", 2)
     since = with_rules(node, PrefixRule(b"a", count=2))
@@ -194,11 +194,11 @@ def test_the_index_is_rebuilt_after_a_release_without_it(
     push_out_of_history(node)
     before: dict[bytes, Any] = dict(node.engine.take(REVISION_INDEX, KEYSPACE_END, EVERYTHING, EVERYTHING)[0])
     before[INDEXED_KEY] = node.engine.rows([INDEXED_KEY])[0]
-    if does == "write":
+    if action == "write":
         written += write(node, {b"ac": b"1"})
         push_out_of_history(node)
     else:
-        node.rest()
+        node.run_until_idle()
         since = written.pop(1)[0]
     node.engine.amend(dict.fromkeys(index_rows(node)) | before)
     node.reopen()
@@ -206,7 +206,7 @@ def test_the_index_is_rebuilt_after_a_release_without_it(
     desk.begin(ipc.CHANGE_LIST, b"a", b"b", 0)
     while not node.engine.retention.index.is_complete:
         desk.past.advance(0)
-        node.upkeep.advance(node.now_ns)
+        node.worker.advance(node.now_ns)
     assert desk.answers == [], "queries wait for the index"
     desk.past.close()
     assert listed(node, b"a") == (written, since + 1)
@@ -224,12 +224,12 @@ def test_the_work_is_linear_and_done_in_slices(node: Node, monkeypatch: pytest.M
         node.write(*({b"%s%d" % (prefix, at + more): b"" for prefix in (b"a", b"b") for more in range(100)}
                      for at in range(0, keys, 100)))  # fmt: skip
     push_out_of_history(node)
-    node.rest()
+    node.run_until_idle()
     counts = count_reads(monkeypatch)
     assert len(listed(node, b"a", rows_max=300)[0]) == keys
     assert sum(counts) < 3 * keys
     desk = HistoryHarness(node.engine)
-    assert desk.ask(ipc.CHANGE_LIST, b"bx", b"by", 0).rows == []
+    assert desk.request(ipc.CHANGE_LIST, b"bx", b"by", 0).rows == []
     assert desk.turns >= 3
 
 
@@ -242,5 +242,5 @@ def test_a_time_is_resolved_without_examining_every_key(node: Node, monkeypatch:
         last = node.write({b"a": b""})
     push_out_of_history(node)
     counts = count_reads(monkeypatch)
-    assert HistoryHarness(node.engine).ask(ipc.REVISION_AT_TIME, b"a", b"b", 2_000_015).rows[0][0] == last - 2
+    assert HistoryHarness(node.engine).request(ipc.REVISION_AT_TIME, b"a", b"b", 2_000_015).rows[0][0] == last - 2
     assert 0 < sum(counts) < 10

@@ -24,9 +24,9 @@ EVERYTHING = 1 << 40
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
     monkeypatch.setattr(purge_job, "_SLICE_ROWS", 3)
-    made = Node(tmp_path)
-    yield made
-    made.close()
+    node = Node(tmp_path)
+    yield node
+    node.close()
 
 
 def purge(node: Node, key: bytes = KEY) -> int:
@@ -38,7 +38,7 @@ def stored(node: Node) -> bytes:
     return b"".join(packed for _, packed in node.engine.take(b"\x04", KEYSPACE_END, EVERYTHING, EVERYTHING)[0])
 
 
-def told(node: Node) -> list[Any]:
+def watch_events(node: Node) -> list[Any]:
     """Return all changes that a watch would receive."""
     engine = node.engine
     return [event[2] for event in engine.history.read(engine.history.extent.oldest, EVERYTHING, engine.purges)]
@@ -56,7 +56,7 @@ def test_a_purge_runs_in_slices_and_no_old_value_is_returned_meanwhile(node: Nod
     """
     if is_kept:
         node.rule(PrefixRule(b"b/"))
-        node.rest()
+        node.run_until_idle()
     fill(node)
     desk = HistoryHarness(node.engine)
     desk.begin(ipc.VERSIONS, KEY, KEY + b"\x00", ipc.NOW)
@@ -66,8 +66,8 @@ def test_a_purge_runs_in_slices_and_no_old_value_is_returned_meanwhile(node: Nod
     while node.engine.purges:
         desk.past.advance(0)
         assert desk.answers == []
-        assert b"secret18" not in b"".join(part or b"" for flat in told(node) for part in flat)
-        node.upkeep.advance(node.now_ns)
+        assert b"secret18" not in b"".join(part or b"" for flat in watch_events(node) for part in flat)
+        node.worker.advance(node.now_ns)
         turns += 1
     assert turns > 5
     while desk.past.busy:
@@ -92,10 +92,10 @@ def test_queries_waiting_for_a_purge_time_out_at_their_deadline(node: Node) -> N
 def test_a_purge_resumes_after_a_restart(node: Node) -> None:
     fill(node)
     purge(node)
-    node.upkeep.advance(0)
+    node.worker.advance(0)
     node.reopen()
     assert len(node.engine.purges) == 1
-    node.rest()
+    node.run_until_idle()
     assert not node.engine.purges
     assert b"secret18" not in stored(node)
     node.reopen()
@@ -129,12 +129,12 @@ def test_after_any_mixture_only_last_changes_are_left(tmp_path: Path, monkeypatc
                         left.setdefault(key, set()).add(value)
             node.write(*events)
             if source.random() < 0.7:
-                node.upkeep.advance(node.now_ns)
+                node.worker.advance(node.now_ns)
             if source.random() < 0.05:
                 node.reopen()
         while node.engine.purges:
             node.engine.flush()  # small memtables would hold back writes
-            node.rest()
+            node.run_until_idle()
         assert gone
         node.check()
         past = stored(node)

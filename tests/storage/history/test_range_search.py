@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.storage.history.test_search import KEYS, HistoryHarness, desk, filled
+from tests.storage.history.test_search import KEYS, HistoryHarness, filled, harness
 from vaultdb import limits
 from vaultdb.kv.commands import end_of_prefix
 from vaultdb.kv.machine import AppliedPosition
@@ -14,17 +14,17 @@ from vaultdb.storage.history import range_search
 from vaultdb.storage.history.search import ANSWER_BYTES_MAX
 from vaultdb.wire import ipc
 
-__all__ = ["desk", "filled"]
+__all__ = ["filled", "harness"]
 
 
-def pages(desk: HistoryHarness, prefix: bytes, revision: int, rows_max: int) -> tuple[list[Any], int | None]:
+def pages(harness: HistoryHarness, prefix: bytes, revision: int, rows_max: int) -> tuple[list[Any], int | None]:
     """Return the rows of all pages and None. If a page is refused, return the rows before it and the revision that the
     refusal names.
     """
     found: list[Any] = []
     start, end = prefix, end_of_prefix(prefix)
     while True:
-        result = desk.ask(ipc.KEYS, start, end, revision, ipc.NOW, rows_max)
+        result = harness.request(ipc.KEYS, start, end, revision, ipc.NOW, rows_max)
         assert len(result.rows) <= rows_max
         found += result.rows
         if result.next is None or isinstance(result.next, int):
@@ -34,15 +34,15 @@ def pages(desk: HistoryHarness, prefix: bytes, revision: int, rows_max: int) -> 
 
 
 @pytest.mark.parametrize("rows_max", [pytest.param(1, marks=pytest.mark.long), 3, 1_000])
-@pytest.mark.parametrize("looked_at", [2, 10_000])
+@pytest.mark.parametrize("rows_examined", [2, 10_000])
 @pytest.mark.parametrize("prefix", [b"", b"b/", b"c\xff", b"none"])
 def test_a_range_is_read_correctly_at_every_retained_revision(
-    filled: HistoryHarness, monkeypatch: pytest.MonkeyPatch, prefix: bytes, looked_at: int, rows_max: int
+    filled: HistoryHarness, monkeypatch: pytest.MonkeyPatch, prefix: bytes, rows_examined: int, rows_max: int
 ) -> None:
     """Planted bugs: a key that was deleted later is missing; a key that was created later is included; a page ends
     before a key that was reconstructed from the history; a key whose value was not kept is silently omitted.
     """
-    monkeypatch.setattr(range_search, "_EXAMINED_MAX", looked_at)
+    monkeypatch.setattr(range_search, "_EXAMINED_MAX", rows_examined)
     monkeypatch.setattr(range_search, "_SLICE_KEYS", 2)
     oldest, current = filled.engine.history.extent.oldest, len(filled.states) - 1
     refused = 0
@@ -57,20 +57,22 @@ def test_a_range_is_read_correctly_at_every_retained_revision(
         refused += 1
         assert oldest > 1
         assert revision < kept <= current
-        sure = pages(filled, prefix, kept, 1_000)[1]
-        assert sure is None or looked_at < len(KEYS), "the revision that is named is one at which the answer is known"
+        known = pages(filled, prefix, kept, 1_000)[1]
+        assert known is None or rows_examined < len(KEYS), (
+            "the revision that is named is one at which the answer is known"
+        )
     assert refused < (current - oldest) // 2
 
 
-def test_pages_are_bounded_by_their_bytes(desk: HistoryHarness) -> None:
+def test_pages_are_bounded_by_their_bytes(harness: HistoryHarness) -> None:
     """Half of the keys have changed since, so their values come from the history."""
     values = {b"k%d" % number: bytes([number]) * (ANSWER_BYTES_MAX // 2) for number in range(6)}
     for key, value in values.items():
-        desk.write({key: value})
-    desk.write({b"k1": b"", b"k3": None, b"k5": b"later"})
+        harness.write({key: value})
+    harness.write({b"k1": b"", b"k3": None, b"k5": b"later"})
     start, found = b"", dict[bytes, bytes]()
     while True:
-        result = desk.ask(ipc.KEYS, start, b"", 6)
+        result = harness.request(ipc.KEYS, start, b"", 6)
         assert len(result.rows) <= 2
         found |= {key: value for key, value, _ in result.rows}
         if result.next is None:
@@ -79,7 +81,7 @@ def test_pages_are_bounded_by_their_bytes(desk: HistoryHarness) -> None:
     assert found == values
 
 
-def test_keys_with_a_ttl_are_included_and_internal_keys_are_not(desk: HistoryHarness) -> None:
-    desk.write({limits.TOKENS_KEY: b"secret", b"a": b"1"})
-    desk.engine.write({b"b": (b"2", 2, 5_000, 0)}, AppliedPosition(2, 2, 1_000), events=[(2, 1_002, [b"b", b"2"])])
-    assert desk.ask(ipc.KEYS, b"", b"", 2).rows == [[b"a", b"1", 1], [b"b", b"2", 2]]
+def test_keys_with_a_ttl_are_included_and_internal_keys_are_not(harness: HistoryHarness) -> None:
+    harness.write({limits.TOKENS_KEY: b"secret", b"a": b"1"})
+    harness.engine.write({b"b": (b"2", 2, 5_000, 0)}, AppliedPosition(2, 2, 1_000), events=[(2, 1_002, [b"b", b"2"])])
+    assert harness.request(ipc.KEYS, b"", b"", 2).rows == [[b"a", b"1", 1], [b"b", b"2", 2]]

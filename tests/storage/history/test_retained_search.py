@@ -25,15 +25,15 @@ KEPT = [key for key in KEYS if key.startswith(PREFIX)]
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:
-    made = Node(tmp_path, history_revisions=20)
-    yield made
-    made.close()
+    node = Node(tmp_path, history_revisions=20)
+    yield node
+    node.close()
 
 
-def asking(node: Node) -> HistoryHarness:
-    desk = HistoryHarness(node.engine)
-    desk.states = node.states
-    return desk
+def harness_for(node: Node) -> HistoryHarness:
+    harness = HistoryHarness(node.engine)
+    harness.states = node.states
+    return harness
 
 
 def filled(node: Node) -> tuple[HistoryHarness, int]:
@@ -41,20 +41,20 @@ def filled(node: Node) -> tuple[HistoryHarness, int]:
     source = random.Random(5)
     node.write(dict.fromkeys(KEYS, b"0"))
     node.rule(PrefixRule(PREFIX))
-    node.rest()
+    node.run_until_idle()
     since = node.engine.position().revision
     for number in range(90):
         node.write(
             {key: source.choice((None, b"%d" % number)) for key in source.sample(KEYS, source.choice((1, 2, 5)))}
         )
     assert node.engine.history.extent.oldest > since + 50
-    return asking(node), since
+    return harness_for(node), since
 
 
-def pages(desk: HistoryHarness, what: int, *revisions: int, rows_max: int) -> list[Any]:
+def pages(harness: HistoryHarness, what: int, *revisions: int, rows_max: int) -> list[Any]:
     start, found = PREFIX, []
     while True:
-        result = desk.ask(what, start, end_of_prefix(PREFIX), *revisions, rows_max)
+        result = harness.request(what, start, end_of_prefix(PREFIX), *revisions, rows_max)
         assert len(result.rows) <= rows_max
         found += result.rows
         if result.next is None:
@@ -71,30 +71,34 @@ def test_a_rule_makes_everything_since_its_start_readable(
     last key.
     """
     monkeypatch.setattr(retained_search, "_SLICE_KEYS", 2)
-    desk, since = filled(node)
+    harness, since = filled(node)
     current = len(node.states) - 1
     for revision in range(since, current + 1):
         then: Any = node.states[revision]
-        assert [desk.value(key, revision) for key in KEPT] == [then.get(key) for key in KEPT]
+        assert [harness.value(key, revision) for key in KEPT] == [then.get(key) for key in KEPT]
         expected = [[key, *then[key]] for key in KEPT if key in then]
-        assert pages(desk, ipc.KEYS, revision, ipc.NOW, rows_max=rows_max) == expected
+        assert pages(harness, ipc.KEYS, revision, ipc.NOW, rows_max=rows_max) == expected
         until = min(revision + 7, current)
         later: Any = node.states[until]
-        results = [row for row in pages(desk, ipc.DIFFERENCES, revision, until, rows_max=rows_max) if row[1] != row[2]]
+        results = [
+            row for row in pages(harness, ipc.DIFFERENCES, revision, until, rows_max=rows_max) if row[1] != row[2]
+        ]
         assert results == [[key, then.get(key), later.get(key)] for key in KEPT if then.get(key) != later.get(key)]
-    refused = desk.ask(ipc.KEYS, PREFIX, end_of_prefix(PREFIX), since - 1)
+    refused = harness.request(ipc.KEYS, PREFIX, end_of_prefix(PREFIX), since - 1)
     assert (refused.rows, refused.oldest) == ([], since + 1)
-    assert desk.ask(ipc.KEYS, b"", b"", since).oldest == node.engine.history.extent.oldest, "no rule keeps all keys"
+    assert harness.request(ipc.KEYS, b"", b"", since).oldest == node.engine.history.extent.oldest, (
+        "no rule keeps all keys"
+    )
 
 
 @pytest.mark.parametrize("rows_max", [1, 100])
 def test_a_rule_makes_all_versions_of_a_key_readable(node: Node, rows_max: int) -> None:
-    desk, _ = filled(node)
+    harness, _ = filled(node)
     for key in KEPT:
         found: list[Any] = []
         revision: Any = ipc.NOW
         while revision is not None:
-            result = desk.ask(ipc.VERSIONS, key, key + b"\x00", revision, ipc.NOW, rows_max)
+            result = harness.request(ipc.VERSIONS, key, key + b"\x00", revision, ipc.NOW, rows_max)
             found += [(row[0], row[2]) for row in result.rows]
             revision = result.next
         states: Any = node.states
@@ -105,14 +109,14 @@ def test_a_rule_makes_all_versions_of_a_key_readable(node: Node, rows_max: int) 
 
 def test_a_rule_by_count_does_not_hide_what_the_history_still_has(node: Node) -> None:
     node.rule(PrefixRule(PREFIX, count=1))
-    node.rest()
+    node.run_until_idle()
     for _ in range(30):  # This makes the rule older than the event history.
         node.write({b"a": b""})
     first, second, _ = (node.write({b"b/1": value}) for value in (b"1", b"2", b"3"))
-    node.rest()
-    assert asking(node).value(b"b/1", first) == [b"1", first]
-    assert asking(node).value(b"b/1", second) == [b"2", second]
-    versions = asking(node).ask(ipc.VERSIONS, b"b/1", b"b/1\x00", ipc.NOW)
+    node.run_until_idle()
+    assert harness_for(node).value(b"b/1", first) == [b"1", first]
+    assert harness_for(node).value(b"b/1", second) == [b"2", second]
+    versions = harness_for(node).request(ipc.VERSIONS, b"b/1", b"b/1\x00", ipc.NOW)
     assert [row[2] for row in versions.rows] == [b"3", b"2", b"1"]
 
 
@@ -120,16 +124,16 @@ def test_times_go_back_as_far_as_the_rule(node: Node) -> None:
     """Planted bug: only the times in the event history are searched."""
     node.write({b"b/1": b"0"})
     node.rule(PrefixRule(PREFIX))
-    node.rest()
-    switch_times(asking(node), 5_000_000, 0)
+    node.run_until_idle()
+    switch_times(harness_for(node), 5_000_000, 0)
     at = {}
     for number in range(40):
         node.clock_ms += 2_000
         at[node.write({b"b/1": b"%d" % number})] = 5_000_000 + node.clock_ms
-    desk = asking(node)
+    harness = harness_for(node)
     for revision, time_ms in at.items():
-        assert desk.ask(ipc.REVISION_AT_TIME, b"b/1", b"b/1\x00", time_ms + 500).rows[0][0] == revision
-    assert desk.ask(ipc.REVISION_AT_TIME, b"c", b"c\x00", min(at.values())).rows == []
+        assert harness.request(ipc.REVISION_AT_TIME, b"b/1", b"b/1\x00", time_ms + 500).rows[0][0] == revision
+    assert harness.request(ipc.REVISION_AT_TIME, b"c", b"c\x00", min(at.values())).rows == []
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -137,8 +141,8 @@ def test_a_time_selects_the_exact_state_or_one_that_is_refused(node: Node, seed:
     """Many revisions share a second, while rules remove changes and keys are purged."""
     source = random.Random(seed)
     node.rule(PrefixRule(PREFIX, *source.choice(((0, 0), (0, 20), (15_000, 0)))), PrefixRule(b"b/2"))
-    switch_times(asking(node), 5_000_000, 0)
-    node.rest()
+    switch_times(harness_for(node), 5_000_000, 0)
+    node.run_until_idle()
     first = node.engine.position().revision + 1
     for number in range(200):
         node.clock_ms += source.choice((0, 1, 30, 30, 400))
@@ -146,14 +150,14 @@ def test_a_time_selects_the_exact_state_or_one_that_is_refused(node: Node, seed:
         is_purge = key == b"b/1" and number < 100 and source.random() < 0.1
         node.write({limits.PURGE_KEY: key} if is_purge else {key: source.choice((None, b"%d" % number))})
         if source.random() < 0.05:
-            node.rest()
-    node.rest()
+            node.run_until_idle()
+    node.run_until_idle()
     node.check()
-    desk, history, answered = asking(node), node.history(), 0
+    harness, history, answered = harness_for(node), node.history(), 0
     for clock_ms in {clock_ms + more for clock_ms in node.clocks[first:] for more in (0, 29)}:
         then = node.states[max(at for at, written_ms in enumerate(node.clocks) if written_ms <= clock_ms)]
         for start, end in ((PREFIX, end_of_prefix(PREFIX)), (b"b/1", b"b/1\x00")):
-            for revision, *_ in desk.ask(ipc.REVISION_AT_TIME, start, end, 5_000_000 + clock_ms).rows:
+            for revision, *_ in harness.request(ipc.REVISION_AT_TIME, start, end, 5_000_000 + clock_ms).rows:
                 for key in KEPT:
                     if start <= key < end and type(state := history.state_at(key, revision)) is not int:
                         assert state == then.get(key), (key, clock_ms)
@@ -164,15 +168,15 @@ def test_a_time_selects_the_exact_state_or_one_that_is_refused(node: Node, seed:
 def test_messages_are_not_kept_and_those_of_an_earlier_release_go(node: Node) -> None:
     message = limits.MESSAGE_PREFIX + b"news"
     node.rule(PrefixRule(b""))
-    node.rest()
+    node.run_until_idle()
     published = node.write({message: b"hello", b"a": b"1"})
     node.write({message: None})
     assert [*node.rows()] == [b"a"]
     node.engine.retention.replace((), {retained_key(message, published): pack((node.clock_ms, b"hello"))})
     for _ in range(30):
         node.write({b"c": b""})
-    assert asking(node).ask(ipc.KEYS, b"", b"", published).rows == [[b"a", b"1", published]]
-    node.rest()
+    assert harness_for(node).request(ipc.KEYS, b"", b"", published).rows == [[b"a", b"1", published]]
+    node.run_until_idle()
     assert [*node.rows()] == [b"a", b"c"]
 
 
@@ -181,11 +185,11 @@ def test_purged_values_are_never_returned(node: Node) -> None:
     existed.
     """
     node.write({b"a": b"older"}, {b"a": b"secret"}, {b"b": b"1"}, {b"a": b"new"})
-    desk = asking(node)
+    harness = harness_for(node)
     node.write({limits.PURGE_KEY: b"a"})
-    node.rest()
-    assert [desk.value(b"a", revision) for revision in range(5)] == [None, 4, 4, 4, [b"new", 4]]
-    assert [row[:3:2] for row in desk.ask(ipc.VERSIONS, b"a", b"a\x00", ipc.NOW).rows] == [[4, b"new"]]
-    assert desk.ask(ipc.KEYS, b"", b"", 2).next == 4
-    assert desk.ask(ipc.KEYS, b"", b"", 4).rows == [[b"a", b"new", 4], [b"b", b"1", 3]]
-    assert desk.ask(ipc.DIFFERENCES, b"", b"", 0, 3).rows == [[b"a", None, 5], [b"b", None, [b"1", 3]]]
+    node.run_until_idle()
+    assert [harness.value(b"a", revision) for revision in range(5)] == [None, 4, 4, 4, [b"new", 4]]
+    assert [row[:3:2] for row in harness.request(ipc.VERSIONS, b"a", b"a\x00", ipc.NOW).rows] == [[4, b"new"]]
+    assert harness.request(ipc.KEYS, b"", b"", 2).next == 4
+    assert harness.request(ipc.KEYS, b"", b"", 4).rows == [[b"a", b"new", 4], [b"b", b"1", 3]]
+    assert harness.request(ipc.DIFFERENCES, b"", b"", 0, 3).rows == [[b"a", None, 5], [b"b", None, [b"1", 3]]]

@@ -44,14 +44,14 @@ class Node:
 
     def _open(self) -> None:
         self.engine = Engine(self._path, self._settings)
-        self.upkeep = RetentionWorker(self.engine, lambda: self.has_room, lambda: 0)
+        self.worker = RetentionWorker(self.engine, lambda: self.has_room, lambda: 0)
 
     def reopen(self) -> None:
         self.close()
         self._open()
 
     def close(self) -> None:
-        self.upkeep.close()
+        self.worker.close()
         self.engine.flush()
         self.engine.close()
 
@@ -76,15 +76,15 @@ class Node:
     def rule(self, *rules: PrefixRule) -> int:
         return self.write({limits.RETENTION_KEY: retention.encode_rules(rules)})
 
-    def rest(self, after_slice: Callable[[], None] = lambda: None) -> None:
+    def run_until_idle(self, after_slice: Callable[[], None] = lambda: None) -> None:
         """Run the retention worker until it is idle, including one complete pass."""
         for _ in range(2):
             self.now_ns += PASS_INTERVAL_NS
             for _ in range(1_000):
-                self.now_ns = max(self.now_ns, self.upkeep.next_ns)
-                self.upkeep.advance(self.now_ns)
+                self.now_ns = max(self.now_ns, self.worker.next_ns)
+                self.worker.advance(self.now_ns)
                 after_slice()
-                if self.upkeep._job is None:
+                if self.worker._job is None:
                     break
             else:
                 pytest.fail("the upkeep does not end")
@@ -122,9 +122,9 @@ class Node:
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:
-    made = Node(tmp_path)
-    yield made
-    made.close()
+    node = Node(tmp_path)
+    yield node
+    node.close()
 
 
 def test_rows_sort_by_key_and_then_by_the_last_change() -> None:
@@ -142,7 +142,7 @@ def test_a_rarely_written_key_keeps_its_history_next_to_a_hot_key(tmp_path: Path
     node = Node(tmp_path, history_revisions=100)
     before = node.write({b"risk/A": b"500"}, {b"risk/B": b"1"})
     node.rule(PrefixRule(b"risk/"))
-    node.rest()
+    node.run_until_idle()
     changed = node.write({b"risk/A": b"900"})
     for tick in range(50):
         ticks: list[dict[bytes, bytes | None]] = [{b"prices/A": b"%d" % (tick * 10 + more)} for more in range(10)]
@@ -180,25 +180,25 @@ def test_history_is_correct_after_any_mix_of_writes_rules_and_restarts(tmp_path:
                 case 1:
                     node.reopen()
                 case 2 | 3:
-                    node.rest()
+                    node.run_until_idle()
                 case 4:
-                    node.upkeep.advance(node.now_ns)
+                    node.worker.advance(node.now_ns)
                 case _:
                     values = (None, b"", b"%d" % source.randrange(99))
                     events = [source.sample(KEYS, 2) for _ in range(source.randrange(1, 4))]
                     node.write(*({key: source.choice(values) for key in event} for event in events))
         node.check()
-        node.rest()
+        node.run_until_idle()
         node.check()
         node.close()
 
 
 def test_only_the_last_changes_are_kept_by_count(node: Node) -> None:
     node.rule(PrefixRule(b"b/", count=3))
-    node.rest()
+    node.run_until_idle()
     for number in range(10):
         node.write({b"b/1": b"%d" % number, b"c": b"x"})
-    node.rest()
+    node.run_until_idle()
     last = node.engine.position().revision
     assert node.rows() == {b"b/1": [last, last - 1, last - 2, 0]}, "the last one says that there were more"
     assert node.history().state_at(b"b/1", last - 3) == last - 2
@@ -208,7 +208,7 @@ def test_only_the_last_changes_are_kept_by_count(node: Node) -> None:
 def test_only_recent_changes_are_kept_by_age(node: Node) -> None:
     """The value that was current at the cutoff is kept, although it is older. Keys deleted long ago leave no rows."""
     node.rule(PrefixRule(b"", age_ms=10 * MINUTE_MS))
-    node.rest()
+    node.run_until_idle()
     node.write({b"a": b"gone"})
     node.write({b"a": None})
     for number in range(40):
@@ -217,9 +217,9 @@ def test_only_recent_changes_are_kept_by_age(node: Node) -> None:
     quiet = node.write({b"c": b"quiet"})
     node.clock_ms += 30 * MINUTE_MS
     last = node.write({b"b/2": b"now"})
-    node.rest()
+    node.run_until_idle()
     assert node.rows() == {b"b/1": [quiet - 1], b"b/2": [last], b"c": [quiet]}
-    assert node.upkeep.statistics()["removed_total"] >= 41
+    assert node.worker.statistics()["removed_total"] >= 41
     node.check()
 
 
@@ -235,12 +235,12 @@ def test_the_past_is_right_in_the_middle_of_a_pass(
     """
     monkeypatch.setattr(retention_worker, "_SLICE_ROWS", slice_rows)
     node.rule(PrefixRule(b"", **limit))
-    node.rest()
+    node.run_until_idle()
     for minute in range(20):
         node.clock_ms += MINUTE_MS
         value = b"%d" % minute
         node.write({b"a": value}, {b"ab": value if minute < 9 else None} if minute < 10 else {b"c": value})
-    node.rest(node.check)
+    node.run_until_idle(node.check)
     kept = node.rows()
     assert len(kept[b"a"]) <= 7
     assert (b"ab" in kept) == ("age_ms" not in limit)
@@ -257,13 +257,13 @@ def test_removal_keeps_up_with_writes_that_leave_it_no_time(
     monkeypatch.setattr(retention_worker, "_GROWTH_WEIGHT_MIN", 10_000)
     node = Node(tmp_path)
     node.rule(PrefixRule(b"", **limit))
-    node.rest()
-    node.upkeep = RetentionWorker(node.engine, lambda: True, itertools.count(step=NS_PER_S).__next__)
+    node.run_until_idle()
+    node.worker = RetentionWorker(node.engine, lambda: True, itertools.count(step=NS_PER_S).__next__)
     most = 0
     for _ in range(100):
         node.clock_ms += 1_000
         node.write({b"%03d" % number: b"value" for number in range(200)})
-        node.upkeep.advance(0)
+        node.worker.advance(0)
         most = max(most, node.engine.retention.extent.rows)
     node.close()
     assert most < 2.5 * 2_000
@@ -273,7 +273,7 @@ def test_frequent_purges_do_not_keep_a_pass_from_the_last_keys(node: Node, monke
     """Planted bug: each purge restarts the pass at the first key, or at the start of the same key's long history."""
     monkeypatch.setattr(retention_worker, "_SLICE_ROWS", 10)
     node.rule(PrefixRule(b"", count=1), PrefixRule(b"050 long", count=100))
-    node.rest()
+    node.run_until_idle()
     for value in range(100):
         node.write({b"050 long": b"%d" % value})
     for value in range(5):
@@ -282,8 +282,8 @@ def test_frequent_purges_do_not_keep_a_pass_from_the_last_keys(node: Node, monke
         node.write({limits.PURGE_KEY: b"secret"})
         slices = 0
         while slices < 3:
-            node.now_ns = max(node.now_ns, node.upkeep.next_ns)
-            node.upkeep.advance(node.now_ns)
+            node.now_ns = max(node.now_ns, node.worker.next_ns)
+            node.worker.advance(node.now_ns)
             slices += not node.engine.purges
     assert max(len(rows) for key, rows in node.rows().items() if key != b"050 long") == 2
     node.check()
@@ -294,14 +294,14 @@ def test_small_writes_make_a_pass_read_little_of_large_values(node: Node) -> Non
     second.
     """
     node.rule(PrefixRule(b"a", count=1), PrefixRule(b"b"))
-    node.rest()
+    node.run_until_idle()
     node.write({b"a%d" % number: bytes(64 * limits.KIB) for number in range(100)})
     node.now_ns += PASS_INTERVAL_NS
-    node.upkeep.advance(node.now_ns)
+    node.worker.advance(node.now_ns)
     node.write({b"b%d" % number: b"1" for number in range(700)})
-    node.upkeep.advance(node.now_ns)
-    assert node.upkeep._pass is not None
-    assert 0 < node.upkeep._pass.read_weight < limits.MIB
+    node.worker.advance(node.now_ns)
+    assert node.worker._pass is not None
+    assert 0 < node.worker._pass.read_weight < limits.MIB
 
 
 @pytest.mark.sources
@@ -316,16 +316,16 @@ def test_a_pass_begins_anew_when_a_full_disk_has_refused_a_slice(node: Node, mon
 
     monkeypatch.setattr(retention_worker, "_SLICE_ROWS", 5)
     node.rule(PrefixRule(b"", count=2))
-    node.rest()
+    node.run_until_idle()
     for number in range(20):
         node.write({b"a": b"%d" % number})
     with monkeypatch.context() as full:
         full.setattr(node.engine, "amend", refuse)
         for _ in range(3):  # The ranges before the key's range are empty.
-            node.upkeep.advance(node.now_ns + PASS_INTERVAL_NS)
+            node.worker.advance(node.now_ns + PASS_INTERVAL_NS)
     assert not node.has_room
     node.has_room = True
-    node.rest(node.check)
+    node.run_until_idle(node.check)
     assert len(node.rows()[b"a"]) == 3
 
 
@@ -333,11 +333,11 @@ def test_without_a_rule_nothing_is_left(node: Node) -> None:
     digest = digest_of(node.engine)
     node.write({b"a": b"1"})
     node.rule(PrefixRule(b""))
-    node.rest()
+    node.run_until_idle()
     node.write({b"a": b"2", b"b/1": b"3"})
     assert node.rows() == {b"a": [3, 1], b"b/1": [3]}
     node.rule()
-    node.rest()
+    node.run_until_idle()
     assert node.rows() == {}
     assert node.engine.retention.extent == (0, 0)
     assert digest != digest_of(node.engine)
@@ -348,7 +348,7 @@ def test_the_state_hash_does_not_depend_on_what_was_copied_or_removed_so_far(nod
     node.rule(PrefixRule(b"", count=1))
     node.write({b"a": b"3"}, {b"a": b"4"})
     before = digest_of(node.engine)
-    node.rest()
+    node.run_until_idle()
     assert digest_of(node.engine) == before
 
 
@@ -357,14 +357,14 @@ def test_a_copy_that_a_restart_interrupts_begins_anew(node: Node) -> None:
     node.write({b"key%05d" % number: bytes(100) for number in range(5_000)})
     node.rule(PrefixRule(b"key"))
     while not node.rows():
-        node.upkeep.advance(node.now_ns)
-        node.now_ns = node.upkeep.next_ns
+        node.worker.advance(node.now_ns)
+        node.now_ns = node.worker.next_ns
     assert node.history().complete_since(b"key", b"kez") is None
-    assert node.upkeep.statistics()["rules_incomplete"] == 1
+    assert node.worker.statistics()["rules_incomplete"] == 1
     assert 0 < len(node.rows()) < 5_000
     node.reopen()
     later = node.write({b"key00000": b"new"})
-    node.rest()
+    node.run_until_idle()
     assert node.history().complete_since(b"key", b"kez") == later
     assert len(node.rows()) == 5_000
     node.check()
@@ -375,11 +375,11 @@ def test_a_copy_does_not_bring_back_what_was_purged_meanwhile(node: Node) -> Non
     node.write({b"key%05d" % number: b"secret" for number in range(5_000)})
     node.rule(PrefixRule(b"key"))
     while not node.rows():
-        node.upkeep.advance(node.now_ns)
-        node.now_ns = node.upkeep.next_ns
+        node.worker.advance(node.now_ns)
+        node.now_ns = node.worker.next_ns
     node.write({b"key04999": b"new"})
     node.write({limits.PURGE_KEY: b"key04999"})
-    node.rest()
+    node.run_until_idle()
     changes, _ = node.history().changes(b"key04999", 1 << 40, 10, 1 << 20)
     assert [change.value for change in changes] == [b"new"]
     node.check()
@@ -389,19 +389,19 @@ def test_nothing_is_copied_while_the_disk_is_full(node: Node) -> None:
     node.write({b"a": b"1"})
     node.rule(PrefixRule(b""))
     node.has_room = False
-    node.upkeep.advance(0)
-    assert node.upkeep.statistics()["rules_incomplete"] == 1
-    assert node.upkeep.next_ns == NS_PER_S
+    node.worker.advance(0)
+    assert node.worker.statistics()["rules_incomplete"] == 1
+    assert node.worker.next_ns == NS_PER_S
     node.has_room = True
     node.now_ns = NS_PER_S
-    node.rest()
-    assert node.upkeep.statistics()["rules_incomplete"] == 0
+    node.run_until_idle()
+    assert node.worker.statistics()["rules_incomplete"] == 0
 
 
 def test_a_range_is_read_as_it_was(node: Node) -> None:
     node.write(dict.fromkeys(KEYS[:5], b"1"))
     node.rule(PrefixRule(b""))
-    node.rest()
+    node.run_until_idle()
     since = node.write({b"a": None, b"ab": b"2"}, {b"c": b"3"})
     node.write({key: None for key in KEYS if key in node.states[-1]})
     history = node.history()

@@ -74,7 +74,7 @@ class HistoryHarness:
     ) -> None:
         self.past.begin(HistoryQuery(0, 0, NEVER_NS, b"api", 7, 1, what, start, end, revision, until, rows_max))
 
-    def ask(self, what: int, start: bytes, end: bytes, revision: int, *options: int) -> Reply:
+    def request(self, what: int, start: bytes, end: bytes, revision: int, *options: int) -> Reply:
         self.begin(what, start, end, revision, *options)
         while self.past.busy:
             self.past.advance(0)
@@ -85,24 +85,24 @@ class HistoryHarness:
         """Return [value, revision], or None if the key did not exist. If its state is unknown, return a revision
         number.
         """
-        rows = self.ask(ipc.VALUE, key, key + b"\x00", revision).rows
+        rows = self.request(ipc.VALUE, key, key + b"\x00", revision).rows
         return rows[0][1] if rows else None
 
 
 @pytest.fixture
-def desk(tmp_path: Path) -> Iterator[HistoryHarness]:
+def harness(tmp_path: Path) -> Iterator[HistoryHarness]:
     engine = Engine(tmp_path / "db", settings())
     yield HistoryHarness(engine)
     engine.close()
 
 
-def fill(desk: HistoryHarness, source: random.Random, revisions: int) -> None:
+def fill(harness: HistoryHarness, source: random.Random, revisions: int) -> None:
     """Keys are set, deleted and set again, alone and together, in writes of one revision or several."""
     left = revisions
     while left:
         together = min(left, source.choice((1, 1, 5)))
         left -= together
-        desk.write(
+        harness.write(
             *(
                 {key: source.choice((None, b"", b"%d" % source.randrange(3))) for key in source.sample(KEYS, k)}
                 for k in source.choices((1, 2, len(KEYS)), k=together)
@@ -114,29 +114,29 @@ def fill(desk: HistoryHarness, source: random.Random, revisions: int) -> None:
 def filled(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[HistoryHarness]:
     monkeypatch.setattr(past_module, "_SLICE_ROWS_MAX", 3)
     engine = Engine(tmp_path / "db", settings(revisions=request.param))
-    desk = HistoryHarness(engine)
-    fill(desk, random.Random(request.param), 120)
-    yield desk
+    harness = HistoryHarness(engine)
+    fill(harness, random.Random(request.param), 120)
+    yield harness
     engine.close()
 
 
-def check_state(desk: HistoryHarness, key: bytes, revision: int, told: Any) -> None:
-    """Check that `told` is the key's state at `revision` or, if the history lacks that state, the revision of its next
+def check_state(harness: HistoryHarness, key: bytes, revision: int, state: Any) -> None:
+    """Check that `state` is the key's state at `revision` or, if the history lacks that state, the revision of its next
     change.
     """
-    if isinstance(told, int):
-        oldest = desk.engine.history.extent.oldest
+    if isinstance(state, int):
+        oldest = harness.engine.history.extent.oldest
         assert oldest > 1
-        was = desk.states[revision].get(key)
+        was = harness.states[revision].get(key)
         assert was is None or was[1] < oldest
-        changed = [at for at in range(revision + 1, len(desk.states)) if _changes(desk, key, at)]
-        assert told == changed[0]
+        changed = [at for at in range(revision + 1, len(harness.states)) if _changes(harness, key, at)]
+        assert state == changed[0]
     else:
-        assert told == desk.states[revision].get(key), (key, revision)
+        assert state == harness.states[revision].get(key), (key, revision)
 
 
-def _changes(desk: HistoryHarness, key: bytes, revision: int) -> bool:
-    return any(key in event[2][::2] for event in desk.engine.history.read(revision, 1))
+def _changes(harness: HistoryHarness, key: bytes, revision: int) -> bool:
+    return any(key in event[2][::2] for event in harness.engine.history.read(revision, 1))
 
 
 def test_a_value_is_read_correctly_at_every_retained_revision(filled: HistoryHarness) -> None:
@@ -159,37 +159,39 @@ def test_what_is_not_kept_is_refused_with_the_oldest_revision(filled: HistoryHar
     """
     oldest = filled.engine.history.extent.oldest
     for revision in (*range(oldest - 1), filled.engine.position().revision + 1):
-        result = filled.ask(ipc.VALUE, b"a", b"a\x00", revision)
+        result = filled.request(ipc.VALUE, b"a", b"a\x00", revision)
         assert (result.oldest, result.rows, result.revision) == (oldest, [], 120)
 
 
 def test_a_key_whose_value_is_older_than_the_history_is_known_as_long_as_it_stays(tmp_path: Path) -> None:
     engine = Engine(tmp_path / "db", settings(revisions=10))
-    desk = HistoryHarness(engine)
-    desk.write({b"quiet": b"1"})
+    harness = HistoryHarness(engine)
+    harness.write({b"quiet": b"1"})
     for _ in range(30):
-        desk.write({b"loud": b"x"})
+        harness.write({b"loud": b"x"})
     oldest = engine.history.extent.oldest
     assert oldest > 2
-    assert desk.value(b"quiet", oldest) == [b"1", 1]
-    assert desk.ask(ipc.VERSIONS, b"quiet", b"quiet\x00", ipc.NOW).rows == [[1, 0, b"1", 0, None]]
-    changed = desk.write({b"quiet": b"2"})
-    assert desk.value(b"quiet", changed - 1) == changed
-    assert desk.ask(ipc.VERSIONS, b"quiet", b"quiet\x00", ipc.NOW).rows == [[changed, 1_000 + changed, b"2", 0, None]]
+    assert harness.value(b"quiet", oldest) == [b"1", 1]
+    assert harness.request(ipc.VERSIONS, b"quiet", b"quiet\x00", ipc.NOW).rows == [[1, 0, b"1", 0, None]]
+    changed = harness.write({b"quiet": b"2"})
+    assert harness.value(b"quiet", changed - 1) == changed
+    assert harness.request(ipc.VERSIONS, b"quiet", b"quiet\x00", ipc.NOW).rows == [
+        [changed, 1_000 + changed, b"2", 0, None]
+    ]
     engine.close()
 
 
-def test_after_a_restore_only_the_new_history_is_returned(desk: HistoryHarness) -> None:
+def test_after_a_restore_only_the_new_history_is_returned(harness: HistoryHarness) -> None:
     """A restore advances the revision and discards the history. The old cluster may have used the skipped revisions for
     other changes.
     """
-    desk.write({b"a": b"1"})
-    index, revision, _ = desk.engine.position()
+    harness.write({b"a": b"1"})
+    index, revision, _ = harness.engine.position()
     restored = revision + 1_000
-    desk.engine.write({}, AppliedPosition(index, restored, 1_000))
-    assert desk.value(b"a", restored) == [b"1", 1]
+    harness.engine.write({}, AppliedPosition(index, restored, 1_000))
+    assert harness.value(b"a", restored) == [b"1", 1]
     for gone in (1, revision + 1, restored - 1):
-        result = desk.ask(ipc.VALUE, b"a", b"a\x00", gone)
+        result = harness.request(ipc.VALUE, b"a", b"a\x00", gone)
         assert (result.oldest, result.rows) == (restored + 1, [])
 
 
@@ -201,7 +203,7 @@ def test_the_versions_of_a_key_come_page_by_page(filled: HistoryHarness, rows_ma
         found: list[Any] = []
         revision = ipc.NOW
         while True:
-            result = filled.ask(ipc.VERSIONS, key, key + b"\x00", revision, ipc.NOW, rows_max)
+            result = filled.request(ipc.VERSIONS, key, key + b"\x00", revision, ipc.NOW, rows_max)
             assert len(result.rows) <= rows_max
             found += result.rows
             if result.next is None:
@@ -224,7 +226,7 @@ def test_the_differences_are_those_of_the_two_states(filled: HistoryHarness, pre
         start, end = prefix, end_of_prefix(prefix)
         found: dict[bytes, Any] = {}
         while True:
-            result = filled.ask(ipc.DIFFERENCES, start, end, begin, until, rows_max)
+            result = filled.request(ipc.DIFFERENCES, start, end, begin, until, rows_max)
             assert len(result.rows) <= rows_max
             assert not found or all(key > max(found) for key, _, _ in result.rows)
             found |= {key: (before, after) for key, before, after in result.rows}
@@ -238,31 +240,31 @@ def test_the_differences_are_those_of_the_two_states(filled: HistoryHarness, pre
             assert after == filled.states[until].get(key)
 
 
-def test_a_diff_includes_the_deadline_and_lease_of_the_current_value(desk: HistoryHarness) -> None:
-    desk.write({b"a": b"1"})
-    engine = desk.engine
+def test_a_diff_includes_the_deadline_and_lease_of_the_current_value(harness: HistoryHarness) -> None:
+    harness.write({b"a": b"1"})
+    engine = harness.engine
     engine.write({b"a": (b"2", 2, 5_000, 0)}, AppliedPosition(2, 2, 1_000), events=[(2, 1_002, [b"a", b"2"])])
-    assert desk.ask(ipc.DIFFERENCES, b"", b"", 1).rows == [[b"a", [b"1", 1], [b"2", 2, 5_000, 0]]]
+    assert harness.request(ipc.DIFFERENCES, b"", b"", 1).rows == [[b"a", [b"1", 1], [b"2", 2, 5_000, 0]]]
 
 
-def test_internal_keys_are_never_returned(desk: HistoryHarness) -> None:
+def test_internal_keys_are_never_returned(harness: HistoryHarness) -> None:
     """Internal keys include the token hashes. Planted bug: the range of all keys has no upper bound."""
-    desk.write({limits.TOKENS_KEY: b"secret", b"a": b"1"})
-    assert [row[0] for row in desk.ask(ipc.DIFFERENCES, b"", b"", 0).rows] == [b"a"]
+    harness.write({limits.TOKENS_KEY: b"secret", b"a": b"1"})
+    assert [row[0] for row in harness.request(ipc.DIFFERENCES, b"", b"", 0).rows] == [b"a"]
 
 
-def switch_times(desk: HistoryHarness, behind_ms: int, least_ms: int) -> None:
+def switch_times(harness: HistoryHarness, behind_ms: int, least_ms: int) -> None:
     """Record a new clock offset from the next revision on, as kv/recorded_time.py does."""
-    index, revision, clock_ms = desk.engine.position()
+    index, revision, clock_ms = harness.engine.position()
     row = {rows.time_from(revision + 1): rows.TimeRow(behind_ms, least_ms).packed()}
-    desk.engine.write({}, AppliedPosition(index + 1, revision, clock_ms), row)
+    harness.engine.write({}, AppliedPosition(index + 1, revision, clock_ms), row)
 
 
-def moment(desk: HistoryHarness, time_ms: int) -> Any:
+def moment(harness: HistoryHarness, time_ms: int) -> Any:
     """Return the revision at this time. If the time is too early, return the first revision with a known time, and that
     time.
     """
-    result = desk.ask(ipc.REVISION_AT_TIME, b"", b"", time_ms)
+    result = harness.request(ipc.REVISION_AT_TIME, b"", b"", time_ms)
     return result.rows[0][0] if result.rows else result.next
 
 
@@ -273,86 +275,86 @@ def test_a_time_selects_the_latest_revision_at_or_before_it(tmp_path: Path) -> N
     leader.
     """
     engine = Engine(tmp_path / "db", settings(revisions=50))
-    desk = HistoryHarness(engine)
-    assert moment(desk, 5_000) is None
+    harness = HistoryHarness(engine)
+    assert moment(harness, 5_000) is None
     for _ in range(4):
-        desk.write({b"a": b"1"}, {b"b": b"1"}, {b"a": None})
-    assert moment(desk, 5_000) is None, "nobody has told the time"
-    switch_times(desk, 10_000, 0)
+        harness.write({b"a": b"1"}, {b"b": b"1"}, {b"a": None})
+    assert moment(harness, 5_000) is None, "nobody has told the time"
+    switch_times(harness, 10_000, 0)
     for _ in range(4):
-        desk.write({b"a": b"1"}, {b"b": b"1"}, {b"a": None})
-    switch_times(desk, 9_990, 11_024)
+        harness.write({b"a": b"1"}, {b"b": b"1"}, {b"a": None})
+    switch_times(harness, 9_990, 11_024)
     for _ in range(4):
-        desk.write({b"a": b"1"}, {b"b": b"1"}, {b"a": None})
+        harness.write({b"a": b"1"}, {b"b": b"1"}, {b"a": None})
     times = {revision: 11_000 + revision for revision in range(13, 25)}
     times |= {revision: max(10_990 + revision, 11_024) for revision in range(25, 37)}
-    for asked in range(11_013, 11_030):
-        assert moment(desk, asked) == max(revision for revision, time_ms in times.items() if time_ms <= asked)
-    assert moment(desk, 11_012) == [13, 11_013]
-    told = desk.ask(ipc.VERSIONS, b"b", b"b\x00", ipc.NOW).rows
-    assert [(revision, time_ms) for revision, _, _, time_ms, _ in told] == [
+    for query_ms in range(11_013, 11_030):
+        assert moment(harness, query_ms) == max(revision for revision, time_ms in times.items() if time_ms <= query_ms)
+    assert moment(harness, 11_012) == [13, 11_013]
+    rows = harness.request(ipc.VERSIONS, b"b", b"b\x00", ipc.NOW).rows
+    assert [(revision, time_ms) for revision, _, _, time_ms, _ in rows] == [
         (revision, times.get(revision, 0)) for revision in range(35, 0, -3)
     ]
     for _ in range(40):
-        desk.write({b"a": b"1"})
+        harness.write({b"a": b"1"})
     oldest = engine.history.extent.oldest
-    assert moment(desk, 11_013) == [oldest, max(10_990 + oldest, 11_024)]
+    assert moment(harness, 11_013) == [oldest, max(10_990 + oldest, 11_024)]
     engine.close()
 
 
-def test_a_time_about_which_the_clocks_of_leaders_disagree_is_refused(desk: HistoryHarness) -> None:
+def test_a_time_about_which_the_clocks_of_leaders_disagree_is_refused(harness: HistoryHarness) -> None:
     """A leader's clock was briefly six hours ahead, so later writes all get the same recorded time until real time
     catches up.
 
     Planted bug: a query for a time within those six hours returns the state from before them.
     """
     six_hours_ms = 21_600_000
-    switch_times(desk, 10_000, 0)
-    desk.write({b"a": b"monday"})
-    switch_times(desk, 10_000 + six_hours_ms, 0)
-    desk.write({b"a": b"tuesday"})
-    switch_times(desk, 10_000, 11_002 + six_hours_ms)
-    desk.write({b"a": b"wednesday"})
-    assert moment(desk, 11_001) == 1
-    for asked in (11_003, 11_002 + six_hours_ms - 1):
-        assert moment(desk, asked) == [ipc.AMBIGUOUS_TIME, 0]
-    assert moment(desk, 11_002 + six_hours_ms) == 3
+    switch_times(harness, 10_000, 0)
+    harness.write({b"a": b"monday"})
+    switch_times(harness, 10_000 + six_hours_ms, 0)
+    harness.write({b"a": b"tuesday"})
+    switch_times(harness, 10_000, 11_002 + six_hours_ms)
+    harness.write({b"a": b"wednesday"})
+    assert moment(harness, 11_001) == 1
+    for query_ms in (11_003, 11_002 + six_hours_ms - 1):
+        assert moment(harness, query_ms) == [ipc.AMBIGUOUS_TIME, 0]
+    assert moment(harness, 11_002 + six_hours_ms) == 3
 
 
 @pytest.mark.sources
-def test_searches_do_not_iterate_over_tombstones(desk: HistoryHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_searches_do_not_iterate_over_tombstones(harness: HistoryHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """RocksDB visits tombstones one by one.
 
     Planted bugs: seeking a deleted key in the view steps through all tombstones after it; a reverse iteration runs past
     the start of the history, into the tombstones of all trimmed rows.
     """
     for _ in range(3):
-        desk.write(dict.fromkeys(KEYS, b"1"))
-    desk.write(dict.fromkeys(KEYS))
-    begun: list[bytes] = []
+        harness.write(dict.fromkeys(KEYS, b"1"))
+    harness.write(dict.fromkeys(KEYS))
+    seeks: list[bytes] = []
     seek = DatabaseView._seek
 
-    def noted(view: DatabaseView, low: bytes, high: bytes, reverse: bool) -> Any:
-        begun.append(low)
+    def recording_seek(view: DatabaseView, low: bytes, high: bytes, reverse: bool) -> Any:
+        seeks.append(low)
         return seek(view, low, high, reverse)
 
-    monkeypatch.setattr(DatabaseView, "_seek", noted)
-    assert len(desk.ask(ipc.DIFFERENCES, b"", b"", 3).rows) == len(KEYS)
-    assert desk.ask(ipc.VERSIONS, b"x", b"x\x00", ipc.NOW).rows == []
-    assert {low for low in begun if low >= DATA} == {history_key(1)}
-    view = desk.engine.view_with_history()
+    monkeypatch.setattr(DatabaseView, "_seek", recording_seek)
+    assert len(harness.request(ipc.DIFFERENCES, b"", b"", 3).rows) == len(KEYS)
+    assert harness.request(ipc.VERSIONS, b"x", b"x\x00", ipc.NOW).rows == []
+    assert {low for low in seeks if low >= DATA} == {history_key(1)}
+    view = harness.engine.view_with_history()
     taken, ended = view.take(history_key(2), HISTORY_END, 10, limits.MIB, reverse=True)
     assert ([key for key, _ in taken], ended) == ([history_key(4), history_key(3), history_key(2)], True)
     assert view._iterator.key() == history_key(2), "it went on"
     view.close()
 
 
-def test_large_values_make_small_pages(desk: HistoryHarness) -> None:
+def test_large_values_make_small_pages(harness: HistoryHarness) -> None:
     for number in range(6):
-        desk.write({b"k%d" % number: bytes(ANSWER_BYTES_MAX // 2)})
+        harness.write({b"k%d" % number: bytes(ANSWER_BYTES_MAX // 2)})
     start, found = b"", []
     while True:
-        result = desk.ask(ipc.DIFFERENCES, start, b"", 0)
+        result = harness.request(ipc.DIFFERENCES, start, b"", 0)
         assert len(result.rows) <= 2
         found += [key for key, _, _ in result.rows]
         if result.next is None:
@@ -366,41 +368,41 @@ def test_a_query_runs_in_slices_and_keeps_its_state(tmp_path: Path) -> None:
     iteration.
     """
     engine = Engine(tmp_path / "db", settings(revisions=5_000))
-    desk = HistoryHarness(engine)
-    desk.write({b"a": b"old"})
+    harness = HistoryHarness(engine)
+    harness.write({b"a": b"old"})
     for _ in range(4_000):
-        desk.write({b"b": b"x"})
-    desk.write({b"a": None})
-    desk.begin(ipc.VALUE, b"a", b"a\x00", 1)
-    desk.past.advance(0)
-    assert desk.past.busy
+        harness.write({b"b": b"x"})
+    harness.write({b"a": None})
+    harness.begin(ipc.VALUE, b"a", b"a\x00", 1)
+    harness.past.advance(0)
+    assert harness.past.busy
     for _ in range(6_000):
-        desk.write({b"b": b"y"})
+        harness.write({b"b": b"y"})
     assert engine.history.extent.oldest > 4_002
     turns = 0
-    while desk.past.busy:
-        desk.past.advance(0)
+    while harness.past.busy:
+        harness.past.advance(0)
         turns += 1
     assert turns >= 4
-    assert desk.answers.pop().rows == [[b"a", [b"old", 1], None]]
+    assert harness.answers.pop().rows == [[b"a", [b"old", 1], None]]
     engine.close()
 
 
-def test_a_query_past_its_deadline_is_dropped(desk: HistoryHarness) -> None:
-    desk.write({b"a": b"1"})
-    desk.past.begin(HistoryQuery(0, 0, 5, b"api", 7, 1, ipc.VALUE, b"b", b"b\x00", 0, ipc.NOW, 1))
-    desk.past.advance(5)
-    assert not desk.past.busy
-    assert desk.answers == []
+def test_a_query_past_its_deadline_is_dropped(harness: HistoryHarness) -> None:
+    harness.write({b"a": b"1"})
+    harness.past.begin(HistoryQuery(0, 0, 5, b"api", 7, 1, ipc.VALUE, b"b", b"b\x00", 0, ipc.NOW, 1))
+    harness.past.advance(5)
+    assert not harness.past.busy
+    assert harness.answers == []
 
 
-def test_a_query_over_the_concurrency_limit_is_refused(desk: HistoryHarness) -> None:
-    desk.write({b"a": b"1"})
+def test_a_query_over_the_concurrency_limit_is_refused(harness: HistoryHarness) -> None:
+    harness.write({b"a": b"1"})
     for _ in range(QUERIES_MAX + 1):
-        desk.begin(ipc.VALUE, b"b", b"b\x00", 0)
-    assert [result.oldest for result in desk.answers] == [ipc.BUSY_VIEWS]
-    desk.past.close()
-    assert not desk.past.busy
+        harness.begin(ipc.VALUE, b"b", b"b\x00", 0)
+    assert [result.oldest for result in harness.answers] == [ipc.BUSY_VIEWS]
+    harness.past.close()
+    assert not harness.past.busy
 
 
 def test_malformed_query_messages_are_rejected() -> None:

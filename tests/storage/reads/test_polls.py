@@ -47,7 +47,7 @@ class PollHarness:
         assert kind == ipc.CHANGES
         self.answers.append((sender, instance_id, Changes(*rest)))
 
-    def ask(
+    def request(
         self,
         from_revision: int,
         *,
@@ -75,93 +75,93 @@ def put(key: bytes, value: bytes) -> commands.Command:
 
 
 @pytest.fixture
-def desk(tmp_path: Path) -> Iterator[PollHarness]:
-    made = PollHarness(tmp_path / "db")
-    yield made
-    made.engine.close()
+def harness(tmp_path: Path) -> Iterator[PollHarness]:
+    harness = PollHarness(tmp_path / "db")
+    yield harness
+    harness.engine.close()
 
 
-def test_existing_events_are_returned_immediately(desk: PollHarness) -> None:
-    desk.apply(put(b"a", b"1"), put(b"b", b"2"), commands.delete([b"a", b"none"]))
-    desk.ask(1)
-    desk.ask(3, batch=2)
+def test_existing_events_are_returned_immediately(harness: PollHarness) -> None:
+    harness.apply(put(b"a", b"1"), put(b"b", b"2"), commands.delete([b"a", b"none"]))
+    harness.request(1)
+    harness.request(3, batch=2)
     deleted = [3, 50, [b"a", None]]
-    assert desk.answered() == [
+    assert harness.answered() == [
         Changes(1, 3, 1, [[1, 50, [b"a", b"1"]], [2, 50, [b"b", b"2"]], deleted]), Changes(2, 3, 1, [deleted]),
     ]  # fmt: skip
 
 
-def test_new_events_are_returned_only_once_applied(desk: PollHarness) -> None:
+def test_new_events_are_returned_only_once_applied(harness: PollHarness) -> None:
     """Planted bug: every applied entry wakes all waiting polls, so their senders needlessly poll again after each
     entry.
     """
-    desk.ask(1, batch=1)
-    desk.ask(2, batch=2)
-    desk.polls.advance(5)
-    desk.apply()
-    assert desk.answered() == []
-    desk.apply(put(b"a", b"1"))
-    assert [(changes.batch, changes.revisions) for changes in desk.answered()] == [(1, [1])]
-    desk.apply(put(b"a", b"2"))
-    assert [(changes.batch, changes.revisions) for changes in desk.answered()] == [(2, [2])]
-    desk.apply(put(b"a", b"3"))
-    assert desk.answered() == []
+    harness.request(1, batch=1)
+    harness.request(2, batch=2)
+    harness.polls.advance(5)
+    harness.apply()
+    assert harness.answered() == []
+    harness.apply(put(b"a", b"1"))
+    assert [(changes.batch, changes.revisions) for changes in harness.answered()] == [(1, [1])]
+    harness.apply(put(b"a", b"2"))
+    assert [(changes.batch, changes.revisions) for changes in harness.answered()] == [(2, [2])]
+    harness.apply(put(b"a", b"3"))
+    assert harness.answered() == []
 
 
-def test_a_poll_returns_empty_at_its_deadline(desk: PollHarness) -> None:
-    desk.apply(put(b"a", b"1"))
-    desk.ask(2, deadline_ns=10)
-    assert desk.polls.next_ns == 10
-    desk.polls.advance(9)
-    assert desk.answered() == []
-    desk.polls.advance(10)
-    assert desk.answered() == [Changes(1, 1, 1, [])]
-    assert desk.polls.next_ns is None
-    desk.ask(2, deadline_ns=10, now_ns=10)
-    assert desk.answered() == [Changes(1, 1, 1, [])]
+def test_a_poll_returns_empty_at_its_deadline(harness: PollHarness) -> None:
+    harness.apply(put(b"a", b"1"))
+    harness.request(2, deadline_ns=10)
+    assert harness.polls.next_ns == 10
+    harness.polls.advance(9)
+    assert harness.answered() == []
+    harness.polls.advance(10)
+    assert harness.answered() == [Changes(1, 1, 1, [])]
+    assert harness.polls.next_ns is None
+    harness.request(2, deadline_ns=10, now_ns=10)
+    assert harness.answered() == [Changes(1, 1, 1, [])]
 
 
-def test_a_trimmed_revision_is_reported_immediately_without_events(desk: PollHarness) -> None:
+def test_a_trimmed_revision_is_reported_immediately_without_events(harness: PollHarness) -> None:
     """Planted bug: the events from the oldest available revision are sent, which leaves it to the client to notice the
     gap.
     """
-    desk.apply(*(put(b"a", b"%d" % number) for number in range(5)))
-    index, revision, clock_ms = desk.engine.position()
-    desk.engine.write({}, AppliedPosition(index, revision + 100, clock_ms))
-    desk.open()
-    desk.apply(put(b"a", b"new"))
+    harness.apply(*(put(b"a", b"%d" % number) for number in range(5)))
+    index, revision, clock_ms = harness.engine.position()
+    harness.engine.write({}, AppliedPosition(index, revision + 100, clock_ms))
+    harness.open()
+    harness.apply(put(b"a", b"new"))
     for first in (1, 5, 105):
-        desk.ask(first)
-        assert desk.answered() == [Changes(1, 106, 106, [])]
-    desk.ask(106)
-    assert desk.answered() == [Changes(1, 106, 106, [[106, 50, [b"a", b"new"]]])]
+        harness.request(first)
+        assert harness.answered() == [Changes(1, 106, 106, [])]
+    harness.request(106)
+    assert harness.answered() == [Changes(1, 106, 106, [[106, 50, [b"a", b"new"]]])]
 
 
-def test_pages_respect_the_requested_size_and_span_at_most_one_row(desk: PollHarness) -> None:
+def test_pages_respect_the_requested_size_and_span_at_most_one_row(harness: PollHarness) -> None:
     for number in range(6):
-        desk.apply(put(b"%d" % number, bytes(400_000)))
-    desk.ask(1, bytes_max=1)
-    desk.ask(2, bytes_max=900_000)
-    desk.ask(2, bytes_max=ROW_BYTES_MAX * 5)
-    assert [changes.revisions for changes in desk.answered()] == [[1], [2, 3], [2, 3]]
+        harness.apply(put(b"%d" % number, bytes(400_000)))
+    harness.request(1, bytes_max=1)
+    harness.request(2, bytes_max=900_000)
+    harness.request(2, bytes_max=ROW_BYTES_MAX * 5)
+    assert [changes.revisions for changes in harness.answered()] == [[1], [2, 3], [2, 3]]
 
 
-def test_the_number_of_waiting_polls_is_limited(desk: PollHarness) -> None:
+def test_the_number_of_waiting_polls_is_limited(harness: PollHarness) -> None:
     """Planted bugs: all polls are kept, so a sender that polls repeatedly without waiting exhausts the memory; the
     newest poll is evicted instead of the oldest, so a live watch polls in a busy loop while the polls of ended watches
     keep waiting.
     """
     for batch in range(POLLS_MAX + 1):
-        desk.ask(1, batch=batch)
-    assert desk.answered() == [Changes(0, 0, 1, [])]
-    assert desk.polls.statistics()["polls_waiting"] == POLLS_MAX
-    desk.apply(put(b"a", b"1"))
-    assert [changes.batch for changes in desk.answered()] == list(range(1, POLLS_MAX + 1))
+        harness.request(1, batch=batch)
+    assert harness.answered() == [Changes(0, 0, 1, [])]
+    assert harness.polls.statistics()["polls_waiting"] == POLLS_MAX
+    harness.apply(put(b"a", b"1"))
+    assert [changes.batch for changes in harness.answered()] == list(range(1, POLLS_MAX + 1))
 
 
-def test_a_predecessor_is_not_answered_any_more(desk: PollHarness) -> None:
-    desk.ask(1, batch=1, instance_id=6)
-    desk.ask(1, batch=2, instance_id=7)
-    desk.ask(1, batch=3, instance_id=7)
-    desk.apply(put(b"a", b"1"))
-    assert [(instance_id, changes.batch) for _, instance_id, changes in desk.answers] == [(7, 2), (7, 3)]
+def test_a_predecessor_is_not_answered_any_more(harness: PollHarness) -> None:
+    harness.request(1, batch=1, instance_id=6)
+    harness.request(1, batch=2, instance_id=7)
+    harness.request(1, batch=3, instance_id=7)
+    harness.apply(put(b"a", b"1"))
+    assert [(instance_id, changes.batch) for _, instance_id, changes in harness.answers] == [(7, 2), (7, 3)]

@@ -23,12 +23,12 @@ GROWTH_BYTES_MAX = 16 * limits.MIB
 @pytest.fixture(scope="module")
 def storage() -> Iterator[StorageUnderTest]:
     with tempfile.TemporaryDirectory(prefix="vdb") as directory:
-        made = StorageUnderTest(Path(directory))
+        storage = StorageUnderTest(Path(directory))
         try:
-            made.load(KEYS, VALUE_BYTES)
-            yield made
+            storage.load(KEYS, VALUE_BYTES)
+            yield storage
         finally:
-            made.close()
+            storage.close()
 
 
 @pytest.mark.long

@@ -43,7 +43,7 @@ class CheckpointHarness:
         self.checkpoints = CheckpointMaker(directory / "checkpoints", "local", 3, self.engine, self.flusher, disk_space)
         self.answers: list[list[Any]] = []
 
-    def ask(self, name: str, batch: int = 1) -> None:
+    def request(self, name: str, batch: int = 1) -> None:
         self.checkpoints.submit(CheckpointRequest(7, batch, name, self.answers.append))
 
     def turn(self) -> None:
@@ -66,20 +66,20 @@ class CheckpointHarness:
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Iterator[CheckpointHarness]:
-    made = CheckpointHarness(tmp_path, plenty_of_room(tmp_path))
-    yield made
-    made.close()
+def harness(tmp_path: Path) -> Iterator[CheckpointHarness]:
+    harness = CheckpointHarness(tmp_path, plenty_of_room(tmp_path))
+    yield harness
+    harness.close()
 
 
 def names(directory: Path) -> list[str]:
     return sorted(path.name for path in directory.iterdir()) if directory.exists() else []
 
 
-def test_an_empty_database_has_a_checkpoint_too(bench: CheckpointHarness) -> None:
-    bench.ask("first")
-    assert bench.turn_until_answered() == [ipc.CHECKPOINT_REPLY, 7, 1, True, "first", 0, 0]
-    directory = bench.directory / "checkpoints" / "first"
+def test_an_empty_database_has_a_checkpoint_too(harness: CheckpointHarness) -> None:
+    harness.request("first")
+    assert harness.turn_until_answered() == [ipc.CHECKPOINT_REPLY, 7, 1, True, "first", 0, 0]
+    directory = harness.directory / "checkpoints" / "first"
     checkpoint.verify(directory, checkpoint.load(directory))
     assert directory.parent.stat().st_mode & 0o777 == 0o700, "everybody can read all data"
     copy = open_engine(directory)
@@ -87,7 +87,7 @@ def test_an_empty_database_has_a_checkpoint_too(bench: CheckpointHarness) -> Non
     copy.close()
 
 
-def test_the_reported_position_is_exactly_that_of_the_checkpoint(bench: CheckpointHarness) -> None:
+def test_the_reported_position_is_exactly_that_of_the_checkpoint(harness: CheckpointHarness) -> None:
     """Writes continue throughout.
 
     Planted bug: the reply gives the position at which the checkpoint was requested, so entries would be applied twice.
@@ -97,13 +97,13 @@ def test_the_reported_position_is_exactly_that_of_the_checkpoint(bench: Checkpoi
     def write() -> None:
         nonlocal index
         index += 1
-        bench.engine.write({b"k%d" % (index % 100): (bytes(500), index)}, AppliedPosition(index, index, index))
+        harness.engine.write({b"k%d" % (index % 100): (bytes(500), index)}, AppliedPosition(index, index, index))
 
     for number in range(5):
-        bench.ask(f"c{number}", batch=number)
-        answer = bench.turn_until_answered(number + 1, write)
+        harness.request(f"c{number}", batch=number)
+        answer = harness.turn_until_answered(number + 1, write)
         assert answer[:5] == [ipc.CHECKPOINT_REPLY, 7, number, True, f"c{number}"]
-        directory = bench.directory / "checkpoints" / f"c{number}"
+        directory = harness.directory / "checkpoints" / f"c{number}"
         manifest = checkpoint.load(directory)
         checkpoint.verify(directory, manifest)
         assert (manifest.cluster, manifest.node) == ("local", 3)
@@ -115,7 +115,7 @@ def test_the_reported_position_is_exactly_that_of_the_checkpoint(bench: Checkpoi
 
 
 def test_nearly_everything_is_flushed_before_the_loop_blocks(
-    bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
+    harness: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Planted bug: there is no flush before the checkpoint, which then blocks the event loop to flush the whole
     memtable.
@@ -128,15 +128,15 @@ def test_nearly_everything_is_flushed_before_the_loop_blocks(
         return make(engine, path)
 
     monkeypatch.setattr(Engine, "checkpoint", watched)
-    bench.engine.write({b"%d" % number: (bytes(1_000), 1) for number in range(20_000)}, AppliedPosition(1, 1, 1))
-    bench.ask("one")
-    bench.turn_until_answered()
+    harness.engine.write({b"%d" % number: (bytes(1_000), 1) for number in range(20_000)}, AppliedPosition(1, 1, 1))
+    harness.request("one")
+    harness.turn_until_answered()
     assert len(unflushed) == 1
     assert unflushed[0] < 64 * 1024
 
 
 def test_a_checkpoint_does_not_start_while_it_would_wait_for_compactions(
-    bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
+    harness: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """RocksDB blocks a checkpoint until level 0 has room for another file.
 
@@ -145,45 +145,47 @@ def test_a_checkpoint_does_not_start_while_it_would_wait_for_compactions(
     """
     files = tuning.LEVEL0_FILES_SLOW - 1
     monkeypatch.setattr(Engine, "_property", lambda _self, name: files if name == "num-files-at-level0" else 0)
-    bench.engine.auto_compaction = True
-    bench.engine.write({b"k": (b"v", 1)}, AppliedPosition(1, 1, 1))
-    bench.ask("one")
+    harness.engine.auto_compaction = True
+    harness.engine.write({b"k": (b"v", 1)}, AppliedPosition(1, 1, 1))
+    harness.request("one")
 
     def is_flushed() -> bool:
-        bench.turn()
-        return bench.flusher.flushed_index == 1
+        harness.turn()
+        return harness.flusher.flushed_index == 1
 
     wait_until(is_flushed, "the flush before it")
-    bench.turn()
-    assert names(bench.directory / "checkpoints") == []
+    harness.turn()
+    assert names(harness.directory / "checkpoints") == []
     files -= 1
-    assert bench.turn_until_answered()[3]
+    assert harness.turn_until_answered()[3]
 
 
-def test_several_are_made_one_after_the_other_and_too_many_are_refused(bench: CheckpointHarness) -> None:
+def test_several_are_made_one_after_the_other_and_too_many_are_refused(harness: CheckpointHarness) -> None:
     for number in range(checkpoints._REQUESTS_MAX + 1):
-        bench.ask(f"c{number}", batch=number)
-    assert bench.answers == [[ipc.CHECKPOINT_REPLY, 7, 8, False, "8 checkpoints are waiting to be made already", 0, 0]]
-    bench.turn_until_answered(checkpoints._REQUESTS_MAX + 1)
-    assert [answer[2:5] for answer in bench.answers[1:]] == [[number, True, f"c{number}"] for number in range(8)]
-    assert names(bench.directory / "checkpoints") == [f"c{number}" for number in range(8)]
-    assert bench.checkpoints.statistics()["made_total"] == 8
+        harness.request(f"c{number}", batch=number)
+    assert harness.answers == [
+        [ipc.CHECKPOINT_REPLY, 7, 8, False, "8 checkpoints are waiting to be made already", 0, 0]
+    ]
+    harness.turn_until_answered(checkpoints._REQUESTS_MAX + 1)
+    assert [answer[2:5] for answer in harness.answers[1:]] == [[number, True, f"c{number}"] for number in range(8)]
+    assert names(harness.directory / "checkpoints") == [f"c{number}" for number in range(8)]
+    assert harness.checkpoints.statistics()["made_total"] == 8
 
 
 @pytest.mark.parametrize("name", ["", "..", "../up", "a/b", "a.b", "making.x", "x" * 200])
-def test_only_plain_names_are_taken(bench: CheckpointHarness, name: str) -> None:
-    bench.ask(name)
-    assert bench.answers[0][3] is False
-    assert "cannot be the name" in bench.answers[0][4]
-    assert not bench.checkpoints.busy
+def test_only_plain_names_are_taken(harness: CheckpointHarness, name: str) -> None:
+    harness.request(name)
+    assert harness.answers[0][3] is False
+    assert "cannot be the name" in harness.answers[0][4]
+    assert not harness.checkpoints.busy
 
 
-def test_a_name_is_used_once(bench: CheckpointHarness) -> None:
-    bench.ask("one")
-    bench.turn_until_answered()
-    bench.ask("one", batch=2)
-    assert bench.turn_until_answered(2)[3:5] == [False, "there is a checkpoint of the name one already"]
-    checkpoint.load(bench.directory / "checkpoints" / "one")
+def test_a_name_is_used_once(harness: CheckpointHarness) -> None:
+    harness.request("one")
+    harness.turn_until_answered()
+    harness.request("one", batch=2)
+    assert harness.turn_until_answered(2)[3:5] == [False, "there is a checkpoint of the name one already"]
+    checkpoint.load(harness.directory / "checkpoints" / "one")
 
 
 def test_what_a_predecessor_left_unfinished_is_removed(tmp_path: Path) -> None:
@@ -197,7 +199,7 @@ def test_what_a_predecessor_left_unfinished_is_removed(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("error", [IoFailed("No space left on device"), OSError(28, "No space left on device")])
 def test_a_failure_is_answered_and_leaves_nothing(
-    bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch, error: Exception
+    harness: CheckpointHarness, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
     def fail(_engine: Engine, path: Path) -> AppliedPosition:
         path.mkdir()
@@ -206,75 +208,75 @@ def test_a_failure_is_answered_and_leaves_nothing(
 
     with monkeypatch.context() as patch:
         patch.setattr(Engine, "checkpoint", fail)
-        bench.ask("one")
-        answer = bench.turn_until_answered()
+        harness.request("one")
+        answer = harness.turn_until_answered()
     assert answer[3] is False
     assert "No space left on device" in answer[4]
     assert answer[5:] == [0, 0]
-    assert names(bench.directory / "checkpoints") == []
-    bench.ask("one", batch=2)
-    assert bench.turn_until_answered(2)[3] is True
+    assert names(harness.directory / "checkpoints") == []
+    harness.request("one", batch=2)
+    assert harness.turn_until_answered(2)[3] is True
 
 
 def test_a_failure_to_seal_is_answered_and_leaves_nothing(
-    bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
+    harness: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*_arguments: object) -> None:
         raise OSError(28, "No space left on device", "manifest.json.new")
 
     with monkeypatch.context() as patch:
         patch.setattr(checkpoint, "write", fail)
-        bench.ask("one")
-        answer = bench.turn_until_answered()
+        harness.request("one")
+        answer = harness.turn_until_answered()
     assert answer[3:] == [False, "manifest.json.new: No space left on device", 0, 0]
-    assert names(bench.directory / "checkpoints") == []
+    assert names(harness.directory / "checkpoints") == []
 
 
-def test_closing_does_not_wait_for_slow_hashing(bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closing_does_not_wait_for_slow_hashing(harness: CheckpointHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """A shutdown has a deadline. An abandoned checkpoint has no manifest, and is removed at the next start.
 
     Planted bug: `close` waits until the checkpoint is sealed.
     """
-    hashing, go_on = threading.Event(), threading.Event()
+    hashing, resume = threading.Event(), threading.Event()
 
     def slow(directory: Path, manifest: Manifest, *, on_bytes: Callable[[int], None]) -> Manifest:
         hashing.set()
-        assert go_on.wait(PATIENCE_S)
+        assert resume.wait(PATIENCE_S)
         return seal(directory, manifest, on_bytes=on_bytes)
 
     monkeypatch.setattr(checkpoints, "seal", slow)
-    bench.engine.write({b"a": (b"1", 1)}, AppliedPosition(1, 1, 1))
-    bench.ask("one")
+    harness.engine.write({b"a": (b"1", 1)}, AppliedPosition(1, 1, 1))
+    harness.request("one")
     while not hashing.is_set():
-        bench.turn()
-    bench.checkpoints._closed.set()
-    go_on.set()
-    bench.checkpoints.close()
-    assert names(bench.directory / "checkpoints") == ["making.one"]
-    assert not (bench.directory / "checkpoints" / "making.one" / checkpoint.MANIFEST_NAME).exists()
-    remove_unfinished(bench.directory / "checkpoints")
-    assert names(bench.directory / "checkpoints") == []
+        harness.turn()
+    harness.checkpoints._closed.set()
+    resume.set()
+    harness.checkpoints.close()
+    assert names(harness.directory / "checkpoints") == ["making.one"]
+    assert not (harness.directory / "checkpoints" / "making.one" / checkpoint.MANIFEST_NAME).exists()
+    remove_unfinished(harness.directory / "checkpoints")
+    assert names(harness.directory / "checkpoints") == []
 
 
 def test_corruption_is_raised_instead_of_reported_as_a_failed_checkpoint(
-    bench: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
+    harness: CheckpointHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(_engine: Engine, _path: Path) -> AppliedPosition:
         raise CorruptData("000012.sst")
 
     monkeypatch.setattr(Engine, "checkpoint", fail)
-    bench.ask("one")
+    harness.request("one")
     with pytest.raises(CorruptData):
-        bench.turn_until_answered()
+        harness.turn_until_answered()
 
 
 def test_without_room_it_is_refused_at_once(tmp_path: Path) -> None:
-    made = CheckpointHarness(tmp_path, FullDisk(tmp_path, 1_000))
-    made.engine.write({b"a": (b"1", 1)}, AppliedPosition(1, 1, 1))
-    made.ask("one")
-    assert made.turn_until_answered()[3:] == [False, "less than 1000 bytes are free on the disk", 0, 0]
-    assert made.flusher.flushed_index == 0
-    made.close()
+    harness = CheckpointHarness(tmp_path, FullDisk(tmp_path, 1_000))
+    harness.engine.write({b"a": (b"1", 1)}, AppliedPosition(1, 1, 1))
+    harness.request("one")
+    assert harness.turn_until_answered()[3:] == [False, "less than 1000 bytes are free on the disk", 0, 0]
+    assert harness.flusher.flushed_index == 0
+    harness.close()
 
 
 # Tests of a real storage process, through its sockets.
@@ -297,10 +299,10 @@ def test_api_and_consensus_can_each_request_a_checkpoint_and_get_a_reply(node: S
     node.start()
     node.consensus.stream(1, ENTRIES[:100])
     node.consensus.expect_applied(100)
-    batch = node.api.ask(ipc.CHECKPOINT, "backup-1")
+    batch = node.api.request(ipc.CHECKPOINT, "backup-1")
     assert node.api.expect(ipc.CHECKPOINT_REPLY) == [batch, True, "backup-1", 100, 100]
     node.consensus.order(ipc.CHECKPOINT, 99, 5, "peer-2")
-    assert node.consensus.checkpoint_made() == [True, "peer-2", 100, 100]
+    assert node.consensus.checkpoint_reply() == [True, "peer-2", 100, 100]
     node.consensus.stream(101, ENTRIES[100:])
     node.consensus.expect_applied(200)
     assert node.api.status()["checkpoints"]["made_total"] == 2
