@@ -136,9 +136,13 @@ class Backends:
             self.admin_requests.append((operation, argument))
             in_use = {"in_use": self.in_use._asdict()} if operation == admin.VERSIONS else {}
             reply(ipc.ADMIN_DONE, {**self.admin_reply, "asked": operation, **in_use})
+        elif kind == ipc.PROPOSE and fields[1] and not self.queue_is_full:
+            with self._lock:  # The results are not sent, because they could overtake QUEUED on the other socket.
+                self._open()[1].apply(self.clock_ms, [[_OTHER_NODE, instance_id, batch, fields[2]]])
+            reply(ipc.QUEUED, True)
         else:
             self.linearizable_reads += kind == ipc.READ_INDEX
-            if kind == ipc.PROPOSE and fields[1] and self.queue_is_full:
+            if kind == ipc.PROPOSE and fields[1]:
                 reply(ipc.QUEUED, False)
                 message = [kind, instance_id, batch, fields[0], False, fields[2]]
             with self._lock:
