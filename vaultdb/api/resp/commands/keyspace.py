@@ -42,7 +42,7 @@ class ScanCursors:
     def add(self, key: bytes) -> int:
         """Return a new cursor that continues at `key`. Beyond _CURSORS_MAX cursors, the oldest one is dropped."""
         number = self._next
-        self._next = number % (1 << 53 - 1) + 1
+        self._next = number % (2**53 - 1) + 1
         self._next_keys[number] = key
         if len(self._next_keys) > _CURSORS_MAX:
             self._next_keys.popitem(last=False)
