@@ -164,8 +164,8 @@ class Replicas(RuleBasedStateMachine):
         self.entry(min(elapsed, 0), requests)
 
     @rule(elapsed=ELAPSED, requests=REQUESTS)
-    def one_entry(self, elapsed: int, fields: list[tuple[Any, Any]]) -> None:
-        self.entry(elapsed, fields)
+    def one_entry(self, elapsed: int, requests: list[tuple[Any, Any]]) -> None:
+        self.entry(elapsed, requests)
 
     @rule(back=st.integers(0, 9), elapsed=st.sampled_from([0, 1, 30]))
     def retry(self, back: int, elapsed: int) -> None:
@@ -173,14 +173,14 @@ class Replicas(RuleBasedStateMachine):
         if self.sent:
             self.entry(elapsed, [self.sent[-1 - back % len(self.sent)]])
 
-    def entry(self, elapsed: int, fields: list[tuple[Any, Any]]) -> None:
+    def entry(self, elapsed: int, generated: list[tuple[Any, Any]]) -> None:
         stamp = max(self.clock + elapsed, 0)
         self.clock = max(stamp, self.clock)
         requests = [
             [number, command] if once is None else [number, command, once]
-            for number, (command, once) in enumerate(fields)
+            for number, (command, once) in enumerate(generated)
         ]
-        self.sent += [(command, once) for command, once in fields if once is not None]
+        self.sent += [(command, once) for command, once in generated if once is not None]
         self.log.append((stamp, requests))
         machine = self.eager.machine
         machine.begin(len(self.log), stamp)
@@ -188,12 +188,12 @@ class Replicas(RuleBasedStateMachine):
         machine.write()
         self.results.append(results)
         if self.expires_at_once:
-            self.compare_with_model(stamp, fields, results)
+            self.compare_with_model(stamp, generated, results)
         self.lazy.follow(self.log, self.results)
 
-    def compare_with_model(self, stamp: int, fields: list[tuple[Any, Any]], results: list[Any]) -> None:
+    def compare_with_model(self, stamp: int, generated: list[tuple[Any, Any]], results: list[Any]) -> None:
         self.model.begin(stamp)
-        for (command, once), (_, *result) in zip(fields, results, strict=True):
+        for (command, once), (_, *result) in zip(generated, results, strict=True):
             shown = list(result)
             if result[0] == FAILED:
                 shown[3] = result[3][0]
