@@ -127,7 +127,7 @@ class GarbageSender:
 
     def _exchange(self, connection: socket.socket, data: bytes) -> bytes:
         """Send the data, and return the answer up to the end of the connection."""
-        got = b""
+        received = b""
         with connection, contextlib.suppress(OSError):
             connection.sendall(data)
             if isinstance(connection, ssl.SSLSocket):
@@ -135,8 +135,8 @@ class GarbageSender:
             else:
                 connection.shutdown(socket.SHUT_WR)
             while piece := connection.recv(MIB):
-                got += piece
-        return got
+                received += piece
+        return received
 
     def _check_reply(self, port: str, data: bytes, answer: bytes) -> None:
         self.answers += bool(answer)

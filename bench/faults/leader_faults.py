@@ -151,12 +151,12 @@ class FaultRounds:
 
 def campaign(names: Sequence[str], rounds: int, rate: float, read_rate: float, store: str) -> CampaignResult:
     """Inject the faults in turns, so that other activity on the machine affects all of them alike."""
-    made = (
+    new_cluster = (
         EtcdCluster(NODES, network=Network(NODES + 1))
         if store == "etcd"
         else HostCluster(NODES, settings=QUICK_RESTARTS)
     )
-    with made as cluster:
+    with new_cluster as cluster:
         writer = Writer(cluster, rate, avoids_failed_nodes=True)
         reader = Reader(cluster, read_rate, writer, avoids_failed_nodes=True) if read_rate else None
         run = FaultRounds(cluster, writer, reader)

@@ -76,8 +76,8 @@ class MachineCluster(deployment.Deployment):
         """`spares` is the number of additional hosts, which start without a node."""
         self.members = set(range(MEMBERS))
         isolation.keep_mounts_private()
-        with contextlib.ExitStack() as made:
-            self.loop_disks = [made.enter_context(LoopDisk(disk_bytes)) for _ in range(MEMBERS + spares)]
+        with contextlib.ExitStack() as cleanup:
+            self.loop_disks = [cleanup.enter_context(LoopDisk(disk_bytes)) for _ in range(MEMBERS + spares)]
             library = wall_clock.library(self.loop_disks[0].path.parent)
             self.clocks = [WallClock(disk.path.parent / "clock", library) for disk in self.loop_disks]
             super().__init__(
@@ -87,7 +87,7 @@ class MachineCluster(deployment.Deployment):
                 settings=settings,
                 is_secure=is_secure,
             )
-            self._owned = made.pop_all()
+            self._owned = cleanup.pop_all()
 
     def close(self) -> None:
         for node in list(self._processes):

@@ -48,15 +48,17 @@ def spread(name: str, values: Sequence[float]) -> dict[str, float]:
 
 def parser(doc: str | None) -> argparse.ArgumentParser:
     """Return an argument parser with --seed and --json. `doc` is the description for --help."""
-    made = argparse.ArgumentParser(description=doc, formatter_class=argparse.RawDescriptionHelpFormatter)
-    made.add_argument("--seed", type=int, default=random.SystemRandom().randrange(10_000), help="default: drawn")
-    made.add_argument("--json", type=Path, metavar="FILE", help="where the result goes as JSON")
-    return made
+    argument_parser = argparse.ArgumentParser(description=doc, formatter_class=argparse.RawDescriptionHelpFormatter)
+    argument_parser.add_argument(
+        "--seed", type=int, default=random.SystemRandom().randrange(10_000), help="default: random"
+    )
+    argument_parser.add_argument("--json", type=Path, metavar="FILE", help="where the result goes as JSON")
+    return argument_parser
 
 
-def parse(made: argparse.ArgumentParser) -> argparse.Namespace:
+def parse(argument_parser: argparse.ArgumentParser) -> argparse.Namespace:
     """Parse the arguments, and make SIGTERM raise KeyboardInterrupt so that the program can clean up."""
-    arguments = made.parse_args()
+    arguments = argument_parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     return arguments
 

@@ -24,10 +24,10 @@ def library(directory: Path) -> Path:
     """Compile the library into the directory, and return its path. Raises CalledProcessError with the compiler's
     output.
     """
-    made = directory / "wall_clock.so"
-    command = ["cc", "-O2", "-shared", "-fPIC", "-o", str(made), str(_SOURCE), "-ldl"]
+    shared_object = directory / "wall_clock.so"
+    command = ["cc", "-O2", "-shared", "-fPIC", "-o", str(shared_object), str(_SOURCE), "-ldl"]
     subprocess.run(command, check=True, capture_output=True)
-    return made
+    return shared_object
 
 
 class WallClock:

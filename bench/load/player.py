@@ -118,16 +118,16 @@ class RequestTape:
         """
         self._program = program
         self._options = (protocol, connections, pipeline, rate, greeting)
-        made = list(requests)
-        self._expected = [request.expected for request in made]
-        entries, at = array("I", [len(made)]), 0
-        for request in made:
+        all_requests = list(requests)
+        self._expected = [request.expected for request in all_requests]
+        entries, at = array("I", [len(all_requests)]), 0
+        for request in all_requests:
             entries.extend((at, request.kind | request.is_part << 16))
             at += len(request.text)
         entries.extend((at, 0))
         self._file = NamedTemporaryFile(dir=program.parent)  # noqa: SIM115
         self._file.write(entries)
-        self._file.writelines(request.text for request in made)
+        self._file.writelines(request.text for request in all_requests)
         self._file.flush()
 
     def play(self, ports: Sequence[int], seconds: float = 0.0, begin: float = 0.0) -> PlayResult:

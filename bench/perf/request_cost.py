@@ -118,7 +118,7 @@ class RequestCostMeter:
         address = (self._cluster.host, self._cluster.ports(self._entry_node)[port])
         with socket.create_connection(address, timeout=10) as connection:
 
-            def ask(first: int) -> None:
+            def send_requests(first: int) -> None:
                 connection.sendall(b"".join(map(request, range(first, first + pipeline))))
                 answered = b""
                 while answered.count(answer_end) < pipeline:
@@ -127,9 +127,9 @@ class RequestCostMeter:
 
             def send_all() -> None:
                 for first in range(0, requests, pipeline):
-                    ask(first)
+                    send_requests(first)
 
-            ask(requests)
+            send_requests(requests)
             usage, seconds = self._measure_during(send_all)
         return {part: done.minus(self._idle[part], seconds).per(requests) for part, done in usage.items()}
 

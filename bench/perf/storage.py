@@ -109,9 +109,9 @@ def measure_checkpoints(directory: Path, engine: Engine, flusher: Flusher, machi
     answers: list[list[object]] = []
     freezes_us = []
     started, number = time.perf_counter(), 0
-    for made in range(CHECKPOINTS):
-        checkpoints.submit(CheckpointRequest(1, made, f"c{made}", answers.append))
-        while len(answers) == made:
+    for checkpoint_number in range(CHECKPOINTS):
+        checkpoints.submit(CheckpointRequest(1, checkpoint_number, f"c{checkpoint_number}", answers.append))
+        while len(answers) == checkpoint_number:
             number += 100
             machine.begin(machine.applied_index + 1, stamp_ms=1)
             machine.apply(

@@ -247,9 +247,14 @@ class TapeBenchmark:
         appends = [TapeRequest(0, append)] * number
         return self._tape(setup, appends), self._tape(setup, [TapeRequest(0, put) for put in puts])
 
-    def _tape(self, setup: ClientSetup, made: Sequence[TapeRequest]) -> RequestTape:
+    def _tape(self, setup: ClientSetup, encoded: Sequence[TapeRequest]) -> RequestTape:
         return RequestTape(
-            self._player, setup.protocol, made, connections=setup.connections, pipeline=setup.pipeline, rate=setup.rate
+            self._player,
+            setup.protocol,
+            encoded,
+            connections=setup.connections,
+            pipeline=setup.pipeline,
+            rate=setup.rate,
         )
 
     def _play(self, setup: ClientSetup, tape: RequestTape) -> float:

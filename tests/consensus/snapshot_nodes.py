@@ -115,7 +115,7 @@ class SendingNode(Node):
         )
         self.snapshots.set_listener(self)
 
-    def snapshot_made(self, peer: NodeId, index: int) -> None:
+    def snapshot_created(self, peer: NodeId, index: int) -> None:
         self.created.append((peer, index))
 
     def snapshot_failed(self, peer: NodeId) -> None:

@@ -63,7 +63,7 @@ class FakeSnapshotTransfer(NoSnapshots):
         member = self._member
         member.created += 1
         if member.can_make and not member.is_slow:
-            member.driver.snapshot_made(peer, member.log.base_index)
+            member.driver.snapshot_created(peer, member.log.base_index)
         return member.can_make
 
     def send(self, message: InstallSnapshot) -> bool:
@@ -250,6 +250,6 @@ def test_a_snapshot_older_than_the_log_start_is_not_offered(cluster: Cluster) ->
     follower.start()
     cluster.until(lambda: leader.created > 0)
     leader.is_slow = False
-    leader.driver.snapshot_made(follower.node.id, leader.log.base_index - 1)
+    leader.driver.snapshot_created(follower.node.id, leader.log.base_index - 1)
     cluster.run(1_000)
     assert follower.committed_batches() == leader.committed_batches()

@@ -21,7 +21,7 @@ _DUPLICATION = 0.1
 class Reports(Protocol):
     """The driver's callbacks for the outcome of a snapshot."""
 
-    def snapshot_made(self, peer: NodeId, index: int) -> None: ...
+    def snapshot_created(self, peer: NodeId, index: int) -> None: ...
 
     def snapshot_failed(self, peer: NodeId) -> None: ...
 
@@ -137,7 +137,7 @@ class Snapshots(NoSnapshots):
 
     def _offer(self, peer: NodeId) -> None:
         state = self._offered[peer] = self._endpoint.storage.flushed
-        self._endpoint.driver.snapshot_made(peer, state.index)
+        self._endpoint.driver.snapshot_created(peer, state.index)
 
     def _failed(self, peer: NodeId) -> None:
         self._endpoint.before_turn(lambda: self._endpoint.driver.snapshot_failed(peer))

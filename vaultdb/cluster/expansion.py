@@ -125,7 +125,7 @@ def add_node(config: Config, name: str, cluster: MembershipChanger, notify: Call
     Raises Unavailable if it is not waiting to join, or makes no progress for STALLED_MS.
     """
 
-    def look() -> view.ClusterView:
+    def fetch_view() -> view.ClusterView:
         """Probe the cluster, leaving out other nodes that are waiting to join."""
         observed = view.probe_cluster(config).nodes
         return view.ClusterView([node for node in observed if node.node.name == name or not node.is_waiting_to_join])
@@ -148,11 +148,11 @@ def add_node(config: Config, name: str, cluster: MembershipChanger, notify: Call
         return is_member or any(node.notice and node.role != "waiting" for node in reported)
 
     nodes = [config.node(address.id) for address in config.nodes if address.name == name]
-    observed, expansion = look(), ClusterExpansion(nodes, cluster, notify)
+    observed, expansion = fetch_view(), ClusterExpansion(nodes, cluster, notify)
     deadline_ns = clock.deadline_after_ms(START_MS)
     while not expansion.is_in_progress(observed) and not is_settled(observed) and clock.ms_until(deadline_ns) > 0:
         clock.sleep_ms(_POLL_MS)
-        observed = look()
+        observed = fetch_view()
     if not expansion.is_in_progress(observed):
         notice = next((node.notice for node in observed.nodes if node.node.name == name), None)
         raise Unavailable(notice or f"{name} is not running, or is already a member; see `status` and `members`")
@@ -161,7 +161,7 @@ def add_node(config: Config, name: str, cluster: MembershipChanger, notify: Call
     while expansion.is_in_progress(observed):
         expansion.step(observed)
         clock.sleep_ms(_POLL_MS)
-        before, observed = state(observed), look()
+        before, observed = state(observed), fetch_view()
         if state(observed) != before:
             deadline_ns = clock.deadline_after_ms(STALLED_MS)
         elif clock.ms_until(deadline_ns) <= 0:

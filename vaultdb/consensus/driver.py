@@ -278,8 +278,8 @@ class Driver:
                     self._logger.info("storage subscribed", applied_index=applied, flushed_index=flushed)
                 else:
                     self._logger.info("storage must install a snapshot first", applied_index=applied)
-            case [ipc.CHECKPOINT_REPLY, int(instance_id), int(batch), bool(made), str(name), int(index), int(_)]:
-                self._snapshots.on_checkpoint(instance_id, batch, made, name, index)
+            case [ipc.CHECKPOINT_REPLY, int(instance_id), int(batch), bool(succeeded), str(name), int(index), int(_)]:
+                self._snapshots.on_checkpoint(instance_id, batch, succeeded, name, index)
             case [ipc.APPLIED, instance_id, applied, flushed, clock_ms, next_due_ms] if ipc.is_well_formed(message):
                 if self._storage.applied(instance_id, applied, flushed):
                     self._applied(applied, clock_ms, next_due_ms)
@@ -330,7 +330,7 @@ class Driver:
             self._write_latencies.synced(self._raft.stable_index)
             self._installer.durable(number)
 
-    def snapshot_made(self, peer: NodeId, index: int) -> None:
+    def snapshot_created(self, peer: NodeId, index: int) -> None:
         """Send `peer` the snapshot at `index` that `SnapshotSending.prepare` has made, if it still needs it."""
         if index < self._log.base_index:
             self._raft.snapshot_failed(peer)  # the log has been cut beyond the snapshot in the meantime

@@ -78,7 +78,7 @@ class SnapshotSending(Protocol):
         """Serve a member's request for a piece of a snapshot."""
         ...
 
-    def on_checkpoint(self, instance_id: int, batch: int, made: bool, name: str, index: int) -> None:
+    def on_checkpoint(self, instance_id: int, batch: int, succeeded: bool, name: str, index: int) -> None:
         """Handle CHECKPOINT_REPLY (wire/ipc.py), with which storage reports a new checkpoint or a failure."""
         ...
 
@@ -95,7 +95,7 @@ class SnapshotSending(Protocol):
     def prepare(self, peer: NodeId) -> bool:
         """Start preparing a snapshot for `peer`. Return False if that is impossible now.
 
-        The result is reported to `Driver.snapshot_made` or `Driver.snapshot_failed`.
+        The result is reported to `Driver.snapshot_created` or `Driver.snapshot_failed`.
         """
         ...
 

@@ -189,8 +189,10 @@ def flapping(cluster: MonitoredCluster) -> Iterator[Expectation]:
 def damaged_log(cluster: MonitoredCluster) -> Iterator[Expectation]:
     """Damage the log of a node. Its automatic rebuild must wait until another node, which is down, is back."""
     node = _follower(cluster)
-    asked = (node + 1) % cluster.nodes
-    other = next(other for other in range(cluster.nodes) if other not in (node, asked, cluster.leader(), FILLING_NODE))
+    queried = (node + 1) % cluster.nodes
+    other = next(
+        other for other in range(cluster.nodes) if other not in (node, queried, cluster.leader(), FILLING_NODE)
+    )
     cluster.stop_service(other)
     cluster.stop_service(node)
     for path in (cluster.data_of(node) / "log").iterdir():

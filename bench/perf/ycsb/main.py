@@ -157,9 +157,9 @@ class YcsbBenchmark:
         dialect = (
             HttpPostDialect() if row.workload == POST and system.program else system.dialects[setup.protocol](row.level)
         )
-        made = requests(prepared, dialect)
+        encoded = requests(prepared, dialect)
         return RequestTape(
-            self._player, dialect.protocol, made,
+            self._player, dialect.protocol, encoded,
             connections=setup.connections, pipeline=setup.pipeline, rate=setup.rate, greeting=dialect.greeting,
         )  # fmt: skip
 

@@ -257,10 +257,10 @@ class Gateway(AwaitableKeys):
             newest = (await self._reads.probe(monotonic_ns() + self._timeout_ns)).applied_index
         query = backup.CheckpointQuery(name, deadline_after_ms(timeout_ms))
         self._storage.submit(query)
-        made = await query.future
-        if made.index < newest:
+        checkpoint_reply = await query.future
+        if checkpoint_reply.index < newest:
             raise Unavailable("the storage process of this node was replaced meanwhile; try again")
-        return made
+        return checkpoint_reply
 
     async def admin(self, request: AdminRequest) -> Fields:
         """Execute an admin request. Those about retention, space and archiving are executed here, others by consensus.

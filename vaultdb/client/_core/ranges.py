@@ -124,7 +124,7 @@ class ResumingWatcher:
         self._has_heartbeats = True
         """Whether the node has accepted the request for frequent progress events."""
         self._received_bytes = 0
-        self._heard_ns = 0
+        self._received_ns = 0
         """When data last arrived from the node."""
         self._target: int | None = None
         """A revision that the cluster is known to have reached, but that this watch has not received yet. It is None if
@@ -160,7 +160,7 @@ class ResumingWatcher:
         self.stream = answer.result  # type: ignore[assignment]
         self._has_heartbeats = watch.progress_ms is not None
         self._received_bytes = 0
-        self._heard_ns = self._behind_ns = self._executor.now_ns()
+        self._received_ns = self._behind_ns = self._executor.now_ns()
         self._previous = None if watch.from_revision is None else watch.from_revision - 1
 
     def next(self) -> Steps[Sequence[RawEvent]]:
@@ -186,7 +186,7 @@ class ResumingWatcher:
         self._check_ended()
         try:
             events: Sequence[RawEvent] = yield ReceiveStep(
-                stream, max(min(wait_s, self._patience_left_s(self._heard_ns)), _WAIT_S_MIN)
+                stream, max(min(wait_s, self._patience_left_s(self._received_ns)), _WAIT_S_MIN)
             )
         except Unavailable:
             self._abandon_node()
@@ -195,17 +195,17 @@ class ResumingWatcher:
             return
         now_ns = self._executor.now_ns()
         if events:
-            self._heard_ns, self._backoff_s = now_ns, BACKOFF_S_MIN
+            self._received_ns, self._backoff_s = now_ns, BACKOFF_S_MIN
             self._buffered = self._until_gap(events)
             if self._watch.from_revision != position:
                 self._advanced_ns, self._patience_s = now_ns, _PATIENCE_S_MIN
             elif self._target is None:
                 self._patience_s = _PATIENCE_S_MIN
         elif stream.received_bytes != self._received_bytes:
-            self._heard_ns = self._advanced_ns = now_ns
+            self._received_ns = self._advanced_ns = now_ns
         self._received_bytes = stream.received_bytes
-        if self._is_lagging(now_ns) or self._patience_left_s(self._heard_ns) <= 0:
-            self._abandon_node(self._heard_ns)
+        if self._is_lagging(now_ns) or self._patience_left_s(self._received_ns) <= 0:
+            self._abandon_node(self._received_ns)
             self._patience_s = min(2 * self._patience_s, _PATIENCE_S_MAX)
 
     def _patience_left_s(self, since_ns: int) -> float:
@@ -315,7 +315,7 @@ class ResumingWatcher:
         """
         executor, stream, node, started_ns = self._executor, self.stream, self._node, self._executor.now_ns()
         assert node is not None
-        timeout_s = min(max(self._patience_left_s(self._heard_ns), _PROBE_TIMEOUT_S_MIN), _PROBE_TIMEOUT_S_MAX)
+        timeout_s = min(max(self._patience_left_s(self._received_ns), _PROBE_TIMEOUT_S_MIN), _PROBE_TIMEOUT_S_MAX)
         try:
             return (yield from executor.ports.send(node, request, None, timeout_s))
         except VaultError as error:

@@ -204,9 +204,9 @@ class AdminRequests:
                 self._complete(request, upgrade_status.document())
                 return True
         elif request.operation == CHANGE:
-            was_made_here = request.term > 0 and request.leader == self._id
-            may_be_made = was_made_here or request.is_retry or 0 < request.term < raft.term
-            if may_be_made and is_settled and changes.is_in_effect(request.argument, raft.membership, roster):
+            was_proposed_here = request.term > 0 and request.leader == self._id
+            may_have_run = was_proposed_here or request.is_retry or 0 < request.term < raft.term
+            if may_have_run and is_settled and changes.is_in_effect(request.argument, raft.membership, roster):
                 self._complete(request, self._document())
                 return True
         elif request.operation == TRANSFER and 0 < request.term < raft.term and raft.leader != NOBODY:

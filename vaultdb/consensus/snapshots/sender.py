@@ -59,7 +59,7 @@ less.
 class SenderListener(Protocol):
     """The callbacks with which the driver is notified of the results of `prepare` and `send`."""
 
-    def snapshot_made(self, peer: NodeId, index: int) -> None: ...
+    def snapshot_created(self, peer: NodeId, index: int) -> None: ...
 
     def snapshot_failed(self, peer: NodeId) -> None: ...
 
@@ -232,16 +232,16 @@ class SnapshotSender:
         self._logger.info("making a snapshot", snapshot=name, peer=peer)
         return True
 
-    def on_checkpoint(self, instance_id: int, batch: int, made: bool, name: str, index: int) -> None:
-        """Handle storage's CHECKPOINT_REPLY (wire/ipc.py). If `made` is false, `name` is an error message."""
+    def on_checkpoint(self, instance_id: int, batch: int, succeeded: bool, name: str, index: int) -> None:
+        """Handle storage's CHECKPOINT_REPLY (wire/ipc.py). If `succeeded` is false, `name` is an error message."""
         pending = self._pending
         if instance_id != self._instance_id or pending is None or pending.batch != batch:
-            if made and name.startswith(CHECKPOINT_PREFIX):
+            if succeeded and name.startswith(CHECKPOINT_PREFIX):
                 dispose(self._directory / name)
             return
         self._pending = None
         try:
-            if not made:
+            if not succeeded:
                 raise CorruptData(name)
             found = self._open_checkpoint(pending.name, index)
         except (CorruptData, OSError) as error:
@@ -277,7 +277,7 @@ class SnapshotSender:
 
     def _assign(self, found: _Checkpoint, peer: NodeId) -> None:
         found.receivers[peer] = _Receiver(wall_ms(), self._now())
-        self._listener.snapshot_made(peer, found.manifest.index)
+        self._listener.snapshot_created(peer, found.manifest.index)
 
     def _forget(self, peer: NodeId) -> None:
         """Remove `peer` from all checkpoints, because it is about to get a new offer."""

@@ -68,7 +68,7 @@ class LogShipper:
         assert self.position is not None
         end, entries, size_bytes = self.position, [], 0
         while True:
-            asked_ms = clock.wall_ms()
+            requested_ms = clock.wall_ms()
             page = self._read(end.index)
             entries += page.entries
             size_bytes += sum(map(len, page.entries))
@@ -84,7 +84,7 @@ class LogShipper:
         if entries:
             self._timeline.add_segment(entries, end)
             self.position, self._last = end, Segment(end.index - len(entries) + 1, end)
-        self.complete_ms = asked_ms if is_last else end.time_ms
+        self.complete_ms = requested_ms if is_last else end.time_ms
         return is_last or not entries
 
     def _resume(self) -> None:

@@ -78,7 +78,7 @@ class CheckpointMaker:
         self._waiting: deque[CheckpointRequest] = deque()
         self._flushing: _PendingFlush | None = None
         self._sealing: tuple[CheckpointRequest, Future[Manifest]] | None = None
-        self._made = self._failed = 0
+        self._created = self._failed = 0
         self._freeze_us = 0
 
     @property
@@ -109,7 +109,7 @@ class CheckpointMaker:
 
     def statistics(self) -> dict[str, int]:
         return {
-            "made_total": self._made,
+            "made_total": self._created,
             "failed_total": self._failed,
             "waiting": len(self._waiting) + (self._flushing is not None) + (self._sealing is not None),
             "freeze_us": self._freeze_us,
@@ -183,7 +183,7 @@ class CheckpointMaker:
             shutil.rmtree(self._directory / (_UNFINISHED_PREFIX + request.name), ignore_errors=True)
             self._refuse(request, f"{error.filename or self._directory}: {error.strerror}")
             return
-        self._made += 1
+        self._created += 1
         self._log.info(
             "checkpoint made", name=request.name, index=manifest.index, bytes=manifest.total_bytes,
             frozen_us=self._freeze_us,
