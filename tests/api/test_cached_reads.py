@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import pytest
 
 from tests.api.load.ports import HttpClient, Ports, with_ports
-from tests.resp.test_dispatcher import turns
+from tests.resp.node import turns
 from tests.resp.wire import encoded, replies_of
 from vaultdb.api.auth import authenticator, rate_limits
 from vaultdb.api.model import token_requests

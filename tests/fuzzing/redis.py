@@ -61,7 +61,12 @@ async def _answers(pieces: Iterable[bytes]) -> bytes:
         connection.protocol.data_received(piece)
         for _ in range(8):
             await asyncio.sleep(0)
+    await connection.settle()
     connection.protocol.connection_lost(None)
+    unfinished = asyncio.all_tasks() - {asyncio.current_task()}
+    for task in unfinished:  # they would otherwise resume during the next input, on a node that is closed
+        task.cancel()
+    await asyncio.gather(*unfinished, return_exceptions=True)
     await asyncio.sleep(0)
     return connection.client.received
 

@@ -9,8 +9,8 @@ import pytest
 
 from tests.api.node import LoopNode
 from tests.processes import PATIENCE_S
-from tests.resp.node import connections_of
-from tests.resp.test_dispatcher import Client, scenario, turns
+from tests.resp.node import connections_of, turns
+from tests.resp.test_dispatcher import Client, scenario
 from tests.resp.test_pubsub import subscribed
 from tests.resp.wire import encoded, replies_of
 from vaultdb.api.resp.commands import COMMANDS, server

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.api.node import LoopNode
-from tests.resp.node import Connection, connections_of
+from tests.resp.node import Connection, connections_of, turns
 from tests.resp.wire import Request, encoded, replies_of
 from vaultdb import limits
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
@@ -29,21 +29,13 @@ def scenario(run: Callable[[], Awaitable[None]]) -> None:
     asyncio.run(run())  # type: ignore[arg-type]
 
 
-async def turns() -> None:
-    for _ in range(40):
-        await asyncio.sleep(0)
-
-
 class Client(Connection):
     async def ask(self, *requests: Request) -> list[Any]:
         """Send all requests in one packet, and return the replies that have arrived once the event loop is idle."""
         self.client.received = b""
         self.protocol.data_received(b"".join(encoded(*request) for request in requests))
-        while True:
-            count = self.node.backends.messages_received
-            await turns()
-            if not self.protocol.dispatcher.is_busy or self.node.backends.messages_received == count:
-                return replies_of(self.client.received)
+        await self.settle()
+        return replies_of(self.client.received)
 
 
 def test_pipelined_writes_share_one_message() -> None:

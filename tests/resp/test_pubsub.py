@@ -10,8 +10,8 @@ import pytest
 
 from bench.harness.cluster import LocalCluster
 from tests.api.node import LoopNode
-from tests.resp.node import connections_of
-from tests.resp.test_dispatcher import Client, scenario, turns
+from tests.resp.node import connections_of, turns
+from tests.resp.test_dispatcher import Client, scenario
 from tests.resp.wire import Request, Wire, replies_of
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal

@@ -8,8 +8,8 @@ from typing import Any, cast
 import pytest
 
 from tests.api.node import LoopNode
-from tests.resp.node import connections_of
-from tests.resp.test_dispatcher import Client, scenario, turns
+from tests.resp.node import connections_of, turns
+from tests.resp.test_dispatcher import Client, scenario
 from tests.resp.wire import Request, replies_of
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal

@@ -6,7 +6,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from tests.api.load.ports import SLOW_MS, Ports, with_ports
-from tests.resp.test_dispatcher import turns
+from tests.resp.node import turns
 from vaultdb import limits
 from vaultdb.api.gateway import stages
 from vaultdb.api.http.server import handler
@@ -119,7 +119,7 @@ def test_slow_requests_name_keys_only_to_those_who_may_read_them(monkeypatch: py
     """Planted bugs: a key appears in the log; a token sees a key that it may not read; SLOWLOG shows another token's
     requests.
     """
-    now_ns = [0]
+    now_ns = [1 << 62]  # ahead of the gateway's real clock, whose times the timers then ignore
     for module in (handler, stages, dispatcher):
         monkeypatch.setattr(module, "monotonic_ns", lambda: now_ns[0])
 
@@ -129,7 +129,7 @@ def test_slow_requests_name_keys_only_to_those_who_may_read_them(monkeypatch: py
         await ports.create("watcher", read=["open/"], may=["metrics"])
         http, redis, reader = ports.http("desk"), await ports.redis("desk"), await ports.redis("desk")
         await redis.ask(("SET", "quick", 1))
-        await redis.ask(("PING",))  # The fake node makes the tokens reload after every write.
+        await redis.ask(("PING",))  # This node makes the tokens reload after every write.
         ports.is_paused = True
         with capture_logs() as lines:
             await http.ask("PUT", "/key/open/%C3%A4", "secret")
