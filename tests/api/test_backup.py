@@ -10,6 +10,7 @@ import io
 import json
 import shutil
 import socket
+import subprocess
 import tarfile
 from collections.abc import Coroutine, Iterator
 from pathlib import Path
@@ -51,7 +52,7 @@ def test_a_backup_is_a_tar_that_begins_with_its_manifest(frontend: Frontend, tmp
     assert int(reply.headers["content-length"]) == len(reply.body)
     with tarfile.open(fileobj=io.BytesIO(reply.body)) as tar:
         assert tar.getnames() == ["manifest.json", *sorted(frontend.backends.files)]
-        tar.extractall(tmp_path, filter="data")
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=reply.body, check=True)
     manifest = checkpoint.load(tmp_path)
     checkpoint.verify(tmp_path, manifest)
     assert (manifest.index, manifest.revision, manifest.clock_ms) == (2, 1, 9)
