@@ -52,7 +52,7 @@ tools: $(ENVIRONMENTS) ## install what the long tests need (root)
 # Further environments for long tests: libraries that use Redis, and the lowest versions that each of our packages allows.
 $(VENV)/%/stamp: requirements-%.lock $(VENV)/dev.stamp
 	$(BIN)/python -m venv --clear $(@D)
-	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes -r $<
+	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --no-compile --require-hashes -r $<
 	touch $@
 
 TYPESCRIPT = tests/clients/typescript/package.json tests/clients/typescript/package-lock.json

@@ -31,8 +31,8 @@ DIRECTORY = PROJECT / ".venv"
 PYTHON = DIRECTORY / "bin" / "python"
 UNFINISHED = Path(f"{DIRECTORY.resolve()}.unfinished")
 """A marker file that exists while the environment is being changed. If it is left behind, the environment is in an
-unknown state and is recreated. However, if the file still matches `_looks()`, pip was interrupted while downloading and
-has changed nothing.
+unknown state and is recreated. However, if the file still matches `_fingerprint()`, pip was interrupted while
+downloading and has changed nothing.
 """
 STAMPS = {
     "run": (DIRECTORY / "run.stamp", PROJECT / "requirements.lock"),
@@ -57,7 +57,7 @@ _MODULES = "vaultdb-checkout.pth"
 """A path file that lets programs in any directory import vaultdb. It contains the relative path to the project."""
 
 _IS_USABLE = f"import pip, sys; sys.exit(sys.prefix == sys.base_prefix or sys.version_info < {PYTHON_MIN})"
-_WHAT_IS_MISSING = f"import sys; sys.path.insert(0, {str(PROJECT)!r}); import environment; environment.tell_missing()"
+_PRINT_MISSING = f"import sys; sys.path.insert(0, {str(PROJECT)!r}); import environment; environment.print_missing()"
 _NO_NETWORK = "connection broken by"
 _REASON = re.compile(r"\[Errno -?\d+\] ([\w ]+)|(timed out)")
 _KEPT = "VAULTDB_KEPT_BY"
@@ -73,26 +73,26 @@ def enter() -> None:
     if os.environ.pop(_KEPT, None) == str(os.getpid()):
         return
     inside = _is_inside()
-    is_due = _is_ours() and (UNFINISHED.exists() or _is_outdated())
-    if inside and not is_due and _is_current("run") and _is_of_this_python():
+    needs_update = _is_ours() and (UNFINISHED.exists() or _is_outdated())
+    if inside and not needs_update and _is_current("run") and _is_of_this_python():
         return
-    if has_packages() and not (inside and is_due):
+    if has_packages() and not (inside and needs_update):
         return
-    if inside or is_due or not _is_there():
+    if inside or needs_update or not _exists():
         is_changed = prepare("run")
         importlib.invalidate_caches()
         if inside and (has_packages() or not is_changed):  # if packages are still missing, the imports fail
             return
         if not is_changed:
             os.environ[_KEPT] = str(os.getpid())
-    _go_on_inside()
+    _exec_in_environment()
 
 
-def _go_on_inside() -> NoReturn:
+def _exec_in_environment() -> NoReturn:
     """Re-execute this program in the environment's Python, keeping its pid, arguments, terminal and signals."""
     if _is_ours():
         with contextlib.suppress(OSError):  # the program also runs without these files
-            _introduce()
+            _install_entry_points()
     os.execv(str(PYTHON), [str(PYTHON), *sys.argv])
 
 
@@ -107,7 +107,7 @@ def _is_of_this_python() -> bool:
     return Path(sys.prefix).resolve() == DIRECTORY.resolve() and (DIRECTORY / place / _MODULES).exists()
 
 
-def _is_there() -> bool:
+def _exists() -> bool:
     return os.access(str(PYTHON), os.X_OK)
 
 
@@ -116,7 +116,7 @@ def has_packages() -> bool:
     return sys.version_info >= PYTHON_MIN and not _missing()
 
 
-def tell_missing() -> None:
+def print_missing() -> None:
     """Print the unmet requirements, for the parent process to read."""
     print(*_missing(), sep="\n")
 
@@ -170,21 +170,21 @@ def prepare(part: str) -> bool:
     failure, exit with a one-line error message.
     """
     if sys.version_info < PYTHON_MIN:
-        if _is_there() and not _is_inside():
-            _go_on_inside()
+        if _exists() and not _is_inside():
+            _exec_in_environment()
         needed = ".".join(map(str, PYTHON_MIN))
         delete = f"delete {DIRECTORY} and " if _is_inside() else ""
         found = f"{sys.executable} is {sys.version.split()[0]}"
         _fail(f"VaultDB needs Python {needed} or newer, and {found}: {delete}start again with a newer one")
     try:
-        with _alone():
-            is_usable = not _is_half_changed() and _is_usable()
+        with _lock():
+            is_usable = not _is_incomplete() and _is_usable()
             if is_usable and UNFINISHED.exists():
                 UNFINISHED.unlink()
             if is_usable and _is_current(part):
                 return False
             if not is_usable:
-                _make()
+                _create()
             if not _install(part):
                 return False
             _stamp(part)
@@ -194,7 +194,7 @@ def prepare(part: str) -> bool:
 
 
 @contextlib.contextmanager
-def _alone() -> "Iterator[None]":
+def _lock() -> "Iterator[None]":
     """Lock the environment, so that only one process changes it at a time. Child processes inherit the lock, and keep
     it if they outlive this process.
     """
@@ -203,7 +203,7 @@ def _alone() -> "Iterator[None]":
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
-        _say(f"Waiting for another process that changes {DIRECTORY}.")
+        _print_progress(f"Waiting for another process that changes {DIRECTORY}.")
         fcntl.flock(lock, fcntl.LOCK_EX)
     except OSError:  # a file system without locks
         pass
@@ -213,11 +213,11 @@ def _alone() -> "Iterator[None]":
         os.close(lock)
 
 
-def _is_half_changed() -> bool:
-    return UNFINISHED.exists() and UNFINISHED.read_text() != _looks()
+def _is_incomplete() -> bool:
+    return UNFINISHED.exists() and UNFINISHED.read_text() != _fingerprint()
 
 
-def _looks() -> str:
+def _fingerprint() -> str:
     """Return a fingerprint that changes as soon as pip starts to install or remove a package."""
     directories = [DIRECTORY / "bin", *DIRECTORY.glob("lib/python*/site-packages")]
     return "".join(f"{path.stat().st_mtime_ns} {path}\n" for path in directories if path.is_dir())
@@ -225,20 +225,20 @@ def _looks() -> str:
 
 def _is_usable() -> bool:
     """Return whether the virtual environment works. It may not, for example, after the system's Python was replaced."""
-    return _is_there() and _run(str(PYTHON), "-I", "-c", _IS_USABLE).returncode == 0
+    return _exists() and _run(str(PYTHON), "-I", "-c", _IS_USABLE).returncode == 0
 
 
-def _make() -> None:
+def _create() -> None:
     if DIRECTORY.is_symlink():
         _fail(f"the virtual environment to which {DIRECTORY} leads does not work; mend it there, or delete the link")
     if not all(importlib.util.find_spec(module) for module in ("venv", "ensurepip")):
         _fail(f"{sys.executable} cannot make virtual environments: apt install python3-venv, on Debian and Ubuntu")
-    _say(f"Making the virtual environment {DIRECTORY}.")
+    _print_progress(f"Making the virtual environment {DIRECTORY}.")
     UNFINISHED.write_text("")
     # This may be the environment's own Python. Resolve the link, so that the environment is not created from itself.
     made = _run(os.path.realpath(sys.executable), "-m", "venv", "--clear", str(DIRECTORY))
     if made.returncode:
-        _fail(f"the virtual environment cannot be made: {_fault_in(made.stdout + made.stderr)}")
+        _fail(f"the virtual environment cannot be made: {_error_in(made.stdout + made.stderr)}")
     UNFINISHED.unlink()
 
 
@@ -247,31 +247,33 @@ def _install(part: str) -> bool:
     sufficient.
     """
     packages = STAMPS[part][1]
-    missing = _run(str(PYTHON), "-I", "-c", _WHAT_IS_MISSING).stdout.split()
-    can_do_without = part == "run" and not missing
-    _say(f"Installing the packages of {packages.name}; this may take a minute.")
-    UNFINISHED.write_text(_looks())
+    missing = _run(str(PYTHON), "-I", "-c", _PRINT_MISSING).stdout.split()
+    is_optional = part == "run" and not missing
+    _print_progress(f"Installing the packages of {packages.name}; this may take a minute.")
+    UNFINISHED.write_text(_fingerprint())
     options = ["--quiet", "--disable-pip-version-check", "--no-input", "--require-hashes"]
-    if can_do_without:
+    if is_optional:
         options += ["--retries", "1", "--timeout", "5"]
+    if part != "run":  # Most modules of the development tools are never imported, so they are compiled on first use.
+        options.append("--no-compile")
     done = _run(str(PYTHON), "-m", "pip", "install", *options, "-r", str(packages))
     if done.returncode and _NO_NETWORK in done.stderr:  # pip fetches everything before it installs anything
         UNFINISHED.unlink()
         reason = _REASON.search(done.stderr)
-        told = f"the package index cannot be reached{f' ({reason.group(1) or reason.group(2)})' if reason else ''}"
-        if can_do_without:
-            _say(f"Going on with the packages that are here, which fit as well: {told}.")
+        cause = f"the package index cannot be reached{f' ({reason.group(1) or reason.group(2)})' if reason else ''}"
+        if is_optional:
+            _print_progress(f"Going on with the packages that are here, which fit as well: {cause}.")
             return False
         lacks = f": {', '.join(missing)}" if missing else ""
-        _fail(f"{told}, and packages are missing that are installed from there, once{lacks}")
+        _fail(f"{cause}, and packages are missing that are installed from there, once{lacks}")
     if done.returncode:
-        _fail(f"the packages cannot be installed: {_fault_in(done.stderr)}")
-    _introduce()
+        _fail(f"the packages cannot be installed: {_error_in(done.stderr)}")
+    _install_entry_points()
     UNFINISHED.unlink()
     return True
 
 
-def _introduce() -> None:
+def _install_entry_points() -> None:
     """Install the `vaultdb` command, and the path file that makes the project importable, in the environment."""
     files = {
         COMMAND: _COMMAND,
@@ -280,10 +282,10 @@ def _introduce() -> None:
     for path, text in files.items():
         if path.is_file() and path.read_text(encoding="utf-8") == text:
             continue
-        beside = path.with_name(f".{path.name}.{os.getpid()}")
-        beside.write_text(text, encoding="utf-8")
-        beside.chmod(0o755 if path == COMMAND else 0o644)
-        beside.replace(path)
+        temporary = path.with_name(f".{path.name}.{os.getpid()}")
+        temporary.write_text(text, encoding="utf-8")
+        temporary.chmod(0o755 if path == COMMAND else 0o644)
+        temporary.replace(path)
 
 
 def _stamp(part: str) -> None:
@@ -298,19 +300,19 @@ def _run(*command: str) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, close_fds=False)
 
 
-def _fault_in(output: str) -> str:
+def _error_in(output: str) -> str:
     """Return the message of the first line of `output` that starts with "Error:", or else the last line."""
     lines = [line.strip() for line in output.splitlines() if line.strip()] or ["no reason was given"]
-    fault = next((line for line in lines if line.lower().startswith("error:")), lines[-1])
-    return re.sub("(?i)^error: *", "", fault).rstrip(".")
+    error = next((line for line in lines if line.lower().startswith("error:")), lines[-1])
+    return re.sub("(?i)^error: *", "", error).rstrip(".")
 
 
-def _say(sentence: str) -> None:
-    print(sentence, file=sys.stderr, flush=True)
+def _print_progress(message: str) -> None:
+    print(message, file=sys.stderr, flush=True)
 
 
-def _fail(sentence: str) -> NoReturn:
-    sys.exit(f"Error: {sentence}.")
+def _fail(message: str) -> NoReturn:
+    sys.exit(f"Error: {message}.")
 
 
 if __name__ == "__main__":
