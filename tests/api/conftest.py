@@ -85,7 +85,7 @@ def _frontend(name: str, request: pytest.FixtureRequest) -> Any:
 FRONTENDS = [
     "flask",
     "http",
-    pytest.param("server", marks=pytest.mark.system),
+    pytest.param("server", marks=(pytest.mark.system, pytest.mark.long)),
     pytest.param("tls", marks=(pytest.mark.system, pytest.mark.long)),
 ]
 

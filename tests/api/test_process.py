@@ -24,7 +24,7 @@ from vaultdb.errors import ExitCode, Unknown
 from vaultdb.runtime.clock import deadline_after_ms, ms_until, sleep_ms
 from vaultdb.supervisor.supervisor import STOP_ORDER
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 @pytest.fixture

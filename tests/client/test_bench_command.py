@@ -131,6 +131,7 @@ def test_a_new_key_is_read_once_all_before_it_are_there() -> None:
         assert bench._runner.run(insert_two()) == [10, 12]
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_the_workloads_of_ycsb(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("VAULTDB_NODES", address)
@@ -145,6 +146,7 @@ def test_the_workloads_of_ycsb(address: str, monkeypatch: pytest.MonkeyPatch) ->
         assert client.snapshot().values == {}
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_a_cluster_is_measured_and_left_as_it_was(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("VAULTDB_NODES", address)
@@ -168,6 +170,7 @@ def test_without_a_cluster_it_prints_a_one_line_error() -> None:
     assert (result.exit_code, result.stdout, result.stderr.count("\n")) == (1, "", 1)
 
 
+@pytest.mark.long
 @pytest.mark.system
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("loop", [[], ["--rate", "500"]], ids=["closed", "open"])

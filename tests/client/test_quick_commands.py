@@ -11,7 +11,7 @@ import pytest
 
 from bench.harness.cluster import LocalCluster
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 PROJECT = Path(__file__).parents[2]
 PROGRAM = "import sys; sys.path.insert(0, sys.argv.pop(1)); from vaultdb.cli import main; main()"

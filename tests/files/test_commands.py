@@ -15,7 +15,7 @@ import pytest
 from bench.harness.cluster import LocalCluster
 from vaultdb.files.importer import GROUP_RECORDS
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 @pytest.fixture(scope="module")
@@ -128,7 +128,6 @@ def test_binary_data_round_trips_as_json_lines_and_as_files(commands: Commands) 
     assert sorted(path.name for path in commands.place.iterdir()) == ["cache", "files"]
 
 
-@pytest.mark.long
 def test_an_interrupted_import_resumes_and_writes_nothing_twice(commands: Commands) -> None:
     groups = 100
     rows = [f"many/{number},{number}\n" for number in range(groups * GROUP_RECORDS)]

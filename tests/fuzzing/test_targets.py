@@ -23,6 +23,8 @@ from tests.fuzzing.target import shortened
 
 INPUTS = 500
 """The number of inputs for a target of weight 1."""
+SLOW = {"redis_conversation"}
+"""The targets that open a database for each input."""
 SAME = settings(derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 FEW, MANY = 64, 512
 """How often a piece is repeated in the shorter and in the longer input."""
@@ -30,7 +32,9 @@ GROWTH_MAX = 2 * MANY // FEW
 """Linear growth multiplies the cost by at most MANY / FEW, and quadratic growth by the square of that."""
 
 
-@pytest.mark.parametrize("name", sorted(TARGETS))
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.long if name in SLOW else ()) for name in sorted(TARGETS)]
+)
 def test_no_input_violates_an_invariant(name: str) -> None:
     target = TARGETS[name]
     rng = random.Random(1)

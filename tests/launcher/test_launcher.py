@@ -30,7 +30,7 @@ from vaultdb.runtime.clock import monotonic_ns
 from vaultdb.supervisor.identity import ProcessIdentity
 from vaultdb.supervisor.ownership import DataLock
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
@@ -306,7 +306,6 @@ def test_the_cluster_is_found_after_the_clock_was_set(
     assert not cluster.live_processes()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("imported", ["vaultdb.errors", "vaultdb.cli", "rocksdict", "vaultdb.supervisor.entry_points"])
 def test_ctrl_c_during_the_imports_leaves_no_traceback(cluster: LaunchedCluster, imported: str) -> None:
     """At any point during startup, the launcher exits with status 130, or stops cleanly if it is already starting

@@ -29,6 +29,7 @@ def test_a_port_in_use_reports_a_clear_one_line_error(free_port: int) -> None:
     assert e.value.exit_code == ExitCode.ADDRESS_TAKEN
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_monitor_follows_the_nodes(cluster: FakeCluster, free_port: int) -> None:
     """Covers the whole path from /status to /api/state: a leader change, the loss and recovery of a node, and rates."""
@@ -54,6 +55,7 @@ def test_monitor_follows_the_nodes(cluster: FakeCluster, free_port: int) -> None
         assert any(text.startswith("node1 is down (for ") for text in texts)
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_a_node_that_hangs_is_down(cluster: FakeCluster, free_port: int) -> None:
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250, polls_time_out=True) as monitor:
@@ -62,6 +64,7 @@ def test_a_node_that_hangs_is_down(cluster: FakeCluster, free_port: int) -> None
         eventually("node2 is down", lambda: monitor.state()["nodes"][2]["contact"] == "down")
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_a_new_token_in_the_file_is_used_without_a_restart(
     free_port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -110,6 +113,7 @@ def test_the_last_token_stays_while_the_file_has_none(tmp_path: Path, monkeypatc
     assert held.current() == "vault_second"
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_monitor_sends_heartbeats_and_stops(cluster: FakeCluster, free_port: int) -> None:
     """The monitor sends heartbeats to its supervisor, and an open stream does not prevent it from stopping."""

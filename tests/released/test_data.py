@@ -17,7 +17,7 @@ from tests.released.releases import NAMES, RELEASES
 from vaultdb.cli import Setting, cli
 from vaultdb.cluster.joining import JoinedIdentity
 
-pytestmark = [pytest.mark.system, pytest.mark.parametrize("release", RELEASES, ids=NAMES)]
+pytestmark = [pytest.mark.system, pytest.mark.long, pytest.mark.parametrize("release", RELEASES, ids=NAMES)]
 
 
 def check_everything(cluster: LocalCluster, expected: Document, keys: dict[str, str]) -> None:

@@ -13,7 +13,7 @@ from tests.released import http_exchanges, redis_exchanges
 from tests.released.releases import HTTP, NAMES, REDIS, RELEASES, read
 from tests.released.worlds import WORLDS
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 of_each_release = pytest.mark.parametrize("release", RELEASES, ids=NAMES)
 WITH_REDIS = [release for release in RELEASES if (release / REDIS).exists()]
 of_each_with_redis = pytest.mark.parametrize("release", WITH_REDIS, ids=[release.name for release in WITH_REDIS])
@@ -57,13 +57,11 @@ def test_commands_of_redis_are_answered_as_before(release: Path) -> None:
         check_redis(release, ONE_NODE, cluster)
 
 
-@pytest.mark.long
 @of_each_release
 def test_requests_are_refused_as_before(release: Path, failing: FailingCluster) -> None:
     check_http(release, *failing)
 
 
-@pytest.mark.long
 @of_each_with_redis
 def test_commands_of_redis_are_refused_as_before(release: Path, failing: FailingCluster) -> None:
     check_redis(release, *failing)

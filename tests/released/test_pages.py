@@ -15,7 +15,7 @@ from tests.released import pages
 from tests.released.releases import PAGES, RELEASES, read
 from vaultdb import Client
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 RECORDED = [(release, page) for release in RELEASES if (release / PAGES).exists() for page in read(release, PAGES)]
 
@@ -40,7 +40,6 @@ def test_the_programs_of_a_page_run(
     tutorial.run(pages.programs(read(release, PAGES), page), node)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("release", "page"), RECORDED, ids=named)
 def test_the_commands_of_a_page_run(release: Path, page: str) -> None:
     with Sandbox() as place:

@@ -13,7 +13,7 @@ from tests.released.releases import read
 from vaultdb.api.http.protocol.params import parse_time
 from vaultdb.api.model.history import format_time
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 @pytest.mark.parametrize("folder", past.FOLDERS, ids=lambda folder: folder.name)

@@ -17,7 +17,7 @@ from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S
 from tests.resp.without_timeouts import remove_timeouts
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 RARE_ELECTIONS = {"raft.election_timeout_min_ms": "3000", "raft.election_timeout_max_ms": "6000"}
 """Settings that make elections rare, for clients that do not retry a write whose outcome is unknown."""
 
@@ -132,7 +132,6 @@ def test_the_programs_of_the_documentation(node: LocalCluster, client: redis.Red
     assert client.mget("orders", "runs", "rebalance") == ["1", "1", None]
 
 
-@pytest.mark.long
 @pytest.mark.skipif(shutil.which("redis-cli") is None, reason="needs Debian's redis-tools")
 def test_redis_cli(node: LocalCluster) -> None:
     lines = 'SET greeting "hello world"\nGET greeting\nSELECT 2\nGET greeting\nCOMMAND COUNT\n'

@@ -28,7 +28,8 @@ def _quiet() -> Iterator[None]:
     structlog.reset_defaults()
 
 
-@pytest.mark.parametrize(("first", "seeds"), [(1, 16), pytest.param(17, 48, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize(("first", "seeds"), [(1, 16), (17, 48)])
 def test_promises_hold_under_faults_and_runs_are_not_idle(first: int, seeds: int) -> None:
     """Run all checkers on fixed seeds. Then check the average activity, because an idle run proves nothing."""
     failures, figures = [], Counter[str]()

@@ -20,7 +20,7 @@ from vaultdb.supervisor.open_files import OPEN_FILES_MAX
 from vaultdb.supervisor.starts import FILE_NAME
 from vaultdb.supervisor.supervisor import STOP_ORDER
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 LONG_MS = 600_000
 """A duration longer than any test."""

@@ -24,7 +24,7 @@ from vaultdb.maintenance.archive import deletion, reader, replay
 from vaultdb.maintenance.archive.store import open_store
 from vaultdb.storage.snapshots.replay import Until
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 HOUR_MS = 3_600_000
 PATIENCE_MS = 300_000
@@ -64,7 +64,6 @@ def test_the_launcher_keeps_an_archive_and_a_restore_begins_a_timeline(tmp_path:
         assert report_of(cluster)["timeline"] != before["timeline"]
 
 
-@pytest.mark.long
 def test_one_right_suffices_and_a_long_absence_leaves_a_gap(tmp_path: Path) -> None:
     sizes = {"log.segment_bytes": "65536", "log.retain_bytes": "262144", "storage.flush_interval_ms": "100"}
     with PatientCluster(1, settings=sizes, is_secure=True) as cluster:
@@ -131,7 +130,6 @@ def s3(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
         server.kill()
 
 
-@pytest.mark.long
 @pytest.mark.timeout(1_500)
 def test_every_revision_survives_kills_of_the_archiver_the_leader_and_s3(s3: S3Server, tmp_path: Path) -> None:
     url, stop = "s3://backups/desk", threading.Event()

@@ -15,7 +15,7 @@ from tests.processes import wait_until
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.wire.applied_table import is_supported
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 @pytest.mark.skipif(not is_supported(), reason="this machine shares no memory in order")

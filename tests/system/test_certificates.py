@@ -12,7 +12,7 @@ from tests.processes import PATIENCE_S
 from vaultdb.net import tokens
 from vaultdb.net.tls import Trust, connection
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 @pytest.fixture(scope="module")

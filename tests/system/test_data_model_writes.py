@@ -18,7 +18,7 @@ from vaultdb import limits
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns, ms_until
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 NODES = 3
 LEASE_MS = 12_000
@@ -265,7 +265,6 @@ def test_the_replicas_agree(three: LocalCluster) -> None:
     three.digests()
 
 
-@pytest.mark.long
 def test_the_largest_writes_that_are_accepted_survive_a_restart() -> None:
     """See etcd #14098. The log, its replay and the database can handle any write that the api accepts. A
     write with one more byte or operation is rejected and has no effect.

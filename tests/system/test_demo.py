@@ -10,7 +10,7 @@ import pytest
 from bench.harness.cluster import ROOT, LocalCluster
 from vaultdb.demo.prices import trading_days
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 def test_the_data_set_is_whole() -> None:
@@ -27,7 +27,6 @@ def test_demo_on_a_running_cluster_exits_zero_and_says_what_it_verified(fresh_cl
     assert "All 5 nodes hold the same" in output
 
 
-@pytest.mark.long
 def test_demo_notices_a_wrong_price(fresh_cluster: LocalCluster) -> None:
     """The demo's verification must fail here, because one expected price was never written and no trades are booked."""
     script = (

@@ -30,7 +30,7 @@ from vaultdb import Client
 from vaultdb.client import TEXT
 from vaultdb.runtime.clock import deadline_after_ms, ms_until
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 NODES = 3
 TTL_MS = 5_000
@@ -154,7 +154,6 @@ def token_of(line: str) -> int:
 # Locks.
 
 
-@pytest.mark.long
 def test_a_paused_holder_is_followed_by_a_greater_token_and_its_late_write_is_refused(cluster: LocalCluster) -> None:
     """A lock alone cannot protect against this: the paused holder resumes and continues as if it still held the
     lock.
@@ -207,7 +206,6 @@ def test_a_resource_outside_refuses_an_older_token(cluster: LocalCluster) -> Non
     bob.release()
 
 
-@pytest.mark.long
 def test_a_lock_is_held_by_one_at_a_time_while_the_leader_is_killed(cluster: LocalCluster) -> None:
     """Six owners on three nodes increment a value that only the lock protects. No update is lost, and the fencing
     tokens strictly increase.
@@ -253,7 +251,6 @@ def test_an_election_is_watched_by_everybody(cluster: LocalCluster) -> None:
 # Orders.
 
 
-@pytest.mark.long
 def test_no_order_is_executed_twice_though_replies_are_lost(cluster: LocalCluster) -> None:
     """Three workers race for the same orders, while 30% of the replies are lost and the leader is killed. Every order
     is executed once, by one worker. Every fill is counted once, although the exchange reports it twice.
@@ -324,7 +321,6 @@ def test_the_state_machine_of_an_order(cluster: LocalCluster) -> None:
 # Positions.
 
 
-@pytest.mark.long
 def test_positions_agree_with_their_fills_and_never_pass_the_limit(cluster: LocalCluster) -> None:
     """Three clients book the same fills while replies are lost, the leader is killed, and an auditor checks the
     totals.
@@ -376,7 +372,6 @@ def test_a_fill_over_the_limit_leaves_nothing_behind(cluster: LocalCluster) -> N
 # Configuration.
 
 
-@pytest.mark.long
 def test_every_reader_sees_whole_changes_only_and_all_of_them(cluster: LocalCluster) -> None:
     """Two readers follow each node while two writers race and the leader is killed. No reader sees a partial change or
     skips a version, and all end with the same state.
@@ -430,7 +425,6 @@ def test_a_change_upon_an_old_state_is_refused(cluster: LocalCluster) -> None:
     assert strategy.load().values == {"a": "1", "b": "1", "version": "1"}
 
 
-@pytest.mark.long
 def test_a_reader_that_fell_too_far_behind_resumes_from_the_current_state(cluster: LocalCluster) -> None:
     vault = Vault(addresses(cluster))
     strategy = Strategy(client(addresses(cluster)), "away")
@@ -467,7 +461,6 @@ def test_the_programs_run_as_their_usage_text_says(cluster: LocalCluster) -> Non
 # Market data.
 
 
-@pytest.mark.long
 def test_a_slow_display_skips_states_and_ends_at_the_last(cluster: LocalCluster) -> None:
     """A display that keeps up sees all quotes of a tick together. One that falls behind still ends with the latest
     quotes.
@@ -522,7 +515,6 @@ def test_a_refusal_says_its_code_and_a_name_given_twice_is_refused(cluster: Loca
     assert value.text == "a"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("client", [Vault, SessionVault])
 def test_every_increment_counts_once_though_replies_are_lost(cluster: LocalCluster, client: type[Vault]) -> None:
     """Three clients increment concurrently while 30% of the replies are lost and the leader is killed. Each increment

@@ -11,7 +11,7 @@ from bench.harness.cluster import LocalCluster
 from bench.harness.nodes import StandaloneCluster
 from tests.processes import wait_until
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 @pytest.fixture
@@ -57,7 +57,6 @@ def test_started_with_more_nodes_each_time_it_stays_one_cluster(five: LocalClust
         assert five.get(0, "written/5", "stale") == "here"
 
 
-@pytest.mark.long
 def test_two_clusters_with_the_same_name_are_reported_and_can_be_made_one(five: LocalCluster) -> None:
     """A version that founded a new cluster on every start could leave data in this state.
 
@@ -96,7 +95,6 @@ def test_new_nodes_are_not_started_without_those_that_have_the_data(five: LocalC
     wait_for_voters(five, 0, 1)
 
 
-@pytest.mark.long
 def test_on_machines_of_their_own_nodes_wait_to_be_added(is_secure: bool) -> None:
     """Nodes with data serve. An empty node founds no cluster, but waits and reports the command that adds it."""
     cluster = StandaloneCluster(3, settings={"cluster.founding_timeout_ms": "500"}, is_secure=is_secure)

@@ -20,7 +20,7 @@ from tests.released.test_rolling_upgrade import MixedNodes, check_out
 from vaultdb.net import tokens
 from vaultdb.versions import NEWEST
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 NODES = 3
 
@@ -57,7 +57,6 @@ def test_keys_are_exported_and_imported(cluster: LocalCluster, tmp_path: Path) -
     assert cluster.launch("get", "prices/AAPL").stdout == "187.44\n"
 
 
-@pytest.mark.long
 def test_nodes_are_killed_restarted_and_stopped(cluster: LocalCluster, tmp_path: Path) -> None:
     """The last node's api process restarts without a quorum, so it knows no leader when it is inspected."""
     cluster.launch("put", "kept", "yes")
@@ -82,7 +81,6 @@ def test_nodes_are_killed_restarted_and_stopped(cluster: LocalCluster, tmp_path:
     assert cluster.launch("get", "kept").stdout == "yes\n"
 
 
-@pytest.mark.long
 def test_a_node_joins_is_promoted_and_is_removed(cluster: LocalCluster, tmp_path: Path, is_secure: bool) -> None:
     """The joined node uses a separate data directory, so `stop` cannot stop it and must report that."""
     if is_secure:
@@ -103,7 +101,6 @@ def test_a_node_joins_is_promoted_and_is_removed(cluster: LocalCluster, tmp_path
     assert "node3" not in roles(cluster)
 
 
-@pytest.mark.long
 def test_new_machines_are_added_while_the_old_one_keeps_running(
     is_secure: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -139,7 +136,6 @@ def test_new_machines_are_added_while_the_old_one_keeps_running(
         assert cluster.get(2, "k") == "v"
 
 
-@pytest.mark.long
 def test_release_0_2_0_is_upgraded(is_secure: bool, tmp_path: Path) -> None:
     with MixedNodes(NODES, check_out(Path("3e3d948"), tmp_path), is_secure=is_secure) as cluster:
         cluster.check_writes()

@@ -15,7 +15,7 @@ from bench.load.paced import DONE, NO_ANSWER, LoadStats, PacedClients
 from tests.processes import wait_until
 from vaultdb import limits
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 NODES = 3
 SECONDS = 4.0

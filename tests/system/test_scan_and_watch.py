@@ -23,7 +23,7 @@ from tests.processes import PATIENCE_S, wait_until
 from vaultdb.errors import Unavailable, Unknown
 from vaultdb.limits import BATCH_OPERATIONS_MAX
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 NDJSON = {"Accept": "application/x-ndjson"}
 LOOPBACK = "127.0.0.1"
@@ -161,7 +161,6 @@ def test_a_scan_under_writes_sees_one_consistent_state(three: LocalCluster) -> N
     assert len(writer.acknowledged) > 20
 
 
-@pytest.mark.long
 def test_every_write_once_and_in_order_through_leader_kills(three: LocalCluster) -> None:
     """Promise: a watch that resumes on another node from its last event id gets every change exactly once, without
     gaps.
@@ -231,7 +230,6 @@ def test_every_write_once_and_in_order_through_leader_kills(three: LocalCluster)
     assert len(once) == len(set(once))
 
 
-@pytest.mark.long
 def test_trimmed_revisions_are_reported_as_compacted(three: LocalCluster) -> None:
     """Promise: a gap is always reported, along with the oldest revision that can be watched."""
     # While a watch is open, its node keeps events in memory that the history may have dropped.
@@ -261,7 +259,6 @@ def test_trimmed_revisions_are_reported_as_compacted(three: LocalCluster) -> Non
     assert [event.id for event in again] == list(range(oldest - 1, oldest + 19))
 
 
-@pytest.mark.long
 def test_a_slow_reader_is_cut_off_or_conflated_and_the_others_continue(three: LocalCluster) -> None:
     """Promise: a watcher that reads nothing is disconnected, a slow one with conflation gets the latest value of every
     key, and one that keeps up gets every event. Writers are unaffected.

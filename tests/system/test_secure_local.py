@@ -13,7 +13,7 @@ from bench.harness.encrypted import CURVE, TLS, EncryptedCluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb.net.tls import Trust, connection
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 @pytest.fixture(scope="module")

@@ -32,6 +32,7 @@ def test_the_tests_of_the_documentation_pass(tmp_path: Path) -> None:
     assert "8 passed" in outcome_of(tmp_path)
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_the_real_node_is_shared_by_all_tests_and_emptied_for_each(tmp_path: Path) -> None:
     (tmp_path / "test_cluster.py").write_text(
@@ -69,6 +70,7 @@ def test_tests_that_do_not_use_the_plugin_import_only_its_fixtures(tmp_path: Pat
     assert "1 passed" in outcome_of(tmp_path)
 
 
+@pytest.mark.long
 def test_programs_that_have_loaded_vaultdb_can_run_pytest(tmp_path: Path) -> None:
     """Guards against pytest's warning that it cannot rewrite assertions in a plugin package that is already
     imported.

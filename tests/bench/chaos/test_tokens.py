@@ -20,7 +20,7 @@ from bench.harness.cluster import LocalCluster
 from tests.processes import PATIENCE_S
 from vaultdb.net import tokens
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 @pytest.fixture(scope="module")

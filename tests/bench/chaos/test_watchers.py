@@ -13,7 +13,7 @@ from bench.chaos.watchers import WATCHERS
 from bench.checkers.watches import CHANGE, WatchSegment
 from tests.patient import PatientCluster
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 
 async def watch_until(name: str, address: MachineAddress, revision: int) -> list[WatchSegment]:

@@ -21,7 +21,7 @@ from bench.harness.cluster import LocalCluster
 from tests.patient import PatientCluster
 from vaultdb.runtime.clock import NS_PER_S
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.long]
 
 _REPETITIONS = 25
 

@@ -129,7 +129,7 @@ class World:
         self._cluster.now_ns += int(ms * NS_PER_MS)
 
 
-@pytest.mark.parametrize("first", range(0, 200, 50))
+@pytest.mark.parametrize("first", [0, *(pytest.param(first, marks=pytest.mark.long) for first in (50, 100, 150))])
 def test_every_write_happens_once(first: int) -> None:
     """Planted bugs in vaultdb/client: each attempt gets a new WriteId; a new session is opened after any unknown
     outcome; a sequence number is released while an attempt that uses it may still get a reply. Each of these causes

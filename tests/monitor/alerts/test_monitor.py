@@ -28,6 +28,7 @@ def command(tmp_path: Path, text: str, *arguments: str, nodes: Sequence[int] = (
     return [sys.executable, "-m", "tests.monitor.patient_cli", "monitor", "--config", str(file), *arguments]
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_a_receiver_is_notified_once_of_a_node_outage_and_once_of_recovery(
     cluster: FakeCluster, free_port: int, receiver: WebReceiver, tmp_path: Path
@@ -92,6 +93,7 @@ def files_beside(path: Path) -> list[Path]:
     return [one for one in path.parent.glob(f"{path.name}*") if one.exists()]
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_each_receiver_is_tried(receiver: WebReceiver, mail_server: Callable[..., MailServer], tmp_path: Path) -> None:
     receiver.answers = [200]

@@ -34,6 +34,7 @@ def run(monitor: list[str]) -> Run:
     return call
 
 
+@pytest.mark.long
 @pytest.mark.system
 def test_no_alert_is_sent_for_a_node_in_maintenance(
     monitor: list[str], run: Run, cluster: FakeCluster, receiver: WebReceiver
