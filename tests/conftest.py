@@ -1,7 +1,7 @@
 """Shared setup for all tests, and the rules for writing one.
 
-- Mark a test `long` if it needs root or a system package, or if it costs more than about five seconds of processor
-  time. `make test` runs all the others.
+- Mark a test `long` if it needs root or a system package, or if it costs more than a few seconds of processor time, as
+  starting a cluster of its own does. `make test` runs all the others.
 - Tests run in parallel and on busy machines. Wait for a condition (`processes.wait_until`), not for a fixed time, and
   do not assert how long something takes. If something must not expire early, give it a timeout that no test reaches.
 - A busy machine may cause an election at any moment. A test that cannot tolerate one must wait until the cluster is
