@@ -19,6 +19,7 @@ from tests.processes import wait_until
 from tests.storage.databases import SMALL, flip_byte, open_engine, sst_files
 from tests.storage.disks import mounted
 from vaultdb import limits
+from vaultdb.config import StorageSettings
 from vaultdb.errors import BrokenInvariant, CorruptData, Fatal, IoFailed
 from vaultdb.kv.machine import AppliedPosition, Changes
 from vaultdb.storage.db import tuning
@@ -88,6 +89,20 @@ def test_more_tables_than_files_may_be_open(monkeypatch: pytest.MonkeyPatch) -> 
             engine.close()
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+
+
+def test_a_reopened_database_uses_the_current_settings(tmp_path: Path) -> None:
+    """Regression: it used the options that RocksDB had saved, with a block cache of 8 MiB and no Bloom filters."""
+
+    def options_in_effect(path: Path) -> list[str]:
+        settings = StorageSettings(block_cache_bytes=20 * limits.MIB, memtable_bytes=limits.MIB)
+        engine = Engine(path, settings, auto_compaction=False)
+        assert engine._db.property_int_value("rocksdb.block-cache-capacity") == settings.block_cache_bytes
+        engine.close()
+        return max(path.glob("OPTIONS-*")).read_text().partition("[CFOptions")[2].splitlines()
+
+    open_engine(tmp_path / "old").close()
+    assert options_in_effect(tmp_path / "old") == options_in_effect(tmp_path / "new") != []
 
 
 def test_the_options_are_those_that_were_asked_for(tmp_path: Path) -> None:

@@ -115,9 +115,13 @@ class Engine:
         self._memtable_bytes = settings.memtable_bytes
         try:
             with self._translate_errors:
-                self._db = rocksdict.Rdict(str(path), self._options, access_type=_access(read_only))
+                # Without `column_families`, rocksdict opens an existing database with the options in its OPTIONS file,
+                # which has neither the block cache nor the Bloom filter.
+                self._db = rocksdict.Rdict(
+                    str(path), self._options, column_families={"default": self._options}, access_type=_access(read_only)
+                )
         except (BrokenInvariant, IoFailed) as error:
-            # The options never change, so a database that does not match them has been damaged.
+            # Every release uses compatible options, so a database that does not match them has been damaged.
             if isinstance(error, BrokenInvariant) or "No such file" in str(error):
                 raise CorruptData(f"the database {path} cannot be opened: {error}") from error
             raise
