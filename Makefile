@@ -37,7 +37,7 @@ test-long: tools ## run the long tests (root)
 PACKAGES = chromium:chromium strace:strace mkfs.ext4:e2fsprogs ip:iproute2 nft:nftables tcpdump:tcpdump \
   redis-cli:redis-tools cc:gcc /usr/include/hiredis/hiredis.h:libhiredis-dev debootstrap:debootstrap \
   promtool:prometheus nginx:nginx haproxy:haproxy apache2:apache2 npm:npm go:golang-go javac:default-jdk-headless \
-  ping:iputils-ping spin:spin
+  ping:iputils-ping spin:spin httpie:httpie
 ENVIRONMENTS = $(foreach name,libraries lowest lowest-client typescript,$(VENV)/$(name)/stamp)
 # Scripts are compared with Valkey 9: the valkey-server on the PATH, or else conda-forge's, if micromamba is installed.
 tools: $(ENVIRONMENTS) ## install what the long tests need (root)
