@@ -8,11 +8,11 @@ peak is offered. Requests start on schedule, whatever happens to the others (ben
 to each node. A request that finds no free connection waits for one. Its latency includes the wait, and it may never
 start. Values have 100 bytes, and keys are drawn from 100,000; `mixed` is half linearizable reads.
 
-The exit status is 0 only if throughput stayed above 70 % of the peak, no process grew or used more than MEMORY_MB_MAX,
-the leader did not change, and the 99th percentile of the latency soon returned to normal. Every other request must have
-been refused in time (429 or 503 with Retry-After; TRYAGAIN or CLUSTERDOWN over the Redis protocol). Requests that never
-started are counted, but are not a violation: at this rate all connections are busy even if a reply takes half a second,
-and no node has received those requests.
+The exit status is 0 only if throughput stayed above 70 % of the peak, no process exited, grew or used more than
+MEMORY_MB_MAX, the leader did not change, and the 99th percentile of the latency soon returned to normal. Every other
+request must have been refused in time (429 or 503 with Retry-After; TRYAGAIN or CLUSTERDOWN over the Redis protocol).
+Requests that never started are counted, but are not a violation: at this rate all connections are busy even if a reply
+takes half a second, and no node has received those requests.
 """
 
 from __future__ import annotations
@@ -126,6 +126,8 @@ class MemorySampler:
         }
         self.samples: dict[str, list[float]] = {name: [] for name in self._pids}
         """The resident memory of each process in MB, one sample per second."""
+        self.exited: set[str] = set()
+        """The processes that have exited. Their later samples are 0."""
         self._is_over = threading.Event()
         self._thread = threading.Thread(target=self._sample)
 
@@ -140,8 +142,12 @@ class MemorySampler:
     def _sample(self) -> None:
         while not self._is_over.wait(1.0):
             for name, pid in self._pids.items():
-                status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
-                sizes_kib = re.findall(r"^Rss(?:Anon|File):\s*(\d+)", status, re.MULTILINE)
+                sizes_kib: list[str] = []
+                with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                    status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
+                    sizes_kib = re.findall(r"^Rss(?:Anon|File):\s*(\d+)", status, re.MULTILINE)
+                if not sizes_kib:  # A zombie has a status file, but no memory.
+                    self.exited.add(name)
                 self.samples[name].append(sum(map(int, sizes_kib)) * 1_024 / 1e6)
 
     @property
@@ -217,6 +223,7 @@ class OverloadOutcome(NamedTuple):
             f"an answer took {self.during.slowest_ms:,.0f} ms": self.during.slowest_ms > ANSWER_MS_MAX,
             f"{largest} had {most_mb:.0f} MB": most_mb > MEMORY_MB_MAX,
             f"{growing} grew by {grown_mb:.0f} MB": grown_mb > GROWTH_MB_MAX,
+            f"{', '.join(sorted(self.memory.exited))} exited": bool(self.memory.exited),
             f"the leader changed, or its term: {self.leaders}": self.leaders[0] != self.leaders[1],
             f"p99 was not back within {_AFTER_S:.0f} s": self.recovery_s is None,
         }
