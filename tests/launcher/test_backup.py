@@ -65,6 +65,7 @@ from vaultdb.runtime.clock import wall_ms
 from vaultdb.runtime.supervisor_link import SupervisorLink
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.layout import FORMAT_KEY
+from vaultdb.storage.db.tuning import LEVEL0_FILES_STOP
 from vaultdb.storage.snapshots import inspection
 from vaultdb.supervisor import restore_note
 from vaultdb.supervisor.ownership import DataLock, restoring_dir
@@ -611,6 +612,22 @@ def test_a_restored_cluster_uses_the_formats_that_its_data_needs(
     log = WriteAheadLog(config.node(0).log_dir, config.cluster.name, 0, Membership((99,)))
     assert parse(log.memberships[0][1].context).versions == NEWER
     log.close()
+
+
+def test_restore_leaves_compaction_to_the_node(tmp_path: Path, config: Config) -> None:
+    """The restore has checked only that there is space for the copies. The node checks before each compaction."""
+    engine = Engine(tmp_path / "db", StorageSettings(), auto_compaction=False)
+    for number in range(LEVEL0_FILES_STOP):
+        engine.write({b"key": (b"%d" % number, 1)}, POSITION)
+        engine.flush()
+    engine.checkpoint(tmp_path / "backup")
+    engine.close()
+    index, revision, clock_ms = POSITION
+    manifest = Manifest(cluster="local", node=0, index=index, revision=revision, clock_ms=clock_ms)
+    checkpoint.seal(tmp_path / "backup", manifest)
+    done = command(config, "restore", str(tmp_path / "backup"), "--node", "node0")
+    assert done.exit_code == 0, done.output
+    assert len(tables_of(config.node(0).database_dir)) > LEVEL0_FILES_STOP
 
 
 def test_a_restored_cluster_has_none_of_the_tokens(source: Path, config: Config) -> None:

@@ -229,7 +229,7 @@ def _bump_revision(database: Path, config: Config, manifest: Manifest, revisions
     Return the format versions that the data needs. Raises CorruptData if the database's log index, revision or clock
     differs from the manifest.
     """
-    engine = Engine(database, config.storage)
+    engine = Engine(database, config.storage, auto_compaction=False)  # There may be no space for a compaction.
     try:
         position = engine.position()
         if position != (manifest.index, manifest.revision, manifest.clock_ms):

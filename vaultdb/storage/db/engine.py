@@ -116,7 +116,7 @@ class Engine:
         try:
             with self._translate_errors:
                 # Without `column_families`, rocksdict opens an existing database with the options in its OPTIONS file,
-                # which has neither the block cache nor the Bloom filter.
+                # but with a block cache of 8 MiB and no Bloom filter.
                 self._db = rocksdict.Rdict(
                     str(path), self._options, column_families={"default": self._options}, access_type=_access(read_only)
                 )
