@@ -230,7 +230,7 @@ def _is_usable() -> bool:
 
 def _create() -> None:
     if DIRECTORY.is_symlink():
-        _fail(f"the virtual environment to which {DIRECTORY} leads does not work; mend it there, or delete the link")
+        _fail(f"{DIRECTORY} links to a virtual environment that does not work; repair it, or delete the link")
     if not all(importlib.util.find_spec(module) for module in ("venv", "ensurepip")):
         _fail(f"{sys.executable} cannot make virtual environments: apt install python3-venv, on Debian and Ubuntu")
     _print_progress(f"Making the virtual environment {DIRECTORY}.")
@@ -262,10 +262,10 @@ def _install(part: str) -> bool:
         reason = _REASON.search(done.stderr)
         cause = f"the package index cannot be reached{f' ({reason.group(1) or reason.group(2)})' if reason else ''}"
         if is_optional:
-            _print_progress(f"Going on with the packages that are here, which fit as well: {cause}.")
+            _print_progress(f"Continuing with the installed packages, which are compatible: {cause}.")
             return False
         lacks = f": {', '.join(missing)}" if missing else ""
-        _fail(f"{cause}, and packages are missing that are installed from there, once{lacks}")
+        _fail(f"{cause}, and packages are missing{lacks}")
     if done.returncode:
         _fail(f"the packages cannot be installed: {_error_in(done.stderr)}")
     _install_entry_points()

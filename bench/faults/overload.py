@@ -8,8 +8,8 @@ peak is offered. Requests start on schedule, whatever happens to the others (ben
 to each node. A request that finds no free connection waits for one. Its latency includes the wait, and it may never
 start. Values have 100 bytes, and keys are drawn from 100,000; `mixed` is half linearizable reads.
 
-The exit status is 0 only if throughput stayed above 70 % of the peak, no process exited, grew or used more than
-MEMORY_MB_MAX, the leader did not change, and the 99th percentile of the latency soon returned to normal. Every other
+The exit status is 0 only if throughput stayed above 70 % of the peak, no process exited or exceeded MEMORY_MB_MAX or
+GROWTH_MB_MAX, the leader did not change, and the 99th percentile of the latency soon returned to normal. Every other
 request must have been refused in time (429 or 503 with Retry-After; TRYAGAIN or CLUSTERDOWN over the Redis protocol).
 Requests that never started are counted, but are not a violation: at this rate all connections are busy even if a reply
 takes half a second, and no node has received those requests.

@@ -177,7 +177,7 @@ def test_a_link_to_the_environment_of_another_checkout_changes_nothing_there(
     result, output = prepared.start()
     assert (result["needle"], output) == ("1.0", "")
     (elsewhere / "pyvenv.cfg").unlink()
-    assert "does not work; mend it there, or delete the link" in prepared.refuse()
+    assert "does not work; repair it, or delete the link" in prepared.refuse()
     assert (elsewhere / "run.stamp").exists()
 
 
@@ -228,7 +228,7 @@ def test_compatible_installed_packages_suffice_offline(
     begun, kept = output.splitlines()
     assert begun.startswith("Installing")
     assert kept == (
-        "Going on with the packages that are here, which fit as well:"
+        "Continuing with the installed packages, which are compatible:"
         " the package index cannot be reached (Connection refused)."
     )
     result, output = prepared.start()
