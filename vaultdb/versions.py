@@ -36,7 +36,7 @@ class Versions(NamedTuple):
 FIRST = Versions(peers=3, log=2, database=2, commands=2)
 """The versions that are assumed for a node or cluster that announces none."""
 OLDEST = FIRST
-NEWEST = FIRST._replace(peers=5, commands=5)
+NEWEST = FIRST._replace(peers=5, commands=6)
 
 PEERS_WITH_KEYS = 4
 """From this version of `peers` on, the member list holds the members' public keys, and nodes exchange them."""
@@ -71,6 +71,11 @@ proposed it.
 """
 COMMANDS_WITH_REMOVED_RULES = 5
 """From this version of `commands` on, removing a retention rule never shortens the history of other keys."""
+
+COMMANDS_WITH_RANGES = 6
+"""From this version of `commands` on, transactions can check that a range of keys is unchanged and compare with <= and
+>=, and increments can be decimal.
+"""
 
 
 def to_dict(versions: Versions) -> dict[str, int]:

@@ -1,6 +1,7 @@
 """Commands, each of which is one atomic change: their types, and the functions that check and build them.
-Format version 5 adds NUMBER, APPEND and LAST to format version 4. Format version 3 differs from format version 2 only
-in the log entries around the commands (wire/ipc.py).
+Format version 6 adds RANGE, the relations <= and >=, and decimal increments. Format version 5 adds NUMBER, APPEND and
+LAST to format version 4. Format version 3 differs from format version 2 only in the log entries around the commands
+(wire/ipc.py).
 
 A command is packed as a msgpack array. Keys and values are bytes, and the numbers of the kinds are never reused.
 
