@@ -37,6 +37,7 @@
     ├── Unreadable            ---  client only: its codec cannot decode a value
     ├── Unknown               504  the write may or may not have happened
     │   └── Undecided         ---  client only: the outcome is still unknown after all retries
+    │       └── Incomplete    ---  client only: a deletion in several steps failed after deleting some keys
     └── Fatal                 ---  this process must exit; the class has an exit code
         ├── BrokenInvariant    70  a bug; the message has the values involved
         ├── AddressTaken       71  a port or socket path is in use
@@ -359,6 +360,10 @@ class Unreadable(VaultError):
     """
 
     code = "unreadable"
+    value = b""
+    """The stored bytes that could not be decoded."""
+    number: int | None = None
+    """The number of the entry, if a consumer of a tape raised the error."""
     result: Any = None
     """For a call that returns several values: its result, with an Unreadable in place of each undecodable value."""
 
@@ -373,6 +378,21 @@ class Unknown(VaultError):
 
 class Undecided(Unknown):
     """Raised by the client when a write's outcome is still unknown after all retries. It may yet take effect."""
+
+
+class Incomplete(Undecided):
+    """Raised by the client when `delete_range` or `trim` fails after it has deleted some keys.
+
+    `deleted` is their number, and `__cause__` is the error of the step that failed. If that error is Undecided, more
+    keys may have been deleted.
+    """
+
+    code = "incomplete"
+
+    def __init__(self, deleted: int, cause: VaultError) -> None:
+        self.deleted = deleted
+        self.about = {**cause.about, "deleted": deleted}
+        super().__init__(f"the deletion stopped after {deleted:,} keys: {cause}; repeat it to delete the rest")
 
 
 class Fatal(VaultError):

@@ -31,7 +31,7 @@ class ScanSpec(NamedTuple):
     """The maximum number of keys to return. None means PAGE_KEYS_DEFAULT for a page, and all keys for a stream."""
     cursor: str | None = None
     """The cursor that an earlier page returned, or None for a new scan. With a cursor, the scan continues after that
-    page, and all other fields except `limit` are ignored.
+    page, and all other fields except `limit` and `is_final` are ignored.
     """
     keys_only: bool = False
     reverse: bool = False
@@ -45,6 +45,8 @@ class ScanSpec(NamedTuple):
     """Whether the scan only counts keys for monitoring, as for INFO. Such a scan is not recorded as a client's read, so
     it does not stop the node from batching its commits, which the node does while no client is reading.
     """
+    is_final: bool = False
+    """Whether the scan ends once it has returned `limit` keys, so that no cursor is kept for the rest of the range."""
 
 
 class ScanState(NamedTuple):

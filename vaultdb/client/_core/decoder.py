@@ -18,6 +18,7 @@ def combined_error(errors: Sequence[Unreadable], result: object = None) -> Unrea
     first = errors[0]
     error = Unreadable(f"{first} (and {len(errors) - 1:,} more)" if len(errors) > 1 else str(first))
     error.about, error.result, error.__cause__ = first.about, result, first.__cause__
+    error.value = first.value
     return error
 
 
@@ -33,7 +34,7 @@ class ValueDecoder(Generic[V]):
         try:
             return self._codec.decode(value)
         except Exception as cause:  # noqa: BLE001 - A codec of the program may raise anything.
-            self.errors.append(unreadable_error(self._codec, key, cause))
+            self.errors.append(unreadable_error(self._codec, key, cause, value))
             return self.errors[-1]  # type: ignore[return-value]
 
     def checked(self, result: T) -> T:
@@ -54,8 +55,8 @@ def separate_unreadable(event: Event[V]) -> Event[V]:
     return event
 
 
-def unreadable_error(codec: Codec[V], key: str, cause: Exception) -> Unreadable:
+def unreadable_error(codec: Codec[V], key: str, cause: Exception, value: bytes = b"") -> Unreadable:
     """Return the error for a value whose decoding raised `cause`."""
     error = Unreadable(f"the value of {key!r} is nothing that {codec.name} can read: {type(cause).__name__}: {cause}")
-    error.__cause__ = cause
+    error.__cause__, error.value = cause, value
     return error.naming(key=key)
