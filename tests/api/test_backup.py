@@ -30,7 +30,6 @@ from vaultdb import limits
 from vaultdb.api.flask_app import create_app
 from vaultdb.api.gateway import backup as backups
 from vaultdb.api.gateway.backup import Backup, BackupManager
-from vaultdb.api.model.admin import AdminRequest
 from vaultdb.api.model.results import CheckpointInfo
 from vaultdb.errors import Busy, IoFailed, Unavailable
 from vaultdb.runtime import checkpoint
@@ -234,8 +233,8 @@ class Source:
             raise self.failure
         return CheckpointInfo(f"{name}-1", backup.index, backup.revision)
 
-    async def admin(self, request: AdminRequest) -> dict[str, Any]:
-        assert request.operation == "members_here"
+    async def members(self, *, is_stale: bool) -> dict[str, Any]:
+        assert is_stale
         return {"cluster_id": "ab" * 16}
 
 

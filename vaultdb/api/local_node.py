@@ -13,13 +13,11 @@ from vaultdb.api.gateway.concurrency import ConcurrencyLimit
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import STATUS_TIMEOUT_MS, Gateway
 from vaultdb.api.gateway.ipc.channel import IpcTransport
-from vaultdb.api.model.admin import LOG_LEVEL, AdminRequest
 from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.results import Fields, OnOutcomes
 from vaultdb.api.model.token_requests import TokenRequest
 from vaultdb.api.status import cluster_health, report
 from vaultdb.config import NodeConfig
-from vaultdb.errors import Unavailable
 from vaultdb.kv.commands import Command
 from vaultdb.runtime.supervisor_link import SupervisorLink
 from vaultdb.wire.applied_table import AppliedTable
@@ -91,11 +89,9 @@ class LocalNode(Gateway):
     async def load(self, may_read: Callable[[bytes], bool] = lambda _: True) -> Fields:
         return {"node": self._config.name} | self._counters.load.report(may_read)
 
-    async def admin(self, request: AdminRequest) -> Fields:
-        if request.operation != LOG_LEVEL:
-            return await super().admin(request)
-        self._supervision.set_log_level(request.argument)
-        return {"level": request.argument, "configured": self._config.config.logging.level}
+    async def set_log_level(self, level: str) -> Fields:
+        self._supervision.set_log_level(level)
+        return {"level": level, "configured": self._config.config.logging.level}
 
     async def health(self, token: str) -> Fields:
         """Check the health of the whole cluster, and return the problems found. Raises Busy if too many checks are
@@ -104,11 +100,8 @@ class LocalNode(Gateway):
         with self._health_check_limit:
             return await cluster_health.check_cluster(self._config, await self.status(), token)
 
-    async def tokens(self, _request: TokenRequest) -> Fields:
-        """Always raises Unavailable. This is only reached if the node requires no tokens, and then any client could
-        give itself any rights. Another node of the cluster may require tokens.
-        """
-        raise Unavailable("this node takes requests without tokens; `tokens = true` in [security] changes that")
+    async def tokens(self, request: TokenRequest) -> Fields:
+        return await request.call(self.token_admin())
 
     async def backup(self, *, is_stale: bool) -> Backup:
         return await self.backups.begin(is_stale=is_stale)

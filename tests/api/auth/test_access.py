@@ -22,12 +22,11 @@ from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.readiness import NotReady
 from vaultdb.api.http.server.handler import HttpHandler
 from vaultdb.api.load.clients import ClientTable
-from vaultdb.api.model import token_requests
 from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node, write, write_all
 from vaultdb.api.model.results import OnOutcomes, OnValues, WriteOutcome
-from vaultdb.api.model.token_requests import TokenRequest
+from vaultdb.api.model.token_requests import RoleSpec, TokenRequest, TokenSpec, parse
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.config import SecuritySettings
 from vaultdb.errors import (
@@ -141,6 +140,7 @@ class AuthNode(LoopNode):
         self.applied = AppliedTable(mmap.mmap(-1, 1 << 16))
         settings = SecuritySettings(tokens=True, root_token_sha256=tokens.digest_of(ROOT))
         self.authenticator = Authenticator(cast(Node, self), self, settings, self.applied if has_marks else None)
+        self.root = token_admin.TokenManager(self, token_table.AccessToken("root", "", ALL_RIGHTS, 0, 0))
 
     @property
     def reads(self) -> int:
@@ -175,14 +175,10 @@ class AuthNode(LoopNode):
         return NotReady("the disk of this node takes 1200 ms a sync", 61_000)
 
     async def token_request(self, operation: str, name: str = "", body: bytes = b"") -> dict[str, Any]:
-        root = token_table.AccessToken("root", "", ALL_RIGHTS, 0, 0)
-        return await token_admin.handle_request(self, root, TokenRequest(operation, name, body))
+        return await TokenRequest(operation, name, body).call(self.root)
 
     async def make(self, name: str = "desk") -> str:
-        created = await self.token_request(
-            token_requests.CREATE, body=b'{"name": "%s", "read": ["a/"]}' % name.encode()
-        )
-        return str(created["token"])
+        return str((await self.root.create_token(TokenSpec(name=name, read=["a/"])))["token"])
 
     async def enter(self, token: str, path: bytes = b"/key/a") -> str:
         return (
@@ -204,15 +200,15 @@ def run_scenario(scenario: Callable[[AuthNode], Awaitable[None]], **options: boo
 
 def test_the_right_to_purge_needs_the_upgrade(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(node: AuthNode) -> None:
-        token, role = b'{"name": "dpo", "purge": ["a/"]}', b'{"purge": ["a/"]}'
+        token, role = TokenSpec(name="dpo", purge=["a/"]), RoleSpec(purge=["a/"])
         with monkeypatch.context() as before:
             before.setattr(AuthNode, "commands_in_use", 4)
             await node.make()
-            for operation, body in ((token_requests.CREATE, token), (token_requests.SET_ROLE, role)):
+            for request in (node.root.create_token(token), node.root.set_role("dpo", role)):
                 with pytest.raises(ChangeRefused, match="vaultdb cluster upgrade"):
-                    await node.token_request(operation, "dpo", body)
-        await node.token_request(token_requests.CREATE, body=token)
-        assert [one["purge"] for one in (await node.token_request(token_requests.LIST))["tokens"]] == [[], ["a/"]]
+                    await request
+        await node.root.create_token(token)
+        assert [one["purge"] for one in (await node.root.list_tokens())["tokens"]] == [[], ["a/"]]
 
     run_scenario(scenario)
 
@@ -225,7 +221,7 @@ def test_a_revoked_token_is_refused_at_once(has_marks: bool) -> None:
         token = await node.make()
         assert await node.enter(token) == "desk"
         assert await node.enter(ROOT) == "root"
-        await node.token_request(token_requests.REVOKE, "desk")
+        await node.root.revoke_token("desk")
         with pytest.raises(Unauthorized, match="revoked"):
             await node.enter(token)
         assert await node.enter(ROOT) == "root"
@@ -312,9 +308,7 @@ def test_a_node_that_has_lost_data_refuses_without_waiting_for_a_probe(
 
 def test_a_token_expires_by_the_wall_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(node: AuthNode) -> None:
-        created = await node.token_request(
-            token_requests.CREATE, body=b'{"name": "day", "read": ["a/"], "ttl_ms": 86400000}'
-        )
+        created = await node.root.create_token(TokenSpec(name="day", read=["a/"], ttl_ms=86400000))
         assert await node.enter(created["token"]) == "day"
         monkeypatch.setattr(authenticator_module, "wall_ms", lambda: created["expires_ms"])
         with pytest.raises(Unauthorized, match="expired"):
@@ -354,8 +348,8 @@ def test_refusals_are_counted_by_address_and_forgotten() -> None:
         (b"", "not JSON"),
         (b"[]", "the body"),
         (b'{"read": ["a"]}', "name"),
-        (b'{"name": "a"}', "could do nothing"),
-        (b'{"name": "a", "role": "b", "read": ["c"]}', "its role, or its own"),
+        (b'{"name": "a"}', "has no rights"),
+        (b'{"name": "a", "role": "b", "read": ["c"]}', "both a role and rights"),
         (b'{"name": "A b", "read": [""]}', "small letters"),
         (b'{"name": "a", "read": "b"}', "read"),
         (b'{"name": "a", "may": ["all"]}', "may"),
@@ -366,7 +360,7 @@ def test_refusals_are_counted_by_address_and_forgotten() -> None:
 )
 def test_invalid_requests_to_create_a_token_are_rejected(body: bytes, message: str) -> None:
     with pytest.raises(BadRequest, match=message):
-        token_table.parse_token_request(body)
+        asyncio.run(AuthNode().root.create_token(parse(TokenSpec, body)))
 
 
 def test_a_token_has_the_rights_that_its_role_has_now() -> None:
@@ -380,18 +374,18 @@ def test_a_token_has_the_rights_that_its_role_has_now() -> None:
             return (await node.authenticator.refresh_and_authenticate(headers, "1.2.3.4")).rights.may_read(key)
 
         with pytest.raises(NotFound, match="no role named"):
-            await node.token_request(token_requests.CREATE, body=b'{"name": "ann", "role": "trader"}')
-        await node.token_request(token_requests.SET_ROLE, "trader", b'{"read": ["a/"]}')
-        created = await node.token_request(token_requests.CREATE, body=b'{"name": "ann", "role": "trader"}')
+            await node.root.create_token(TokenSpec(name="ann", role="trader"))
+        await node.root.set_role("trader", RoleSpec(read=["a/"]))
+        created = await node.root.create_token(TokenSpec(name="ann", role="trader"))
         assert (created["role"], created["read"]) == ("trader", ["a/"])
         assert (await read(b"a/1"), await read(b"b/1")) == (True, False)
-        await node.token_request(token_requests.SET_ROLE, "trader", b'{"read": ["b/"]}')
+        await node.root.set_role("trader", RoleSpec(read=["b/"]))
         assert (await read(b"a/1"), await read(b"b/1")) == (False, True)
         with pytest.raises(Conflict, match="ann"):
-            await node.token_request(token_requests.DELETE_ROLE, "trader")
-        await node.token_request(token_requests.REVOKE, "ann")
-        await node.token_request(token_requests.DELETE_ROLE, "trader")
-        assert await node.token_request(token_requests.LIST_ROLES) == {"roles": []}
+            await node.root.delete_role("trader")
+        await node.root.revoke_token("ann")
+        await node.root.delete_role("trader")
+        assert await node.root.list_roles() == {"roles": []}
 
     run_scenario(scenario)
 
@@ -400,17 +394,17 @@ def test_a_connection_stays_when_the_role_of_its_token_changes() -> None:
     """Promise: Redis clients need not log in again. Catches: clients with a valid token got NOAUTH."""
 
     async def scenario(node: AuthNode) -> None:
-        await node.token_request(token_requests.SET_ROLE, "trader", b'{"read": ["a/"]}')
-        created = await node.token_request(token_requests.CREATE, body=b'{"name": "ann", "role": "trader"}')
+        await node.root.set_role("trader", RoleSpec(read=["a/"]))
+        created = await node.root.create_token(TokenSpec(name="ann", role="trader"))
         login = RedisLogin(node.authenticator, ClientTable().connect("1.2.3.4"))
         await node.authenticator.refresh()
         login.authenticate(created["token"].encode())
-        await node.token_request(token_requests.SET_ROLE, "trader", b'{"read": ["b/"]}')
+        await node.root.set_role("trader", RoleSpec(read=["b/"]))
         await node.authenticator.refresh()
         assert login.authorized_node() is not None
         assert login.principal is not None
         assert login.principal.rights.read == (b"b/",)
-        await node.token_request(token_requests.REVOKE, "ann")
+        await node.root.revoke_token("ann")
         await node.authenticator.refresh()
         assert login.authorized_node() is None
 
@@ -437,30 +431,13 @@ def test_only_a_token_that_may_write_everything_learns_the_lease_of_a_key() -> N
     run_scenario(scenario)
 
 
-def test_a_role_cannot_grant_rights_that_its_author_lacks() -> None:
-    """A caller cannot grant rights that it lacks, either by setting a role or by creating a token with that role."""
-
-    async def scenario(node: AuthNode) -> None:
-        await node.token_request(token_requests.SET_ROLE, "all", b'{"read": [""]}')
-        clerk = token_table.AccessToken("clerk", "", Rights(read=(b"a/",), may=frozenset({"tokens"})), 0, 0)
-        for operation, name, body in (
-            (token_requests.SET_ROLE, "all", b'{"read": ["b/"]}'),
-            (token_requests.CREATE, "", b'{"name": "friend", "role": "all"}'),
-        ):
-            with pytest.raises(Forbidden):
-                await token_admin.handle_request(node, clerk, TokenRequest(operation, name, body))
-        await token_admin.handle_request(node, clerk, TokenRequest(token_requests.SET_ROLE, "a", b'{"read": ["a/b"]}'))
-
-    run_scenario(scenario)
-
-
 @pytest.mark.parametrize(
     ("name", "body", "message"),
     [("A b", b"{}", "the role's name"), ("a", b"", "not JSON"), ("a", b'{"may": ["join"]}', "may")],
 )
 def test_invalid_roles_are_rejected(name: str, body: bytes, message: str) -> None:
     with pytest.raises(BadRequest, match=message):
-        token_table.parse_role_request(name, body)
+        asyncio.run(AuthNode().root.set_role(name, parse(RoleSpec, body)))
 
 
 def test_token_names_are_unique_and_tokens_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -471,8 +448,8 @@ def test_token_names_are_unique_and_tokens_are_bounded(monkeypatch: pytest.Monke
         with pytest.raises(Conflict):
             await node.make("root")
         with pytest.raises(NotFound):
-            await node.token_request(token_requests.REVOKE, "nobody")
-        assert [token["name"] for token in (await node.token_request(token_requests.LIST))["tokens"]] == ["desk"]
+            await node.root.revoke_token("nobody")
+        assert [token["name"] for token in (await node.root.list_tokens())["tokens"]] == ["desk"]
         monkeypatch.setattr(limits, "TOKENS_MAX", 1)
         with pytest.raises(TooMany):
             await node.make("second")

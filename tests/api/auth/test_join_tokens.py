@@ -3,30 +3,30 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from typing import Any, cast
 
 import pytest
 
-from vaultdb.api.auth import token_admin, token_table
+from tests.api.auth.test_access import AuthNode
+from vaultdb.api.auth import token_admin
 from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
 from vaultdb.api.auth.rights import JOIN, MEMBERS, TOKENS, Rights
 from vaultdb.api.auth.token_table import AccessToken, TokenTable
 from vaultdb.api.model import node as nodes
-from vaultdb.api.model.admin import CHANGE, UPGRADE, AdminRequest
+from vaultdb.api.model.token_requests import TokenSpec
 from vaultdb.errors import BadRequest, Forbidden, Unauthorized
 
-ADD = AdminRequest(CHANGE, [{"change": "add"}])
+ADD = [{"change": "add"}]
 TOKEN = AccessToken("node5", "ab" * 32, Rights(may=frozenset({JOIN})), 1, 0)
 
 
 class Node:
-    """A fake node that records its admin requests."""
+    """A fake node that records the changes of its members."""
 
     def __init__(self) -> None:
-        self.requests: list[AdminRequest] = []
+        self.requests: list[object] = []
 
-    async def admin(self, request: AdminRequest) -> dict[str, Any]:
+    async def change_members(self, request: object) -> dict[str, Any]:
         self.requests.append(request)
         return {}
 
@@ -48,25 +48,27 @@ def test_it_adds_one_node_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> N
     guard = AuthorizedNode(cast(nodes.Node, node), Principal(TOKEN), admits)
     for more in ([{"change": "add"}] * 2, [{"change": "remove"}], [{"change": "add"}, {"change": "promote"}]):
         with pytest.raises(Forbidden):
-            asyncio.run(guard.admin(AdminRequest(CHANGE, more)))
+            asyncio.run(guard.change_members(more))
     with pytest.raises(Forbidden):
-        asyncio.run(guard.admin(AdminRequest(UPGRADE, None)))
-    asyncio.run(guard.admin(ADD))
+        asyncio.run(guard.upgrade())
+    asyncio.run(guard.change_members(ADD))
     assert (valid.tokens, node.requests) == ([], [ADD])
     with pytest.raises(Unauthorized, match="good for one node"):
-        asyncio.run(guard.admin(ADD))
+        asyncio.run(guard.change_members(ADD))
     assert node.requests == [ADD]
 
 
 def test_it_expires_and_has_no_other_right() -> None:
-    def wanted(**fields: Any) -> token_table.TokenSpec:
-        return token_table.parse_token_request(json.dumps({"name": "node5", "may": ["join"], **fields}).encode())
+    def lifetime_ms(**fields: Any) -> int:
+        spec = TokenSpec.model_validate({"name": "node5", "may": ["join"], **fields})
+        created = asyncio.run(AuthNode().root.create_token(spec))
+        return int(created["expires_ms"] - created["created_ms"])
 
-    assert wanted().ttl_ms == token_table.JOIN_TTL_MS
-    assert wanted(ttl_ms=5).ttl_ms == 5
+    assert lifetime_ms() == token_admin.JOIN_TTL_MS
+    assert lifetime_ms(ttl_ms=5) == 5
     for more in ({"may": ["join", "metrics"]}, {"read": [""]}):
-        with pytest.raises(BadRequest, match="has no other"):
-            wanted(**more)
+        with pytest.raises(BadRequest, match="cannot be combined"):
+            lifetime_ms(**more)
 
 
 def test_creating_a_join_token_requires_the_right_to_change_members() -> None:

@@ -10,7 +10,7 @@ from tests.api.load.ports import Ports, with_ports
 from tests.resp.node import turns
 from vaultdb import limits
 from vaultdb.api.auth import rate_limits
-from vaultdb.api.model import token_requests
+from vaultdb.api.model.token_requests import RoleSpec
 from vaultdb.errors import BadRequest, ChangeRefused, NotFound
 from vaultdb.runtime.clock import NS_PER_S
 
@@ -193,17 +193,17 @@ def test_a_token_has_the_limits_of_its_role_unless_it_has_its_own() -> None:
     """Promise: changing a token's limits keeps its principal valid. Otherwise its watches would end."""
 
     async def scenario(ports: Ports) -> None:
-        await ports.token_request(token_requests.SET_ROLE, "trader", b'{"write": [""]}')
+        await ports.root.set_role("trader", RoleSpec(write=[""]))
         await ports.create("ann", role="trader")
         await ports.enter(ports.secrets["ann"])
         principal = ports.authenticator.authenticate_token(ports.secrets["ann"].encode(), "")
-        await ports.limit("trader", token_requests.LIMIT_ROLE, reads=5, writes=0)
+        await ports.limit("trader", is_role=True, reads=5, writes=0)
         assert list((await ports.limit("ann", reads=7)).values()) == [7, 0, None, None]
         assert (await ports.http("ann").ask("PUT", "/key/a", "1"))[0] == 429
         assert ports.authenticator.is_current(principal)
-        await ports.token_request(token_requests.SET_ROLE, "trader", b'{"write": ["a"]}')
+        await ports.root.set_role("trader", RoleSpec(write=["a"]))
         assert (await ports.http("ann").ask("PUT", "/key/a", "1"))[0] == 429
-        await ports.limit("trader", token_requests.LIMIT_ROLE, writes=None)
+        await ports.limit("trader", is_role=True, writes=None)
         assert (await ports.http("ann").ask("PUT", "/key/a", "1"))[0] == 200
         assert list((await ports.limit("ann", reads=None)).values()) == [5, None, None, None]
         assert [row["token"] for row in (await ports.http("root").ask("GET", "/load"))[1]["limits"]] == ["ann"]
@@ -223,9 +223,9 @@ def test_limits_are_checked_and_wait_for_the_upgrade(monkeypatch: pytest.MonkeyP
                 await ports.limit("desk", **wrong)
         with pytest.raises(BadRequest, match="root token"):
             await ports.limit("root", writes=1)
-        for operation in (token_requests.LIMIT_TOKEN, token_requests.LIMIT_ROLE):
+        for is_role in (False, True):
             with pytest.raises(NotFound):
-                await ports.limit("nobody", operation, writes=1)
+                await ports.limit("nobody", is_role=is_role, writes=1)
         monkeypatch.setattr(Ports, "commands_in_use", 4)
         with pytest.raises(ChangeRefused, match="vaultdb cluster upgrade"):
             await ports.limit("desk", writes=1)

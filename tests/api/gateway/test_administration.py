@@ -6,22 +6,19 @@ import asyncio
 
 from tests.api.links import ScriptedNode, failure_of, scripted, turn
 from vaultdb.api.gateway import gateway
-from vaultdb.api.model.admin import ANY_MEMBER, AdminRequest
 from vaultdb.errors import Busy, ChangeRefused, Unavailable, Unknown
 from vaultdb.wire import ipc
 
-QUESTION = AdminRequest("members", None)
-CHANGE = AdminRequest("change", [{"change": "remove", "id": 3}])
-TRANSFER = AdminRequest("transfer", ANY_MEMBER)
+CHANGES = [{"change": "remove", "id": 3}]
 
 
 @scripted
 async def test_a_request_is_one_message_and_returns_the_reply_document(node: ScriptedNode) -> None:
-    pending = asyncio.ensure_future(node.gateway.admin(CHANGE))
+    pending = asyncio.ensure_future(node.gateway.change_members(CHANGES))
     await turn()
     number, deadline_ns, operation, argument = node.consensus.take(ipc.ADMIN)
     assert node.has_timeout(5_000, deadline_ns)
-    assert (operation, argument) == CHANGE
+    assert (operation, argument) == ("change", CHANGES)
     node.consensus.send(ipc.ADMIN_DONE, number, {"index": 7})
     assert await pending == {"index": 7}
     node.consensus.send(ipc.ADMIN_DONE, number, {"index": 7})
@@ -37,7 +34,7 @@ async def test_a_refusal_keeps_its_class(node: ScriptedNode) -> None:
         ("unavailable", Unavailable),
         ("unknown_outcome", Unknown),
     ):
-        pending = asyncio.ensure_future(node.gateway.admin(CHANGE))
+        pending = asyncio.ensure_future(node.gateway.change_members(CHANGES))
         await turn()
         number = node.consensus.take(ipc.ADMIN)[0]
         node.consensus.send(ipc.REJECTED, number, code, "why", None)
@@ -49,8 +46,13 @@ async def test_a_refusal_keeps_its_class(node: ScriptedNode) -> None:
 @scripted
 async def test_on_timeout_a_change_is_unknown_and_a_query_is_unavailable(node: ScriptedNode) -> None:
     """Promise: a request that was sent, and may have taken effect, is never reported as rejected."""
-    for request, kind in ((CHANGE, Unknown), (TRANSFER, Unknown), (QUESTION, Unavailable)):
-        pending = asyncio.ensure_future(node.gateway.admin(request))
+    for request, kind in (
+        (node.gateway.change_members(CHANGES), Unknown),
+        (node.gateway.transfer_leadership(None), Unknown),
+        (node.gateway.upgrade(), Unknown),
+        (node.gateway.members(), Unavailable),
+    ):
+        pending = asyncio.ensure_future(request)
         await turn()
         node.consensus.take(ipc.ADMIN)
         node.earlier(4_900)
@@ -62,7 +64,7 @@ async def test_on_timeout_a_change_is_unknown_and_a_query_is_unavailable(node: S
 @scripted
 async def test_an_unsent_change_is_unavailable(node: ScriptedNode) -> None:
     node.consensus.is_reachable = False
-    pending = asyncio.ensure_future(node.gateway.admin(CHANGE))
+    pending = asyncio.ensure_future(node.gateway.change_members(CHANGES))
     await turn()
     node.later(5_100)
     assert isinstance(await failure_of(pending), Unavailable)
@@ -73,10 +75,10 @@ async def test_a_change_is_never_resent_but_a_query_is_retried(node: ScriptedNod
     """Promise: a change is not resent if consensus restarts while it is in flight. Planted bug: the change has a
     `resend_after_ns`.
     """
-    pending = asyncio.ensure_future(node.gateway.admin(CHANGE))
-    question = asyncio.ensure_future(node.gateway.admin(QUESTION))
+    pending = asyncio.ensure_future(node.gateway.change_members(CHANGES))
+    question = asyncio.ensure_future(node.gateway.members())
     await turn()
-    assert [message[5] for message in node.consensus.sent] == [CHANGE.argument, None]
+    assert [message[5] for message in node.consensus.sent] == [CHANGES, None]
     node.consensus.sent.clear()
     node.consensus.die()
     node.consensus.come_back()
@@ -90,14 +92,14 @@ async def test_a_change_is_never_resent_but_a_query_is_retried(node: ScriptedNod
 
 @scripted
 async def test_requests_in_flight_are_bounded(node: ScriptedNode) -> None:
-    pending = [asyncio.ensure_future(node.gateway.admin(QUESTION)) for _ in range(gateway.ADMIN_REQUESTS_MAX)]
+    pending = [asyncio.ensure_future(node.gateway.members()) for _ in range(gateway.ADMIN_REQUESTS_MAX)]
     await turn()
-    assert isinstance(await failure_of(node.gateway.admin(QUESTION)), Busy)
+    assert isinstance(await failure_of(node.gateway.members()), Busy)
     for message in node.consensus.sent:
         node.consensus.send(ipc.ADMIN_DONE, message[2], {})
     node.consensus.sent.clear()
     assert await asyncio.gather(*pending) == [{}] * len(pending)
-    again = asyncio.ensure_future(node.gateway.admin(QUESTION))
+    again = asyncio.ensure_future(node.gateway.members())
     await turn()
     node.consensus.send(ipc.ADMIN_DONE, node.consensus.take(ipc.ADMIN)[0], {})
     assert await again == {}
@@ -105,8 +107,8 @@ async def test_requests_in_flight_are_bounded(node: ScriptedNode) -> None:
 
 @scripted
 async def test_a_stopping_node_ends_changes_as_unknown_and_rejects_new_ones(node: ScriptedNode) -> None:
-    pending = asyncio.ensure_future(node.gateway.admin(CHANGE))
+    pending = asyncio.ensure_future(node.gateway.change_members(CHANGES))
     await turn()
     node.gateway.close()
     assert isinstance(await failure_of(pending), Unknown)
-    assert isinstance(await failure_of(node.gateway.admin(QUESTION)), Unavailable)
+    assert isinstance(await failure_of(node.gateway.members()), Unavailable)

@@ -17,8 +17,8 @@ from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.server.connections import HttpConnections
 from vaultdb.api.http.server.handler import HttpHandler
 from vaultdb.api.load.node_load import NodeLoad
-from vaultdb.api.model import token_requests
 from vaultdb.api.model.node import Node
+from vaultdb.api.model.token_requests import LimitsSpec, TokenSpec, parse
 from vaultdb.api.resp.connection import RedisConnections
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.config import ApiSettings
@@ -61,11 +61,12 @@ class Ports(AuthNode):
 
     async def create(self, name: str, **fields: object) -> None:
         fields = fields or {"read": [""], "write": [""]}
-        created = await self.token_request(token_requests.CREATE, body=json.dumps({"name": name, **fields}).encode())
+        created = await self.root.create_token(TokenSpec.model_validate({"name": name, **fields}))
         self.secrets[name] = created["token"]
 
-    async def limit(self, name: str, operation: str = token_requests.LIMIT_TOKEN, **values: object) -> dict[str, Any]:
-        return dict((await self.token_request(operation, name, json.dumps(values).encode()))["limits"])
+    async def limit(self, name: str, *, is_role: object = False, **values: object) -> dict[str, Any]:
+        set_limits = self.root.limit_role if is_role else self.root.limit_token
+        return dict((await set_limits(name, parse(LimitsSpec, json.dumps(values))))["limits"])
 
     def http(self, token: str = "", user_agent: str = "") -> HttpClient:
         client = HttpClient(self._http.handle, connections=self._http)

@@ -53,7 +53,7 @@ class AdminAudit:
         """`request` is the request's body, or its query string if there is no body. `principal` is the authenticated
         user, or None if the node requires no tokens.
         """
-        self._event = _EVENTS[operation]
+        self._event = _EVENTS.get(operation, operation)
         self._fields = {
             "identity": None if principal is None else principal.name,
             "address": address,

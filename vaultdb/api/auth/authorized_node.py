@@ -2,6 +2,9 @@
 
 Every request passes through here, whether it came over HTTP or the Redis protocol. The checks apply to the planned
 operations and every key in them, not to the names of routes and commands.
+
+Access is denied by default. Nothing is forwarded generically, so a client with a token cannot reach a new operation of
+`Node` until it has a method here. tests/api/auth/test_authorized_node.py fails if that method checks no right.
 """
 
 from __future__ import annotations
@@ -13,13 +16,12 @@ from functools import partial
 from itertools import takewhile
 from typing import TypeVar
 
-from vaultdb.api.auth import token_admin
 from vaultdb.api.auth.rate_limits import EXEMPT_COMMANDS, NO_LIMITS, Limits, RateLimiter
 from vaultdb.api.auth.rights import ARCHIVE, BACKUP, JOIN, MEMBERS, METRICS
+from vaultdb.api.auth.token_admin import TokenManager, consume_join_token
 from vaultdb.api.auth.token_table import AccessToken
-from vaultdb.api.gateway import retention
 from vaultdb.api.model import idempotency
-from vaultdb.api.model.admin import ARCHIVER_OPERATIONS, DISK, PURGE, USAGE, AdminRequest
+from vaultdb.api.model.admin import AdminRequest, ArchiverClaim, UsageSpec
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.chunks import OpenBackup
 from vaultdb.api.model.history import HistoryResult, HistorySpec
@@ -33,6 +35,7 @@ from vaultdb.api.model.token_requests import TokenRequest
 from vaultdb.api.model.watches import OpenWatch, WatchEncoder, WatchSpec
 from vaultdb.errors import Busy, Forbidden, Rejected, Unauthorized
 from vaultdb.kv.commands import KIND_FIELD, Command
+from vaultdb.kv.retention import PrefixRule
 from vaultdb.wire import ipc
 
 T = TypeVar("T")
@@ -284,33 +287,97 @@ class AuthorizedNode(AwaitableKeys):
         return await self._node.digest()
 
     async def admin(self, request: AdminRequest) -> Fields:
-        """Execute an admin request if the token allows it.
+        return await request.call(self)
 
-        Any token may list the members, since clients need that to find the leader. A join token is consumed before its
-        node is added, even if adding the node then fails.
-        """
-        if request.operation == PURGE:
-            self._rights.check_purge(request.argument)
-            return await retention.execute(self._node, request, by=self._principal.name)
-        if request.operation in ARCHIVER_OPERATIONS:
-            self._rights.check(ARCHIVE)
-        elif request.operation == USAGE:
-            self._rights.check_range(*Range.of_prefix(request.argument.prefix))
-            self._admit_reads()
-        elif request.operation == DISK:
-            self._rights.check(METRICS)
-        elif request.adds_one_member and JOIN in self._rights.may and MEMBERS not in self._rights.may:
-            await token_admin.consume_join_token(self._node, self._principal.token)
-        elif not request.needs_no_right:
+    async def members(self, *, is_stale: bool = False) -> Fields:
+        """Any token may list the members, since clients need that to find the leader."""
+        return await self._node.members(is_stale=is_stale)
+
+    async def versions(self) -> Fields:
+        return await self._node.versions()
+
+    async def change_members(self, changes: list[Fields]) -> Fields:
+        """A join token may add one member. It is consumed first, even if adding the member then fails."""
+        may = self._rights.may
+        if JOIN in may and MEMBERS not in may and [change["change"] for change in changes] == ["add"]:
+            await consume_join_token(self._node, self._principal.token)
+        else:
             self._rights.check(MEMBERS)
-        return await self._node.admin(request)
+        return await self._node.change_members(changes)
+
+    async def transfer_leadership(self, member_id: int | None) -> Fields:
+        self._rights.check(MEMBERS)
+        return await self._node.transfer_leadership(member_id)
+
+    async def upgrade(self) -> Fields:
+        self._rights.check(MEMBERS)
+        return await self._node.upgrade()
+
+    async def set_log_level(self, level: str) -> Fields:
+        self._rights.check(MEMBERS)
+        return await self._node.set_log_level(level)
+
+    async def retention_rules(self) -> Fields:
+        """Even listing the rules needs a right, because they reveal key prefixes."""
+        self._rights.check(MEMBERS)
+        return await self._node.retention_rules()
+
+    async def set_retention(self, rule: PrefixRule) -> Fields:
+        self._rights.check(MEMBERS)
+        return await self._node.set_retention(rule)
+
+    async def delete_retention(self, prefix: bytes) -> Fields:
+        self._rights.check(MEMBERS)
+        return await self._node.delete_retention(prefix)
+
+    async def purge(self, key: bytes, *, by: str = "") -> Fields:
+        self._rights.check_purge(key)
+        return await self._node.purge(key, by=by or self._principal.name)
+
+    async def usage(self, spec: UsageSpec) -> Fields:
+        self._rights.check_range(*Range.of_prefix(spec.prefix))
+        self._admit_reads()
+        return await self._node.usage(spec)
+
+    async def disk(self) -> Fields:
+        self._rights.check(METRICS)
+        return await self._node.disk()
+
+    async def compact(self) -> Fields:
+        self._rights.check(MEMBERS)
+        return await self._node.compact()
+
+    async def compaction(self) -> Fields:
+        self._rights.check(MEMBERS)
+        return await self._node.compaction()
+
+    async def read_log(self, after: int | None) -> Fields:
+        self._rights.check(ARCHIVE)
+        return await self._node.read_log(after)
+
+    async def claim_archiver(self, claim: ArchiverClaim) -> Fields:
+        self._rights.check(ARCHIVE)
+        return await self._node.claim_archiver(claim)
+
+    async def release_archiver(self, owner: str) -> Fields:
+        self._rights.check(ARCHIVE)
+        return await self._node.release_archiver(owner)
+
+    async def report_archiver(self, report: Fields) -> Fields:
+        self._rights.check(ARCHIVE)
+        return await self._node.report_archiver(report)
 
     async def backup(self, *, is_stale: bool) -> OpenBackup:
         self._rights.check(BACKUP, ARCHIVE)
         return await self._node.backup(is_stale=is_stale)
 
     async def tokens(self, request: TokenRequest) -> Fields:
-        return await token_admin.handle_request(self._node, self._principal.token, request)
+        if request.operation != "self":
+            self._rights.check("tokens")
+        return await request.call(self.token_admin())
+
+    def token_admin(self) -> TokenManager:
+        return TokenManager(self._node, self._principal.token)
 
 
 class _ChargingEncoder:

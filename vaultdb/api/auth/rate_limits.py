@@ -45,6 +45,14 @@ class Limits(NamedTuple):
     def falling_back_to(self, defaults: Limits) -> Limits:
         return Limits(*(default if own is None else own for own, default in zip(self, defaults, strict=True)))
 
+    def exceeded_by(self, other: Limits) -> dict[str, int]:
+        """Return the names and values of those of these limits for which `other` allows more."""
+        return {
+            name: own
+            for name, own, theirs in zip(self._fields, self, other, strict=True)
+            if own is not None and (theirs is None or theirs > own)
+        }
+
 
 NO_LIMITS = Limits()
 

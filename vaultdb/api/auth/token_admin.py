@@ -1,5 +1,9 @@
 """Creates, lists and revokes tokens, and sets roles and limits. Each change is one transaction on the value that holds
 all tokens and roles.
+
+A caller can change only tokens and roles whose rights it has itself. What it creates is bound by the caller's own
+limits and expiry, and it cannot raise any limit above its own. These checks use the table that the transaction
+replaces, so a concurrent change to the caller or the target cannot get around them.
 """
 
 from __future__ import annotations
@@ -9,91 +13,166 @@ from dataclasses import replace
 
 from vaultdb import limits
 from vaultdb.api.auth import token_table
-from vaultdb.api.auth.rate_limits import NO_LIMITS
-from vaultdb.api.auth.rights import TOKENS, Rights
-from vaultdb.api.auth.token_table import AccessToken, TokenSpec, TokenTable
-from vaultdb.api.model import token_requests
+from vaultdb.api.auth.rate_limits import Limits
+from vaultdb.api.auth.rights import JOIN, TOKENS, Rights
+from vaultdb.api.auth.token_table import ROOT, AccessRole, AccessToken, TokenTable
 from vaultdb.api.model.levels import LINEARIZABLE
 from vaultdb.api.model.node import KeyAccess, read, update_internal_key
 from vaultdb.api.model.results import Fields
-from vaultdb.api.model.token_requests import TokenRequest
-from vaultdb.errors import ChangeRefused, Forbidden
+from vaultdb.api.model.token_requests import LimitsSpec, RoleSpec, TokenSpec, check_role_name
+from vaultdb.errors import BadRequest, ChangeRefused, Forbidden, Unauthorized, shown
 from vaultdb.net import tokens
 from vaultdb.runtime.clock import wall_ms
 from vaultdb.versions import COMMANDS_WITH_LIMITS, COMMANDS_WITH_PURGE_RIGHT
 
-
-async def handle_request(node: KeyAccess, caller: AccessToken, request: TokenRequest) -> Fields:
-    """Execute a request about tokens or roles for `caller`, and return its result.
-
-    Raises Rejected, or Unknown if a change may have happened.
-    """
-    operation, name, body = request
-    if operation == token_requests.SELF:
-        return caller.document()
-    caller.rights.check(TOKENS)
-    if operation in (token_requests.LIST, token_requests.LIST_ROLES):
-        found = token_table.decode((await read(node, (limits.TOKENS_KEY,), LINEARIZABLE)).result().value)
-        if operation == token_requests.LIST:
-            return {"tokens": [token.document() for token in found.tokens]}
-        return {"roles": [role.document() for role in found.roles]}
-    if operation == token_requests.CREATE:
-        return await _create(node, caller, token_table.parse_token_request(body))
-    if operation == token_requests.SET_ROLE:
-        role = token_table.parse_role_request(name, body)
-        _check_may_grant(caller, role.rights)
-        return {
-            **role.document(),
-            "revision": await _update_table(node, lambda current: token_table.with_role(current, role)),
-        }
-    if operation in (token_requests.LIMIT_TOKEN, token_requests.LIMIT_ROLE):
-        return await _set_limits(node, request)
-    without = token_table.without_token if operation == token_requests.REVOKE else token_table.without_role
-    return {"name": name, "revision": await _update_table(node, lambda current: without(current, name))}
+JOIN_TTL_MS = 3_600_000
+"""The default lifetime of a token that lets a node join the cluster."""
 
 
-async def _create(node: KeyAccess, caller: AccessToken, spec: TokenSpec) -> Fields:
-    now_ms, text = wall_ms(), tokens.generate()
-    expires_ms = 0 if spec.ttl_ms is None else now_ms + spec.ttl_ms
-    new = AccessToken(spec.name, tokens.digest_of(text), spec.rights, expires_ms, now_ms, spec.role or "")
+class TokenManager:
+    """Implements `TokenAdmin` for the client that has the token `caller`."""
 
-    def with_new(current: TokenTable) -> TokenTable:
-        nonlocal new
-        if new.role:
-            role = current.role(new.role)
-            new = replace(new, rights=role.rights, role_limits=role.limits)
-        _check_may_grant(caller, new.rights)
-        return token_table.with_token(current, new, now_ms)
+    def __init__(self, node: KeyAccess, caller: AccessToken) -> None:
+        self._node = node
+        self._caller = caller
 
-    revision = await _update_table(node, with_new)
-    return {**new.document(), "token": text, "revision": revision}
+    async def own_token(self) -> Fields:
+        return self._caller.document()
+
+    async def list_tokens(self) -> Fields:
+        return {"tokens": [token.document() for token in (await self._read()).tokens]}
+
+    async def create_token(self, spec: TokenSpec) -> Fields:
+        rights = _requested_rights(spec)
+        ttl_ms = spec.ttl_ms or (JOIN_TTL_MS if JOIN in rights.may else 0)
+        now_ms, secret = wall_ms(), tokens.generate()
+
+        def change(table: TokenTable, caller: AccessToken) -> TokenTable:
+            expires_ms = min(filter(None, (ttl_ms and now_ms + ttl_ms, caller.expires_ms)), default=0)
+            new = AccessToken(spec.name, tokens.digest_of(secret), rights, expires_ms, now_ms)
+            if spec.role is not None:
+                role = table.role(spec.role)
+                new = replace(new, role=role.name, rights=role.rights, role_limits=role.limits)
+            _check_may_grant(caller, new.rights)
+            caps = Limits(**caller.limits.exceeded_by(new.limits))
+            return token_table.with_token(table, replace(new, own_limits=caps), now_ms)
+
+        table, revision = await self._change(change)
+        return {**table.token(spec.name).document(), "token": secret, "revision": revision}
+
+    async def revoke_token(self, name: str) -> Fields:
+        def change(table: TokenTable, caller: AccessToken) -> TokenTable:
+            _check_may_change(caller, table.token(name))
+            return token_table.without_token(table, name)
+
+        _, revision = await self._change(change)
+        return {"name": name, "revision": revision}
+
+    async def limit_token(self, name: str, spec: LimitsSpec) -> Fields:
+        def change(table: TokenTable, caller: AccessToken) -> TokenTable:
+            self._check_limits_supported()
+            changed = token_table.with_token_limits(table, name, spec.changes)
+            _check_may_limit(caller, table.token(name), changed.token(name).limits)
+            return changed
+
+        table, revision = await self._change(change)
+        return {"name": name, "limits": table.token(name).limits._asdict(), "revision": revision}
+
+    async def list_roles(self) -> Fields:
+        return {"roles": [role.document() for role in (await self._read()).roles]}
+
+    async def set_role(self, name: str, spec: RoleSpec) -> Fields:
+        check_role_name(name)
+        rights = token_table.rights_in(spec.model_dump())
+
+        def change(table: TokenTable, caller: AccessToken) -> TokenTable:
+            _check_may_grant(caller, rights)
+            for role in table.roles:
+                if role.name == name:
+                    _check_may_change(caller, role)
+            return token_table.with_role(table, AccessRole(name, rights, caller.limits))
+
+        table, revision = await self._change(change)
+        return {**table.role(name).document(), "revision": revision}
+
+    async def delete_role(self, name: str) -> Fields:
+        def change(table: TokenTable, caller: AccessToken) -> TokenTable:
+            _check_may_change(caller, table.role(name))
+            return token_table.without_role(table, name)
+
+        _, revision = await self._change(change)
+        return {"name": name, "revision": revision}
+
+    async def limit_role(self, name: str, spec: LimitsSpec) -> Fields:
+        def change(table: TokenTable, caller: AccessToken) -> TokenTable:
+            self._check_limits_supported()
+            changed = token_table.with_role_limits(table, name, spec.changes)
+            _check_may_limit(caller, table.role(name), changed.role(name).limits)
+            return changed
+
+        table, revision = await self._change(change)
+        return {"name": name, "limits": table.role(name).limits._asdict(), "revision": revision}
+
+    def _check_limits_supported(self) -> None:
+        # An older node would ignore the limits, and drop them when it changes the table.
+        if self._node.commands_in_use < COMMANDS_WITH_LIMITS:
+            raise ChangeRefused("limits need a newer format; run `vaultdb cluster upgrade` first")
+
+    async def _read(self) -> TokenTable:
+        self._caller.rights.check(TOKENS)
+        return token_table.decode((await read(self._node, (limits.TOKENS_KEY,), LINEARIZABLE)).result().value)
+
+    async def _change(self, change: Callable[[TokenTable, AccessToken], TokenTable]) -> tuple[TokenTable, int]:
+        """Like `_update_table`, but `change` also gets the caller's token as it is stored in the table."""
+        self._caller.rights.check(TOKENS)
+        return await _update_table(self._node, lambda table: change(table, self._caller_in(table)))
+
+    def _caller_in(self, table: TokenTable) -> AccessToken:
+        if self._caller.name == ROOT:
+            return self._caller
+        for token in table.tokens:
+            if token.sha256 == self._caller.sha256:
+                token.rights.check(TOKENS)
+                return token
+        raise Unauthorized("the token has been revoked")
 
 
-async def _set_limits(node: KeyAccess, request: TokenRequest) -> Fields:
-    """Change the limits of a token or role, and return those that are in effect afterwards."""
-    operation, name, body = request
-    changes, result = token_table.parse_limits_request(body), NO_LIMITS
-    if node.commands_in_use < COMMANDS_WITH_LIMITS:  # An older node would ignore them, and drop them from the table.
-        raise ChangeRefused("limits need a newer format; run `vaultdb cluster upgrade` first")
-
-    def with_limits(table: TokenTable) -> TokenTable:
-        nonlocal result
-        if operation == token_requests.LIMIT_TOKEN:
-            table = token_table.with_token_limits(table, name, changes)
-            result = table.token(name).limits
-        else:
-            table = token_table.with_role_limits(table, name, changes)
-            result = table.role(name).limits
-        return table
-
-    revision = await _update_table(node, with_limits)
-    return {"name": name, "limits": result._asdict(), "revision": revision}
+def _requested_rights(spec: TokenSpec) -> Rights:
+    """Return the rights that a new token is to have apart from its role. Raises BadRequest."""
+    rights = token_table.rights_in(spec.model_dump())
+    if spec.role is not None and any(rights):
+        raise BadRequest('a token cannot have both a role and rights of its own; omit either "role" or the rights')
+    if spec.role is None and not any(rights):
+        raise BadRequest(
+            'the token has no rights; specify a "role", prefixes in "read", "write" or "purge", or rights in "may"'
+        )
+    if JOIN in rights.may and rights != Rights(may=frozenset({JOIN})):
+        raise BadRequest(f'the right "{JOIN}" cannot be combined with others, because the token can be used only once')
+    return rights
 
 
 def _check_may_grant(caller: AccessToken, rights: Rights) -> None:
-    """Raise Forbidden unless `caller` has all the rights that it wants to grant."""
     if not caller.rights.covers(rights):
-        raise Forbidden("a token can give no right that it does not have itself")
+        raise Forbidden("this token cannot grant rights that it does not have itself")
+
+
+def _check_may_change(caller: AccessToken, target: AccessToken | AccessRole) -> None:
+    if not caller.rights.covers(target.rights):
+        kind = "role" if isinstance(target, AccessRole) else "token"
+        raise Forbidden(
+            f"the {kind} {shown(target.name)} has rights that this token lacks; use a token that has them all"
+        )
+
+
+def _check_may_limit(caller: AccessToken, target: AccessToken | AccessRole, new: Limits) -> None:
+    _check_may_change(caller, target)
+    raised = target.limits.exceeded_by(new)
+    for name, own in caller.limits.exceeded_by(new).items():
+        if name in raised:
+            raise Forbidden(
+                f'this token cannot raise the limit "{name}" above its own, which is {own}; '
+                "use a token with a higher limit"
+            )
 
 
 async def consume_join_token(node: KeyAccess, token: AccessToken) -> None:
@@ -101,15 +180,18 @@ async def consume_join_token(node: KeyAccess, token: AccessToken) -> None:
     await _update_table(node, lambda current: token_table.without_used_token(current, token))
 
 
-async def _update_table(node: KeyAccess, change_table: Callable[[TokenTable], TokenTable]) -> int:
-    """Apply `change_table` to the stored table, and return the revision from which the change is in effect."""
+async def _update_table(node: KeyAccess, change: Callable[[TokenTable], TokenTable]) -> tuple[TokenTable, int]:
+    """Apply `change` to the stored table. Return the new table, and the revision from which it is in effect."""
+    new = TokenTable()
 
     def changed(value: bytes | None) -> bytes:
-        new = change_table(token_table.decode(value))
-        holders: list[AccessToken | token_table.AccessRole] = [*new.tokens, *new.roles]
+        nonlocal new
+        new = change(token_table.decode(value))
+        holders: list[AccessToken | AccessRole] = [*new.tokens, *new.roles]
         # An older node would ignore the right, and drop it when it changes the table.
         if node.commands_in_use < COMMANDS_WITH_PURGE_RIGHT and any(one.rights.purge for one in holders):
             raise ChangeRefused('the right "purge" needs a newer format; run `vaultdb cluster upgrade` first')
         return token_table.encode(new)
 
-    return await update_internal_key(node, limits.TOKENS_KEY, changed)
+    revision = await update_internal_key(node, limits.TOKENS_KEY, changed)
+    return new, revision

@@ -180,13 +180,13 @@ def parse_limits_request(body: bytes) -> dict[str, int | None]:
 def decode(value: bytes | None) -> TokenTable:
     """Decode the stored table. None, the value before the first token or role is created, gives an empty table."""
     document = {} if value is None else json.loads(value)
-    roles = [AccessRole(row["name"], _rights(row), _limits(row)) for row in document.get("roles", ())]
+    roles = [AccessRole(row["name"], rights_in(row), _limits(row)) for row in document.get("roles", ())]
     by_name = {role.name: role for role in roles}
     tokens = [
         AccessToken(
             row["name"],
             row["sha256"],
-            by_name[role].rights if (role := row.get("role") or "") else _rights(row),
+            by_name[role].rights if (role := row.get("role") or "") else rights_in(row),
             row["expires_ms"],
             row["created_ms"],
             role,
@@ -292,7 +292,8 @@ def _first_message(error: ValidationError) -> str:
     return text[0].lower() + text[1:]
 
 
-def _rights(row: Mapping[str, Any]) -> Rights:
+def rights_in(row: Mapping[str, Any]) -> Rights:
+    """Return the rights in the JSON fields of a token or role."""
     return Rights(
         _prefixes(row["read"]), _prefixes(row["write"]), frozenset(row["may"]), _prefixes(row.get("purge", ()))
     )

@@ -9,14 +9,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from vaultdb import limits
-from vaultdb.api.model.admin import (
-    ARCHIVER_CLAIM,
-    ARCHIVER_RELEASE,
-    MEMBERS_HERE,
-    READ_LOG,
-    AdminRequest,
-    ArchiverClaim,
-)
+from vaultdb.api.model.admin import MEMBERS_HERE, READ_LOG, ArchiverClaim
 from vaultdb.api.model.node import KeyAccess, write
 from vaultdb.api.model.results import Fields, ReadValues, WriteResult
 from vaultdb.errors import Compacted, Unavailable
@@ -29,23 +22,12 @@ _GET_TIMELINE: Op = (commands.GET, limits.TIMELINE_KEY)
 
 
 class ArchiveSource(KeyAccess, Protocol):
-    async def ask_consensus(self, request: AdminRequest) -> Fields: ...
+    async def ask_consensus(self, operation: str, argument: object = None) -> Fields: ...
 
     async def probe(self, key: bytes) -> ReadValues: ...
 
 
-async def execute(node: ArchiveSource, request: AdminRequest) -> Fields:
-    """Execute one of ARCHIVER_OPERATIONS. Raises Rejected, or Unknown if the lease may have changed."""
-    if request.operation == READ_LOG:
-        return await _read_log(node, request.argument)
-    if request.operation == ARCHIVER_CLAIM:
-        return await _claim(node, request.argument)
-    if request.operation == ARCHIVER_RELEASE:
-        return await _release(node, request.argument)
-    return await node.ask_consensus(request)
-
-
-async def _claim(node: ArchiveSource, wanted: ArchiverClaim) -> Fields:
+async def claim(node: ArchiveSource, wanted: ArchiverClaim) -> Fields:
     """Take or renew the lease that lets one archiver at a time copy the log. Return the name of the lease's holder. If
     the caller holds the lease, also return the name under which the archive stores this cluster's history of writes
     (its "timeline").
@@ -69,12 +51,12 @@ async def _claim(node: ArchiveSource, wanted: ArchiverClaim) -> Fields:
     return {"owner": holder and holder[0].decode(), "timeline": None}
 
 
-async def _release(node: ArchiveSource, owner: str) -> Fields:
+async def release(node: ArchiveSource, owner: str) -> Fields:
     result = await _if_true(node, _is_held_by(owner.encode()), (commands.DELETE, limits.ARCHIVER_KEY))
     return {"released": result.succeeded}
 
 
-async def _read_log(node: ArchiveSource, after: int | None) -> Fields:
+async def read_log(node: ArchiveSource, after: int | None) -> Fields:
     """Return the first few log entries after the index `after`, together with the current time and this node's applied
     index. The applied index covers every write that was acknowledged before the returned time, and no returned entry
     has a higher index. Raises Compacted if this node no longer has the entries.
@@ -82,7 +64,7 @@ async def _read_log(node: ArchiveSource, after: int | None) -> Fields:
     time_ms = wall_ms()
     state = await node.probe(limits.TIMELINE_KEY)
     first = state.applied_index if after is None else after
-    found = await node.ask_consensus(AdminRequest(READ_LOG, (first, state.applied_index)))
+    found = await node.ask_consensus(READ_LOG, (first, state.applied_index))
     cluster_id = await _cluster_id(node)
     if found["entries"] is None:
         raise Compacted(f"this node no longer has the log entry {first + 1}")
@@ -106,7 +88,7 @@ def _is_held_by(owner: bytes) -> Compare:
 
 
 async def _cluster_id(node: ArchiveSource) -> str:
-    cluster_id = (await node.ask_consensus(AdminRequest(MEMBERS_HERE, None))).get("cluster_id")
+    cluster_id = (await node.ask_consensus(MEMBERS_HERE)).get("cluster_id")
     if not cluster_id:
         raise Unavailable("the cluster has no id yet")
     return str(cluster_id)

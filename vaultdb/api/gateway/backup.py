@@ -29,7 +29,6 @@ from typing import Protocol, TypeVar
 
 from vaultdb import __version__, limits
 from vaultdb.api.gateway.ipc.query import IpcQuery
-from vaultdb.api.model.admin import MEMBERS_HERE, AdminRequest
 from vaultdb.api.model.results import CheckpointInfo, Fields
 from vaultdb.errors import Busy, CorruptData, IoFailed, Unavailable
 from vaultdb.runtime import checkpoint, disks
@@ -164,7 +163,7 @@ class BackupSource(Protocol):
 
     async def checkpoint(self, name: str, timeout_ms: int, *, is_stale: bool) -> CheckpointInfo: ...
 
-    async def admin(self, request: AdminRequest) -> Fields: ...
+    async def members(self, *, is_stale: bool) -> Fields: ...
 
 
 class BackupManager:
@@ -205,7 +204,7 @@ class BackupManager:
         try:
             await self.run(self._delete_leftovers)
             created_checkpoint = await self._source.checkpoint(name, CHECKPOINT_TIMEOUT_MS, is_stale=is_stale)
-            members = await self._source.admin(AdminRequest(MEMBERS_HERE, None))
+            members = await self._source.members(is_stale=True)
             return await self.run(partial(self._load, name, created_checkpoint, str(members.get("cluster_id", ""))))
         except BaseException:
             self._release(name)

@@ -30,7 +30,8 @@ from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
 from vaultdb.api.gateway.watches.hub import WatchHub
 from vaultdb.api.gateway.watches.stream import WatchStream
 from vaultdb.api.gateway.writes import WriteBatcher
-from vaultdb.api.model.admin import ARCHIVER_OPERATIONS, USAGE, AdminRequest
+from vaultdb.api.model import admin as administration
+from vaultdb.api.model.admin import AdminRequest, ArchiverClaim, UsageSpec
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.history import HistoryResult, HistorySpec
 from vaultdb.api.model.idempotency import IdempotencyKeys
@@ -46,10 +47,12 @@ from vaultdb.api.model.results import (
     ReadValues,
     WriteOutcome,
 )
+from vaultdb.api.model.token_requests import TokenAdmin
 from vaultdb.api.model.watches import ChangesReply, WatchEncoder, WatchSpec
 from vaultdb.config import ApiSettings
 from vaultdb.errors import REJECTIONS, BadRequest, BrokenInvariant, Busy, Rejected, Unavailable, Unknown, VaultError
 from vaultdb.kv.commands import Command
+from vaultdb.kv.retention import PrefixRule
 from vaultdb.runtime.clock import NS_PER_MS, deadline_after_ms, monotonic_ns
 from vaultdb.versions import FIRST
 from vaultdb.wire import ipc
@@ -263,32 +266,97 @@ class Gateway(AwaitableKeys):
         return checkpoint_reply
 
     async def admin(self, request: AdminRequest) -> Fields:
-        """Execute an admin request. Those about retention, space and archiving are executed here, others by consensus.
+        return await request.call(self)
 
-        Raises Rejected, or Unknown for a change that may have taken effect.
-        """
+    # The operations of `Administration`, which documents them.
+
+    async def members(self, *, is_stale: bool = False) -> Fields:
+        return await self._administer(administration.MEMBERS_HERE if is_stale else administration.MEMBERS)
+
+    async def change_members(self, changes: list[Fields]) -> Fields:
+        return await self._administer(administration.CHANGE, changes)
+
+    async def transfer_leadership(self, member_id: int | None) -> Fields:
+        return await self._administer(
+            administration.TRANSFER, administration.ANY_MEMBER if member_id is None else member_id
+        )
+
+    async def versions(self) -> Fields:
+        return await self._administer(administration.VERSIONS)
+
+    async def upgrade(self) -> Fields:
+        return await self._administer(administration.UPGRADE)
+
+    async def set_log_level(self, level: str) -> Fields:
+        return await self._administer(administration.LOG_LEVEL, level)
+
+    async def retention_rules(self) -> Fields:
+        return await retention.list_rules(self)
+
+    async def set_retention(self, rule: PrefixRule) -> Fields:
+        return await retention.set_rule(self, rule)
+
+    async def delete_retention(self, prefix: bytes) -> Fields:
+        return await retention.delete_rule(self, prefix)
+
+    async def purge(self, key: bytes, *, by: str = "") -> Fields:
+        return await retention.purge(self, key, by)
+
+    async def usage(self, spec: UsageSpec) -> Fields:
+        self._before_range_read()
+        return await self._space.usage(spec)
+
+    async def disk(self) -> Fields:
         self._check_open()
-        if request.operation in retention.OPERATIONS:
-            return await retention.execute(self, request)
-        if request.operation in space.OPERATIONS:
-            if request.operation == USAGE:
-                self._before_range_read()
-            return await self._space.execute(request)
-        if request.operation in ARCHIVER_OPERATIONS:
-            with self._archiver_limit:
-                return await archiving.execute(self, request)
+        return await self._space.disk()
+
+    async def compact(self) -> Fields:
+        self._check_open()
+        return await self._space.compact()
+
+    async def compaction(self) -> Fields:
+        self._check_open()
+        return self._space.compaction()
+
+    async def read_log(self, after: int | None) -> Fields:
+        self._check_open()
+        with self._archiver_limit:
+            return await archiving.read_log(self, after)
+
+    async def claim_archiver(self, claim: ArchiverClaim) -> Fields:
+        with self._archiver_limit:
+            return await archiving.claim(self, claim)
+
+    async def release_archiver(self, owner: str) -> Fields:
+        with self._archiver_limit:
+            return await archiving.release(self, owner)
+
+    async def report_archiver(self, report: Fields) -> Fields:
+        with self._archiver_limit:
+            return await self.ask_consensus(administration.ARCHIVER_REPORT, report)
+
+    def token_admin(self) -> TokenAdmin:
+        """Raise Unavailable. This is reached only if the node requires no tokens. Any client could then give itself any
+        rights, and use them on another node that does require tokens.
+        """
+        raise Unavailable("this node takes requests without tokens; `tokens = true` in [security] changes that")
+
+    async def _administer(self, operation: str, argument: object = None) -> Fields:
         with self._admin_limit:
-            return await self.ask_consensus(request)
+            return await self.ask_consensus(operation, argument)
 
     async def probe(self, key: bytes) -> ReadValues:
         """Read a key linearizably. Unlike a client's read, this does not make the node ask for a read lease."""
         return await self._reads.probe(monotonic_ns() + self._timeout_ns, key)
 
-    async def ask_consensus(self, request: AdminRequest) -> Fields:
+    async def ask_consensus(self, operation: str, argument: object = None) -> Fields:
+        """Send an ADMIN message (wire/ipc.py) and return the reply. A change is never sent twice."""
+        self._check_open()
         deadline_ns = monotonic_ns() + self._timeout_ns
-        fields = (deadline_ns, *request)
-        query = IpcQuery(deadline_ns, ipc.ADMIN, fields, Fields, partial(_admin_timed_out, request.is_mutation))
-        if request.is_mutation:
+        is_change = operation in (administration.CHANGE, administration.TRANSFER, administration.UPGRADE)
+        fields = (deadline_ns, operation, argument)
+        query = IpcQuery(deadline_ns, ipc.ADMIN, fields, Fields, partial(_admin_timed_out, is_change))
+        if is_change:
             query.resend_after_ns = None
         with in_stage(CONSENSUS):
             self._consensus.submit(query)

@@ -7,7 +7,6 @@ from __future__ import annotations
 from typing import Protocol
 
 from vaultdb import limits
-from vaultdb.api.model.admin import FORGET, PURGE, RETAIN, RETENTION, VERSIONS, AdminRequest
 from vaultdb.api.model.levels import LINEARIZABLE
 from vaultdb.api.model.node import KeyAccess, read, update_internal_key, write
 from vaultdb.api.model.results import Fields
@@ -16,41 +15,43 @@ from vaultdb.kv import commands, retention
 from vaultdb.kv.retention import PrefixRule
 from vaultdb.versions import COMMANDS_WITH_RETENTION
 
-OPERATIONS = (RETENTION, RETAIN, FORGET, PURGE)
+
+class RetentionNode(KeyAccess, Protocol):
+    async def versions(self) -> Fields: ...
 
 
-class KeysAndAdmin(KeyAccess, Protocol):
-    async def admin(self, request: AdminRequest) -> Fields: ...
+async def list_rules(node: KeyAccess) -> Fields:
+    found = (await read(node, (limits.RETENTION_KEY,), LINEARIZABLE)).result()
+    return {"rules": [_document(rule) for rule in retention.decode_rules(found.value)]}
 
 
-async def execute(node: KeysAndAdmin, request: AdminRequest, by: str = "") -> Fields:
-    """Execute one of OPERATIONS and return its result. `by` is the token name that is recorded with a purge.
+async def set_rule(node: RetentionNode, rule: PrefixRule) -> Fields:
+    await _check_supported(node)
+    revision = await update_internal_key(node, limits.RETENTION_KEY, lambda value: _with_rule(value, rule))
+    return {**_document(rule), "revision": revision}
 
-    Raises Rejected, or Unknown for a change that may have taken effect.
-    """
-    if request.operation == RETENTION:
-        found = (await read(node, (limits.RETENTION_KEY,), LINEARIZABLE)).result()
-        return {"rules": [_document(rule) for rule in retention.decode_rules(found.value)]}
-    in_use = (await node.admin(AdminRequest(VERSIONS, None)))["in_use"]
-    if in_use["commands"] < COMMANDS_WITH_RETENTION:
-        raise ChangeRefused("the nodes may not all know this yet; `vaultdb cluster upgrade` switches it on")
-    if request.operation == PURGE:
-        key: bytes = request.argument
-        revision = (await write(node, (commands.PUT, [limits.PURGE_KEY, key]), by=by)).revision
-        return {"key": key.decode(errors="replace"), "revision": revision}
-    if request.operation == RETAIN:
-        rule: PrefixRule = request.argument
-        revision = await update_internal_key(node, limits.RETENTION_KEY, lambda value: _with_rule(value, rule))
-        return {**_document(rule), "revision": revision}
-    prefix: bytes = request.argument
+
+async def delete_rule(node: RetentionNode, prefix: bytes) -> Fields:
+    await _check_supported(node)
     revision = await update_internal_key(node, limits.RETENTION_KEY, lambda value: _without_rule(value, prefix))
     return {"prefix": prefix.decode(errors="replace"), "revision": revision}
+
+
+async def purge(node: RetentionNode, key: bytes, by: str) -> Fields:
+    await _check_supported(node)
+    revision = (await write(node, (commands.PUT, [limits.PURGE_KEY, key]), by=by)).revision
+    return {"key": key.decode(errors="replace"), "revision": revision}
+
+
+async def _check_supported(node: RetentionNode) -> None:
+    if (await node.versions())["in_use"]["commands"] < COMMANDS_WITH_RETENTION:
+        raise ChangeRefused("retention rules and purges need a newer format; run `vaultdb cluster upgrade` first")
 
 
 def _with_rule(value: bytes | None, rule: PrefixRule) -> bytes:
     rules = {one.prefix: one for one in retention.decode_rules(value)} | {rule.prefix: rule}
     if len(rules) > limits.RETENTION_RULES_MAX:
-        raise TooMany(f"there are {limits.RETENTION_RULES_MAX} rules already, which is the most")
+        raise TooMany(f"there are {limits.RETENTION_RULES_MAX} rules already, which is the limit; remove one first")
     return retention.encode_rules(rules.values())
 
 

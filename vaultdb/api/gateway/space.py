@@ -17,14 +17,13 @@ from vaultdb.api.gateway.ipc.channel import IpcChannel
 from vaultdb.api.gateway.ipc.query import IpcQuery
 from vaultdb.api.gateway.reads import ReadBatcher
 from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
-from vaultdb.api.model.admin import COMPACT, COMPACTION, DISK, USAGE, AdminRequest, UsageSpec
+from vaultdb.api.model.admin import UsageSpec
 from vaultdb.api.model.results import Fields
 from vaultdb.errors import InsufficientStorage, Unavailable, VaultError
 from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns
 from vaultdb.runtime.logs import logger
 from vaultdb.wire import ipc
 
-OPERATIONS = (USAGE, DISK, COMPACT, COMPACTION)
 QUERIES_MAX = 8
 _POLL_S = 0.1
 LOG_WAIT_MS = 30_000
@@ -32,7 +31,7 @@ LOG_WAIT_MS = 30_000
 
 
 class SpaceManager:
-    """Executes OPERATIONS. Its methods raise Rejected."""
+    """Implements the operations of `Administration` that concern space. Its methods raise Rejected."""
 
     def __init__(self, consensus: IpcChannel, storage: IpcChannel, reads: ReadBatcher, timeout_ms: int) -> None:
         self._consensus = consensus
@@ -43,14 +42,20 @@ class SpaceManager:
         self._task: asyncio.Task[None] | None = None
         self._compaction: Fields = {"state": "idle", "progress": 0.0, "error": None}
 
-    async def execute(self, request: AdminRequest) -> Fields:
-        if request.operation != COMPACTION:
-            with self._limit:
-                if request.operation == USAGE:
-                    return await self._usage(request.argument)
-                if request.operation == DISK:
-                    return await self._query(self._storage, ipc.DISK)
-                await self._begin_compaction()
+    async def usage(self, spec: UsageSpec) -> Fields:
+        with self._limit:
+            return await self._usage(spec)
+
+    async def disk(self) -> Fields:
+        with self._limit:
+            return await self._query(self._storage, ipc.DISK)
+
+    async def compact(self) -> Fields:
+        with self._limit:
+            await self._begin_compaction()
+        return self.compaction()
+
+    def compaction(self) -> Fields:
         return dict(self._compaction)
 
     def close(self) -> None:

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Protocol, TypeVar
 
 from vaultdb import limits
-from vaultdb.api.model.admin import AdminRequest
+from vaultdb.api.model.admin import Administration, AdminRequest
 from vaultdb.api.model.callbacks import resolve
 from vaultdb.api.model.chunks import OpenBackup
 from vaultdb.api.model.history import HistoryResult, HistorySpec
@@ -32,7 +32,7 @@ from vaultdb.api.model.results import (
     WriteResult,
 )
 from vaultdb.api.model.scans import OpenScan, PageReply, RangePage, Row, ScanEncoder, ScanSpec
-from vaultdb.api.model.token_requests import TokenRequest
+from vaultdb.api.model.token_requests import TokenAdmin, TokenRequest
 from vaultdb.api.model.watches import OpenWatch, WatchEncoder, WatchSpec
 from vaultdb.errors import Busy, VaultError
 from vaultdb.kv import commands
@@ -118,7 +118,7 @@ class RangeReader(Protocol):
     async def stream(self, spec: ScanSpec, encoder: ScanEncoder) -> OpenScan: ...
 
 
-class Node(KeyAccess, Protocol):
+class Node(KeyAccess, Administration, Protocol):
     """All operations of a node. The methods that are not in `KeyAccess` may raise Rejected, or Unknown for a change
     that may have taken effect.
     """
@@ -150,6 +150,10 @@ class Node(KeyAccess, Protocol):
 
     async def tokens(self, request: TokenRequest) -> Fields:
         """Execute a request about tokens or roles."""
+        ...
+
+    def token_admin(self) -> TokenAdmin:
+        """Return the operations on tokens and roles. Raises Unavailable if this node requires no tokens."""
         ...
 
     async def status(self) -> Fields: ...
@@ -224,7 +228,7 @@ async def update_internal_key(node: KeyAccess, key: bytes, update: Callable[[byt
         result = await write(node, commands.unchecked_txn([unchanged], [(commands.PUT, key, update(found.value))], []))
         if result.succeeded:
             return result.revision
-    raise Busy("others change the same at the same time; try again")
+    raise Busy("the change conflicted with concurrent changes; try again")
 
 
 def write_all(
