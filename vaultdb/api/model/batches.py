@@ -3,6 +3,8 @@
 A batch is not a transaction. Some operations may succeed while others fail, and each write has its own revision. Writes
 are proposed together, and take effect in their order. It is undefined which writes of the same batch a get sees. Gets
 are read together, as many as fit into one message from storage, until the values reach the size limit of a response.
+
+An operation may be a whole transaction. It has the same command, result and errors as if it had been sent alone.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ from collections.abc import Sequence
 from itertools import accumulate
 
 from vaultdb import limits
+from vaultdb.api.model.errors import too_many_operations
 from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.node import KeyAccess, read, write_all
@@ -24,6 +27,7 @@ from vaultdb.runtime.clock import deadline_after_ms, ms_until
 
 GETS_TIMEOUT_MS = 5_000
 """The time limit for all gets of a batch. Gets that have not started by then fail."""
+_TXN_OPERATIONS_MAX = limits.COMMAND_OPERATIONS_MAX
 _RESULT_OVERHEAD_BYTES = 256
 """The approximate size of a get's result in JSON, not counting its value."""
 BatchItem = tuple[int, bytes, int | None, Command | None]
@@ -56,6 +60,19 @@ def batch_item(operation: Op, if_revision: int | None) -> BatchItem:
     return kind, key, if_revision, conditional(compares, operation, key)
 
 
+def transaction_item(transaction: commands.Txn) -> BatchItem:
+    """Return the batch item for a transaction, which has no key of its own."""
+    return commands.TXN, b"", None, transaction
+
+
+def error_position(position: int, item: BatchItem) -> dict[str, str]:
+    """Return the fields by which an error names its item. The error of a transaction already uses these fields for
+    the operation that failed within it.
+    """
+    kind, key, _, _ = item
+    return {} if kind == commands.TXN else {"operation": f"operations[{position}]", "key": key.decode(errors="replace")}
+
+
 async def execute_batch(
     node: KeyAccess, items: list[BatchItem], idempotency_key: IdempotencyKey | None
 ) -> tuple[list[BatchOutcome], int]:
@@ -65,7 +82,12 @@ async def execute_batch(
     Raises Busy if a rate limit of the client's token refuses the batch, which then has no effect. The gets are charged
     to the read limit before any write is proposed. Otherwise the limit could refuse the gets after the writes had taken
     effect. The client would then retry the whole batch, and on giving up would wrongly report that nothing was written.
+
+    Raises TooLarge if the transactions together have more comparisons and operations than a single one may have.
     """
+    transactions = [command for kind, _, _, command in items if kind == commands.TXN and type(command) is commands.Txn]
+    if sum(len(one.compares) + len(one.then) + len(one.otherwise) for one in transactions) > _TXN_OPERATIONS_MAX:
+        raise too_many_operations(_TXN_OPERATIONS_MAX)
     gets = [key for _, key, _, command in items if command is None]
     reader = node.reserve_reads(len(gets)) if gets else node
     if len(gets) == len(items):
