@@ -32,6 +32,8 @@ def record_http(release: Path) -> None:
     recorded: dict[str, Any] = {}
     for world, requests in http_requests.REQUESTS.items():
         with WORLDS[world]() as cluster:
+            if requests is http_requests.TOKENS:
+                requests = [*requests, *http_requests.common_errors(cluster.request(0, "GET", "/openapi.json").json)]
             client = http_exchanges.Client(cluster.base_port)
             recorded[world] = [client.record(exchange) for exchange in requests]
     _write(release / HTTP, recorded)

@@ -24,7 +24,7 @@ from vaultdb.net import tokens
 _WORD = "1"
 """A value that is valid for any option that accepts arbitrary text or numbers."""
 
-DATA_COMMANDS = ("del", "diff", "get", "incr", "put", "revert", "scan", "txn", "watch")
+DATA_COMMANDS = ("append", "del", "diff", "get", "incr", "put", "revert", "scan", "txn", "watch")
 """The commands whose entire output is meant to be machine-readable. The same applies to `export -`."""
 
 

@@ -31,7 +31,7 @@ _TYPES: dict[str, tuple[type, ...]] = {
     "<boolean>": (bool,),
 }
 _DIFFERENT_FIELDS = frozenset(
-    ("applied_index", "cursor", "digest", "oldest_revision", "oldest_time", "term", "time", "time_ms")
+    ("applied_index", "created_ms", "cursor", "digest", "oldest_revision", "oldest_time", "term", "time", "time_ms")
 )
 """The fields that differ from run to run. All others must be deterministic for sequential requests to a new node."""
 _WIDTH = 118

@@ -5,10 +5,12 @@ Each recording stores its own requests, so this list may grow and change with th
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from tests.released.documents import Document
+from tests.released.worlds import ROOT_TOKEN
 
 RAW = {"Accept": "application/octet-stream"}
 LINES = {"Accept": "application/x-ndjson"}
@@ -347,10 +349,167 @@ MEMBERS = [
     exchange("GET", "/cluster/backup"),
 ]
 
+TAPES = [
+    exchange("POST", "/append?prefix=trades/", body="buy"),
+    exchange("POST", "/append?prefix=trades/&ttl_ms=86400000", base64="/w==", headers=once("trade-2")),
+    exchange("POST", "/append?prefix=trades/&ttl_ms=86400000", base64="/w==", headers=once("trade-2")),
+    exchange("POST", "/append", body="buy"),
+    exchange("POST", "/append?prefix=trades/&prefix=other/", body="buy"),
+    exchange("POST", "/txn", {"then": [{"append": "trades/", "value": "sell"}]}),
+    exchange("POST", "/batch", {"operations": [{"append": "trades/", "value": "sell"}]}),
+    exchange("GET", "/keys?prefix=trades/&keys_only=true"),
+    exchange("POST", "/txn", {"compare": [{"key": "cash", "number": "9.5", "relation": ">"}], "then": [{"get": "x"}]}),
+    exchange("POST", "/txn", {"compare": [{"key": "cash", "number": "many"}], "then": [{"get": "x"}]}),
+]
+
+UNUSUAL_PATHS = [
+    *(
+        exchange(method, f"/key/{key}", **content)
+        for key in ("/first", "last/", "a/../b", "a%2Fb", "a+b", "line%0Aend", "%FF%FE", "%00x", "n/increment", "%zz")
+        for method, content in (("PUT", {"body": "1"}), ("GET", {}), ("GET", {"headers": RAW}), ("DELETE", {}))
+    ),
+    *(exchange("GET", path) for path in ("/status/", "/cluster//members", "/STATUS", "/static/x", "/health/%6Cive")),
+    exchange("POST", "/key//increment"),
+    exchange("OPTIONS", "*"),
+    exchange("OPTIONS", "/nothing"),
+]
+
+RETENTION = [
+    exchange("PUT", "/retention?prefix=risk/"),
+    exchange("PUT", "/retention?prefix=audit/&age_ms=86400000&count=5"),
+    exchange("PUT", "/retention"),
+    *(exchange("PUT", f"/retention?prefix=a&count={count}") for count in ("0", "-1", "1.0", "%2B1", "1_0", "", "x")),
+    exchange("PUT", "/retention?prefix=a&prefix=b"),
+    exchange("GET", "/retention"),
+    exchange("DELETE", "/retention?prefix=audit/"),
+    exchange("DELETE", "/retention?prefix=audit/"),
+    exchange("DELETE", "/retention"),
+    exchange("PUT", "/key/risk/1", body="one", keep={"retained": "revision"}),
+    exchange("PUT", "/key/risk/1", body="two"),
+    exchange("GET", "/history?prefix=risk/&from_revision={retained}"),
+    exchange("GET", "/history?prefix=risk/&from_revision={retained}&format=csv", by_shape=True),
+    exchange("GET", "/history?prefix=risk/&key=risk/1"),
+    exchange("GET", "/keys?prefix=risk/&revision={retained}"),
+    exchange("GET", "/key/risk/1?at=yesterday"),
+    exchange("GET", "/key/risk/1?at=2020-01-01T00:00:00Z&revision=1"),
+    exchange("DELETE", "/history?key=risk/1"),
+    exchange("DELETE", "/history"),
+    exchange("GET", "/key/risk/1?revision={retained}"),
+]
+
+OPERATIONS = [
+    exchange("HEAD", "/openapi.json"),
+    *(exchange("GET", path, by_shape=True) for path in ("/docs", "/metrics", "/disk", "/compact", "/cluster/version")),
+    *(exchange("HEAD", path) for path in ("/load", "/cluster/health", "/cluster/log")),
+    exchange("GET", "/usage?prefix=a/&order=name&limit=2"),
+    exchange("GET", "/usage?order=age"),
+    exchange("GET", "/usage?limit=0"),
+    exchange("PUT", "/log-level", {"level": "warning"}),
+    exchange("PUT", "/log-level", {"level": "loud"}),
+    exchange("PUT", "/log-level", body='{"level": "info", "level": "debug"}'),
+    exchange("POST", "/compact", by_shape=True),
+    exchange("POST", "/cluster/version", by_shape=True),
+    exchange("GET", "/auth/self"),
+    exchange("GET", "/auth/tokens"),
+]
+
+_REPORT = {
+    "owner": "one",
+    "timeline": "first",
+    **dict.fromkeys(("index", "lag_ms", "active_since_ms", "base_ms", "check_ms", "gap_ms"), 0),
+    **dict.fromkeys(("base_interval_ms", "check_interval_ms"), 60_000),
+    **dict.fromkeys(("log_fault", "base_fault", "check_fault")),
+}
+
+ARCHIVER = [
+    exchange("GET", "/cluster/log?after=x"),
+    exchange("PUT", "/cluster/archiver?owner=one&timeline=first"),
+    exchange("PUT", "/cluster/archiver?owner=two&timeline=second"),
+    exchange("PUT", "/cluster/archiver?owner=one"),
+    exchange("PUT", "/cluster/archiver?owner=o/ne&timeline=first"),
+    exchange("PUT", "/cluster/archiver/report", _REPORT),
+    exchange("PUT", "/cluster/archiver/report", _REPORT | {"index": "1"}),
+    exchange("DELETE", "/cluster/archiver?owner=two"),
+    exchange("DELETE", "/cluster/archiver?owner=one"),
+    exchange("DELETE", "/cluster/archiver"),
+]
+
 A_NODE = [
     *VIEWS, *KEYS, *CONDITIONS, *COUNTERS, *BOUND, *TRANSACTIONS, *BATCHES, *IDEMPOTENT, *RANGES, *PAST,
-    *WATCHES, *MEMBERS,
+    *WATCHES, *TAPES, *UNUSUAL_PATHS, *RETENTION, *OPERATIONS, *MEMBERS, *ARCHIVER,
 ]  # fmt: skip
+
+ROOT = {"Authorization": f"Bearer {ROOT_TOKEN}"}
+DESK = {"Authorization": "Bearer {desk}"}
+READER = {"Authorization": "Bearer {reader}"}
+
+TOKENS = [
+    exchange("PUT", "/auth/roles/trader", {"read": ["prices/"], "write": ["orders/"]}, headers=ROOT),
+    exchange("PUT", "/auth/roles/trader", {"may": ["everything"]}, headers=ROOT),
+    exchange("POST", "/auth/tokens", {"name": "desk", "role": "trader"}, headers=ROOT, keep={"desk": "token"}),
+    exchange("POST", "/auth/tokens", {"name": "reader", "read": ["news/"]}, headers=ROOT, keep={"reader": "token"}),
+    exchange("POST", "/auth/tokens", {"name": "desk", "role": "trader"}, headers=ROOT),
+    exchange("POST", "/auth/tokens", {"name": "other", "role": "none"}, headers=ROOT),
+    exchange("POST", "/auth/tokens", {"name": "two words", "read": [""]}, headers=ROOT),
+    exchange("POST", "/auth/tokens/desk/limits", {"writes": 1000}, headers=ROOT),
+    exchange("POST", "/auth/tokens/desk/limits", {"writes": "many"}, headers=ROOT),
+    exchange("POST", "/auth/tokens/none/limits", {"writes": 1000}, headers=ROOT),
+    exchange("POST", "/auth/roles/trader/limits", {"reads": 1000}, headers=ROOT),
+    exchange("GET", "/auth/tokens", headers=ROOT),
+    exchange("GET", "/auth/roles", headers=ROOT),
+    exchange("GET", "/auth/self", headers=DESK),
+    exchange("PUT", "/key/orders/1", body="new", headers=DESK),
+    exchange("PUT", "/key/prices/1", body="1", headers=DESK),
+    exchange("GET", "/key/prices/1", headers=DESK),
+    exchange("POST", "/txn", {"then": [{"put": "orders/2", "value": "new"}, {"get": "cash"}]}, headers=DESK),
+    exchange("POST", "/batch", {"operations": [{"put": "orders/2", "value": "new"}, {"delete": "cash"}]}, headers=DESK),
+    exchange("DELETE", "/auth/roles/trader", headers=ROOT),
+    exchange("DELETE", "/auth/tokens/desk", headers=ROOT),
+    exchange("DELETE", "/auth/tokens/desk", headers=ROOT),
+    exchange("DELETE", "/auth/roles/trader", headers=ROOT),
+    exchange("GET", "/key/prices/1", headers=DESK),
+    exchange("GET", "/nothing"),
+    exchange("GET", "/nothing", headers=ROOT),
+    *(
+        exchange("GET", path, headers=READER)
+        for path in (
+            "/key/a", "/keys", "/watch", "/history?key=a", "/diff?from_revision=1", "/usage", "/retention", "/status",
+            "/metrics", "/load", "/disk", "/compact", "/digest", "/cluster/health", "/cluster/log", "/auth/tokens",
+            "/auth/roles",
+        )
+    ),
+    *(
+        exchange("DELETE", path, headers=READER)
+        for path in (
+            "/key/a", "/keys?prefix=a", "/history?key=a", "/retention?prefix=a", "/cluster/members/1",
+            "/cluster/archiver?owner=one", "/auth/tokens/reader", "/auth/roles/trader",
+        )
+    ),
+    *(
+        exchange("POST", path, headers=READER)
+        for path in ("/append?prefix=a", "/compact", "/cluster/leader", "/cluster/version", "/cluster/backup")
+    ),
+    *(exchange("POST", path, {"ttl_ms": 60_000}, headers=READER) for path in ("/lease", "/session")),
+    *(exchange("HEAD", path, headers=READER) for path in ("/cluster/members", "/cluster/version")),
+]  # fmt: skip
+
+
+def common_errors(openapi: Document) -> Iterator[Document]:
+    """Yield, for every route in the OpenAPI document, the mistakes that any route refuses. They need the root token."""
+    for template, operations in openapi["paths"].items():
+        path = re.sub(r"\{\w+\}", "1", template)
+        yield exchange("OPTIONS", path)
+        yield exchange("PATCH", path, headers=ROOT)
+        for method in ("GET", "PUT", "POST", "DELETE"):
+            if (operation := operations.get(method.lower())) is None:
+                continue
+            yield exchange(method, f"{path}?unknown=1")
+            yield exchange(method, f"{path}?unknown=1", headers=ROOT)
+            if method != "GET":
+                yield exchange(method, path, headers=ROOT | OTHER_SITE)
+            if "application/json" in operation.get("requestBody", {}).get("content", {}):
+                yield from (exchange(method, path, body=body, headers=ROOT) for body in ("{", "[]", '{"unknown": 1}'))
+
 
 A_FULL_DISK = [
     exchange("PUT", "/key/a", body="1"),
@@ -382,6 +541,7 @@ STORAGE_HANGS = [
 
 REQUESTS = {
     "one node": A_NODE,
+    "tokens": TOKENS,
     "full disk": A_FULL_DISK,
     "no leader": NO_LEADER,
     "storage hangs": STORAGE_HANGS,

@@ -39,6 +39,8 @@ def refusals(where: str, was: list[str], called: Callable[..., Any]) -> Iterator
     A positional call, a keyword call, and a call with only the required arguments must all bind to the same parameters
     as before. The defaults must be unchanged.
     """
+    if isinstance(called, type) and called.__init__ is list.__init__ and was == parameters(list):
+        return  # The parameter is positional-only, which a recording does not show.
     signature = _signature(called)
     first_named = next((place for place, part in enumerate(was) if part.startswith("*")), len(was))
     by_place = [_name(part) for part in was[:first_named]]

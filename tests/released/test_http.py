@@ -19,6 +19,8 @@ WITH_REDIS = [release for release in RELEASES if (release / REDIS).exists()]
 of_each_with_redis = pytest.mark.parametrize("release", WITH_REDIS, ids=[release.name for release in WITH_REDIS])
 
 ONE_NODE = "one node"
+WORKING = (ONE_NODE, "tokens")
+RECORDED = [(release, world) for release in RELEASES for world in WORKING if world in read(release, HTTP)]
 
 
 class FailingCluster(NamedTuple):
@@ -28,7 +30,7 @@ class FailingCluster(NamedTuple):
     cluster: StandaloneCluster
 
 
-@pytest.fixture(scope="module", params=[world for world in WORLDS if world != ONE_NODE])
+@pytest.fixture(scope="module", params=[world for world in WORLDS if world not in WORKING])
 def failing(request: pytest.FixtureRequest) -> Iterator[FailingCluster]:
     with WORLDS[request.param]() as cluster:
         yield FailingCluster(request.param, cluster)
@@ -45,10 +47,10 @@ def check_redis(release: Path, world: str, cluster: StandaloneCluster) -> None:
     assert not faults, "\n".join(faults)
 
 
-@of_each_release
-def test_requests_are_answered_as_before(release: Path) -> None:
-    with WORLDS[ONE_NODE]() as cluster:
-        check_http(release, ONE_NODE, cluster)
+@pytest.mark.parametrize(("release", "world"), RECORDED, ids=[f"{one.name}-{world}" for one, world in RECORDED])
+def test_requests_are_answered_as_before(release: Path, world: str) -> None:
+    with WORLDS[world]() as cluster:
+        check_http(release, world, cluster)
 
 
 @of_each_with_redis

@@ -13,11 +13,15 @@ from contextlib import AbstractContextManager, contextmanager
 
 import pytest
 
+from bench.harness.cluster import wait_until
 from bench.harness.nodes import StandaloneCluster
 from tests.patient import PatientNodes
+from vaultdb.net import tokens
 
 HISTORY_REVISIONS = "20"
 """The history is short enough that a watch from revision 1 fails, but long enough for all other recorded watches."""
+
+ROOT_TOKEN = "the-root-token-of-the-recordings"
 
 RESERVE_BYTES = 1 << 44
 """The largest disk reserve that can be configured. A disk with less free space counts as full."""
@@ -29,6 +33,18 @@ def one_node() -> Iterator[StandaloneCluster]:
     settings = {"storage.history_revisions": HISTORY_REVISIONS, "api.slow_request_ms": "3600000"}
     with PatientNodes(1, settings=settings) as cluster:
         yield cluster
+
+
+@contextmanager
+def with_tokens() -> Iterator[StandaloneCluster]:
+    settings = {"security.tokens": "true", "security.root_token_sha256": tokens.digest_of(ROOT_TOKEN)}
+    nodes = PatientNodes(1, settings=settings)
+    try:
+        nodes.run(0)
+        wait_until(lambda: nodes.request(0, "GET", "/health/ready").status == 200, "the node serves")
+        yield nodes
+    finally:
+        nodes.close()
 
 
 @contextmanager
@@ -65,6 +81,7 @@ def storage_hangs() -> Iterator[StandaloneCluster]:
 
 WORLDS: dict[str, Callable[[], AbstractContextManager[StandaloneCluster]]] = {
     "one node": one_node,
+    "tokens": with_tokens,
     "full disk": full_disk,
     "no leader": no_leader,
     "storage hangs": storage_hangs,
