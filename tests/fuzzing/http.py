@@ -13,6 +13,7 @@ import httptools
 from bench.load import messages
 from tests.api.conversation import MemoryConnection
 from tests.fuzzing.target import cut, target
+from vaultdb import limits
 from vaultdb.api.gateway.scans.cursors import CursorCodec, ScanCursor
 from vaultdb.api.http.endpoints import batches, cluster
 from vaultdb.api.http.endpoints.cluster import AdminPlan
@@ -88,7 +89,7 @@ class _Server:
 
     def __call__(self, request: HttpRequest) -> HttpResponse | None:
         if not request.is_complete:
-            request.connection.receive(request, BatchPlan(None))
+            request.connection.receive(request, limits.HTTP_BODY_BYTES_MAX)
             return None
         target = request.path + (b"?" + request.query if request.query else b"")
         self.requests.append(Request(request.method, target, request.body))

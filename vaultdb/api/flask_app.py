@@ -22,7 +22,7 @@ from vaultdb.api.http.endpoints.watches import WatchPlan
 from vaultdb.api.http.endpoints.writes import BatchPlan
 from vaultdb.api.http.protocol import checks, request_id, responses
 from vaultdb.api.http.protocol import head as http_head
-from vaultdb.api.http.protocol.checks import BodyLimit, Headers
+from vaultdb.api.http.protocol.checks import Headers
 from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.protocol.streams import BlockingStream
 from vaultdb.api.http.routing import dispatch, routes
@@ -205,9 +205,9 @@ def _headers() -> Headers:
     return {name.lower().encode("latin-1"): value.encode("latin-1") for name, value in flask.request.headers.items()}
 
 
-def _body(plan: BodyLimit, headers: Headers) -> bytes:
+def _body(plan: Plan, headers: Headers) -> bytes:
     """Read the whole body. Raises BadRequest if it is truncated, so that a partial value is never written."""
-    checks.check_body_bytes(plan, headers)
+    checks.check_announced_body(plan.body_bytes_max, headers)
     announced = flask.request.content_length
     environ = flask.request.environ
     coding = environ.get("HTTP_TRANSFER_ENCODING")
@@ -218,7 +218,7 @@ def _body(plan: BodyLimit, headers: Headers) -> bytes:
     body = flask.request.get_data(cache=False)
     if announced is not None and len(body) != announced:
         raise BadRequest(f"the body has {len(body)} bytes; Content-Length announced {announced}")
-    checks.check_received_bytes(plan, len(body))
+    checks.check_received_bytes(plan.body_bytes_max, len(body))
     return body
 
 

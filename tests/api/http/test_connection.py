@@ -16,7 +16,6 @@ from tests.api.conversation import MemoryConnection, MemoryTransport, turns
 from tests.api.node import LoopNode
 from vaultdb import limits
 from vaultdb.api.gateway.counters import ApiCounters
-from vaultdb.api.http.endpoints.writes import BatchPlan
 from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.server.connection import PIECE_BYTES, PIPELINED_MAX
 from vaultdb.api.http.server.connections import HttpConnections
@@ -126,7 +125,7 @@ def bytes_held_for_a_chunked_body() -> int:
         with MemoryConnection(handler) as conversation:
             conversation.send(head)
             (request,) = handler.requests
-            request.connection.receive(request, BatchPlan(None))
+            request.connection.receive(request, limits.HTTP_BODY_BYTES_MAX)
             chunks, trailers = b"2\r\nab\r\n" * 50_000, b"a:b\r\n" * 50_000
             tracemalloc.start()
             try:
@@ -235,7 +234,7 @@ def test_pipelined_requests_are_parsed_in_bounded_batches(replies: str) -> None:
 
     def handle(request: HttpRequest) -> HttpResponse | None:
         if not request.is_complete:
-            request.connection.receive(request, BatchPlan(None))
+            request.connection.receive(request, limits.HTTP_BODY_BYTES_MAX)
             return None
         handled.append(request.body)
         if replies == "within the call":
@@ -288,7 +287,7 @@ def test_a_body_is_read_once_the_handler_wants_it() -> None:
             conversation.send(PUT.replace(b"Host", b"Expect: 100-continue\r\nHost")[:-1])
             assert not conversation.client.is_read
             (request,) = handler.requests
-            request.connection.receive(request, BatchPlan(None))
+            request.connection.receive(request, limits.HTTP_BODY_BYTES_MAX)
             assert conversation.client.is_read
             assert conversation.client.statuses == [100]
             conversation.send(b"v")

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import Enum
-from typing import Protocol
 from urllib.parse import parse_qsl
 
-from vaultdb.api.http.protocol import conditions, idempotency_headers
+from vaultdb import limits
+from vaultdb.api.http.protocol import conditions, head, idempotency_headers
 from vaultdb.errors import BadRequest, Forbidden, NotImplementedYet, TooLarge, UnsupportedMedia, shown
 from vaultdb.kv import commands
 from vaultdb.net import hosts
@@ -38,18 +38,6 @@ class RequestKind(Enum):
     POST = "post"
 
 
-class BodyLimit(Protocol):
-    """The attributes of a parsed request that limit the length of its body."""
-
-    @property
-    def kind(self) -> RequestKind: ...
-
-    @property
-    def body_bytes_max(self) -> int:
-        """The maximum size of the body, or 0 if the request takes no body."""
-        ...
-
-
 def checked_key(key: bytes) -> bytes:
     """Check a key from a percent-decoded path. Raises BadRequest or TooLarge."""
     commands.check_key(key)
@@ -61,25 +49,25 @@ def checked_key(key: bytes) -> bytes:
     return key
 
 
-def check_body_bytes(plan: BodyLimit, headers: Headers) -> None:
-    """Check the size of the body that the headers announce. Raises TooLarge or BadRequest."""
-    if plan.body_bytes_max == 0 and b"transfer-encoding" in headers:
-        raise BadRequest(_NO_BODY)
+def check_announced_body(bytes_max: int, headers: Headers) -> None:
+    """Check the size and the transfer coding of the body that the headers announce. Raises Rejected."""
+    if b"transfer-encoding" in headers:
+        if bytes_max == 0:
+            raise BadRequest(_NO_BODY)
+        head.check_coding(headers[b"transfer-encoding"])
     announced = headers.get(b"content-length", b"0")
     if not announced.isdigit():
         raise BadRequest("Content-Length is not a number")
-    check_received_bytes(plan, int(announced[:20]))
+    check_received_bytes(bytes_max, int(announced[:20]))
 
 
-def check_received_bytes(plan: BodyLimit, size_bytes: int) -> None:
-    """Check a body size against the limit for this request. Raises TooLarge, or BadRequest if the request takes no
-    body.
-    """
-    if size_bytes > plan.body_bytes_max:
-        if plan.body_bytes_max == 0:
+def check_received_bytes(bytes_max: int, size_bytes: int) -> None:
+    """Check the size of a body. Raises TooLarge, or BadRequest if `bytes_max` is 0."""
+    if size_bytes > bytes_max:
+        if bytes_max == 0:
             raise BadRequest(_NO_BODY)
-        what = "value" if plan.kind is RequestKind.PUT else "body"
-        raise TooLarge(f"the {what} has {size_bytes} bytes or more; the limit is {plan.body_bytes_max}")
+        what = "value" if bytes_max == limits.VALUE_BYTES_MAX else "body"
+        raise TooLarge(f"the {what} has {size_bytes} bytes or more; the limit is {bytes_max}")
 
 
 def check_write(headers: Headers) -> None:

@@ -20,7 +20,6 @@ import httptools
 from vaultdb import limits
 from vaultdb.api.http.protocol import checks, request_id, responses
 from vaultdb.api.http.protocol import head as http_head
-from vaultdb.api.http.protocol.checks import BodyLimit
 from vaultdb.api.http.protocol.responses import HeaderList
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
 from vaultdb.api.http.server.request_cache import CachedPlan
@@ -104,8 +103,7 @@ class HttpConnection(asyncio.Protocol):
         self._is_closing = True
         self._drop_partial()
         for request in self._requests:
-            if request.task is not None:
-                request.task.cancel()
+            request.cancel()
         self._requests.clear()
         self._parser = None  # it refers back to this connection
         self.load.close()
@@ -211,9 +209,10 @@ class HttpConnection(asyncio.Protocol):
     def is_pipelining(self) -> bool:
         return len(self._requests) > 1
 
-    def receive(self, request: HttpRequest, body_limit: BodyLimit) -> None:
+    def receive(self, request: HttpRequest, body_limit: int) -> None:
         if not self._requests or self._requests[0] is not request:
-            return  # the client is gone
+            request.cancel()  # the client is gone
+            return
         request.body_limit = body_limit
         if request.version == "1.1" and request.headers.get(b"expect", b"").lower() == b"100-continue":
             self.transport.write(_CONTINUE)
@@ -224,7 +223,9 @@ class HttpConnection(asyncio.Protocol):
             self._write_response(request, answer)
             self._dispatch()
 
-    async def send(self, request: HttpRequest, headers: HeaderList, chunks: AsyncIterator[bytes]) -> None:
+    async def send(
+        self, request: HttpRequest, headers: HeaderList, chunks: AsyncIterator[bytes], status: int = 200
+    ) -> None:
         if not self._requests or self._requests[0] is not request:
             return  # the client is gone
         is_sized = any(name == b"content-length" for name, _ in headers)
@@ -235,7 +236,7 @@ class HttpConnection(asyncio.Protocol):
             request.keep_alive = False  # the client finds the end of the body by the end of the connection
         is_last = self._is_last(request)
         try:
-            self.transport.write(self._shared.head(200, headers, is_last=is_last, request_id=request.id))
+            self.transport.write(self._shared.head(status, headers, is_last=is_last, request_id=request.id))
             async for chunk in chunks:
                 if chunk:
                     self.load.sent_bytes += len(chunk)
@@ -461,7 +462,11 @@ class HttpConnection(asyncio.Protocol):
         """
         self._unparsed = b""
         self._release_body()
-        return bool(self._requests) and not self._requests[-1].is_complete and self._requests.pop().is_dispatched
+        if not self._requests or self._requests[-1].is_complete:
+            return False
+        request = self._requests.pop()
+        request.cancel()
+        return request.is_dispatched
 
     def _release_body(self) -> None:
         self._shared.unfinished_bytes -= self._charged_bytes

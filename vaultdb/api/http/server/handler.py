@@ -33,7 +33,7 @@ from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.protocol.streams import ResponseStream
 from vaultdb.api.http.routing import dispatch, routes
 from vaultdb.api.http.routing.route import InfoPlan, Plan, RangePlan
-from vaultdb.api.http.server import request_cache, wsgi
+from vaultdb.api.http.server import pages, request_cache
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
 from vaultdb.api.http.server.request_cache import CachedPlan, RequestCache
 from vaultdb.api.load.clients import ConnectionLoad
@@ -72,7 +72,7 @@ class HttpHandler:
     def __init__(
         self,
         node: Node,
-        flask_app: wsgi.WsgiApp,
+        flask_app: pages.WsgiApp,
         counters: ApiCounters,
         authenticator: Authenticator | None = None,
     ) -> None:
@@ -123,7 +123,7 @@ class HttpHandler:
             elif request.planned is None:
                 answer = self._begin(request)
             else:
-                checks.check_received_bytes(request.planned.plan, len(request.body))
+                checks.check_received_bytes(request.planned.plan.body_bytes_max, len(request.body))
                 answer = self._execute(request, request.planned)
         except Exception as error:  # noqa: BLE001  one request's bug must not end the node's other requests
             answer = self._error_response(request, error)
@@ -132,7 +132,7 @@ class HttpHandler:
     def _begin(self, request: HttpRequest) -> HttpAnswer | None:
         path = unquote_to_bytes(request.path) if b"%" in request.path else request.path
         if path in _PAGES:
-            return wsgi.call(self._flask_app, request, path)
+            return pages.call(self._flask_app, request, path)
         if self._authenticator is None or routes.is_public(request.method, path):
             return self._plan(request, path, None)
         principal = self._authenticator.cached_principal(request.headers)
@@ -159,14 +159,14 @@ class HttpHandler:
         plan = routes.plan(request.method, path, request.query, headers)
         planned = _PlannedRequest(node, plan, path, principal)
         if request.method != "OPTIONS" and (b"content-length" in headers or b"transfer-encoding" in headers):
-            checks.check_body_bytes(plan, headers)
+            checks.check_announced_body(plan.body_bytes_max, headers)
             if b"transfer-encoding" in headers:
                 http_head.check_coding(headers[b"transfer-encoding"])
             if not request.is_complete:
                 request.planned = planned
-                request.connection.receive(request, plan)
+                request.connection.receive(request, plan.body_bytes_max)
                 return None
-            checks.check_received_bytes(plan, len(request.body))
+            checks.check_received_bytes(plan.body_bytes_max, len(request.body))
         return self._execute(request, planned)
 
     def _execute_cached(

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Any, Protocol
 
 from vaultdb.api.gateway.stages import StageTimer
-from vaultdb.api.http.protocol.checks import BodyLimit, Headers
+from vaultdb.api.http.protocol.checks import Headers
 from vaultdb.api.http.protocol.responses import HeaderList, HttpResponse
 from vaultdb.api.http.server.request_cache import CachedPlan
 from vaultdb.api.load.clients import ConnectionLoad
@@ -16,6 +16,7 @@ from vaultdb.api.load.clients import ConnectionLoad
 class Responder(Protocol):
     """The part of a connection that the handler needs."""
 
+    transport: asyncio.Transport
     address: str
     """The client's address."""
     load: ConnectionLoad
@@ -25,7 +26,7 @@ class Responder(Protocol):
         """Whether further requests are queued behind the one that is being handled."""
         ...
 
-    def receive(self, request: HttpRequest, body_limit: BodyLimit) -> None:
+    def receive(self, request: HttpRequest, body_limit: int) -> None:
         """Wait for the rest of the body. The handler then gets the request again, unless the body exceeds
         `body_limit`.
         """
@@ -37,8 +38,10 @@ class Responder(Protocol):
         """
         ...
 
-    async def send(self, request: HttpRequest, headers: HeaderList, chunks: AsyncIterator[bytes]) -> None:
-        """Send status 200 and a streamed body, no faster than the client reads it. On any error the connection is
+    async def send(
+        self, request: HttpRequest, headers: HeaderList, chunks: AsyncIterator[bytes], status: int = 200
+    ) -> None:
+        """Send a response with a streamed body, no faster than the client reads it. On any error the connection is
         closed, so that the client can see that the body is incomplete.
         """
         ...
@@ -62,8 +65,10 @@ class HttpRequest:
     """Whether the body has arrived."""
     is_dispatched = False
     """Whether the request has been passed to the handler."""
-    body_limit: BodyLimit | None = None
+    body_limit: int | None = None
     """The size limit of the body while the handler is waiting for it, and otherwise None."""
+    body_waiter: asyncio.Future[None] | None = None
+    """The future on which an application waits for the body. It is cancelled if the body will never arrive."""
     planned: Any = None
     """The handler's parsed form of the request, kept while the body is still arriving. Otherwise None."""
     cached: tuple[bytes, CachedPlan] | None = None
@@ -97,3 +102,9 @@ class HttpRequest:
         self.headers = headers
         self.version = version
         self.keep_alive = keep_alive
+
+    def cancel(self) -> None:
+        """Stop waiting for the body and sending a stream, because the request can no longer be answered."""
+        for pending in (self.body_waiter, self.task):
+            if pending is not None:
+                pending.cancel()

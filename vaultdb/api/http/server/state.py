@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from email.utils import formatdate
-from http import HTTPStatus
+from http.client import responses as reason_phrases
 
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.gateway.counters import ApiCounters
@@ -98,4 +98,4 @@ def refusal_without_tls() -> bytes:
 
 
 def _status_line(status: int) -> bytes:
-    return f"HTTP/1.1 {status} {HTTPStatus(status).phrase}\r\n".encode()
+    return f"HTTP/1.1 {status} {reason_phrases.get(status, '')}\r\n".encode()

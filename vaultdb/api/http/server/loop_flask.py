@@ -1,0 +1,72 @@
+"""The Flask classes for an application that runs on the event loop (wsgi.py)."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from contextlib import ExitStack
+from functools import partial
+from typing import Any
+from wsgiref.types import WSGIEnvironment
+
+import flask
+from flask.typing import ResponseReturnValue
+
+from vaultdb.api.http.server import greenlets
+from vaultdb.api.http.server.wsgi import ENVIRON_KEY, AsyncBody, WsgiCall
+
+
+def current_call() -> WsgiCall | None:
+    """Return the server's side of the current request, or None under another WSGI server."""
+    return flask.request.environ.get(ENVIRON_KEY)
+
+
+def cancel_on_disconnect() -> None:
+    """Cancel the current view if its client disconnects. By default, a view runs to its end."""
+    if (call := current_call()) is not None:
+        call.cancel_on_disconnect()
+
+
+class LoopFlask(flask.Flask):
+    """Runs `async def` views and all hooks on the event loop, and plain `def` views in threads."""
+
+    def async_to_sync(self, func: Callable[..., Coroutine[Any, Any, Any]]) -> Callable[..., Any]:
+        call = current_call() if flask.has_request_context() else None
+        if call is None:
+            return super().async_to_sync(func)
+        return lambda *arguments, **options: call.wait_for(func(*arguments, **options))
+
+    def dispatch_request(self) -> ResponseReturnValue:
+        request = flask.request
+        if request.routing_exception is not None:
+            self.raise_routing_exception(request)
+        if request.method == "OPTIONS" and getattr(request.url_rule, "provide_automatic_options", False):
+            return self.make_default_options_response()
+        return self.call_view(self.view_functions[request.endpoint or ""], request.view_args or {})
+
+    def call_view(self, view: Callable[..., Any], arguments: Mapping[str, Any]) -> ResponseReturnValue:
+        call = current_call()
+        run: Callable[[], ResponseReturnValue] = partial(self.ensure_sync(view), **arguments)
+        return run() if call is None or inspect.iscoroutinefunction(view) else greenlets.wait_for(call.in_thread(run))
+
+
+class StreamResponse(flask.Response):
+    """A response whose body comes from an asynchronous iterator, no faster than the client reads it.
+
+    The iterator runs after the request context has ended, and is cancelled if the client disconnects.
+    """
+
+    def __init__(
+        self, chunks: AsyncIterator[bytes], close: Callable[[], object] = lambda: None, **options: Any
+    ) -> None:
+        """`close` is called exactly once, even if the body is never sent. `options` are those of `flask.Response`."""
+        cleanup = ExitStack()
+        cleanup.callback(close)
+        super().__init__(AsyncBody(chunks, cleanup.close), **options)
+        if (call := current_call()) is not None:  # A hook may fail, or replace this response.
+            call.cleanup.push(cleanup)
+
+    def get_app_iter(self, environ: WSGIEnvironment) -> Iterable[bytes]:
+        if isinstance(self.response, AsyncBody) and environ["REQUEST_METHOD"] != "HEAD":
+            return AsyncBody(self.response.chunks, self.close)
+        return super().get_app_iter(environ)
