@@ -71,6 +71,8 @@ ALLOWED: dict[str, set[str]] = {
     "cluster": {"client", "wire", "health", "supervisor", "consensus", *SHARED},
     # A restore writes the log and the database of stopped nodes, and a backup is verified by reading it as they would.
     "maintenance": {"client", "cluster", "supervisor", "consensus", "storage", *SHARED},
+    # A restore keeps the roles in the stored table of tokens.
+    "maintenance.restored_tokens": {"api.auth.token_table", "api.auth.rights", "kv.store", "storage", *SHARED},
     "demo": {"cluster", "supervisor", "client", *SHARED},
     "cli": {"health", "supervisor", "cluster", "maintenance", "demo", "client", "files", *SHARED},
     # `vaultdb txn` reads JSON with the parser of POST /txn.

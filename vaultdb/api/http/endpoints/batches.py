@@ -4,6 +4,7 @@
     response   {"results": [{"status": 200, ...} | {"status": 412, "code": ..., "detail": ..., "operation": ...}, ...]}
 
 model/operations.py describes an operation. Here each may also have "if_revision": n, where 0 means a missing key.
+An operation can also be {"txn": the body of POST /txn}.
 """
 
 from __future__ import annotations
@@ -25,7 +26,9 @@ from vaultdb.api.model.batches import (
     BatchOutcome,
     batch_item,
     counted_status,
+    error_position,
     execute_batch,
+    transaction_item,
 )
 from vaultdb.api.model.errors import error_fields
 from vaultdb.api.model.idempotency import IdempotencyKey
@@ -47,7 +50,8 @@ _FIRST_GET = re.compile(rb'[^}]{0,64}"get"\s*:')
 
 def parse_items(body: bytes, idempotency_key: IdempotencyKey | None) -> list[BatchItem]:
     """Parse the body of a batch. Raises BadRequest, naming field and position, or TooLarge."""
-    members = parse_members(body, "a JSON object whose fields are operations", limits.BATCH_OPERATIONS_MAX)
+    operations_max = limits.COMMAND_OPERATIONS_MAX if b'"txn"' in body else limits.BATCH_OPERATIONS_MAX
+    members = parse_members(body, "a JSON object whose fields are operations", operations_max)
     items = _plain(members)
     if items is None:
         items = json_body.parse_body_fields(members, _FIELDS, limits.BATCH_OPERATIONS_MAX).get("operations")
@@ -93,11 +97,19 @@ def _encoded(texts: Iterable[str], bytes_min: int, bytes_max: int) -> list[bytes
 
 def _parse_item(members: Any) -> BatchItem:
     fields = json_body.parse_fields(members, _OPERATION_FIELDS)
+    if "txn" in fields:
+        if len(fields) > 1:
+            raise BadRequest("txn cannot be combined with other fields; put conditions in its compare array")
+        return transaction_item(fields["txn"])
     if_revision = fields.pop("if_revision", None)
     return batch_item(parse_operation(fields), if_revision)
 
 
-_OPERATION_FIELDS: json_body.FieldParsers = {**transactions.OPERATION_FIELDS, "if_revision": json_body.integer}
+_OPERATION_FIELDS: json_body.FieldParsers = {
+    **transactions.OPERATION_FIELDS,
+    "if_revision": json_body.integer,
+    "txn": transactions.parse_nested,
+}
 _FIELDS: json_body.FieldParsers = {"operations": json_body.array("operations", _parse_item)}
 
 
@@ -121,13 +133,13 @@ async def execute_as_json(node: KeyAccess, items: list[BatchItem], idempotency_k
 
 def _document(position: int, item: BatchItem, outcome: BatchOutcome, read_revision: int) -> dict[str, Any]:
     """The result of an operation as a JSON object."""
-    kind, key, *_ = item
+    kind, key, _, command = item
     if outcome is None:
         missing = NotFound(f"there is no key {shown(key.decode())}")
         return _document(position, item, missing, read_revision) | {"store_revision": read_revision}
     if isinstance(outcome, VaultError):
         refused = {"status": outcome.http_status, "code": outcome.code, "detail": str(outcome)}
-        return refused | error_fields(outcome) | {"operation": f"operations[{position}]", "key": key.decode()}
+        return refused | error_fields(outcome) | error_position(position, item)
     if not isinstance(outcome, WriteResult):
         value: Any = outcome[VALUE_FIELD]
         return {"status": 200} | value_fields(value) | {"revision": outcome[REVISION_FIELD]}
@@ -138,6 +150,8 @@ def _document(position: int, item: BatchItem, outcome: BatchOutcome, read_revisi
         document["value"] = outcome.body
     elif kind == commands.APPEND:
         document |= transactions.appended(key, outcome.body, outcome.revision)
+    elif kind == commands.TXN and command is not None:
+        document |= transactions.result_document(command, outcome)
     if outcome.replayed:
         document["replayed"] = True
     return document

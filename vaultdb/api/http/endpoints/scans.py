@@ -34,6 +34,7 @@ SCAN_PARAMETERS: Parameters = {
     "keys_only": FLAG,
     "reverse": FLAG,
     "count": FLAG,
+    "final": FLAG,
     "revision_at_least": None,
     "at_revision": None,
     "at": None,
@@ -62,11 +63,13 @@ def plan_scan(_: bytes, query: bytes, headers: Headers) -> ScanPlan:
     streamed = _prefers_ndjson(headers.get(b"accept", b""))
     limit = optional_number(given, "limit", 1, STREAM_KEYS_MAX if streamed else PAGE_KEYS_MAX, default=None)
     if "cursor" in given:
-        if others := given.keys() - {"cursor", "limit"}:
+        if others := given.keys() - {"cursor", "limit", "final"}:
             raise BadRequest(f"with cursor= there can be limit= only, not {min(others)}=: the cursor knows the rest")
-        return ScanPlan(ScanSpec(limit=limit, cursor=given["cursor"]), streamed=streamed)
+        return ScanPlan(
+            ScanSpec(limit=limit, cursor=given["cursor"], is_final=is_set(given, "final")), streamed=streamed
+        )
     count = is_set(given, "count")
-    if count and (others := given.keys() & {"limit", "keys_only", "reverse"}):
+    if count and (others := given.keys() & {"limit", "keys_only", "reverse", "final"}):
         raise BadRequest(f"count=true tells a number; {min(others)}= has no meaning with it")
     revision, time_ms = parse_revision_or_time(given, "at_revision", "at")
     if (revision, time_ms) != (ipc.NOW, None) and (others := given.keys() & _CURRENT_STATE_ONLY):
@@ -80,6 +83,7 @@ def plan_scan(_: bytes, query: bytes, headers: Headers) -> ScanPlan:
         revision_at_least=optional_number(given, "revision_at_least", 0, REVISION_MAX, default=0),
         revision=revision,
         time_ms=time_ms,
+        is_final=is_set(given, "final"),
     )
     return ScanPlan(spec, counted=count, streamed=streamed and not count)
 

@@ -61,7 +61,15 @@ _OPERANDS = ("revision", "value", "value_base64", "number", "exists")
 
 def parse_transaction(body: bytes) -> commands.Txn:
     """Parse the body of POST /txn into a command. Raises BadRequest, naming the field and position, or TooLarge."""
-    fields = json_body.parse(body, _SECTIONS, limits.COMMAND_OPERATIONS_MAX)
+    return _transaction(json_body.parse(body, _SECTIONS, limits.COMMAND_OPERATIONS_MAX))
+
+
+def parse_nested(members: Any) -> commands.Txn:
+    """Parse a transaction that is an operation of a batch."""
+    return _transaction(json_body.parse_fields(members, _SECTIONS))
+
+
+def _transaction(fields: dict[str, Any]) -> commands.Txn:
     if not fields.get("then") and not fields.get("else"):
         raise BadRequest('the transaction has no operation; "then" or "else" must have at least one')
     return commands.txn(fields.get("compare", []), fields.get("then", []), fields.get("else", []))

@@ -31,6 +31,7 @@ _PARAMETERS: dict[str, tuple[Schema, str]] = {
     "key": (bodies.KEY, "this key alone"),
     "limit": (_POSITIVE, "at most so many keys"),
     "cursor": (TEXT, "go on where the page before ended"),
+    "final": (TEXT, "end the scan after `limit` keys, without keeping a cursor"),
     "reverse": (TEXT, "the last key first"),
     "keys_only": (TEXT, "leave out the values"),
     "count": (TEXT, "only count the keys"),

@@ -132,7 +132,7 @@ REQUESTS: dict[str, Schema] = {
     }),
     "BatchOperation": _operations({
         "if_revision?": described("The revision that the key must have; 0 if none.", COUNT),
-    }),
+    }, {"txn": ref("Transaction")}),
     "Batch": closed({
         "operations": array(ref("BatchOperation")) | {"minItems": 1, "maxItems": limits.BATCH_OPERATIONS_MAX},
     }),
@@ -195,6 +195,8 @@ RESPONSES: dict[str, Schema] = {
         "value?": described("Text for a get, a number for an increment.", any_of(TEXT, INTEGER)),
         "number?": described("The number of an appended entry.", COUNT),
         **each("revision? deleted?", COUNT),
+        "succeeded?": described("For a transaction, whether all its comparisons held.", BOOLEAN),
+        "results?": described("For a transaction, the results of its operations.", array(ref("OperationResult"))),
         "store_revision?": described("For a get of a missing key, a `min_revision` that includes its deletion.", COUNT),
         "replayed?": _TRUE,
         **each("code? detail?", TEXT),
@@ -280,6 +282,7 @@ RESPONSES: dict[str, Schema] = {
         "incarnation": described("The id of the member's log.", TEXT),
         "public_keys": array(TEXT),
         "connected": BOOLEAN,
+        "disk_full?": described("Whether the member has reported that its disk is full.", BOOLEAN),
         "caught_up": described("Whether it can be promoted. Only the leader knows.", nullable(BOOLEAN)),
     }),
     "Members": record({
