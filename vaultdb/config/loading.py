@@ -147,8 +147,11 @@ def _resolve_paths(table: dict[str, Any], directory: Path, link_directory: Path)
     link to the configuration file, that directory is used instead.
     """
     for name, value in table.items():
-        is_path = name.endswith(("_file", "_dir")) or (name == "archive" and "://" not in str(value))
-        if is_path and isinstance(value, str) and value:
+        # The archiver expands ~ and variables itself, because nodes may lack them.
+        is_archive_path = name == "archive" and "://" not in str(value) and not str(value).startswith(("~", "$"))
+        if (name.endswith(("_file", "_dir")) or is_archive_path) and isinstance(value, str) and value:
+            if value.startswith("~/") and not _exists(directory, value):
+                value = os.path.expanduser(value)
             is_by_link = name.endswith("_file") and _exists(link_directory, value) and not _exists(directory, value)
             table[name] = str((link_directory if is_by_link else directory) / value)
         for inner in value if isinstance(value, list) else [value]:

@@ -250,7 +250,7 @@ class BackupSettings:
     """The age at which the newest verified backup is reported as too old."""
     archive: ArchiveLocation = ""
     """The archive's directory, or a URL such as `s3://bucket/path`. If it is set, the launcher starts an archiver, and
-    nodes retain log entries for it.
+    nodes retain log entries for it. The archiver expands `~` and `${VARIABLE}`.
     """
     base_interval_ms: LongMs = 6 * 3_600_000
     """The interval between base backups in the archive. A restore replays up to this much of the log."""
