@@ -212,7 +212,7 @@ def test_a_key_expires_after_its_ttl(client: Any) -> None:
     [
         ("get", [b"k"], {}, "a key is a str, not bytes"),
         ("get", [""], {}, "one character"),
-        ("get", ["\udc80"], {}, "has no UTF-8"),
+        ("get", ["\udc80"], {}, "not valid UTF-8"),
         ("get", ["k" * 4097], {}, "longer than 4096 bytes"),
         ("get", ["k"], {"read": "strong"}, "no read level 'strong'"),
         ("put", ["k", "text"], {}, "codec=TEXT"),
@@ -226,7 +226,7 @@ def test_a_key_expires_after_its_ttl(client: Any) -> None:
         ("increment", ["k"], {"min": [0]}, "whole numbers"),
         ("get_many", ["keys"], {}, "not one str"),
         ("delete_range", [], {}, "everything=True"),
-        ("scan", ["p"], {"start": "a"}, "not both"),
+        ("scan", ["p"], {"start": "a"}, "does not begin with the prefix"),
         ("scan", [], {"start": "b", "end": "a"}, "the range is empty"),
         ("scan", [], {"limit": 0}, "limit is a number"),
         ("txn", [True], {}, "compares things like"),

@@ -6,7 +6,7 @@ sessions.py                the ids that make a retried write happen only once, a
 order.py                   sends the writes of each key in the order of the calls
 requests.py, steps.py      the requests and replies, and the interface to the transport
 ranges.py                  scans and watches
-tapes.py                   reads a tape with a scan, and then with a watch
+tapes.py                   reads a tape with a scan and then a watch, and deletes its old entries
 freshness.py               the proofs from which a mirror knows its age
 history.py, retention.py   reads of earlier revisions, and the rules for keeping them
 revert.py                  restores a prefix to an earlier revision

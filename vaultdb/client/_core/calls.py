@@ -48,7 +48,7 @@ from vaultdb.client._core.steps import Steps
 from vaultdb.client.codecs import BUILT_IN, BYTES, Codec, codec_of, reads_decimal_text
 from vaultdb.client.expressions import NameWithCodec, compare_of, lease_of, ttl_ms_of
 from vaultdb.client.values import Entry, Event, Outcome, Snapshot
-from vaultdb.errors import BadRequest, Unreadable, VaultError
+from vaultdb.errors import BadRequest, Incomplete, Unreadable, VaultError
 
 V = TypeVar("V")
 _NONE_TYPE = type(None)
@@ -99,7 +99,7 @@ class ClientCalls(Generic[V]):
         try:
             return self.codec.decode(value)
         except Exception as error:
-            raise unreadable_error(self.codec, key, error) from error
+            raise unreadable_error(self.codec, key, error, value) from error
 
     def entry(self, key: str, found: KeyState) -> Entry[V]:
         return _entry(self.decode, key, found)
@@ -165,7 +165,12 @@ class ClientCalls(Generic[V]):
     def _delete_all(self, request: DeleteRange, timeout_s: float) -> Steps[int]:
         deleted = 0
         while True:
-            result: Any = (yield from self.executor.write(request, timeout_s)).result
+            try:
+                result: Any = (yield from self.executor.write(request, timeout_s)).result
+            except VaultError as error:
+                if deleted:
+                    raise Incomplete(deleted, error) from error
+                raise
             (count, is_more), timeout_s = result, self.timeout_s
             deleted += int(count)
             if not is_more:
@@ -304,13 +309,25 @@ ALL_KEYS = KeyRange("")
 
 def range_of(prefix: str | None, start: str, end: str) -> KeyRange:
     """Validate the range arguments of a call, and return the range. Raises BadRequest."""
-    if prefix and (start or end):
-        raise BadRequest("a range has a prefix, or a start and an end, not both")
     for bound in (prefix, start, end):
         if bound:
             key_of(bound)
+    if prefix and (start or end):
+        for bound in (start, end):
+            if bound and not bound.startswith(prefix):
+                raise BadRequest(f"{bound!r} does not begin with the prefix {prefix!r}; start and end are whole keys")
+        start, end = start or prefix, end or _end_of_prefix(prefix)
     if start or end:
         if end and start >= end:
             raise BadRequest(f"the range is empty: its start {start!r} is not before its end {end!r}")
         return KeyRange(None, start, end)
     return KeyRange(prefix or "")
+
+
+def _end_of_prefix(prefix: str) -> str:
+    """Return the end of the range of keys that begin with `prefix`."""
+    encoded = prefix.encode()
+    try:
+        return (encoded[:-1] + bytes([encoded[-1] + 1])).decode()
+    except UnicodeDecodeError:  # HTTP accepts only UTF-8, so use a bound that no realistic key reaches.
+        return prefix + "\U0010ffff" * 4

@@ -90,6 +90,8 @@ class ScanPage(NamedTuple):
     """The query parameter that selects an earlier revision or time, if any. Such a scan needs HTTP, and any node can
     continue it.
     """
+    is_final: bool = False
+    """Whether the scan ends after `limit` keys, so that the node keeps no cursor. Earlier releases reject it."""
 
 
 NATIVE_CURSOR = "native:"
@@ -369,7 +371,9 @@ def key_of(key: object) -> str:
         try:
             key.encode()
         except UnicodeEncodeError as error:
-            raise BadRequest(f"the key {key[:60]!a} has no UTF-8") from error
+            raise BadRequest(
+                f"the key {key[:60]!a} is not valid UTF-8; only Redis clients can address such a key"
+            ) from error
     return key
 
 

@@ -103,7 +103,7 @@ def _wire_form(request: Request) -> Request:
     if type(request) is Get:
         if _IS_PATH_SAFE(request.key):
             return request
-        return ScanPage(KeyRange.of_key(request.key), request.level, 1)
+        return ScanPage(KeyRange.of_key(request.key), request.level, 2)  # A full page may leave a cursor open.
     if isinstance(request, GetMany):
         return Batch([*map(Get, request.keys[: limits.BATCH_OPERATIONS_MAX])])
     if isinstance(request, PutMany):
@@ -146,10 +146,10 @@ def _get(request: Get) -> _RequestParts:
 
 
 def _page(request: ScanPage) -> _RequestParts:
-    span, level, limit, reverse, keys_only, cursor, at = request
+    span, level, limit, reverse, keys_only, cursor, at, is_final = request
     if cursor:
-        return _RequestParts("GET", _target("/keys", cursor=cursor, limit=limit))
-    flags = {"reverse": reverse, "keys_only": keys_only}
+        return _RequestParts("GET", _target("/keys", cursor=cursor, limit=limit, final=is_final))
+    flags = {"reverse": reverse, "keys_only": keys_only, "final": is_final}
     return _RequestParts("GET", _target("/keys", **_range(span), **_level(level), **at, **flags, limit=limit))
 
 
@@ -255,7 +255,7 @@ def _decode_json(request: Request, response: RawResponse) -> NodeReply:
 
 def _result_of(request: Request, document: Document) -> object:
     if isinstance(request, ScanPage):
-        rows = [(row["key"], _value(row) or b"", row["revision"]) for row in document["keys"]]
+        rows = [(_key(row), _value(row) or b"", row["revision"]) for row in document["keys"]]
         return PageRows(rows, document["cursor"] if document["more"] else "")
     if isinstance(request, HistoryRequest):
         return document
@@ -319,6 +319,10 @@ def _batch_result(operation: Operation, document: Document) -> Result | VaultErr
     if document["code"] == "not_found" and isinstance(operation, Get):
         return KeyState(None, 0)
     return _node_error(RawResponse(document["status"], {}, b""), document)
+
+
+def _key(row: Document) -> str:
+    return row.get("key") or b64decode(row["key_base64"]).decode(errors="surrogateescape")
 
 
 def _value(document: Document) -> bytes | None:
@@ -390,6 +394,6 @@ class SseParser:
             raise compacted_error(document["oldest_revision"], document["reason"])
         if head.endswith(b"event: dropped"):
             raise Unavailable(f"the node has ended the watch: {document['reason']}")
-        changes = [(row["key"], None if row.get("deleted") else _value(row)) for row in document.get("changes", ())]
+        changes = [(_key(row), None if row.get("deleted") else _value(row)) for row in document.get("changes", ())]
         author = document.get("by"), document.get("cause")
         return RawEvent(document["revision"], document["previous"], changes, document.get("time_ms", 0), *author)

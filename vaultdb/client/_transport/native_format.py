@@ -87,7 +87,7 @@ def _range(span: KeyRange) -> Words:
 
 
 def _page(request: ScanPage) -> Words:
-    limit = () if request.limit is None else ("LIMIT", request.limit)
+    limit = (*_options(LIMIT=request.limit), *["FINAL"] * request.is_final)
     if request.cursor:
         return "VAULT.NEXT", request.cursor.removeprefix(NATIVE_CURSOR), *limit
     options = [word for word, is_set in (("REVERSE", request.reverse), ("KEYS", request.keys_only)) if is_set]
@@ -218,7 +218,9 @@ def _values_of(request: GetMany, reply: Sequence[Any]) -> NodeReply:
 def _page_of(_request: ScanPage, reply: Sequence[Any]) -> NodeReply:
     revision, cursor = reply[:2]
     parts = islice(reply, 2, None)
-    rows = [(key.decode(errors="replace"), value or b"", its) for key, value, its in zip(*[parts] * 3, strict=True)]
+    rows = [
+        (key.decode(errors="surrogateescape"), value or b"", its) for key, value, its in zip(*[parts] * 3, strict=True)
+    ]
     return NodeReply(PageRows(rows, "" if cursor is None else NATIVE_CURSOR + cursor.decode()), revision)
 
 
@@ -323,7 +325,7 @@ def _events_of(push: Sequence[Any]) -> Iterator[RawEvent]:
     if kind == b"vault.change":
         _, _, revision, previous, time_ms, by, cause, *parts = push
         pairs = iter(parts)
-        changes = [(key.decode(errors="replace"), value) for key, value in zip(pairs, pairs, strict=True)]
+        changes = [(key.decode(errors="surrogateescape"), value) for key, value in zip(pairs, pairs, strict=True)]
         yield RawEvent(revision, previous, changes, time_ms, by and by.decode(), cause and cause.decode())
     elif kind == b"vault.progress":
         yield RawEvent(push[2], push[3], ())
