@@ -3,6 +3,7 @@
 backup, verify      write a backup, and check one
 archive             keep backups and the log continuously, in a directory or an object store
 restore             create a new cluster from a backup
+restored_tokens     the roles and tokens that a restored or recovered cluster keeps
 rebuild             replace one node's damaged data with a copy from the cluster
 rebuild_plan        the file that lets an interrupted rebuild resume
 auto_rebuild        the stricter conditions for a rebuild without an operator
