@@ -31,7 +31,8 @@ def membership(members: Sequence[NodeAddress], *, index: int = 9, cluster_id: st
 class FakeNode:
     """A fake node. Node 0 is the leader, and the others follow it.
 
-    Tests may modify `status`. If `refusal` is set, /health/ready fails with that reason.
+    Tests may modify `status`. If `refusal` is set, /health/ready fails with that reason. If `problem` is set,
+    all requests fail with that status and body.
     """
 
     def __init__(self, me: NodeAddress, known: Document) -> None:
@@ -47,13 +48,15 @@ class FakeNode:
             },
         }  # fmt: skip
         self.refusal: str | None = None
+        self.problem: tuple[int, Document] | None = None
         node = self
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:
                 is_refused = self.path == "/health/ready" and node.refusal is not None
-                body = json.dumps({"detail": node.refusal} if is_refused else node.status).encode()
-                self.send_response(503 if is_refused else 200)
+                code, document = node.problem or ((503, {"detail": node.refusal}) if is_refused else (200, node.status))
+                body = json.dumps(document).encode()
+                self.send_response(code)
                 self.send_header("Content-Length", str(len(body)))
                 self.end_headers()
                 self.wfile.write(body)

@@ -5,16 +5,20 @@ from __future__ import annotations
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
 
 from tests.kv.node import as_decoded, by_key
 from tests.launcher.conftest import NODE, PROJECT, free_ports
+from tests.launcher.fake_nodes import FakeNode
+from tests.launcher.fake_nodes import membership as members_of
 from tests.launcher.survivors import CLUSTER_ID, FINGERPRINT, entry, leave, values_in
 from tests.launcher.test_backup import Answer
 from tests.released import state
@@ -27,7 +31,6 @@ from vaultdb.client.admin import ClusterAdmin
 from vaultdb.cluster import discovery, preflight, view
 from vaultdb.cluster.joining import JoinedIdentity
 from vaultdb.cluster.launcher.children import EntryPoints
-from vaultdb.cluster.view import ClusterView, ProbedNode
 from vaultdb.config import Config, NodeAddress, StorageSettings
 from vaultdb.consensus.log.wal import WriteAheadLog
 from vaultdb.consensus.peers.roster import parse
@@ -233,7 +236,7 @@ def test_wrong_directories_are_refused_with_a_one_line_error(config: Config, tmp
         (tmp_path, (), "holds no log"),
         (config.data_path, (), "is no data directory of a node"),
         (source, ("--set", "cluster.name=other"), "belongs to the cluster 'local', not to 'other'"),
-        (source, ("--node", "node9"), "choose --node of node0, node1"),
+        (source, ("--node", "node9"), "set --node to one of node0, node1"),
         (source, ("--node", "node2"), "there is data already"),
         (source, ("--other", str(tmp_path / "none")), "is no data directory of a node"),
         (damaged, ("--data", str(tmp_path / "new")), "is damaged"),
@@ -244,36 +247,110 @@ def test_wrong_directories_are_refused_with_a_one_line_error(config: Config, tmp
     assert old_directories(config) == []
 
 
-def seen(config: Config, node: int, **consensus: Any) -> ProbedNode:
-    membership = {"cluster_id": CLUSTER_ID, "index": 1, "members": []}
-    return ProbedNode(config.node(node), {"consensus": {"membership": membership, **consensus}}, None)
+def leaderless(me: NodeAddress, members: tuple[NodeAddress, ...], index: int) -> FakeNode:
+    node = FakeNode(me, members_of(members))
+    node.refusal = "there is no leader"
+    node.status.update(role="follower", leader=None, leader_id=None)
+    node.status["consensus"].update(last_term=2, stable_index=index)
+    return node
 
 
-def test_running_survivors_are_queried(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise: recovery is refused if a cluster of this name is serving, whatever its members, or if a running node has
-    a more up-to-date log.
-    """
-    source = leave(config, 3, LOG, applied=40)
-    views: list[ProbedNode] = []
-    monkeypatch.setattr(discovery, "discover", lambda _config: ClusterView(views))
-    views[:] = [seen(config, 4, last_term=2, stable_index=61)]
-    refused = recover(config, source, "--yes")
-    assert "node4 (running) has more: its last entry has term 2 and index 61" in refused.output
-    for cluster_id, phrase in (
-        (CLUSTER_ID, "node4 serves, so the cluster is there, and nothing has to be recovered"),
-        ("cd" * 16, "node4 serves in another cluster of this name"),
-    ):
-        serving = seen(config, 4)
-        assert serving.answer is not None
-        serving.answer.update(role="follower", leader={"id": "node1"})
-        serving.answer["consensus"]["membership"]["cluster_id"] = cluster_id
-        views[:] = [serving]
-        assert phrase in recover(config, source, "--yes").output
-    views[:] = [seen(config, 4)]
-    refused = recover(config, source, "--yes")
-    assert "node4 runs a release that does not tell the term of its last entry: stop it" in refused.output
-    views[:] = [seen(config, 4, last_term=2, stable_index=60)]
-    assert recover(config, source, "--yes").exit_code == 0
+@pytest.fixture
+def running(config: Config, monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNode]:
+    """node4, which runs on another data directory. Its log ends like LOG, which the stopped node3 has."""
+    monkeypatch.setattr(view, "PARALLEL_TIMEOUT_S", 30.0)
+    leave(config, 3, LOG, applied=40)
+    with closing(leaderless(config.nodes[4], config.nodes, 60)) as node:
+        yield node
+
+
+def refusal(config: Config, *options: str) -> str:
+    """Check that node3 is not recovered, and return the output."""
+    refused = recover(config, config.node(3).data_dir, "--yes", *options)
+    assert (refused.exit_code, old_directories(config)) == (1, []), refused.output
+    return refused.output
+
+
+def test_running_survivors_are_compared(config: Config, running: FakeNode) -> None:
+    running.status["consensus"]["stable_index"] = 61
+    assert "node4 (running) has more: its last entry has term 2 and index 61" in refusal(config)
+    running.status["consensus"]["stable_index"] = 60
+    done = recover(config, config.node(3).data_dir)
+    assert done.exit_code == 0, done.output
+    assert "assumed to be lost: node0, node1, node2." in done.output
+
+
+def test_a_cluster_that_works_is_not_recovered(
+    config: Config, running: FakeNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The node that answers is not even ready, but it has a leader."""
+    running.status.update(leader={"id": "node1"}, leader_id=1)
+    assert "node4 has a leader, so the cluster still works" in refusal(config)
+    running.status["consensus"]["membership"]["cluster_id"] = "cd" * 16
+    with monkeypatch.context() as remote:
+        remote.setattr(discovery, "may_run_elsewhere", lambda _config: True)
+        assert "node4 serves in another cluster of this name" in refusal(config)
+    assert recover(config, config.node(3).data_dir).exit_code == 0, "an unrelated local cluster has these ports"
+
+
+@pytest.mark.parametrize("status", [401, 403, 429, 503])
+def test_a_survivor_that_refuses_its_status_stops_the_recovery(config: Config, running: FakeNode, status: int) -> None:
+    """Planted bug: a node without a status is treated as lost."""
+    running.problem = status, {"detail": "not with this token"}
+    assert "node4 is running and may have more data, but it cannot be checked: not with this token" in refusal(config)
+    assert "there is no node 'node9' to ignore" in refusal(config, "--ignore", "node9")
+    assert recover(config, config.node(3).data_dir, "--ignore", "node4").exit_code == 0
+
+
+def test_an_incomplete_status_stops_the_recovery_unless_the_node_is_empty(config: Config, running: FakeNode) -> None:
+    del running.status["consensus"]["last_term"]
+    assert "its release does not report the term of its last entry" in refusal(config)
+    running.status["consensus"] = None
+    assert "its consensus process does not answer" in refusal(config)
+    running.problem = 503, {"detail": "no leader", "awaits_cluster": True}
+    assert recover(config, config.node(3).data_dir).exit_code == 0
+
+
+@pytest.mark.parametrize("port", ["http_port", "peer_port"])
+def test_a_survivor_whose_api_hangs_or_is_down_stops_the_recovery(
+    config: Config, monkeypatch: pytest.MonkeyPatch, port: str
+) -> None:
+    monkeypatch.setattr(view, "PARALLEL_TIMEOUT_S", 0.5)
+    leave(config, 3, LOG, applied=40)
+    with socket.create_server(("127.0.0.1", getattr(config.nodes[4], port))):
+        assert "node4 is running and may have more data" in refusal(config)
+
+
+@pytest.mark.parametrize("known_to", ["the log", "another survivor"])
+def test_members_outside_the_configuration_are_checked(config: Config, running: FakeNode, known_to: str) -> None:
+    members = (*config.nodes, NodeAddress(7, "node7", "127.0.0.1", *free_ports(3)))
+    if known_to == "the log":
+        shutil.rmtree(config.node(3).data_dir)
+        leave(configuration.with_nodes(config, members, "test"), 3, LOG, applied=40)
+    else:
+        running.status["consensus"]["membership"] = members_of(members)
+    with closing(leaderless(members[-1], members, 61)):
+        assert "node7 (running) has more" in refusal(config)
+
+
+@pytest.mark.usefixtures("running")
+def test_an_old_copy_of_a_running_node_is_refused(config: Config) -> None:
+    with closing(leaderless(config.nodes[3], config.nodes, 61)):
+        assert "node3 (running) has more" in refusal(config)
+
+
+def test_a_cluster_that_returns_during_the_prompt_is_not_recovered(
+    config: Config, running: FakeNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("vaultdb.cli.admin.recover._confirm", lambda *_, **__: running.status.update(leader_id=1))
+    assert "the cluster still works" in recover(config, config.node(3).data_dir).output
+    assert old_directories(config) == []
+
+
+def test_survivors_next_to_the_source_are_compared_with_another_data_option(config: Config, tmp_path: Path) -> None:
+    leave(config, 3, LOG[:50], applied=20)
+    newer = leave(config, 4, LOG, applied=20)
+    assert f"{newer} has more" in refusal(config, "--data", str(tmp_path / "new"))
 
 
 def assert_recovered(config: Config, source: Path, before: dict[str, bytes]) -> None:

@@ -1,8 +1,8 @@
 """Caches the cluster's endpoints in a file for one minute, to speed up data commands.
 
 Loading the configuration and querying every node takes several times as long as a `get`, and scripts run that in loops.
-A node on this machine is cached with the identity of its supervisor, and used only while that process runs, because
-another cluster may take over the port afterwards.
+A node on this machine is cached with the identity of its supervisor, and the cache is used only while that process
+runs, because the node may then be recovered, or another cluster may take over its port.
 """
 
 from __future__ import annotations
@@ -52,7 +52,8 @@ def load(options: ClusterOptions, cacert: str | None) -> ClusterEndpoints | None
     found = status.read(_path(options, cacert)) or {}
     try:
         is_valid = 0 <= clock.wall_ms() - found["time_ms"] < _VALID_MS and found["stamp"] == _stamp(options)
-        nodes = [url for url, supervisor in found["nodes"] if supervisor is None or _is_running(supervisor)]
+        is_valid &= all(supervisor is None or _is_running(supervisor) for _, supervisor in found["nodes"])
+        nodes = [url for url, _ in found["nodes"]]
         cert = None if found["cert"] is None else (str(found["cert"][0]), str(found["cert"][1]))
         return ClusterEndpoints(nodes, found["cacert"], cert, found["token_file"]) if is_valid and nodes else None
     except (KeyError, TypeError, ValueError):  # written by another release
@@ -75,6 +76,17 @@ def save(
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     fields = endpoints._asdict() | {"nodes": nodes, "time_ms": clock.wall_ms(), "stamp": _stamp(options)}
     status.write(path, fields)
+
+
+def clear() -> None:
+    """Delete this user's cached endpoints, so that the next command finds the nodes again. Errors are ignored."""
+    with contextlib.suppress(OSError):
+        for path in _directory().glob("reached-*.json"):
+            path.unlink(missing_ok=True)
+
+
+def _directory() -> Path:
+    return Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")) / "vaultdb"
 
 
 def _is_running(supervisor: dict[str, Any]) -> bool:
@@ -100,5 +112,4 @@ def _path(options: ClusterOptions, cacert: str | None) -> Path:
         [__version__, os.getcwd(), places, variables, str(options.file()), *astuple(options), cacert]
     )
     digest = hashlib.blake2b(identity_json.encode(), digest_size=8).hexdigest()
-    base = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
-    return Path(base) / "vaultdb" / f"reached-{digest}.json"
+    return _directory() / f"reached-{digest}.json"

@@ -12,6 +12,7 @@ import contextlib
 import hashlib
 import json
 import os
+import shlex
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -20,6 +21,7 @@ from typing import Any, NamedTuple
 from vaultdb import config as configuration
 from vaultdb.cluster import view
 from vaultdb.cluster.joining import ADDRESS_FIELDS, JoinedIdentity
+from vaultdb.cluster.record import data_dirs_on_ports_of
 from vaultdb.cluster.view import ClusterView, ProbedNode
 from vaultdb.config import Config, NodeAddress, NodeConfig
 from vaultdb.errors import ConfigInvalid, IoFailed, WrongIdentity
@@ -93,6 +95,22 @@ def unreadable_data_dirs(config: Config) -> list[Path]:
     return [path for path in found if os.path.isdir(path) and not os.access(path, os.R_OK | os.X_OK)]
 
 
+def other_cluster_hint(config: Config) -> str:
+    """Return advice if the loopback ports of `config`, none of whose nodes is running, are in use. Otherwise return an
+    empty string.
+    """
+    if may_run_elsewhere(config):
+        return ""
+    for data_dir in data_dirs_on_ports_of(config):
+        if data_dir != str(config.data_path):
+            return f"A cluster with other data is running on these ports. To use it, add --data {shlex.quote(data_dir)}"
+    for node in config.nodes:
+        if hosts.accepts_connections(node.host, node.http_port, view.HTTP_TIMEOUT_S):
+            address = hosts.with_port(node.host, node.http_port)
+            return f"Something else listens on {address}. If that is your cluster, use the --data that it started with"
+    return ""
+
+
 def discover(config: Config) -> ClusterView:
     """Probe every member of the cluster, and every other node of `config` that is running.
 
@@ -120,12 +138,12 @@ def discover(config: Config) -> ClusterView:
     for _ in range(_ROUNDS_MAX):
         answered = {one.node.id for one in observed if one.answer is not None}
         probed = {one.node.me for one in observed}
-        missing = [one for one in _addresses(membership) if one.id not in answered and one not in probed]
+        missing = [one for one in member_addresses(membership) if one.id not in answered and one not in probed]
         if not missing:
             break
         observed += probe_all(missing)
         membership = _newest_membership(observed) or membership
-    if len(members := _addresses(membership)) == len(membership["members"]):
+    if len(members := member_addresses(membership)) == len(membership["members"]):
         _write_cache(config, CachedMembers(membership["cluster_id"], tuple(members)), cached)
     return ClusterView(_members_of(membership, observed))
 
@@ -150,7 +168,7 @@ def _newest_membership(observed: Sequence[ProbedNode]) -> dict[str, Any] | None:
     return max(candidates, key=lambda one: one[:2])[2] if candidates else None
 
 
-def _addresses(membership: dict[str, Any]) -> list[NodeAddress]:
+def member_addresses(membership: dict[str, Any]) -> list[NodeAddress]:
     """Return the addresses of the members, leaving out those whose address the cluster does not know yet."""
     rows = [row for row in membership["members"] if row["host"] is not None]
     return [

@@ -99,14 +99,22 @@ def launched_node_names(config: Config) -> set[str]:
 
 def data_dirs_started_with(config: Config, path: Path) -> list[str]:
     """Return the data directories of this user's running launchers that were started with the file `path`."""
+    return [one["data"] for one in _running(config) if os.path.realpath(one["config"]) == os.path.realpath(path)]
+
+
+def data_dirs_on_ports_of(config: Config) -> list[str]:
+    """Return the data directories of this user's running launchers that use an HTTP address of `config`."""
+    wanted = {(address.host, address.http_port) for address in config.nodes}
+    return [one["data"] for one in _running(config) if wanted & {(n["host"], n["http_port"]) for n in one["nodes"]}]
+
+
+def _running(config: Config) -> list[dict[str, Any]]:
+    """Return the records of this user's running launchers, except those of releases that omit the data directory."""
     records = (status.read(found) or {} for found in sorted(config.runtime_dir.parent.glob(f"*/{_NAME}")))
     return [
-        found["data"]
+        found
         for found in records
-        if "data" in found
-        and os.path.realpath(found["config"]) == os.path.realpath(path)
-        and (launcher := ProcessIdentity.parse(found)) is not None
-        and launcher.is_alive()
+        if "data" in found and (launcher := ProcessIdentity.parse(found)) is not None and launcher.is_alive()
     ]
 
 

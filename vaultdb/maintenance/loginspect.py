@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from vaultdb.config import NodeAddress
 from vaultdb.consensus.log.files import is_uninitialized, segment_numbers, segment_path
 from vaultdb.consensus.log.format import SegmentHeader, WriteRecord
 from vaultdb.consensus.log.segment_reader import SegmentEnd, SegmentFile, SegmentState
@@ -176,6 +177,8 @@ class LogEnd:
     cluster_id: str
     """The cluster's id, or empty if the cluster was still being formed."""
     voters: frozenset[int]
+    members: tuple[NodeAddress, ...]
+    """The addresses of the voters and learners, which the configuration may not list."""
 
     @property
     def position(self) -> tuple[int, int]:
@@ -213,9 +216,13 @@ def _end_in(segment: SegmentFile, header: SegmentHeader) -> tuple[int, LogEnd]:
             if _kind(place.kind) == "membership":
                 memberships.append((at, _membership(segment.payload(place))))
     newest = memberships[-1][1] or {}
-    cluster_id = (newest.get("context") or {}).get("cluster_id", "")
+    roster = newest.get("context") or {}
     voters = frozenset([*newest.get("voters", ()), *newest.get("outgoing", ())])
-    return end, LogEnd(term, index, commit, header.cluster, header.node, cluster_id, voters)
+    members = tuple(
+        NodeAddress(int(node), row["name"], row["host"], row["http_port"], row["peer_port"], row["native_port"])
+        for node, row in roster.get("members", {}).items()
+    )
+    return end, LogEnd(term, index, commit, header.cluster, header.node, roster.get("cluster_id", ""), voters, members)
 
 
 # Verification.

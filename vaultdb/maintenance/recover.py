@@ -15,12 +15,12 @@ import contextlib
 import json
 import os
 import shutil
-from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass, replace
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from vaultdb import config as configuration
-from vaultdb.cluster import discovery, preflight, record
+from vaultdb.cluster import preflight, record
 from vaultdb.cluster.joining import JoinedIdentity
 from vaultdb.config import Config, NodeConfig
 from vaultdb.errors import CorruptData, IoFailed, Unavailable, WrongIdentity
@@ -54,92 +54,6 @@ class RecoveryResult:
     """The number of entries at the end of the surviving node's log that the node did not know to be committed."""
 
 
-# Choosing the survivor.
-
-
-@dataclass(frozen=True)
-class Survivor:
-    """A node that has survived the loss of the majority, and the end of its log. It is compared with the node that the
-    operator wants to recover from.
-    """
-
-    name: str
-    end: LogEnd
-
-
-def local_survivors(config: Config, source: Path) -> tuple[list[Survivor], list[str]]:
-    """Return the nodes with data on this machine, except `source`, and an error message for each one that cannot be
-    read.
-    """
-    found, faults = stopped_node.find_local(config)
-    others = [one for one in found if one.node.data_dir.resolve() != source.resolve()]
-    return [Survivor(str(one.node.data_dir), one.end) for one in others], faults
-
-
-def running_survivors(config: Config, mine: LogEnd) -> list[Survivor]:
-    """Return the other nodes that are running and answer.
-
-    Raises Unavailable if any of them is ready, because a working cluster then exists, or if any of them does not report
-    the end of its log.
-    """
-    found = []
-    for observed in discovery.discover(config).nodes:
-        name = observed.node.name
-        if observed.serves and observed.cluster_id == mine.cluster_id:
-            raise Unavailable(
-                f"{name} serves, so the cluster is there, and nothing has to be recovered; `rebuild` gives a"
-                " damaged node its data anew"
-            )
-        if observed.serves:
-            raise Unavailable(
-                f"{name} serves in another cluster of this name: let this node join that without its old"
-                " data, or, if that is the one without the data you need, stop all its nodes first"
-            )
-        consensus = (observed.answer or {}).get("consensus") or {}
-        if observed.cluster_id is None or observed.node.id == mine.node:
-            continue
-        if "last_term" not in consensus:
-            raise Unavailable(
-                f"{name} runs a release that does not tell the term of its last entry: stop it, and compare"
-                " the two with `log verify`"
-            )
-        position = {"term": consensus["last_term"], "index": consensus["stable_index"]}
-        end = replace(mine, node=observed.node.id, cluster_id=observed.cluster_id, **position)
-        found.append(Survivor(f"{name} (running)", end))
-    return found
-
-
-def check_best(source: Path, mine: LogEnd, others: Sequence[Survivor]) -> None:
-    """Check that it is safe to recover from the data directory `source`. `mine` is the end of its log.
-
-    Logs are compared by term first, because a later leader may have replaced the last entries of an older log.
-
-    Raises Unavailable if another survivor has a newer log, if the survivors still form a majority, or if a survivor
-    belongs to another cluster, which may be the result of an earlier recovery.
-    """
-    foreign = next((other for other in others if other.end.cluster_id != mine.cluster_id), None)
-    if foreign is not None:
-        raise Unavailable(
-            f"{foreign.name} belongs to another cluster of this name, perhaps to one that was recovered before: start"
-            " that, or move the data of which you have no use away"
-        )
-    best = max(others, key=lambda other: other.end.position, default=None)
-    if best is not None and best.end.position > mine.position:
-        raise Unavailable(
-            f"{best.name} has more: its last entry has term {best.end.term} and index {best.end.index}, that of"
-            f" {source} term {mine.term} and index {mine.index}; recover from that node"
-        )
-    left = mine.voters & {mine.node, *(other.end.node for other in others)}
-    if len(left) > len(mine.voters) // 2:
-        raise Unavailable(
-            f"{len(left)} of the {len(mine.voters)} voters are left, which is a majority: start them, and nothing is"
-            " lost. Data that is of no use any more has to be moved away first"
-        )
-
-
-# Creating the new cluster.
-
-
 def target_of(config: Config, source: Path, end: LogEnd, name: str | None) -> NodeConfig:
     """Return the node that will get the data of `source`. This is the node called `name` or, if `name` is None, the
     node that the data came from.
@@ -152,7 +66,9 @@ def target_of(config: Config, source: Path, end: LogEnd, name: str | None) -> No
     chosen = [address for address in config.nodes if (address.id == end.node if name is None else address.name == name)]
     if not chosen:
         names = ", ".join(address.name for address in config.nodes)
-        raise WrongIdentity(f"{source} is of node {end.node}, which the configuration lacks; choose --node of {names}")
+        raise WrongIdentity(
+            f"{source} belongs to node {end.node}, which is not configured; set --node to one of {names}"
+        )
     node = config.node(chosen[0].id)
     is_taken = not disks.is_empty_or_missing(node.data_dir)
     if is_taken and node.data_dir.resolve() != source.resolve():
@@ -213,7 +129,7 @@ def finish(config: Config) -> RecoveryResult | None:
     except OSError as error:
         raise IoFailed(f"{error.filename or plan}: {error.strerror}") from error
     except (ValueError, TypeError) as error:  # the file was written durably, so this is damage
-        raise CorruptData(f"{plan} is no plan of a recovery: {error}") from error
+        raise CorruptData(f"{plan} is not a valid recovery plan: {error}") from error
     finally:
         lock.release()
     return result

@@ -61,7 +61,7 @@ def find_local(config: Config) -> tuple[list[StoppedNode], list[str]]:
             try:
                 found.append(StoppedNode(node, read_log_end(node.data_dir)))
             except VaultError as error:
-                faults.append(f"{node.name} is passed over: {error}.")
+                faults.append(f"{node.name} is skipped: {error}.")
     return found, faults
 
 

@@ -178,3 +178,12 @@ def listen_at(address: SocketAddress, backlog: int | None, options: Sequence[Soc
         listener.close()
         raise
     return listener
+
+
+def accepts_connections(host: str, port: int, timeout_s: float) -> bool:
+    """Return whether a TCP connection can be opened, as it can even to a process that hangs. Nothing is sent."""
+    try:
+        socket.create_connection((host, port), timeout_s).close()
+    except OSError:
+        return False
+    return True

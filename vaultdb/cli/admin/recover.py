@@ -7,11 +7,11 @@ from pathlib import Path
 
 import click
 
+from vaultdb.cli import endpoint_cache
 from vaultdb.cli.options import ClusterOptions, cluster_options
 from vaultdb.cli.paths import PATH
-from vaultdb.config import Config
 from vaultdb.errors import Unavailable
-from vaultdb.maintenance import recover, restore, stopped_node
+from vaultdb.maintenance import recover, restore, stopped_node, survivors
 from vaultdb.maintenance.loginspect import LogEnd
 
 CONFIRMATION = "the others are lost"
@@ -35,6 +35,9 @@ CONFIRMATION = "the others are lost"
     type=PATH,
     help="Data directory of another survivor, for comparison; repeatable. Those next to DIR are always compared.",
 )
+@click.option(
+    "--ignore", "ignored", metavar="NODE", multiple=True, help="Treat NODE as lost without contacting it; repeatable."
+)
 @click.option("--node", "name", metavar="NODE", help="Node that gets the data; default: the node that it came from.")
 @click.option(
     "--bump-revisions",
@@ -47,8 +50,9 @@ CONFIRMATION = "the others are lost"
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def recover_cluster(
-    options: ClusterOptions, source: Path, others: tuple[Path, ...], name: str | None, bump: int, yes: bool
-) -> None:
+    options: ClusterOptions, source: Path, others: tuple[Path, ...], ignored: tuple[str, ...], name: str | None,
+    bump: int, yes: bool,
+) -> None:  # fmt: skip
     """Create a new cluster after permanently losing a majority of nodes.
 
     The new cluster has one node, with the data in DIR. Everything in DIR is kept, but writes that only the lost nodes
@@ -58,14 +62,18 @@ def recover_cluster(
     listed, configuration = options.load()[0], options.local_cluster().config
     done = recover.finish(configuration)
     if done is None:
-        end = stopped_node.read_log_end(source)
-        click.echo(f"{source}: the last entry has term {end.term} and index {end.index}.")
-        node = recover.target_of(configuration, source, end, name)
         with stopped_node.locked(source):
-            _compare(configuration, source, end, others)
-        _confirm(end, yes=yes)
+            end = stopped_node.read_log_end(source)
+            click.echo(f"{source}: the last entry has term {end.term} and index {end.index}.")
+            node = recover.target_of(configuration, source, end, name)
+            for line in survivors.compare(configuration, source, end, others, ignored):
+                click.echo(line)
+            _confirm(end, yes=yes)
+            if not yes:  # A node may have come back while the prompt was waiting.
+                survivors.compare(configuration, source, end, others, ignored)
         is_listed = any(address.id == node.id for address in listed.nodes)
         done = recover.recover(configuration, node, source, bump, is_listed=is_listed)
+    endpoint_cache.clear()
     click.echo(
         f"{done.node} in {configuration.data_path} has everything up to index {done.index}; the next revision is"
         f" {done.revision + 1}. {stopped_node.unconfirmed_text(done.unconfirmed)}"
@@ -76,20 +84,6 @@ def recover_cluster(
     click.echo(
         f"You can start {done.node} now, as a new cluster of one node. Other nodes can join it without their old data."
     )
-
-
-def _compare(configuration: Config, source: Path, end: LogEnd, directories: tuple[Path, ...]) -> None:
-    """Print where the logs of the other surviving nodes end. Raises Unavailable if one of those logs is more complete
-    than the one in `source`, or if a cluster still serves.
-    """
-    here, faults = recover.local_survivors(configuration, source)
-    running = recover.running_survivors(configuration, end)
-    given = [recover.Survivor(str(directory), stopped_node.read_log_end(directory)) for directory in directories]
-    for other in (*here, *given, *running):
-        click.echo(f"{other.name}: the last entry has term {other.end.term} and index {other.end.index}.")
-    for message in faults:
-        click.echo(message)
-    recover.check_best(source, end, (*here, *given, *running))
 
 
 def _confirm(end: LogEnd, *, yes: bool) -> None:

@@ -1,0 +1,169 @@
+"""The safety checks of `recover`: the majority must really be lost, and no other survivor may have more data.
+
+A node counts as lost only if it accepts no connection. A node that runs but does not report its log could have any
+write, or could belong to a cluster that still works, so it stops the recovery.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+from typing import NamedTuple
+
+from vaultdb.cluster import discovery, view
+from vaultdb.cluster.view import ProbedNode
+from vaultdb.config import Config, NodeConfig
+from vaultdb.errors import Unavailable
+from vaultdb.maintenance import stopped_node
+from vaultdb.maintenance.loginspect import LogEnd
+from vaultdb.net import hosts
+
+
+class Survivor(NamedTuple):
+    """Another node that still has data, and the end of its log."""
+
+    name: str
+    end: LogEnd
+
+
+def compare(config: Config, source: Path, mine: LogEnd, copies: Sequence[Path], ignored: Collection[str]) -> list[str]:
+    """Check that it is safe to recover from the data directory `source`, whose log ends at `mine`. Return a report on
+    the other nodes, or raise Unavailable.
+
+    `copies` are more data directories to compare, and `ignored` are the names of nodes that must not be contacted.
+    """
+    here, faults = _stopped_survivors(config, source)
+    given = [Survivor(str(directory), stopped_node.read_log_end(directory)) for directory in copies]
+    probed = list(_probe_members(config, mine, ignored))
+    running = [found for one in probed if (found := _running_survivor(one, mine)) is not None]
+    _check_silent([one for one in probed if one.answer is None and not one.is_waiting_to_join])
+    others = [*here, *given, *running]
+    _check_one_cluster(mine, others)
+    # With another --data, the directories next to `source` may be copies, so they do not count towards a majority.
+    beside, _ = _stopped_survivors(replace(config, data_dir=str(source.absolute().parent)), source)
+    compared = [*others, *(one for one in beside if one.end.cluster_id == mine.cluster_id and one not in others)]
+    _check_newest(source, mine, compared)
+    _check_minority(mine, others)
+
+    report = [f"{one.name}: the last entry has term {one.end.term} and index {one.end.index}." for one in compared]
+    known = {mine.node, *(one.end.node for one in compared)}
+    if lost := [member.name for member in mine.members if member.id not in known]:
+        report.append(f"These members could not be compared, and are assumed to be lost: {', '.join(lost)}.")
+    return report + faults
+
+
+def _stopped_survivors(config: Config, source: Path) -> tuple[list[Survivor], list[str]]:
+    """Return the nodes in the data directory, except `source`, and a message for each one that cannot be read."""
+    found, faults = stopped_node.find_local(config)
+    others = [one for one in found if one.node.data_dir.resolve() != source.resolve()]
+    return [Survivor(str(one.node.data_dir), one.end) for one in others], faults
+
+
+def _probe_members(config: Config, mine: LogEnd, ignored: Collection[str]) -> Iterator[ProbedNode]:
+    """Probe the nodes that the configuration, the log, or any other member lists. As on a node, the addresses in the
+    configuration take precedence.
+    """
+    addresses = {address.id: address for address in (*mine.members, *config.nodes)}
+    done: set[int] = set()
+    while pending := [one for one in addresses.values() if one.id not in done and one.name not in ignored]:
+        done.update(one.id for one in pending)
+        for probed in view.probe_in_parallel([NodeConfig(config, one) for one in pending]):
+            if probed.membership and probed.cluster_id == mine.cluster_id:
+                addresses = {one.id: one for one in discovery.member_addresses(probed.membership)} | addresses
+            if not _is_unrelated(probed, mine):
+                yield probed
+    names = [address.name for address in addresses.values()]
+    if unknown := [name for name in ignored if name not in names]:
+        raise Unavailable(f"there is no node {unknown[0]!r} to ignore; the cluster has {', '.join(names)}")
+
+
+def _is_unrelated(probed: ProbedNode, mine: LogEnd) -> bool:
+    """Return whether the answer came from a cluster with another name, or from a local cluster on other data."""
+    if probed.answer is None:
+        return False
+    is_local = probed.supervisor is None and not discovery.may_run_elsewhere(probed.node.config)
+    is_other = probed.cluster_id not in (None, mine.cluster_id)
+    return probed.answer.get("cluster", mine.cluster) != mine.cluster or (is_local and is_other)
+
+
+def _running_survivor(probed: ProbedNode, mine: LogEnd) -> Survivor | None:
+    """Return the end of the log that a node reports, or None if it gave no status or has no data. Raises Unavailable if
+    its cluster works, or if its status is incomplete.
+    """
+    if probed.answer is None:
+        return None
+    name, consensus = probed.node.name, probed.answer.get("consensus")
+    if not consensus:
+        raise _cannot_compare(probed, "its consensus process does not answer")
+    if probed.cluster_id is None:
+        return None
+    if probed.serves or probed.answer.get("leader_id") is not None:
+        if probed.cluster_id == mine.cluster_id:
+            raise Unavailable(
+                f"{name} has a leader, so the cluster still works and must not be recovered. To repair a damaged node,"
+                " use `rebuild`"
+            )
+        raise Unavailable(
+            f"{name} serves in another cluster of this name. Add this node to that cluster without its old data or, if"
+            " that cluster lacks the data you need, stop all its nodes first"
+        )
+    if "last_term" not in consensus:
+        raise _cannot_compare(probed, "its release does not report the term of its last entry")
+    position = {"term": consensus["last_term"], "index": consensus["stable_index"]}
+    node = probed.answer.get("id", probed.node.id)
+    return Survivor(f"{name} (running)", replace(mine, node=node, cluster_id=probed.cluster_id, **position))
+
+
+def _check_silent(silent: Sequence[ProbedNode]) -> None:
+    """Raise Unavailable if one of these nodes, which gave no status, is running."""
+    with ThreadPoolExecutor() as threads:
+        for probed, is_running in zip(silent, threads.map(_is_running, silent), strict=True):
+            if is_running:
+                raise _cannot_compare(probed, str(probed.error))
+
+
+def _is_running(probed: ProbedNode) -> bool:
+    """The peer port is tried too, because a node votes and stores writes while its api process is down."""
+    me = probed.node.me
+    return probed.observation.refuses_status or any(
+        hosts.accepts_connections(me.host, port, view.PARALLEL_TIMEOUT_S) for port in (me.http_port, me.peer_port)
+    )
+
+
+def _cannot_compare(probed: ProbedNode, reason: str) -> Unavailable:
+    name = probed.node.name
+    retry = "Try again with the root token" if probed.node.config.security.tokens else "Try again"
+    return Unavailable(
+        f"{name} is running and may have more data, but it cannot be checked: {reason}. {retry}, or stop {name} and"
+        f" compare the logs with `log verify`. If it is not a survivor, add --ignore {name}"
+    )
+
+
+def _check_one_cluster(mine: LogEnd, others: Sequence[Survivor]) -> None:
+    for other in others:
+        if other.end.cluster_id != mine.cluster_id:
+            raise Unavailable(
+                f"{other.name} belongs to another cluster of this name, which may have been recovered earlier. Start"
+                " that cluster, or move the data that you do not need out of the way"
+            )
+
+
+def _check_newest(source: Path, mine: LogEnd, others: Sequence[Survivor]) -> None:
+    """Logs are compared by term first, because a later leader may have replaced the last entries of an older log."""
+    best = max(others, key=lambda other: other.end.position, default=None)
+    if best is not None and best.end.position > mine.position:
+        raise Unavailable(
+            f"{best.name} has more: its last entry has term {best.end.term} and index {best.end.index}, while {source}"
+            f" ends at term {mine.term} and index {mine.index}; recover from that node"
+        )
+
+
+def _check_minority(mine: LogEnd, others: Sequence[Survivor]) -> None:
+    left = mine.voters & {mine.node, *(other.end.node for other in others)}
+    if len(left) > len(mine.voters) // 2:
+        raise Unavailable(
+            f"{len(left)} of the {len(mine.voters)} voters are left, which is a majority: start them, and nothing is"
+            " lost. If some of their data is unusable, move it out of the way first"
+        )
