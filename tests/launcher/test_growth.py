@@ -14,7 +14,8 @@ from vaultdb.cluster import view
 from vaultdb.cluster.expansion import ClusterExpansion, add_node
 from vaultdb.cluster.view import ClusterView, ProbedNode
 from vaultdb.config import Config, NodeAddress
-from vaultdb.errors import ChangeRefused, Unavailable
+from vaultdb.errors import ChangeRefused, Forbidden, Unavailable
+from vaultdb.health.no_answer import NoAnswer
 from vaultdb.runtime import clock
 
 NODES = tuple(
@@ -136,6 +137,24 @@ def test_a_node_that_has_not_heard_of_the_cluster_yet_is_waited_for(
     monkeypatch.setattr(clock, "sleep_ms", lambda _ms: None)
     add_node(Config(nodes=NODES, data_dir=str(tmp_path)), "node1", cluster, print)
     assert [change["change"] for change in cluster.admin_requests] == ["add", "promote"]
+
+
+def test_add_names_a_token_that_is_invalid_or_too_weak(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: the command waits for two minutes, and then blames the node."""
+
+    def forbid(*_: object) -> None:
+        raise Forbidden("the token lacks the right members")
+
+    cluster, config = FakeMembers(row(0, "node0", 100)), Config(nodes=NODES, data_dir=str(tmp_path))
+    leader, waiting, _ = seen(cluster, [1]).nodes
+    monkeypatch.setattr(view, "probe_cluster", lambda _config: ClusterView([leader, waiting]))
+    monkeypatch.setattr(clock, "sleep_ms", lambda _ms: pytest.fail("the command waits"))
+    monkeypatch.setattr(cluster, "change", forbid)
+    with pytest.raises(Forbidden):
+        add_node(config, "node1", cluster, print)
+    leader = replace(leader, answer=None, error=NoAnswer("it was revoked", status=401))
+    with pytest.raises(Unavailable, match="node0 refuses the token: it was revoked"):
+        add_node(config, "node1", cluster, print)
 
 
 def test_an_existing_learner_is_not_promoted(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import tempfile
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -15,10 +16,15 @@ from tests.launcher.conftest import LaunchedCluster, free_ports
 from tests.launcher.fake_nodes import FakeNode, membership, run_here
 from vaultdb import config as configuration
 from vaultdb.cli import Setting, cli
-from vaultdb.cluster import discovery, view
+from vaultdb.client.blocking import Client
+from vaultdb.cluster import discovery, record, view
 from vaultdb.cluster.joining import JoinedIdentity
 from vaultdb.config import Config, NodeAddress
+from vaultdb.errors import Unavailable
+from vaultdb.net import hosts
+from vaultdb.runtime import clock
 from vaultdb.runtime.command_line import program
+from vaultdb.supervisor.identity import ProcessIdentity
 
 Nodes = Callable[..., FakeNode]
 Run = Callable[..., Result]
@@ -208,6 +214,63 @@ def test_why_and_since_when_a_node_is_down(config: Config, start: Nodes, run: Ru
     assert waited.exit_code == 1
     assert message in waited.stdout
     assert run("status").exit_code == 0
+
+
+def launch_here(config: Config) -> None:
+    """Register the test process as the launcher of this cluster."""
+    run_here(config, 0)
+    record.write(config, config.data_path / "c.toml", ProcessIdentity.of(os.getpid()), 0.0)
+
+
+def test_status_reports_the_cluster_that_it_has_waited_for(
+    config: Config, start: Nodes, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Planted bug: whether anything runs is decided before the wait."""
+
+    def launch(_ms: float) -> None:
+        launch_here(replace(config, nodes=config.nodes[:1]))
+        start(config.nodes[0], membership(config.nodes[:1]))
+
+    monkeypatch.setattr(clock, "sleep_ms", launch)
+    waited = run("status", "--wait", "600")
+    assert waited.exit_code == 0, waited.output
+    assert f"launcher: pid {os.getpid()}" in waited.stdout
+    assert "Nothing is running" not in waited.stdout
+
+
+@pytest.mark.parametrize("command", ["get a", "status"])
+def test_a_cluster_with_other_data_on_these_ports_is_named(
+    config: Config, start: Nodes, run: Run, command: str
+) -> None:
+    start(config.nodes[0], membership(config.nodes))
+    assert f"Something else listens on 127.0.0.1:{config.nodes[0].http_port}" in run(*command.split()).output
+    other = replace(config, data_dir=f"{config.data_path}2")
+    launch_here(other)
+    assert f"To use it, add --data {other.data_path}" in run(*command.split()).output
+
+
+def test_data_commands_leave_cached_nodes_that_are_gone_or_fail(
+    config: Config, start: Nodes, run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Planted bug: the nodes are cached for a minute, whatever happens to them."""
+    used: list[list[str]] = []
+
+    def connect(_self: object, nodes: list[str], **_: object) -> None:
+        used.append(nodes)
+        raise Unavailable("there is no leader") if len(used) == 3 else SystemExit
+
+    monkeypatch.setattr(Client, "__init__", connect)
+    monkeypatch.setattr(hosts, "is_loopback", lambda _host: False)
+    lost = start(config.nodes[0], membership(config.nodes))
+    run("get", "a")
+    lost.close()
+    old = start(config.nodes[1], membership(config.nodes))
+    run("get", "a")
+    run("get", "a")
+    old.refusal = "there is no leader"
+    start(config.nodes[2], membership(config.nodes))
+    run("get", "a")
+    assert used == [[config.node(node).http_url] for node in (0, 1, 1, 2)]
 
 
 def test_no_local_nodes_to_check(run: Run) -> None:

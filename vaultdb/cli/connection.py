@@ -6,6 +6,7 @@ import functools
 import sys
 from collections.abc import Callable
 from typing import Any, NoReturn
+from urllib.parse import urlsplit
 
 import click
 
@@ -15,7 +16,7 @@ from vaultdb.cli.endpoint_cache import ClusterEndpoints, DiscoveredNode
 from vaultdb.cli.options import ClusterOptions, cluster_options
 from vaultdb.cli.paths import PATH_TEXT
 from vaultdb.errors import PreconditionFailed, Unavailable, Undecided
-from vaultdb.net import tokens
+from vaultdb.net import hosts, tokens
 from vaultdb.supervisor.identity import ProcessIdentity
 
 ClientArgs = dict[str, Any]
@@ -25,6 +26,8 @@ EXIT_NO = 3
 """The exit status if there is no such key, or a condition does not hold."""
 EXIT_UNDECIDED = 4
 """The exit status if a write may or may not have happened."""
+_CONNECT_TIMEOUT_S = 0.3
+"""If no cached node accepts a connection within this time, the nodes are discovered again."""
 
 
 def data_command(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -52,7 +55,11 @@ def connection_options(command: Callable[..., Any]) -> Callable[..., Any]:
         except PreconditionFailed as error:
             exit_with_error(str(error), EXIT_NO)
         except Undecided as error:
+            endpoint_cache.clear()
             exit_with_error(str(error), EXIT_UNDECIDED)
+        except Unavailable:
+            endpoint_cache.clear()
+            raise
 
     with_client_args = click.option(
         "--timeout",
@@ -92,7 +99,8 @@ def _client_args(options: ClusterOptions, nodes: str | None, cacert: str | None)
     """Return the client arguments for the nodes that are given explicitly, or else for the configured cluster."""
     if (client_args := explicit_client_args(options, nodes, cacert)) is not None:
         return client_args
-    if (endpoints := endpoint_cache.load(options, cacert)) is None:
+    endpoints = endpoint_cache.load(options, cacert)
+    if endpoints is None or not any(map(_is_up, endpoints.nodes)):
         endpoints = _discover(options, cacert)
     return {
         "nodes": endpoints.nodes,
@@ -100,6 +108,11 @@ def _client_args(options: ClusterOptions, nodes: str | None, cacert: str | None)
         "cert": endpoints.cert,
         "token": tokens.find(endpoints.token_file),
     }
+
+
+def _is_up(url: str) -> bool:
+    address = urlsplit(url)
+    return hosts.accepts_connections(address.hostname or "", address.port or 0, _CONNECT_TIMEOUT_S)
 
 
 def _discover(options: ClusterOptions, cacert: str | None) -> ClusterEndpoints:
@@ -115,8 +128,10 @@ def _discover(options: ClusterOptions, cacert: str | None) -> ClusterEndpoints:
     found = discovery.discover(configuration)
     seen = [one for one in found.nodes if one.answer is not None or one.observation.rejects_token]
     if not seen:
-        if running := [one for one in found.nodes if one.supervisor is not None and one.error]:
+        if running := [one for one in found.nodes if one.error and (one.supervisor or one.error.status)]:
             raise Unavailable(f"{running[0].node.name} does not answer: {running[0].error}")
+        if hint := discovery.other_cluster_hint(configuration):
+            raise Unavailable(f"no node is running on {configuration.data_path}. {hint}")
         if discovery.may_run_elsewhere(configuration):
             advice = f"`{options.command_line('status')}` says why; nodes of other machines are started there"
         else:
@@ -131,7 +146,8 @@ def _discover(options: ClusterOptions, cacert: str | None) -> ClusterEndpoints:
     places = [
         DiscoveredNode(one.node.http_url, one.node.me.host, ProcessIdentity.parse(one.supervisor)) for one in seen
     ]
-    endpoint_cache.save(places, endpoints, options, cacert)
+    if any(one.serves or one.observation.rejects_token for one in seen):
+        endpoint_cache.save(places, endpoints, options, cacert)
     return endpoints
 
 

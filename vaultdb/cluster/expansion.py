@@ -15,7 +15,7 @@ from typing import Any, Protocol
 
 from vaultdb.cluster import view
 from vaultdb.config import Config, NodeConfig
-from vaultdb.errors import Unavailable, VaultError
+from vaultdb.errors import Forbidden, Unauthorized, Unavailable, VaultError
 from vaultdb.runtime import clock
 
 Document = dict[str, Any]
@@ -58,6 +58,8 @@ class ClusterExpansion:
         voters.
         """
         self._refusals = 0
+        self.last_refusal: VaultError | None = None
+        """The error with which the latest membership change failed, or None if it succeeded."""
 
     def is_in_progress(self, observed: view.ClusterView) -> bool:
         return bool(self._learners) or any(node.is_waiting_to_join for node in observed.nodes)
@@ -65,8 +67,8 @@ class ClusterExpansion:
     def step(self, observed: view.ClusterView) -> None:
         """Add or promote at most one node. `observed` holds the results of a recent probe of the nodes."""
         members = {member["id"]: member for member in observed.members}
-        if not members or len(observed.observation().clusters) > 1:
-            return  # it is unclear which cluster to join
+        if _obstacle(observed):
+            return
         waiting = {node.node.id for node in observed.nodes if node.is_waiting_to_join}
         for node in self._nodes.values():
             member = members.get(node.id)
@@ -97,11 +99,19 @@ class ClusterExpansion:
         except VaultError as error:
             self._nodes[node.id] = self._nodes.pop(node.id)
             self._refusals += 1
+            self.last_refusal = error
             if self._refusals == _REFUSALS_BEFORE_WARNING:
                 self._notify(f"{node.name} cannot join the cluster yet: {error}")
         else:
-            self._refusals = 0
+            self._refusals, self.last_refusal = 0, None
             self._notify(message)
+
+
+def _obstacle(observed: view.ClusterView) -> str:
+    """Return the reason why no node can be added now, or an empty string."""
+    if len(observed.observation().clusters) > 1:
+        return "the nodes belong to different clusters, which `status` lists"
+    return "" if observed.members else "no node reports a leader"
 
 
 def _public_key_field(node: NodeConfig) -> Document:
@@ -119,15 +129,27 @@ def _marker_path(node: NodeConfig) -> Path:
     return node.data_dir / "joining"
 
 
+def _check_token(members: list[view.ProbedNode]) -> None:
+    """Raise Unavailable if the token prevents this command from seeing the cluster."""
+    refusing = [node for node in members if node.observation.rejects_token]
+    if refusing and not any(node.answer for node in members):
+        raise Unavailable(
+            f"{refusing[0].node.name} refuses the token: {refusing[0].error}. Use a token with the rights `members` and"
+            " `metrics`. After `recover` or `restore`, create a new one with the root token"
+        )
+
+
 def add_node(config: Config, name: str, cluster: MembershipChanger, notify: Callable[[str], None]) -> None:
     """Add the running, waiting node `name` to the cluster, and return once it has caught up and is a voter.
 
-    Raises Unavailable if it is not waiting to join, or makes no progress for STALLED_MS.
+    Raises Unavailable if it is not waiting to join, or makes no progress for STALLED_MS. A token that is refused causes
+    an error at once.
     """
 
     def fetch_view() -> view.ClusterView:
         """Probe the cluster, leaving out other nodes that are waiting to join."""
         observed = view.probe_cluster(config).nodes
+        _check_token([node for node in observed if node.node.name != name])
         return view.ClusterView([node for node in observed if node.node.name == name or not node.is_waiting_to_join])
 
     def state(observed: view.ClusterView) -> list[Any]:
@@ -160,9 +182,12 @@ def add_node(config: Config, name: str, cluster: MembershipChanger, notify: Call
     deadline_ns = clock.deadline_after_ms(STALLED_MS)
     while expansion.is_in_progress(observed):
         expansion.step(observed)
+        if isinstance(expansion.last_refusal, Unauthorized | Forbidden):
+            raise expansion.last_refusal
         clock.sleep_ms(_POLL_MS)
         before, observed = state(observed), fetch_view()
         if state(observed) != before:
             deadline_ns = clock.deadline_after_ms(STALLED_MS)
         elif clock.ms_until(deadline_ns) <= 0:
-            raise Unavailable(f"{name} has made no progress for {STALLED_MS // 1000} s; see `members`")
+            cause = _obstacle(observed) or expansion.last_refusal or "see `members`"
+            raise Unavailable(f"{name} has made no progress for {STALLED_MS // 1000} s; {cause}")

@@ -62,16 +62,17 @@ def check(config: Config, observer: Observer, *, everywhere: bool) -> HealthRepo
 
 
 def wait_until_healthy(
-    config: Config, observer: Observer, timeout_ms: float, notify: Callable[[str], None]
+    find_config: Callable[[], Config], observer: Observer, timeout_ms: float, notify: Callable[[str], None]
 ) -> HealthReport:
     """Check all members until all are up, accepted by their peers and caught up, and no disk is full, or until the
     timeout expires. Return the last report.
 
-    `notify` is called with the remaining problems whenever they change.
+    `find_config` is called for each check, because a cluster that starts meanwhile may have other nodes. `notify` is
+    called with the remaining problems whenever they change.
     """
     deadline_ns = clock.deadline_after_ms(timeout_ms)
     reported: set[tuple[str, str, str]] = set()
-    while (health := check(config, observer, everywhere=True)).faults and clock.ms_until(deadline_ns) > 0:
+    while (health := check(find_config(), observer, everywhere=True)).faults and clock.ms_until(deadline_ns) > 0:
         subjects = {fault.subject for fault in health.faults}
         if subjects != reported:
             reported = subjects

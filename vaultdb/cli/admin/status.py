@@ -40,13 +40,15 @@ def status(options: ClusterOptions, as_json: bool, wait_s: float | None) -> None
     Exit status 0 only if a leader and a quorum serve, or, with --wait, if all members are healthy.
     """
     cluster = options.local_cluster()
-    runs_here = bool(processes.of_cluster(cluster))
-    may_be_running = runs_here or discovery.may_run_elsewhere(cluster.config)
     observer = options.observer(cluster.config)
     if wait_s is not None:
         found = health.wait_until_healthy(
-            cluster.config, observer, round(1000 * wait_s), lambda summary: click.echo(summary, err=True)
+            lambda: options.local_cluster().config,
+            observer,
+            round(1000 * wait_s),
+            lambda summary: click.echo(summary, err=True),
         )
+        cluster = options.local_cluster()
     else:
         found = health.report_of(discovery.discover(cluster.config), observer)
     seen, leader = found.view, found.view.leader_name
@@ -57,11 +59,13 @@ def status(options: ClusterOptions, as_json: bool, wait_s: float | None) -> None
         findings = [finding.to_json(found.now_ms) for finding in found.findings]
         fields = {**summary, "troubles": found.format(found.findings), "findings": findings}
         click.echo(json.dumps(fields, indent=2))
-    elif not may_be_running:
+    elif not processes.of_cluster(cluster) and not discovery.may_run_elsewhere(cluster.config):
         for name, reason in [(node.node.name, node.failure) for node in seen.nodes if node.failure]:
             click.echo(f"{name} failed: {reason}")
         click.echo(f"Nothing is running on {cluster.config.data_path} on this machine.")
-        click.echo(f"To start the cluster: {options.command_line('start')}")
+        click.echo(
+            discovery.other_cluster_hint(cluster.config) or f"To start the cluster: {options.command_line('start')}"
+        )
     else:
         from rich.console import Console
 
