@@ -90,9 +90,7 @@ def test_the_command_line_compares_numbers_as_numbers(address: str) -> None:
     assert status("if value position > -0.5", "get position") == 0
     assert status("if value position = 10000.0", "get position") == EXIT_NO
     assert status("if value day < 2026-12-02", "get day") == 0
-    assert (
-        "cannot be compared as a decimal number" in run("txn", "if value day < 5", "get day", "--nodes", address).stderr
-    )
+    assert "is not a decimal number" in run("txn", "if value day < 5", "get day", "--nodes", address).stderr
     assert status(document(number="10000.0")) == 0
     assert status(document(number=500, relation="<")) == EXIT_NO
     assert status(document(value="500", relation="<")) == 0

@@ -9,7 +9,9 @@ A command is packed as a msgpack array. Keys and values are bytes, and the numbe
     [PUT, [k, v, k, v, ...], ttl_ms, lease]    set all keys with a TTL or a lease; one of the two is 0
     [DELETE, [k, ...]]                         remove all keys; missing ones are ignored
     [TXN, [compare...], [op...], [op...]]      execute the first ops if all comparisons hold, else the second
-    [INCREMENT, k, delta, minimum, maximum]    a signed 64-bit number in decimal; nil is no bound; missing keys are 0
+    [INCREMENT, k, delta, minimum, maximum]    a signed 64-bit number in decimal; nil is no bound; missing keys are 0.
+                                               Since version 6, the three numbers can be bytes instead: the sum is then
+                                               an exact decimal (decimals.py), and is returned as a string
     [APPEND, prefix, v, ttl_ms]                since version 5: set the next key of a tape (tapes.py), and return its
                                                number. A TTL of 0 is none
     [DELETE_RANGE, start, end, limit]          remove the first `limit` keys in [start, end); b"" is no upper bound
@@ -21,6 +23,8 @@ A command is packed as a msgpack array. Keys and values are bytes, and the numbe
             | [k, NUMBER, relation, bytes]     since version 5: like VALUE, but both are read as numbers (decimals.py)
             | [k, EXISTS, EQUAL, bool]
             | [k, STATE, EQUAL, [revision] | [revision, deadline_ms, lease]]    since version 4
+            | [start, RANGE, EQUAL, [end, count, revision]]    since version 6: [start, end) has exactly `count` keys,
+                                               and none was written after `revision`; b"" is no upper bound
     op = [PUT, k, v] | [PUT, k, v, ttl_ms, lease] | [DELETE, k] | [GET, k] | [INCREMENT, k, delta, minimum, maximum]
        | [GET_REVISION, k]      returns the revision without the value, or 0 for a missing key
        | [EXPIRE, k, ttl_ms]    since version 4: sets the TTL, or removes it if 0. The value and the revision stay, and
@@ -34,6 +38,7 @@ field. The state machine relies on these limits, but checks the structure of wha
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from decimal import Decimal
 from typing import Any, Final, Literal, NamedTuple
 
 from vaultdb import decimals, limits
@@ -62,11 +67,19 @@ VALUE: Final = 1
 EXISTS: Final = 2
 STATE: Final = 3
 NUMBER: Final = 4
+RANGE: Final = 5
 
 EQUAL: Final = 0
 NOT_EQUAL: Final = 1
 LESS: Final = 2
 GREATER: Final = 3
+LESS_OR_EQUAL: Final = 4
+GREATER_OR_EQUAL: Final = 5
+RELATIONS = {"=": EQUAL, "!=": NOT_EQUAL, "<": LESS, ">": GREATER, "<=": LESS_OR_EQUAL, ">=": GREATER_OR_EQUAL}
+
+RANGES_MAX = 100
+RANGE_KEYS_MAX = 10_000
+"""The most ranges that one transaction compares, and the most keys in all of them."""
 
 INTEGER_MIN = -(2**63)
 INTEGER_MAX = 2**63 - 1
@@ -75,6 +88,8 @@ Key = bytes
 Value = bytes
 TtlMs = int
 LeaseId = int
+Amount = int | bytes
+"""An integer, or the text of a decimal number."""
 
 PutKind = Literal[1]
 DeleteKind = Literal[2]
@@ -97,13 +112,13 @@ class ExpireOp(NamedTuple):
 
 
 class Increment(NamedTuple):
-    """Adds `delta` to the integer under `key`. It can be a command by itself, or an operation of a transaction."""
+    """Adds `delta` to the number under `key`. It can be a command by itself, or an operation of a transaction."""
 
     kind: Literal[4]
     key: Key
-    delta: int
-    minimum: int | None
-    maximum: int | None
+    delta: Amount
+    minimum: Amount | None
+    maximum: Amount | None
 
 
 class Append(NamedTuple):
@@ -132,7 +147,7 @@ class Compare(NamedTuple):
     key: Key
     target: int
     relation: int
-    operand: int | bool | bytes | list[int]
+    operand: int | bool | bytes | list[Any]
 
 
 class Txn(NamedTuple):
@@ -213,7 +228,12 @@ def txn(compares: Sequence[Compare], then: Sequence[Op], otherwise: Sequence[Op]
     """Execute `then` if all `compares` hold, else `otherwise`. This is atomic, and each op sees the ops before it."""
     parts: list[Compare | Op] = [*compares, *then, *otherwise]
     digits = limits.TAPE_NUMBER_DIGITS * [part[KIND_FIELD] for part in parts].count(APPEND)
-    _check_size(len(parts), sum([len(item) for part in parts for item in part if type(item) is bytes], digits))
+    size_bytes = sum([len(item) for part in parts for item in part if type(item) is bytes], digits)
+    ranges: list[Any] = [operand for _, target, _, operand in compares if target == RANGE]
+    if ranges:
+        _check_ranges(len(ranges), sum(count for _, count, _ in ranges))
+        size_bytes += sum(len(end) for end, _, _ in ranges)
+    _check_size(len(parts), size_bytes)
     return Txn(TXN, list(compares), list(then), list(otherwise))
 
 
@@ -267,6 +287,17 @@ def compare_exists(key: bytes, exists: bool = True) -> Compare:
     return Compare(key, EXISTS, EQUAL, exists)
 
 
+def compare_range(start: bytes, end: bytes, count: int, revision: int) -> Compare:
+    """Check that a range is unchanged since a scan found `count` keys in it at `revision`. Requires command version 6.
+
+    A key that was added or overwritten has a later revision. If there is none, a deletion has lowered the count.
+    """
+    _check_range(start, end)
+    _check_integer("count", count, 0)
+    _check_integer("revision", revision, 0)
+    return Compare(start, RANGE, EQUAL, [end, count, revision])
+
+
 def op_put(key: bytes, value: bytes, *, ttl_ms: int = 0, lease: int = 0) -> PutOp:
     check_key(key)
     _check_value(key, value)
@@ -298,13 +329,22 @@ def op_expire(key: bytes, ttl_ms: int) -> ExpireOp:
     return ExpireOp(EXPIRE, key, ttl_ms)
 
 
-def op_increment(key: bytes, delta: int, minimum: int | None = None, maximum: int | None = None) -> Increment:
+def op_increment(key: bytes, delta: Amount, minimum: Amount | None = None, maximum: Amount | None = None) -> Increment:
     return increment(key, delta, minimum, maximum)
 
 
-def increment(key: bytes, delta: int, minimum: int | None = None, maximum: int | None = None) -> Increment:
-    """Add `delta` to the integer stored under `key`. The command fails if the sum is out of bounds."""
+def increment(key: bytes, delta: Amount, minimum: Amount | None = None, maximum: Amount | None = None) -> Increment:
+    """Add `delta` to the number stored under `key`. The command fails if the sum is out of bounds.
+
+    If any of the three numbers is given as text, the increment is decimal, which requires command version 6.
+    """
     check_key(key)
+    if isinstance(delta, bytes) or isinstance(minimum, bytes) or isinstance(maximum, bytes):
+        lower = None if minimum is None else _decimal_text("the minimum", minimum)
+        upper = None if maximum is None else _decimal_text("the maximum", maximum)
+        if lower and upper and Decimal(lower.decode()) > Decimal(upper.decode()):
+            raise BadRequest(f"the minimum {lower.decode()} is above the maximum {upper.decode()}")
+        return Increment(INCREMENT, key, _decimal_text("the increment", delta), lower, upper)
     _check_integer("delta", delta, INTEGER_MIN)
     for name, bound in (("minimum", minimum), ("maximum", maximum)):
         if bound is not None:
@@ -344,10 +384,7 @@ def delete_range(start: bytes, end: bytes, limit: int = limits.COMMAND_OPERATION
 
     An empty `start` is before every key, and an empty `end` is after every key that clients can name.
     """
-    for key in (start, end):
-        _check_key_size(key)
-    if end and start >= end:
-        raise BadRequest("the range is empty: its start is not before its end")
+    _check_range(start, end)
     _check_integer("limit", limit, 1)
     if limit > limits.COMMAND_OPERATIONS_MAX:
         raise TooLarge(f"the limit is {limit}; at most {limits.COMMAND_OPERATIONS_MAX} keys are removed at once")
@@ -417,9 +454,28 @@ def check_tape_prefix(prefix: bytes) -> None:
         raise TooLarge(message).naming(key=prefix.decode(errors="replace"))
 
 
-def _check_key_size(key: bytes) -> None:
-    if key:
+def _check_range(start: bytes, end: bytes) -> None:
+    for key in filter(None, (start, end)):
         check_key(key)
+    if end and start >= end:
+        raise BadRequest("the range is empty: its start is not before its end")
+
+
+def _check_ranges(ranges: int, keys: int) -> None:
+    if ranges > RANGES_MAX:
+        raise TooLarge(f"the transaction compares {ranges} ranges; the limit is {RANGES_MAX}")
+    if keys > RANGE_KEYS_MAX:
+        raise TooLarge(f"the transaction compares ranges with {keys} keys; the limit is {RANGE_KEYS_MAX}")
+
+
+def _decimal_text(name: str, amount: Amount) -> bytes:
+    """Return a number in a standard form, so that a retry over another protocol builds the same command."""
+    given = amount if isinstance(amount, bytes) else b"%d" % amount
+    number = decimals.parse(given)
+    if number is None or (text := decimals.fixed_point(number)) is None:
+        wanted = f"a decimal number such as 12 or -0.5, of at most {decimals.BYTES_MAX} characters when written in full"
+        raise BadRequest(f"{name} is {shown(given)}; it must be {wanted}")
+    return text
 
 
 def _check_value(key: bytes, value: bytes) -> None:
@@ -462,8 +518,8 @@ def _check_session(session: bytes) -> None:
 
 
 def _check_relation(relation: int) -> None:
-    if relation not in (EQUAL, NOT_EQUAL, LESS, GREATER):
-        raise BadRequest(f"the relation is {relation!r}; it is one of 0 (=), 1 (!=), 2 (<), 3 (>)")
+    if relation not in RELATIONS.values():
+        raise BadRequest(f"the relation is {relation!r}; it must be from {EQUAL} to {GREATER_OR_EQUAL}")
 
 
 def _check_integer(name: str, number: int, minimum: int) -> None:

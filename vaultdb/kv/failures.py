@@ -26,8 +26,8 @@ This failure is not stored for retries, because a retry is in another entry and 
 """
 
 MESSAGES = {
-    OUT_OF_RANGE: "the sum is outside of the bounds asked for, or of what 64 bits with a sign can hold",
-    NOT_A_NUMBER: "the value is not a decimal number, or for an increment not a signed 64-bit integer",
+    OUT_OF_RANGE: "the sum is outside the given bounds, or is too large to store",
+    NOT_A_NUMBER: "the value is not a decimal number, or for an integer increment not a signed 64-bit integer",
     LEASE_NOT_FOUND: "there is no such lease: it has expired, was revoked, or was never granted",
     LEASE_EXISTS: "there is a lease of this name already",
     LEASE_FULL: "the lease would have too many keys, or too large ones",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
 from typing import Any
@@ -18,14 +19,18 @@ from vaultdb.kv.commands import (
     EXPIRE,
     GET,
     GET_REVISION,
+    GREATER,
+    GREATER_OR_EQUAL,
     INTEGER_MAX,
     INTEGER_MIN,
     KIND_FIELD,
     LAST,
     LESS,
+    LESS_OR_EQUAL,
     NOT_EQUAL,
     NUMBER,
     PUT,
+    RANGE,
     REVISION,
     STATE,
     entry_key,
@@ -37,6 +42,19 @@ from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD, Versioned
 from vaultdb.kv.validation import RawArray
 
 _DIGITS_MAX = 20
+_RANGE_BYTES = 64 * limits.KIB
+_RANGE_KEY_BYTES = 512
+"""A range comparison is charged as reading this much for the range and for each key, in addition to the keys and values
+themselves. Even an empty range causes work, because RocksDB has to skip recent tombstones.
+"""
+_OPERATORS: dict[int, Callable[[Any, Any], bool]] = {
+    EQUAL: operator.eq,
+    NOT_EQUAL: operator.ne,
+    LESS: operator.lt,
+    GREATER: operator.gt,
+    LESS_OR_EQUAL: operator.le,
+    GREATER_OR_EQUAL: operator.ge,
+}
 
 
 class PendingTransaction:
@@ -122,16 +140,15 @@ class PendingTransaction:
         versioned = self._get(key)
         return 0 if versioned is None else versioned[REVISION_FIELD]
 
-    def increment(self, key: bytes, delta: int, minimum: int | None, maximum: int | None) -> int:
-        """Add `delta` and return the sum. The key keeps its deadline or lease."""
+    def increment(self, key: bytes, delta: int | bytes, minimum: Any, maximum: Any) -> int | str:
+        """Add `delta` and return the sum. The bounds have the type of `delta`. The key keeps its deadline or lease."""
         versioned = self._get(key)
-        current = 0 if versioned is None else _parse_integer(key, versioned[VALUE_FIELD])
-        total = current + delta
-        lower = INTEGER_MIN if minimum is None else minimum
-        upper = INTEGER_MAX if maximum is None else maximum
-        if not lower <= total <= upper:
-            raise _out_of_range(key, current, delta, lower, upper)
-        value, revision = b"%d" % total, self._state.revision + 1
+        stored = b"0" if versioned is None else versioned[VALUE_FIELD]
+        if isinstance(delta, bytes):
+            total: int | str = _add_decimal(key, stored, delta, minimum, maximum)
+        else:
+            total = _add_integer(key, stored, delta, minimum, maximum)
+        value, revision = str(total).encode(), self._state.revision + 1
         if versioned is not None and len(versioned) == 4:
             _, _, deadline_ms, lease = versioned
             self._changes[key] = self._seen[key] = (value, revision, deadline_ms, lease)
@@ -168,7 +185,7 @@ class PendingTransaction:
         for first in range(0, len(compares), READ_KEYS):
             chunk = compares[first : first + READ_KEYS]
             if len(chunk) > 1 and self._budget.may_prefetch:
-                keys = [key for key, _, _, _ in chunk if key not in self._seen]
+                keys = [key for key, target, _, _ in chunk if target != RANGE and key not in self._seen]
                 self._prefetched = self._state.read_all(keys)
                 self._budget.prefetched_bytes += sum(
                     [len(found[VALUE_FIELD]) for found in self._prefetched.values() if found is not None]
@@ -178,18 +195,38 @@ class PendingTransaction:
         return True
 
     def _holds(self, key: bytes, target: int, relation: int, operand: Any) -> bool:
+        if target == RANGE:
+            return self._is_unchanged(key, *operand)
         versioned = self._get(key)
         if target == EXISTS:
             return (versioned is not None) is operand
         if target == STATE:
             return versioned is not None and [*versioned[REVISION_FIELD:]] == operand
         if target == REVISION:
-            return _compare(0 if versioned is None else versioned[REVISION_FIELD], relation, operand)
+            return _OPERATORS[relation](0 if versioned is None else versioned[REVISION_FIELD], operand)
         if versioned is None:
             return relation == NOT_EQUAL
         if target == NUMBER:
-            return _compare(_parse_decimal(key, versioned[VALUE_FIELD]), relation, decimals.parse(operand))
-        return _compare(versioned[VALUE_FIELD], relation, operand)
+            return _OPERATORS[relation](_parse_decimal(key, versioned[VALUE_FIELD]), decimals.parse(operand))
+        return _OPERATORS[relation](versioned[VALUE_FIELD], operand)
+
+    def _is_unchanged(self, start: bytes, end: bytes, count: int, revision: int) -> bool:
+        """Return whether a range has exactly `count` keys, none of which was written after `revision`.
+
+        This reads the keys themselves and not the history, of which each replica keeps a different amount.
+        """
+        self._charge(_RANGE_BYTES + count * _RANGE_KEY_BYTES)
+        end = end or limits.KEYS_END
+        keys = self._state.keys_in(start, end, count + 1) if start < end else []
+        self._charge(sum(map(len, keys)))
+        if len(keys) != count:
+            return False
+        for at in range(0, count, READ_KEYS):
+            found = [*filter(None, self._state.read_all(keys[at : at + READ_KEYS]).values())]
+            self._charge(sum([len(versioned[VALUE_FIELD]) for versioned in found]))
+            if any(versioned[REVISION_FIELD] > revision for versioned in found):
+                return False
+        return True
 
     def execute_op(self, kind: int, *operands: Any) -> Any:
         """Execute one operation of a transaction, and return its result."""
@@ -282,23 +319,37 @@ def _parse_integer(key: bytes, value: bytes) -> int:
 def _parse_decimal(key: bytes, value: bytes) -> Decimal:
     number = decimals.parse(value)
     if number is None:
-        message = f"the value of {shown(key)} is {shown(value)}, which cannot be compared as a decimal number"
+        message = f"the value of {shown(key)} is {shown(value)}, which is not a decimal number"
         raise CommandFailed(NOT_A_NUMBER, message, key=key)
     return number
 
 
-def _out_of_range(key: bytes, current: int, delta: int, lower: int, upper: int) -> CommandFailed:
+def _add_integer(key: bytes, stored: bytes, delta: int, minimum: int | None, maximum: int | None) -> int:
+    current = _parse_integer(key, stored)
     total = current + delta
-    name, bound = ("min", lower) if total < lower else ("max", upper)
-    calculation = f"{current} {'-' if delta < 0 else '+'} {abs(delta)}"
+    if total < (lower := INTEGER_MIN if minimum is None else minimum):
+        raise _out_of_range(key, current, delta, total, "min", lower)
+    if total > (upper := INTEGER_MAX if maximum is None else maximum):
+        raise _out_of_range(key, current, delta, total, "max", upper)
+    return total
+
+
+def _add_decimal(key: bytes, stored: bytes, delta: bytes, minimum: bytes | None, maximum: bytes | None) -> str:
+    text = decimals.add(_parse_decimal(key, stored), Decimal(delta.decode()))
+    if text is None:
+        message = f"the exact sum for {shown(key)} would be longer than the limit of {decimals.BYTES_MAX} characters"
+        raise CommandFailed(OUT_OF_RANGE, message, key=key)
+    total = text.decode()
+    for name, bound, exceeds in (("min", minimum, operator.lt), ("max", maximum, operator.gt)):
+        if bound is not None and exceeds(Decimal(total), Decimal(bound.decode())):
+            raise _out_of_range(key, stored.decode(), delta.decode(), total, name, bound.decode())
+    return total
+
+
+def _out_of_range(
+    key: bytes, current: int | str, delta: int | str, total: int | str, name: str, bound: int | str
+) -> CommandFailed:
+    calculation = f"{current} + {delta}".replace("+ -", "- ")
     side = "below" if name == "min" else "above"
     message = f"{shown(key)} would be {total} ({calculation}), which is {side} the {name} of {bound}"
     return CommandFailed(OUT_OF_RANGE, message, key=key, value=current, by=delta, **{name: bound})
-
-
-def _compare(actual: Any, relation: int, operand: Any) -> bool:
-    if relation == EQUAL:
-        return bool(actual == operand)
-    if relation == NOT_EQUAL:
-        return bool(actual != operand)
-    return bool(actual < operand if relation == LESS else actual > operand)

@@ -21,6 +21,7 @@ from vaultdb.kv.commands import (
     GET,
     GET_REVISION,
     GREATER,
+    GREATER_OR_EQUAL,
     INCREMENT,
     INTEGER_MAX,
     INTEGER_MIN,
@@ -29,12 +30,20 @@ from vaultdb.kv.commands import (
     NUMBER,
     OP_KEY_FIELD,
     PUT,
+    RANGE,
     REVISION,
     STATE,
     VALUE,
 )
 from vaultdb.limits import SESSION_BYTES_MAX
-from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_NUMBERS, COMMANDS_WITH_TAPES, FIRST, NEWEST
+from vaultdb.versions import (
+    COMMANDS_WITH_AUTHORS,
+    COMMANDS_WITH_NUMBERS,
+    COMMANDS_WITH_RANGES,
+    COMMANDS_WITH_TAPES,
+    FIRST,
+    NEWEST,
+)
 
 RawArray = list[Any]
 """A command, operation or comparison as msgpack decodes it: a list with the fields of its type in commands.py.
@@ -107,9 +116,9 @@ def is_valid_command(command: object, version: int = FIRST.commands) -> TypeGuar
     if type(kind) is not int:
         return False
     check = _VALIDATORS.get(kind)
-    if check is None or _MIN_VERSIONS.get(kind, version) > version or not check(command):
+    if check is None or not check(command):
         return False
-    return version >= NEWEST.commands or kind != commands.TXN or version >= _version_needed(command)
+    return version >= NEWEST.commands or version >= _version_needed(command)
 
 
 def _is_put(command: RawArray) -> bool:
@@ -131,10 +140,20 @@ def _is_transaction(command: RawArray) -> bool:
     return all(map(_is_compare, compares)) and all(map(_is_op, then)) and all(map(_is_op, otherwise))
 
 
-def _version_needed(transaction: RawArray) -> int:
-    _, compares, then, otherwise = transaction
+def _version_needed(command: RawArray) -> int:
+    """Return the first version in which a well-formed command exists.
+
+    Replicas that run an older program refuse the command, so newer ones must refuse it until that version is active.
+    """
+    _, compares, then, otherwise = command if command[KIND_FIELD] == commands.TXN else (0, [], [command], [])
     targets = {target for _, target, _, _ in compares}
     kinds = {op[KIND_FIELD] for op in chain(then, otherwise)}
+    if (
+        RANGE in targets
+        or any(relation > GREATER for _, _, relation, _ in compares)
+        or any(op[KIND_FIELD] == INCREMENT and type(op[2]) is bytes for op in chain(then, otherwise))
+    ):
+        return COMMANDS_WITH_RANGES
     if APPEND in kinds or LAST in kinds:
         return COMMANDS_WITH_TAPES
     if NUMBER in targets:
@@ -148,6 +167,8 @@ def _is_increment(command: RawArray) -> bool:
     if len(command) != 5:
         return False
     _, key, delta, minimum, maximum = command
+    if _is_decimal(delta):
+        return _is_key(key) and all(bound is None or _is_decimal(bound) for bound in (minimum, maximum))
     return _is_key(key) and _is_integer(delta, INTEGER_MIN) and _is_bound(minimum) and _is_bound(maximum)
 
 
@@ -207,11 +228,6 @@ _VALIDATORS: dict[int, Callable[[RawArray], bool]] = {
     commands.SESSION_KEEP: _is_session,
     commands.SESSION_CLOSE: _is_session,
 }
-_MIN_VERSIONS: dict[int, int] = {APPEND: COMMANDS_WITH_TAPES}
-"""The first command version of each kind that was added later.
-
-Replicas that run an older program refuse such a command, so newer ones must refuse it too until its version is active.
-"""
 
 
 def _is_op(op: object) -> bool:
@@ -239,7 +255,11 @@ def _is_compare(compare: object) -> bool:
     if type(compare) is not list or len(compare) != 4:
         return False
     key, target, relation, operand = compare
-    if type(key) is not bytes or not key or type(target) is not int or type(relation) is not int:
+    if type(key) is not bytes or type(target) is not int or type(relation) is not int:
+        return False
+    if target == RANGE:
+        return relation == EQUAL and _is_range_state(operand)
+    if not key:
         return False
     if target == STATE:
         if relation != EQUAL or type(operand) is not list:
@@ -250,11 +270,22 @@ def _is_compare(compare: object) -> bool:
         return all(_is_integer(number, 0) for number in operand)
     if target == EXISTS:
         return relation == EQUAL and type(operand) is bool
-    if not EQUAL <= relation <= GREATER:
+    if not EQUAL <= relation <= GREATER_OR_EQUAL:
         return False
     if target == NUMBER:
-        return type(operand) is bytes and decimals.parse(operand) is not None
+        return _is_decimal(operand)
     return _is_integer(operand, INTEGER_MIN) if target == REVISION else target == VALUE and type(operand) is bytes
+
+
+def _is_range_state(operand: object) -> bool:
+    if type(operand) is not list or len(operand) != 3:
+        return False
+    end, count, revision = operand
+    return type(end) is bytes and _is_integer(count, 0) and _is_integer(revision, 0)
+
+
+def _is_decimal(text: object) -> bool:
+    return type(text) is bytes and decimals.parse(text) is not None
 
 
 def _is_ttl_and_lease(fields: RawArray) -> bool:

@@ -3,7 +3,7 @@
     {"put": k, "value": v | "value_base64": b, "ttl_ms": n, "lease": id}    ttl_ms or lease, or neither
     {"delete": k}
     {"get": k}
-    {"increment": k, "by": 1, "min": n, "max": n}
+    {"increment": k, "by": 1, "min": n, "max": n}                           integers, or the text of decimal numbers
     {"append": prefix, "value": v | "value_base64": b, "ttl_ms": n}
     {"last": prefix}                                                        only in a transaction
 
@@ -13,7 +13,7 @@ A conditional write becomes a transaction, so that the state machine checks the 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from vaultdb.api.model.idempotency import IdempotencyKey, derive_id
@@ -60,6 +60,19 @@ def parse_operation(fields: dict[str, Any]) -> Op:
     if verb == "last":
         return commands.op_last(key)
     return commands.op_delete(key) if verb == "delete" else commands.op_get(key)
+
+
+def compare_range(bounds: Mapping[str, bytes], count: int, revision: int) -> commands.Compare:
+    """Build the comparison that a range is unchanged. Raises BadRequest or TooLarge.
+
+    `bounds` has a "prefix", a "start", an "end" or several of them, so it can describe the part of a prefix that a scan
+    with a limit has read.
+    """
+    if not bounds:
+        raise BadRequest("the comparison has no range; give a prefix, a start or an end")
+    prefix = bounds.get("prefix", b"")
+    end = min(filter(None, (commands.end_of_prefix(prefix), bounds.get("end"))), default=b"")
+    return commands.compare_range(max(prefix, bounds.get("start", b"")), end, count, revision)
 
 
 def as_command(operation: Op) -> Command:

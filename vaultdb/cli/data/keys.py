@@ -13,6 +13,7 @@ from vaultdb.cli.connection import EXIT_NO, data_command, exit_with_error
 from vaultdb.cli.console import DataCommand
 from vaultdb.cli.durations import Duration
 from vaultdb.cli.moments import MOMENT
+from vaultdb.errors import Incomplete, VaultError
 
 if TYPE_CHECKING:
     from vaultdb.client._core.history import Moment
@@ -133,7 +134,14 @@ def delete(
     if (keys != ()) + (prefix is not None) + everything != 1:
         raise click.UsageError("give either keys, --prefix or --all")
     if keys:
-        deleted = sum(client.delete(key) for key in keys)
+        deleted = 0
+        try:
+            for key in keys:
+                deleted += client.delete(key)
+        except VaultError as error:
+            if deleted:
+                raise Incomplete(deleted, error) from error
+            raise
     elif prefix == "":
         raise click.UsageError("an empty prefix matches every key; to delete them all, use --all")
     else:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, TypeVar
 
-from vaultdb import limits
+from vaultdb import decimals, limits
 from vaultdb.api.model import levels, operations, ranges
 from vaultdb.api.model.errors import too_many_operations, with_position
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
@@ -145,12 +145,16 @@ def _text(_: str, word: bytes) -> str:
     return word.decode("latin-1")
 
 
+def _amount(name: str, text: bytes) -> commands.Amount:
+    return text if decimals.has_point_or_exponent(text) else integer(name, text)
+
+
 IF = b"IF"
 _OPTIONS: Mapping[bytes, Options] = {
     b"PUT": {b"TTL": integer, b"LEASE": _text, IF: revision},
     b"DELETE": {IF: revision},
     b"GET": {IF: revision},
-    b"INCREMENT": {b"BY": integer, b"MIN": integer, b"MAX": integer, IF: revision},
+    b"INCREMENT": {b"BY": _amount, b"MIN": _amount, b"MAX": _amount, IF: revision},
     b"APPEND": {b"TTL": integer},
     b"LAST": {},
 }
@@ -214,18 +218,27 @@ def parse_each(
 
 _FIRST_SECTIONS = (b"IF", b"THEN")
 _NEXT_SECTIONS: Mapping[bytes, tuple[bytes, ...]] = {b"IF": (b"THEN",), b"THEN": (b"ELSE",), b"ELSE": ()}
-_RELATIONS = {b"=": commands.EQUAL, b"!=": commands.NOT_EQUAL, b"<": commands.LESS, b">": commands.GREATER}
+_RELATIONS = {symbol.encode(): relation for symbol, relation in commands.RELATIONS.items()}
+_BOUNDS: Options = {b"PREFIX": _bound, b"START": _bound, b"END": _bound}
 
 
 def _parse_comparison(words: ArgumentReader) -> commands.Compare:
     what = words.take("a comparison").upper()
     if what in (b"EXISTS", b"MISSING"):
         return commands.compare_exists(words.take("the key"), what == b"EXISTS")
+    if what == b"UNCHANGED":
+        bounds = {name.decode().lower(): bound for name, bound in words.options(_BOUNDS).items()}
+        state = words.options({b"COUNT": integer, b"SINCE": revision})
+        if len(state) != 2:
+            raise BadRequest("the syntax is UNCHANGED [PREFIX prefix] [START start] [END end] COUNT n SINCE revision")
+        return operations.compare_range(bounds, state[b"COUNT"], state[b"SINCE"])
     if what not in (b"REVISION", b"VALUE", b"NUMBER"):
-        raise BadRequest(f"a comparison begins with REVISION, VALUE, NUMBER, EXISTS, MISSING, not {shown(what)}")
+        raise BadRequest(
+            f"a comparison begins with REVISION, VALUE, NUMBER, EXISTS, MISSING, UNCHANGED, not {shown(what)}"
+        )
     key, relation, operand = words.take("the key"), words.take("the relation"), words.take("what to compare with")
     if relation not in _RELATIONS:
-        raise BadRequest(f"the relation is {shown(relation)}; it must be one of = != < >")
+        raise BadRequest(f"the relation is {shown(relation)}; it must be one of = != < > <= >=")
     if what == b"REVISION":
         return commands.compare_revision(key, revision("the revision", operand), _RELATIONS[relation])
     compare = commands.compare_number if what == b"NUMBER" else commands.compare_value

@@ -85,7 +85,7 @@ def _limit(name: str, text: bytes) -> int:
     return limit
 
 
-_LIMIT = {b"LIMIT": _limit}
+_LIMIT: grammar.Options = {b"LIMIT": _limit, b"FINAL": None}
 _SCAN: grammar.Options = {**RANGE, **_LIMIT, b"REVERSE": None, b"KEYS": None}
 
 
@@ -97,6 +97,7 @@ async def _scan(node: Node, session: RedisSession, arguments: Arguments) -> Repl
         options.get(b"LIMIT"),
         keys_only=b"KEYS" in options,
         reverse=b"REVERSE" in options,
+        is_final=b"FINAL" in options,
     )
     return await _read_page(node, session, plan)
 
@@ -104,7 +105,9 @@ async def _scan(node: Node, session: RedisSession, arguments: Arguments) -> Repl
 async def _next(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
     options = grammar.parse_options(arguments[1:], _LIMIT)
     cursor = arguments[0].decode("latin-1")
-    return await _read_page(node, session, ScanSpec(limit=options.get(b"LIMIT"), cursor=cursor))
+    return await _read_page(
+        node, session, ScanSpec(limit=options.get(b"LIMIT"), cursor=cursor, is_final=b"FINAL" in options)
+    )
 
 
 async def _read_page(node: Node, session: RedisSession, plan: ScanSpec) -> Reply:
@@ -143,9 +146,9 @@ COMMANDS = (
         _get, plan=partial(_plan_single_read, _get_reply)),
     native_command("values level key+", "Values of keys, at a read level",
         _values, plan=partial(_plan_single_read, _values_reply)),
-    native_command(f"scan level [{RANGE_USAGE}] [LIMIT count] [REVERSE] [KEYS]",
+    native_command(f"scan level [{RANGE_USAGE}] [LIMIT count] [REVERSE] [KEYS] [FINAL]",
         "The first keys of a range, with their values and revisions", _scan),
-    native_command("next cursor [LIMIT count]", "The next ones of the same state", _next),
+    native_command("next cursor [LIMIT count] [FINAL]", "The next ones of the same state", _next),
     native_command("cluster", "The id of the node's cluster", _cluster),
     native_command("leader", "The node that leads", _leader),
 )  # fmt: skip

@@ -37,6 +37,11 @@ def _revision(result: WriteResult) -> Reply:
     return result.revision
 
 
+def _op_reply(result: Reply) -> Reply:
+    """Return the result of an operation as a reply, in which a decimal sum is a bulk string."""
+    return result.encode() if isinstance(result, str) else result
+
+
 # One operation.
 
 
@@ -58,7 +63,7 @@ def _plan_single(verb: bytes, arguments: Arguments) -> WritePlan:
 _SINGLE_REPLIES: dict[int, Callable[[WriteResult], Reply]] = {
     commands.PUT: _revision,
     commands.DELETE: lambda result: [result.revision, result.keys],
-    commands.INCREMENT: lambda result: [result.revision, result.body],
+    commands.INCREMENT: lambda result: [result.revision, _op_reply(result.body)],
     commands.APPEND: lambda result: [result.revision, result.body],
 }
 
@@ -82,7 +87,7 @@ def _plan_txn(arguments: Arguments) -> WritePlan:
         return [
             result.revision,
             int(result.succeeded),
-            *(result.revision if op[commands.KIND_FIELD] == commands.PUT else one for op, one in executed),
+            *(result.revision if op[commands.KIND_FIELD] == commands.PUT else _op_reply(one) for op, one in executed),
         ]
 
     return WritePlan(command, answer)
@@ -135,7 +140,7 @@ def _item_reply(position: int, item: BatchItem, outcome: BatchOutcome) -> Reply:
 _ITEM_REPLIES: dict[int, Callable[[WriteResult], Reply]] = {
     commands.PUT: _revision,
     commands.DELETE: lambda result: result.keys,
-    commands.INCREMENT: lambda result: result.body,
+    commands.INCREMENT: lambda result: _op_reply(result.body),
     commands.APPEND: lambda result: result.body,
 }
 
