@@ -47,6 +47,15 @@ class ArgumentReader:
         self._next += 1
         return self._words[self._next - 1]
 
+    def take_counted(self, what: str) -> Sequence[bytes]:
+        """Consume a count and then that many arguments, and return the arguments. Raises BadRequest."""
+        count = integer(what, self.take(what))
+        left = len(self._words) - self._next
+        if not 1 <= count <= left:
+            raise BadRequest(f"{what} is {count}; it must be at least 1, and at most the {left} arguments that follow")
+        self._next += count
+        return self._words[self._next - count : self._next]
+
     def options(self, allowed: Options) -> dict[bytes, Any]:
         """Consume the options that come next, in any order, and return their values by name. Raises BadRequest."""
         found: dict[bytes, Any] = {}

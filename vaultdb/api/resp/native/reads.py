@@ -7,7 +7,6 @@ from functools import partial
 from itertools import accumulate
 
 from vaultdb import limits
-from vaultdb.api.model.admin import MEMBERS_HERE, AdminRequest
 from vaultdb.api.model.node import Node, read_parts
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.results import ReadValues, Versioned
@@ -129,12 +128,12 @@ async def _read_page(node: Node, session: RedisSession, plan: ScanSpec) -> Reply
 
 
 async def _cluster(node: Node, _: RedisSession, __: Arguments) -> Reply:
-    membership = await node.admin(AdminRequest(MEMBERS_HERE, None))
+    membership = await node.members(is_stale=True)
     return str(membership.get("cluster_id", "")).encode()
 
 
 async def _leader(node: Node, _: RedisSession, __: Arguments) -> Reply:
-    membership = await node.admin(AdminRequest(MEMBERS_HERE, None))
+    membership = await node.members(is_stale=True)
     for member in membership.get("members", ()):
         if member["id"] == membership["leader"] and member["name"] is not None:
             return [member["name"].encode(), member["host"].encode(), member["http_port"], member["native_port"]]

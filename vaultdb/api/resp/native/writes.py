@@ -81,16 +81,16 @@ def _plan_txn(arguments: Arguments) -> WritePlan:
     if (puts := grammar.put_only_transaction(arguments)) is not None:
         return WritePlan(puts, partial(_put_only_reply, len(puts.then)))
     command = grammar.parse_transaction(ArgumentReader(arguments))
+    return WritePlan(command, partial(_txn_reply, command))
 
-    def answer(result: WriteResult) -> Reply:
-        executed = zip(command.then if result.succeeded else command.otherwise, result.op_results, strict=True)
-        return [
-            result.revision,
-            int(result.succeeded),
-            *(result.revision if op[commands.KIND_FIELD] == commands.PUT else _op_reply(one) for op, one in executed),
-        ]
 
-    return WritePlan(command, answer)
+def _txn_reply(command: commands.Txn, result: WriteResult) -> Reply:
+    executed = zip(command.then if result.succeeded else command.otherwise, result.op_results, strict=True)
+    return [
+        result.revision,
+        int(result.succeeded),
+        *(result.revision if op[commands.KIND_FIELD] == commands.PUT else _op_reply(one) for op, one in executed),
+    ]
 
 
 def _put_only_reply(count: int, result: WriteResult) -> Reply:
@@ -125,15 +125,22 @@ async def execute_batch(
 
 
 def _parse_item(words: ArgumentReader) -> BatchItem:
-    return batches.batch_item(*grammar.parse_operation(words))
+    if words.peek() != b"TXN":
+        return batches.batch_item(*grammar.parse_operation(words))
+    words.take("an operation")
+    arguments = words.take_counted("the argument count of TXN")
+    command = grammar.put_only_transaction(arguments) or grammar.parse_transaction(ArgumentReader(arguments))
+    return batches.transaction_item(command)
 
 
 def _item_reply(position: int, item: BatchItem, outcome: BatchOutcome) -> Reply:
-    kind, key, _, _ = item
+    kind, _, _, command = item
     if isinstance(outcome, VaultError):
-        return native_error_reply(outcome, operation=f"operations[{position}]", key=key.decode(errors="replace"))
+        return native_error_reply(outcome, **batches.error_position(position, item))
     if not isinstance(outcome, WriteResult):
         return None if outcome is None else [*outcome[:2]]
+    if kind == commands.TXN and isinstance(command, commands.Txn):
+        return _txn_reply(command, outcome)
     return _ITEM_REPLIES[kind](outcome)
 
 
