@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import deepcopy
+from decimal import Decimal
 from numbers import Number
 from typing import Any
 
@@ -41,16 +43,22 @@ class _Operand:
         self._what = what
 
     def __eq__(self, other: object) -> Comparison:  # type: ignore[override]
-        return Comparison(self._key, self._what, "=", other)
+        return Comparison(self._key, self._what, "=", _copied(other))
 
     def __ne__(self, other: object) -> Comparison:  # type: ignore[override]
-        return Comparison(self._key, self._what, "!=", other)
+        return Comparison(self._key, self._what, "!=", _copied(other))
 
     def __lt__(self, other: Any) -> Comparison:
-        return Comparison(self._key, self._what, "<", other)
+        return Comparison(self._key, self._what, "<", _copied(other))
 
     def __gt__(self, other: Any) -> Comparison:
-        return Comparison(self._key, self._what, ">", other)
+        return Comparison(self._key, self._what, ">", _copied(other))
+
+    def __le__(self, other: Any) -> Comparison:
+        return Comparison(self._key, self._what, "<=", _copied(other))
+
+    def __ge__(self, other: Any) -> Comparison:
+        return Comparison(self._key, self._what, ">=", _copied(other))
 
 
 class Key:
@@ -70,12 +78,12 @@ class Key:
 
     @property
     def revision(self) -> _Operand:
-        """The revision of the key, or 0 if it does not exist. Supports ==, !=, < and >."""
+        """The revision of the key, or 0 if it does not exist. Supports ==, !=, <, <=, > and >=."""
         return _Operand(self._name, "revision")
 
     @property
     def value(self) -> _Operand:
-        """The value of the key. `<` and `>` with a number compare numerically, and the transaction fails with
+        """The key's value. `<`, `<=`, `>` and `>=` compare a number numerically, and the transaction fails with
         NotANumber if the stored value is not a number. With the codec DECIMAL, so do `==` and `!=`. Everything else is
         compared byte by byte. A missing key differs from every value, and is neither less nor greater.
 
@@ -92,7 +100,7 @@ class Key:
         return Comparison(self._name, "exists", "=", False)
 
     def put(self, value: Any, *, ttl_s: float | None = None, lease: Any = None) -> Operation:
-        return Put(self._name, value, ttl_ms_of(ttl_s), lease_of(lease))
+        return Put(self._name, _copied(value), ttl_ms_of(ttl_s), lease_of(lease))
 
     def delete(self) -> Operation:
         return Delete(self._name)
@@ -100,7 +108,9 @@ class Key:
     def get(self) -> Operation:
         return Get(self._name)
 
-    def increment(self, by: int = 1, *, min: int | None = None, max: int | None = None) -> Operation:
+    def increment(
+        self, by: int | Decimal = 1, *, min: int | Decimal | None = None, max: int | Decimal | None = None
+    ) -> Operation:
         """Increment the key. If the sum would be outside `min` to `max`, the whole transaction fails with
         OutOfRange.
         """
@@ -108,7 +118,7 @@ class Key:
 
     def append(self, value: Any, *, ttl_s: float | None = None) -> Operation:
         """Append `value` to the tape (a sequence of numbered keys) whose prefix is this key."""
-        return Append(prefix_of(self._name), value, ttl_ms_of(ttl_s))
+        return Append(prefix_of(self._name), _copied(value), ttl_ms_of(ttl_s))
 
     def last_number(self) -> Operation:
         """Read the number of the last entry appended to the tape (a sequence of numbered keys) whose prefix is this
@@ -117,11 +127,23 @@ class Key:
         return Last(prefix_of(self._name))
 
 
+def _copied(value: Any) -> Any:
+    """Return a copy of a value that is encoded later, so that the program may change the original meanwhile."""
+    if isinstance(value, bytes | str | int | float):
+        return value
+    if isinstance(value, memoryview):
+        return memoryview(value.tobytes())
+    try:
+        return deepcopy(value)
+    except Exception:  # noqa: BLE001 - A codec may accept an object that cannot be copied.
+        return value
+
+
 def compare_of(comparison: Comparison, codec: Codec[Any], encode: Callable[[Any], bytes]) -> Comparison:
     """Return the comparison with its operand encoded for the server. Raises BadRequest."""
     name, what, relation, operand = comparison
     is_number = isinstance(operand, Number) and not isinstance(operand, bool)
-    if what == "value" and is_number and (relation in ("<", ">") or codec is DECIMAL):
+    if what == "value" and is_number and (relation not in ("=", "!=") or codec is DECIMAL):
         if reads_decimal_text(codec):
             return comparison._replace(what="number", operand=str(operand))
         if not preserves_order(codec):
