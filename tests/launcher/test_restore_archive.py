@@ -39,7 +39,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
     archive = tmp_path_factory.mktemp("original") / "archive"
     with ArchivedCluster.writing(archive) as cluster:
         for last in (2, 4, 6, 8):
-            cluster.write(*((commands.PUT, [b"k", b"%d" % r, limits.TOKENS_KEY, b"t"]) for r in (last - 1, last)))
+            cluster.write(*((commands.PUT, [b"k", b"%d" % r, limits.TOKENS_KEY, b"{}"]) for r in (last - 1, last)))
             if last == 4:
                 cluster.base()
     return archive
@@ -146,8 +146,8 @@ def test_timelines_that_overlap_must_be_chosen_by_name(archive: Path, start_s: i
         for _ in range(2):
             second.write(commands.put([(b"k", b"100")]))
     assert value_at(archive, Until(time_ms=START_MS + 2_000)) == value_at(archive, Until(revision=4)) == 4
-    with pytest.raises(BadRequest, match="--timeline") if start_s == 3 else contextlib.nullcontext():
-        assert value_at(archive, Until()) == 100
+    with pytest.raises(BadRequest, match="--timeline"):
+        value_at(archive, Until())
     with pytest.raises(BadRequest, match="--timeline"):
         value_at(archive, Until(revision=1))
     assert replay.choose_timeline(open_store(str(archive)), Until(), second.timeline.name).name == second.timeline.name

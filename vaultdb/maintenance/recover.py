@@ -148,7 +148,9 @@ def _build_data_dir(
     verify.read_all(state, manifest)
     alone = configuration.with_nodes(config, (node.me,), _SOURCE)
     with progress.display("recover", manifest.total_bytes) as advance:
-        cluster_id = restore.make_nodes(alone, [work / node.name], [node], state, manifest, revisions_bump, advance)
+        cluster_id = restore.make_nodes(
+            alone, [work / node.name], [node], state, manifest, revisions_bump, advance
+        ).cluster_id
     old_identity, identity = (directory / node.identity_path.name for directory in (source, work / node.name))
     if has_joined := manifest.node == node.id and old_identity.exists():
         shutil.copyfile(old_identity, identity)  # the new identity keeps its listen address

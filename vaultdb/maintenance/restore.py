@@ -1,9 +1,9 @@
 """Creates the data directories of a new cluster from a backup, while none of its nodes is running.
 
 Every node gets its own copy of the database with a bumped revision, and a log that begins at the backup's index. The
-configured nodes become the members of a cluster with a new id, so nodes of the old cluster are ignored. The id is
-derived from the backup, the options and the nodes. The same command therefore gives the same id on every machine, and
-each machine can restore its own node.
+configured nodes become the members of a cluster with a new id, so nodes of the old cluster are ignored. If the nodes
+are on several machines or restored one by one, the id is derived from the backup, the options and the nodes, so that
+each machine can restore its own node. Otherwise it is random, so that clients can tell two restores of a backup apart.
 
 Everything is built under `.restoring` in the data directory, and then renamed into place node by node. No node starts
 while that directory exists, because a partly restored cluster would have only part of the data. A node directory that
@@ -16,23 +16,26 @@ import contextlib
 import hashlib
 import json
 import os
+import secrets
 import shutil
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from vaultdb import limits
 from vaultdb.cluster import preflight, record
 from vaultdb.config import Config, NodeConfig
 from vaultdb.consensus.members.new_log import create_log
 from vaultdb.errors import CorruptData, IoFailed, Unavailable
+from vaultdb.maintenance import restored_tokens
 from vaultdb.maintenance.owner import copy_owner
+from vaultdb.net import hosts
 from vaultdb.runtime import checkpoint, clock, disks
 from vaultdb.runtime.checkpoint import Manifest, ManifestFile
 from vaultdb.runtime.failpoints import reach
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.history.key_history import RestoreGap, with_gap
+from vaultdb.storage.snapshots.inspection import has_tapes
 from vaultdb.supervisor import restore_note
 from vaultdb.supervisor.ownership import DataLock, check_restored, make_data_dir, nearest_existing, restoring_dir
 from vaultdb.versions import Versions
@@ -42,12 +45,23 @@ REVISIONS_BUMP = 1_000_000_000
 10,000 writes per second.
 """
 _CHUNK_BYTES = 1 << 20
+_TAPES_WARNING = (
+    "Warning: if entries were appended to a tape after the restored state, their numbers will be assigned again."
+    " External systems must identify an entry by its id (its key and revision), and not by its number."
+)
+
+
+class NewCluster(NamedTuple):
+    cluster_id: str
+    notice: str
+    """What the operator must know about the tokens and tapes of the new cluster. It may be empty."""
 
 
 class RestoreResult(NamedTuple):
     manifest: Manifest
     revision: int
     """The revision of the restored data. The next write gets a higher revision."""
+    notice: str
 
 
 def restore(
@@ -58,6 +72,7 @@ def restore(
     on_bytes: Callable[[int], None],
     *,
     only: Sequence[NodeConfig] = (),
+    keep_tokens: bool = False,
 ) -> RestoreResult:
     """Create the data directories of all nodes, or of those in `only`, from the backup in `source`.
 
@@ -84,7 +99,9 @@ def restore(
             reach("restore.begun")
             with _removed_on_failure(*places, staging):
                 copy_owner(staging, config.data_path)
-                make_nodes(config, places, nodes, source, manifest, revisions_bump, on_bytes)
+                made = make_nodes(
+                    config, places, nodes, source, manifest, revisions_bump, on_bytes, keep_tokens=keep_tokens
+                )
                 checkpoint.sync_directory(config.data_path)
                 reach("restore.made")
             for node, place in zip(nodes, places, strict=True):
@@ -95,7 +112,7 @@ def restore(
             checkpoint.sync_directory(config.data_path)
         except OSError as error:
             raise IoFailed(f"{error.filename or config.data_path}: {error.strerror}") from error
-    return RestoreResult(manifest, manifest.revision + revisions_bump)
+    return RestoreResult(manifest, manifest.revision + revisions_bump, made.notice)
 
 
 def _put_in_place(place: Path, node: NodeConfig) -> None:
@@ -117,16 +134,22 @@ def make_nodes(
     manifest: Manifest,
     revisions_bump: int,
     on_bytes: Callable[[int], None],
-) -> str:
-    """Durably create the data directories of `nodes` at `places`, and return the id of the new cluster.
+    *,
+    keep_tokens: bool = False,
+) -> NewCluster:
+    """Durably create the data directories of `nodes` at `places`, for a new cluster.
 
     All nodes of `config` are its voters. Raises CorruptData, IoFailed or OSError, and may leave partial data behind.
     """
-    cluster_id = new_cluster_id(config, manifest, revisions_bump)
+    machines = {"" if hosts.is_loopback(address.host) else address.host for address in config.nodes}
+    if len(nodes) == len(config.nodes) and len(machines) == 1:
+        cluster_id = secrets.token_hex(16)
+    else:
+        cluster_id = new_cluster_id(config, manifest, revisions_bump, keep_tokens=keep_tokens)
     databases = _make_databases(places, nodes)
     copy_verified(source, manifest, databases, on_bytes)
     for node, database in zip(nodes, databases, strict=True):
-        in_use = _bump_revision(database, config, manifest, revisions_bump)
+        in_use, notice = _bump_revision(database, config, manifest, revisions_bump, keep_tokens=keep_tokens)
         log_dir = database.parent / node.log_dir.name
         create_log(log_dir, config.cluster.name, node.id, config.nodes, cluster_id, manifest.index, in_use)
         note = restore_note.render_note(manifest.created, manifest.revision)
@@ -134,14 +157,14 @@ def make_nodes(
         copy_owner(database.parent, config.data_path)
         checkpoint.sync_directory(database.parent)
         checkpoint.sync_directory(database.parent.parent)
-    return cluster_id
+    return NewCluster(cluster_id, notice)
 
 
-def new_cluster_id(config: Config, manifest: Manifest, revisions_bump: int) -> str:
+def new_cluster_id(config: Config, manifest: Manifest, revisions_bump: int, *, keep_tokens: bool = False) -> str:
     """Derive the restored cluster's id, 32 hexadecimal digits, from the backup and the configuration."""
     nodes = sorted((address.id, address.name) for address in config.nodes)  # addresses may differ between machines
     state = manifest.document() | {"files": []}  # two replays of an archive give the same state in different files
-    inputs = json.dumps([state, revisions_bump, config.cluster.name, nodes], sort_keys=True)
+    inputs = json.dumps([state, revisions_bump, config.cluster.name, nodes, keep_tokens], sort_keys=True)
     return hashlib.blake2b(inputs.encode(), digest_size=16).hexdigest()
 
 
@@ -222,23 +245,24 @@ def _copy(path: Path, file: ManifestFile, targets: list[Path], on_bytes: Callabl
     return (size_bytes, digest.hexdigest()) == (file.bytes, file.sha256)
 
 
-def _bump_revision(database: Path, config: Config, manifest: Manifest, revisions_bump: int) -> Versions:
-    """Durably raise the database's revision by `revisions_bump`. Also delete its tokens, so that tokens revoked since
-    the backup do not come back.
+def _bump_revision(
+    database: Path, config: Config, manifest: Manifest, revisions_bump: int, *, keep_tokens: bool
+) -> tuple[Versions, str]:
+    """Durably raise the database's revision by `revisions_bump`, and remove its tokens (restored_tokens.py).
 
-    Return the format versions that the data needs. Raises CorruptData if the database's log index, revision or clock
-    differs from the manifest.
+    Return the format versions that the data needs, and a notice for the operator. Raises CorruptData if the database's
+    log index, revision or clock differs from the manifest.
     """
     engine = Engine(database, config.storage, auto_compaction=False)  # There may be no space for a compaction.
     try:
         position = engine.position()
         if position != (manifest.index, manifest.revision, manifest.clock_ms):
             raise CorruptData(f"the database of the backup is at {position}, which is not what its manifest says")
-        voided = dict.fromkeys(engine.existing((limits.TOKENS_KEY,)))
+        tokens = restored_tokens.plan(engine, keep_tokens=keep_tokens)
         bumped = position._replace(revision=position.revision + revisions_bump)
         gap = RestoreGap(position.revision, bumped.revision, clock.wall_ms())
-        engine.write(voided, bumped, with_gap(engine, gap) if engine.retention.rules else {})
+        engine.write(tokens.changes, bumped, with_gap(engine, gap) if engine.retention.rules else {})
         engine.flush()
-        return engine.in_use()
+        return engine.in_use(), "\n".join(filter(None, [_TAPES_WARNING if has_tapes(engine) else "", tokens.notice]))
     finally:
         engine.close()

@@ -54,6 +54,12 @@ def read_all(directory: Path, manifest: Manifest) -> DatabaseSummary:
         return check_state(directory, manifest, advance)
 
 
+def check_history(name: str, found: DatabaseSummary) -> None:
+    """Raise CorruptData if the backup called `name` lacks part of its retained history. Its keys can be restored."""
+    if found.missing_retained:
+        raise CorruptData(f"{name} lacks {found.missing_retained:,} of the records that its retention rules keep")
+
+
 def mark_verified(directory: Path, manifest: Manifest, target_dir: str) -> None:
     """Record that the backup was verified, if it is in `target_dir`, where the nodes look for backups. A failure is
     only logged.

@@ -119,13 +119,13 @@ class HistoryClient:
             raise BadRequest(f"the requested time is in the future; the cluster's time is {format_time(now_ms)}")
         if result.rows:
             return range(first, last + 1)
-        if found.oldest > found.revision:
-            raise Compacted("this node has no history yet: nothing has changed since the store began or was restored")
         if result.is_time_ambiguous:
             raise Compacted(
-                f"it is not certain what was at {format_time(time_ms)}, because the clocks of two leaders"
-                " differed by more than 5 s; ask for a revision, which the history of a key has"
+                f"the state at {format_time(time_ms)} is not certain, because the leader's clock jumped around that"
+                " time; specify a revision instead, which you can find in the history of a key"
             )
+        if found.oldest > found.revision:
+            raise Compacted("this node has no history yet: nothing has changed since the store began or was restored")
         if result.first_timed is None:
             raise Compacted("this node knows no times; they are recorded once `vaultdb cluster upgrade` was called")
         oldest, oldest_ms = result.first_timed

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterator
 from http.client import HTTPResponse
-from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
@@ -135,12 +134,13 @@ def _back_up_one_node(configuration: Config, target: _Target, name: str | None, 
 def _back_up_running_node(configuration: Config, target: _Target, node: NodeConfig) -> None:
     consensus = view.fetch(node, "/status", view.PARALLEL_TIMEOUT_S).get("consensus") or {}
     applied = _receive(configuration, target, _admin_of_one(configuration, node).backup_here)
-    term, index = consensus.get("last_term", "unknown"), consensus.get("last_index", 0)
-    rest = f" To get the rest, stop {node.name} and run the command again." if index > applied else ""
-    click.echo(
-        f"This is what {node.name} had applied, up to index {applied}. Its log ended at term {term}, index {index}."
-        f"{rest} {_ELSEWHERE}"
-    )
+    advice = f"stop {node.name} and run the command again."
+    if (index := consensus.get("last_index")) is None:
+        log = f"It did not report the end of its log, which may have more. To be sure, {advice}"
+    else:
+        log = f"Its log ended at term {consensus.get('last_term', 'unknown')}, index {index}."
+        log += f" To get the rest, {advice}" if index > applied else ""
+    click.echo(f"This is what {node.name} had applied, up to index {applied}. {log} {_ELSEWHERE}")
 
 
 def _admin_of_one(configuration: Config, node: NodeConfig) -> ClusterAdmin:
@@ -178,24 +178,34 @@ def _receive(configuration: Config, target: _Target, begin: Callable[[], HTTPRes
 def verify_backup(options: ClusterOptions, directory: str) -> None:
     """Verify the checksum of every file, and read every key. DIR is not changed.
 
-    DIR may also be an archive. The latest state of each of its timelines is then restored and read.
+    DIR may also be an archive. The latest state of each of its timelines is then restored and read, and a gap in
+    the log is an error.
     """
     if reader.is_archive(directory):
-        for timeline in replay.restorable_timelines(open_store(directory)):
-            _report_intact(f"{directory}, timeline {timeline.name},", *verification.verify_timeline(timeline))
-            for before, after in pairwise(timeline.spans()):
-                click.echo(
-                    f"Its log has a gap between the revisions {before.last.revision} and {after.first.revision}."
-                )
+        _verify_archive(directory)
         return
     path = Path(directory)
     manifest = verify.load(path)
     with progress.display("checksums", manifest.total_bytes) as advance:
         verify.check_files(path, manifest, advance)
     found = verify.read_all(path, manifest)
+    verify.check_history(str(path), found)
     with contextlib.suppress(ConfigInvalid):  # verifying a backup does not require a configuration
         verify.mark_verified(path, manifest, options.load()[0].backup.target_dir)
     _report_intact(str(path), manifest, found)
+
+
+def _verify_archive(location: str) -> None:
+    """Verify every timeline, so that a fault in an old one does not hide the condition of the current one."""
+    store, faults = open_store(location), []
+    replay.restorable_timelines(store)
+    for timeline in reader.timelines(store):
+        try:
+            _report_intact(f"{location}, timeline {timeline.name},", *verification.verify_timeline(timeline))
+        except CorruptData as error:
+            faults.append(str(error))
+    if faults:
+        raise CorruptData("\n".join(faults))
 
 
 def _report_intact(name: str, manifest: Manifest, found: verify.DatabaseSummary) -> None:

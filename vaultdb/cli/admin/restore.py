@@ -14,11 +14,13 @@ from vaultdb.cli.moments import MOMENT
 from vaultdb.cli.options import ClusterOptions, cluster_options, find_node
 from vaultdb.cli.paths import ARCHIVE, TIMELINE
 from vaultdb.config import Config
-from vaultdb.errors import BadRequest, CorruptData
+from vaultdb.errors import CorruptData
 from vaultdb.maintenance import progress, restore, verify
-from vaultdb.maintenance.archive import reader, replay
+from vaultdb.maintenance.archive import lineage, reader, replay
 from vaultdb.maintenance.archive.store import local_path, open_store
 from vaultdb.supervisor.ownership import nearest_existing
+
+KEEP_TOKENS = click.option("--keep-tokens", is_flag=True, help="Keep the tokens too. This undoes later revocations.")
 
 
 @click.command("restore")
@@ -32,16 +34,15 @@ from vaultdb.supervisor.ownership import nearest_existing
     "--bump-revisions",
     "bump",
     type=click.IntRange(1, 1 << 50),
-    default=restore.REVISIONS_BUMP,
-    show_default=True,
     metavar="N",
-    help="Must exceed the number of writes since the backup.",
+    help="Must exceed the number of writes since the backup; default: a billion, or more if the archive requires it.",
 )
 @click.option("--node", "names", metavar="NODE", multiple=True, help="Restore only this node; repeatable.")
+@KEEP_TOKENS
 @exit_on_termination()
 def restore_backup(
-    options: ClusterOptions, source: str, moment: int | datetime | None, timeline: str | None, bump: int,
-    names: tuple[str, ...],
+    options: ClusterOptions, source: str, moment: int | datetime | None, timeline: str | None, bump: int | None,
+    names: tuple[str, ...], keep_tokens: bool,
 ) -> None:  # fmt: skip
     """Initialise a new cluster from a backup or an archive.
 
@@ -58,22 +59,36 @@ def restore_backup(
             raise click.UsageError(f"--at and --timeline require an archive, but {source} is a single backup.")
     restore.check_targets(configuration, nodes)
     with (
-        _backup_from_archive(configuration, source, moment, timeline, bump) if backup is None else nullcontext(backup)
+        _backup_from_archive(configuration, source, moment, timeline) if backup is None else nullcontext(backup)
     ) as directory:
         manifest = verify.load(directory)
-        verify.read_all(directory, manifest)
+        archives = [source if backup is None else "", configuration.backup.archive]
+        bump = lineage.choose_bump(archives, manifest.revision, bump, must_agree=bool(names), warn=_warn)
+        found = verify.read_all(directory, manifest)
+        try:
+            verify.check_history(source, found)
+        except CorruptData as error:
+            _warn(str(error))
         with progress.display("restore", manifest.total_bytes) as advance:
-            restored = restore.restore(configuration, directory, manifest, bump, advance, only=nodes)
+            restored = restore.restore(
+                configuration, directory, manifest, bump, advance, only=nodes, keep_tokens=keep_tokens
+            )
     names_text = ", ".join(node.name for node in nodes)
+    click.echo(
+        f"The data is that of the cluster {manifest.cluster} (id {manifest.cluster_id or 'unknown'}) at"
+        f" {manifest.created or 'an unknown time'}, and has {found.keys:,} keys."
+    )
     click.echo(
         f"Restored {names_text} in {configuration.data_path} from {source} (revision {manifest.revision}). The next"
         f" revision is {restored.revision + 1}. You can start the new cluster now."
     )
+    if restored.notice:
+        click.echo(restored.notice)
 
 
 @contextmanager
 def _backup_from_archive(
-    configuration: Config, location: str, moment: int | datetime | None, name: str | None, bump: int
+    configuration: Config, location: str, moment: int | datetime | None, name: str | None
 ) -> Iterator[Path]:
     """Replay an archive up to the revision or time `moment`, and yield the temporary backup directory that results. It
     is created on the same disk as the nodes' data, because TMPDIR is often too small.
@@ -82,15 +97,17 @@ def _backup_from_archive(
     timeline = replay.choose_timeline(open_store(location), until, name)
     with replay.temporary_directory(nearest_existing(configuration.data_path)) as scratch:
         target = scratch / "backup"
-        manifest = replay.write_backup(timeline, until, configuration.storage, target, on_damaged_base=_warn)
-        if (later := replay.end_of(timeline).revision - manifest.revision) >= bump:
-            raise BadRequest(f"the archive has {later} later revisions, so --bump-revisions must be higher than that")
+        manifest = replay.write_backup(timeline, until, configuration.storage, target, on_damaged_base=_on_damaged_base)
         click.echo(f"Replayed the timeline {timeline.name} up to revision {manifest.revision}, of {manifest.created}.")
         yield target
 
 
-def _warn(error: CorruptData) -> None:
-    click.echo(f"Warning: a base backup cannot be used: {error}", err=True)
+def _on_damaged_base(error: CorruptData) -> None:
+    _warn(f"a base backup cannot be used: {error}")
+
+
+def _warn(message: str) -> None:
+    click.echo(f"Warning: {message}", err=True)
 
 
 COMMANDS = (restore_backup,)

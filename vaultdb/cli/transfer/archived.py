@@ -80,10 +80,10 @@ def _differing(
     """Merge two sequences that are sorted by key, and yield both states of each key whose values differ."""
     now = next(current, None)
     for then in archived:
-        while now is not None and now.key < then.key:
+        while now is not None and _raw(now.key) < _raw(then.key):
             yield None, now
             now = next(current, None)
-        if now is None or now.key > then.key:
+        if now is None or now.key != then.key:
             yield then, Entry(then.key, None, 0)
             continue
         if now.value != then.value:
@@ -92,6 +92,10 @@ def _differing(
     while now is not None:
         yield None, now
         now = next(current, None)
+
+
+def _raw(key: str) -> bytes:
+    return key.encode(errors="surrogateescape")
 
 
 def _warn(message: str) -> None:

@@ -9,8 +9,8 @@ from __future__ import annotations
 import dataclasses
 import shutil
 import tempfile
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from collections.abc import Callable, Generator, Iterator
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -18,7 +18,7 @@ from vaultdb import __version__
 from vaultdb.config import StorageSettings
 from vaultdb.errors import BadRequest, CorruptData, IoFailed, NotFound
 from vaultdb.maintenance import progress
-from vaultdb.maintenance.archive import reader
+from vaultdb.maintenance.archive import lineage, reader
 from vaultdb.maintenance.archive.format import Position
 from vaultdb.maintenance.archive.reader import Timeline
 from vaultdb.maintenance.archive.store import Store
@@ -79,13 +79,22 @@ def end_of(timeline: Timeline, base: Position | None = None, until: Until = NO_L
 
 def choose_timeline(store: Store, until: Until, name: str | None = None) -> Timeline:
     """Return the timeline (archived cluster history) called `name`, or else the timeline that covers `until`. Raises
-    BadRequest if several cover it.
+    BadRequest if several cover it, or if the one that does may not be the cluster that the caller means.
     """
     found = restorable_timelines(store)
     if name is not None:
-        names = ", ".join(timeline.name for timeline in found)
-        if not (found := [timeline for timeline in found if timeline.name == name]):
-            raise NotFound(f"{store.location} has no timeline {name}; it has {names}")
+        if named := [timeline for timeline in found if timeline.name == name]:
+            return named[0]
+        raise NotFound(f"{store.location} has no timeline {name}; it has {', '.join(one.name for one in found)}")
+    chosen = _covering_timeline(found, until)
+    if until == NO_LIMIT:
+        lineage.check_continues(chosen, reader.timelines(store))
+    elif until.time_ms is not None:
+        lineage.check_continues(chosen, [one for one in found if one.name < chosen.name])
+    return chosen
+
+
+def _covering_timeline(found: list[Timeline], until: Until) -> Timeline:
     if len(found) == 1:
         return found[0]
     firsts = {timeline: timeline.bases()[0] for timeline in found}
@@ -121,7 +130,9 @@ def replayed(
     """
     faults: list[CorruptData] = []
     reached: Position | None = None
-    for base in _bases_to_try(timeline, until):
+    candidates, postponed = _bases_to_try(timeline, until), set()
+    while candidates:
+        base = candidates.pop(0)
         if reached is not None and base.index <= reached.index:
             continue  # Its log has the same damage.
         with ExitStack() as cleanup:
@@ -136,6 +147,11 @@ def replayed(
                     raise
                 on_damaged_base(error)
                 faults.append(error)
+                continue
+            if candidates and base not in postponed and None in replay.engine.retention.complete.values():
+                # A new rule was still copying values. Only a replay from before the rule recovers all its history.
+                postponed.add(base)
+                candidates.insert(1, base)
                 continue
             try:
                 _apply_log(timeline, base, until, replay, display)
@@ -198,6 +214,14 @@ def _apply_log(timeline: Timeline, base: Position, until: Until, replay: Replay,
         is_done = replay.run((entry for first, payloads in batches for entry in enumerate(payloads, first)), advance)
     if until.time_ms is not None and not replay.time_ms:
         raise NotFound("the cluster recorded no times before `vaultdb cluster upgrade`; give a revision")
+    if until.time_ms is not None:
+        with closing(_readable_entries(timeline, replay.position.applied_index, display)) as following:
+            if replay.is_ambiguous(until.time_ms, following):
+                raise NotFound(
+                    f"the state at {time_text(until.time_ms)} is not certain, because the leader's clock jumped around"
+                    f" that time; specify a revision instead. The recorded times lead to revision"
+                    f" {replay.position.revision}"
+                )
     if is_done:
         return
     index, revision, _ = replay.position
@@ -209,6 +233,20 @@ def _apply_log(timeline: Timeline, base: Position, until: Until, replay: Replay,
     if until != NO_LIMIT:
         last = moment_text(revision, reached.time_ms)
         raise NotFound(f"the archive does not have that moment: the timeline {timeline.name} ends at {last}")
+
+
+def _readable_entries(timeline: Timeline, index: int, display: Display) -> Generator[tuple[int, bytes], None, None]:
+    """Yield (index, payload) for the entries after `index`. Missing and damaged ones are skipped, because they must not
+    prevent the restore of an earlier moment.
+    """
+    with display("clock check", None, "entries") as advance:
+        for segment, reading in timeline.read_segments(index):
+            with suppress(CorruptData):
+                first = max(segment.first_index, index + 1)
+                payloads = reading.result()[first - segment.first_index :]
+                yield from enumerate(payloads, first)
+                index = max(index, segment.end.index)
+                advance(len(payloads))
 
 
 def _is_at_or_before(position: Position, until: Until) -> bool:

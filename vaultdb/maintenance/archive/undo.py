@@ -13,13 +13,12 @@ from typing import NamedTuple, Protocol
 
 from vaultdb import limits
 from vaultdb.config import StorageSettings
-from vaultdb.errors import BadRequest, CorruptData, shown
+from vaultdb.errors import CorruptData
 from vaultdb.maintenance.archive import replay
 from vaultdb.maintenance.archive.reader import Timeline
 from vaultdb.maintenance.archive.store import open_store
 from vaultdb.runtime import clock
 from vaultdb.storage.db.engine import Engine
-from vaultdb.storage.db.iterators import RawRow, key_after
 from vaultdb.storage.db.layout import (
     DATA,
     PURGE_RECORDS,
@@ -33,7 +32,6 @@ from vaultdb.storage.snapshots.replay import NO_LIMIT
 _CATCH_UP_MS = 5_000
 """How long to wait for the archive to reach the cluster's revision."""
 _POLL_MS = 250
-_SLICE_ROWS = 2_000
 _REVISION_BYTES = 8
 
 
@@ -68,12 +66,9 @@ class ArchivedKeys:
         self._engine, self._prefix, self._purges, self._cluster = engine, prefix, purges, cluster
 
     def __iter__(self) -> Iterator[ArchivedKey]:
-        """Yield the keys in order, including the purged ones. Raises BadRequest for a key that is not text."""
+        """Yield the keys in order, including the purged ones. Bytes that are not UTF-8 become surrogates."""
         for key, value, revision, is_bound in _keys(self._engine, self._prefix):
-            try:
-                yield ArchivedKey(key.decode(), value, revision, is_bound)
-            except UnicodeDecodeError:
-                raise BadRequest(f"the name of {shown(key)} is not text; choose a longer prefix") from None
+            yield ArchivedKey(key.decode(errors="surrogateescape"), value, revision, is_bound)
 
     def is_purged(self, one: ArchivedKey) -> bool:
         """Return whether a later purge may have erased this value. A value that is still current was never erased."""
@@ -123,7 +118,7 @@ class _Purges:
         self.revision = engine.position().revision
         self._purged: dict[bytes, int] = {}
         """The revision of the last purge of each key, by `_record_name`."""
-        for row, _ in _rows(engine, PURGE_RECORDS, PURGE_RECORDS + limits.KEYS_END):  # each key's newest comes first
+        for row, _ in engine.iterate(PURGE_RECORDS, PURGE_RECORDS + limits.KEYS_END):  # each key's newest comes first
             self._purged.setdefault(row[:-_REVISION_BYTES], purge_record_revision(row))
         keys = _keys(engine, prefix) if self._purged else ()
         self._current = {key: revision for key, _, revision, _ in keys if _record_name(key) in self._purged}
@@ -132,7 +127,8 @@ class _Purges:
         """Return the revisions of the key's last purge and of its current value, or (0, 0) if it was never purged."""
         if not self._purged:
             return 0, 0
-        return self._purged.get(_record_name(key.encode()), 0), self._current.get(key.encode(), 0)
+        raw = key.encode(errors="surrogateescape")
+        return self._purged.get(_record_name(raw), 0), self._current.get(raw, 0)
 
 
 def _timelines_from(timeline: Timeline) -> list[Timeline]:
@@ -163,15 +159,7 @@ def _keys(engine: Engine, prefix: str) -> Iterator[tuple[bytes, bytes, int, bool
     """Yield (key, value, revision, whether it has a ttl or lease) for each key of a client that starts with
     `prefix`.
     """
-    for row, stored in _rows(engine, *data_range(prefix.encode(), prefix.encode() + limits.KEYS_END)):
+    for row, stored in engine.iterate(*data_range(prefix.encode(), prefix.encode() + limits.KEYS_END)):
         if not (key := row[len(DATA) :]).startswith(limits.MESSAGE_PREFIX):
             value, revision, *expiry = decode(stored)
             yield key, value, revision, bool(expiry)
-
-
-def _rows(engine: Engine, low: bytes, high: bytes) -> Iterator[RawRow]:
-    is_all = False
-    while not is_all:
-        rows, is_all = engine.take(low, high, _SLICE_ROWS, limits.MIB)
-        yield from rows
-        low = key_after(rows) if rows else high

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 from vaultdb.config import StorageSettings
 from vaultdb.errors import CorruptData
 from vaultdb.maintenance import progress, verify
@@ -19,12 +21,23 @@ def verify_timeline(timeline: Timeline) -> tuple[Manifest, DatabaseSummary]:
 
     Raises CorruptData, which lists the missing and damaged objects, or another error of replay.py.
     """
-    if faults := [*_base_faults(timeline), *_log_faults(timeline)]:
+    if faults := [*_base_faults(timeline), *_log_faults(timeline), *_missing_parts(timeline)]:
         more = f"; and {len(faults) - _FAULTS_SHOWN} more" if len(faults) > _FAULTS_SHOWN else ""
         raise CorruptData(f"{timeline.store.location}: {'; '.join(faults[:_FAULTS_SHOWN])}{more}")
     with replay.temporary_directory(None) as scratch:
         manifest = replay.write_backup(timeline, NO_LIMIT, StorageSettings(), scratch / "state")
-        return manifest, verify.read_all(scratch / "state", manifest)
+        found = verify.read_all(scratch / "state", manifest)
+    verify.check_history(f"{timeline.store.location}: {timeline.path()}", found)
+    return manifest, found
+
+
+def _missing_parts(timeline: Timeline) -> list[str]:
+    if not (spans := timeline.spans()):
+        return [f"{timeline.path()} has no base backup, so it cannot be restored"]
+    return [
+        f"{timeline.path('log')} has a gap between the revisions {before.last.revision} and {after.first.revision}"
+        for before, after in pairwise(spans)
+    ]
 
 
 def _base_faults(timeline: Timeline) -> list[str]:

@@ -63,6 +63,10 @@ class Applier:
         """Whether the state is due to be hashed, because the timestamp of the last log entry is the first in a new
         hour. The batch ends with that entry, so that every node hashes the same state.
         """
+        self._may_change_rules = False
+        """Whether the last entry names the key of the retention rules. The batch then ends with that entry, because the
+        rules at the end of a batch apply to all of it, and a replay of the log must retain the same changes.
+        """
         self.latencies = Histogram()
         """The latency of the commands that this node proposed, from the start of their batch until the batch was
         written.
@@ -86,6 +90,7 @@ class Applier:
         """Whether `write` must be called before anything else is applied."""
         return (
             self.is_at_hash_point
+            or self._may_change_rules
             or self._machine.unwritten_count >= _UNWRITTEN_MAX
             or self._read_bytes >= _READ_BYTES_MAX
             or 0 < self._batch_deadline_ns <= monotonic_ns()
@@ -114,7 +119,7 @@ class Applier:
         Return None if nothing was applied. After IoFailed, the batch and the backlog are discarded, and their entries
         may be applied again.
         """
-        self.is_at_hash_point = False
+        self.is_at_hash_point = self._may_change_rules = False
         if self._machine.applied_index == self._written_index:
             return None
         began_ns = self._batch_deadline_ns - _BATCH_NS
@@ -146,6 +151,7 @@ class Applier:
         hour = self._machine.clock_ms // _HASH_INTERVAL_MS
         self._machine.begin(index, stamp_ms, behind_ms)
         self.is_at_hash_point = self._machine.clock_ms // _HASH_INTERVAL_MS > hour
+        self._may_change_rules = limits.RETENTION_KEY in payload
         for proposal in proposals:
             if proposal.requests is None:
                 self._counters.proposals_unreadable_total += 1

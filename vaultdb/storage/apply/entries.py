@@ -48,8 +48,18 @@ def decode_entry(index: int, payload: bytes) -> DecodedEntry:
     program, and skipping it would make this replica diverge. An unreadable proposal is its sender's fault and the same
     on every replica, so it just yields no requests.
     """
+    stamp_ms, proposals, behind_ms = _fields(index, payload)
+    return DecodedEntry(stamp_ms, [_decode_proposal(index, proposal) for proposal in proposals], behind_ms)
+
+
+def decode_time(index: int, payload: bytes) -> tuple[int, int | None]:
+    """Return `stamp_ms` and `behind_ms` of any entry, without decoding its proposals. Raises CorruptData."""
+    return (0, None) if payload[:1] == _ARRAY_OF_ONE else _fields(index, payload)[::2]
+
+
+def _fields(index: int, payload: bytes) -> tuple[int, list[object], int | None]:
     if not payload:
-        return DecodedEntry(0, [])
+        return 0, [], None
     try:
         entry = unpack(payload)
     except BadRequest as error:
@@ -59,7 +69,7 @@ def decode_entry(index: int, payload: bytes) -> DecodedEntry:
         stamp_ms, proposals, *rest = entry
         is_time = not rest or (type(rest[0]) is int and abs(rest[0]) < 1 << 62)
         if isinstance(stamp_ms, int) and 0 <= stamp_ms < 1 << 63 and type(proposals) is list and is_time:
-            return DecodedEntry(stamp_ms, [_decode_proposal(index, proposal) for proposal in proposals], *rest)
+            return stamp_ms, proposals, rest[0] if rest else None
     raise CorruptData(f"the log entry at index {index} is not a stamp and a list of proposals")
 
 

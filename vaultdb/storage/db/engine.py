@@ -12,7 +12,7 @@ from __future__ import annotations
 import contextlib
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import NamedTuple
@@ -28,7 +28,7 @@ from vaultdb.kv.store import NO_ROWS, REVISION_FIELD, VALUE_FIELD
 from vaultdb.runtime.checkpoint import sync_directory, write_durably
 from vaultdb.storage.db import statistics, tuning
 from vaultdb.storage.db.event_history import EventHistory
-from vaultdb.storage.db.iterators import DatabaseView, RawRow, ViewCursor, take, take_keys
+from vaultdb.storage.db.iterators import DatabaseView, RawRow, ViewCursor, key_after, take, take_keys
 from vaultdb.storage.db.key_count import KeyCount
 from vaultdb.storage.db.layout import (
     BOOKKEEPING,
@@ -57,6 +57,7 @@ from vaultdb.wire.codec import pack, unpack
 
 _EVERYTHING_END = b"\xff"
 _NO_LIMIT = 1 << 62
+_SLICE_ROWS = 2_000
 _UNREADABLE = re.compile(r"While (pread|reading).*: Input/output error", re.DOTALL)
 """Matches RocksDB's error message for an unreadable disk sector."""
 _CANCELLED = "Shutdown in progress"
@@ -361,6 +362,14 @@ class Engine:
         """
         with self._translate_errors:
             return take(self._db, low, high, keys_max, bytes_max)
+
+    def iterate(self, low: bytes, high: bytes) -> Iterator[RawRow]:
+        """Yield all RocksDB (key, value) pairs in [low, high). Nothing may be written meanwhile."""
+        is_all = False
+        while not is_all:
+            rows, is_all = self.take(low, high, _SLICE_ROWS, limits.MIB)
+            yield from rows
+            low = key_after(rows) if rows else high
 
     def floor(self, key: bytes) -> bytes | None:
         """Return the last raw key at or before `key`, or None."""

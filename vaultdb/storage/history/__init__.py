@@ -7,6 +7,7 @@
     retained_search     answers the same queries from the retained changes, which `key_history` reads
     change_search       lists the changes of a key range in order, from both sources
     time_search         finds the revision at a time of day
+    clock_steps         decides whether a time of day is ambiguous, also for restores
     retention_worker    schedules `prune_job` and `purge_job`, copies the current values for new rules, and
                         rebuilds the index by revision
 

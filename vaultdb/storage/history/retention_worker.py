@@ -15,6 +15,7 @@ a third. This keeps the stored changes at no more than about twice the size of t
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from typing import Protocol
 
 from vaultdb import limits
@@ -155,9 +156,8 @@ class RetentionWorker:
         retention = self._engine.retention
         if not retention.index.is_complete:
             return _IndexJob(self._engine)
-        waiting = [prefix for prefix, since in retention.complete.items() if since is None]
-        if waiting:
-            return _BackfillJob(self._engine, max(waiting, key=len))
+        if backfill := _next_backfill(self._engine):
+            return backfill
         if not self._is_behind and (now_ns < self._next_pass_ns or not retention.extent.rows):
             return None
         self._pass_began_ns, self._next_pass_ns = now_ns, now_ns + PASS_INTERVAL_NS
@@ -169,6 +169,19 @@ class RetentionWorker:
     @property
     def _removed(self) -> int:
         return self._removed_before + (0 if self._pass is None else self._pass.removed)
+
+
+def complete_rules(engine: Engine, after_slice: Callable[[], None]) -> None:
+    """Copy the current values for all new rules without pausing, in a database that no node is using."""
+    while job := _next_backfill(engine):
+        with closing(job):
+            while not job.advance():
+                after_slice()
+
+
+def _next_backfill(engine: Engine) -> _BackfillJob | None:
+    waiting = [prefix for prefix, since in engine.retention.complete.items() if since is None]
+    return _BackfillJob(engine, max(waiting, key=len)) if waiting else None
 
 
 class _IndexJob:

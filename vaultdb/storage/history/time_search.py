@@ -5,19 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from vaultdb import limits
-from vaultdb.kv import rows
 from vaultdb.kv.store import EVENT_CLOCK_MS
 from vaultdb.storage.db.engine import Engine
 from vaultdb.storage.db.iterators import DatabaseView
 from vaultdb.storage.db.layout import HISTORY, history_key
 from vaultdb.storage.db.retention import TIME_SAMPLE_INTERVAL_MS
+from vaultdb.storage.history import clock_steps
 from vaultdb.storage.history.key_history import KeyHistory, RestoreGap, retained_changes
 from vaultdb.storage.history.search import HistoryQuery, RecordedTimes
 from vaultdb.wire.codec import unpack
 from vaultdb.wire.history import SearchResult, TimedRevision
 
-_CLOCK_SKEW_MS = 5_000
-"""The difference between the clocks of two machines that is still considered normal."""
 _SLICE_CHANGES = 100
 
 
@@ -29,9 +27,7 @@ class TimeSearch:
     requested keys at or before the requested time. Those keys were then exactly as at the requested time, even if other
     keys changed in between.
 
-    Recorded time stands still for a long while if a leader's clock was far ahead of its successor's. A later revision
-    may then have been written before the requested time. Such a time is ambiguous, because it is unknown which clock
-    was right.
+    There is no result if a clock step makes the time ambiguous (clock_steps.py).
     """
 
     def __init__(
@@ -112,14 +108,13 @@ class TimeSearch:
         )
 
     def _is_ambiguous(self) -> bool:
-        low, high = rows.time_from(max(self._low + 1, self._oldest)), rows.time_from(self._current + 1)
-        changes, _ = self._view.take(low, high, limits.CLOCK_OFFSETS_MAX, limits.MIB)
-        for key, packed in changes:
-            clock_ms = self._clock_of(int.from_bytes(key[rows.TIME_REVISION_AT :], "big"))
-            wall_clock_ms = clock_ms + rows.parse_time(packed).behind_ms
-            if wall_clock_ms <= min(self._time_ms, rows.parse_time(packed).recorded_ms(clock_ms) - _CLOCK_SKEW_MS):
-                return True
-        return False
+        def clock_of(revision: int) -> int:
+            return self._clock_of(revision) if self._oldest <= revision <= self._current else 0
+
+        view, last_ms = self._view, clock_of(self._low)
+        earlier = clock_steps.periods_until(view, self._low, last_ms, clock_of) if last_ms else []
+        later = clock_steps.periods_between(view, self._low + 1, self._current, clock_of)
+        return clock_steps.is_ambiguous(self._time_ms, last_ms, clock_of(self._low + 1), earlier, later)
 
     def _gap(self) -> RestoreGap | None:
         """Return the range of revisions lost in a restore that the requested time falls into, or None."""

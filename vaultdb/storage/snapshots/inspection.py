@@ -6,6 +6,7 @@ import shutil
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
@@ -16,13 +17,11 @@ from vaultdb.kv import rows as kv_rows
 from vaultdb.kv.machine import AppliedPosition
 from vaultdb.runtime import disks
 from vaultdb.storage.db.engine import Engine
-from vaultdb.storage.db.iterators import key_after
-from vaultdb.storage.db.layout import DATA, KEYSPACE_END, STATE_END
+from vaultdb.storage.db.layout import DATA, KEYSPACE_END, RETAINED, STATE_END, TIME_SAMPLES_END
 from vaultdb.storage.integrity.digest import StateDigest
 
 _TABLE_SUFFIX = ".sst"
 _META_KEYS = 2
-_SLICE_ROWS_MAX = 1_000
 
 
 class DatabaseSummary(NamedTuple):
@@ -30,6 +29,8 @@ class DatabaseSummary(NamedTuple):
     keys: int
     digest: str
     """The state hash (integrity/digest.py)."""
+    missing_retained: int
+    """The number of records that the retention rules have written and not pruned, but that were not found."""
 
 
 @contextmanager
@@ -78,17 +79,15 @@ def inspect(directory: Path, on_keys: Callable[[int], None]) -> DatabaseSummary:
                 reported = digest.keys
         finally:
             digest.close()
-        _read(engine, b"", DATA)
-        _read(engine, STATE_END, KEYSPACE_END)
-        return DatabaseSummary(digest.position, digest.keys, digest.hexdigest())
+        # The state hash does not cover these ranges. Reading them verifies their checksums.
+        others = chain(engine.iterate(b"", DATA), engine.iterate(STATE_END, KEYSPACE_END))
+        missing = engine.retention.extent.rows - sum(RETAINED <= key < TIME_SAMPLES_END for key, _ in others)
+        return DatabaseSummary(digest.position, digest.keys, digest.hexdigest(), max(0, missing))
 
 
-def _read(engine: Engine, low: bytes, high: bytes) -> None:
-    """Read a range that the state hash does not cover, so that its checksums are verified too."""
-    is_all = False
-    while not is_all:
-        rows, is_all = engine.take(low, high, _SLICE_ROWS_MAX, limits.MIB)
-        low = key_after(rows) if rows else high
+def has_tapes(engine: Engine) -> bool:
+    """Return whether anything was ever appended to a tape."""
+    return bool(engine.rows_in(kv_rows.tape(b""), kv_rows.tape(limits.KEYS_END), 1))
 
 
 def recorded_ms(directory: Path) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -14,10 +15,13 @@ from vaultdb.kv import rows
 from vaultdb.kv.machine import AppliedPosition, Result, StateMachine, Store
 from vaultdb.runtime.checkpoint import load
 from vaultdb.storage.apply.applier import Applier
+from vaultdb.storage.apply.entries import decode_time
 from vaultdb.storage.counters import StorageCounters
 from vaultdb.storage.db.cache import ValueCache
 from vaultdb.storage.db.cached_store import CachedStore
 from vaultdb.storage.db.engine import Engine
+from vaultdb.storage.history import clock_steps
+from vaultdb.storage.history.retention_worker import complete_rules
 from vaultdb.storage.snapshots.inspection import link_database, open_read_only
 from vaultdb.storage.snapshots.installation import confirm
 
@@ -78,6 +82,7 @@ class Replay:
         number of entries applied since its last call.
         """
         machine, reported = self._machine, self._machine.applied_index
+        complete_rules(self.engine, self._make_room)
         with contextlib.suppress(_LaterEntry):
             for index, payload in () if machine.is_at_limit else entries:
                 if not self._applier.apply(index, [payload]):
@@ -92,6 +97,29 @@ class Replay:
         on_entries(machine.applied_index - reported)
         return machine.is_at_limit
 
+    def is_ambiguous(self, time_ms: int, following: Iterable[tuple[int, bytes]]) -> bool:
+        """Return whether a clock step makes it uncertain that this state, at which `run` stopped, is that of `time_ms`.
+
+        `following` yields the (index, payload) pairs after it. They are read until clock_steps.HORIZON_MS has passed.
+        """
+        machine = self._machine
+        with contextlib.closing(self.engine.view_with_history()) as view:
+            earlier = clock_steps.periods_until(
+                view, machine.revision + 1, machine.clock_ms, lambda revision: machine.period_starts.get(revision, 0)
+            )
+        later = []
+        offset, clock_ms, next_ms = machine.offset, machine.clock_ms, 0
+        for index, payload in following:
+            stamp_ms, behind_ms = decode_time(index, payload)
+            if behind_ms is not None:
+                offset = rows.TimeRow(behind_ms, 0 if offset is None else offset.recorded_ms(clock_ms))
+                later.append(clock_steps.ClockPeriod(*offset, partial(max, clock_ms, stamp_ms)))
+            clock_ms = max(clock_ms, stamp_ms)
+            next_ms = next_ms or clock_ms
+            if clock_ms > next_ms + clock_steps.HORIZON_MS:
+                break
+        return clock_steps.is_ambiguous(time_ms, machine.clock_ms, next_ms, earlier, later)
+
     def checkpoint(self, target: Path) -> AppliedPosition:
         """Copy the database to the new directory `target`, with hard links where possible, and return its position."""
         self.engine.flush()
@@ -102,6 +130,11 @@ class Replay:
 
     def _write(self) -> None:
         self._applier.write()
+        self._make_room()
+        # A rule's history starts when its values are copied. If that were left to the node, it would start at the end.
+        complete_rules(self.engine, self._make_room)
+
+    def _make_room(self) -> None:
         if self.engine.memtable_bytes >= self._memtable_bytes:
             self.engine.flush()
         if not self.engine.auto_compaction and self.engine.would_stall_writes:
@@ -120,11 +153,13 @@ class _BoundedMachine(StateMachine):
         self._until = until
         self._has_seen_later_entry = False
         (stored,) = store.rows((rows.TIME,))
-        self._offset = None if stored is None else rows.parse_time(stored)
+        self.offset = None if stored is None else rows.parse_time(stored)
+        self.period_starts: dict[int, int] = {}
+        """The log time of each replayed change of the clock offset, by the first revision to which it applies."""
 
     @property
     def time_ms(self) -> int:
-        return 0 if self._offset is None else self._offset.recorded_ms(self.clock_ms)
+        return 0 if self.offset is None else self.offset.recorded_ms(self.clock_ms)
 
     @property
     def is_at_limit(self) -> bool:
@@ -137,11 +172,13 @@ class _BoundedMachine(StateMachine):
 
     def begin(self, index: int, stamp_ms: int, behind_ms: int | None = None, *, keep_leases: bool = False) -> None:
         _, revision, time_ms = self._until
-        offset = self._offset if behind_ms is None else rows.TimeRow(behind_ms, self.time_ms)
+        offset = self.offset if behind_ms is None else rows.TimeRow(behind_ms, self.time_ms)
         if time_ms is not None and offset is not None and offset.recorded_ms(max(self.clock_ms, stamp_ms)) > time_ms:
             self._has_seen_later_entry = True
             raise _LaterEntry
-        self._offset = offset
+        self.offset = offset
+        if behind_ms is not None:
+            self.period_starts[self.revision + 1] = stamp_ms
         if revision == self.revision + 1:  # an expiry may make two revisions, of which only the first is wanted
             self.write()
         super().begin(index, stamp_ms, behind_ms, keep_leases=keep_leases)

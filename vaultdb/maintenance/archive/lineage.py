@@ -1,0 +1,74 @@
+"""Compares the timelines of an archive: whether one continues another, and which revisions they have used."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterable
+
+from vaultdb.errors import BadRequest, ConfigInvalid, CorruptData, Unavailable
+from vaultdb.maintenance.archive import reader
+from vaultdb.maintenance.archive.format import Position
+from vaultdb.maintenance.archive.reader import Timeline
+from vaultdb.maintenance.archive.store import open_store
+from vaultdb.maintenance.restore import REVISIONS_BUMP
+
+_DOWNTIME_MS_MIN = 1_000
+"""No cluster is restored and started in less time than this."""
+
+
+def check_continues(timeline: Timeline, others: Iterable[Timeline]) -> None:
+    """Raise BadRequest if `timeline` evidently does not continue one of `others`, whose data it may therefore lack."""
+    for other in others:
+        if other.name != timeline.name and not _may_continue(timeline, other):
+            raise BadRequest(
+                f"the timeline {timeline.name}, which ends at revision {_end(timeline).revision}, does not continue"
+                f" {other.name}, which ends at revision {_end(other).revision}. One of them may come from a start on"
+                " empty disks or from a test restore; choose one with --timeline (see `vaultdb archive list`)"
+            )
+
+
+def choose_bump(
+    locations: Iterable[str], revision: int, given: int | None, *, must_agree: bool, warn: Callable[[str], None]
+) -> int:
+    """Return how much to add to the restored `revision`, so that no revision in the archives at `locations` is reused.
+
+    `given` is the operator's choice, if any. With `must_agree`, other machines have to use the same number, so it does
+    not depend on the archives, which may change meanwhile. Raises BadRequest if the number is too small, and
+    Unavailable if an archive cannot be listed and no number is given.
+    """
+    highest = revision
+    for location in dict.fromkeys(filter(None, locations)):
+        try:
+            highest = max([highest, *(_end(one).revision for one in reader.timelines(open_store(location)))])
+        except (Unavailable, ConfigInvalid) as error:
+            problem = f"cannot find out which revisions the archive has used: {error}"
+            if given is None:
+                raise Unavailable(f"{problem}. To proceed without the archive, pass --bump-revisions") from error
+            warn(problem)
+    later = highest - revision
+    # At least half of the default remains for the last writes of a lost cluster, which may not have been archived.
+    advised = ((later + REVISIONS_BUMP // 2) // REVISIONS_BUMP + 1) * REVISIONS_BUMP
+    if (must_agree and advised != REVISIONS_BUMP) if given is None else given <= later:
+        raise BadRequest(
+            f"the archive has {later} later revisions, which must not be reused; pass --bump-revisions {advised}"
+            + (" on every machine" if must_agree else "")
+        )
+    return given or advised
+
+
+def _may_continue(timeline: Timeline, other: Timeline) -> bool:
+    first, end, bases = timeline.bases()[0], _end(other), other.bases()
+    with contextlib.suppress(CorruptData):  # The revisions alone decide if a manifest is damaged.
+        manifest = timeline.manifest(first)
+        if bases and manifest.cluster_id == other.manifest(bases[-1]).cluster_id:
+            if bases == [end]:  # a single backup of the same cluster
+                return end.revision <= _end(timeline).revision
+        elif bases and first.revision < REVISIONS_BUMP and first.time_ms - manifest.clock_ms < _DOWNTIME_MS_MIN:
+            return False  # Log time stands still during a restore, so this cluster began empty.
+    return first.revision >= end.revision
+
+
+def _end(timeline: Timeline) -> Position:
+    """Return the highest position that the timeline is known to have reached, even if it cannot be restored."""
+    end = reader.latest(Position(0, 0, 0), *timeline.bases()[-1:])
+    return reader.latest(end, *timeline.checks(), *(segment.end for segment in timeline.segments(end.index)))
