@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
 from tests.api.node import LoopNode
-from tests.resp.node import connections_of, turns
+from tests.resp.node import connections_of
 from tests.resp.test_dispatcher import Client, scenario
 from tests.resp.wire import Request, replies_of
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.auth.rights import MESSAGE_PREFIX, Rights
 from vaultdb.api.load.clients import ClientTable
-from vaultdb.api.model.admin import AdminRequest
 from vaultdb.api.resp import sentinel
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.pubsub import subscriber_counts
@@ -33,6 +33,7 @@ class MemberNode(LoopNode):
         self.connected = {0: True, 1: True, 2: True}
         self.failing_checks = 0
         self.checks = 0
+        self.full_disks: set[int] = set()
         self.is_admin_busy = False
 
     async def ready(self) -> None:
@@ -41,20 +42,40 @@ class MemberNode(LoopNode):
             self.failing_checks -= 1
             raise Unavailable("no quorum")
 
-    async def admin(self, _request: AdminRequest) -> dict[str, Any]:
+    async def members(self, *, is_stale: bool) -> dict[str, Any]:
+        assert is_stale
         if self.is_admin_busy:
             raise Busy("too many requests")
         rows = [
             {"name": f"node{n}", "host": f"db{n}", "native_port": 13000 + n, "connected": is_connected}
+            | {"id": n, "http_port": 11000 + n, "peer_port": 12000 + n, "disk_full": n in self.full_disks}
             for n, is_connected in self.connected.items()
         ]
-        return {"members": [*rows, {"name": None, "host": None, "native_port": None, "connected": False}]}
+        return {"members": [*rows, dict.fromkeys(rows[0])]}
 
 
 @pytest.fixture(autouse=True)
 def _no_timers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sentinel, "CHECK_INTERVAL_S", 0)
     monkeypatch.setattr(subscriber_counts, "_DEBOUNCE_S", 3_600)
+
+
+@pytest.fixture(autouse=True)
+def probes(monkeypatch: pytest.MonkeyPatch) -> dict[str, bool | None]:
+    """The result of probing each other member, by host. They are ready unless a test says otherwise."""
+    results: dict[str, bool | None] = {}
+
+    async def probe(member, _trust):
+        return results.get(member.host, True)
+
+    monkeypatch.setattr(sentinel, "probe", probe)
+    return results
+
+
+async def turns() -> None:
+    """Let the sentinel run several periodic checks."""
+    for _ in range(100):
+        await asyncio.sleep(0)
 
 
 def clients_of(node: MemberNode, count: int) -> list[Client]:
@@ -123,7 +144,9 @@ def test_a_wildcard_host_is_replaced_by_the_address_that_the_client_reached() ->
 
 
 @pytest.mark.parametrize("reason", ["no quorum", "this node is stopping"])
-def test_a_node_that_is_not_ready_is_not_named(reason: str) -> None:
+def test_a_node_that_is_not_ready_is_not_named(reason: str, probes) -> None:
+    probes |= {"db1": False, "db2": None}
+
     async def run() -> None:
         node = MemberNode()
         client = Client(node)
@@ -133,6 +156,7 @@ def test_a_node_that_is_not_ready_is_not_named(reason: str) -> None:
             assert await client.ask(request) == [f"-CLUSTERDOWN {reason}; ask another sentinel"]
         ((master,),) = await client.ask(("SENTINEL", "MASTERS"))
         assert fields(master, "flags") == ["s_down,master"]
+        assert (await client.ask(("SENTINEL", "CKQUORUM", "local")))[0].startswith(f"-NOQUORUM {reason}")
         assert not client.client.is_closed, "no client was directed to this node"
 
     scenario(run)
@@ -171,7 +195,7 @@ def test_a_node_that_stays_unready_disconnects_its_clients_once() -> None:
     scenario(run)
 
 
-def test_the_loss_of_another_member_is_announced_once() -> None:
+def test_the_loss_of_another_member_is_announced_once(probes) -> None:
     async def run() -> None:
         node = MemberNode()
         by_name, by_pattern = clients_of(node, 2)
@@ -184,8 +208,66 @@ def test_the_loss_of_another_member_is_announced_once() -> None:
         assert await received_messages(by_name) == [], "members that return or join move no client"
         del node.connected[3]
         assert await received_messages(by_name) == [b"local db3 13003 db0 13000"]
+        probes.update(db1=None, db2=None)
         node.connected, node.failing_checks = {0: True, 1: False, 2: False}, 1_000
         assert await received_messages(by_name) == [], "a node that is cut off invites no clients"
+
+    scenario(run)
+
+
+@pytest.mark.parametrize(
+    ("is_ready", "full_disks", "unready", "named"),
+    [
+        (True, {0}, [], b"db1"),
+        (True, {0, 1}, [], b"db2"),
+        (True, {0, 1}, ["db2"], b"db0"),
+        (True, {0, 1, 2}, [], b"db0"),
+        (False, set(), ["db1"], b"db2"),
+        (False, {1}, ["db2"], b"db1"),
+    ],
+)
+def test_clients_move_to_a_node_that_writes_or_else_to_one_that_reads(is_ready, full_disks, unready, named, probes):
+    async def run() -> None:
+        node = MemberNode()
+        client = Client(node)
+        assert await client.ask(ADDRESS) == [ME]
+        node.failing_checks, node.full_disks = 0 if is_ready else 1_000, full_disks
+        probes.update(dict.fromkeys(unready, False))
+        await turns()
+        assert client.client.is_closed == (named != b"db0")
+        later = Client(node, client.connections)
+        assert (await later.ask(ADDRESS))[0][0] == named
+        assert fields((await later.ask(("SENTINEL", "MASTER", "local")))[0], "ip") == [named.decode()]
+        assert (await later.ask(("SENTINEL", "CKQUORUM", "local")))[0].startswith(b"OK 3 usable")
+
+    scenario(run)
+
+
+def test_a_node_that_is_cut_off_names_the_others_in_turn(probes) -> None:
+    async def run() -> None:
+        node = MemberNode()
+        node.connected, node.failing_checks = {0: True, 1: False, 2: False}, 1_000
+        probes.update(db1=None, db2=None)
+        client = Client(node)
+        assert (await client.ask(ADDRESS))[0].startswith("-CLUSTERDOWN"), "it may be only an election"
+        await turns()
+        assert {(await client.ask(ADDRESS))[0][0] for _ in range(2)} == {b"db1", b"db2"}
+
+    scenario(run)
+
+
+def test_members_that_are_connected_but_do_not_serve_are_announced(probes) -> None:
+    async def run() -> None:
+        node = MemberNode()
+        node.connected[3] = True
+        client = Client(node)
+        await client.ask(("SUBSCRIBE", "+switch-master"))
+        probes["db1"] = False
+        assert await received_messages(client) == [b"local db1 13001 db0 13000"]
+        node.full_disks = {2}
+        assert await received_messages(client) == [b"local db2 13002 db0 13000"]
+        node.full_disks = {0, 2}
+        assert await received_messages(client) == [b"local db0 13000 db3 13003"]
 
     scenario(run)
 

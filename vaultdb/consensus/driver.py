@@ -588,7 +588,8 @@ class Driver:
 
     def _members_document(self) -> dict[str, Any]:
         read_leases = self._has_leases and self._admission.in_use.peers >= PEERS_WITH_READ_LEASES
-        return status.members_of(self._raft, self._roster, self._peers.connected) | {"read_leases": read_leases}
+        members = status.members_of(self._raft, self._roster, self._peers.connected, self._disk_space.full)
+        return members | {"read_leases": read_leases}
 
     def _upgrade_status(self) -> UpgradeStatus:
         reached = {*self._peers.connected, self._id}

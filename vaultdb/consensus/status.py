@@ -60,7 +60,9 @@ def peers_of(
     return found
 
 
-def members_of(raft: RaftNode, roster: Roster, connected: Collection[NodeId]) -> dict[str, Any]:
+def members_of(
+    raft: RaftNode, roster: Roster, connected: Collection[NodeId], full_disks: Collection[NodeId]
+) -> dict[str, Any]:
     """Return the response for /cluster/members, as this node sees the members."""
     leads = raft.role is Role.LEADER
     return members_document(
@@ -75,4 +77,5 @@ def members_of(raft: RaftNode, roster: Roster, connected: Collection[NodeId]) ->
         my_match_index=raft.stable_index if leads else None,
         connected=connected,
         caught_up_from=raft.last_index - _PROMOTION_LAG_MAX,
+        full_disks=full_disks,
     )

@@ -61,7 +61,8 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
         self.identity = identity
         self.broker = broker
         self.subscriber_counts = SubscriberCounts(node, identity.name, broker)
-        self.sentinel = Sentinel(node, identity.cluster, Member(identity.name, identity.host, identity.port), self)
+        me = Member(identity.name, identity.host, identity.port)
+        self.sentinel = Sentinel(node, identity.cluster, me, self, identity.trust)
         script_process = ScriptProcess(identity.name)
         self.transactions = TxnCoordinator(broker, ScriptStore(node, script_process.check), script_process)
         self.accepted = 0

@@ -1,37 +1,42 @@
 """The node as a Redis Sentinel, through which Redis clients find a working node. The commands are in
 commands/sentinel.py.
 
-Every node accepts every command, so a sentinel names its own node as the master. It thus needs no agreement with the
-others, never names a node that the client cannot reach, and never changes its answer while the node works. If the node
-is not ready, the sentinel says so, which makes clients ask the next one.
+Every node accepts every command, so a sentinel names its own node as the master while that node can read and write. It
+thus needs no agreement with the others, and never changes its answer while the node works. Otherwise it probes the
+other members, and names one that can read and write or, if there is none, one that can read.
 
 From its first use, the sentinel also checks the cluster periodically, for the clients that do not ask again on their
-own. If its node stays unready, it disconnects them. If another node is lost, it publishes +switch-master from that node
-to its own.
-
-The node disconnects its clients at most once per outage, and only if the sentinel has directed a client to it.
+own. It publishes +switch-master when any member stops working. If that member is its own node, it also disconnects the
+clients: at most once per outage, and only if the sentinel has directed a client to it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 from collections.abc import Iterable
 from typing import NamedTuple, Protocol
 
-from vaultdb.api.model.admin import MEMBERS_HERE, AdminRequest
 from vaultdb.api.model.callbacks import critical_task
 from vaultdb.api.model.node import Node
+from vaultdb.api.model.results import Fields
 from vaultdb.api.resp.pubsub.broker import Subscriber
 from vaultdb.api.resp.pubsub.sentinel_channels import SWITCH_MASTER
+from vaultdb.config import NodeAddress
 from vaultdb.errors import Rejected, Unavailable
+from vaultdb.health.no_answer import NoAnswer
+from vaultdb.health.status_client import StatusClient
+from vaultdb.net.tls import Trust
 from vaultdb.runtime.logs import logger
 
 CHECK_INTERVAL_S = 0.5
 FAILED_CHECKS_MAX = 3
-"""The node is reported as down after this many periodic checks in a row have failed. Together the checks take longer
+"""A node is reported as down after this many periodic checks in a row have failed. Together the checks take longer
 than an election, so a change of leader alone does not mark the node as down.
 """
+_QUERY_TIMEOUT_MS = 400
+"""The time allowed for listing the members, and again for probing them."""
 _WILDCARD_HOSTS = ("0.0.0.0", "::")
 
 
@@ -41,6 +46,13 @@ class Member(NamedTuple):
     name: str
     host: str
     port: int
+    node: NodeAddress | None = None
+    """All addresses of the member, unless it is this node."""
+
+    @staticmethod
+    def of(row: Fields) -> Member:
+        node = NodeAddress(**{field.name: row[field.name] for field in dataclasses.fields(NodeAddress)})
+        return Member(node.name, node.host, node.native_port, node)
 
     def address(self, local_host: str) -> tuple[str, int]:
         """Return the address for a client that has reached this machine at `local_host`."""
@@ -64,22 +76,44 @@ class SentinelClients(Protocol):
     def disconnect_clients(self) -> None: ...
 
 
+async def probe(member: Member, trust: Trust | None) -> bool | None:
+    """Return whether the member serves linearizable reads, or None if it cannot be reached from this node."""
+    assert member.node is not None, "a node does not probe itself"
+    client = StatusClient(member.node, _QUERY_TIMEOUT_MS, trust)
+    try:
+        return (await client.request("GET", "/health/ready")).status == 200
+    except NoAnswer as error:
+        return False if error.refused else None
+    finally:
+        client.close()
+
+
 class Sentinel:
     """Tracks whether this node and the other members work. It does nothing until a client uses it."""
 
-    def __init__(self, node: Node, cluster: str, me: Member, clients: SentinelClients) -> None:
+    def __init__(self, node: Node, cluster: str, me: Member, clients: SentinelClients, trust: Trust | None) -> None:
         """`node` must not be restricted by a token. `cluster` is the name under which clients ask for the master."""
         self.cluster = cluster
         self.me = me
         self.others: dict[Member, bool] = {}
-        """The other members, and whether this node was connected to each at the latest successful check."""
+        """The other members, and whether this node is connected to each."""
         self._node = node
         self._clients = clients
-        self._failed_checks = 0
+        self._trust = trust
+        self._master: Member | None = None
+        """The member that the latest check chose, or None if it found none that can read."""
+        self._fault = ""
+        """The reason why this node cannot read, or an empty string if it can."""
+        self._full_disks: set[str] = set()
+        self._probes: dict[Member, bool | None] = {}
+        self._failed_probes: dict[Member, int] = {}
+        self._working: set[Member] = set()
+        """The members that clients could stay with, as of the latest periodic check that found a master."""
+        self._failed_checks = self._guesses = 0
         self._has_clients = False
         """Whether any client was directed to this node since it was last down."""
         self._monitor: asyncio.Task[None] | None = None
-        self._running_check: asyncio.Task[str | None] | None = None
+        self._running_check: asyncio.Task[Member | None] | None = None
 
     def start(self) -> None:
         """Start the periodic checks. Idempotent."""
@@ -91,65 +125,102 @@ class Sentinel:
             if task is not None:
                 task.cancel()
 
-    async def confirm(self) -> None:
-        """Check that clients may be directed to this node, and update `others`. Raises Unavailable."""
+    async def master(self, *, may_guess: bool = False) -> Member:
+        """Return the member to which clients should connect, and update `others`. Raises Unavailable.
+
+        Some clients never ask a second sentinel. With `may_guess`, a node that is cut off therefore names the members
+        that it cannot reach, in turn, because the client may still reach them.
+        """
         self.start()
-        if (fault := await self._check()) is not None:
-            raise Unavailable(f"{fault}; ask another sentinel")
-        self._has_clients = True
+        if (master := await self._check()) is not None:
+            self._has_clients |= master == self.me
+            return master
+        unreached = [one for one, is_ready in self._probes.items() if is_ready is None and not self.others.get(one)]
+        if not (may_guess and unreached and self._failed_checks >= FAILED_CHECKS_MAX):
+            raise Unavailable(f"{self._fault}; ask another sentinel")
+        candidates = [one for one in unreached if one in self._working] or unreached
+        self._guesses += 1
+        return candidates[self._guesses % len(candidates)]
 
     async def _check_periodically(self) -> None:
         while True:
-            if (fault := await self._check()) is not None:
-                self._failed_checks += 1
-            if self._failed_checks >= FAILED_CHECKS_MAX:
-                self.others = {}  # It was this node that was lost, so nothing is announced about the others.
-                if self._has_clients:
-                    self._has_clients = False
-                    logger("api.redis").warning("disconnecting Redis clients, so that they fail over", why=fault)
-                    self._clients.disconnect_clients()
+            master = await self._check()
+            self._failed_checks = 0 if master == self.me else self._failed_checks + 1
+            is_down = self._failed_checks >= FAILED_CHECKS_MAX
+            if master is not None and (master == self.me or is_down):
+                await self._announce_losses(master)
+            if is_down and self._has_clients:
+                self._has_clients = False
+                why = self._fault or "the disk of this node is full"
+                logger("api.redis").warning("disconnecting Redis clients, so that they fail over", why=why)
+                self._clients.disconnect_clients()
             await asyncio.sleep(CHECK_INTERVAL_S)
 
-    def _check(self) -> asyncio.Task[str | None]:
-        """Start a check unless one is running. Its result is the reason why the node is not ready, or None."""
+    def _check(self) -> asyncio.Task[Member | None]:
+        """Start choosing a master, unless that is in progress."""
         if self._running_check is None or self._running_check.done():
-            self._running_check = asyncio.ensure_future(self._run_check())
+            self._running_check = asyncio.ensure_future(self._choose_master())
         return self._running_check
 
-    async def _run_check(self) -> str | None:
+    async def _choose_master(self) -> Member | None:
+        self._fault = await self._own_fault()
+        with contextlib.suppress(Rejected, TimeoutError):  # The previous list is kept.
+            await self._update_members()
+        readable = [] if self._fault else [self.me]
+        if self._fault or self.me.name in self._full_disks:
+            await self._probe_others()
+            readable += [one for one, is_ready in self._probes.items() if is_ready]
+        self._master = min(
+            readable, key=lambda one: (one.name in self._full_disks, one != self.me, one != self._master), default=None
+        )
+        return self._master
+
+    async def _own_fault(self) -> str:
         if self._clients.is_stopping:
             return "this node is stopping"
         try:
             await self._node.ready()
         except Rejected as error:
             return str(error)
-        self._failed_checks = 0
-        with contextlib.suppress(Rejected):  # If there are too many admin requests, the previous list is kept.
-            await self._update_members()
-        return None
+        return ""
 
     async def _update_members(self) -> None:
-        """Fetch the members, and announce those that have been disconnected or removed. Raises Rejected."""
-        rows = (await self._node.admin(AdminRequest(MEMBERS_HERE, None)))["members"]
-        before = self.others
-        self.others = {
-            Member(row["name"], row["host"], row["native_port"]): row["connected"]
-            for row in rows
-            if row["name"] not in (None, self.me.name)
-        }
-        for member, was_connected in before.items():
-            if was_connected and not self.others.get(member):
-                await self._publish_switch(member)
+        async with asyncio.timeout(_QUERY_TIMEOUT_MS / 1000 if self._fault else None):
+            rows = (await self._node.members(is_stale=True))["members"]
+        self._full_disks = {row["name"] for row in rows if row["disk_full"]}
+        self.others = {Member.of(row): row["connected"] for row in rows if row["name"] not in (None, self.me.name)}
 
-    async def _publish_switch(self, lost: Member) -> None:
-        for session in list(self._clients.sessions()):
-            subscriber = session.subscriber
-            if not subscriber.matches(SWITCH_MASTER):
-                continue
-            if not await subscriber.is_authorized():
-                subscriber.disconnect()
-                continue
-            words = (self.cluster, *lost.address(session.local_host), *self.me.address(session.local_host))
-            for matched in subscriber.matches(SWITCH_MASTER):
-                subscriber.push([*matched.header, " ".join(map(str, words)).encode()])
-            self._has_clients = True
+    async def _probe_others(self) -> None:
+        members = list(self.others)
+        results = await asyncio.gather(*(probe(one, self._trust) for one in members))
+        self._probes = dict(zip(members, results, strict=True))
+
+    async def _announce_losses(self, master: Member) -> None:
+        """Publish a switch to `master` from each member that has stopped working since the previous call."""
+        sessions = [one for one in self._clients.sessions() if one.subscriber.matches(SWITCH_MASTER)]
+        if sessions:  # A member can be connected and yet not serve.
+            await self._probe_others()
+        self._failed_probes = {
+            one: self._failed_probes.get(one, 0) + 1 for one, ready in self._probes.items() if sessions and not ready
+        }
+        working = {master} | {
+            one
+            for one, is_connected in self.others.items()
+            if is_connected
+            and self._failed_probes.get(one, 0) < FAILED_CHECKS_MAX
+            and (one.name not in self._full_disks or master.name in self._full_disks)
+        }
+        lost, self._working = self._working - working, working
+        for member in lost:
+            for session in sessions:
+                await self._publish_switch(session, member, master)
+
+    async def _publish_switch(self, session: SentinelSession, lost: Member, master: Member) -> None:
+        subscriber = session.subscriber
+        if not await subscriber.is_authorized():
+            subscriber.disconnect()
+            return
+        words = (self.cluster, *lost.address(session.local_host), *master.address(session.local_host))
+        for matched in subscriber.matches(SWITCH_MASTER):
+            subscriber.push([*matched.header, " ".join(map(str, words)).encode()])
+        self._has_clients |= master == self.me

@@ -20,6 +20,7 @@ from vaultdb.api.resp.txn.buffer import CommandCall, KeyState
 from vaultdb.api.resp.txn.coordinator import TxnCoordinator
 from vaultdb.api.resp.writer import ConnectionWatches
 from vaultdb.net import hosts
+from vaultdb.net.tls import Trust
 from vaultdb.runtime.clock import monotonic_ns
 
 REDIS_VERSION = "7.0.0"
@@ -48,6 +49,8 @@ class RedisServerIdentity(NamedTuple):
     host: str
     port: int
     members: int
+    trust: Trust | None = None
+    """The certificates with which the sentinel probes other members, or None if they do not use TLS."""
 
 
 class RedisServerState(Protocol):

@@ -24,7 +24,7 @@ Because the roster is part of the log, all nodes agree on it. This module does n
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
@@ -271,6 +271,7 @@ def members_document(
     my_match_index: int | None,
     connected: Iterable[NodeId],
     caught_up_from: int,
+    full_disks: Collection[NodeId] = (),
 ) -> dict[str, Any]:
     """Return the members as one node sees them, for /cluster/members.
 
@@ -294,6 +295,7 @@ def members_document(
             "incarnation": member.log_id if member else "",
             "public_keys": [*member.keys] if member else [],
             "connected": node in reached,
+            "disk_full": node in full_disks,
             "match_index": match_index,
             "state": known.state.value if known is not None else None,
             "caught_up": None

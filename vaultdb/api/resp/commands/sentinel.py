@@ -12,21 +12,20 @@ import hashlib
 from vaultdb.api.model.node import Node
 from vaultdb.api.resp.arguments import Arguments
 from vaultdb.api.resp.command import NodeCommand, Subcommands
-from vaultdb.api.resp.replies import NULL_ARRAY, CommandError, Reply
-from vaultdb.api.resp.sentinel import Member, Sentinel
+from vaultdb.api.resp.replies import NULL_ARRAY, CommandError, Reply, simple_string
+from vaultdb.api.resp.sentinel import Member
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.errors import Unavailable
 
 
-async def _confirmed_sentinel(session: RedisSession, arguments: Arguments) -> Sentinel:
-    """Return the node's `Sentinel`, after checking that the master name in the first argument is the cluster's name and
-    that this node is ready. Raises CommandError for another name, and Unavailable if the node is not ready.
+async def _find_master(session: RedisSession, arguments: Arguments) -> Member:
+    """Return the member that clients should use. Raises CommandError if the first argument is not the cluster's name,
+    and Unavailable if no member is known to work.
     """
     sentinel = session.server.sentinel
     if arguments[0] != sentinel.cluster.encode():
         raise CommandError(f"ERR No such master with that name; this cluster is named '{sentinel.cluster}'")
-    await sentinel.confirm()
-    return sentinel
+    return await sentinel.master()
 
 
 def _describe(session: RedisSession, member: Member, flags: str, fields: dict[str, object]) -> Reply:
@@ -44,11 +43,11 @@ def _flags(role: str, *, is_connected: bool) -> str:
 async def _master_address(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
     if arguments[0] != session.server.sentinel.cluster.encode():
         return NULL_ARRAY
-    sentinel = await _confirmed_sentinel(session, arguments)
-    return [str(part).encode() for part in sentinel.me.address(session.local_host)]
+    master = await session.server.sentinel.master(may_guess=True)
+    return [str(part).encode() for part in master.address(session.local_host)]
 
 
-def _describe_master(session: RedisSession, flags: str) -> Reply:
+def _describe_master(session: RedisSession, master: Member, flags: str) -> Reply:
     sentinel = session.server.sentinel
     others = len(sentinel.others)
     fields = {
@@ -59,31 +58,30 @@ def _describe_master(session: RedisSession, flags: str) -> Reply:
         "num-other-sentinels": others,
         "quorum": 1,
     }
-    return _describe(session, sentinel.me, flags, fields)
+    return _describe(session, master, flags, fields)
 
 
 async def _master(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
-    """Execute SENTINEL MASTER. If this node is not ready, the reply must be an error instead of a master flagged
+    """Execute SENTINEL MASTER. If no member is ready, the reply must be an error instead of a master flagged
     `s_down`, because that flag would make the node-redis client ask the same sentinel again.
     """
-    await _confirmed_sentinel(session, arguments)
-    return _describe_master(session, "master")
+    return _describe_master(session, await _find_master(session, arguments), "master")
 
 
 async def _masters(_: Node, session: RedisSession, __: Arguments) -> Reply:
-    """Execute SENTINEL MASTERS. If this node is not ready, the reply must be a master flagged `s_down` instead of an
+    """Execute SENTINEL MASTERS. If no member is ready, the reply must be a master flagged `s_down` instead of an
     error, because older versions of redis-py try the next sentinel only when they see that flag.
     """
+    sentinel = session.server.sentinel
     try:
-        await session.server.sentinel.confirm()
+        return [_describe_master(session, await sentinel.master(), "master")]
     except Unavailable:
-        return [_describe_master(session, "s_down,master")]
-    return [_describe_master(session, "master")]
+        return [_describe_master(session, sentinel.me, "s_down,master")]
 
 
 async def _replicas(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
-    sentinel = await _confirmed_sentinel(session, arguments)
-    host, port = sentinel.me.address(session.local_host)
+    master = await _find_master(session, arguments)
+    host, port = master.address(session.local_host)
     fields = {"master-host": host, "master-port": port}
     return [
         _describe(
@@ -92,21 +90,32 @@ async def _replicas(_: Node, session: RedisSession, arguments: Arguments) -> Rep
             _flags("slave", is_connected=is_connected),
             {"master-link-status": "ok" if is_connected else "err", **fields},
         )
-        for member, is_connected in sentinel.others.items()
+        for member, is_connected in session.server.sentinel.others.items()
+        if member != master
     ]
 
 
 async def _sentinels(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
-    sentinel = await _confirmed_sentinel(session, arguments)
+    await _find_master(session, arguments)
     return [
         _describe(session, member, _flags("sentinel", is_connected=is_connected), {})
-        for member, is_connected in sentinel.others.items()
+        for member, is_connected in session.server.sentinel.others.items()
     ]
+
+
+async def _check_quorum(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
+    try:
+        await _find_master(session, arguments)
+    except Unavailable as error:
+        raise CommandError(f"NOQUORUM {error}") from error
+    usable = 1 + sum(session.server.sentinel.others.values())
+    return simple_string(f"OK {usable} usable Sentinels. Quorum and failover authorization can be reached")
 
 
 _SENTINEL = Subcommands(
     "sentinel",
     {
+        "CKQUORUM master-name": _check_quorum,
         "GET-MASTER-ADDR-BY-NAME master-name": _master_address,
         "MASTER master-name": _master,
         "MASTERS": _masters,
