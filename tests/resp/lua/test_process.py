@@ -12,6 +12,7 @@ from vaultdb import limits
 from vaultdb.api.resp.lua.executor import JobExecutor
 from vaultdb.api.resp.lua.jobs import SCRIPT, JobDone, JobRefused, ScriptJob
 from vaultdb.api.resp.lua.process_client import ScriptProcess
+from vaultdb.api.resp.replies import REPLY_TOO_LARGE
 
 JOB = ScriptJob([[SCRIPT, b"return 5", b"0"]], {}, 0, None, 2, {}, 1, 4)
 
@@ -60,4 +61,4 @@ def test_a_reply_that_is_too_large_is_refused() -> None:
     """This runs without the limit on processor time, which a slow machine would reach first."""
     script = b"redis.call('set', 'a', 1) local s, t = string.rep('x', 1e6), {} for i = 1, 40 do t[i] = s end return t"
     outcome = JobExecutor().execute(JOB._replace(requests=[[SCRIPT, script, b"0"]]))
-    assert outcome == JobRefused(f"ERR the answer would have over {limits.REDIS_ANSWER_BYTES_MAX} bytes")
+    assert outcome == JobRefused(REPLY_TOO_LARGE)

@@ -137,8 +137,14 @@ class KeyCommand(RedisCommand):
         if self.plan is None and self.handler is not None and not self.writes and not self.needs_log_time:
             self.plan = partial(self._plan_read, self.handler)
 
-    def _plan_read(self, handler: KeyHandler, arguments: Arguments) -> ReadPlan:
-        """Express a read-only command as one read of its keys, whose reply the handler computes from their values."""
+    def _plan_read(self, handler: KeyHandler, arguments: Arguments) -> ReadPlan | None:
+        """Express a read-only command as one read of its keys, whose reply the handler computes from their values.
+
+        If a key or field is repeated, the reply can be much larger than the values. Such a command has no plan, and
+        runs as a transaction, which limits the reply.
+        """
+        if self.arity < 0 and len(set(arguments)) < len(arguments):
+            return None
         keys = self.keys_of(arguments)
 
         def make_reply(values: ReadValues) -> Reply:

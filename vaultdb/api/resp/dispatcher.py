@@ -221,6 +221,7 @@ class CommandDispatcher:
                 commands.check_key(key)
             if (
                 not batch.needs_node
+                and len(plan.keys) <= limits.COMMAND_OPERATIONS_MAX  # The cache does not limit small values.
                 and (values := self._node.read_cached(plan.keys, plan.level or self.session.level)) is not None
             ):
                 batch.add_reply(plan.make_reply(values))

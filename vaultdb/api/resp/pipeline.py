@@ -23,7 +23,7 @@ from vaultdb.api.model.node import KeyAccess
 from vaultdb.api.model.results import ReadValues, WriteOutcome, WriteResult
 from vaultdb.api.resp.command import RedisCommand
 from vaultdb.api.resp.plans import CommandPlan, ReadPlan
-from vaultdb.api.resp.replies import CommandError, Reply, error_reply
+from vaultdb.api.resp.replies import CommandError, Reply, error_reply, reply_bytes
 from vaultdb.api.resp.session import RedisSession
 from vaultdb.errors import Forbidden, Unavailable, Unknown, VaultError
 from vaultdb.kv import commands
@@ -40,6 +40,8 @@ READS_BETWEEN_MAX = 7
 writes. Such reads may read at most 16 MiB per log entry, and each value counts twice toward that limit: once for being
 read and once for being returned.
 """
+_KNOWN_REPLY_BYTES_MAX = limits.MIB
+"""A batch ends once its immediate replies exceed this size, so that the client must read them first."""
 _READ_BYTES_MAX = message_bytes(commands.txn([], [commands.op_get(b"k" * limits.KEY_BYTES_MAX)]))
 _WRITE_BYTES_MAX = limits.BATCH_BYTES_MAX - READS_BETWEEN_MAX * _READ_BYTES_MAX
 
@@ -67,12 +69,15 @@ class PipelineBatch:
         """Whether no more commands may be added."""
         self._session = session
         self._remaining_bytes = _WRITE_BYTES_MAX
+        self._reply_bytes = 0
         self._has_idempotency_keys = False
 
     def add_reply(self, reply: Reply) -> None:
         """Add a command whose reply is already known."""
         self.replies.append(reply)
-        self.is_full = len(self.replies) == COMMANDS_MAX
+        if reply is not None:
+            self._reply_bytes += reply_bytes(reply)
+        self.is_full = len(self.replies) == COMMANDS_MAX or self._reply_bytes > _KNOWN_REPLY_BYTES_MAX
 
     def add_plan(self, command: RedisCommand, plan: CommandPlan, commands_in_use: int) -> bool:
         """Add a write, or a read of one key. Return False if it belongs in the next batch."""

@@ -13,9 +13,10 @@ The first word of an error is a code for programs:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
+from vaultdb import limits
 from vaultdb.errors import (
     Busy,
     Forbidden,
@@ -70,6 +71,40 @@ _ERROR_CODES: tuple[tuple[type[VaultError], str], ...] = (
 _STATUSES = {code.encode(): kind.http_status for kind, code in _ERROR_CODES}
 _INTERNAL_ERROR = "UNKNOWN internal error; the log of this node has more about it"
 _LINE_ENDS = str.maketrans("\r\n", "  ")
+
+
+_ELEMENT_BYTES_MIN = 8
+"""Even the smallest element of a reply counts as this many bytes, so that their number is limited too."""
+REPLY_TOO_LARGE = f"ERR the reply would exceed the limit of {limits.REDIS_ANSWER_BYTES_MAX} bytes; request fewer values"
+
+
+def reply_bytes(reply: Reply) -> int:
+    """Return the total size of the values in a reply. A value counts each time that it occurs."""
+    if isinstance(reply, bytes):
+        return max(len(reply), _ELEMENT_BYTES_MIN)
+    if type(reply) is list:
+        return sum(map(reply_bytes, reply))
+    if type(reply) is dict:
+        return sum(map(reply_bytes, reply)) + sum(map(reply_bytes, reply.values()))
+    return _ELEMENT_BYTES_MIN
+
+
+class ReplyLimit:
+    """Limits the total size of the parts of one reply, while they are produced and before they are encoded."""
+
+    def __init__(self) -> None:
+        self._remaining_bytes = limits.REDIS_ANSWER_BYTES_MAX
+
+    def check(self, part: Reply) -> Reply:
+        """Return `part`, or raise CommandError if it does not fit."""
+        self._remaining_bytes -= reply_bytes(part)
+        if self._remaining_bytes < 0:
+            raise CommandError(REPLY_TOO_LARGE)
+        return part
+
+    def call(self, handler: Callable[[], Reply]) -> Reply:
+        """Return the reply of `handler`. Raise CommandError if it does not fit, without a call once nothing fits."""
+        return self.check(handler() if self._remaining_bytes >= 0 else None)
 
 
 def wrong_arity(command: str) -> CommandError:

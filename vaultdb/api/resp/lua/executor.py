@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from vaultdb import limits
 from vaultdb.api.auth.rights import Rights, message_key
 from vaultdb.api.resp.command import RedisCommand
 from vaultdb.api.resp.commands import COMMANDS, lookup_command
@@ -38,6 +37,7 @@ from vaultdb.api.resp.replies import (
     CommandError,
     EncodedReply,
     Reply,
+    ReplyLimit,
     encode,
     error,
     error_code,
@@ -73,13 +73,16 @@ class JobExecutor:
         return ExploredKeys(list(running.keys_read))
 
     def _run(self, job: ScriptJob, running: _RunningJob) -> JobOutcome:
+        limit = ReplyLimit()
         try:
-            replies = [encode(self._execute_request(running, [*request]), job.protocol) for request in job.requests]
-            if sum(map(len, replies)) > limits.REDIS_ANSWER_BYTES_MAX:
-                return JobRefused(f"ERR the answer would have over {limits.REDIS_ANSWER_BYTES_MAX} bytes")
+            replies = [
+                encode(limit.check(self._execute_request(running, [*one])), job.protocol) for one in job.requests
+            ]
             return JobDone(replies, running.buffer.commit_command())
         except (ScriptAborted, LogTimeNeeded):
             return running.missing
+        except CommandError as exception:
+            return JobRefused(str(exception))
         except Rejected as exception:  # the changes are too large for one command
             return JobRefused(f"{error_code(exception)} {exception}")
 

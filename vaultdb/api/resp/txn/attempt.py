@@ -15,7 +15,7 @@ from vaultdb.api.model.levels import STALE, ConsistencyLevel
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import Versioned, WriteResult
 from vaultdb.api.resp.lua.jobs import JobDone, JobOutcome, MissingData, ScriptJob
-from vaultdb.api.resp.replies import CommandError, EncodedReply, Reply, error_reply
+from vaultdb.api.resp.replies import CommandError, EncodedReply, Reply, ReplyLimit, error_reply
 from vaultdb.api.resp.txn.buffer import CommandCall, KeyState, LogTimeNeeded, TxnBuffer
 from vaultdb.errors import Rejected
 from vaultdb.kv import commands
@@ -112,12 +112,14 @@ class TxnAttempt:
 
     def execute(self, count_subscribers: Callable[[bytes], int]) -> JobOutcome:
         """Execute the calls on a buffer in this process, as the script process does for a job with scripts. Raises
-        Rejected.
+        Rejected, or CommandError if the replies are too large.
         """
         buffer = TxnBuffer(self.found, self.now_ms, self.log_ms, self.transaction.node.commands_in_use)
         buffer.count_subscribers = count_subscribers
+        limit = ReplyLimit()
         try:
-            return JobDone([_execute_call(call, buffer) for call in self.transaction.calls], buffer.commit_command())
+            replies = [limit.check(_execute_call(call, buffer)) for call in self.transaction.calls]
+            return JobDone(replies, buffer.commit_command())
         except LogTimeNeeded:
             return MissingData(time=True)
 
@@ -127,7 +129,7 @@ def _execute_call(call: CommandCall, buffer: TxnBuffer) -> Reply:
     return reply_or_error(call.execute, buffer)
 
 
-def reply_or_error(handler: Callable[..., Reply], *arguments: TxnBuffer) -> Reply:
+def reply_or_error(handler: Callable[..., Reply], *arguments: object) -> Reply:
     """Call `handler` and return its reply or its error reply. One failed command does not fail the rest of a
     transaction.
     """

@@ -23,7 +23,7 @@ from vaultdb.api.resp.lua.process_client import ScriptProcess
 from vaultdb.api.resp.lua.script_store import ScriptStore
 from vaultdb.api.resp.plans import ReadPlan
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
-from vaultdb.api.resp.replies import CommandError, EncodedReply, Reply, encode, error_reply
+from vaultdb.api.resp.replies import CommandError, EncodedReply, Reply, ReplyLimit, encode, error_reply
 from vaultdb.api.resp.txn.attempt import (
     RedisTxn,
     TxnCallback,
@@ -147,8 +147,8 @@ class TxnCoordinator:
         replies = await self._execute(node, session, [call for call in calls if call.after is None], watched)
         if replies is None:
             return None
-        rest = iter(replies)
-        return [next(rest) if call.after is None else reply_or_error(call.after) for call in calls]
+        rest, limit = iter(replies), ReplyLimit()
+        return [next(rest) if call.after is None else reply_or_error(limit.call, call.after) for call in calls]
 
     async def _prepare(self, node: Node, call: CommandCall) -> CommandCall:
         """Do the work that a command in MULTI needs before the transaction starts: look up or store the source of a
@@ -268,13 +268,13 @@ def _as_one_command(
 
     def replies_from(results: list[Any]) -> list[Reply]:
         buffers: dict[tuple[int, ...], TxnBuffer] = {}  # commands that read the same hash decode it only once
-        replies = []
+        replies, limit = [], ReplyLimit()  # The writes are committed, so only the reads that do not fit can fail.
         for call, plan, positions in zip(calls, plans, positions_by_call, strict=True):
             found = [results[position] for position in positions]
             if isinstance(plan, ReadPlan) and call.execute is not None:
                 if positions not in buffers:
                     buffers[positions] = TxnBuffer(dict(zip(plan.keys, found, strict=True)), wall_ms())
-                replies.append(reply_or_error(call.execute, buffers[positions]))
+                replies.append(reply_or_error(limit.call, partial(call.execute, buffers[positions])))
             else:
                 replies.append(plan.reply_from_results(found))
         return replies

@@ -68,7 +68,7 @@ _RUNS_BEFORE_WAITING = 20
 has one, a script is simply rerun with the missing keys found so far. After this many reruns, it waits for its own trial
 run instead.
 """
-_TOO_LARGE = f"ERR the keys have over {limits.REDIS_ANSWER_BYTES_MAX} bytes together; take fewer"
+_TOO_LARGE = f"ERR the keys have over {limits.REDIS_ANSWER_BYTES_MAX} bytes together; request fewer keys"
 
 
 class _PendingCommit(NamedTuple):
