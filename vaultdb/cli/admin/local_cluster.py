@@ -16,7 +16,7 @@ import click
 from rich.console import Console
 
 from vaultdb.cli.admin_client import http_addresses
-from vaultdb.cli.console import echo_if_possible
+from vaultdb.cli.console import echo_if_possible, exit_on_termination
 from vaultdb.cli.options import ClusterOptions, Setting, cluster_options, find_node
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.cluster import (
@@ -243,13 +243,14 @@ def run_demo(setting: Setting, options: ClusterOptions, days: int | None) -> Non
     """Replay real prices, and kill the leader along the way.
 
     The demo feeds 33 years of prices to a strategy that reads a mirror and appends its trades to a tape, which a
-    consumer books. It verifies the positions, and every price on every node. It uses the running cluster. If there is
-    none, it starts one on a temporary directory, and deletes it afterwards.
+    consumer books. It verifies the positions, and every price on every node. It uses the running cluster, but refuses
+    to overwrite your keys under price/ or quote/. If no cluster is running, it starts one on a temporary directory, and
+    deletes it afterwards.
     """
     from vaultdb.demo import scenario
 
     console = Console()
-    with contextlib.ExitStack() as stack:
+    with exit_on_termination(), contextlib.ExitStack() as stack:
         if processes.of_cluster(options.cluster()):
             configuration = options.cluster().config
         else:
