@@ -16,6 +16,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from tests.kv.node import as_decoded, by_key
+from tests.launcher.archives import ArchivedCluster
 from tests.launcher.conftest import NODE, PROJECT, free_ports
 from tests.launcher.fake_nodes import FakeNode
 from tests.launcher.fake_nodes import membership as members_of
@@ -34,9 +35,10 @@ from vaultdb.cluster.launcher.children import EntryPoints
 from vaultdb.config import Config, NodeAddress, StorageSettings
 from vaultdb.consensus.log.wal import WriteAheadLog
 from vaultdb.consensus.peers.roster import parse
-from vaultdb.errors import WrongIdentity
+from vaultdb.errors import Unavailable, WrongIdentity
 from vaultdb.kv.commands import put
 from vaultdb.kv.machine import StateMachine
+from vaultdb.maintenance.archive import lineage
 from vaultdb.raft.membership import NOBODY_YET, Membership
 from vaultdb.raft.messages import Entry
 from vaultdb.raft.state import HardState, Snapshot
@@ -88,7 +90,7 @@ def test_a_survivor_becomes_a_new_cluster_with_all_its_data(config: Config) -> N
     done = recover(config, source)
     assert done.exit_code == 0, done.output
     assert "the last entry has term 2 and index 60" in done.output
-    assert "has everything up to index 60" in done.output
+    assert "has everything up to index 60 (revision 60)" in done.output
     assert "the last 15 entries were committed" in done.output
     assert f"the next revision is {BUMP + 61}" in done.output
     found = values_in(source / "db")
@@ -351,6 +353,23 @@ def test_survivors_next_to_the_source_are_compared_with_another_data_option(conf
     leave(config, 3, LOG[:50], applied=20)
     newer = leave(config, 4, LOG, applied=20)
     assert f"{newer} has more" in refusal(config, "--data", str(tmp_path / "new"))
+
+
+def test_archived_revisions_are_not_reused_but_the_archive_is_not_required(
+    config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def deny(_location: str) -> None:
+        raise Unavailable("access is denied")
+
+    source = leave(config, 3, LOG[:2], applied=2)
+    with ArchivedCluster.writing(tmp_path / "archive") as cluster:
+        cluster.write(*[put([(b"k", b"v")])] * 9)
+    archive = ("--set", f"backup.archive={tmp_path / 'archive'}")
+    assert "the archive has 7 later revisions" in refusal(config, *archive, "--bump-revisions", "5")
+    monkeypatch.setattr(lineage, "open_store", deny)
+    done = recover(config, source, *archive)
+    assert done.exit_code == 0, done.output
+    assert "cannot be compared with those in the archive: access is denied" in done.stderr
 
 
 def assert_recovered(config: Config, source: Path, before: dict[str, bytes]) -> None:

@@ -15,7 +15,7 @@ import contextlib
 import json
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -25,6 +25,7 @@ from vaultdb.cluster.joining import JoinedIdentity
 from vaultdb.config import Config, NodeConfig
 from vaultdb.errors import CorruptData, IoFailed, Unavailable, WrongIdentity
 from vaultdb.maintenance import progress, restore, stopped_node, verify
+from vaultdb.maintenance.archive import lineage
 from vaultdb.maintenance.loginspect import LogEnd
 from vaultdb.maintenance.owner import copy_owner
 from vaultdb.runtime import checkpoint, clock, disks
@@ -52,6 +53,20 @@ class RecoveryResult:
     """The revision of the recovered data. The next write gets a higher revision."""
     unconfirmed: int
     """The number of entries at the end of the surviving node's log that the node did not know to be committed."""
+    old_revision: int | None = None
+    """The revision of the data before it was raised. Earlier releases did not save it."""
+    notice: str = ""
+    """What the operator must know about the new cluster's tokens and tapes."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class RecoveryOptions:
+    revisions_bump: int | None
+    """The operator's choice, or None for a number that avoids all archived revisions."""
+    keep_tokens: bool
+    is_listed: bool
+    """True if the node is in the configuration file, and false if it joined later."""
+    warn: Callable[[str], None]
 
 
 def target_of(config: Config, source: Path, end: LogEnd, name: str | None) -> NodeConfig:
@@ -81,10 +96,8 @@ def target_of(config: Config, source: Path, end: LogEnd, name: str | None) -> No
     return node
 
 
-def recover(config: Config, node: NodeConfig, source: Path, revisions_bump: int, *, is_listed: bool) -> RecoveryResult:
+def recover(config: Config, node: NodeConfig, source: Path, options: RecoveryOptions) -> RecoveryResult:
     """Turn `node` into a single-node cluster with all the data of the data directory `source`.
-
-    `is_listed` is true if the node is in the configuration file, and false if it joined later.
 
     Raises AlreadyOwned if the data is in use, CorruptData if it is damaged, or IoFailed. The old data is then still in
     place, unless the final renames had begun, in which case `finish` completes them.
@@ -102,7 +115,7 @@ def recover(config: Config, node: NodeConfig, source: Path, revisions_bump: int,
                 shutil.rmtree(work)
             with _removed_on_failure(work):
                 work.mkdir(mode=0o700)
-                result = _build_data_dir(config, node, source, revisions_bump, work, is_listed=is_listed)
+                result = _build_data_dir(config, node, source, work, options)
                 checkpoint.write_durably(work / RECOVERY_NAME, json.dumps(asdict(result)))
                 copy_owner(work, config.data_path)
                 reach("recover.made")
@@ -136,7 +149,7 @@ def finish(config: Config) -> RecoveryResult | None:
 
 
 def _build_data_dir(
-    config: Config, node: NodeConfig, source: Path, revisions_bump: int, work: Path, *, is_listed: bool
+    config: Config, node: NodeConfig, source: Path, work: Path, options: RecoveryOptions
 ) -> RecoveryResult:
     """Build the node's new data directory inside `work`. The result says which old directories must be moved aside to
     put it in place.
@@ -144,17 +157,18 @@ def _build_data_dir(
     state = work / _STATE
     captured = stopped_node.capture(source, state, config.storage)
     manifest = captured.manifest
+    bump = _choose_bump(config, manifest.revision, options)
     restore.check_free_space([config.data_path], manifest.total_bytes)
     verify.read_all(state, manifest)
     alone = configuration.with_nodes(config, (node.me,), _SOURCE)
     with progress.display("recover", manifest.total_bytes) as advance:
-        cluster_id = restore.make_nodes(
-            alone, [work / node.name], [node], state, manifest, revisions_bump, advance
-        ).cluster_id
+        cluster_id, notice = restore.make_nodes(
+            alone, [work / node.name], [node], state, manifest, bump, advance, keep_tokens=options.keep_tokens
+        )
     old_identity, identity = (directory / node.identity_path.name for directory in (source, work / node.name))
     if has_joined := manifest.node == node.id and old_identity.exists():
         shutil.copyfile(old_identity, identity)  # the new identity keeps its listen address
-    if has_joined or not is_listed:  # without this file, `node --join` would try to join the lost cluster again
+    if has_joined or not options.is_listed:  # without this file, `node --join` would try to join the lost cluster
         JoinedIdentity(config.cluster.name, cluster_id, node.me, (node.me,)).write(identity)
     shutil.rmtree(state)
     others, _ = stopped_node.find_local(config)
@@ -162,9 +176,21 @@ def _build_data_dir(
         node=node.name,
         moved={other.node.name: _unused_aside_name(other.node) for other in others},
         index=manifest.index,
-        revision=manifest.revision + revisions_bump,
+        revision=manifest.revision + bump,
         unconfirmed=captured.unconfirmed,
+        old_revision=manifest.revision,
+        notice=notice,
     )
+
+
+def _choose_bump(config: Config, revision: int, options: RecoveryOptions) -> int:
+    """An unreadable archive only causes a warning, because a node's host often has no access to it."""
+    archives = [config.backup.archive]
+    try:
+        return lineage.choose_bump(archives, revision, options.revisions_bump, must_agree=False, warn=options.warn)
+    except Unavailable as error:
+        options.warn(f"the new revisions cannot be compared with those in the archive: {error.__cause__ or error}")
+        return restore.REVISIONS_BUMP
 
 
 def _put_in_place(config: Config, result: RecoveryResult) -> None:

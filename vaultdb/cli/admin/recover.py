@@ -8,10 +8,11 @@ from pathlib import Path
 import click
 
 from vaultdb.cli import endpoint_cache
+from vaultdb.cli.admin.restore import KEEP_TOKENS
 from vaultdb.cli.options import ClusterOptions, cluster_options
 from vaultdb.cli.paths import PATH
 from vaultdb.errors import Unavailable
-from vaultdb.maintenance import recover, restore, stopped_node, survivors
+from vaultdb.maintenance import recover, stopped_node, survivors
 from vaultdb.maintenance.loginspect import LogEnd
 
 CONFIRMATION = "the others are lost"
@@ -43,15 +44,14 @@ CONFIRMATION = "the others are lost"
     "--bump-revisions",
     "bump",
     type=click.IntRange(1, 1 << 50),
-    default=restore.REVISIONS_BUMP,
-    show_default=True,
     metavar="N",
-    help="Must exceed the number of writes that DIR is missing.",
+    help="Must exceed the number of writes that DIR lacks; default: a billion, or more if the archive requires it.",
 )
+@KEEP_TOKENS
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def recover_cluster(
     options: ClusterOptions, source: Path, others: tuple[Path, ...], ignored: tuple[str, ...], name: str | None,
-    bump: int, yes: bool,
+    bump: int | None, keep_tokens: bool, yes: bool,
 ) -> None:  # fmt: skip
     """Create a new cluster after permanently losing a majority of nodes.
 
@@ -72,11 +72,13 @@ def recover_cluster(
             if not yes:  # A node may have come back while the prompt was waiting.
                 survivors.compare(configuration, source, end, others, ignored)
         is_listed = any(address.id == node.id for address in listed.nodes)
-        done = recover.recover(configuration, node, source, bump, is_listed=is_listed)
+        chosen = recover.RecoveryOptions(revisions_bump=bump, keep_tokens=keep_tokens, is_listed=is_listed, warn=_warn)
+        done = recover.recover(configuration, node, source, chosen)
     endpoint_cache.clear()
+    revision = "" if done.old_revision is None else f" (revision {done.old_revision})"
     click.echo(
-        f"{done.node} in {configuration.data_path} has everything up to index {done.index}; the next revision is"
-        f" {done.revision + 1}. {stopped_node.unconfirmed_text(done.unconfirmed)}"
+        f"{done.node} in {configuration.data_path} has everything up to index {done.index}{revision}; the next"
+        f" revision is {done.revision + 1}. {stopped_node.unconfirmed_text(done.unconfirmed)}"
     )
     if done.moved:
         asides = ", ".join(str(configuration.data_path / aside) for aside in done.moved.values())
@@ -84,6 +86,12 @@ def recover_cluster(
     click.echo(
         f"You can start {done.node} now, as a new cluster of one node. Other nodes can join it without their old data."
     )
+    if done.notice:
+        click.echo(done.notice)
+
+
+def _warn(message: str) -> None:
+    click.echo(f"Warning: {message}", err=True)
 
 
 def _confirm(end: LogEnd, *, yes: bool) -> None:
