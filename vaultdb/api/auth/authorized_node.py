@@ -30,7 +30,7 @@ from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.results import Digest, Fields, OnOutcomes, OnValues, ReadIndex, ReadValues, WriteOutcome
-from vaultdb.api.model.scans import OpenScan, PageReply, RangePage, Row, ScanEncoder, ScanSpec
+from vaultdb.api.model.scans import PAGE_KEYS_DEFAULT, OpenScan, PageReply, RangePage, Row, ScanEncoder, ScanSpec
 from vaultdb.api.model.token_requests import TokenRequest
 from vaultdb.api.model.watches import OpenWatch, WatchEncoder, WatchSpec
 from vaultdb.errors import Busy, Forbidden, Rejected, Unauthorized
@@ -83,11 +83,13 @@ class AuthorizedNode(AwaitableKeys):
         self.reveals_leases = b"" in principal.rights.write
         self._revalidate = revalidate
         self._limiter: RateLimiter | None = None
+        self._page_keys_max: int | None = None
 
     def set_limits(self, limits: Limits, clock_ns: Callable[[], int] | None = None) -> None:
         """Enforce these rates from now on, starting with a full allowance."""
         has_rates = limits._replace(connections=None) != NO_LIMITS
         self._limiter = RateLimiter(self._principal.name, limits, clock_ns) if has_rates else None
+        self._page_keys_max = limits.reads
 
     def _admit_reads(self, count: int = 1) -> None:
         """Charge reads to the token's limit. Raises Busy."""
@@ -223,6 +225,9 @@ class AuthorizedNode(AwaitableKeys):
 
     async def page(self, spec: ScanSpec, convert: Callable[[list[Row]], list[T]]) -> RangePage[T]:
         self._check_scan(spec)
+        if self._page_keys_max and self._page_keys_max < (spec.limit or PAGE_KEYS_DEFAULT):
+            # A larger page would block the token's other reads, and its cursor could expire before the next page.
+            spec = spec._replace(limit=self._page_keys_max, is_final=False)
 
         def charged(rows: list[Row]) -> list[T]:
             self._charge_rows(len(rows))

@@ -106,7 +106,8 @@ class Scanner:
                         break
                     if ms_until(deadline_ns) < self._timeout_ms / 2:
                         break
-                return RangePage(_state_of(scan), self.cursor_of(scan), converted)
+                cursor = self.cursor_of(scan, is_finished=spec.is_final and len(converted) >= limit)
+                return RangePage(_state_of(scan), cursor, converted)
             finally:
                 scan.close()
 
@@ -121,7 +122,7 @@ class Scanner:
             scan = self._begin(spec)
             resources.callback(scan.close)
             rows = await scan.next(min(limit, FETCH_KEYS), self.deadline_ns)
-            return ScanStream(self, scan, rows, limit, encoder, resources.pop_all())
+            return ScanStream(self, scan, rows, limit, encoder, resources.pop_all(), is_final=spec.is_final)
 
     async def keys(self, spec: ScanSpec) -> PageReply:
         """Read up to `spec.limit` keys, without values, from the start of a range or, with `spec.reverse`, from its
@@ -168,11 +169,12 @@ class Scanner:
         """Make every streamed scan fail at its next batch of keys, and refuse new streamed scans."""
         self.stopping = True
 
-    def cursor_of(self, scan: ViewScan | HistoricalScan) -> str | None:
-        """Return a cursor for the rest of a scan, or None if the scan is complete. The scan's snapshot is kept for the
-        next page.
+    def cursor_of(self, scan: ViewScan | HistoricalScan, *, is_finished: bool) -> str | None:
+        """Return a cursor for the rest of a scan, or None if the scan is complete or the client `is_finished` with
+        it. The scan's snapshot is kept only if there is a cursor.
         """
-        if not scan.more:
+        if is_finished or not scan.more:
+            self.views.forget(scan.cursor.view)
             return None
         if scan.cursor.view:
             self.views.keep(scan.cursor.view)
@@ -210,6 +212,8 @@ class ScanStream:
         limit: int,
         encoder: ScanEncoder,
         resources: ExitStack,
+        *,
+        is_final: bool,
     ) -> None:
         """`rows` is the first batch of keys and values. Closing the stream closes `resources`, which releases the
         scan's storage snapshot and its place in the limit on concurrent streams.
@@ -220,6 +224,7 @@ class ScanStream:
         self._scan = scan
         self._rows = rows
         self._limit = limit
+        self._is_final = is_final
         self._resources = resources
         self._prefetch: asyncio.Future[list[Row]] | None = None
 
@@ -244,7 +249,7 @@ class ScanStream:
         except VaultError as error:
             yield self._encoder.error(error)
             return
-        yield self._encoder.end(count, self._scans.cursor_of(self._scan))
+        yield self._encoder.end(count, self._scans.cursor_of(self._scan, is_finished=self._is_final))
 
     def close(self) -> None:
         if self._prefetch is not None:

@@ -109,7 +109,7 @@ class ViewRegistry:
             self._release_unused(oldest)
 
     def forget(self, view: int) -> None:
-        """Forget a snapshot whose scan has reached its end. Storage has already released it."""
+        """Stop keeping a snapshot for a next page. It is released once no request reads it."""
         self._kept.pop(view, None)
 
     def _release_unused(self, view: int) -> None:
