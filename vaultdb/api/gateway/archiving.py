@@ -1,24 +1,24 @@
 """Executes the archiver's requests for its lease and for the committed log.
 
-The lease is an internal key with a TTL, whose value is the name of the active archiver. Another internal key holds the
-cluster's id and the name of its timeline in the archive. A restored cluster has a new id, so it gets a new timeline.
+An internal key holds the name of the active archiver, and is bound to a lease. Internal keys are over 4 KB long, so a
+renewal names only the lease, which keeps the log of an idle cluster small. Another internal key holds the cluster's id
+and the name of its timeline in the archive. A restored cluster has a new id, so it gets a new timeline.
 """
 
 from __future__ import annotations
 
+import contextlib
+import secrets
 from typing import Protocol
 
 from vaultdb import limits
 from vaultdb.api.model.admin import MEMBERS_HERE, READ_LOG, ArchiverClaim
 from vaultdb.api.model.node import KeyAccess, write
 from vaultdb.api.model.results import Fields, ReadValues, WriteResult
-from vaultdb.errors import Compacted, Unavailable
+from vaultdb.errors import Compacted, LeaseNotFound, TooMany, Unavailable
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Compare, Op
 from vaultdb.runtime.clock import wall_ms
-from vaultdb.versions import COMMANDS_WITH_AUTHORS
-
-_GET_TIMELINE: Op = (commands.GET, limits.TIMELINE_KEY)
 
 
 class ArchiveSource(KeyAccess, Protocol):
@@ -32,23 +32,45 @@ async def claim(node: ArchiveSource, wanted: ArchiverClaim) -> Fields:
     the caller holds the lease, also return the name under which the archive stores this cluster's history of writes
     (its "timeline").
     """
-    key, owner = limits.ARCHIVER_KEY, wanted.owner.encode()
-    take: Op = (commands.PUT, key, owner, limits.ARCHIVER_LEASE_MS, 0)
-    expire = commands.ExpireOp(commands.EXPIRE, key, limits.ARCHIVER_LEASE_MS)  # this uses up no revision
-    renew = expire if node.commands_in_use >= COMMANDS_WITH_AUTHORS else take
-    result = await _if_true(node, _is_held_by(owner), renew, _GET_TIMELINE)
-    if not result.succeeded and result.op_results[0] is None:
-        result = await _if_true(node, Compare(key, commands.EXISTS, commands.EQUAL, False), take, _GET_TIMELINE)
-    if result.succeeded:
-        cluster_id, stored = await _cluster_id(node), result.op_results[1]
-        timeline = _timeline_in(stored and stored[0], cluster_id)
+    owner = wanted.owner.encode()
+    if (holder := await _take_or_renew(node, owner)) == owner:
+        cluster_id = await _cluster_id(node)
+        timeline = _timeline_in((await node.probe(limits.TIMELINE_KEY)).result().value, cluster_id)
         if timeline not in (None, wanted.abandon):
             return {"owner": wanted.owner, "timeline": timeline}
         begin: Op = (commands.PUT, limits.TIMELINE_KEY, f"{cluster_id} {wanted.timeline}".encode())
         if (result := await _if_true(node, _is_held_by(owner), begin)).succeeded:
             return {"owner": wanted.owner, "timeline": wanted.timeline}
-    holder = result.op_results[0]
-    return {"owner": holder and holder[0].decode(), "timeline": None}
+        holder = _holder_in(result)
+    return {"owner": holder and holder.decode(), "timeline": None}
+
+
+async def _take_or_renew(node: ArchiveSource, owner: bytes) -> bytes | None:
+    """Return the holder of the lease afterwards. Nothing is written while another archiver holds it."""
+    key = limits.ARCHIVER_KEY
+    held = (await node.probe(key)).result()
+    if held.value not in (None, owner):
+        return held.value
+    if held.lease:
+        with contextlib.suppress(LeaseNotFound):
+            await write(node, commands.lease_keep(held.lease))
+            return owner
+        return None
+    lease = 1 + secrets.randbits(62)
+    take: Op = (commands.PUT, key, owner, 0, lease)
+    try:
+        await write(node, commands.lease_grant(lease, limits.ARCHIVER_LEASE_MS))
+    except TooMany:  # Clients hold all leases, so the key gets a TTL instead.
+        take = (commands.PUT, key, owner, limits.ARCHIVER_LEASE_MS, 0)
+    is_unchanged = _is_held_by(owner) if held.value else Compare(key, commands.EXISTS, commands.EQUAL, False)
+    result = await _if_true(node, is_unchanged, take)
+    return owner if result.succeeded else _holder_in(result)
+
+
+def _holder_in(failed: WriteResult) -> bytes | None:
+    """Return the name of the active archiver from the result of an `_if_true` whose condition did not hold."""
+    found = failed.op_results[0]
+    return None if found is None else bytes(found[0])
 
 
 async def release(node: ArchiveSource, owner: str) -> Fields:
