@@ -10,7 +10,6 @@ from structlog.testing import capture_logs
 from vaultdb.api.auth.admin_audit import AdminAudit
 from vaultdb.api.auth.write_audit import WriteAudit
 from vaultdb.api.model.results import WriteOutcome, WriteResult
-from vaultdb.api.model.token_requests import CREATE
 from vaultdb.config import LoggingSettings
 from vaultdb.errors import Busy, Unknown
 from vaultdb.kv import commands
@@ -37,7 +36,7 @@ def test_an_admin_request_is_logged_as_done_only_if_it_succeeded(status: int, ev
     """Promise: "token made" is logged only for tokens that were created. Planted bug: it is also logged for rejected
     requests.
     """
-    with capture_logs() as lines, AdminAudit(CREATE, b"/auth/tokens", b"{}", b"r1", None, "10.0.0.1") as order:
+    with capture_logs() as lines, AdminAudit("token made", b"/auth/tokens", b"{}", b"r1", None, "10.0.0.1") as order:
         order.status = status
     (line,) = lines
     assert (line["event"], line["status"], line["address"]) == (event, status, "10.0.0.1")
@@ -48,7 +47,7 @@ def test_the_audit_log_is_written_at_every_level(capfd: pytest.CaptureFixture[st
     """Catches: a node with `logging.level = "warning"` did not record who created tokens."""
     logs.configure(LoggingSettings(level="error"))
     logs.logger("api").warning("nothing of this level")
-    with AdminAudit(CREATE, b"/auth/tokens", b"{}", b"r1", None, "::1") as order:
+    with AdminAudit("token made", b"/auth/tokens", b"{}", b"r1", None, "::1") as order:
         order.status = 201
     written = capfd.readouterr().err
     assert '"component": "audit"' in written
@@ -96,3 +95,10 @@ def test_writes_to_audited_prefixes_are_logged(
     assert len(lines) == (expected is not None)
     if expected is not None:
         assert lines[0].items() >= {"identity": "ada", "component": "audit", **expected}.items()
+
+
+def test_a_transaction_with_an_unknown_outcome_is_logged_with_both_branches() -> None:
+    command = commands.txn([], [commands.op_put(b"a/1", b"")], [commands.op_delete(b"a/2")])
+    with capture_logs() as events:
+        WriteAudit(["a/"]).wrap_callback([command], "desk", lambda _: None)([Unknown("timeout")])
+    assert [event["keys"] for event in events] == [["a/1", "a/2"]]

@@ -102,7 +102,8 @@ def test_cached_reads_and_the_rows_of_scans_are_limited(now_s: list[float]) -> N
         now_s[0] += 1
         assert refused(await redis.ask(("VAULT.SCAN", "stale"), ("VAULT.SCAN", "stale"))) == [False, True]
         now_s[0] += 1
-        assert refused(await redis.ask(("GET", "a"))) == [True]
+        _, page = await ports.http("desk").ask("GET", "/keys?consistency=stale")
+        assert str(page).count("'key'") == 2, "a page holds at most one second's quota"
 
     with_ports(scenario)
 

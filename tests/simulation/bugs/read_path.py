@@ -11,7 +11,7 @@ from vaultdb.api.gateway.reads import ReadBatcher
 from vaultdb.api.model import node
 from vaultdb.api.model.results import ReadIndex
 from vaultdb.consensus.requests import lease as publishing
-from vaultdb.kv import commands, write_set
+from vaultdb.kv import commands, effects
 from vaultdb.kv.store import REVISION_FIELD
 from vaultdb.raft.replication import Replication
 from vaultdb.storage.db.cache import ValueCache
@@ -84,7 +84,7 @@ def a_read_reports_the_revision_of_its_newest_value(patches: Patches) -> None:
 
 @path_bug()
 def a_range_delete_marks_no_keys(patches: Patches) -> None:
-    patches.setattr(write_set, "_NO_KEYS", write_set._NO_KEYS | {commands.DELETE_RANGE})
+    patches.setitem(effects._COMMANDS, commands.DELETE_RANGE, effects.Action(effects.RANGE))
 
 
 @path_bug()
@@ -100,18 +100,17 @@ def a_value_with_a_lease_goes_by_its_mark(patches: Patches) -> None:
 
 @path_bug(pinned=2)
 def the_first_branch_of_a_transaction_is_not_marked(patches: Patches) -> None:
-    patches.edit(write_set, "_add_keys", "(*then, *otherwise)", "otherwise or then")
+    patches.edit(effects, "possible", "(*then, *otherwise)", "otherwise or then")
 
 
 @path_bug()
 def the_second_branch_of_a_transaction_is_not_marked(patches: Patches) -> None:
-    patches.edit(write_set, "_add_keys", "(*then, *otherwise)", "then")
+    patches.edit(effects, "possible", "(*then, *otherwise)", "then")
 
 
 @path_bug()
 def a_change_of_a_ttl_is_not_marked(patches: Patches) -> None:
-    patches.setattr(write_set, "_WRITE_OPS", write_set._WRITE_OPS - {commands.EXPIRE})
-    patches.setattr(write_set, "_NO_KEY_OPS", write_set._NO_KEY_OPS | {commands.EXPIRE})
+    patches.setitem(effects._OPERATIONS, commands.EXPIRE, effects.Action(effects.KEYS))
 
 
 @path_bug(pinned=5, symptom=_MIXED)

@@ -11,11 +11,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from vaultdb.api.load.hot_keys import written_keys
 from vaultdb.errors import Busy, shown
-from vaultdb.kv import commands
+from vaultdb.kv import commands, effects
 from vaultdb.kv.commands import Command
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
@@ -122,7 +121,7 @@ class RateLimiter:
         """
         reads, writes = 0, 0
         for command in proposed:
-            written, read = len(written_keys(command)), _read_count(command)
+            written, read = len(effects.written_keys(command)), effects.read_count(command)
             reads, writes = reads + read, writes + (written or not read)
         if not writes:
             self.admit_reads(reads)
@@ -134,26 +133,4 @@ class RateLimiter:
         if self._writes is not None:
             self._writes.charge(writes)
         if self._written_bytes is not None:
-            self._written_bytes.charge(sum(map(_written_bytes, proposed)))
-
-
-def _read_count(command: Any) -> int:
-    """Return the number of values that a command returns. For a transaction, count the branch with more reads."""
-    if command[commands.KIND_FIELD] != commands.TXN:
-        return 0
-    return max(sum(op[commands.KIND_FIELD] in (commands.GET, commands.LAST) for op in branch) for branch in command[2:])
-
-
-def _written_bytes(command: Any) -> int:
-    """Return the size of the keys and values that a command writes. For a transaction, count the larger branch."""
-    kind = command[commands.KIND_FIELD]
-    if kind == commands.TXN:
-        return max(sum(map(_operation_bytes, branch)) for branch in command[2:])
-    return sum(map(len, command[1])) if kind == commands.PUT else _operation_bytes(command)
-
-
-def _operation_bytes(operation: Any) -> int:
-    kind = operation[commands.KIND_FIELD]
-    if kind in (commands.PUT, commands.APPEND):
-        return len(operation[1]) + len(operation[2])
-    return len(operation[1]) if kind == commands.INCREMENT else 0
+            self._written_bytes.charge(sum(map(effects.written_bytes, proposed)))

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from vaultdb import limits
 from vaultdb.errors import Forbidden, shown
-from vaultdb.kv import commands
+from vaultdb.kv import commands, effects
 from vaultdb.kv.commands import Command
 
 MEMBERS, BACKUP, TOKENS, METRICS, JOIN = "members", "backup", "tokens", "metrics", "join"
@@ -108,61 +108,29 @@ class Rights(NamedTuple):
 
     def check_command(self, command: Command) -> None:
         """Check every key that a command names. Unknown commands are refused."""
-        match command:
-            case [commands.PUT, flat, *_]:
-                for key in flat[::2]:
-                    self.check_write(key)
-            case [commands.TXN, compares, then, otherwise]:
-                for key, _, _, _ in compares:
-                    self.check_read(key)
-                for operation in (*then, *otherwise):
-                    self._check_operation(operation)
-            case [commands.DELETE, keys]:
-                for key in keys:
-                    self._check_read_write(key)
-            case [commands.INCREMENT, key, *_]:
-                self._check_read_write(key)
-            case [commands.APPEND, prefix, *_]:
-                self.check_write(prefix)
-            case [commands.DELETE_RANGE, start, end, _]:
-                self.check_range(start, end, writes=True)
-            case [kind, *_] if kind in _KEYLESS_COMMANDS:
+        try:
+            possible = effects.possible(command)
+        except KeyError:
+            raise Forbidden("no right allows this kind of command") from None
+        for action, names in possible:
+            if action.target == effects.RANGE:
+                self.check_range(*names, writes=action.changes)
+            elif action.target == effects.LIFETIME:
+                # No right to a particular key is needed, because the ids are random and only their creator learns them.
                 if not self.write:
                     raise Forbidden("this token may not write, so it needs no lease and no session")
-            case _:
-                raise Forbidden("this token may not do that")
-
-    def _check_operation(self, operation: commands.Op) -> None:
-        kind, key = operation[:2]
-        if kind in (commands.GET, commands.GET_REVISION, commands.LAST):
-            self.check_read(key)
-        elif kind in (commands.PUT, commands.APPEND):
-            self.check_write(key)
-        else:
-            self._check_read_write(key)
-
-    def _check_read_write(self, key: bytes) -> None:
-        """Check that the token may both read and write `key`, as required for a change that reveals the key's previous
-        state. The key of a pub/sub message needs only the right to write.
-        """
-        self.check_write(key)
-        if not key.startswith(MESSAGE_PREFIX):
-            self.check_read(key)
+            else:
+                for key in names:  # `startswith` saves two calls for each ordinary key.
+                    if action.changes and not key.startswith(self.write):
+                        self.check_write(key)
+                    # Publishing a message deletes its key, but needs only the right to write.
+                    if action.reveals and not (
+                        key.startswith(self.read) or (action.changes and key.startswith(MESSAGE_PREFIX))
+                    ):
+                        self.check_read(key)
 
 
 ALL_RIGHTS = Rights((b"",), (b"",), frozenset(CLUSTER_RIGHTS))
-
-_KEYLESS_COMMANDS = (
-    commands.LEASE_GRANT,
-    commands.LEASE_KEEP,
-    commands.LEASE_REVOKE,
-    commands.SESSION_OPEN,
-    commands.SESSION_KEEP,
-    commands.SESSION_CLOSE,
-)
-"""Commands for leases and sessions. They need no right to a particular key, because their ids are random and only their
-creator learns them.
-"""
 
 
 def _allows_internal_key(key: bytes, prefixes: tuple[bytes, ...]) -> bool:

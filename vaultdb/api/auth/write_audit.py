@@ -6,15 +6,16 @@ as a change.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from itertools import repeat
+from collections.abc import Sequence
+from itertools import zip_longest
 from typing import Any
 
 from vaultdb import limits
-from vaultdb.api.model.results import OnOutcomes, WriteOutcome, WriteResult
+from vaultdb.api.model.results import OnOutcomes, WriteOutcome
 from vaultdb.errors import Unknown, VaultError
-from vaultdb.kv import commands
+from vaultdb.kv import commands, effects
 from vaultdb.kv.commands import Command, end_of_prefix
+from vaultdb.kv.effects import Effect
 from vaultdb.runtime.logs import audit_logger
 
 _KEYS_MAX = 100
@@ -31,7 +32,7 @@ class WriteAudit:
 
     def wrap_callback(self, proposed: Sequence[Command], by: str, callback: OnOutcomes) -> OnOutcomes:
         """Return a callback that logs the audit events for these commands and then calls the given callback."""
-        if not any(self._audited_fields(command, succeeded) for command in proposed for succeeded in (True, False)):
+        if not any(self._audited_fields(effects.possible(command)) for command in proposed):
             return callback
 
         def log(outcomes: list[WriteOutcome]) -> None:
@@ -42,67 +43,46 @@ class WriteAudit:
         return log
 
     def _log(self, command: Command, outcome: WriteOutcome, by: str) -> None:
-        event, result, succeeded = _EVENT, None, True
         if isinstance(outcome, Unknown):
-            event = _UNKNOWN
+            event, revision, written = _UNKNOWN, None, self._audited_fields(effects.possible(command))
         elif isinstance(outcome, VaultError) or outcome.replayed or not (outcome.keys or outcome.queued):
             return  # this request has changed nothing
-        elif not outcome.queued:
-            result = outcome
-            succeeded = not isinstance(command, commands.Txn) or outcome.succeeded
-        if written := self._audited_fields(command, succeeded, result):
-            revision = None if result is None else result.revision
+        elif outcome.queued:
+            event, revision, written = _EVENT, None, self._audited_fields(effects.possible(command))
+        else:
+            event, revision, written = (
+                _EVENT,
+                outcome.revision,
+                self._audited_fields(*effects.actual(command, outcome.body)),
+            )
+        if written:
             audit_logger().info(event, identity=by or None, revision=revision, **written)
 
-    def _audited_fields(self, command: Command, succeeded: bool, result: WriteResult | None = None) -> dict[str, Any]:
-        """Return the fields of the audit log event for a command, or {} if the command writes no audited key.
+    def _audited_fields(self, found: Sequence[Effect], results: Sequence[Any] = ()) -> dict[str, Any]:
+        """Return the fields of the audit log event for a command's effects, or {} if they write no audited key.
 
-        The fields list the audited keys that the command sets or deletes. For a range deletion that may include audited
-        keys, they give the range instead. `succeeded` says whether the comparisons of a transaction held. An append
-        writes a key that consists of a prefix and the next sequence number. Without the command's `result` that number
-        is unknown, so only the prefix is listed.
+        The fields list the audited keys that are set or deleted. For a range deletion that may include audited keys,
+        they give the range instead. An append writes a key that consists of a prefix and the next sequence number.
+        Without `results`, one for each effect, that number is unknown, so only the prefix is listed.
         """
-        if isinstance(command, commands.DeleteRange):
-            _, start, end, _ = command
-            ends = [(prefix, end_of_prefix(prefix)) for prefix in self._prefixes]
-            may_have_some = any(first < end and (not last or start < last) for first, last in ends)
-            return {"start": _text(start), "end": _text(end)} if may_have_some else {}
-        keys = [key for key in self._audited_keys(command, succeeded, result) if key < limits.KEYS_END]
-        return {"keys": [*map(_text, keys[:_KEYS_MAX])], "count": len(keys)} if keys else {}
-
-    def _audited_keys(self, command: Command, succeeded: bool, result: WriteResult | None) -> Iterator[bytes]:
-        for kind, key, number in _writes(command, succeeded, result):
-            if kind != commands.APPEND:
-                is_audited, written = key.startswith(self._prefixes), key
-            elif number is None:  # an audited prefix may include the first digits of the number
-                is_audited, written = any(one.startswith(key) or key.startswith(one) for one in self._prefixes), key
+        prefixes = self._prefixes
+        keys: list[bytes] = []
+        for (action, names), result in zip_longest(found, results):
+            if not action.changes or action.keeps_value:
+                continue
+            if action.target == effects.KEYS:
+                keys += [key for key in names if key.startswith(prefixes) and key < limits.KEYS_END]
+            elif action.target == effects.RANGE:
+                start, end = names
+                if any(prefix < end and start < (end_of_prefix(prefix) or limits.KEYS_END) for prefix in prefixes):
+                    return {"start": _text(start), "end": _text(end)}
             else:
-                written = commands.entry_key(key, number)
-                is_audited = written.startswith(self._prefixes)
-            if is_audited:
-                yield written
+                key = names[0] if result is None else commands.entry_key(names[0], result)
+                # An audited prefix may include the first digits of a number that is not known yet.
+                if key.startswith(prefixes) or (result is None and any(one.startswith(key) for one in prefixes)):
+                    keys.append(key)
+        return {"keys": [*map(_text, keys[:_KEYS_MAX])], "count": len(keys)} if keys else {}
 
 
 def _text(key: bytes) -> str:
     return "" if key >= limits.KEYS_END else key.decode(errors="replace")
-
-
-def _writes(command: Command, succeeded: bool, result: WriteResult | None) -> Iterator[tuple[int, bytes, Any]]:
-    """Yield the kind, the key or prefix, and the return value if it is known, of everything that a command sets or
-    deletes. `succeeded` selects the branch of a transaction.
-    """
-    match command:
-        case [commands.PUT, flat, *_]:
-            yield from ((commands.PUT, key, None) for key in flat[::2])
-        case [commands.DELETE, keys]:
-            yield from ((commands.DELETE, key, None) for key in keys)
-        case [commands.INCREMENT, key, *_]:
-            yield commands.INCREMENT, key, None
-        case [commands.APPEND, prefix, *_]:
-            yield commands.APPEND, prefix, None if result is None else result.body
-        case [commands.TXN, _, then, otherwise]:
-            answers = repeat(None) if result is None else result.op_results
-            for operation, answer in zip(then if succeeded else otherwise, answers, strict=False):
-                kind, key = operation[:2]
-                if kind in (commands.PUT, commands.DELETE, commands.INCREMENT, commands.APPEND):
-                    yield kind, key, answer

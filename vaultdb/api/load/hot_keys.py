@@ -10,11 +10,11 @@ import random
 import re
 from collections import Counter, deque
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from vaultdb import limits
-from vaultdb.kv import commands
 from vaultdb.kv.commands import Command
+from vaultdb.kv.effects import written_keys
 
 INTERVAL_MIN = 32
 """At most one in this many keys is sampled, on average."""
@@ -28,7 +28,6 @@ _SAMPLES_MIN = 2
 """The minimum number of times that a key or a prefix must be sampled to be reported as frequent. Any key may be sampled
 once by chance.
 """
-_READ_OPS = frozenset((commands.GET, commands.GET_REVISION, commands.LAST))
 _SEGMENTS = re.compile(rb"([/:]*[^/:]+[/:])([^/:]+[/:])?")
 
 
@@ -113,21 +112,3 @@ class KeySampler:
             self._scale *= 2
         # The distance between samples is random, so that it cannot coincide with a cycle of the requests.
         self.countdown += 1 + int(self._random.random() * (2 * INTERVAL_MIN * self._scale - 1))
-
-
-def written_keys(command: Any) -> Sequence[bytes]:
-    """Return the keys that a command writes. An append, which writes the next numbered key under a prefix, is
-    represented by that prefix, and a range deletion by the start of the range. For a transaction, return the keys of
-    the branch with more writes.
-    """
-    kind = command[commands.KIND_FIELD]
-    keys: Sequence[bytes] = ()
-    if kind == commands.PUT:
-        keys = command[1][::2]
-    elif kind == commands.DELETE:
-        keys = command[1]
-    elif kind in (commands.INCREMENT, commands.APPEND, commands.DELETE_RANGE):
-        keys = command[1:2]
-    elif kind == commands.TXN:
-        keys = max(([op[1] for op in branch if op[0] not in _READ_OPS] for branch in command[2:]), key=len)
-    return keys
