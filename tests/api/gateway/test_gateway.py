@@ -53,6 +53,24 @@ async def test_writes_of_one_loop_iteration_share_a_message(node: ScriptedNode) 
 
 
 @scripted
+async def test_refused_writes_are_not_counted_as_writes(node: ScriptedNode) -> None:
+    """Keys are sampled before the outcome is known, so the sample follows one proposal late."""
+    sampler = node.counters.load.written_keys
+    for key, is_served in ((b"first", False), (b"refused", False), (b"first", True), (b"served", True)):
+        pending = write_all(node.gateway, [commands.put([(key, b"")])] * 200)
+        await turn()
+        number, _, _, payload = node.consensus.take(ipc.PROPOSE)
+        if is_served:
+            node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in node.requests_of(payload)])
+        else:
+            node.consensus.send(ipc.REJECTED, number, "not_leader", "there is no quorum", 1)
+        await pending
+    sampler.end_second()
+    assert node.counters.writes == 400
+    assert sampler.estimates(of_prefixes=False).keys() - {b"first"} == {b"served"}
+
+
+@scripted
 async def test_the_author_is_sent_only_when_it_changes(node: ScriptedNode) -> None:
     for by in ("", "ada", "ada", "bob", ""):
         node.gateway.propose([commands.delete([b"k"])], lambda _: None, by=by)

@@ -53,6 +53,7 @@ class ApiCounters:
     http: Outcomes = field(default_factory=Outcomes)
     redis: Outcomes = field(default_factory=Outcomes)
     writes: int = 0
+    """The number of commands that succeeded, or that the leader accepted with `ack=queued`."""
     reads: int = 0
     resent: int = 0
     """The number of queries that were resent because the consensus or storage process died or did not reply."""

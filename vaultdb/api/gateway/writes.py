@@ -17,7 +17,16 @@ from vaultdb.api.load.hot_keys import SMALL_COMMAND_BYTES_MAX
 from vaultdb.api.model.callbacks import run_callbacks
 from vaultdb.api.model.idempotency import IdempotencyKey, IdempotencyKeys
 from vaultdb.api.model.results import OnOutcomes, WriteOutcome, WriteResult
-from vaultdb.errors import FAILURES, Busy, ChangeRefused, Rejected, Unavailable, Unknown, VaultError
+from vaultdb.errors import (
+    FAILURES,
+    Busy,
+    ChangeRefused,
+    InsufficientStorage,
+    Rejected,
+    Unavailable,
+    Unknown,
+    VaultError,
+)
 from vaultdb.kv.commands import Command
 from vaultdb.runtime.clock import monotonic_ns
 from vaultdb.wire import ipc
@@ -25,6 +34,7 @@ from vaultdb.wire.codec import array_of, pack, packer
 
 _packed = packer()
 """A reusable msgpack encoder. It is not thread-safe, so only the event loop may use it."""
+_UNSERVED = (Busy, InsufficientStorage, Unavailable, Unknown)
 _ARRAY_BYTES = 5
 """The maximum size of a msgpack array header."""
 _AUTHOR_BYTES = 40
@@ -109,6 +119,10 @@ class WriteBatcher:
         self._channel = channel
         self._counters = counters
         self._sampler = counters.load.written_keys
+        self._is_refusing = False
+        """Whether the latest proposal went unserved, as all do without a quorum. Keys are sampled before the outcome
+        is known, so sampling pauses until a proposal is served again.
+        """
         self._last_request = 0
         self.in_flight: dict[int, _PendingWrite] = {}
         """Maps the request number of each command in flight to the `propose` call that the command belongs to."""
@@ -151,11 +165,11 @@ class WriteBatcher:
         write = _PendingWrite(first, requests, size_bytes, callback, [None] * count, count, CURRENT_TIMER.get(), by)
         self.in_flight.update(dict.fromkeys(numbers, write))
         self.size_bytes += size_bytes
-        self._counters.writes += count
-        sampler = self._sampler
-        sampler.countdown -= count
-        if sampler.countdown < 0 or size_bytes > SMALL_COMMAND_BYTES_MAX * count:
-            sampler.sample_commands(commands, size_bytes)
+        if not self._is_refusing:
+            sampler = self._sampler
+            sampler.countdown -= count
+            if sampler.countdown < 0 or size_bytes > SMALL_COMMAND_BYTES_MAX * count:
+                sampler.sample_commands(commands, size_bytes)
         (self._queued_batch if queued else self._batch).append(write)
         return None
 
@@ -227,6 +241,9 @@ class WriteBatcher:
                     self._channel.take(proposal.number)
                     self.last_wait_ns = now_ns - proposal.started_ns
                     self._counters.write_times.observe(self.last_wait_ns, len(proposal.requests))
+                    self._is_refusing = isinstance(outcome, _UNSERVED)
+            if type(outcome) is WriteResult:
+                self._counters.writes += 1
             write.outcomes[request - write.first] = outcome
             write.remaining -= 1
             if write.remaining == 0:
