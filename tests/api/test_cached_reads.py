@@ -10,7 +10,6 @@ from tests.api.load.ports import HttpClient, Ports, with_ports
 from tests.resp.node import turns
 from tests.resp.wire import encoded, replies_of
 from vaultdb.api.auth import authenticator, rate_limits
-from vaultdb.api.model import token_requests
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.results import ReadValues
 from vaultdb.api.resp.budget import COMMANDS_MAX
@@ -66,7 +65,7 @@ def test_cached_reads_end_with_the_token(is_revoked: bool, monkeypatch: pytest.M
         assert [await status_of(http) for _ in range(2)] == [200, 200]
         assert await redis.ask(*GETS) == VALUES
         if is_revoked:
-            await ports.token_request(token_requests.REVOKE, "desk")
+            await ports.root.revoke_token("desk")
         else:
             monkeypatch.setattr(authenticator, "wall_ms", lambda: 2**62)
         assert [reply[:7] for reply in await redis.ask(*GETS)] == ["-NOAUTH"] * 2

@@ -11,7 +11,7 @@ from tests.processes import PATIENCE_S
 from tests.resp.node import Connection, connections_of
 from tests.resp.wire import encoded, replies_of
 from vaultdb import limits
-from vaultdb.api.model import token_requests
+from vaultdb.api.model.token_requests import TokenSpec, parse
 from vaultdb.runtime.clock import monotonic_ns
 
 _LATER_NS = 10**10
@@ -80,7 +80,7 @@ def as_desk(rights: str, scenario: Callable[[Connection, LoopNode], Awaitable[No
 
     async def run() -> None:
         node = AuthNode()
-        created = await node.token_request(token_requests.CREATE, body=b'{"name": "desk", %s}' % rights.encode())
+        created = await node.root.create_token(parse(TokenSpec, b'{"name": "desk", %s}' % rights.encode()))
         connections = connections_of(node)
         connections.authenticator = node.authenticator
         connection = Connection(connections=connections)

@@ -229,15 +229,19 @@ class TokenNode:
         return RedisClient(RedisAddress("127.0.0.1", self.cluster.ports(0)["native"], password=password))
 
 
-@pytest.fixture(scope="module")
-def node() -> Iterator[TokenNode]:
+def cluster_with_tokens(size: int, cut_off_ms: int = 60_000) -> PatientCluster:
     settings = {"security.root_token_sha256": tokens.digest_of(ROOT_TOKEN), "security.tokens": "true"}
-    cluster = PatientCluster(1, settings=settings)
+    cluster = PatientCluster(size, settings=settings | {"security.cut_off_ms": str(cut_off_ms)})
     file = cluster.directory / "root.token"
     with tokens.new_file(file) as kept:
         kept.write(ROOT_TOKEN)
     cluster._settings += ["--set", f"security.token_file={file}"]
-    with cluster:
+    return cluster
+
+
+@pytest.fixture(scope="module")
+def node() -> Iterator[TokenNode]:
+    with cluster_with_tokens(1) as cluster:
         yield TokenNode(cluster)
 
 
@@ -478,6 +482,38 @@ def test_the_right_to_purge_is_given_on_the_command_line(node: TokenNode) -> Non
     assert "purge customers/" in launch("role", "list").stdout
     assert "earlier values purged by privacy" in launch("history", "customers/1").stdout
     node.request_as("root", "DELETE", "/auth/roles/eraser")
+
+
+def test_commands_print_the_caps_of_what_they_create(node: TokenNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    node.make("lead", read=["own/"], may=["tokens"], ttl_ms=3_600_000)
+    node.request_as("root", "POST", "/auth/tokens/lead/limits", b'{"writes": 7}')
+    monkeypatch.setenv("VAULTDB_TOKEN", node.tokens["lead"])
+    created = node.cluster.launch("token", "create", "junior", "--read", "own/", "--days", "90")
+    assert "UTC, when the token that created it does.\nThe token junior is limited to 7 " in created.stderr
+    assert node.cluster.request(0, "GET", "/auth/self", None, tokens.headers(created.stdout.strip())).status == 200
+    assert "is limited to 7 " in node.cluster.launch("role", "set", "junior", "--read", "own/").stderr
+
+
+@pytest.mark.long
+def test_a_metrics_token_sees_an_outage_after_the_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
+    with cluster_with_tokens(3, cut_off_ms=5_000) as cluster:
+        secret = cluster.launch("token", "create", "ops", "--read", "", "--may", "metrics").stdout.strip()
+        cluster.launch("retention", "set", "secret/", "--count", "5")
+        cluster.launch("put", "secret/a", "1")
+
+        def get(target: str) -> HttpReply:
+            return cluster.request(0, "GET", target, None, tokens.headers(secret))
+
+        wait_until(lambda: get("/key/secret/a").status == 200, "the first node has the key")
+        cluster.kill(1)
+        cluster.kill(2)
+        wait_until(lambda: get("/key/secret/a?consistency=stale").status == 503, "the cut-off has passed")
+        for path in ("/status", "/metrics", "/cluster/health", "/load", "/disk", "/auth/self"):
+            reply = get(path)
+            assert (reply.status, b"secret" in reply.body) == (200, False), path
+        monkeypatch.setenv("VAULTDB_TOKEN", secret)
+        assert "There is no quorum" in cluster.launch("status", is_checked=False).stdout
+        assert "secret" not in cluster.launch("top", "--json").stdout
 
 
 def test_commands_say_what_their_token_lacks(node: TokenNode, monkeypatch: pytest.MonkeyPatch) -> None:

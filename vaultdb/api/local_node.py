@@ -19,6 +19,7 @@ from vaultdb.api.model.token_requests import TokenRequest
 from vaultdb.api.status import cluster_health, report
 from vaultdb.config import NodeConfig
 from vaultdb.kv.commands import Command
+from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.runtime.supervisor_link import SupervisorLink
 from vaultdb.wire.applied_table import AppliedTable
 from vaultdb.wire.cache import CacheReader
@@ -56,6 +57,8 @@ class LocalNode(Gateway):
         )
         self.backups = BackupManager(self, config.checkpoints_dir, config.config.disk.reserve_bytes)
         self.readiness.rebuild = partial(report.rebuild_state, config.supervisor_status_path)
+        # Probes confirm the contact with the leader, so a healthy node must send several within the cut-off.
+        self.readiness.interval_ns = min(self.readiness.interval_ns, config.config.security.cut_off_ms * NS_PER_MS // 3)
         self._config = config
         prefixes = config.config.security.audit_writes
         self._write_audit = WriteAudit(prefixes) if prefixes else None

@@ -319,7 +319,7 @@ class SecuritySettings:
     """The SHA-256 hash of the root token, which has all rights."""
     token_file: FileName = ""
     """The token file used by commands and the monitor on this machine, unless VAULTDB_TOKEN is set."""
-    cut_off_ms: Annotated[int, Field(ge=30_000, le=86_400_000)] = 60_000
+    cut_off_ms: Annotated[int, Field(ge=5_000, le=86_400_000)] = 60_000
     """How long a node keeps accepting tokens after losing contact with the leader."""
     audit_writes: tuple[str, ...] = ()
     """Writes to keys with these prefixes are recorded in the audit log. An empty prefix matches every key."""

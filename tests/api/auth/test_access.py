@@ -26,7 +26,7 @@ from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node, write, write_all
 from vaultdb.api.model.results import OnOutcomes, OnValues, WriteOutcome
-from vaultdb.api.model.token_requests import RoleSpec, TokenRequest, TokenSpec, parse
+from vaultdb.api.model.token_requests import RoleSpec, TokenSpec, parse
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.config import SecuritySettings
 from vaultdb.errors import (
@@ -174,9 +174,6 @@ class AuthNode(LoopNode):
     def not_ready(self) -> NotReady:
         return NotReady("the disk of this node takes 1200 ms a sync", 61_000)
 
-    async def token_request(self, operation: str, name: str = "", body: bytes = b"") -> dict[str, Any]:
-        return await TokenRequest(operation, name, body).call(self.root)
-
     async def make(self, name: str = "desk") -> str:
         return str((await self.root.create_token(TokenSpec(name=name, read=["a/"])))["token"])
 
@@ -276,7 +273,7 @@ def test_a_partitioned_node_eventually_rejects_tokens(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize("awaited", [None, "ab" * 16])
-def test_without_a_leader_only_the_root_token_may_inspect_a_node(awaited: str | None) -> None:
+def test_without_a_leader_the_root_token_may_inspect_a_node_but_a_reader_may_not(awaited: str | None) -> None:
     async def scenario(node: AuthNode) -> None:
         desk = await node.make()
         node.confirmed_ns -= 61_000 * 1_000_000
@@ -324,8 +321,9 @@ def test_an_address_that_is_refused_often_must_wait() -> None:
         for _ in range(BURST):
             with pytest.raises(Unauthorized):
                 await node.enter("vault_guessed")
-        with pytest.raises(Busy):
+        with pytest.raises(Busy, match="the token is not valid") as refused:
             await node.enter("vault_guessed")
+        assert refused.value.about == {"token_refused": True}
         assert await node.enter(ROOT) == "root"
 
     run_scenario(scenario)
@@ -455,3 +453,14 @@ def test_token_names_are_unique_and_tokens_are_bounded(monkeypatch: pytest.Monke
             await node.make("second")
 
     run_scenario(scenario)
+
+
+def test_comparing_a_range_needs_the_right_to_read_all_of_it() -> None:
+    def comparison(start: bytes, end: bytes) -> Any:
+        return [commands.TXN, [[start, commands.RANGE, commands.EQUAL, [end, 0, 0]]], [], []]
+
+    reader = Rights(read=(b"a/",))
+    reader.check_command(comparison(b"a/", b"a0"))
+    for rights, start, end in ((reader, b"a/", b"b"), (reader, b"a/", b""), (Rights(write=(b"",)), b"a/", b"a0")):
+        with pytest.raises(Forbidden, match="may not read all of that range"):
+            rights.check_command(comparison(start, end))

@@ -10,7 +10,8 @@ revocation. If the mark has moved, the tokens are first read again.
 
 A node without contact to a leader cannot learn of revocations, so it accepts no token after `security.cut_off_ms`. The
 root token cannot be revoked, so it still works for the requests that an operator needs to diagnose and repair such a
-node.
+node. There is one exception, so that monitoring can report the outage: a token with the right "metrics" can still
+request the monitoring paths, if it is valid as far as this node knows. It then has no other right.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import asyncio
 import hmac
 import secrets
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Protocol
 
 from vaultdb import limits
@@ -26,10 +28,10 @@ from vaultdb.api.auth import token_table
 from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
 from vaultdb.api.auth.login_throttle import LoginThrottle
 from vaultdb.api.auth.rate_limits import NO_LIMITS
-from vaultdb.api.auth.rights import ALL_RIGHTS
+from vaultdb.api.auth.rights import ALL_RIGHTS, METRICS, Rights
 from vaultdb.api.auth.token_table import ROOT, AccessToken
 from vaultdb.api.gateway.readiness import NotReady
-from vaultdb.api.model.levels import ConsistencyLevel
+from vaultdb.api.model.levels import STALE, ConsistencyLevel
 from vaultdb.api.model.node import Node, read
 from vaultdb.api.model.results import Fields
 from vaultdb.config import SecuritySettings
@@ -46,9 +48,10 @@ scheme is followed by a signature, so that clients cannot forge the header.
 """
 _TOKEN_REQUIRED = "a token is needed: Authorization: Bearer <token>, or VAULTDB_TOKEN for commands"
 _STATUS = b"/status"
-_REPAIR_PATHS = frozenset(
-    (_STATUS, b"/metrics", b"/digest", b"/log-level", b"/cluster/health", b"/cluster/members", b"/cluster/backup")
-) | {b"/load"}
+_MONITORING_PATHS = frozenset((_STATUS, b"/metrics", b"/cluster/health", b"/load", b"/disk", b"/auth/self"))
+"""The paths for which a token with the right "metrics" is accepted even without a leader. None changes anything."""
+_MONITORING_RIGHTS = Rights(may=frozenset({METRICS}))
+_REPAIR_PATHS = _MONITORING_PATHS | {b"/digest", b"/log-level", b"/cluster/members", b"/cluster/backup"}
 """The paths for which the root token is accepted even without a leader."""
 _DAY_MS = 24 * 3600 * 1000
 _CACHED_HEADERS_MAX = 4 * limits.TOKENS_MAX
@@ -126,9 +129,13 @@ class Authenticator:
         """Like `authenticate`, but first read the tokens again if they may have changed. Also raises Unavailable."""
         if self.is_fresh:
             return self.authenticate(headers, address)
-        token = _bearer(headers.get(b"authorization", b""))
+        header = headers.get(b"authorization", b"")
+        token = _bearer(header)
         if token and path in _REPAIR_PATHS and tokens.digest_of(token) == self._root.sha256:
             return self._root_principal
+        # This does not wait for a probe, which would take longer than a monitor waits for the status.
+        if path in _MONITORING_PATHS and self._is_cut_off and (monitor := await self._monitoring_principal(header)):
+            return monitor
         try:
             await self.refresh()
         except Unavailable as refusal:
@@ -141,6 +148,35 @@ class Authenticator:
                 refusal.naming(lost_data=True)
             raise
         return self.authenticate(headers, address)
+
+    async def _monitoring_principal(self, header: bytes) -> Principal | None:
+        """Return a principal with only the right "metrics", if the token in this header has that right according to
+        this node's own data. The principal is for one request, and is never cached.
+        """
+        if self._has_lost_data:
+            return None
+        try:
+            if self._applied is None or not self._applied.are_tokens_current(self._read_at_index):
+                await self._read_tokens(STALE)
+            found = (
+                self._authenticate_certificate(header)
+                if header.startswith(_CERTIFICATE_SCHEME)
+                else self._principals.get(tokens.digest_of(_bearer(header)))
+            )
+        except Rejected:
+            return None
+        if found is None or found.is_expired(wall_ms) or METRICS not in found.rights.may:
+            return None
+        return self._make_principal(replace(found.token, rights=_MONITORING_RIGHTS))
+
+    @property
+    def _is_cut_off(self) -> bool:
+        return monotonic_ns() - self._contact.confirmed_ns >= self._cut_off_ns
+
+    @property
+    def _has_lost_data(self) -> bool:
+        not_ready = self._contact.not_ready()
+        return not_ready is not None and not_ready.rebuild is not None
 
     def authenticate(self, headers: Mapping[bytes, bytes], address: str) -> Principal:
         """Return the principal whose token is in these headers.
@@ -249,18 +285,21 @@ class Authenticator:
 
     async def refresh(self) -> None:
         """Read the current tokens from storage. Raises Unavailable."""
-        if monotonic_ns() - self._contact.confirmed_ns >= self._cut_off_ns:
+        if self._is_cut_off:
             # A node that has lost its data refuses at once. Its probes only time out, and a monitor that had to wait
             # for one would report the node as down instead of giving the reason.
-            if (not_ready := self._contact.not_ready()) is None or not_ready.rebuild is None:
+            if not self._has_lost_data:
                 await asyncio.wait((self._contact.probe(),))
-            if monotonic_ns() - self._contact.confirmed_ns >= self._cut_off_ns:
+            if self._is_cut_off:
                 not_ready = self._contact.not_ready()
-                reason = "this node hears of no leader" if not_ready is None else not_ready.reason
+                reason = "this node has no contact with a leader" if not_ready is None else not_ready.reason
                 refusal = Unavailable(f"{reason}; without a leader, this node cannot know which tokens are valid")
                 lost = None if not_ready is None else not_ready.rebuild
                 raise refusal if lost is None else refusal.naming(rebuild=lost)
-        level = ConsistencyLevel("session", min_revision=self._revision)
+        await self._read_tokens(ConsistencyLevel("session", min_revision=self._revision))
+
+    async def _read_tokens(self, level: ConsistencyLevel) -> None:
+        """Cache the tokens in this node's storage, unless the cached ones are newer. Raises Rejected."""
         found = (await read(self._node, (limits.TOKENS_KEY,), level)).result()
         if found.applied_index >= self._read_at_index:
             self._read_at_index, self._revision = found.applied_index, found.revision
@@ -293,7 +332,8 @@ class Authenticator:
     def _login_error(self, reason: str, address: str, name: str | None = None) -> Rejected:
         """Record a failed login and return the error for it: Unauthorized, or Busy if the address is throttled."""
         if not self._throttle.record_failure(address, monotonic_ns()):
-            return Busy("too many tokens from this address were refused; wait before the next")
+            # The field lets clients tell this from an overloaded node, since waiting will not make the token valid.
+            return Busy(f"{reason}; too many logins from this address have failed").naming(token_refused=True)
         self._log.warning("login refused", why=reason, address=address, identity=name)
         return Unauthorized(reason)
 

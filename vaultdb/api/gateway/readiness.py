@@ -50,6 +50,7 @@ class Readiness:
         """A function that reports whether the node is being rebuilt after losing its data, in the form of
         `NotReady.rebuild`. It is called only while the node is not ready.
         """
+        self.interval_ns = _INTERVAL_NS
         self.has_result = False
         """Whether any probe has finished yet."""
         self.confirmed_ns = -(1 << 62)
@@ -100,7 +101,7 @@ class Readiness:
         else:
             self._set_state(None, now_ns)
             self.confirmed_ns = self._started_ns
-            self._next_ns = now_ns + _INTERVAL_NS
+            self._next_ns = now_ns + self.interval_ns
 
     def _set_state(self, reason: str | None, at_ns: int) -> None:
         if (reason is None) != (self._reason is None):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -78,9 +79,9 @@ def _limit_changes(given: dict[str, int | str | None]) -> dict[str, int | str | 
     return changes
 
 
-def _report_limits(subject: str, result: dict[str, Any]) -> None:
+def _report_limits(subject: str, result: dict[str, Any], *, err: bool = False) -> None:
     text = tables.limits_text(result["limits"])
-    click.echo(f"{subject} is limited to {text} on each node." if text else f"{subject} has no limits.")
+    click.echo(f"{subject} is limited to {text} on each node." if text else f"{subject} has no limits.", err=err)
 
 
 @click.group("token", cls=DescribedGroup)
@@ -116,11 +117,20 @@ def create(
         wanted["ttl_ms"] = round(1000 * ttl_s)
     _, admin = options.connect()
     if file is None:
-        click.echo(admin.create_token(wanted)["token"])
-        return
-    with tokens.new_file(file) as kept:  # open the file first, so that no token is created that cannot be saved
-        kept.write(admin.create_token(wanted)["token"] + "\n")
-    click.echo(f"Wrote the token {name} to {file}. To let programs use it, set VAULTDB_TOKEN_FILE={file}.")
+        created = admin.create_token(wanted)
+        click.echo(created["token"])
+    else:
+        with tokens.new_file(file) as kept:  # open the file first, so that no token is created that cannot be saved
+            created = admin.create_token(wanted)
+            kept.write(created["token"] + "\n")
+        click.echo(f"Wrote the token {name} to {file}. To let programs use it, set VAULTDB_TOKEN_FILE={file}.")
+    # The caller's own expiry and limits may have capped those of the new token. Scripts capture standard output.
+    if created["expires_ms"] and created["expires_ms"] - created["created_ms"] != wanted.get("ttl_ms"):
+        expiry = datetime.fromtimestamp(created["expires_ms"] / 1000, UTC)
+        reason = "" if _JOIN in may else ", when the token that created it does"
+        click.echo(f"The token {name} expires at {expiry:%Y-%m-%d %H:%M:%S} UTC{reason}.", err=True)
+    if created.get("limits"):
+        _report_limits(f"The token {name}", created, err=True)
 
 
 @token.command("list")
@@ -175,8 +185,10 @@ def set_role(
 ) -> None:  # fmt: skip
     """Set the rights of a role and its tokens, effective immediately."""
     _, admin = options.connect()
-    admin.set_role(name, {"read": read, "write": write, "may": may} | ({"purge": purge} if purge else {}))
+    result = admin.set_role(name, {"read": read, "write": write, "may": may} | ({"purge": purge} if purge else {}))
     click.echo(f"Set the role {name}.")
+    if result.get("limits"):
+        _report_limits(f"Each token of the role {name}", result, err=True)
 
 
 @role.command("list")
