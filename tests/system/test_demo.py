@@ -4,11 +4,19 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from collections.abc import Iterator
+from unittest.mock import Mock
 
 import pytest
+from rich.console import Console
 
 from bench.harness.cluster import ROOT, LocalCluster
+from vaultdb import Client
+from vaultdb.client import TEXT
+from vaultdb.demo import scenario
 from vaultdb.demo.prices import trading_days
+from vaultdb.errors import Conflict
+from vaultdb.testing import MemoryNode
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
 
@@ -43,3 +51,29 @@ def test_demo_notices_a_wrong_price(fresh_cluster: LocalCluster) -> None:
     assert done.returncode == 1, done.stdout + done.stderr
     assert "1 of 2,020 prices are missing or wrong" in " ".join(done.stdout.split())
     assert "The booked positions differ" in " ".join(done.stdout.split())
+
+
+@pytest.fixture
+def demo(monkeypatch: pytest.MonkeyPatch) -> Iterator[scenario.Demo]:
+    """A short demo on an in-memory node, which holds the prices of an earlier run and an unrelated key."""
+    days = trading_days()[:4]
+    with MemoryNode() as node, Client(node.address, codec=TEXT) as client:
+        client.put_many(days[2].pairs() | {"price/mine": "1"})
+        monkeypatch.setattr(scenario.Demo, "_client_of", lambda *_: client)
+        monkeypatch.setattr(scenario.Demo, "_leader", lambda _: "node0")
+        yield scenario.Demo(Mock(nodes=range(3)), Console(quiet=True), days)
+
+
+@pytest.mark.parametrize("key", ["quote/AAPL", "quote/MINE", "price/AAPL/2022-12-28"])
+def test_demo_refuses_a_cluster_with_other_prices(demo: scenario.Demo, key: str) -> None:
+    revision = demo._client.put(key, "187.40")
+    with pytest.raises(Conflict, match=key):
+        demo.run(pytest.fail, pytest.fail)
+    assert demo._client.snapshot().revision == revision
+
+
+def test_an_interrupted_demo_restarts_the_leader(demo: scenario.Demo) -> None:
+    restarted: list[str] = []
+    with pytest.raises(KeyboardInterrupt):
+        demo.run(Mock(side_effect=KeyboardInterrupt), restarted.append)
+    assert restarted == ["node0"]

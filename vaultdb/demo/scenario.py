@@ -11,24 +11,26 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from typing import Any, NamedTuple, TypeVar
 
 from rich.console import Console
 from rich.progress import track
 from rich.table import Table
 
-from vaultdb.client import TEXT, Client
+from vaultdb.client import BYTES, TEXT, Client
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.config import Config, NodeAddress
 from vaultdb.demo.desk import MAX_STALENESS_S, Desk
 from vaultdb.demo.prices import LATEST_KEY, LATEST_PREFIX, PREFIX, TradingDay, trading_days
-from vaultdb.errors import Unavailable
+from vaultdb.errors import Conflict, Unavailable, shown
 from vaultdb.net import tokens
 from vaultdb.net.tls import CALLER, trust_of
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, deadline_after_ms, monotonic_ns, ms_until, sleep_ms
 
 T = TypeVar("T")
 
+NODES_MIN = 3
 WRITERS = 8
 PAUSE_MS = 100
 """The polling interval while the demo waits for the cluster."""
@@ -58,6 +60,20 @@ def run(
     return Demo(config, console, trading_days()[: days or None]).run(kill, restart)
 
 
+def check_no_user_keys(client: Client[bytes]) -> None:
+    """Raise Conflict if the demo would overwrite, or trade on, a key that is not left from an earlier run."""
+    prices = {key: price.encode() for day in trading_days() for key, price in day.pairs().items()}
+    earlier_quotes = set()
+    for key, value, _ in itertools.chain(client.scan(PREFIX), client.scan(LATEST_PREFIX)):
+        if key.startswith(PREFIX) and prices.get(key) == value:
+            earlier_quotes.add((LATEST_KEY.format(symbol=key.split("/")[1]), value))
+        elif (key in prices or key.startswith(LATEST_PREFIX)) and (key, value) not in earlier_quotes:
+            raise Conflict(
+                f"the demo writes under {PREFIX} and {LATEST_PREFIX}, where this cluster has other data, such as"
+                f" {shown(key)}. Stop the cluster first, and the demo will start a temporary one"
+            )
+
+
 class Demo:
     def __init__(self, config: Config, console: Console, days: list[TradingDay]) -> None:
         self._nodes = config.nodes
@@ -67,19 +83,29 @@ class Demo:
         self._client = self._client_of(self._nodes)
 
     def run(self, kill: Callable[[str], Any], restart: Callable[[str], Any]) -> bool:
+        if len(self._nodes) < NODES_MIN:
+            raise Conflict(f"the demo kills a node, so it needs at least {NODES_MIN} nodes, not {len(self._nodes)}")
+        check_no_user_keys(self._client.using(codec=BYTES))
         leader = self._leader()
         self._console.print(f"{len(self._nodes)} nodes, leader {leader}; {len(self._days):,} trading days to load.")
-        # The revision makes the prefix unique, so that the demo can run again on the same cluster.
-        desk = Desk(self._client, f"desk/{self._client.snapshot(LATEST_PREFIX).revision}/")
+        prefixes = (f"desk/{number}/" for number in itertools.count(self._client.snapshot(LATEST_PREFIX).revision))
+        desk = Desk(
+            self._client, next(one for one in prefixes if not any(self._client.scan(one, limit=1, keys_only=True)))
+        )
         self._console.print(
             f"A strategy reads a mirror of {LATEST_PREFIX} that is at most {1000 * MAX_STALENESS_S:.0f} ms old,"
             f" and appends its trades to the tape {desk.tape}. A consumer books them."
         )
-        with desk.trading():
-            gap = self._load(kill)
-        self._show_prices(gap)
-        is_booked = self._verify_desk(desk)
-        restart(gap.killed)
+        with ExitStack() as cleanup:
+
+            def kill_temporarily(name: str) -> None:
+                cleanup.callback(restart, name)
+                kill(name)
+
+            with desk.trading():
+                gap = self._load(kill_temporarily)
+            self._show_prices(gap)
+            is_booked = self._verify_desk(desk)
         self._console.print(f"{gap.killed} is started again and catches up.")
         equal = self._wait_for_equal_digests()
         wrong = self._verify()
