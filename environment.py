@@ -55,6 +55,14 @@ with open(__file__, encoding="utf-8") as launcher:
 """
 _MODULES = "vaultdb-checkout.pth"
 """A path file that lets programs in any directory import vaultdb. It contains the relative path to the project."""
+_SITE_FILES = {
+    _MODULES: "../../../..\n",
+    # The plugin has its own module, because pytest fails if it is told to load one module under two names.
+    "vaultdb_checkout.py": "from vaultdb.testing.plugin import *\n",
+    "vaultdb_checkout-0.dist-info/METADATA": "Metadata-Version: 2.1\nName: vaultdb-checkout\nVersion: 0\n",
+    "vaultdb_checkout-0.dist-info/entry_points.txt": "[pytest11]\nvaultdb_checkout = vaultdb_checkout\n",
+}
+"""The files in site-packages that make the project importable, and let pytest find its fixtures."""
 
 _IS_USABLE = f"import pip, sys; sys.exit(sys.prefix == sys.base_prefix or sys.version_info < {PYTHON_MIN})"
 _PRINT_MISSING = f"import sys; sys.path.insert(0, {str(PROJECT)!r}); import environment; environment.print_missing()"
@@ -90,9 +98,7 @@ def enter() -> None:
 
 def _exec_in_environment() -> NoReturn:
     """Re-execute this program in the environment's Python, keeping its pid, arguments, terminal and signals."""
-    if _is_ours():
-        with contextlib.suppress(OSError):  # the program also runs without these files
-            _install_entry_points()
+    _update_entry_points()
     os.execv(str(PYTHON), [str(PYTHON), *sys.argv])
 
 
@@ -182,6 +188,7 @@ def prepare(part: str) -> bool:
             if is_usable and UNFINISHED.exists():
                 UNFINISHED.unlink()
             if is_usable and _is_current(part):
+                _update_entry_points()
                 return False
             if not is_usable:
                 _create()
@@ -273,15 +280,22 @@ def _install(part: str) -> bool:
     return True
 
 
+def _update_entry_points() -> None:
+    """Add the entry points to an environment that an earlier release has created, if that is possible."""
+    if _is_ours():
+        with contextlib.suppress(OSError):  # the program also runs without these files
+            _install_entry_points()
+
+
 def _install_entry_points() -> None:
-    """Install the `vaultdb` command, and the path file that makes the project importable, in the environment."""
-    files = {
-        COMMAND: _COMMAND,
-        **{path / _MODULES: "../../../..\n" for path in DIRECTORY.glob("lib/python*/site-packages")},
-    }
+    """Install the `vaultdb` command, the path file and the pytest plugin in the environment."""
+    files = {COMMAND: _COMMAND}
+    for site in DIRECTORY.glob("lib/python*/site-packages"):
+        files.update({site / name: text for name, text in _SITE_FILES.items()})
     for path, text in files.items():
         if path.is_file() and path.read_text(encoding="utf-8") == text:
             continue
+        path.parent.mkdir(exist_ok=True)
         temporary = path.with_name(f".{path.name}.{os.getpid()}")
         temporary.write_text(text, encoding="utf-8")
         temporary.chmod(0o755 if path == COMMAND else 0o644)

@@ -7,10 +7,12 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from importlib import metadata
 from pathlib import Path
 
 import pytest
 
+import environment
 from tests.documentation.pages import PROJECT, programs
 
 _PYTEST = (sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "vaultdb.testing.plugin")
@@ -64,7 +66,7 @@ def test_tests_that_do_not_use_the_plugin_import_only_its_fixtures(tmp_path: Pat
     (tmp_path / "test_other.py").write_text(
         "import sys\n"
         "def test():\n"
-        "    loaded = {name for name in sys.modules if name.startswith('vaultdb')}\n"
+        "    loaded = {name for name in sys.modules if name.split('.')[0] == 'vaultdb'}\n"
         "    assert loaded == {'vaultdb', 'vaultdb.testing', 'vaultdb.testing.plugin'}\n"
     )
     assert "1 passed" in outcome_of(tmp_path)
@@ -91,3 +93,42 @@ def test_programs_that_have_loaded_vaultdb_can_run_pytest(tmp_path: Path) -> Non
         text=True,
     )
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+def test_clients_that_were_created_on_import_use_the_node_of_each_test(tmp_path: Path) -> None:
+    (tmp_path / "test_early.py").write_text(
+        "import asyncio, os, pytest\n"
+        "from vaultdb import AsyncClient, Client\n"
+        "from vaultdb.client import JSON\n"
+        "from vaultdb.testing import MemoryNode\n"
+        "real = MemoryNode()\n"
+        "os.environ['VAULTDB_NODES'] = real.address\n"
+        "documents, concurrent, explicit = Client().using(codec=JSON), AsyncClient(), Client(real.address)\n"
+        "documents.put('real', 0)\n"
+        "@pytest.mark.parametrize('number', range(2))\n"
+        "def test_redirected(vault, number):\n"
+        "    documents.put('a', [1])\n"
+        "    asyncio.run(concurrent.put('b', b'2'))\n"
+        "    assert vault.snapshot() == (2, {'a': b'[1]', 'b': b'2'})\n"
+        "    assert explicit.get('real') == b'0'\n"
+        "def test_restored():\n"
+        "    with real:\n"
+        "        assert documents.snapshot() == (1, {'real': 0})\n"
+    )
+    assert "3 passed" in outcome_of(tmp_path)
+
+
+@pytest.mark.parametrize("arguments", [[], ["-p", "vaultdb.testing.plugin"]])
+def test_the_environment_of_a_checkout_has_the_fixtures(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arguments: list[str]
+) -> None:
+    site = tmp_path / "lib/python3/site-packages"
+    site.mkdir(parents=True)
+    monkeypatch.setattr(environment, "DIRECTORY", tmp_path)
+    monkeypatch.setattr(environment, "COMMAND", tmp_path / "bin/vaultdb")
+    environment._install_entry_points()
+    (installed,) = metadata.distributions(path=[str(site)])
+    assert installed.entry_points.groups == {"pytest11"}
+    (tmp_path / "test_vault.py").write_text("def test(vault):\n    assert vault.get('a') is None\n")
+    monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(site), str(PROJECT)]))
+    subprocess.run([sys.executable, "-m", "pytest", *arguments], cwd=tmp_path, check=True)

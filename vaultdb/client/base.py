@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Generic, Self
+from weakref import WeakValueDictionary
 
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.executor import RequestExecutor
@@ -25,6 +27,9 @@ else:
     from typing import TypeVar
 
     V = TypeVar("V")
+
+_default_clients: WeakValueDictionary[int, BaseClient[Any]] = WeakValueDictionary()
+"""The clients that were created without an address, by their `id`."""
 
 
 class BaseClient(Generic[V]):
@@ -67,6 +72,8 @@ class BaseClient(Generic[V]):
         """
         connection_args = (*nodes_or_default(nodes, cacert, cert), TokenSource(token), joint_puts)
         self.__setstate__((connection_args, (codec, read, timeout_s)))
+        if nodes is None:
+            _default_clients[id(self)] = self
 
     def __getstate__(self) -> tuple[Any, Any]:
         calls = self._calls
@@ -86,6 +93,8 @@ class BaseClient(Generic[V]):
         other.__dict__ |= self.__dict__
         timeout_s = calls.timeout_s if timeout_s is None else timeout_s
         other._calls = ClientCalls(calls.executor, codec or calls.codec, read or calls.read_level, timeout_s)
+        if id(self) in _default_clients:
+            _default_clients[id(other)] = other
         return other
 
     def _submit(self, request: SingleRequest) -> Any:
@@ -93,6 +102,29 @@ class BaseClient(Generic[V]):
         awaitable.
         """
         return self._batcher.submit(request, self._calls.timeout_s)
+
+
+@contextmanager
+def redirect_default_clients(address: str) -> Iterator[None]:
+    """Connect the existing clients that were created without an address to `address`, until the block ends. The test
+    fixtures use this, so that a client that was created on import does not write to a real cluster.
+    """
+    originals: list[tuple[BaseClient[Any], dict[str, Any]]] = []
+    replacements: dict[RequestExecutor, BaseClient[Any]] = {}
+    try:
+        for client in _default_clients.copy().values():
+            (_, _, *others), options = BaseClient.__getstate__(client)
+            executor = client._calls.executor
+            if executor not in replacements:  # Clients from `using` keep sharing the order of their writes.
+                replacements[executor] = object.__new__(type(client))
+                replacements[executor].__setstate__(((*nodes_or_default(address), *others), options))
+            attributes = vars(replacements[executor]._with_options(*options))
+            originals.append((client, {name: getattr(client, name) for name in attributes}))
+            vars(client).update(attributes)
+        yield
+    finally:
+        for client, attributes in originals:
+            vars(client).update(attributes)
 
 
 class BaseScanIterator(Generic[V]):

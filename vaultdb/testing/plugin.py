@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
 import pytest
@@ -13,7 +14,14 @@ if TYPE_CHECKING:
     from vaultdb import Client
     from vaultdb.testing import MemoryNode, RealNode
 
-_NODES = "VAULTDB_NODES"
+
+def _as_default(address: str, monkeypatch: pytest.MonkeyPatch) -> AbstractContextManager[None]:
+    """Make all clients without an address use this node, including those that exist already."""
+    from vaultdb.client import base, environment
+
+    monkeypatch.setenv(environment.NODES_VARIABLE, address)
+    monkeypatch.delenv(environment.CACERT_VARIABLE, raising=False)
+    return base.redirect_default_clients(address)
 
 
 @pytest.fixture
@@ -21,8 +29,7 @@ def vault_node(monkeypatch: pytest.MonkeyPatch) -> Iterator[MemoryNode]:
     """A new in-memory node. During the test, `Client()` without arguments connects to it."""
     from vaultdb.testing import MemoryNode
 
-    with MemoryNode() as node:
-        monkeypatch.setenv(_NODES, node.address)
+    with MemoryNode() as node, _as_default(node.address, monkeypatch):
         yield node
 
 
@@ -51,7 +58,6 @@ def vault_cluster(vault_real_node: RealNode, monkeypatch: pytest.MonkeyPatch) ->
     """
     from vaultdb import Client
 
-    monkeypatch.setenv(_NODES, vault_real_node.address)
     vault_real_node.reset()
-    with Client(vault_real_node.address) as client:
+    with _as_default(vault_real_node.address, monkeypatch), Client(vault_real_node.address) as client:
         yield client
