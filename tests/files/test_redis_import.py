@@ -12,6 +12,8 @@ from typing import Any, cast
 import hiredis
 import pytest
 
+from tests.client.native_node import NativeNode
+from vaultdb.api.auth.rate_limits import limit_error
 from vaultdb.errors import BadRequest, Unavailable
 from vaultdb.files import redis_import
 from vaultdb.files.redis_client import RedisAddress, RedisClient, RedisRequest, address_of
@@ -136,3 +138,16 @@ def test_a_password_that_the_server_repeats_is_not_shown(reply: str) -> None:
             message = str(connecting.exception())
     assert "refuses: ERR" in message
     assert "secr" not in message + repr(address)
+
+
+def test_only_refused_writes_are_repeated_for_as_long_as_a_rate_limit_needs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(redis_import, "_RETRY_TIMEOUT_MS", 0)
+    limited, blocked = (f"-TRYAGAIN {limit_error('desk', 'writes', rate)}\r\n".encode() for rate in (1, 0))
+    replies = iter([b":1\r\n", limited, limited, b":2\r\n", blocked])
+    with NativeNode(lambda _: next(replies)) as node:
+        target = ImportTarget([address_of(f"redis://127.0.0.1:{node.port}")[0]])
+        assert target.pipeline([["SET", "a", ""], ["SET", "b", ""]]) == [1, 2]
+        with pytest.raises(Unavailable, match="limited to 0"):
+            target.pipeline([["SET", "c", ""]])
+        target.close()
+    assert b"".join(request[1] for request in node.requests) == b"abbbc"

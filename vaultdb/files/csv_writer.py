@@ -54,6 +54,10 @@ class CsvWriter:
 
     def line(self, key: str, value: bytes) -> str:
         """Return the CSV line for a key and value. Raises UnreadableFile if they do not fit the columns."""
+        try:
+            key.encode()
+        except UnicodeEncodeError:
+            raise UnreadableFile(f"the key {shown(key)} is not UTF-8, which CSV requires; export JSON Lines") from None
         cells = [*self._parts(key), *self._cells(key, value)]
         escaped = [formulas.escape(cell) for cell in cells]
         # An import would take a row that equals the column names for a repeated header, so mark the real header to

@@ -21,6 +21,7 @@ from vaultdb.files.records import ImportRecord, RecordError, UnreadableFile, joi
 
 BASE64 = "value_base64"
 """The name of the JSON field or CSV column that holds binary values."""
+_KEY_BASE64 = "key_base64"
 _EXPORT_FIELDS = {"key", "value", BASE64, "revision"}
 """The fields of a line in an export, or in a scan over HTTP."""
 _SCAN_FRAME_FIELDS = ({"revision"}, {"count", "more", "cursor"})
@@ -111,6 +112,8 @@ def read(
             fields = fields_of(line.rstrip("\r\n").removeprefix("\ufeff"))
             if fields.keys() in _SCAN_FRAME_FIELDS:
                 continue
+            if _KEY_BASE64 in fields and "key" not in fields and not keys:
+                raise ValueError("the key is not UTF-8, so only a Redis client can write it")
             names = tuple(_name_in(fields, name) for name in keys) or ("key",)
             key = join_key([_text(fields, name) for name in names], separator)
             yield make_record(
@@ -214,8 +217,11 @@ def from_base64(text: str) -> bytes:
 
 
 def line_of(key: str, value: bytes) -> str:
-    """Format a key and value as one line of JSON that `read` can import."""
-    try:
-        return json.dumps({"key": key, "value": value.decode()}, ensure_ascii=False) + "\n"
-    except UnicodeDecodeError:
-        return json.dumps({"key": key, BASE64: base64.b64encode(value).decode()}, ensure_ascii=False) + "\n"
+    """Format a key and value as one line of JSON. `read` can import it, provided that the key is UTF-8."""
+    fields = {}
+    for name, content in (("key", key.encode(errors="surrogateescape")), ("value", value)):
+        try:
+            fields[name] = content.decode()
+        except UnicodeDecodeError:
+            fields[f"{name}_base64"] = base64.b64encode(content).decode()
+    return json.dumps(fields, ensure_ascii=False) + "\n"

@@ -6,6 +6,7 @@ cursor.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -32,6 +33,7 @@ EXISTS = "a key that has another value here"
 EXPIRING_FIELDS = "a hash with fields that expire"
 _MOVED = ("MOVED ", "ASK ", "TRYAGAIN ")
 _MOVING = "a key that is moving to another node of its cluster"
+_RATE_LIMITED = re.compile(r"is limited to [1-9]\d* [a-z ]+ a second")
 _PERMANENT_ERRORS = ("ERR ", "WRONGTYPE ", "NOPERM ")
 """The prefixes of Redis error replies that a retry would not fix."""
 
@@ -55,22 +57,28 @@ class ImportTarget:
 
     def pipeline(self, requests: Sequence[RedisRequest]) -> list[Any]:
         """Execute commands that are safe to repeat, and return their replies. Temporary errors are retried, and
-        permanent ones are returned as hiredis.ReplyError. Raises Unavailable after half a minute of retries.
+        permanent ones are returned as hiredis.ReplyError. Raises Unavailable after half a minute of retries, but
+        waits as long as necessary for a rate limit.
         """
         deadline_ns = deadline_after_ms(_RETRY_TIMEOUT_MS)
+        replies: list[Any] = [None] * len(requests)
+        pending = list(range(len(requests)))
         while True:
             try:
                 if self._client is None:
                     self._client = RedisClient(self._addresses[0], trust=self._trust)
-                replies = self._client.pipeline(requests)
-                errors = [str(reply) for reply in replies if isinstance(reply, hiredis.ReplyError)]
-                retryable = [error for error in errors if not error.startswith(_PERMANENT_ERRORS)]
-                if not retryable:
+                for at, reply in zip(pending, self._client.pipeline([requests[at] for at in pending]), strict=True):
+                    replies[at] = reply
+                failed = (at for at in pending if isinstance(replies[at], hiredis.ReplyError))
+                pending = [at for at in failed if not str(replies[at]).startswith(_PERMANENT_ERRORS)]
+                if not pending:
                     return replies
-                fault: object = retryable[0]
+                fault: object = replies[pending[0]]
             except (Unavailable, Unknown) as error:
                 fault = error
-            if ms_until(deadline_ns) <= 0:
+            if _RATE_LIMITED.search(str(fault)):
+                deadline_ns = deadline_after_ms(_RETRY_TIMEOUT_MS)
+            elif ms_until(deadline_ns) <= 0:
                 raise Unavailable(f"the cluster takes no writes: {fault}")
             self.close()
             self._addresses.append(self._addresses.pop(0))

@@ -6,18 +6,21 @@ import base64
 import http.client
 import json
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import MappingProxyType
-from typing import Any
+from typing import Any, TypeVar
 from urllib.parse import quote, urlencode
 
 from vaultdb import limits
+from vaultdb.client._core.requests import key_of
 from vaultdb.client._core.retry_log import RetryLog
 from vaultdb.client.node_http import Headers, NodeHttpClient, Response
-from vaultdb.errors import Rejected, Unavailable, Unknown, VaultError
+from vaultdb.errors import Busy, Rejected, Unavailable, Unknown, VaultError
 from vaultdb.files.records import ImportRecord
 from vaultdb.net.tls import Trust
 from vaultdb.runtime import clock
+
+T = TypeVar("T")
 
 _PAUSE_MS = 200
 _REVISION = "vaultdb-revision"
@@ -37,7 +40,7 @@ class TransferStore:
         trust: Trust | None = None,
         token: str = "",
     ) -> None:
-        """`timeout_s` applies to one response, and `retry_timeout_s` to all retries of a write. `trust` is None if the
+        """`timeout_s` applies to one response, and `retry_timeout_s` to all retries of a call. `trust` is None if the
         nodes do not use TLS.
         """
         self._nodes = deque(
@@ -57,15 +60,25 @@ class TransferStore:
         """
         path, body = _request_of(group)
         headers = [("Idempotency-Key", name), ("Content-Type", "application/json")]
+        return int(
+            self._with_retries(lambda: self._request("POST", path, body, headers), Rejected, Unknown)["revision"]
+        )
+
+    def _with_retries(self, call: Callable[[], T], *retried: type[VaultError]) -> T:
+        """Repeat a call after temporary errors of the types `retried`. The time that a rate limit needs to recover
+        from earlier requests does not count towards the timeout.
+        """
         started_ns = clock.monotonic_ns()
         deadline_ns = clock.deadline_after_ms(self._retry_timeout_s * 1000)
         was_unknown = False
         while True:
             try:
-                return int(self._request("POST", path, body, headers)["revision"])
-            except (Rejected, Unknown) as error:
+                return call()
+            except retried as error:
                 if error.retry_after_s is None:
                     raise
+                if isinstance(error, Busy) and error.retry_after_s > 1:  # With a limit of 0, it is always 1.
+                    deadline_ns = clock.deadline_after_ms((error.retry_after_s + self._retry_timeout_s) * 1000)
                 was_unknown |= isinstance(error, Unknown)
                 if clock.ms_until(deadline_ns) <= 0:
                     raise Unknown(str(error)) if was_unknown else error from error
@@ -88,12 +101,12 @@ class TransferStore:
 
     def is_bound(self, key: str) -> bool:
         """Return whether the key exists, and has a ttl or a lease."""
-        headers = self._get(f"/key/{quote(key, safe='')}", [("Accept", "application/octet-stream")]).headers
+        headers = self._get(f"/key/{quote(key_of(key), safe='')}", [("Accept", "application/octet-stream")]).headers
         return "vaultdb-expires-at" in headers or "vaultdb-lease" in headers
 
     def last_purge(self, key: str) -> tuple[int, int]:
         """Return the revisions of the key's last purge and of its last change, each 0 if there is none."""
-        document = self._get(f"/history?{urlencode({'key': key})}&limit=1").document() or {}
+        document = self._get(f"/history?{urlencode({'key': key_of(key)})}&limit=1").document() or {}
         purged, changed = (next((one["revision"] for one in document.get(name, ())), 0) for name in _HISTORY_LISTS)
         return purged, changed
 
@@ -106,6 +119,9 @@ class TransferStore:
         stream ends early.
         """
         path = f"/keys?{urlencode({'prefix': prefix, **at})}"
+        return self._with_retries(lambda: self._start_scan(path), Busy)
+
+    def _start_scan(self, path: str) -> tuple[int, Iterator[tuple[str, bytes]]]:
         failure: VaultError | None = None
         for _ in range(len(self._nodes)):
             node = self._nodes[0]
@@ -132,9 +148,10 @@ class TransferStore:
     @staticmethod
     def _rows(address: str, lines: Iterator[dict[str, Any]]) -> Iterator[tuple[str, bytes]]:
         for row in lines:
-            if "key" in row:
+            if "key" in row or "key_base64" in row:
+                key = row.get("key") or base64.b64decode(row["key_base64"]).decode(errors="surrogateescape")
                 value = row.get("value")
-                yield row["key"], base64.b64decode(row["value_base64"]) if value is None else value.encode()
+                yield key, base64.b64decode(row["value_base64"]) if value is None else value.encode()
             elif "count" in row:
                 return
             else:
@@ -152,6 +169,9 @@ class TransferStore:
 
     def _get(self, path: str, headers: Headers = ()) -> Response:
         """Return the response of the first node that answers. Raises its error, unless that is a missing key."""
+        return self._with_retries(lambda: self._get_once(path, headers), Busy)
+
+    def _get_once(self, path: str, headers: Headers) -> Response:
         for untried in reversed(range(len(self._nodes))):
             try:
                 response = self._nodes[0].request("GET", path, b"", headers)
