@@ -14,7 +14,7 @@ from tests.client.conftest import HISTORY_REVISIONS
 from tests.client.scripted import Cluster, Stream, led_by
 from tests.processes import wait_until
 from vaultdb import Client, errors
-from vaultdb.client import TEXT, Event
+from vaultdb.client import JSON, TEXT, Event
 from vaultdb.client._core.background import BackgroundRunner
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.requests import (
@@ -137,3 +137,33 @@ def test_a_new_client_with_a_tight_bound_watches_the_leader(leader: str) -> None
     cluster.streams = [Stream([[RawEvent(5, 5, [])]])]
     cluster.run(MirrorState(ClientCalls(cluster.executor, TEXT), KeyRange("c/"), None).start(0.1))
     assert [node.host for node, _ in cluster.watched] == [leader]
+
+
+def test_changing_a_returned_value_does_not_change_the_mirror(any_client: Any) -> None:
+    client = any_client.using(codec=JSON)
+    client.put("c/loaded", {"limits": [500]})
+    with client.mirror("c/", on_change=lambda event: event.changes["c/watched"].clear()) as mirror:
+        revision = client.put("c/watched", {"limits": [500]})
+        wait_until(lambda: client.get("none") or mirror.revision >= revision, "the mirror has the change")
+        for value in (mirror["c/loaded"], mirror["c/watched"], *mirror.values(), *mirror.snapshot().values.values()):
+            value["limits"].append(9_999)
+        assert mirror == client.snapshot("c/").values
+
+
+def test_keys_can_be_deleted_during_an_iteration(any_client: Any) -> None:
+    any_client.put_many({"c/a": b"1", "c/b": b"2"})
+    with any_client.mirror("c/") as mirror:
+        iterators = [iter(view) for view in (mirror, mirror.items(), mirror.values())]
+        assert [next(one) for one in iterators] == ["c/a", ("c/a", b"1"), b"1"]
+        any_client.delete("c/b")
+        wait_until(lambda: any_client.get("none") or "c/b" not in mirror, "the mirror has the deletion")
+        assert [list(one) for one in iterators] == [[], [("c/b", b"2")], [b"2"]]
+
+
+def test_reading_a_closed_mirror_is_logged_once(any_client: Any, caplog: pytest.LogCaptureFixture) -> None:
+    any_client.put("c/a", b"1")
+    with any_client.mirror("c/") as mirror:
+        assert len(mirror) == 1
+    assert "is closed" not in caplog.text
+    assert mirror["c/a"] == mirror.get("c/a") == b"1"
+    assert caplog.text.count("is closed and no longer updated") == 1

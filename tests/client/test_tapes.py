@@ -17,7 +17,7 @@ from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client, errors, limits
 from vaultdb.cli import cli
 from vaultdb.client import JSON, TEXT, ConsumerStatus, Key
-from vaultdb.client._core import ranges
+from vaultdb.client._core import ranges, tapes
 from vaultdb.testing import MemoryNode
 
 LONG_S = 3_600
@@ -166,8 +166,9 @@ def test_an_unreadable_value_is_reported_once(vault: Client[bytes]) -> None:
     vault.txn(then=[Key("t/").append(value) for value in (b"1", b"{", b"3")])
     with vault.using(codec=JSON).consume("t/", "risk", ttl_s=LONG_S) as consumer:
         assert [entry.value for entry in consumer.poll()] == [1]
-        with pytest.raises(errors.Unreadable, match=key(2)):
+        with pytest.raises(errors.Unreadable, match=key(2)) as raised:
             consumer.poll()
+        assert (raised.value.number, raised.value.value) == (2, b"{")
         with pytest.raises(errors.Unreadable) as raised:
             consumer.commit(then=Key(key(2)).get())
         assert len(raised.value.result.results) == 1
@@ -283,3 +284,103 @@ def test_a_tape_and_its_consumer_continue_after_an_export_and_import(
         with client.consume("t/", "risk", ttl_s=LONG_S) as consumer:
             assert client.append("t/", b"") == 6
             assert numbers(consumer, 2) == [5, 6]
+
+
+def test_a_batch_is_committed_entry_by_entry_across_a_crash(any_client: Any, caplog: pytest.LogCaptureFixture) -> None:
+    fill(any_client, 10)
+    for processed in (3, 7):
+        with any_client.consume("t/", "risk", ttl_s=LONG_S) as consumer:
+            for entry in consumer.poll(wait_s=PATIENCE_S)[:processed]:
+                consumer.commit(then=Key("sum").increment(entry.number), through=entry)
+    assert any_client.get("sum") == b"55"
+    assert "commit" not in caplog.text
+
+
+def test_committing_a_whole_batch_repeatedly_is_logged_once(any_client: Any, caplog: pytest.LogCaptureFixture) -> None:
+    fill(any_client, 9)
+    with any_client.consume("t/", "risk", ttl_s=LONG_S) as consumer:
+        for _ in range(2):
+            consumer.poll(3)
+            consumer.commit()
+        assert "commit" not in caplog.text
+        for _ in consumer.poll(3):
+            consumer.commit()
+    assert caplog.text.count("use commit(through=entry)") == 1
+
+
+@pytest.mark.parametrize("reaction", ["read on", "commit", "seek", "skip"])
+def test_skipping_the_entries_of_a_failed_commit_is_logged_unless_it_is_explicit(
+    any_client: Any, caplog: pytest.LogCaptureFixture, reaction: str
+) -> None:
+    fill(any_client, 4)
+    with any_client.consume("t/", "risk", ttl_s=LONG_S) as consumer:
+        consumer.poll(3)
+        with pytest.raises(errors.OutOfRange):
+            consumer.commit(then=Key("sum").increment(max=0))
+        if reaction == "seek":
+            consumer.seek(1)
+            assert numbers(consumer, 3) == [1, 2, 3]
+        elif reaction != "read on":
+            consumer.commit(through=3 if reaction == "skip" else None)
+        assert numbers(consumer, 1) == [4]
+        consumer.commit()
+    assert caplog.text.count("failed to commit the entries 1 to 3") == (reaction in ("read on", "commit"))
+
+
+def test_only_seek_moves_a_consumer_back_or_past_unread_entries(any_client: Any) -> None:
+    fill(any_client, 5)
+    with any_client.consume("t/", "risk", ttl_s=LONG_S) as consumer:
+        first, second = consumer.poll(2)
+        consumer.commit()
+        for wrong in (first, 3, "2", second._replace(key=key(2, "other/"))):
+            with pytest.raises(errors.BadRequest):
+                consumer.commit(through=wrong)
+        with pytest.raises(errors.Conflict, match="last number"):
+            consumer.seek(7)
+        for number in (5, 1):
+            consumer.seek(number)
+            consumer.commit(through=next(consumer))
+            assert any_client.consumers()[0].position == number
+
+
+def test_trim_stops_at_the_slowest_consumer_and_keeps_the_newest_entry(any_client: Any) -> None:
+    fill(any_client, 9)
+    any_client.put("consumer/other/t/x", b"0")
+    with pytest.raises(errors.Conflict, match="no consumers"):
+        any_client.trim("t/", through=1)
+    with pytest.raises(errors.BadRequest, match="through"):
+        any_client.trim("t/", force=True)
+    any_client.put_many({"consumer/fast/t/": b"9", "consumer/slow/t/": b"five"})
+    with pytest.raises(errors.NotANumber):
+        any_client.trim("t/")
+    any_client.put("consumer/slow/t/", b"5")
+    assert [any_client.trim("t/", through=through) for through in (0, 2, 8, None)] == [0, 2, 3, 0]
+    assert any_client.trim("t/", through=6, force=True) == 1
+    any_client.delete("consumer/slow/t/")
+    assert any_client.trim("t/") == 2
+    assert [entry.key for entry in any_client.scan("t/")] == [key(9)]
+
+
+def test_trim_leaves_a_tape_whose_entries_sort_among_its_own(client: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tapes, "_SCAN_KEYS", 4)
+    tape = f"{uuid.uuid4().hex}/acct1"
+    client.txn(then=[Key(tape).append(b""), Key(tape + "0").append(b"")] * 30)
+    with client.consume(tape, "risk", ttl_s=LONG_S) as consumer:
+        assert numbers(consumer, 30) == list(range(1, 31))
+    assert client.trim(tape, through=10**30, force=True) == 30
+    assert [entry.key for entry in client.scan(tape)] == [key(number, tape + "0") for number in range(1, 31)]
+
+
+def test_trim_deletes_more_than_fits_into_a_transaction(vault: Client[bytes]) -> None:
+    fill(vault, 1_500)
+    for _ in range(18):
+        vault.append("t/", bytes(limits.VALUE_BYTES_MAX))
+    assert vault.trim("t/", through=1_518, force=True) == 1_518
+    assert vault.append("t/", b"") == 1_519
+
+
+def test_the_command_line_trims(memory: MemoryNode, vault: Client[bytes]) -> None:
+    fill(vault, 5)
+    vault.put("consumer/risk/t/", b"2")
+    assert command(memory, "trim", "t/") == "2\n"
+    assert json.loads(command(memory, "trim", "t/", "--through", "5", "--force", "--json")) == {"deleted": 3}

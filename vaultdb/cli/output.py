@@ -48,13 +48,16 @@ def _escaped(character: str) -> str:
 
 
 def document(key: str, value: bytes | None, **others: Any) -> dict[str, Any]:
-    """Return a key and value in the JSON form of the HTTP API: text in `value`, or other bytes in `value_base64`."""
-    if value is None:
-        return {"key": key, **others}
+    """Return a key and value in the JSON form of the HTTP API, which uses base64 for bytes that are not text."""
+    fields = _field("key", key.encode(errors="surrogateescape"))
+    return fields | ({} if value is None else _field("value", value)) | others
+
+
+def _field(name: str, content: bytes) -> dict[str, Any]:
     try:
-        return {"key": key, "value": value.decode(), **others}
+        return {name: content.decode()}
     except UnicodeDecodeError:
-        return {"key": key, "value_base64": b64encode(value).decode(), **others}
+        return {f"{name}_base64": b64encode(content).decode()}
 
 
 def print_json(data: Any) -> None:
@@ -85,7 +88,7 @@ def from_hex(text: bytes) -> bytes:
 
 
 def format_entry(key: str, value: bytes | None, *, as_hex: bool = False) -> str:
-    shown = printable(key.encode())
+    shown = printable(key.encode(errors="surrogateescape"))
     return shown if value is None else f"{shown}\t{value.hex() if as_hex else printable(value)}"
 
 

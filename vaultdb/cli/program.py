@@ -22,6 +22,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "watch": ("data.keys", "Show changes to keys as they happen, until you press Ctrl-C."),
         "append": ("data.tapes", "Store VALUE as the next entry of the tape PREFIX, and show its number."),
         "consumers": ("data.tapes", "Show the position and lag of each consumer."),
+        "trim": ("data.tapes", "Delete the consumed entries of the tape PREFIX."),
         "history": ("data.history", "Show the history of KEY (newest first) or of a prefix (oldest first)."),
         "retention": ("data.retention", "Set, list and remove the rules for how long history is kept."),
         "diff": ("data.history", "Show the keys that differ between two revisions."),

@@ -4,10 +4,10 @@
     values.py, codecs.py           results, and the conversion of values to bytes
     expressions.py, batches.py     transactions and explicit batches
     locks.py, mirrors.py           leases, locks, and local copies of a range
-    consumers.py                   the consumers of tapes
+    consumers.py                   the consumers of tapes, and trimming
     changes.py                     the iterators over the changes of a range, and their export as CSV
     usage.py                       what takes up space
-    environment.py, times.py       default addresses, and time zones
+    environment.py, times.py       default addresses, and the parsing of times
     admin.py                       ClusterAdmin: members, tokens and backups
     node_http.py, http.py          plain HTTP requests to one node, blocking and asynchronous
 

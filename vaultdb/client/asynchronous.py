@@ -18,10 +18,11 @@ from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator,
 from vaultdb.client.batches import BatchBuilder
 from vaultdb.client.changes import AsyncChangeIterator
 from vaultdb.client.codecs import Codec
-from vaultdb.client.consumers import AsyncConsumer, list_consumers
+from vaultdb.client.consumers import AsyncConsumer, Through, list_consumers, trim
 from vaultdb.client.environment import whoami
 from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock, grant_lease
 from vaultdb.client.mirrors import AsyncMirror, MirrorState
+from vaultdb.client.times import resolved
 from vaultdb.client.usage import DiskUsage, Usage, read_disk_usage, read_usage
 from vaultdb.client.values import (
     ConsumerStatus,
@@ -164,11 +165,12 @@ class AsyncClient(BaseClient[V]):
             yield mirror
         finally:
             cancel()
+            mirror.close()
 
     # History.
 
     def at(self, moment: Moment) -> AsyncHistoricalView[V]:
-        """Return a read-only view of the store at an earlier revision or time (a datetime)."""
+        """Return a read-only view of the store at an earlier revision or time: a datetime, or text such as "10:32"."""
         return AsyncHistoricalView(self, moment)
 
     async def history(self, key: str, *, limit: int | None = None, read: Read | None = None) -> History[V]:
@@ -323,6 +325,10 @@ class AsyncClient(BaseClient[V]):
         """
         return await self._run(list_consumers(self._calls, prefix))
 
+    async def trim(self, prefix: str, *, through: Through = None, force: bool = False) -> int:
+        """Delete the entries of a tape that all its consumers have committed, and return how many were deleted."""
+        return await self._run(trim(self._calls, prefix, through, force))
+
     # Leases, locks and elections.
 
     @asynccontextmanager
@@ -404,7 +410,7 @@ class AsyncHistoricalView(Generic[V]):
 
     def __init__(self, client: AsyncClient[V], moment: Moment) -> None:
         self._client = client
-        self._moment = moment
+        self._moment = resolved(moment)
 
     async def get(self, key: str) -> V | None:
         """Return the value of a key, or None if the key did not exist."""

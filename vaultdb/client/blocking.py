@@ -18,10 +18,11 @@ from vaultdb.client.base import BaseClient, BaseScanIterator, BaseWatchIterator,
 from vaultdb.client.batches import BatchBuilder
 from vaultdb.client.changes import ChangeIterator
 from vaultdb.client.codecs import Codec
-from vaultdb.client.consumers import Consumer, list_consumers
+from vaultdb.client.consumers import Consumer, Through, list_consumers, trim
 from vaultdb.client.environment import whoami
 from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock, grant_lease
 from vaultdb.client.mirrors import Mirror, MirrorState
+from vaultdb.client.times import resolved
 from vaultdb.client.usage import DiskUsage, Usage, read_disk_usage, read_usage
 from vaultdb.client.values import (
     ConsumerStatus,
@@ -111,7 +112,8 @@ class Client(BaseClient[V]):
     ) -> ScanIterator[V]:
         """Iterate over the entries of a range in key order, all as of one revision. The default range is all keys.
 
-        Only one page is held in memory at a time. `end` is not included in the range.
+        Only one page is held in memory at a time. `end` is not included in the range. Together with a prefix, `start`
+        and `end` must begin with it.
         """
         return ScanIterator(self, self._calls.pages(range_of(prefix, start, end), limit, reverse, keys_only, read))
 
@@ -173,7 +175,7 @@ class Client(BaseClient[V]):
     # History.
 
     def at(self, moment: Moment) -> HistoricalView[V]:
-        """Return a read-only view of the store at an earlier revision or time (a datetime).
+        """Return a read-only view of the store at an earlier revision or time: a datetime, or text such as "10:32".
 
         A naive datetime is in local time. One with a ZoneInfo is never ambiguous, because `fold` selects between the
         two occurrences of a time that a daylight saving change repeats.
@@ -293,7 +295,7 @@ class Client(BaseClient[V]):
         self, prefix: str | None = None, *, start: str = "", end: str = "", everything: bool = False
     ) -> int:
         """Delete a range, and return the number of keys deleted. Up to 10,000 keys are deleted per revision. Deleting
-        all keys of the cluster requires `everything=True`.
+        all keys of the cluster requires `everything=True`. Raises Incomplete if it fails after deleting some keys.
         """
         return self._run(self._calls.delete_range(range_of(prefix, start, end), everything))
 
@@ -352,6 +354,15 @@ class Client(BaseClient[V]):
         of all tapes.
         """
         return self._run(list_consumers(self._calls, prefix))
+
+    def trim(self, prefix: str, *, through: Through = None, force: bool = False) -> int:
+        """Delete the entries of a tape that all its consumers have committed, and return how many were deleted. The
+        newest entry is kept, and so are those after `through`. Raises Conflict if the tape has no consumers.
+
+        With `force`, all entries up to and including `through` are deleted, regardless of consumers. Up to 1,000
+        entries are deleted per revision. Raises Incomplete if it fails after deleting some.
+        """
+        return self._run(trim(self._calls, prefix, through, force))
 
     # Leases, locks and elections.
 
@@ -434,7 +445,7 @@ class HistoricalView(Generic[V]):
 
     def __init__(self, client: Client[V], moment: Moment) -> None:
         self._client = client
-        self._moment = moment
+        self._moment = resolved(moment)
 
     def get(self, key: str) -> V | None:
         """Return the value of a key, or None if the key did not exist."""

@@ -48,6 +48,7 @@ class _BaseChangeIterator(Generic[V]):
         while self._changes:
             key, revision, value, _, time, by, cause, purged = self._changes.popleft()
             text = None if time is None else time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+            key = key.encode(errors="surrogateescape").decode(errors="replace")
             file.write(change_csv.line(revision, text, key, False if purged else value, by, cause))
         return count
 

@@ -9,20 +9,34 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import AsyncExitStack, ExitStack
-from typing import Any, Generic, Self
+from typing import Any, Generic, NamedTuple, Self
 
+from vaultdb.client._core import retry_log
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.ranges import read_range
 from vaultdb.client._core.requests import Comparison, KeyRange, Operation, integer_of, key_of, prefix_of, seconds_of
 from vaultdb.client._core.steps import Steps
-from vaultdb.client._core.tapes import TapeReader, entry_key
+from vaultdb.client._core.tapes import TapeReader, delete_entries, entry_key
 from vaultdb.client.base import V
 from vaultdb.client.codecs import BYTES
 from vaultdb.client.environment import whoami
 from vaultdb.client.expressions import Key
 from vaultdb.client.locks import Lock, acquire_lock
 from vaultdb.client.values import ConsumerStatus, Outcome, TapeEntry
-from vaultdb.errors import BadRequest, Gap, Lost, NotANumber, Rejected, Unreadable, VaultError, shown
+from vaultdb.errors import (
+    BadRequest,
+    Busy,
+    Conflict,
+    Gap,
+    Lost,
+    NotANumber,
+    Rejected,
+    Unavailable,
+    Unreadable,
+    Untrusted,
+    VaultError,
+    shown,
+)
 from vaultdb.runtime.clock import NS_PER_S
 
 _POSITIONS = "consumer/"
@@ -30,7 +44,22 @@ _LOCKS = "lock/"
 _CHECK_S = 0.5
 """How often a waiting consumer checks whether it has been closed or has lost its lock."""
 _WAIT_S_MIN = 0.001
+_RECONNECT_S_MIN = 1.0
+"""The least time for which `poll` tries to reconnect its watch, however short `wait_s` is."""
+_READ_S_MIN = 5.0
+"""The least time for which `poll` tries to read stored entries, so that an election does not make it fail."""
 _POSITION_BYTES_MAX = 32
+
+Through = TapeEntry[Any] | int | None
+"""An entry of a tape, its number, or None for the default."""
+
+
+class _Commit(NamedTuple):
+    """A position that is about to be stored."""
+
+    position: int
+    is_explicit: bool
+    """Whether the program has chosen the position, with `through`."""
 
 
 class BaseConsumer(Generic[V]):
@@ -56,6 +85,15 @@ class BaseConsumer(Generic[V]):
         """The revision of the key that stores this consumer's position, or 0 until this process has acquired the
         consumer's lock.
         """
+        self._done = 0
+        """The number up to which entries have been committed, or skipped with `seek`."""
+        self._attempted = 0
+        """The position of the latest commit. If it is greater than `_done`, that commit has failed."""
+        self._has_committed_batch = False
+        """Whether a commit without `through` has covered several entries since the last read."""
+        self._has_warned_of_batch = False
+        self._failing_ns = 0
+        """The time spent on failed attempts to read since the last successful one."""
         self._is_committing = False
         """Whether a commit has begun whose outcome is not known."""
         self._is_undecided = False
@@ -78,36 +116,70 @@ class BaseConsumer(Generic[V]):
         read = [key.get(), Key(self.prefix).last_number()]
         try:
             stored, _ = (yield from self._calls.txn([key.missing], [key.put(b"0"), *read], read, True)).results[-2:]
-            if (position := _parse_position(stored.value)) is None:
-                raise NotANumber(
-                    f"the position in {self._key!r} is {shown(stored.value)}, which is not an entry's number"
-                )
+            position = _checked_position(self._key, stored.value)
         except VaultError:
             yield from lock.release()
             raise
-        self._lock, self.position, self._stored_revision = lock, position, stored.revision
-        self._reader = TapeReader(self._calls, self.prefix, position)
+        self._move_to(position)
+        self._lock, self._stored_revision = lock, stored.revision
         return lock
+
+    def _move_to(self, position: int) -> None:
+        self._reader = TapeReader(self._calls, self.prefix, position)
+        self.position = self._done = self._attempted = position
+        self._has_committed_batch = False
+
+    def _seek(self, number: int) -> Steps[None]:
+        number = integer_of("seek takes the number of an entry, which is at least 1", number, least=1)
+        if number > self.position + 1:
+            last, _ = yield from self._calls.last_number(self.prefix)
+            if number > last + 1:
+                raise Conflict(f"cannot seek to entry {number}, because the last number of {self.prefix!r} is {last}")
+        self._check(is_in_doubt=self._is_undecided)
+        if self._is_polling or self._is_committing:
+            raise BadRequest(f"cannot seek while another thread or task is reading from or committing {self}")
+        self._reader.close()
+        self._move_to(number - 1)
 
     def _poll(self, limit: int, wait_s: float | None) -> Steps[list[TapeEntry[V]]]:
         limit = integer_of("limit is a number of entries above 0", limit, least=1)
         now_ns = self._calls.executor.now_ns
         left_s = float("inf") if wait_s is None else seconds_of("wait_s", wait_s, least="from 0 on")
         deadline_ns, is_over = now_ns() + left_s * NS_PER_S, False
-        self._is_polling = True
+        self._is_polling, self._has_committed_batch = True, False
         try:
             while not self._is_closed:
                 self._check(is_in_doubt=self._is_undecided)
                 if (entries := self._take(limit)) or is_over:
                     return entries
                 was_live = self._reader.is_live
-                yield from self._reader.receive(max(min((deadline_ns - now_ns()) / NS_PER_S, _CHECK_S), _WAIT_S_MIN))
+                yield from self._receive((deadline_ns - now_ns()) / NS_PER_S)
                 is_over = was_live and self._reader.is_live and now_ns() >= deadline_ns
             return []
         finally:
             self._is_polling = False
             if self._is_closed:
                 self._end()
+
+    def _receive(self, left_s: float) -> Steps[None]:
+        """Let the reader do its next piece of work, in a call of `poll` that has `left_s` to wait.
+
+        A broken watch or a rate limit raises an error only once it has lasted for the client's timeout, which may take
+        several calls. If stored entries cannot be read, the error is raised at once, because an empty result would
+        suggest that the consumer has caught up.
+        """
+        executor, is_live = self._calls.executor, self._reader.is_live
+        patience_s = max(self._calls.timeout_s - self._failing_ns / NS_PER_S, _WAIT_S_MIN)
+        timeout_s = min(max(left_s, _RECONNECT_S_MIN if is_live else _READ_S_MIN), patience_s)
+        since_ns, self._failing_ns = executor.now_ns() - self._failing_ns, 0
+        try:
+            yield from self._reader.receive(max(min(left_s, _CHECK_S), _WAIT_S_MIN), timeout_s)
+        except (Unavailable, Busy) as error:
+            if timeout_s == patience_s or isinstance(error, Untrusted) or not (is_live or isinstance(error, Busy)):
+                raise
+            self._failing_ns = executor.now_ns() - since_ns
+            deadline_ns = since_ns + int(self._calls.timeout_s * NS_PER_S)
+            executor.retry_log.report(error, since_ns, executor.now_ns(), deadline_ns)
 
     def _take(self, limit: int) -> list[TapeEntry[V]]:
         """Return up to `limit` received entries, stopping before a gap in the numbers or an unreadable value. If the
@@ -126,44 +198,81 @@ class BaseConsumer(Generic[V]):
                 key = entry_key(self.prefix, number)
                 try:
                     taken.append(TapeEntry(number, key, self._calls.decode(key, value), revision))
-                except Unreadable:
+                except Unreadable as error:
                     if taken:
                         break
-                    self.position = received.popleft().number
+                    self.position = error.number = received.popleft().number
                     raise
                 self.position = number
             received.popleft()
         return taken
 
-    def _commit(self, compare: Iterable[Comparison], then: Iterable[Operation] | Operation) -> Steps[Outcome]:
+    def _commit(
+        self, compare: Iterable[Comparison], then: Iterable[Operation] | Operation, through: Through = None
+    ) -> Steps[Outcome]:
+        return (yield from self._send_commit(self._prepare_commit(through), compare, then, self._calls))
+
+    def _prepare_commit(self, through: Through) -> _Commit:
+        """Choose the position to store, and log a warning if the program seems to lose entries. The commit counts as
+        failed until `_send_commit` has succeeded.
+        """
+        self._check(is_in_doubt=self._is_committing)
+        position = self.position if through is None else _number_in(self.prefix, through)
+        if position > self.position:
+            raise BadRequest(f"cannot commit entry {position}, because {self} has only read up to {self.position}")
+        if position < self._done:
+            raise BadRequest(f"cannot commit entry {position}, because {self} is at {self._done}; use seek to go back")
+        if self._has_committed_batch and not self._has_warned_of_batch:
+            self._has_warned_of_batch = True
+            retry_log.warn(
+                "%s has already committed this whole batch, so a crash would lose the entries that are not processed"
+                " yet; use commit(through=entry) to commit one entry at a time",
+                self,
+            )
+        if self._done < self._attempted < position or (through is None and self._done + 1 < self._attempted):
+            retry_log.warn(
+                "%s failed to commit the entries %d to %d, and this commit moves past them; use seek(%d) to read them"
+                " again, or commit(through=%d) if they have been dealt with",
+                self, self._done + 1, self._attempted, self._done + 1, self._attempted,
+            )  # fmt: skip
+        self._attempted = position
+        return _Commit(position, through is not None)
+
+    def _send_commit(
+        self,
+        commit: _Commit,
+        compare: Iterable[Comparison],
+        then: Iterable[Operation] | Operation,
+        calls: ClientCalls[Any],
+    ) -> Steps[Outcome]:
+        """Store the position and execute `then` if every comparison holds. This may be repeated until it succeeds."""
         self._check(is_in_doubt=self._is_committing)
         key = Key(self._key, codec=BYTES)
         # The program's own comparisons and operations come first, so that errors name their positions.
         compare = [*compare, self._lock.held, key.revision == self._stored_revision]
-        then = [*self._calls.listed(then), key.put(b"%d" % self.position)]
+        then = [*self._calls.listed(then), key.put(b"%d" % commit.position)]
         self._is_committing = True
         try:
-            outcome = yield from self._calls.txn(
-                compare, then, [Key(self._lock.key, codec=BYTES).get(), key.get()], True
-            )
+            outcome = yield from calls.txn(compare, then, [Key(self._lock.key, codec=BYTES).get(), key.get()], True)
         except Rejected:
             self._is_committing = False
             raise
         except Unreadable as error:
-            error.result = self._on_commit(error.result)
+            error.result = self._on_commit(commit, error.result)
             raise
         except BaseException:
             self._is_undecided = True
             raise
-        return self._on_commit(outcome)
+        return self._on_commit(commit, outcome)
 
-    def _on_commit(self, outcome: Outcome) -> Outcome:
+    def _on_commit(self, commit: _Commit, outcome: Outcome) -> Outcome:
         """Return the outcome of a commit's transaction, without the results of the operations that the consumer added.
         Raises Lost if the consumer has lost its lock or someone else has changed its position.
         """
         self._is_committing = False
         if outcome:
-            self._stored_revision = outcome.revision
+            self._has_committed_batch = not commit.is_explicit and self._done + 1 < commit.position == self.position
+            self._stored_revision, self._done = outcome.revision, commit.position
             return Outcome(True, outcome.results[:-1], outcome.revision)
         lock, stored = outcome.results
         if lock.revision != self._lock.token:
@@ -200,20 +309,32 @@ class Consumer(BaseConsumer[V]):
         self._held.enter_context(self._client._keep_alive(self._activate()))
 
     def poll(self, limit: int = 1_000, *, wait_s: float | None = None) -> list[TapeEntry[V]]:
-        """Return up to `limit` of the next entries, as soon as there is one. The list is empty if none was appended
+        """Return up to `limit` of the next entries, as soon as there is one. The list is empty if none arrived
         within `wait_s`, or if the consumer is closed.
+
+        Raises Unavailable if stored entries cannot be read within `wait_s` or 5 s, whichever is longer, or if no node
+        has been reachable for the client's timeout.
         """
         entries: list[TapeEntry[V]] = self._client._run(self._poll(limit, wait_s))
         return entries
 
-    def commit(self, *compare: Comparison, then: Iterable[Operation] | Operation = ()) -> Outcome:
+    def commit(
+        self, *compare: Comparison, then: Iterable[Operation] | Operation = (), through: Through = None
+    ) -> Outcome:
         """Store the position and execute `then` in one transaction, if every comparison holds.
+
+        `through` is the last entry that has been processed, or its number. The default is the last entry that was
+        returned. A failed commit does not rewind the consumer; use `seek` for that.
 
         Raises Lost, and changes nothing, if another process has taken over. After Undecided, every call raises Lost,
         because only a new consumer can find out where to continue.
         """
-        outcome: Outcome = self._client._run(self._commit(compare, then))
+        outcome: Outcome = self._client._run(self._commit(compare, then, through))
         return outcome
+
+    def seek(self, number: int) -> None:
+        """Continue reading at the entry with this number. The stored position changes only with the next commit."""
+        self._client._run(self._seek(number))
 
     def close(self) -> None:
         """Let another process take over. This does not commit, and may be called from another thread."""
@@ -248,11 +369,18 @@ class AsyncConsumer(BaseConsumer[V]):
         entries: list[TapeEntry[V]] = await self._client._run(self._poll(limit, wait_s))
         return entries
 
-    async def commit(self, *compare: Comparison, then: Iterable[Operation] | Operation = ()) -> Outcome:
+    async def commit(
+        self, *compare: Comparison, then: Iterable[Operation] | Operation = (), through: Through = None
+    ) -> Outcome:
         """Store the position and execute `then` in one transaction, if every comparison holds. Raises Lost."""
         await self.__aenter__()
-        outcome: Outcome = await self._client._run(self._commit(compare, then))
+        outcome: Outcome = await self._client._run(self._commit(compare, then, through))
         return outcome
+
+    async def seek(self, number: int) -> None:
+        """Continue reading at the entry with this number. The stored position changes only with the next commit."""
+        await self.__aenter__()
+        await self._client._run(self._seek(number))
 
     async def close(self) -> None:
         """Let another process take over. This does not commit, and may be called from another task."""
@@ -296,6 +424,41 @@ def list_consumers(calls: ClientCalls[Any], prefix: str | None) -> Steps[list[Co
                 last_numbers[tape], _ = yield from calls.last_number(tape)
             found.append(ConsumerStatus(tape, name, position, last_numbers[tape], owners.get(key)))
     return sorted(found)
+
+
+def trim(calls: ClientCalls[Any], prefix: str, through: Through, force: bool) -> Steps[int]:
+    """Delete the old entries of a tape as `Client.trim` describes, and return how many there were."""
+    prefix = prefix_of(prefix)
+    bounds = [] if through is None else [_number_in(prefix, through)]
+    if force and not bounds:
+        raise BadRequest("a forced trim needs `through`, the number of the last entry to delete")
+    last, _ = yield from calls.last_number(prefix)
+    if not force:
+        _, rows = yield from read_range(calls.executor, KeyRange(_POSITIONS), calls.timeout_s)
+        positions = [_checked_position(key, value) for key, value, _ in rows if key.split("/", 2)[2:] == [prefix]]
+        if not positions:
+            raise Conflict(
+                f"the tape {prefix!r} has no consumers, so nothing was deleted; to trim it anyway, use the options"
+                " `through` and `force`"
+            )
+        # An imported tape has no counter, so its numbers would be reused if its newest entry were deleted.
+        bounds += [*positions, last - 1]
+    return (yield from delete_entries(calls, prefix, min(last, *bounds)))
+
+
+def _number_in(prefix: str, through: TapeEntry[Any] | int) -> int:
+    """Return the number that a `through` argument stands for. Raises BadRequest."""
+    if not isinstance(through, TapeEntry):
+        return integer_of("through must be an entry or its number", through, least=0)
+    if through.key != entry_key(prefix, through.number):
+        raise BadRequest(f"{through.key!r} is not an entry of the tape {prefix!r}")
+    return through.number
+
+
+def _checked_position(key: str, value: bytes) -> int:
+    if (position := _parse_position(value)) is None:
+        raise NotANumber(f"the position in {key!r} is {shown(value)}, which is not an entry's number")
+    return position
 
 
 def _parse_position(value: bytes) -> int | None:

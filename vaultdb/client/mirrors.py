@@ -9,10 +9,10 @@ second thread or task asks for the proofs, because under load a read takes long 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, ItemsView, Iterator, Mapping, Sequence, ValuesView
 from contextlib import contextmanager, suppress
 from math import inf
-from typing import Generic, Self, TypeVar
+from typing import Any, Generic, NamedTuple, Self, TypeVar
 
 from vaultdb import limits
 from vaultdb.client._core import callbacks, forks, retry_log
@@ -37,6 +37,26 @@ _PROGRESS_MS_MAX = 100
 """The longest interval between progress events. It limits how long `wait` takes for a write outside the range."""
 _CATCH_UP_S = 1.0
 """How long a new mirror tries to become as fresh as `max_staleness_s` requires before it is returned."""
+
+
+class _Encoded(NamedTuple):
+    """A mutable value in its stored form. It is decoded for each read, so that no caller can change the mirror."""
+
+    data: bytes
+
+
+def _to_keep(value: Any, data: bytes) -> Any:
+    """Return what a mirror keeps for a value that was decoded from `data`. By Python's convention, an object that is
+    hashed by its contents is immutable, so it can be shared.
+    """
+    if type(value) in (bytes, str) or isinstance(value, Unreadable):
+        return value
+    hash_function: object = type(value).__hash__
+    if hash_function not in (None, object.__hash__):
+        with suppress(TypeError, ValueError):  # A tuple may contain a list.
+            hash(value)
+            return value
+    return _Encoded(data)
 
 
 class MirrorState(Generic[V]):
@@ -68,8 +88,8 @@ class MirrorState(Generic[V]):
         self._current = current
         self.lock = threading.RLock()
         """Held while the changes of one revision are applied to `values`."""
-        self.values: dict[str, V] = {}
-        """The decoded values by key, with an Unreadable in place of each value that the codec cannot read."""
+        self.values: dict[str, V | _Encoded] = {}
+        """The values by key, with an Unreadable in place of each value that the codec cannot read."""
         self.revision = 0
         self.error: VaultError | None = None
         """The error that stopped the updates, or None while they continue."""
@@ -78,6 +98,10 @@ class MirrorState(Generic[V]):
     def staleness_s(self) -> float:
         self._fresh_ns = fresh_ns = max(self._fresh_ns, self._proofs.fresh_ns(self.revision))
         return (self._proofs.now_ns() - fresh_ns) / NS_PER_S
+
+    def decoded(self, key: str, kept: V | _Encoded) -> V:
+        """Convert an item of `values` to a value that the caller may change."""
+        return self._calls.decode(key, kept.data) if isinstance(kept, _Encoded) else kept
 
     def is_within(self, bound_s: float) -> bool:
         """Return whether the data is no older than `bound_s`. The age is recomputed only if the last known age is too
@@ -148,20 +172,21 @@ class MirrorState(Generic[V]):
         started_ns = self._proofs.now_ns()
         revision, rows = yield from read_range(self._executor, self._range, self._calls.timeout_s)
         decoder = ValueDecoder(self._calls.codec)
-        values = {key: decoder.decode(key, value) for key, value, _ in rows}
+        decoded = {key: decoder.decode(key, data) for key, data, _ in rows}
+        values = {key: _to_keep(decoded[key], data) for key, data, _ in rows}
         deleted = frozenset(self.values.keys() - values.keys())
         changes: dict[str, V | None] = dict.fromkeys(deleted)
-        changes |= {key: value for key, value in values.items() if self._is_new(key, value)}
+        changes |= {key: decoded[key] for key, kept in values.items() if self._is_new(key, kept)}
         with self.lock:
             self.values, self.revision, self._fresh_ns = values, revision, started_ns
         self._wake_waiters()
         _warn(decoder.errors)
         return separate_unreadable(Event(revision, changes, deleted)) if changes else None
 
-    def _is_new(self, key: str, value: V) -> bool:
+    def _is_new(self, key: str, value: V | _Encoded) -> bool:
         try:
             return key not in self.values or bool(self.values[key] != value)
-        except Exception:  # noqa: BLE001 - Some values cannot be compared this way, such as the arrays of NumPy.
+        except Exception:  # noqa: BLE001 - The comparison of a program's own type may raise anything.
             return True
 
     def follow(self) -> Steps[None]:
@@ -220,13 +245,11 @@ class MirrorState(Generic[V]):
     def _apply(self, raw: RawEvent) -> Event[V]:
         event = self._calls.event(raw)
         with self.lock:
-            for key, value in event.changes.items():
-                if key in event.deleted:
+            for key, data in raw.changes:
+                if data is None:
                     self.values.pop(key, None)
                 else:
-                    self.values[key] = value  # type: ignore[assignment]
-            if event.unreadable:
-                self.values.update(event.unreadable)  # type: ignore[arg-type]
+                    self.values[key] = _to_keep(event.unreadable.get(key) or event.changes[key], data)
             self.revision = event.revision  # last, because readers derive the age of the values from it
         if self._waiters:
             self._wake_waiters()
@@ -290,7 +313,8 @@ def _warn(errors: Sequence[Unreadable]) -> None:
 
 
 class Mirror(Mapping[str, V]):
-    """A read-only dictionary of the keys in a range. Reading it costs no request.
+    """A read-only dictionary of the keys in a range. Reading it costs no request, and changing a value that it has
+    returned does not affect it. Each iteration over `items()` or `values()` sees a single revision.
 
     Reading a value that the codec cannot decode raises Unreadable, until its key is replaced or deleted. Every read
     raises TooStale if the mirror is older than its bound, and Lost after an exception of the callback or a fork.
@@ -301,9 +325,11 @@ class Mirror(Mapping[str, V]):
         self._stop = stop
         self._max_staleness_s = max_staleness_s
         self._generation = forks.generation
+        self._must_warn = False
+        """Whether the mirror has been closed, and has not been read since."""
 
     def __getitem__(self, key: str) -> V:
-        value = self._checked().values[key]
+        value = self._state.decoded(key, self._checked().values[key])
         if isinstance(value, Unreadable):
             raise combined_error([value])
         return value
@@ -312,7 +338,16 @@ class Mirror(Mapping[str, V]):
         return key in self._checked().values
 
     def __iter__(self) -> Iterator[str]:
-        return iter(list(self._checked().values))
+        state = self._checked()
+        with state.lock:
+            keys = list(state.values)
+        return (key for key in keys if key in state.values)
+
+    def items(self) -> ItemsView[str, V]:
+        return _Items(self)
+
+    def values(self) -> ValuesView[V]:
+        return _Values(self)
 
     def __len__(self) -> int:
         return len(self._checked().values)
@@ -335,9 +370,7 @@ class Mirror(Mapping[str, V]):
 
         Raises Unreadable, with the copy as its `result`, if a value cannot be decoded.
         """
-        state = self._checked()
-        with state.lock:
-            snapshot = Snapshot(state.revision, dict(state.values))
+        snapshot = self._copy()
         if errors := [value for value in snapshot.values.values() if isinstance(value, Unreadable)]:
             raise combined_error(errors, snapshot)
         return snapshot
@@ -352,7 +385,8 @@ class Mirror(Mapping[str, V]):
             reached.wait(min(seconds, threading.TIMEOUT_MAX))
 
     def close(self) -> None:
-        """Stop updating the mirror."""
+        """Stop updating the mirror. It can still be read, but the next read logs a warning."""
+        self._must_warn = True
         self._stop()
 
     def __enter__(self) -> Self:
@@ -364,6 +398,12 @@ class Mirror(Mapping[str, V]):
     def __del__(self) -> None:
         self._stop()
 
+    def _copy(self) -> Snapshot[V]:
+        state = self._checked()
+        with state.lock:
+            revision, values = state.revision, state.values.copy()
+        return Snapshot(revision, {key: state.decoded(key, kept) for key, kept in values.items()})
+
     def _followed(self) -> MirrorState[V]:
         if self._state.error is not None:
             raise self._state.error
@@ -373,9 +413,34 @@ class Mirror(Mapping[str, V]):
 
     def _checked(self) -> MirrorState[V]:
         state = self._followed()
+        if self._must_warn:
+            self._must_warn = False
+            retry_log.warn("%r is closed and no longer updated, so its values may be out of date", self)
         if self._max_staleness_s is not None and not state.is_within(self._max_staleness_s):
             raise TooStale(f"the mirror is {state.staleness_s:.3f} s old; {self._max_staleness_s} s are allowed")
         return state
+
+
+class _Items(ItemsView[str, V]):
+    """Iterates over a copy of a mirror, because a key could be deleted between listing it and looking it up."""
+
+    _mapping: Mirror[V]
+
+    def __iter__(self) -> Iterator[tuple[str, V]]:
+        for key, value in self._mapping._copy().values.items():
+            if isinstance(value, Unreadable):
+                raise combined_error([value])
+            yield key, value
+
+
+class _Values(ValuesView[V]):
+    _mapping: Mirror[V]
+
+    def __iter__(self) -> Iterator[V]:
+        return (value for _, value in self._mapping.items())
+
+    def __contains__(self, value: object) -> bool:
+        return value in list(self)
 
 
 class AsyncMirror(Mirror[V]):

@@ -1,11 +1,70 @@
-"""Converts local times to UTC without guessing."""
+"""Parses times, and converts local times to UTC without guessing."""
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+import contextlib
+import re
+from datetime import UTC, datetime, time, timedelta, tzinfo
 
 from vaultdb.errors import BadRequest
 from vaultdb.runtime.clock import wall_ms
+
+EXAMPLES = "'yesterday 10:32', '10:32 America/New_York' or 2026-12-20T10:32:00Z"
+_ZONE = re.compile(r"(.*[\dZz]) +([A-Za-z][\w+/-]+)")
+_TIME_OF_DAY = re.compile(r"(?:(TODAY|YESTERDAY) +)?(\d{1,2})(:\d\d.*)")
+_LEAP_SECOND = re.compile(r"(?<=\d:\d\d:)60(\.\d+)?")
+
+
+def resolved(moment: int | datetime | time | str) -> int | datetime:
+    """Convert a time to a datetime in UTC, and return a revision unchanged. Raises BadRequest."""
+    if isinstance(moment, str):
+        if not moment.strip().isdecimal():  # Digits could be a revision, a date or a time of day.
+            with contextlib.suppress(ValueError):
+                return utc_of(parse_time(moment.strip(), datetime.now(UTC)))
+        raise BadRequest(f"{moment!r} is not a time, such as {EXAMPLES}; a revision must be an int")
+    if isinstance(moment, time):
+        moment = datetime.combine(datetime.now(moment.tzinfo), moment)
+    if not isinstance(moment, datetime):
+        return moment
+    try:  # A subclass, such as the Timestamp of pandas, may have different rules for time zones.
+        plain = datetime.combine(moment.date(), moment.timetz())
+    except ValueError as error:
+        raise BadRequest(f"{moment!r} is not a time") from error
+    return utc_of(plain, trusts_fold=plain.tzinfo is not None)
+
+
+def parse_time(text: str, now: datetime) -> datetime:
+    """Parse a time. It is local unless it has a zone or an offset, which also decides which day is today.
+
+    Raises ValueError, or BadRequest for a wrong zone.
+    """
+    zone = None
+    if named := _ZONE.fullmatch(text):
+        text, zone = named[1], _zone(named[2])
+    text = _LEAP_SECOND.sub("59.999", text.upper())
+    if found := _TIME_OF_DAY.fullmatch(text):
+        of_day = time.fromisoformat(found[2].zfill(2) + found[3])
+        today = now.astimezone(zone or of_day.tzinfo).date()
+        parsed = datetime.combine(today - timedelta(days=found[1] == "YESTERDAY"), of_day)
+    else:
+        parsed = datetime.fromisoformat(text)
+    if zone is not None and parsed.tzinfo is not None:
+        raise BadRequest("give either an offset or a time zone, not both")
+    return parsed if zone is None else parsed.replace(tzinfo=zone)
+
+
+def _zone(name: str) -> tzinfo:
+    """Look up a time zone by name. Abbreviations are rejected: many are ambiguous, and EST would be an hour off in
+    summer.
+    """
+    if name.upper() in ("UTC", "GMT"):
+        return UTC
+    if "/" in name:
+        from zoneinfo import ZoneInfo, ZoneInfoNotFoundError  # imported late, because few programs need it
+
+        with contextlib.suppress(ZoneInfoNotFoundError, ValueError, OSError):
+            return ZoneInfo(name)
+    raise BadRequest(f"{name!r} is not the name of a time zone known here, such as America/New_York or UTC")
 
 
 def utc_of(time: datetime, *, trusts_fold: bool = False) -> datetime:

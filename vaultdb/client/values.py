@@ -189,6 +189,11 @@ class TapeEntry(NamedTuple, Generic[V]):
     value: V
     revision: int
 
+    @property
+    def id(self) -> str:
+        """An idempotency key for this entry. Unlike the number, it is not given to another entry after a restore."""
+        return f"{self.key}@{self.revision}"
+
 
 class ConsumerStatus(NamedTuple):
     """How far one consumer has read a tape (an append-only sequence of numbered keys)."""

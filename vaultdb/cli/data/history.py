@@ -17,7 +17,6 @@ from vaultdb.cli.paths import ARCHIVE, TIMELINE
 from vaultdb.errors import PreconditionFailed
 
 if TYPE_CHECKING:
-    from vaultdb.client._core.history import Moment
     from vaultdb.client.blocking import Client
     from vaultdb.client.changes import ChangeIterator
     from vaultdb.client.values import Change, Entry, Purge, RevertPreview, Version
@@ -39,8 +38,8 @@ if TYPE_CHECKING:
 @AS_JSON
 @AS_HEX
 def history(
-    client: Client[bytes], words: tuple[str, ...], prefix: str | None, first: Moment | None, last: Moment | None,
-    limit: int | None, as_csv: bool, as_json: bool, as_hex: bool,
+    client: Client[bytes], words: tuple[str, ...], prefix: str | None, first: int | datetime | None,
+    last: int | datetime | None, limit: int | None, as_csv: bool, as_json: bool, as_hex: bool,
 ) -> None:  # fmt: skip
     """Show the history of KEY (newest first) or of a prefix (oldest first).
 
@@ -120,7 +119,7 @@ def _show_change(
     kind = "deleted" if change.deleted else "purged" if is_purged else "put"
     cells = [str(change.revision), _local(change.time), kind + origin]
     if with_key:
-        cells.append(output.printable(key.encode()))
+        cells.append(output.format_entry(key, None))
     if value is not None:
         cells.append(value.hex() if as_hex else output.printable(value))
     click.echo("\t".join(cells))
@@ -147,7 +146,12 @@ def _local(time: datetime | None) -> str:
 @AS_JSON
 @AS_HEX
 def diff(
-    client: Client[bytes], prefix: str | None, begin: Moment, until: Moment | None, as_json: bool, as_hex: bool
+    client: Client[bytes],
+    prefix: str | None,
+    begin: int | datetime,
+    until: int | datetime | None,
+    as_json: bool,
+    as_hex: bool,
 ) -> None:
     """Show the keys that differ between two revisions.
 
@@ -158,7 +162,7 @@ def diff(
     for one in client.diff(prefix, from_revision=begin, to_revision=until):
         if as_json:
             states = {"before": _document(one.before), "after": _document(one.after)}
-            output.print_json({"key": one.key, **states})
+            output.print_json(output.document(one.key, None, **states))
         else:
             _print_difference(one.key, one.before, one.after, as_hex=as_hex)
 
@@ -171,7 +175,7 @@ def diff(
 @TIMELINE
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def revert(
-    client: Client[bytes], prefix: str, moment: Moment, archive: str | None, timeline: str | None, yes: bool
+    client: Client[bytes], prefix: str, moment: int | datetime, archive: str | None, timeline: str | None, yes: bool
 ) -> None:
     """Restore the keys that start with PREFIX to an earlier revision.
 
@@ -238,7 +242,7 @@ def _document(state: Entry[bytes] | None) -> dict[str, object] | None:
         return {}
     if state.value is None:
         return None
-    fields = output.document(state.key, state.value, revision=state.revision)
+    fields = output.document("", state.value, revision=state.revision)
     del fields["key"]
     return fields
 

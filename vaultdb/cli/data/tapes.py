@@ -1,4 +1,4 @@
-"""Commands for tapes: append and consumers."""
+"""Commands for tapes: append, consumers and trim."""
 
 from __future__ import annotations
 
@@ -64,4 +64,25 @@ def consumers(client: Client[bytes], prefix: str | None, as_json: bool) -> None:
             click.echo("  ".join(map(str.ljust, row, widths)).rstrip())
 
 
-COMMANDS = (append, consumers)
+@click.command(cls=DataCommand)
+@data_command
+@click.argument("prefix")
+@click.option("--through", type=click.IntRange(0), metavar="N", help="Keep the entries after number N.")
+@click.option("--force", is_flag=True, help="Delete all entries up to --through, regardless of consumers.")
+@AS_JSON
+def trim(client: Client[bytes], prefix: str, through: int | None, force: bool, as_json: bool) -> None:
+    """Delete the consumed entries of the tape PREFIX.
+
+    Shows how many entries were deleted. Without --force, the command stops at the slowest consumer, keeps the newest
+    entry, and fails if the tape has no consumers. Exit status 4 if it may have deleted only some of the entries.
+    """
+    if force and through is None:
+        raise click.UsageError("--force requires --through")
+    deleted = client.trim(prefix, through=through, force=force)
+    if as_json:
+        output.print_json({"deleted": deleted})
+    else:
+        click.echo(deleted)
+
+
+COMMANDS = (append, consumers, trim)

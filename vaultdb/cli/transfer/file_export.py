@@ -8,6 +8,7 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Iterator
+from datetime import datetime
 from pathlib import Path
 from typing import Any, BinaryIO, cast
 
@@ -15,7 +16,7 @@ import click
 
 from vaultdb.cli.options import ClusterOptions
 from vaultdb.cli.transfer import common
-from vaultdb.client._core.history import Moment, moment_parameter
+from vaultdb.client._core.history import moment_parameter
 from vaultdb.errors import shown
 from vaultdb.files import disk_space, encoding, exporter, sources
 from vaultdb.files.csv_writer import CsvWriter
@@ -35,7 +36,7 @@ def target_format(file: str, requested: str | None) -> FileFormat:
 
 def run(
     options: ClusterOptions, nodes: str | None, cacert: str | None, file: str, kind: FileFormat, writer: CsvWriter,
-    *, prefix: str, strip_prefix: bool, coding: str, moment: Moment | None, archive: str | None,
+    *, prefix: str, strip_prefix: bool, coding: str, moment: int | datetime | None, archive: str | None,
     timeline: str | None, force: bool, as_json: bool,
 ) -> None:  # fmt: skip
     is_stream = file == "-" or (Path(file).exists() and not Path(file).is_file() and not Path(file).is_dir())

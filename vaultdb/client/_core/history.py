@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from base64 import b64decode
 from collections.abc import Callable, Iterable
-from datetime import datetime
+from datetime import datetime, time
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -15,14 +15,16 @@ from vaultdb.client._core.decoder import ValueDecoder
 from vaultdb.client._core.ranges import Paginator
 from vaultdb.client._core.requests import HistoryRequest, KeyRange, Read, integer_of, key_of, keys_of, read_of
 from vaultdb.client._core.steps import Steps
-from vaultdb.client.times import utc_of
+from vaultdb.client.times import resolved
 from vaultdb.client.values import Change, Difference, Entry, History, Purge, Version
 from vaultdb.errors import Compacted
 
 V = TypeVar("V")
 
-Moment = int | datetime
-"""A revision, or a time, which selects the latest revision at or before it. A time without a zone is local."""
+Moment = int | datetime | time | str
+"""A revision, or a time, which selects the latest revision at or before it. A time without a zone is local, and one
+without a date is today.
+"""
 _PAGE_ROWS = 1_000
 """The maximum number of results that a node returns in one page of history."""
 
@@ -130,7 +132,7 @@ class HistoryCalls(Generic[V]):
         return Version(row["revision"], value, deleted, _time_in(row), row.get("by"), row.get("cause"))
 
     def _difference(self, row: dict[str, Any]) -> Difference[V]:
-        key = _bytes_in(row, "key").decode(errors="replace")
+        key = _bytes_in(row, "key").decode(errors="surrogateescape")
         before, after = row["before"], row["after"]
         is_kept = before is None or "oldest_revision" not in before
         if "bound" in (before or ()):
@@ -172,7 +174,7 @@ class ChangePages:
 
 
 def _change(row: dict[str, Any]) -> Change[bytes]:
-    key, deleted = _bytes_in(row, "key").decode(errors="replace"), "deleted" in row
+    key, deleted = _bytes_in(row, "key").decode(errors="surrogateescape"), "deleted" in row
     purged = "purged" in row
     value = None if deleted or purged else _bytes_in(row, "value")
     return Change(key, row["revision"], value, deleted, _time_in(row), row.get("by"), row.get("cause"), purged)
@@ -186,10 +188,11 @@ def _range_parameters(span: KeyRange) -> dict[str, str | int]:
 
 def moment_parameter(moment: Moment, revision: str, time: str) -> dict[str, str | int]:
     """Return the query parameter for `moment`. `revision` is the name of the parameter if `moment` is a number, and
-    `time` is its name if `moment` is a datetime. Raises BadRequest.
+    `time` is its name if `moment` is a time. Raises BadRequest.
     """
+    moment = resolved(moment)
     if isinstance(moment, datetime):
-        return {time: utc_of(moment, trusts_fold=moment.tzinfo is not None).isoformat()}
+        return {time: moment.isoformat()}
     return {revision: integer_of("a revision is a number from 0 on, and a time a datetime", moment, least=0)}
 
 

@@ -17,7 +17,6 @@ _PAGE_KEYS_MAX = 10_000
 """The maximum number of keys that a node returns in one page."""
 _RESTARTS_MAX = 10
 """How many times `read_range` starts over before it gives up."""
-_PAGE_TIMEOUT_S = 10.0
 _PAGE_ATTEMPTS = 3
 CHECK_S = 1.0
 """The interval at which a watch asks for the cluster's revision."""
@@ -45,9 +44,10 @@ class Paginator:
 
     def __init__(self, executor: RequestExecutor, first: ScanPage, timeout_s: float) -> None:
         self._executor = executor
-        self._remaining = first.limit
+        self.remaining = first.limit
+        """The number of keys until the scan reaches its limit, or None if it has no limit."""
         self._page = first._replace(limit=self._limit())
-        self._timeout_s = timeout_s
+        self.timeout_s = timeout_s
         self._node: NodeEndpoint | None = None
         self.keys_only = first.keys_only
         self.revision = 0
@@ -57,41 +57,50 @@ class Paginator:
         """Fetch the next page. Raises CursorExpired if the node is gone or has released the scan's snapshot, which
         leaves the scan incomplete.
         """
-        if self._node is None or self._page.at:
-            answer, self._node = yield from self._executor.read_with_node(
-                self._page, RetryBudget(self._executor, self._timeout_s)
-            )
-            self.revision = answer.revision
-        else:
-            answer = yield from self._continue_on(self._node)
+        is_final = self.remaining is not None and self.remaining == self._page.limit and not self._page.at
+        try:
+            answer = yield from self._fetch(self._page._replace(is_final=is_final))
+        except BadRequest as error:
+            if not is_final or "final" not in str(error).lower():
+                raise
+            answer = yield from self._fetch(self._page)  # The node runs an earlier release.
         rows = answer.result
         assert isinstance(rows, PageRows)
-        if self._remaining is not None:
-            self._remaining -= len(rows.rows)
+        if self.remaining is not None:
+            self.remaining -= len(rows.rows)
         self._page = self._page._replace(cursor=rows.cursor, limit=self._limit())
-        self.is_exhausted = not rows.cursor or self._remaining == 0
+        self.is_exhausted = not rows.cursor or self.remaining == 0
         return rows
 
     def _limit(self) -> int | None:
-        return None if self._remaining is None else min(self._remaining, _PAGE_KEYS_MAX)
+        return None if self.remaining is None else min(self.remaining, _PAGE_KEYS_MAX)
 
-    def _continue_on(self, node: NodeEndpoint) -> Steps[NodeReply]:
-        budget, failures = RetryBudget(self._executor, self._timeout_s), 0
-        while failures < _PAGE_ATTEMPTS:
+    def _fetch(self, page: ScanPage) -> Steps[NodeReply]:
+        budget = RetryBudget(self._executor, self.timeout_s)
+        if self._node is not None and not page.at:
+            return (yield from self._continue_on(self._node, page, budget))
+        answer, self._node = yield from self._executor.read_with_node(page, budget)
+        self.revision = answer.revision
+        return answer
+
+    def _continue_on(self, node: NodeEndpoint, page: ScanPage, budget: RetryBudget) -> Steps[NodeReply]:
+        failures = 0
+        budget.use_longest_attempts()
+        while True:
             try:
-                answer = yield from self._executor.ports.send(node, self._page, None, _PAGE_TIMEOUT_S)
+                return (
+                    yield from self._executor.ports.send(node, page, None, budget.timeout_s(self._executor.now_ns()))
+                )
             except Busy:  # The cursor is still valid. The previous page may have used up the token's limit.
                 if (pause_s := budget.backoff_s()) is None:
                     raise
-                yield SleepStep(pause_s)
             except VaultError as error:
                 if error.retry_after_s is None:
                     raise
-                last, failures = error, failures + 1
-                yield SleepStep(BACKOFF_S_MIN)
-            else:
-                return answer
-        raise CursorExpired(f"{node.name} does not go on with the scan: {last}") from last
+                failures += 1
+                if failures == _PAGE_ATTEMPTS or (pause_s := budget.backoff_s()) is None:
+                    raise CursorExpired(f"{node.name} cannot continue the scan: {error}") from error
+            yield SleepStep(pause_s)
 
 
 class ResumingWatcher:
@@ -108,7 +117,7 @@ class ResumingWatcher:
         self._proofs = executor.proofs
         self._generation = forks.generation
         self._watch = watch._replace(progress_ms=watch.progress_ms or limits.WATCH_HEARTBEAT_MS)
-        self._timeout_s = timeout_s
+        self.timeout_s = timeout_s
         self._budget = RetryBudget(executor, timeout_s)
         self.take_s = CHECK_S
         """The longest time that `next` waits for events."""
@@ -141,7 +150,7 @@ class ResumingWatcher:
 
     def open(self) -> Steps[None]:
         """Start the watch on some node. Raises Unavailable if none accepts it in time, or a node's permanent error."""
-        self._budget = RetryBudget(self._executor, self._timeout_s)
+        self._budget = RetryBudget(self._executor, self.timeout_s)
         self._check_ended()  # after creating the budget, because `end` cancels the retries by expiring it
         yield from self._connect()
         # The first event has the current revision, which is needed to resume on another node.

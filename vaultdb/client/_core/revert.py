@@ -67,8 +67,7 @@ def _stored_preview(calls: ClientCalls[Any], prefix: str, moment: Moment) -> Ste
 def checked_preview(found: Sequence[Difference[bytes]], had_ttl: Sequence[str]) -> RevertPreview[bytes]:
     """Return the preview that undoes these differences. Raises an error with the reason if that is not possible."""
     for one in found:
-        if "\ufffd" in one.key:
-            raise BadRequest(f"the name of {one.key!r} may not be text; only a client for bytes can change it")
+        key_of(one.key)  # A key that is not UTF-8 cannot be written.
         if one.before is None:
             raise Compacted(f"what {one.key!r} was then, if it existed, is no longer kept")
         if one.bound:
