@@ -5,13 +5,12 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import io
-import json
-import threading
+import shutil
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -72,10 +71,10 @@ class Cluster:
         self.timeline_name: str | None = None
         self.write()
 
-    def write(self, count: int = 1) -> None:
+    def write(self, count: int = 1, command: Any = None) -> None:
         for _ in range(count):
             self.now_ms += 1
-            self.log.append(entry(commands.put([(b"k%d" % len(self.log), b"v")]), stamp_ms=self.now_ms))
+            self.log.append(entry(command or commands.put([(b"k%d" % len(self.log), b"v")]), stamp_ms=self.now_ms))
             self.state.run([(len(self.log), self.log[-1])])
 
     @property
@@ -126,7 +125,7 @@ class SteppedArchiver(Archiver):
 
     def work(self) -> dict[str, Any]:
         """Run all work that is due, and return the archiver's report."""
-        for _ in range(6):
+        for _ in range(8):
             self.step()
             if self.activity is not None:
                 self.activity.upkeep.step()
@@ -137,6 +136,8 @@ class SteppedArchiver(Archiver):
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     cluster = Cluster(tmp_path)
     monkeypatch.setattr(clock, "wall_ms", lambda: cluster.now_ms)
+    monkeypatch.setattr(clock, "monotonic_ns", lambda: cluster.now_ms * clock.NS_PER_MS)
+    monkeypatch.setattr(clock, "deadline_after_ms", lambda ms: (cluster.now_ms + ms) * clock.NS_PER_MS)
     monkeypatch.setattr(limits, "ARCHIVER_LEASE_MS", 1_000 * HOUR_MS)
     monkeypatch.setattr("vaultdb.maintenance.archive.archiver._RENEW_MS", 0)
     monkeypatch.setattr(
@@ -295,54 +296,91 @@ def test_a_rollback_is_also_found_by_an_archiver_that_kept_running(
     assert archiver.work()["timeline"] != before
 
 
-def test_a_refusal_by_s3_is_shown_without_the_session_token(monkeypatch: pytest.MonkeyPatch) -> None:
-    class RejectingHandler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            self.send_response(400)
-            self.end_headers()
-            self.wfile.write(
-                b"<Error><Code>ExpiredToken</Code><Message>Old.</Message><Token-0>secret</Token-0></Error>"
-            )
+@pytest.mark.parametrize("lost", ["", "bases", "files", "log"])
+def test_missing_objects_are_reported_and_replaced_before_the_next_check(cluster: Cluster, lost: str) -> None:
+    archiver = SteppedArchiver(cluster)
+    archiver.work()
+    cluster.write()
+    archiver.work()
+    shutil.rmtree(cluster.directory / "archive" / cluster.timeline.path(lost))
+    cluster.store.refused = "/bases/"
+    cluster.now_ms += 20_000
+    cluster.write()
+    report = archiver.work()
+    assert (report["lag_ms"], report["gap_ms"]) == (None, cluster.now_ms)
+    assert cluster.timeline.name in report["check_fault"]
+    assert not archiver.drain()
+    cluster.store.refused = "nothing"
+    cluster.now_ms += 2_000
+    report = archiver.work()
+    assert (report["lag_ms"], report["check_ms"], report["check_fault"]) == (0, cluster.now_ms, None)
 
-    with HTTPServer(("127.0.0.1", 0), RejectingHandler) as server:
-        for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"):
-            monkeypatch.setenv(name, "secret")
-        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://127.0.0.1:{server.server_port}")
-        threading.Thread(target=server.handle_request, daemon=True).start()
-        with pytest.raises(Unavailable, match="ExpiredToken") as refused:
-            open_store("s3://bucket/path").read("a")
-    assert "secret" not in str(refused.value)
 
-
-@pytest.mark.parametrize(
-    ("scheme", "header", "value"), [("gs", "x-goog-if-generation-match", "0"), ("az", "If-None-Match", "*")]
-)
-def test_an_upload_to_gcs_or_azure_is_conditional(
-    monkeypatch: pytest.MonkeyPatch, scheme: str, header: str, value: str
+def test_files_that_a_successor_pruned_during_a_pause_are_sent_again(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    requests = []
+    create = cluster.store.create
 
-    class AcceptingHandler(BaseHTTPRequestHandler):
-        def do_PUT(self) -> None:
-            requests.append((self.path, self.headers[header], self.rfile.read(int(self.headers["Content-Length"]))))
-            self.send_response(200)
-            self.send_header("ETag", '"1"')
-            self.end_headers()
+    def create_and_lose_the_first(name: str, content: bytes) -> bool:
+        if len(cluster.store.sent) == 1:
+            cluster.store.delete(cluster.store.sent[0])
+        return create(name, content)
 
-    with HTTPServer(("127.0.0.1", 0), AcceptingHandler) as server:
-        endpoint = f"http://127.0.0.1:{server.server_port}"
-        account = {"private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": True}
-        google = {"GOOGLE_BASE_URL": endpoint, "GOOGLE_SERVICE_ACCOUNT_KEY": json.dumps(account)}
-        azure = {
-            "AZURE_STORAGE_ENDPOINT": endpoint,
-            "AZURE_STORAGE_ACCOUNT_NAME": "test",
-            "AZURE_STORAGE_ACCOUNT_KEY": "dGVzdA==",
-        }
-        for name, setting in (google if scheme == "gs" else azure).items():
-            monkeypatch.setenv(name, setting)
-        threading.Thread(target=server.handle_request, daemon=True).start()
-        assert open_store(f"{scheme}://bucket").create("a", b"1")
-    assert requests == [("/bucket/a", value, b"1")]
+    monkeypatch.setattr(cluster.store, "create", create_and_lose_the_first)
+    assert SteppedArchiver(cluster).work()["check_ms"] == cluster.now_ms
+    assert cluster.backups == 1
+
+
+def test_pruning_ends_if_the_lease_has_lapsed_even_if_it_was_regained(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    archiver, deleted = SteppedArchiver(cluster), []
+    archiver.work()
+
+    def pause(name: str) -> None:
+        deleted.append(name)
+        cluster.now_ms += limits.ARCHIVER_LEASE_MS
+        archiver.step()
+
+    for name in ("a.0", "b.0"):
+        cluster.store.create(cluster.timeline.path(fmt.FILES, name), b"")
+    monkeypatch.setattr(cluster.store, "delete", pause)
+    cluster.now_ms += 5 * HOUR_MS
+    assert archiver.activity is not None
+    for _ in ("audit", "check"):
+        archiver.activity.upkeep.step()
+    assert len(deleted) == 1
+
+
+def test_an_idle_log_is_uploaded_rarely_and_a_write_at_once(cluster: Cluster) -> None:
+    archiver = SteppedArchiver(cluster)
+    archiver.work()
+    cluster.now_ms += 60_000
+    for _ in range(39):
+        cluster.now_ms += 2_999
+        cluster.write(command=commands.lease_keep(1))
+        assert archiver.work()["lag_ms"] <= 20_000
+    assert len(list(cluster.timeline.segments())) == 6
+    cluster.write(command=commands.lease_grant(1, 1_000))  # a change without a revision
+    archiver.step()
+    assert [one for _, batch in cluster.timeline.entries(2) for one in batch] == cluster.log[2:]
+
+
+def test_a_stopping_archiver_ships_its_whole_backlog(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("vaultdb.maintenance.archive.shipper.SEGMENT_BYTES", 1)
+    archiver = SteppedArchiver(cluster)
+    archiver.work()
+    cluster.write(20)
+    assert archiver.drain()
+    assert spans(cluster) == [(2, 22)]
+
+
+def test_reports_continue_without_a_quorum(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    archiver = SteppedArchiver(cluster)
+    archiver.work()
+    monkeypatch.setattr(cluster, "claim", Mock(side_effect=Unavailable("no leader")))
+    cluster.now_ms += limits.ARCHIVER_LEASE_MS
+    assert archiver.work()["lag_ms"] == limits.ARCHIVER_LEASE_MS
 
 
 def test_overlapping_segments_are_read_once(tmp_path: Path) -> None:

@@ -66,4 +66,6 @@ class S3Server:
                 filer.getresponse().read()
         except (OSError, http.client.HTTPException):
             return False
-        return open_store("s3://backups/probe").create(f"{self._process.pid}/{secrets.token_hex(4)}", bytes(10_000))
+        return open_store("s3://backups/probe", patience_ms=0).create(
+            f"{self._process.pid}/{secrets.token_hex(4)}", bytes(10_000)
+        )

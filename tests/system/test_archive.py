@@ -20,6 +20,7 @@ from bench.harness.cluster import LocalCluster, kill_now, wait_until
 from tests.patient import PatientCluster
 from tests.system.s3_server import S3Server, find_weed
 from vaultdb.config import StorageSettings
+from vaultdb.errors import VaultError
 from vaultdb.maintenance.archive import deletion, reader, replay
 from vaultdb.maintenance.archive.store import open_store
 from vaultdb.storage.snapshots.replay import Until
@@ -88,6 +89,70 @@ def test_one_right_suffices_and_a_long_absence_leaves_a_gap(tmp_path: Path) -> N
         archive_until("gap_ms")
         wait_for_metric(cluster, b'code="archive_gap"')
         assert "has a gap" in cluster.launch("backup", "verify", str(tmp_path)).stdout
+
+
+def archived_revision(archive: Path, scratch: Path) -> int:
+    (timeline,) = reader.timelines(open_store(str(archive)))
+    with replay.replayed(timeline, Until(), StorageSettings(), scratch) as (restored, _):
+        return restored.position.revision
+
+
+def test_a_stop_under_load_archives_every_acknowledged_write(tmp_path: Path) -> None:
+    archive, stop = tmp_path / "archive", threading.Event()
+    revisions: list[int] = []
+
+    def write(node: int) -> None:
+        while not stop.wait(0.002):
+            with contextlib.suppress(VaultError, OSError):
+                if (reply := cluster.put(node, "price", "1")).status == 200:
+                    revisions.append(reply.json["revision"])
+
+    with LocalCluster(3, settings={"backup.archive": str(archive)}) as cluster, ThreadPoolExecutor(3) as pool:
+        wait_for_report(cluster, "check_ms")
+        idle_from = report_of(cluster)["index"] + 1
+        wait_for_report(cluster, "index", idle_from + 1)
+        (timeline,) = reader.timelines(open_store(str(archive)))
+        assert min(len(entry) for _, batch in timeline.entries(idle_from) for entry in batch) < 100  # a renewal
+        writers = pool.map(write, range(3))
+        try:
+            wait_until(lambda: len(revisions) > 20, "writes are acknowledged", PATIENCE_MS)
+            cluster.stop()
+        finally:
+            stop.set()
+        list(writers)
+        assert archived_revision(archive, tmp_path) >= max(revisions)
+        assert len(timeline.bases()) == 1
+
+        cluster.start()
+        wait_for_report(cluster, "base_ms")
+        assert report_of(cluster)["timeline"] == timeline.name
+        archive.rename(tmp_path / "unmounted")
+        archive.touch()
+        cluster.stop()
+        assert "Not a directory" in (cluster.directory / "archiver.failure").read_text()
+        archive.unlink()
+        cluster.launch("archive", "--stopped")
+        assert archived_revision(archive, tmp_path) >= max(revisions)
+
+
+def test_the_archiver_reads_from_a_learner_while_it_is_up(tmp_path: Path) -> None:
+    with PatientCluster(3) as cluster:
+        demote = b'{"changes": [{"change": "demote", "id": 2}]}'
+        assert cluster.request(0, "POST", "/cluster/members", demote).status == 200
+        command = cluster.command("archive", "--set", f"backup.archive={tmp_path}", "--node")
+        refused = subprocess.run([*command, "node9"], capture_output=True, text=True, check=False, timeout=300)
+        assert (refused.returncode, "there is no node 'node9'" in refused.stderr) == (2, True)
+        with subprocess.Popen([*command, "node2"], stderr=subprocess.PIPE, text=True) as archiver:
+            try:
+                wait_for_report(cluster, "check_ms")
+                cluster.launch("kill", "node2")
+                revision = cluster.put(0, "price", "1").json["revision"]
+            finally:
+                archiver.terminate()
+            assert "reading from another node" in archiver.communicate()[1]
+    (timeline,) = reader.timelines(open_store(str(tmp_path)))
+    assert timeline.manifest(timeline.bases()[0]).node == 2
+    assert archived_revision(tmp_path, tmp_path) >= revision
 
 
 class Write(NamedTuple):

@@ -47,13 +47,21 @@ def preload_parts() -> EntryPoints:
 
     gc.collect()
     gc.freeze()
-    return EntryPoints({**ENTRY_POINTS, **REBUILD_ENTRY_POINTS}, monitor, _run_archiver)
+    return EntryPoints({**ENTRY_POINTS, **REBUILD_ENTRY_POINTS}, monitor, _run_archiver, _archive_tail)
 
 
 def _run_archiver(config: Config, supervision: SupervisorLink) -> int:
     from vaultdb.maintenance.archive.archiver import run  # imported late, because most clusters have none
 
     return run(config, supervision)
+
+
+def _archive_tail(config: Config) -> None:
+    from vaultdb.cluster.launcher.last_writes import STORE_PATIENCE_MS
+    from vaultdb.maintenance.archive.store import open_store
+    from vaultdb.maintenance.archive.tail import archive_tail
+
+    archive_tail(config, open_store(config.backup.archive, STORE_PATIENCE_MS))
 
 
 @dataclass

@@ -8,6 +8,8 @@ from typing import Any
 
 import click
 
+from vaultdb.runtime import locations
+
 _URL = re.compile(r"[A-Za-z][A-Za-z0-9+]*://")
 _REMOTE = re.compile(r"[^/]+:/")
 """Matches a URL, and host:/path as scp and rsync write it. As a path, it would create a directory with a colon."""
@@ -33,6 +35,7 @@ class ArchiveLocation(LocalPath):
     """A directory or the URL of an object store, as a string."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        value = locations.expand(value)
         return value if _URL.match(value) else super().convert(value, param, ctx)
 
 

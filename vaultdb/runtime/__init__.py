@@ -4,6 +4,7 @@ clock.py             the only module that reads a clock
 logs.py              structured logging
 histograms.py        latency histograms
 disks.py             file system helpers
+locations.py         expands `~` and variables in the location of an archive
 checkpoint.py        the directory format of checkpoints and backups
 verified_backups.py  the record of which backups have been verified
 supervisor_link.py   heartbeats to the supervisor, and the memory that a node's processes share

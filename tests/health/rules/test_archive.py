@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from tests.health import builders
 from vaultdb.config import BackupSettings, NodeAddress
 from vaultdb.consensus.archiving import ArchiverState
 from vaultdb.health.node_status import parse_status
@@ -79,3 +80,20 @@ def test_only_a_configured_node_keeps_the_log_without_a_report() -> None:
         7,
         None,
     ]
+
+
+@pytest.mark.parametrize(
+    ("report", "expected"),
+    [
+        ({}, "the archive has all writes up to 2027-01-15T07:57:59Z"),
+        (None, "`vaultdb archive list` shows what can be restored"),
+        ({"base_ms": 0, "lag_ms": None}, "`vaultdb archive list` shows what can be restored"),
+        ({"gap_ms": NOW_MS + 1, "lag_ms": None}, "`vaultdb archive list` shows what can be restored"),
+    ],
+)
+def test_the_last_restorable_time_is_shown_without_a_quorum(report: dict[str, Any] | None, expected: str) -> None:
+    consensus = {"archive": state(report, 120).status(), "peers": builders.disconnected_peers(1, 0, 2, 3, 4)}
+    survivor = builders.observed(1, builders.answer(1, leader_id=None, leader=None, consensus=consensus))
+    found = builders.findings_by_code(survivor, *(builders.observed(i, builders.REFUSED) for i in (0, 2, 3, 4)))
+    assert found["no_quorum"].effect.endswith(expected)
+    assert found["archive_lag"].effect.endswith(expected)

@@ -13,7 +13,7 @@ from vaultdb.cli.paths import ARCHIVE
 from vaultdb.cluster import foreground
 from vaultdb.errors import ConfigInvalid, NotFound
 from vaultdb.maintenance import progress
-from vaultdb.maintenance.archive import archiver, deletion, reader, replay
+from vaultdb.maintenance.archive import archiver, deletion, reader, replay, tail
 from vaultdb.maintenance.archive.format import Position
 from vaultdb.maintenance.archive.reader import Timeline
 from vaultdb.maintenance.archive.store import Store, open_store
@@ -30,17 +30,25 @@ def archive(context: click.Context) -> None:
 
 @archive.command("run")
 @cluster_options
-def run_archiver(options: ClusterOptions) -> None:
+@click.option("--node", metavar="NODE", help="Read from this member, such as a learner, whenever it is available.")
+@click.option("--stopped", is_flag=True, help="Archive the last writes of the stopped nodes on this machine, and exit.")
+def run_archiver(options: ClusterOptions, node: str | None, stopped: bool) -> None:
     """Continuously save base backups and the log to the archive set in `backup.archive`.
 
     It runs in the foreground, logs to standard error, and stops on SIGTERM or Ctrl-C. If several archivers run, one of
     them is active.
     """
+    if stopped and node is not None:
+        raise click.UsageError("--stopped cannot be combined with --node.")
     configuration = options.local_cluster().config
     if not configuration.backup.archive:
         raise ConfigInvalid("backup.archive", ["is not set; it names a directory, or a URL such as s3://bucket/path"])
     logs.configure(configuration.logging, process="archiver")
-    archiver.run(configuration, foreground.ForegroundSupervision())
+    if stopped:
+        end = tail.archive_tail(configuration, open_store(configuration.backup.archive))
+        click.echo(f"The archive contains all writes up to revision {end.revision}.")
+    else:
+        archiver.run(configuration, foreground.ForegroundSupervision(), node)
 
 
 @archive.command("list")

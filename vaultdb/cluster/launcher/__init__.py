@@ -2,6 +2,7 @@
 
 runner          the main loop; start reading here
 children        starts, stops and restarts one node, or the monitor
+last_writes     archives the last writes after the nodes have stopped
 control         the Unix socket on which other commands send it requests
 node_control    `vaultdb kill` and `vaultdb restart`, which use that socket
 config_reload   reloads the configuration when a node is restarted

@@ -37,6 +37,8 @@ class EntryPoints:
     mains: Mapping[str, ProcessMain]
     monitor: ServiceMain
     archiver: ServiceMain | None = None
+    archive_tail: Callable[[Config], None] | None = None
+    """Archives the last writes after the nodes have stopped. Raises VaultError."""
 
 
 class LaunchedNode:
@@ -216,15 +218,16 @@ class LaunchedService:
             exit_code = child.reap()
             if exit_code is not None:
                 self._child = None
-                self._on_exit(exit_code, child.started_ns, now_ns)
+                self._on_exit(exit_code, child.started_ns, now_ns, child.exit_message)
         if self.restart_at_ns is not None and now_ns >= self.restart_at_ns:
             self.restart_at_ns = None
             self._start(now_ns, release)
 
-    def _on_exit(self, exit_code: int, started_ns: int, now_ns: int) -> None:
+    def _on_exit(self, exit_code: int, started_ns: int, now_ns: int, message: str | None = None) -> None:
         decision = self._policy.ended(exit_code, started_ns, now_ns)
         if isinstance(decision, GiveUp):
-            self._notify(f"{decision.reason}; it stays down. See {self._log_path}")
+            reason = f"{decision.reason}: {message}" if message else decision.reason
+            self._notify(f"{reason}; it stays down. See {self._log_path}")
             return
         self.restart_at_ns = now_ns + decision.delay_ms * NS_PER_MS
         self._notify(f"{self._name} {describe(exit_code)}; restarting it")

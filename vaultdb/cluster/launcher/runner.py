@@ -15,12 +15,12 @@ from collections.abc import Callable
 import setproctitle
 
 from vaultdb.cluster import expansion, preflight, record, view
-from vaultdb.cluster.launcher import config_reload
+from vaultdb.cluster.launcher import config_reload, last_writes
 from vaultdb.cluster.launcher.children import EntryPoints, LaunchedNode, LaunchedService, Notify
 from vaultdb.cluster.launcher.control import ControlRequest, ControlServer, socket_path
 from vaultdb.config import Config
 from vaultdb.errors import ExitCode, Unavailable, VaultError
-from vaultdb.runtime import clock
+from vaultdb.runtime import clock, locations
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.supervisor.identity import ProcessIdentity
 from vaultdb.supervisor.ownership import DataLock, empty_dir, make_private_dir, remove_private_dir
@@ -64,6 +64,8 @@ class ClusterRunner:
         self._services = [LaunchedService("monitor", config, entry_points.monitor, notify)]
         if config.backup.archive and entry_points.archiver is not None:
             self._services.append(LaunchedService("archiver", config, entry_points.archiver, notify))
+        self._archive_tail = entry_points.archive_tail if config.backup.archive else None
+        self._has_started = False
         self._expansion = expansion.ClusterExpansion([member.node for member in self._members], cluster, notify)
         self._is_settled = False
         """True once all running nodes have been seen as ready members. Starting a node resets it."""
@@ -87,6 +89,7 @@ class ClusterRunner:
             for member in self._members:
                 member.start(self._release_in_child)
             serves = self._wait_until_serving()
+            self._has_started = True
             if self._signals.stop_requests:
                 return 0
             report(serves)
@@ -97,8 +100,10 @@ class ClusterRunner:
         cluster.json.
         """
         preflight.check(self._config)
+        locations.expand(self._config.backup.archive)
         lock = DataLock.acquire(record.lock_path(self._config))
         cleanup.callback(lock.release)
+        last_writes.clear_warning(self._config)
         directory = make_private_dir(self._config.runtime_dir, levels=1)
         cleanup.callback(os.close, directory)
         cleanup.callback(self._clear_runtime_dir)
@@ -260,7 +265,8 @@ class ClusterRunner:
     def _stop_all(self) -> None:
         """Stop all nodes in parallel and wait for them. Another stop request during the wait kills them.
 
-        The nodes keep running until the archiver has exited, so that it can archive the last writes.
+        The nodes keep running until the archiver has exited, so that it can release its lease. The writes that they
+        acknowledge after that are archived from their disks.
         """
         earlier_requests = self._signals.stop_requests
         for service in self._services:
@@ -278,6 +284,11 @@ class ClusterRunner:
                     self._notify(member.describe_exit())
             for service in self._services:
                 service.poll_stopping(now_ns)
+        was_forced = self._signals.stop_requests > max(earlier_requests, 1)
+        if self._archive_tail is not None and self._has_started and not was_forced:
+            last_writes.archive(self._config, self._archive_tail, self._signals, self._release_in_child)
+            if warning := last_writes.warning(self._config):
+                self._notify(warning)
 
     def _kill_all(self) -> None:
         for member in self._members:

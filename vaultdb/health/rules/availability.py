@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from vaultdb.health import remedies
 from vaultdb.health.findings import NO_REMEDY, Finding, Remedy, Severity, capitalize, minute_stamp
 from vaultdb.health.observations import ClusterObservation, NodeObservation
-from vaultdb.health.rules import members
+from vaultdb.health.rules import archive, members
 
 NO_TOKEN = "no_token"
 SPLIT = "split"
@@ -93,7 +93,7 @@ def no_quorum(cluster: ClusterObservation) -> Iterator[Finding]:
         yield Finding(
             code=NO_QUORUM,
             severity=Severity.CRITICAL,
-            what="No node says how it is" if is_refusing else "No node answers",
+            what="No node reports its status" if is_refusing else "No node answers",
             why=", ".join(sorted({node.error for node in cluster.nodes if node.error})),
             effect=(
                 "clients are refused too"
@@ -109,7 +109,7 @@ def no_quorum(cluster: ClusterObservation) -> Iterator[Finding]:
         severity=Severity.CRITICAL,
         what="There is no quorum",
         why=f"only {up} of {len(cluster.voters)} voters are up, and {cluster.quorum} are needed",
-        effect=_NO_SERVICE,
+        effect=archive.with_restorable_time(cluster, _NO_SERVICE),
         since_ms=_unavailable_since_ms(cluster),
         remedy=remedy,
     )
@@ -123,7 +123,7 @@ def no_leader(cluster: ClusterObservation) -> Iterator[Finding]:
             code=NO_LEADER,
             severity=Severity.CRITICAL,
             what="There is no leader",
-            effect=_NO_SERVICE,
+            effect=archive.with_restorable_time(cluster, _NO_SERVICE),
             since_ms=_unavailable_since_ms(cluster),
             remedy=remedies.logs(cluster, first),
         )

@@ -13,6 +13,7 @@ import contextlib
 import re
 import secrets
 import socket
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, wait
@@ -22,7 +23,7 @@ from vaultdb import limits
 from vaultdb.config import Config
 from vaultdb.errors import ExitCode, Lost, VaultError
 from vaultdb.maintenance.archive import format as fmt
-from vaultdb.maintenance.archive.shipper import LogShipper
+from vaultdb.maintenance.archive.shipper import LogShipper, idle_interval_ms
 from vaultdb.maintenance.archive.source import ClusterSource
 from vaultdb.maintenance.archive.store import Store, open_store
 from vaultdb.maintenance.archive.upkeep import Upkeep
@@ -38,8 +39,9 @@ _MEMBERS_EVERY_REPORTS = 10
 _LOG_FAULT_MS = 60_000
 """The interval at which a lasting failure is logged. Its message may differ with each attempt."""
 _POLL_S = 0.2
-_STOP_S = 3.0
+_STOP_S = 30.0
 """How long a stopping archiver may take to ship the last entries and release its lease."""
+_CLEANUP_S = 2.0
 
 
 class _Activity(NamedTuple):
@@ -51,14 +53,16 @@ class _Activity(NamedTuple):
     upkeep: Upkeep
 
 
-def run(config: Config, supervision: SupervisorLink) -> int:
-    """Run an archiver until it is asked to stop. Raises ConfigInvalid."""
+def run(config: Config, supervision: SupervisorLink, node: str | None = None) -> int:
+    """Run an archiver until it is asked to stop. It reads from the member `node` if possible. Raises ConfigInvalid."""
 
     def keeps_running() -> bool:
         supervision.heartbeat()
         return not supervision.stopping
 
-    Archiver(config, ClusterSource(config), open_store(config.backup.archive)).run(keeps_running)
+    # The archiver retries by itself, so that it can renew its lease and report the failure in between.
+    store = open_store(config.backup.archive, patience_ms=0)
+    Archiver(config, ClusterSource(config, node), store).run(keeps_running)
     return ExitCode.CLEAN
 
 
@@ -74,7 +78,9 @@ class Archiver:
         self._threads: list[Future[None]] = []
         self.activity: _Activity | None = None
         self._holder: str | None = None
-        self._lease_end_ns = self._renew_ns = 0
+        self._lease_end_ns = self._renew_ns = self._tenures = 0
+        self._is_cut_off = False
+        """True if the last attempt to renew the lease failed, as it does while the cluster has no quorum."""
         self._abandon: str | None = None
         """The name of an archived history (timeline) that the cluster's log no longer continues, so that a new one must
         be started.
@@ -87,7 +93,8 @@ class Archiver:
         and of the store are logged and retried.
         """
         self._log.info("archiver started", archive=self._store.location, owner=self.owner)
-        self._threads = [_in_thread(self._ship_until_stopped), _in_thread(self._report_until_stopped)]
+        shipping = _in_thread(self._ship_until_stopped)
+        self._threads += [shipping, _in_thread(self._report_until_stopped)]
         try:
             while keeps_running():
                 for thread in wait([*self._threads], _POLL_S, FIRST_COMPLETED).done:
@@ -95,9 +102,19 @@ class Archiver:
                     self._threads.remove(thread)
         finally:
             self._stopping.set()
+            wait([shipping], _STOP_S)
             if (activity := self.activity) is not None:
+                self._log.error("the archiver stopped before it had archived the last writes", why=self._fault)
                 activity.upkeep.cancelled.set()
-            wait([*self._threads], _STOP_S)
+            wait([*self._threads], _CLEANUP_S)
+
+    def drain(self) -> bool:
+        """Ship the whole log, and return whether all of it can be restored."""
+        if self.activity is not None:
+            self.activity.shipper.awaited_index = sys.maxsize
+        while not self.step():
+            pass
+        return self._fault is None and (self.activity is None or self.activity.upkeep.has_base)
 
     def step(self) -> bool:
         """Renew the lease if that is due, and ship one segment if this archiver is active. Return False if more entries
@@ -124,14 +141,15 @@ class Archiver:
         return is_done
 
     def report(self) -> dict[str, Any] | None:
-        """Return the status report for the nodes (api/http/schemas/status_schema.py), or None if this archiver is not
-        the active one.
+        """Return the status report for the nodes (health/status_model.py), or None if this archiver is not the active
+        one. Reports continue while the cluster has no quorum, so that a restarted node learns where the archive ends.
         """
-        if (activity := self.activity) is None or not self._has_lease():
+        if (activity := self.activity) is None or not (self._tenure() or self._is_cut_off):
             return None
         position, upkeep = activity.shipper.position, activity.upkeep
         complete_ms = upkeep.complete_ms
-        faults = {"log_fault": self._fault, "base_fault": upkeep.base.fault, "check_fault": upkeep.check.fault}
+        log_fault = self._fault or upkeep.listing_fault
+        faults = {"log_fault": log_fault, "base_fault": upkeep.base.fault, "check_fault": upkeep.check.fault}
         return {
             "owner": self.owner,
             "timeline": activity.timeline,
@@ -150,12 +168,16 @@ class Archiver:
         self._threads.append(_in_thread(upkeep.run))
 
     def _ship_until_stopped(self) -> None:
+        self._source.find_wanted()
         while not self._stopping.is_set():
             next_ns = clock.deadline_after_ms(_INTERVAL_MS)
             if self.step():
                 self._stopping.wait(max(0.0, clock.ms_until(next_ns) / 1000))
         if self.activity is not None:
-            self.step()
+            while not self.drain():
+                if self._is_cut_off:
+                    return
+                clock.sleep_ms(1000 * _POLL_S)
             self._deactivate()
             with contextlib.suppress(VaultError):  # the lease expires by itself
                 self._source.release(self.owner)
@@ -163,12 +185,11 @@ class Archiver:
     def _report_until_stopped(self) -> None:
         count = 0
         while not self._stopping.wait(_INTERVAL_MS / 1000):
-            if count % _MEMBERS_EVERY_REPORTS == 0:
+            count += 1
+            if count % _MEMBERS_EVERY_REPORTS == 1:
                 with contextlib.suppress(VaultError):
                     self._source.refresh_members()
-            count += 1
-            if (report := self.report()) is not None:
-                self._source.report(report)
+            self._source.report(self.report)
 
     def _follow_lease(self) -> None:
         """Claim the lease, and start or stop working accordingly."""
@@ -177,8 +198,8 @@ class Archiver:
             self._deactivate()
         if self.activity is None and name is not None:
             timeline = TimelineWriter(self._store, name)
-            shipper = LogShipper(self._source, timeline, self._claim)
-            upkeep = Upkeep(self._config, self._source, timeline, shipper, self._has_lease)
+            shipper = LogShipper(self._source, timeline, self._claim, idle_interval_ms(self._config.backup))
+            upkeep = Upkeep(self._config, self._source, timeline, shipper, self._tenure)
             self.activity = _Activity(name, clock.wall_ms(), shipper, upkeep)
             self._log.info("this archiver is active", timeline=name)
             self.start_upkeep(upkeep)
@@ -186,15 +207,23 @@ class Archiver:
     def _claim(self) -> str | None:
         """Take or renew the lease. Return the cluster's timeline, or None if another archiver is active."""
         end_ns, renew_ns = clock.deadline_after_ms(limits.ARCHIVER_LEASE_MS), clock.deadline_after_ms(_RENEW_MS)
-        holder, name = self._source.claim(self.owner, fmt.new_timeline_name(clock.wall_ms()), self._abandon)
-        if name is None and holder != self._holder:
+        try:
+            holder, name = self._source.claim(self.owner, fmt.new_timeline_name(clock.wall_ms()), self._abandon)
+        except VaultError:
+            self._is_cut_off = True
+            raise
+        self._is_cut_off = False
+        if not self._tenure():
+            self._tenures += 1
+        if name is None and holder not in (None, self._holder):
             self._log.info("another archiver is active", holder=holder)
         self._holder = holder
         self._lease_end_ns, self._renew_ns = (0, 0) if name is None else (end_ns, renew_ns)
         return name
 
-    def _has_lease(self) -> bool:
-        return clock.monotonic_ns() < self._lease_end_ns
+    def _tenure(self) -> int:
+        """Return the number of the unbroken period for which the lease has been held, or 0 without the lease."""
+        return self._tenures if clock.monotonic_ns() < self._lease_end_ns else 0
 
     def _deactivate(self) -> None:
         if self.activity is not None:

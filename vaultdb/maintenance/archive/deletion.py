@@ -16,7 +16,7 @@ from vaultdb.maintenance.archive.store import Store
 from vaultdb.runtime import clock
 
 _QUIET_MINUTES = 5
-"""How long a timeline must have been unused. An active archiver adds a segment every few seconds."""
+"""How long a timeline must have been unused. An active archiver adds a segment several times a minute."""
 
 
 def deletable_timeline(store: Store, name: str) -> Timeline:

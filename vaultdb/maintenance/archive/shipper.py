@@ -4,27 +4,48 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
+from typing import Protocol
+
+import msgpack
 
 from vaultdb import limits
+from vaultdb.config import BackupSettings
 from vaultdb.errors import Compacted, CorruptData, Lost, Unavailable
+from vaultdb.kv import commands
 from vaultdb.maintenance.archive import format as fmt
 from vaultdb.maintenance.archive.format import Position, Segment
 from vaultdb.maintenance.archive.reader import latest
-from vaultdb.maintenance.archive.source import ClusterSource, LogPage
+from vaultdb.maintenance.archive.source import LogPage
 from vaultdb.maintenance.archive.writer import TimelineWriter
 from vaultdb.runtime import clock
 from vaultdb.runtime.logs import logger
 
 SEGMENT_BYTES = 4 * limits.MIB
 """The size at which a segment is uploaded although more entries are waiting."""
+_IDLE_AFTER_MS = 60_000
+"""The time without a write after which the cluster counts as idle."""
+_IDLE_INTERVAL_MS_MAX = 20_000
+_KEEPALIVES = (commands.LEASE_KEEP, commands.SESSION_KEEP)
+
+
+class LogSource(Protocol):
+    def read_log(self, after: int | None) -> LogPage: ...
+
+
+def idle_interval_ms(settings: BackupSettings) -> int:
+    """Return the interval at which the archiver accesses the archive of an idle cluster."""
+    return min(_IDLE_INTERVAL_MS_MAX, settings.lag_max_ms // 3)
 
 
 class LogShipper:
     """Uploads one segment at a time. Other threads may read its attributes."""
 
-    def __init__(self, source: ClusterSource, timeline: TimelineWriter, renew: Callable[[], object]) -> None:
+    def __init__(
+        self, source: LogSource, timeline: TimelineWriter, renew: Callable[[], object], idle_ms: int = 0
+    ) -> None:
         """Create a shipper that copies log entries from the cluster `source` to the archive `timeline`. Calling `renew`
-        renews the lease that makes this archiver the active one.
+        renews the lease that makes this archiver the active one. The log of an idle cluster, which has only
+        keepalives, is uploaded every `idle_ms`.
         """
         self._source = source
         self._timeline = timeline
@@ -42,7 +63,12 @@ class LogShipper:
         """Set by the caller after a failure, so that the next upload first checks that the cluster's log still
         continues the archived log. The cluster may have been restarted from older disks meanwhile.
         """
+        self.awaited_index = 0
+        """Set by a thread that waits for this entry, so that it is uploaded at once even if the cluster is idle."""
         self._last: Segment | None = None
+        self._idle_ms = idle_ms
+        self._idle_from_ns = clock.deadline_after_ms(_IDLE_AFTER_MS)
+        self._idle_upload_ns = 0
 
     def ship(self) -> bool:
         """Upload the next entries, and return whether they were the last.
@@ -82,7 +108,13 @@ class LogShipper:
         if is_last:
             end = latest(end, page.head)
         if entries:
+            if not is_last or end.revision > self.position.revision or not all(map(_has_only_keepalives, entries)):
+                self._idle_from_ns = clock.deadline_after_ms(_IDLE_AFTER_MS)
+            is_awaited = self.awaited_index > self.position.index
+            if not is_awaited and self._idle_from_ns <= clock.monotonic_ns() < self._idle_upload_ns:
+                return True
             self._timeline.add_segment(entries, end)
+            self._idle_upload_ns = clock.deadline_after_ms(self._idle_ms)
             self.position, self._last = end, Segment(end.index - len(entries) + 1, end)
         self.complete_ms = requested_ms if is_last else end.time_ms
         return is_last or not entries
@@ -130,3 +162,11 @@ class LogShipper:
             raise Unavailable(f"the cluster is no longer on the timeline {self._timeline.name}")
         self.cluster_id = page.cluster_id
         return page
+
+
+def _has_only_keepalives(payload: bytes) -> bool:
+    """Return whether a log entry (ENTRIES in wire/ipc.py) does nothing but renew leases and sessions."""
+    with contextlib.suppress(ValueError, TypeError, LookupError):  # It is not an entry with valid commands.
+        requests = (request for *_, batch in msgpack.unpackb(payload)[1] for request in msgpack.unpackb(batch))
+        return all(isinstance(request, str) or request[1][0] in _KEEPALIVES for request in requests)
+    return False

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from http.client import HTTPResponse
 from typing import Any, NamedTuple
 from urllib.parse import urlencode
@@ -14,10 +14,11 @@ import msgpack
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.client.node_http import NodeHttpClient, Response
 from vaultdb.config import Config
-from vaultdb.errors import Compacted, Forbidden, NotFound, Unauthorized, Unavailable, VaultError
+from vaultdb.errors import Compacted, ConfigInvalid, Forbidden, NotFound, Unauthorized, Unavailable, VaultError
 from vaultdb.maintenance.archive.format import Position
 from vaultdb.net import hosts, tokens
 from vaultdb.net.tls import trust_of
+from vaultdb.runtime.logs import logger
 
 Address = tuple[str, int]
 
@@ -52,8 +53,13 @@ class ClusterSource:
     `claim`, `release` and `read_log` share connections, and so belong to one thread. `report` belongs to another.
     """
 
-    def __init__(self, config: Config) -> None:
-        """Raises ConfigInvalid if the token or the certificates cannot be read."""
+    def __init__(self, config: Config, wanted: str | None = None) -> None:
+        """`wanted` is the name or id of the member to use whenever it answers. Raises ConfigInvalid if the token or the
+        certificates cannot be read.
+        """
+        self._wanted = wanted
+        self._wanted_id: int | None = None
+        self._is_diverted = False
         self._token_file = config.security.token_file
         self._trust = trust_of(config.security)
         self._token = tokens.find(self._token_file)
@@ -85,22 +91,40 @@ class ClusterSource:
         head = Position(found["index"], found["revision"], found["time_ms"])
         return LogPage(found["entries"], head, found["timeline"], found["cluster_id"])
 
-    def report(self, report: dict[str, Any]) -> None:
-        """Send a report to every member. Those that do not answer are skipped."""
+    def report(self, current: Callable[[], dict[str, Any] | None]) -> None:
+        """Send the current report, if there is one, to every member. Those that do not answer are skipped."""
         for address in self._members.values():
+            if (report := current()) is None:  # The lag grows while a dead member is tried.
+                return
             with contextlib.suppress(VaultError):
                 client = self._client(address, _REPORT_TIMEOUT_S)
                 client.request("PUT", "/cluster/archiver/report", json.dumps(report).encode())
 
-    def refresh_members(self) -> None:
+    def find_wanted(self) -> None:
+        """Look up the wanted member, if the cluster answers. Raises ConfigInvalid if it has no such member."""
+        names: list[str] = []
+        if self._wanted is not None:
+            with contextlib.suppress(VaultError):
+                names = self.refresh_members()
+        if names and self._wanted_id is None:
+            raise ConfigInvalid("--node", [f"there is no node {self._wanted!r}; the cluster has {', '.join(names)}"])
+
+    def refresh_members(self) -> list[str]:
+        """Update the members' addresses, go back to the wanted member, and return the members' names."""
         rows = self._admin(self._addresses(), _REPORT_TIMEOUT_S).members()["members"]
         self._members = {row["id"]: (row["host"], row["http_port"]) for row in rows if row["host"]} or self._members
+        self._wanted_id = next((row["id"] for row in rows if self._wanted in (str(row["name"]), str(row["id"]))), None)
+        self._preferred = self._wanted_address() or self._preferred
+        return [str(row["name"]) for row in rows]
 
     def backup(self, node_id: int | None) -> HTTPResponse:
-        """Start a backup, if possible on the node `node_id`. Only backups of one node have files in common."""
-        if node_id in self._members:
-            with contextlib.suppress(VaultError):
-                return self._admin([self._members[node_id]], _TIMEOUTS_S[-1]).backup()
+        """Start a backup, if possible on the wanted member, or else on the node `node_id`. Only backups of one node
+        have files in common.
+        """
+        for candidate in dict.fromkeys((self._wanted_id, node_id)):
+            if candidate in self._members:
+                with contextlib.suppress(VaultError):
+                    return self._admin([self._members[candidate]], _TIMEOUTS_S[-1]).backup()
         return self._admin(self._addresses(), _TIMEOUTS_S[-1]).backup()
 
     def state_hash(self) -> StateHash:
@@ -125,11 +149,20 @@ class ClusterSource:
                 except VaultError as error:
                     failures[address] = error
                 else:
-                    self._preferred = address
+                    self._prefer(address)
                     return response
         if compacted := [error for error in failures.values() if isinstance(error, Compacted)]:
             raise compacted[0]
         raise Unavailable("no node answers: " + "; ".join(dict.fromkeys(map(str, failures.values()))))
+
+    def _prefer(self, address: Address) -> None:
+        is_diverted = self._wanted is not None and address != self._wanted_address()
+        if is_diverted and not self._is_diverted:
+            logger("archiver").warning("reading from another node", wanted=self._wanted, node=hosts.with_port(*address))
+        self._preferred, self._is_diverted = address, is_diverted
+
+    def _wanted_address(self) -> Address | None:
+        return None if self._wanted_id is None else self._members.get(self._wanted_id)
 
     def _addresses(self) -> list[Address]:
         """Return the addresses of the members and of the configured nodes, the one that answered last first."""

@@ -13,8 +13,10 @@ from typing import Protocol
 from urllib.parse import unquote, urlsplit
 
 from vaultdb.errors import ConfigInvalid, NotFound, Unavailable
-from vaultdb.runtime import clock, disks
+from vaultdb.runtime import clock, disks, locations
 
+PATIENCE_MS = 120_000
+"""How long a request to an object store is retried, unless the caller retries it itself."""
 _PARTIAL = ".partial"
 _PARTIAL_AGE_MAX_MS = 3_600_000
 _NO_HARD_LINKS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS)
@@ -35,6 +37,9 @@ class Store(Protocol):
 
     def names(self, folder: str, after: str = "") -> Iterator[str]:
         """Yield the names of all objects below `folder` that are greater than `after`, in ascending order."""
+
+    def is_empty(self, folder: str) -> bool:
+        """Return whether there is no object below `folder`. This is cheaper than listing it."""
 
     def folders(self, folder: str) -> list[str]:
         """Return the last component of each folder directly in `folder`, in ascending order."""
@@ -57,13 +62,14 @@ def local_path(location: str) -> Path | None:
     return Path(unquote(parts.path))
 
 
-def open_store(location: str) -> Store:
+def open_store(location: str, patience_ms: int = PATIENCE_MS) -> Store:
     """Return the store for a directory or URL, without accessing it. Raises ConfigInvalid."""
+    location = locations.expand(location)
     if (path := local_path(location)) is not None:
         return DirectoryStore(path)
     from vaultdb.maintenance.archive.object_store import ObjectStore  # imported late, because few commands need it
 
-    return ObjectStore(location)
+    return ObjectStore(location, patience_ms)
 
 
 class DirectoryStore:
@@ -107,6 +113,9 @@ class DirectoryStore:
                     yield name
             elif name >= after[: len(name)]:
                 yield from self.names(name[:-1], after)
+
+    def is_empty(self, folder: str) -> bool:
+        return not any(self.names(folder))
 
     def folders(self, folder: str) -> list[str]:
         return sorted(child[:-1] for child in self._children(folder) if child.endswith("/"))

@@ -15,7 +15,7 @@ from vaultdb.errors import CorruptData, IoFailed, Unavailable, VaultError
 from vaultdb.maintenance import backup, restore
 from vaultdb.maintenance.archive import check
 from vaultdb.maintenance.archive.format import Position
-from vaultdb.maintenance.archive.shipper import LogShipper
+from vaultdb.maintenance.archive.shipper import LogShipper, idle_interval_ms
 from vaultdb.maintenance.archive.source import ClusterSource
 from vaultdb.maintenance.archive.writer import TimelineWriter
 from vaultdb.runtime import clock
@@ -26,6 +26,8 @@ _RETRY_MS_MIN, _RETRY_MS_MAX = 1_000, 900_000
 _PASSING_FAILURES_MAX = 3
 """How often in a row a task may find the cluster or the store unavailable before that is reported."""
 _POLL_S = 0.1
+_FULL_AUDIT_EVERY = 30
+"""One audit in this many lists the whole log since the last base. The others list only what is new."""
 
 
 @dataclass
@@ -63,13 +65,16 @@ class Upkeep:
         source: ClusterSource,
         timeline: TimelineWriter,
         shipper: LogShipper,
-        has_lease: Callable[[], bool],
+        tenure: Callable[[], int],
     ) -> None:
+        """`tenure` returns 0 while this archiver has no lease, and otherwise a number that changes whenever the lease
+        has lapsed.
+        """
         self._config = config
         self._source = source
         self._timeline = timeline
         self._shipper = shipper
-        self._has_lease = has_lease
+        self._tenure = tenure
         self._log = logger("archiver")
         self.cancelled = threading.Event()
         self.base = Schedule(config.backup.base_interval_ms)
@@ -79,15 +84,21 @@ class Upkeep:
         self._surveyed_skips: int | None = None
         self._needs_base = True
         self._restorable_ms: int | None = None
-        """The latest time that can be restored. It is used while a gap in the archived log awaits a new base backup."""
+        """The latest time that can be restored. It is used while the newest entries may not be restorable."""
         self._base_node: int | None = None
+        self._audit_ns = self._audits = self._audited_index = 0
+        self.listing_fault: str | None = None
+        """Why the last audit could not read the archive. The lag grows for as long as this lasts."""
+
+    @property
+    def has_base(self) -> bool:
+        """Whether the archived log is known to continue a base backup."""
+        return not self._needs_base and self._surveyed_skips == self._shipper.skips
 
     @property
     def complete_ms(self) -> int | None:
         """The last time that can be restored, or None if there is none or it is not known yet."""
-        if self._needs_base or self._surveyed_skips != self._shipper.skips:
-            return self._restorable_ms
-        return self._shipper.complete_ms
+        return self._shipper.complete_ms if self.has_base and not self.listing_fault else self._restorable_ms
 
     def run(self) -> None:
         for leftover in self._config.scratch_path.glob(f"{_SCRATCH_PREFIX}*"):
@@ -99,11 +110,13 @@ class Upkeep:
         """Run the task that is due, if any. A restore check runs before a scheduled base backup, so that the check
         replays as much of the log as possible.
         """
-        if self._shipper.position is None or not self._has_lease():
+        if self._shipper.position is None or not self._tenure():
             return
         if self._surveyed_skips != self._shipper.skips:
             if self.base.is_due(is_needed=True):
                 self._attempt(self._survey, self.base, "the archive cannot be listed")
+        elif not self._needs_base and clock.monotonic_ns() >= self._audit_ns:
+            self._attempt(self._audit, self.check, "the archive is incomplete")
         elif not self._needs_base and self.check.is_due():
             self._attempt(self._check, self.check, "the restore check failed")
         elif self.base.is_due(is_needed=self._needs_base):
@@ -124,8 +137,8 @@ class Upkeep:
         skips, position = self._shipper.skips, self._shipper.position
         assert position is not None
         spans, bases = self._timeline.spans(), self._timeline.bases()
-        needs_base = not spans or spans[-1].last.index < position.index
-        self._restorable_ms = spans[-1].last.time_ms if spans else None
+        needs_base = self._timeline.find_missing(position.index) is not None
+        self._restorable_ms = spans[-1].last.time_ms if spans and not self._timeline.find_missing(0) else None
         if len(spans) > 1:
             self.gap_ms = max(self.gap_ms, spans[-1].first.time_ms)
         if bases and not self.base.done_ms and (taken_ms := self._timeline.taken_ms(bases[-1])):
@@ -134,6 +147,27 @@ class Upkeep:
         self.base.failures, self.base.fault = 0, None
         self._needs_base, self._surveyed_skips = needs_base, skips
         self._prune()  # No check can pass while the store is full.
+
+    def _audit(self) -> None:
+        """Check that the objects which a restore needs still exist. A share may have been unmounted, for example."""
+        complete_ms, position = self._shipper.complete_ms, self._shipper.position
+        assert position is not None
+        self._audit_ns = clock.deadline_after_ms(idle_interval_ms(self._config.backup))
+        self._audits += 1
+        listed_index = self._audited_index if self._audits % _FULL_AUDIT_EVERY else 0
+        try:
+            missing = self._timeline.find_missing(position.index, listed_index)
+        except Unavailable as error:
+            self.listing_fault = str(error)
+            return
+        self.listing_fault = None
+        if missing is not None:
+            self._mark_damaged()
+            raise CorruptData(f"{self._timeline.store.location}: {missing}")
+        self._audited_index, self._restorable_ms = position.index, complete_ms
+
+    def _mark_damaged(self) -> None:
+        self._needs_base, self._restorable_ms, self.gap_ms = True, None, clock.wall_ms()
 
     def _take_base(self) -> None:
         with self._scratch() as scratch:
@@ -144,8 +178,10 @@ class Upkeep:
             self._wait_for_log(manifest.index)
             if manifest.cluster_id != self._shipper.cluster_id:
                 raise Unavailable(f"the backup came from another cluster, with the id {manifest.cluster_id}")
-            # Without the lease, the upload pauses, because a successor may prune the files that it has sent.
-            self._timeline.add_base(scratch / "base", lambda _: self._wait_until(self._has_lease))
+            # Without the lease, the upload pauses, because a successor may prune files that no manifest names yet.
+            # `add_base` lists the files again, and replaces any that were pruned meanwhile.
+            self._timeline.add_files(scratch / "base", lambda _: self._wait_until(self._tenure))
+            self._timeline.add_base(scratch / "base", self._lease_guard())
         self._base_node = manifest.node
         self.base.succeeded()
         self._log.info(
@@ -165,7 +201,7 @@ class Upkeep:
                 hashes = f"the state hash {digest}, but {expected.node} has {expected.digest}"
                 raise CorruptData(f"at index {expected.index}, the restored data has {hashes}")
         except CorruptData as error:
-            self._needs_base, self._restorable_ms, self.gap_ms = True, None, clock.wall_ms()
+            self._mark_damaged()
             if "sha256" in error.about:
                 self._timeline.discard_file(error.about["sha256"])
             else:
@@ -181,15 +217,16 @@ class Upkeep:
 
     def _prune(self) -> None:
         try:
-            if count := self._timeline.prune(clock.wall_ms() - self._config.backup.keep_ms, self._require_lease):
+            if count := self._timeline.prune(clock.wall_ms() - self._config.backup.keep_ms, self._lease_guard()):
                 self._log.info("archive pruned", objects=count)
         except VaultError as error:
             self._log.warning("the archive was not pruned", why=str(error))
 
     def _wait_for_log(self, index: int) -> None:
+        self._shipper.awaited_index = max(self._shipper.awaited_index, index)
         self._wait_until(lambda: self._shipper.position is not None and self._shipper.position.index >= index)
 
-    def _wait_until(self, condition: Callable[[], bool]) -> None:
+    def _wait_until(self, condition: Callable[[], object]) -> None:
         self._raise_if_cancelled()
         while not condition():
             self.cancelled.wait(_POLL_S)
@@ -199,10 +236,18 @@ class Upkeep:
         if self.cancelled.is_set():
             raise Unavailable("this archiver is no longer active")
 
-    def _require_lease(self) -> None:
-        self._raise_if_cancelled()
-        if not self._has_lease():
-            raise Unavailable("this archiver's lease has expired")
+    def _lease_guard(self) -> Callable[..., None]:
+        """Return a function that raises Unavailable unless the lease has been held ever since this call. After a lapse,
+        earlier listings are out of date, because another archiver may have been active.
+        """
+        tenure = self._tenure()
+
+        def require_lease(_bytes: int = 0) -> None:
+            self._raise_if_cancelled()
+            if not tenure or self._tenure() != tenure:
+                raise Unavailable("this archiver's lease has expired")
+
+        return require_lease
 
     @contextlib.contextmanager
     def _scratch(self) -> Iterator[Path]:

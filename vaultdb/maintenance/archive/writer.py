@@ -29,7 +29,14 @@ class TimelineWriter(Timeline):
         return cls(store, fmt.new_timeline_name(clock.wall_ms()))
 
     def add_base(self, directory: Path, on_bytes: Callable[[int], None] = lambda _: None) -> Position:
-        """Upload the backup in `directory`, whose checksums the caller has verified, and return its position.
+        """Upload the backup in `directory` with `add_files`, then add its manifest, and return its position."""
+        manifest = self.add_files(directory, on_bytes)
+        base = Position(manifest.index, manifest.revision, inspection.recorded_ms(directory))
+        self._create(fmt.BASES, fmt.position_name(base), json.dumps(manifest.document(), indent=1).encode())
+        return base
+
+    def add_files(self, directory: Path, on_bytes: Callable[[int], None]) -> checkpoint.Manifest:
+        """Upload the files of the backup in `directory`, whose checksums the caller has verified.
 
         Parts that the timeline already has are not sent again. `on_bytes` is called with the size of each part, sent or
         not. Raises CorruptData or IoFailed if the backup cannot be read.
@@ -37,7 +44,6 @@ class TimelineWriter(Timeline):
         present = set(self.store.names(self.path(fmt.FILES)))
         try:
             manifest = checkpoint.load(directory)
-            base = Position(manifest.index, manifest.revision, inspection.recorded_ms(directory))
             for file in manifest.files:
                 with (directory / file.name).open("rb") as content:
                     for number, part in enumerate(fmt.part_names(file)):
@@ -47,8 +53,26 @@ class TimelineWriter(Timeline):
                         on_bytes(min(fmt.PART_BYTES, file.bytes - number * fmt.PART_BYTES))
         except OSError as error:
             raise IoFailed(f"{error.filename or directory}: {error.strerror}") from error
-        self._create(fmt.BASES, fmt.position_name(base), json.dumps(manifest.document(), indent=1).encode())
-        return base
+        return manifest
+
+    def find_missing(self, index: int, listed_index: int = 0) -> str | None:
+        """Describe the first thing that is missing for a restore of `index` from the newest base, or return None.
+
+        This reads only the base's manifest and the names of objects. The log before `listed_index` is not checked.
+        """
+        if not (bases := self.bases()):
+            return f"the timeline {self.name} has no base backup"
+        try:
+            needed = self._parts_of(bases[-1:])
+        except CorruptData as error:
+            return str(error)
+        if missing := needed.difference(self.store.names(self.path(fmt.FILES))):
+            return f"{min(missing)} is missing"
+        reached = max(bases[-1].index, listed_index - 1)
+        for segment in self.segments(reached):
+            if segment.first_index <= reached + 1:
+                reached = max(reached, segment.end.index)
+        return None if reached >= index else f"{self.path(fmt.LOG)} lacks the entry {reached + 1}"
 
     def add_segment(self, payloads: Sequence[bytes], end: Position) -> None:
         """Upload consecutive log entries as one object. `end` has the index of the last entry, and a revision and time
@@ -99,14 +123,17 @@ class TimelineWriter(Timeline):
             return
         times = [self.taken_ms(base) for base in bases if base.index < checks[-1].index]
         first = max((at for at, time_ms in enumerate(times) if time_ms is not None and time_ms <= oldest_ms), default=0)
-        files = {file for base in bases[first:] for file in self.manifest(base).files}
-        needed = {self.path(fmt.FILES, part) for file in files for part in fmt.part_names(file)}
+        needed = self._parts_of(bases[first:])
         yield from (self.path(fmt.BASES, fmt.position_name(base)) for base in bases[:first])
         yield from [name for name in self.store.names(self.path(fmt.FILES)) if name not in needed]
         for segment in takewhile(lambda segment: segment.first_index <= bases[first].index, self.segments()):
             if segment.end.index <= bases[first].index:
                 yield self.path(fmt.LOG, fmt.segment_name(segment))
         yield from (self.path(fmt.CHECKS, fmt.position_name(check)) for check in checks[:-1])
+
+    def _parts_of(self, bases: list[Position]) -> set[str]:
+        files = {file for base in bases for file in self.manifest(base).files}
+        return {self.path(fmt.FILES, part) for file in files for part in fmt.part_names(file)}
 
     def _create(self, folder: str, name: str, body: bytes) -> None:
         path = self.path(folder, name)
