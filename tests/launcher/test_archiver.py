@@ -142,8 +142,8 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster
     monkeypatch.setattr("vaultdb.maintenance.archive.archiver._RENEW_MS", 0)
     monkeypatch.setattr(
         check,
-        "restored_hash",
-        lambda _, timeline, index, scratch, __: check.state_hash(timeline, index, SMALL, scratch),
+        "restored_state",
+        lambda _, timeline, index, scratch, __: check.restored_state_here(timeline, index, SMALL, scratch),
     )
     with contextlib.closing(cluster.state):
         yield cluster

@@ -88,7 +88,7 @@ def test_one_right_suffices_and_a_long_absence_leaves_a_gap(tmp_path: Path) -> N
         wait_until(is_cut, "the log is cut", PATIENCE_MS, 100)
         archive_until("gap_ms")
         wait_for_metric(cluster, b'code="archive_gap"')
-        assert "has a gap" in cluster.launch("backup", "verify", str(tmp_path)).stdout
+        assert "has a gap" in cluster.launch("backup", "verify", str(tmp_path), is_checked=False).stderr
 
 
 def archived_revision(archive: Path, scratch: Path) -> int:
@@ -139,10 +139,10 @@ def test_the_archiver_reads_from_a_learner_while_it_is_up(tmp_path: Path) -> Non
     with PatientCluster(3) as cluster:
         demote = b'{"changes": [{"change": "demote", "id": 2}]}'
         assert cluster.request(0, "POST", "/cluster/members", demote).status == 200
-        command = cluster.command("archive", "--set", f"backup.archive={tmp_path}", "--node")
-        refused = subprocess.run([*command, "node9"], capture_output=True, text=True, check=False, timeout=300)
+        command = cluster.command("archive", "--set", f"backup.archive={tmp_path}")
+        refused = subprocess.run([*command, "--node=node9"], capture_output=True, text=True, check=False, timeout=300)
         assert (refused.returncode, "there is no node 'node9'" in refused.stderr) == (2, True)
-        with subprocess.Popen([*command, "node2"], stderr=subprocess.PIPE, text=True) as archiver:
+        with subprocess.Popen([*command, "--node=node2"], stderr=subprocess.PIPE, text=True) as archiver:
             try:
                 wait_for_report(cluster, "check_ms")
                 cluster.launch("kill", "node2")

@@ -5,6 +5,7 @@ store_settings        checks the environment variables of an object store
 format                the names and contents of an archive's objects
 reader                lists and reads timelines, bases and the log
 replay                reconstructs the state of a moment
+lineage               compares timelines: which continues which, and the revisions that they have used
 undo                  the keys of a moment for export and revert, without those purged since
 writer                adds to a timeline, and prunes it
 deletion              deletes a timeline that is no longer needed

@@ -50,10 +50,6 @@ def restored_state(
     return RestoredState(*_run(config, timeline, index, scratch, cancelled))
 
 
-def restored_hash(config: Config, timeline: Timeline, index: int, scratch: Path, cancelled: threading.Event) -> str:
-    return restored_state(config, timeline, index, scratch, cancelled).digest
-
-
 def compare_history(
     config: Config, timeline: Timeline, backup: Path, scratch: Path, cancelled: threading.Event
 ) -> None:
@@ -85,10 +81,6 @@ def _run(config: Config, timeline: Timeline, target: int | str, scratch: Path, c
     if "code" in result:
         raise _ERRORS.get(result["code"], IoFailed)(result["message"]).naming(**result["about"])
     return result["value"]
-
-
-def state_hash(timeline: Timeline, index: int, settings: StorageSettings, scratch: Path) -> str:
-    return restored_state_here(timeline, index, settings, scratch).digest
 
 
 def restored_state_here(timeline: Timeline, index: int, settings: StorageSettings, scratch: Path) -> RestoredState:

@@ -52,7 +52,7 @@ def timelines(store: Store) -> list[Timeline]:
     timeline that has just begun may have no base backup yet.
     """
     found = [Timeline(store, name) for name in store.folders(fmt.TIMELINES) if fmt.is_timeline_name(name)]
-    return [timeline for timeline in found if any(store.names(timeline.path()))]  # a store may keep empty folders
+    return [timeline for timeline in found if not store.is_empty(timeline.path())]  # a store may keep empty folders
 
 
 class Timeline:

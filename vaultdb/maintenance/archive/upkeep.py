@@ -19,6 +19,7 @@ from vaultdb.maintenance.archive.shipper import LogShipper, idle_interval_ms
 from vaultdb.maintenance.archive.source import ClusterSource
 from vaultdb.maintenance.archive.writer import TimelineWriter
 from vaultdb.runtime import clock
+from vaultdb.runtime.checkpoint import Manifest
 from vaultdb.runtime.logs import logger
 
 _SCRATCH_PREFIX = "vaultdb-archiver-"
@@ -171,13 +172,7 @@ class Upkeep:
 
     def _take_base(self) -> None:
         with self._scratch() as scratch:
-            with contextlib.closing(self._source.backup(self._base_node)) as stream:
-                size_bytes = stream.length or 0
-                restore.check_free_space([scratch], size_bytes + self._config.disk.reserve_bytes)
-                manifest = backup.receive(stream, size_bytes, scratch / "base", self._raise_if_cancelled)
-            self._wait_for_log(manifest.index)
-            if manifest.cluster_id != self._shipper.cluster_id:
-                raise Unavailable(f"the backup came from another cluster, with the id {manifest.cluster_id}")
+            manifest = self._download(scratch / "base")
             # Without the lease, the upload pauses, because a successor may prune files that no manifest names yet.
             # `add_base` lists the files again, and replaces any that were pruned meanwhile.
             self._timeline.add_files(scratch / "base", lambda _: self._wait_until(self._tenure))
@@ -190,16 +185,33 @@ class Upkeep:
         if self._needs_base:
             self._surveyed_skips = None
 
+    def _download(self, directory: Path) -> Manifest:
+        """Download a backup of the cluster, and wait until the archived log has reached it."""
+        with contextlib.closing(self._source.backup(self._base_node)) as stream:
+            size_bytes = stream.length or 0
+            restore.check_free_space([directory.parent], size_bytes + self._config.disk.reserve_bytes)
+            manifest = backup.receive(stream, size_bytes, directory, self._raise_if_cancelled)
+        self._wait_for_log(manifest.index)
+        if manifest.cluster_id != self._shipper.cluster_id:
+            raise Unavailable(f"the backup came from another cluster, with the id {manifest.cluster_id}")
+        return manifest
+
     def _check(self) -> None:
         """Compare a restored state with the cluster's, and prune if they are equal."""
         expected = self._source.state_hash()
         self._wait_for_log(expected.index)
         try:
             with self._scratch() as scratch:
-                digest = check.restored_hash(self._config, self._timeline, expected.index, scratch, self.cancelled)
+                digest, has_rules = check.restored_state(
+                    self._config, self._timeline, expected.index, scratch, self.cancelled
+                )
             if digest != expected.digest:
                 hashes = f"the state hash {digest}, but {expected.node} has {expected.digest}"
                 raise CorruptData(f"at index {expected.index}, the restored data has {hashes}")
+            if has_rules:
+                with self._scratch() as scratch:
+                    self._download(scratch / "base")
+                    check.compare_history(self._config, self._timeline, scratch / "base", scratch, self.cancelled)
         except CorruptData as error:
             self._mark_damaged()
             if "sha256" in error.about:
