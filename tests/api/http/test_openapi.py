@@ -90,7 +90,7 @@ def fields_of(schema: Any) -> set[str]:
 def test_every_field_that_the_server_parses_is_described() -> None:
     parsed = {
         "Transaction": {*transactions._SECTIONS},
-        "Comparison": {*transactions._COMPARE_FIELDS},
+        "Comparison": {*transactions._COMPARE_FIELDS, *transactions._RANGE_FIELDS},
         "Operation": {*transactions.OPERATION_FIELDS},
         "Batch": {*batches._FIELDS},
         "BatchOperation": {*batches._OPERATION_FIELDS} - {"last"},  # "last" is parsed only to give a clear error.

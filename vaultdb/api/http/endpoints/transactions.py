@@ -4,23 +4,22 @@
     response   {"revision": R, "succeeded": true, "results": [one for each operation of the executed branch]}
 
 A comparison is {"key": k, "relation": "="} with one of "revision": n, "value": v, "value_base64": b, "number": "1.5"
-and "exists": true. model/operations.py describes an operation.
+and "exists": true, or {"prefix": p, "start": s, "end": e, "count": n, "unchanged_since": revision} for a range.
+model/operations.py describes an operation.
 """
 
 from __future__ import annotations
 
 from typing import Any
 
-from vaultdb import limits
+from vaultdb import decimals, limits
 from vaultdb.api.http.protocol import json_body
 from vaultdb.api.http.protocol.json_rows import value_fields
-from vaultdb.api.model.operations import parse_operation
+from vaultdb.api.model.operations import compare_range, parse_operation
 from vaultdb.api.model.results import WriteResult
 from vaultdb.errors import BadRequest, shown
 from vaultdb.kv import commands
-from vaultdb.kv.commands import Command
-
-_RELATIONS = {"=": commands.EQUAL, "!=": commands.NOT_EQUAL, "<": commands.LESS, ">": commands.GREATER}
+from vaultdb.kv.commands import RELATIONS, Command
 
 
 def _number(value: Any) -> bytes:
@@ -31,6 +30,15 @@ def _number(value: Any) -> bytes:
     return json_body.utf8(value)
 
 
+def _amount(value: Any) -> commands.Amount:
+    if type(value) is int:
+        return json_body.integer(value)
+    if type(value) is not str or not decimals.has_point_or_exponent(text := json_body.utf8(value)):
+        raise json_body.WrongType('an integer, or a string with a decimal point or an exponent, such as "100.0"')
+    return text
+
+
+INCREMENT_FIELDS: dict[str, json_body.FieldParser] = dict.fromkeys(("by", "min", "max"), _amount)
 OPERATION_FIELDS: dict[str, json_body.FieldParser] = {
     "put": json_body.utf8,
     "delete": json_body.utf8,
@@ -42,9 +50,7 @@ OPERATION_FIELDS: dict[str, json_body.FieldParser] = {
     "value_base64": json_body.base64,
     "ttl_ms": json_body.integer,
     "lease": json_body.string,
-    "by": json_body.integer,
-    "min": json_body.integer,
-    "max": json_body.integer,
+    **INCREMENT_FIELDS,
 }
 """The parsers for the JSON fields of any operation. `parse_operation` checks which of them belong together."""
 _COMPARE_FIELDS: dict[str, json_body.FieldParser] = {
@@ -55,6 +61,10 @@ _COMPARE_FIELDS: dict[str, json_body.FieldParser] = {
     "number": _number,
     "exists": json_body.boolean,
     "relation": json_body.string,
+}
+_RANGE_FIELDS: dict[str, json_body.FieldParser] = {
+    **dict.fromkeys(("prefix", "start", "end"), json_body.utf8),
+    **dict.fromkeys(("count", "unchanged_since"), json_body.integer),
 }
 _OPERANDS = ("revision", "value", "value_base64", "number", "exists")
 
@@ -109,7 +119,17 @@ def appended(prefix: bytes, number: int, revision: int) -> dict[str, Any]:
     return {"key": commands.entry_key(prefix, number).decode(), "number": number, "revision": revision}
 
 
+def _parse_range_compare(members: Any) -> commands.Compare:
+    fields = json_body.parse_fields(members, _RANGE_FIELDS)
+    count, revision = fields.pop("count", None), fields.pop("unchanged_since", None)
+    if count is None or revision is None:
+        raise BadRequest('the comparison of a range needs the fields "count" and "unchanged_since"')
+    return compare_range(fields, count, revision)
+
+
 def _parse_compare(members: Any) -> commands.Compare:
+    if type(members) is tuple and any(name in _RANGE_FIELDS for name, _ in members):
+        return _parse_range_compare(members)
     fields = json_body.parse_fields(members, _COMPARE_FIELDS)
     if "key" not in fields:
         raise BadRequest('the field "key" is missing')
@@ -118,17 +138,17 @@ def _parse_compare(members: Any) -> commands.Compare:
         detail = f"{' and '.join(given)} are given" if given else "none is given"
         raise BadRequest(f"a comparison has exactly one of {', '.join(_OPERANDS)}; {detail}")
     relation = fields.get("relation", "=")
-    if relation not in _RELATIONS:
-        raise BadRequest(f'the field "relation" is {shown(relation)}; it must be one of = != < >')
+    if relation not in RELATIONS:
+        raise BadRequest(f'the field "relation" is {shown(relation)}; it must be one of = != < > <= >=')
     key, operand = fields["key"], fields[given[0]]
     if given[0] == "revision":
-        return commands.compare_revision(key, operand, _RELATIONS[relation])
+        return commands.compare_revision(key, operand, RELATIONS[relation])
     if given[0] == "exists":
         if relation != "=":
             raise BadRequest(f'the field "relation" is "{relation}"; with exists it can only be =')
         return commands.compare_exists(key, operand)
     compare = commands.compare_number if given[0] == "number" else commands.compare_value
-    return compare(key, operand, _RELATIONS[relation])
+    return compare(key, operand, RELATIONS[relation])
 
 
 def _parse_operation(members: Any) -> Any:

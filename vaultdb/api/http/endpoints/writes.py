@@ -265,7 +265,7 @@ def plan_delete_range(_: bytes, query: bytes, headers: Headers) -> HttpWritePlan
 
 
 def _increment(key: bytes, body: bytes) -> Command:
-    fields = json_body.parse(body, dict.fromkeys(("by", "min", "max"), json_body.integer)) if body else {}
+    fields = json_body.parse(body, transactions.INCREMENT_FIELDS) if body else {}
     return commands.increment(key, fields.get("by", 1), fields.get("min"), fields.get("max"))
 
 

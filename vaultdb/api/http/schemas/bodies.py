@@ -72,7 +72,8 @@ _TOKEN = {
     "created_ms": COUNT,
     "limits?": described("Its own limits, or else those of its role. Missing if it has none.", ref("Limits")),
 }
-_BOUNDS = {"by?": described("The amount to add, 1 by default.", INTEGER), **each("min? max?", INTEGER)}
+_AMOUNT = any_of(INTEGER, described('An exact decimal number with a point or an exponent, such as "100.0".', TEXT))
+_BOUNDS = {"by?": described("The amount to add, 1 by default.", _AMOUNT), **each("min? max?", _AMOUNT)}
 _OUTCOME = described(
     "`rejected`: nothing happened, and nothing will. `unknown`: a write may have happened.", enum("rejected", "unknown")
 )
@@ -82,8 +83,8 @@ _ERROR_DETAILS = {
     "field?": described("The field of the body that was refused.", TEXT),
     "lease?": TEXT,
     "limit?": described("The limit of the token that the request exceeded, such as `writes`.", TEXT),
-    "value?": described("The present value, if an increment was out of bounds.", INTEGER),
-    **each("by? min? max?", INTEGER),
+    "value?": described("The present value, if an increment was out of bounds.", _AMOUNT),
+    **each("by? min? max?", _AMOUNT),
     "oldest_revision?": described("The oldest revision that can still be read.", INTEGER),
     "oldest_time?": described("The oldest time that can still be read.", TEXT),
     "rebuild?": described("The state of the rebuild, if the node has lost its data.", TEXT),
@@ -91,7 +92,7 @@ _ERROR_DETAILS = {
     "awaits_cluster?": described("The node cannot check tokens, because it is not a member of a cluster yet.", BOOLEAN),
 }
 _DECIMAL = described('An integer, or a decimal number in a string such as "100.25".', any_of({"type": "integer"}, TEXT))
-_RELATION = {"relation?": described("`=` by default.", enum("=", "!=", "<", ">"))}
+_RELATION = {"relation?": described("`=` by default.", enum("=", "!=", "<", ">", "<=", ">="))}
 
 
 def _operations(extra: dict[str, Schema], *others: dict[str, Schema]) -> Schema:
@@ -123,6 +124,11 @@ REQUESTS: dict[str, Schema] = {
         closed({"key": KEY, "value_base64": BASE64, **_RELATION}),
         closed({"key": KEY, "number": _DECIMAL, **_RELATION}),
         closed({"key": KEY, "exists": BOOLEAN, "relation?": enum("=")}),
+        closed({
+            **each("prefix? start? end?", TEXT),
+            "count": described("The number of keys that a scan found in the range.", COUNT),
+            "unchanged_since": described("The revision of that scan.", COUNT),
+        }),
     ),
     "Operation": _operations({}, {"last": TAPE}),
     "Transaction": closed({
@@ -178,7 +184,7 @@ RESPONSES: dict[str, Schema] = {
     "Queued": record({"ack": enum("queued")}),
     "Deleted": record({**_REVISION, "deleted": COUNT, "ack?": enum("committed")}),
     "RangeDeleted": record({**_REVISION, "deleted": COUNT, "more": BOOLEAN}),
-    "Incremented": record({**_REVISION, "value": INTEGER}),
+    "Incremented": record({**_REVISION, "value": _AMOUNT}),
     "Appended": record({"key": TEXT, "number": COUNT, **_REVISION}),
     "OperationResult": record({
         "key": TEXT,
