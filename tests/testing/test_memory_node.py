@@ -191,3 +191,11 @@ def test_advancing_the_clock_applies_the_limits_of_retention_rules() -> None:
         node.advance(60)
         with pytest.raises(Compacted):
             client.at(first).get("a")
+
+
+def test_a_transaction_that_only_reads_is_not_the_next_write(node: MemoryNode, client: Client[str]) -> None:
+    node.lose_next_write(done=True)
+    assert client.txn(Key("a").missing, then=[Key("a").get(), Key("b").get()])
+    assert client.last_number("t/") == 0
+    with pytest.raises(Undecided):
+        client.txn(Key("a").exists, otherwise=Key("a").put("1"))

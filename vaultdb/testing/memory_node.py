@@ -29,8 +29,8 @@ from vaultdb.client._core.requests import seconds_of
 from vaultdb.client._transport import in_memory
 from vaultdb.config import ApiSettings, StorageSettings
 from vaultdb.errors import NotFound, Unavailable, Undecided
-from vaultdb.kv import commands
-from vaultdb.kv.commands import KIND_FIELD, Command
+from vaultdb.kv import effects
+from vaultdb.kv.commands import Command
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.testing.authenticator import InMemoryAuthenticator
 from vaultdb.testing.backends import InMemoryConsensus, InMemoryStorage
@@ -40,14 +40,6 @@ T = TypeVar("T")
 
 _TICK_S = 0.05
 _REFUSAL = "the test has made this node unavailable"
-_KEY_WRITE_KINDS = (
-    commands.PUT,
-    commands.DELETE,
-    commands.TXN,
-    commands.INCREMENT,
-    commands.APPEND,
-    commands.DELETE_RANGE,
-)
 _numbers = count(1)
 
 
@@ -143,7 +135,7 @@ class MemoryNode:
     def lose_next_write(self, *, done: bool) -> None:
         """Make the next write of keys raise Undecided. `done` says whether the write takes effect nevertheless.
 
-        Each further call affects one more write.
+        Each further call affects one more write. Transactions that only read are not affected.
         """
         self._call_in_loop(lambda: self._api.lost_writes.append(done))
 
@@ -241,7 +233,7 @@ class _FaultInjectingGateway(Gateway):
         queued: bool = False,
         by: str = "",
     ) -> None:
-        if not self.lost_writes or all(command[KIND_FIELD] not in _KEY_WRITE_KINDS for command in commands):
+        if not self.lost_writes or not any(map(effects.written_keys, commands)):
             super().propose(commands, callback, idempotency_keys, queued=queued, by=by)
             return
 
