@@ -62,8 +62,10 @@ def restore_backup(
         _backup_from_archive(configuration, source, moment, timeline) if backup is None else nullcontext(backup)
     ) as directory:
         manifest = verify.load(directory)
-        archives = [source if backup is None else "", configuration.backup.archive]
-        bump = lineage.choose_bump(archives, manifest.revision, bump, must_agree=bool(names), warn=_warn)
+        bump = lineage.choose_bump(
+            [configuration.backup.archive], manifest.revision, bump,
+            must_agree=bool(names), warn=_warn, source=source if backup is None else "",
+        )  # fmt: skip
         found = verify.read_all(directory, manifest)
         try:
             verify.check_history(source, found)

@@ -28,23 +28,33 @@ def check_continues(timeline: Timeline, others: Iterable[Timeline]) -> None:
 
 
 def choose_bump(
-    locations: Iterable[str], revision: int, given: int | None, *, must_agree: bool, warn: Callable[[str], None]
+    locations: Iterable[str],
+    revision: int,
+    given: int | None,
+    *,
+    must_agree: bool,
+    warn: Callable[[str], None],
+    source: str = "",
 ) -> int:
     """Return how much to add to the restored `revision`, so that no revision in the archives at `locations` is reused.
 
     `given` is the operator's choice, if any. With `must_agree`, other machines have to use the same number, so it does
-    not depend on the archives, which may change meanwhile. Raises BadRequest if the number is too small, and
-    Unavailable if an archive cannot be listed and no number is given.
+    not depend on the archives, which may change meanwhile. Raises BadRequest if the number is too small.
+
+    `source` is the archive that the data came from, if any. Any other archive may have been lost with the cluster, so
+    a failure to list it is only reported to `warn`.
     """
     highest = revision
-    for location in dict.fromkeys(filter(None, locations)):
+    for location in dict.fromkeys(filter(None, [source, *locations])):
         try:
             highest = max([highest, *(_end(one).revision for one in reader.timelines(open_store(location)))])
         except (Unavailable, ConfigInvalid) as error:
-            problem = f"cannot find out which revisions the archive has used: {error}"
-            if given is None:
-                raise Unavailable(f"{problem}. To proceed without the archive, pass --bump-revisions") from error
-            warn(problem)
+            if location == source:
+                raise
+            warn(
+                f"cannot find out which revisions the archive has used: {error}. If this data has been restored before,"
+                " use a higher --bump-revisions than you did then."
+            )
     later = highest - revision
     # At least half of the default remains for the last writes of a lost cluster, which may not have been archived.
     advised = ((later + REVISIONS_BUMP // 2) // REVISIONS_BUMP + 1) * REVISIONS_BUMP
