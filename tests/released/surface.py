@@ -148,7 +148,7 @@ def _uses(method: Callable[..., Any]) -> list[str]:
     function = inspect.unwrap(method)
     if inspect.iscoroutinefunction(function):
         return ["await"]
-    if function is not method:
+    if function is not method and not inspect.iscoroutinefunction(function):
         return ["async with" if inspect.isasyncgenfunction(function) else "with"]
     given = _given(method)
     return [] if given is None else [word for name, word in PROTOCOLS.items() if hasattr(given, name)]
