@@ -65,7 +65,7 @@ def probes(monkeypatch: pytest.MonkeyPatch) -> dict[str, bool | None]:
     """The result of probing each other member, by host. They are ready unless a test says otherwise."""
     results: dict[str, bool | None] = {}
 
-    async def probe(member, _trust):
+    async def probe(member, _timeout_ms, _trust):
         return results.get(member.host, True)
 
     monkeypatch.setattr(sentinel, "probe", probe)

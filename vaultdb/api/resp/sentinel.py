@@ -23,10 +23,9 @@ from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import Fields
 from vaultdb.api.resp.pubsub.broker import Subscriber
 from vaultdb.api.resp.pubsub.sentinel_channels import SWITCH_MASTER
+from vaultdb.api.status.member_probe import probe
 from vaultdb.config import NodeAddress
 from vaultdb.errors import Rejected, Unavailable
-from vaultdb.health.no_answer import NoAnswer
-from vaultdb.health.status_client import StatusClient
 from vaultdb.net.tls import Trust
 from vaultdb.runtime.logs import logger
 
@@ -74,18 +73,6 @@ class SentinelClients(Protocol):
     def sessions(self) -> Iterable[SentinelSession]: ...
 
     def disconnect_clients(self) -> None: ...
-
-
-async def probe(member: Member, trust: Trust | None) -> bool | None:
-    """Return whether the member serves linearizable reads, or None if it cannot be reached from this node."""
-    assert member.node is not None, "a node does not probe itself"
-    client = StatusClient(member.node, _QUERY_TIMEOUT_MS, trust)
-    try:
-        return (await client.request("GET", "/health/ready")).status == 200
-    except NoAnswer as error:
-        return False if error.refused else None
-    finally:
-        client.close()
 
 
 class Sentinel:
@@ -191,9 +178,8 @@ class Sentinel:
         self.others = {Member.of(row): row["connected"] for row in rows if row["name"] not in (None, self.me.name)}
 
     async def _probe_others(self) -> None:
-        members = list(self.others)
-        results = await asyncio.gather(*(probe(one, self._trust) for one in members))
-        self._probes = dict(zip(members, results, strict=True))
+        probes = {one: probe(one.node, _QUERY_TIMEOUT_MS, self._trust) for one in self.others if one.node}
+        self._probes = dict(zip(probes, await asyncio.gather(*probes.values()), strict=True))
 
     async def _announce_losses(self, master: Member) -> None:
         """Publish a switch to `master` from each member that has stopped working since the previous call."""
