@@ -54,6 +54,7 @@ one request.
 """
 LOAD_TIMEOUT_MS = 2_000
 """How long the monitor waits for a node's response to GET /load, before it shows the load of the other nodes only."""
+IDLE_TIMEOUT_MS = 5_000
 SEND_TIMEOUT_MS = 10_000
 """How long a send on the event stream may block before the client is disconnected."""
 TIMEOUTS_UNTIL_DOWN = 2

@@ -11,14 +11,10 @@ import secrets
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from http.cookies import CookieError, SimpleCookie
 
 from monitor import limits
 from vaultdb.errors import Forbidden, Unauthorized, Unavailable
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
-
-_COOKIE_NAME = "vaultdb-monitor"
-_COOKIE_ATTRIBUTES = "; Path=/; HttpOnly; SameSite=Strict"
 
 
 @dataclass(slots=True)
@@ -33,11 +29,11 @@ class LoginSessions:
     def __init__(self, check_token: Callable[[str], Awaitable[bool | None]], *, has_tls: bool) -> None:
         """`check_token` asks the nodes whether a token may read their status. It returns None if no node answers."""
         self._check_token = check_token
-        self._cookie_attributes = _COOKIE_ATTRIBUTES + ("; Secure" if has_tls else "")
+        self.has_tls = has_tls
         self._sessions: OrderedDict[str, _Login] = OrderedDict()
 
-    async def log_in(self, token: str) -> bytes:
-        """Start a session, and return the value of its Set-Cookie header. Raises Forbidden or Unavailable."""
+    async def log_in(self, token: str) -> str:
+        """Start a session, and return its id. Raises Forbidden or Unavailable."""
         is_accepted = await self._check_token(token)
         if is_accepted is None:
             raise Unavailable(
@@ -49,18 +45,13 @@ class LoginSessions:
         self._sessions[name] = _Login(token, monotonic_ns())
         if len(self._sessions) > limits.LOGINS_MAX:
             self._sessions.popitem(last=False)
-        return f"{_COOKIE_NAME}={name}{self._cookie_attributes}".encode()
+        return name
 
-    def log_out(self, cookies: bytes) -> bytes:
-        """End the session, and return the value of a Set-Cookie header that deletes its cookie."""
-        self._sessions.pop(_session_id(cookies), None)
-        return f"{_COOKIE_NAME}={self._cookie_attributes}; Max-Age=0".encode()
+    def log_out(self, name: str) -> None:
+        self._sessions.pop(name, None)
 
-    async def check(self, cookies: bytes) -> str:
-        """Return the token of the session in `cookies`. Raises Unauthorized. Sessions stay valid while no node
-        answers.
-        """
-        name = _session_id(cookies)
+    async def check(self, name: str) -> str:
+        """Return the token of a session. Raises Unauthorized. Sessions stay valid while no node answers."""
         login = self._sessions.get(name)
         if login is None:
             raise Unauthorized("log in with a token to see the cluster")
@@ -71,11 +62,3 @@ class LoginSessions:
                 self._sessions.pop(name, None)
                 raise Unauthorized("the token is no longer valid")
         return login.token
-
-
-def _session_id(cookies: bytes) -> str:
-    try:
-        found = SimpleCookie(cookies.decode("latin-1")).get(_COOKIE_NAME)
-    except CookieError:
-        return ""
-    return found.value if found else ""

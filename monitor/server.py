@@ -6,35 +6,34 @@ import asyncio
 import contextlib
 import socket
 from functools import partial
-from pathlib import Path
 from typing import NamedTuple
-
-import uvicorn
 
 from monitor import limits, persistence
 from monitor.alerts.manager import AlertManager
-from monitor.app import MonitorApp, load_page
+from monitor.app import create_app
 from monitor.collector import Collector
 from monitor.logins import LoginSessions
 from monitor.persistence import StatePersister
 from monitor.silence_api import SilenceApi
 from monitor.silences import Silences
+from monitor.state_api import StateFeed
 from monitor.store import MonitorStore
 from monitor.token_source import MonitorTokenSource
-from monitor.web_server import WebServer
-from vaultdb.config import Config, MonitorSettings, NodeAddress
+from vaultdb.api.http.server.standalone import serving
+from vaultdb.api.http.server.wsgi import WsgiHandler
+from vaultdb.config import ApiSettings, Config, MonitorSettings, NodeAddress
 from vaultdb.errors import AddressTaken, ExitCode
 from vaultdb.health.findings import Severity
 from vaultdb.health.no_answer import NoAnswer
 from vaultdb.health.status_client import StatusClient
 from vaultdb.net import hosts, tokens
-from vaultdb.net.certificates import ServerCertificates, certificates_of
+from vaultdb.net.certificates import certificates_of
 from vaultdb.net.tls import MONITOR, trust_of
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, ms_until, wall_ms
 from vaultdb.runtime.logs import logger
 from vaultdb.runtime.supervisor_link import SupervisorLink
 
-PAGE_DIRECTORY = Path(__file__).parent / "page"
+_TICK_S = 0.1
 LEADERLESS_SPEED_UP = 4
 """The factor by which polling speeds up while there is no leader, so that the next leader is noticed quickly."""
 
@@ -43,6 +42,8 @@ def run(config: Config, supervision: SupervisorLink) -> int:
     """Serve until `supervision.stopping`. Raises AddressTaken when the page's address cannot be bound."""
     with contextlib.ExitStack() as closing:
         listeners = [closing.enter_context(listener) for listener in _listen(config.monitor)]
+        for listener in listeners:
+            listener.setblocking(False)
         logger("monitor").info("serving", host=config.monitor.host, port=config.monitor.port)
         asyncio.run(_serve(config, supervision, listeners))
     return ExitCode.CLEAN
@@ -55,58 +56,6 @@ def _listen(settings: MonitorSettings) -> list[socket.socket]:
         raise AddressTaken(f"the monitor cannot listen on {settings.address}: {error.strerror}") from error
 
 
-class _Server(WebServer):
-    """The monitor's web server. Its tick, ten times a second, also sends supervisor heartbeats and alerts, and saves
-    the history.
-    """
-
-    def __init__(
-        self,
-        app: MonitorApp,
-        supervision: SupervisorLink,
-        certificates: ServerCertificates | None,
-        alerts: AlertManager,
-        store: MonitorStore,
-    ) -> None:
-        super().__init__(
-            uvicorn.Config(
-                app,
-                http="h11",  # h11 limits the size of request headers
-                lifespan="off",
-                ws="none",
-                access_log=False,
-                log_config=None,
-                server_header=False,
-                date_header=False,
-                limit_concurrency=limits.CONNECTIONS_MAX,
-                timeout_graceful_shutdown=1,
-            ),
-            certificates,
-            _refusal_without_tls,
-        )
-        self._app = app
-        self._supervision = supervision
-        self._alerts = alerts
-        self._store = store
-
-    async def on_tick(self, counter: int) -> bool:
-        self._supervision.heartbeat()
-        self._alerts.tick(monotonic_ns())
-        self._store.tick(monotonic_ns())
-        if self.certificates is not None:
-            self.certificates.sweep(monotonic_ns())
-        if self._supervision.stopping:
-            self._app.close()
-            return True
-        return await super().on_tick(counter)
-
-
-def _refusal_without_tls() -> bytes:
-    message = b"This page speaks TLS: write https:// in place of http://\n"
-    head = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
-    return head % len(message) + message
-
-
 async def _serve(config: Config, supervision: SupervisorLink, listeners: list[socket.socket]) -> None:
     certificates = certificates_of(config.security, MONITOR)
     collector = Collector(config)
@@ -117,19 +66,26 @@ async def _serve(config: Config, supervision: SupervisorLink, listeners: list[so
     )
     store = MonitorStore(config.history_path, persistence.KEPT_MS)
     silences = Silences(store)
-    app = MonitorApp(collector, load_page(PAGE_DIRECTORY), logins, SilenceApi(silences, collector, store, logins))
-    persister = StatePersister(store, collector, wall_ms())
-    components = _Components(collector, persister, app, AlertManager(config, store, collector.tracker), silences)
-    polling = asyncio.create_task(_poll_forever(components))
-    serving = asyncio.create_task(
-        _Server(app, supervision, certificates, components.alerts, store).serve(sockets=listeners)
+    silence_api = SilenceApi(silences, collector, store, logins)
+    feed = StateFeed(collector, silence_api.records)
+    handler = WsgiHandler(create_app(feed, logins, silence_api))
+    settings = ApiSettings(
+        connections_max=limits.CONNECTIONS_MAX,
+        body_timeout_ms=limits.SEND_TIMEOUT_MS,
+        idle_timeout_ms=limits.IDLE_TIMEOUT_MS,
     )
+    persister = StatePersister(store, collector, wall_ms())
+    components = _Components(collector, persister, feed, AlertManager(config, store, collector.tracker), silences)
+    polling = asyncio.create_task(_poll_forever(components))
     try:
-        # The polling task only ends through a bug. The process must exit then, rather than keep serving stale data.
-        await asyncio.wait({polling, serving}, return_when=asyncio.FIRST_COMPLETED)
-        if polling.done():
-            polling.result()
-        await serving
+        async with serving(handler, listeners, settings, certificates):
+            # The polling task only ends through a bug. The process must exit then, rather than keep serving stale data.
+            while not (supervision.stopping or polling.done()):
+                supervision.heartbeat()
+                components.alerts.tick(monotonic_ns())
+                store.tick(monotonic_ns())
+                await asyncio.sleep(_TICK_S)
+            feed.close()
     finally:
         polling.cancel()
         with contextlib.suppress(asyncio.CancelledError):
@@ -163,7 +119,7 @@ class _Components(NamedTuple):
 
     collector: Collector
     persister: StatePersister
-    app: MonitorApp
+    feed: StateFeed
     alerts: AlertManager
     silences: Silences
 
@@ -240,4 +196,4 @@ def _publish(components: _Components, *, sample: bool) -> None:
     components.persister.update(now_ms)
     is_silenced = partial(silences.covers, cluster=collector.cluster)
     components.alerts.update(collector.tracker, monotonic_ns(), now_ms, is_silenced)
-    components.app.publish()
+    components.feed.publish()

@@ -12,13 +12,16 @@ page uses the token of its login.
 from __future__ import annotations
 
 import asyncio
-import json
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
-from monitor import limits, same_site
+from flask import Blueprint, request
+
+from monitor import limits
 from monitor.collector import Collector
+from monitor.login_api import session_id
 from monitor.logins import LoginSessions
+from monitor.request_checks import json_object, require_same_site
 from monitor.silences import Silence, Silences
 from monitor.store import MonitorStore
 from vaultdb.errors import BadRequest, Forbidden, NotFound, Unauthorized, Unavailable
@@ -28,7 +31,12 @@ from vaultdb.net import tokens
 from vaultdb.net.tls import trust_of
 from vaultdb.runtime.clock import wall_ms
 
-METHODS = ("GET", "POST", "DELETE")
+
+def create_blueprint(api: SilenceApi) -> Blueprint:
+    blueprint = Blueprint("silences", __name__, url_prefix="/api")
+    blueprint.add_url_rule("/silences", view_func=api.show)
+    blueprint.add_url_rule("/silences", view_func=api.change, methods=["POST", "DELETE"])
+    return blueprint
 
 
 class SilenceApi:
@@ -40,19 +48,19 @@ class SilenceApi:
         self._collector = collector
         self._store = store
 
-    async def handle(
-        self, method: str, headers: Mapping[bytes, bytes], body: Callable[[], Awaitable[bytes]]
-    ) -> dict[str, Any]:
-        """Authenticate and execute one request, and return the response body. Raises Rejected."""
-        is_change = method != "GET"
-        token_name = await self._authenticate(headers, "members" if is_change else "metrics")
-        if is_change:
-            if b"origin" in headers or b"sec-fetch-site" in headers:
-                same_site.check(self._collector.config, headers)
-            if headers.get(b"content-type") != b"application/json":
-                raise BadRequest("send application/json, which pages of other sites cannot do")
-            self._change(method, _object(await body()), token_name)
-            await asyncio.to_thread(self._store.save)
+    async def show(self) -> dict[str, Any]:
+        await self._authenticate("metrics")
+        return self._document()
+
+    async def change(self) -> dict[str, Any]:
+        token_name = await self._authenticate("members")
+        if "Origin" in request.headers or "Sec-Fetch-Site" in request.headers:
+            require_same_site(self._collector.config)
+        self._change(request.method, json_object(), token_name)
+        await asyncio.to_thread(self._store.save)
+        return self._document()
+
+    def _document(self) -> dict[str, Any]:
         return {
             "cluster": self._collector.config.cluster.name,
             "silences": self.records(),
@@ -93,7 +101,7 @@ class SilenceApi:
                 return view.address.name
         raise NotFound(f"there is no node {str(wanted)[:40]!r}; the cluster has {', '.join(names)}")
 
-    async def _authenticate(self, headers: Mapping[bytes, bytes], right: str) -> str:
+    async def _authenticate(self, right: str) -> str:
         """Check that the request's token has `right`, and return the token's name, or "" if the cluster requires no
         tokens.
 
@@ -102,10 +110,10 @@ class SilenceApi:
         security = self._collector.config.security
         if not security.tokens:
             return ""
-        kind, _, token = headers.get(b"authorization", b"").decode("latin-1").partition(" ")
+        kind, _, token = request.headers.get("Authorization", "").partition(" ")
         is_bearer = kind.lower() == "bearer"  # behind an authenticating proxy, browsers send another scheme
-        if not is_bearer and b"cookie" in headers and self._logins is not None:
-            token = await self._logins.check(headers[b"cookie"])
+        if not is_bearer and request.cookies and self._logins is not None:
+            token = await self._logins.check(session_id())
         elif not (is_bearer and token.strip() and token.isascii() and token.isprintable()):
             # Without a token, the nodes would grant the rights of the monitor's own client certificate.
             raise Unauthorized("show a token")
@@ -127,13 +135,3 @@ class SilenceApi:
         raise Unavailable(
             "no node answers, so the token cannot be checked; only the first token (keys/token) works now"
         )
-
-
-def _object(body: bytes) -> dict[str, Any]:
-    try:
-        found = json.loads(body)
-    except ValueError as error:
-        raise BadRequest("the request is not JSON") from error
-    if not isinstance(found, dict):
-        raise BadRequest("the request must be an object")
-    return found

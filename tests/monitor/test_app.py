@@ -1,64 +1,30 @@
-"""Tests of the monitor's ASGI application, which is called directly without a server."""
+"""Tests of the monitor's page and state routes."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, MutableMapping
-from typing import Any
+from collections.abc import Awaitable, Callable
 
 import pytest
 
 from monitor import limits
-from monitor.app import MonitorApp, load_page
+from monitor.app import PAGE_DIRECTORY, create_app
 from monitor.collector import Collector
-from monitor.server import PAGE_DIRECTORY
+from monitor.state_api import StateFeed
+from tests.api.conversation import turns
+from tests.monitor.exchange import Exchange
 from tests.monitor.fakes import configuration, status
-from tests.processes import PATIENCE_S
 from vaultdb.health.node_status import parse_status
 from vaultdb.health.observations import NodeObservation
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
-
-Message = MutableMapping[str, Any]
-
-
-class RecordedRequest:
-    """One request, with the messages that the application sent in response."""
-
-    def __init__(self, app: MonitorApp, target: str, *, method: str = "GET", **headers: str) -> None:
-        path, _, query = target.partition("?")
-        raw = [(name.replace("_", "-").encode(), value.encode()) for name, value in headers.items()]
-        self._scope = {"type": "http", "method": method, "path": path, "query_string": query.encode(), "headers": raw}
-        self._app = app
-        self._left = asyncio.Event()
-        self.messages: asyncio.Queue[Message] = asyncio.Queue()
-
-    async def run(self) -> None:
-        await self._app(self._scope, self._receive, self.messages.put)
-
-    def leave(self) -> None:
-        self._left.set()
-
-    async def answer(self) -> tuple[int, dict[str, str], bytes]:
-        await self.run()
-        start, body = self.messages.get_nowait(), self.messages.get_nowait()
-        return start["status"], {k.decode(): v.decode() for k, v in start["headers"]}, body["body"]
-
-    async def event(self) -> tuple[str, dict[str, Any]]:
-        """Return the id and data of the next event in the stream."""
-        message = await asyncio.wait_for(self.messages.get(), PATIENCE_S)
-        head, _, data = message["body"].decode().partition("\n")
-        return head.removeprefix("id: "), json.loads(data.removeprefix("data: "))
-
-    async def _receive(self) -> Message:
-        await self._left.wait()
-        return {"type": "http.disconnect"}
 
 
 class AppUnderTest:
     def __init__(self) -> None:
         self.collector = Collector(configuration([1001, 1002, 1003, 1004, 1005]))
-        self.app = MonitorApp(self.collector, load_page(PAGE_DIRECTORY))
+        self.feed = StateFeed(self.collector)
+        self.app = create_app(self.feed)
         self.now_ns = monotonic_ns()
 
     def poll(self, *, term: int = 3) -> None:
@@ -69,10 +35,10 @@ class AppUnderTest:
                 NodeObservation(address=address, status=parse_status(status(i, term=term))), self.now_ns
             )
         self.collector.finish_round(self.now_ns, self.now_ns // 1_000_000, sample=True)
-        self.app.publish()
+        self.feed.publish()
 
     async def get(self, target: str, **options: str) -> tuple[int, dict[str, str], bytes]:
-        return await RecordedRequest(self.app, target, **options).answer()
+        return await Exchange(self.app, "GET", target, **options).answer()
 
 
 def run_scenario(scenario: Callable[[AppUnderTest], Awaitable[None]]) -> None:
@@ -120,7 +86,7 @@ def test_errors_are_problem_documents(target: str, method: str, code: int, name:
     """Errors are returned as problem+json with a stable code."""
 
     async def scenario(stage: AppUnderTest) -> None:
-        answered, headers, body = await RecordedRequest(stage.app, target, method=method).answer()
+        answered, headers, body = await Exchange(stage.app, method, target).answer()
         assert (answered, headers["content-type"]) == (code, "application/problem+json")
         assert json.loads(body)["code"] == name
 
@@ -153,25 +119,21 @@ def test_stream_follows_and_resumes() -> None:
 
     async def scenario(stage: AppUnderTest) -> None:
         stage.poll()
-        reader = RecordedRequest(stage.app, "/api/stream")
-        running = asyncio.create_task(reader.run())
-        start = await reader.messages.get()
-        assert (b"content-type", b"text/event-stream") in start["headers"]
+        reader = Exchange(stage.app, "GET", "/api/stream")
+        start = await reader.head()
+        assert start[1]["content-type"] == "text/event-stream"
         assert (await reader.event())[1]["full"]
         stage.poll()
         position, second = await reader.event()
         assert not second["full"]
         reader.leave()
-        await running
         stage.poll(term=4)
         stage.poll(term=4)
-        returned = RecordedRequest(stage.app, "/api/stream", last_event_id=position)
-        running = asyncio.create_task(returned.run())
-        await returned.messages.get()
+        returned = Exchange(stage.app, "GET", "/api/stream", last_event_id=position)
+        await returned.head()
         missed = (await returned.event())[1]
         assert (missed["full"], len(missed["samples"]), len(missed["events"])) == (False, 2, 1)
         returned.leave()
-        await running
 
     run_scenario(scenario)
 
@@ -180,18 +142,16 @@ def test_streams_are_bounded_and_released() -> None:
     """A stream beyond the limit is rejected with 503 and Retry-After. A client that disconnects frees its slot."""
 
     async def scenario(stage: AppUnderTest) -> None:
-        readers = [RecordedRequest(stage.app, "/api/stream") for _ in range(limits.STREAMS_MAX)]
-        running = [asyncio.create_task(reader.run()) for reader in readers]
+        readers = [Exchange(stage.app, "GET", "/api/stream") for _ in range(limits.STREAMS_MAX)]
         for reader in readers:
-            await reader.messages.get()
+            await reader.head()
         code, headers, _ = await stage.get("/api/stream")
         assert (code, headers["retry-after"]) == (503, "1")
         readers[0].leave()
-        await running[0]
-        late = RecordedRequest(stage.app, "/api/stream")
-        running[0] = asyncio.create_task(late.run())
-        assert (await late.messages.get())["status"] == 200
-        stage.app.close()
-        await asyncio.wait_for(asyncio.gather(*running), PATIENCE_S)
+        await turns()
+        late = Exchange(stage.app, "GET", "/api/stream")
+        assert (await late.head())[0] == 200
+        stage.feed.close()
+        await asyncio.gather(*(reader.body() for reader in (*readers[1:], late)))
 
     run_scenario(scenario)

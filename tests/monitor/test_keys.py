@@ -10,11 +10,12 @@ from dataclasses import replace
 import pytest
 
 from monitor import limits
-from monitor.app import MonitorApp
+from monitor.app import create_app
 from monitor.collector import Collector
 from monitor.logins import LoginSessions
+from monitor.state_api import StateFeed
+from tests.monitor.exchange import Exchange
 from tests.monitor.fakes import FakeNode, configuration, status
-from tests.monitor.test_app import Message
 from tests.processes import PATIENCE_S
 from vaultdb.client.node_http import Response
 from vaultdb.config import SecuritySettings
@@ -43,7 +44,7 @@ class KeyBrowser:
         security = SecuritySettings(tokens=has_login, root_token_sha256=tokens.digest_of(MONITOR_TOKEN))
         config = replace(config, security=security, monitor=replace(config.monitor, writes=writes, host="watch.desk"))
         self._logins = LoginSessions(self._is_valid, has_tls=False) if has_login else None
-        self._app = MonitorApp(Collector(config), {}, self._logins)
+        self._app = create_app(StateFeed(Collector(config)), self._logins)
 
     async def _is_valid(self, token: str) -> bool:
         return token == USER_TOKEN
@@ -53,22 +54,9 @@ class KeyBrowser:
 
     async def _request(self, method: str, target: str, headers: dict[str, str]) -> tuple[int, dict[str, str], bytes]:
         if self._logins is not None and "cookie" not in headers:
-            headers["cookie"] = (await self._logins.log_in(USER_TOKEN)).decode().partition(";")[0]
-        sent: list[Message] = []
-
-        async def receive() -> Message:
-            return {"type": "http.request", "body": b"new"}
-
-        async def send(message: Message) -> None:
-            sent.append(message)
-
-        path, _, query = target.partition("?")
-        raw = [(name.replace("_", "-").encode(), value.encode()) for name, value in headers.items()]
-        scope = {"type": "http", "method": method, "path": path, "query_string": query.encode(), "headers": raw}
-        scope["client"] = (self._address, 40_000)
-        await self._app(scope, receive, send)
-        response_headers = {name.decode(): value.decode() for name, value in sent[0]["headers"]}
-        return sent[0]["status"], response_headers, sent[1]["body"]
+            headers["cookie"] = f"vaultdb-monitor={await self._logins.log_in(USER_TOKEN)}"
+        body = b"new" if method == "PUT" else b""
+        return await Exchange(self._app, method, target, body, address=self._address, **headers).answer()
 
 
 @pytest.mark.parametrize(
@@ -142,7 +130,7 @@ def test_an_open_cluster_is_shown_only_to_local_clients(node: FakeNode) -> None:
         ("127.0.0.1.evil.example", 403),
         ("localhost.evil.example", 403),
         ("", 403),
-        ("[::1", 403),
+        ("[::1", 400),
         ("localhost:8080", 200),
         ("[::1]:11100", 200),
         ("WATCH.desk:11100", 200),

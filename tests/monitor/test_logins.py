@@ -10,12 +10,13 @@ from itertools import count
 import pytest
 
 from monitor import limits, logins
-from monitor.app import MonitorApp, load_page
+from monitor.app import create_app
 from monitor.collector import Collector
 from monitor.logins import LoginSessions
-from monitor.server import PAGE_DIRECTORY, _check_token
+from monitor.server import _check_token
+from monitor.state_api import StateFeed
+from tests.monitor.exchange import Exchange
 from tests.monitor.fakes import configuration
-from tests.monitor.test_app import Message
 from vaultdb.config import SecuritySettings
 from vaultdb.net import tokens
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
@@ -26,28 +27,15 @@ class LoginApp:
 
     def __init__(self, *, has_tls: bool = False) -> None:
         self.valid: dict[str, bool | None] = {"vault_good": True}
-        self.app = MonitorApp(
-            Collector(configuration([1001])), load_page(PAGE_DIRECTORY), LoginSessions(self.is_valid, has_tls=has_tls)
-        )
+        self.feed = StateFeed(Collector(configuration([1001])))
+        self.app = create_app(self.feed, LoginSessions(self.is_valid, has_tls=has_tls))
 
     async def is_valid(self, token: str) -> bool | None:
         return self.valid.get(token, False)
 
     async def request(self, method: str, path: str, body: object = None, **headers: str) -> tuple[int, dict[str, str]]:
-        sent: list[Message] = []
-        messages = [{"type": "http.request", "body": b"" if body is None else json.dumps(body).encode()}]
-
-        async def receive() -> Message:
-            return messages.pop(0) if messages else {"type": "http.disconnect"}
-
-        async def send(message: Message) -> None:
-            sent.append(message)
-
-        raw = [(name.replace("_", "-").encode(), value.encode()) for name, value in headers.items()]
-        await self.app(
-            {"type": "http", "method": method, "path": path, "query_string": b"", "headers": raw}, receive, send
-        )
-        return sent[0]["status"], {name.decode(): value.decode() for name, value in sent[0]["headers"]}
+        content = b"" if body is None else json.dumps(body).encode()
+        return (await Exchange(self.app, method, path, content, **headers).answer())[:2]
 
     async def log_in(self, token: str) -> tuple[int, str]:
         status, headers = await self.request("POST", "/api/login", {"token": token}, content_type="application/json")
@@ -66,12 +54,17 @@ def test_the_data_of_the_monitor_page_requires_a_login() -> None:
         status, cookie = await page.log_in("vault_good")
         assert status == 204
         name, *terms = cookie.split("; ")
-        assert terms == ["Path=/", "HttpOnly", "SameSite=Strict"]
+        assert sorted(terms) == ["HttpOnly", "Path=/", "SameSite=Strict"]
         assert "vault_good" not in cookie
         assert (await page.request("GET", "/api/state", cookie=f"other=1; {name}"))[0] == 200
+        stream = Exchange(page.app, "GET", "/api/stream", cookie=name)
+        await stream.head()
+        await stream.event()
         json_type = "application/json"
         assert (await page.request("POST", "/api/logout", {}, cookie=name, content_type=json_type))[0] == 204
         assert (await page.request("GET", "/api/state", cookie=name))[0] == 401
+        page.feed.publish()
+        assert await stream.body() == b""
 
     asyncio.run(scenario())
 
@@ -82,7 +75,7 @@ def test_a_token_is_revalidated_periodically(monkeypatch: pytest.MonkeyPatch) ->
     async def scenario() -> None:
         page = LoginApp(has_tls=True)
         _, cookie = await page.log_in("vault_good")
-        assert cookie.endswith("; Secure")
+        assert "Secure" in cookie.split("; ")
         name = cookie.split("; ")[0]
         later_ns = count(monotonic_ns(), 2 * limits.LOGIN_TRUSTED_MS * NS_PER_MS)
         monkeypatch.setattr(logins, "monotonic_ns", lambda: next(later_ns))

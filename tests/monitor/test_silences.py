@@ -12,17 +12,17 @@ from typing import Any
 import pytest
 
 from monitor import limits
-from monitor.app import MonitorApp, load_page
+from monitor.app import create_app
 from monitor.collector import Collector
 from monitor.logins import LoginSessions
 from monitor.persistence import KEPT_MS
-from monitor.server import PAGE_DIRECTORY
 from monitor.silence_api import SilenceApi
 from monitor.silences import Silence, Silences
+from monitor.state_api import StateFeed
 from monitor.store import MonitorStore
 from tests.monitor.alerts.messages import finding
+from tests.monitor.exchange import Exchange
 from tests.monitor.fakes import FakeNode, configuration, status
-from tests.monitor.test_app import Message
 from tests.monitor.test_collector import ScriptedCluster
 from tests.processes import PATIENCE_S
 from vaultdb.config import SecuritySettings
@@ -89,22 +89,14 @@ class SilenceApiClient:
         self.silences = Silences(store)
         self.logins = LoginSessions(lambda _token: asyncio.sleep(0, True), has_tls=False)
         requests = SilenceApi(self.silences, collector, store, self.logins)
-        self._app = MonitorApp(collector, load_page(PAGE_DIRECTORY), None, requests)
+        self._app = create_app(StateFeed(collector), None, requests)
 
     def request(self, method: str, body: object = None, **headers: str) -> tuple[int, Any]:
-        sent: list[Message] = []
-        messages = [{"type": "http.request", "body": json.dumps(body).encode()}]
+        async def send():
+            return await Exchange(self._app, method, "/api/silences", json.dumps(body).encode(), **headers).answer()
 
-        async def receive() -> Message:
-            return messages.pop(0)
-
-        async def send(message: Message) -> None:
-            sent.append(message)
-
-        raw = [(name.replace("_", "-").encode(), value.encode()) for name, value in headers.items()]
-        scope = {"type": "http", "method": method, "path": "/api/silences", "query_string": b"", "headers": raw}
-        asyncio.run(self._app(scope, receive, send))
-        return sent[0]["status"], json.loads(sent[1]["body"])
+        code, _, content = asyncio.run(send())
+        return code, json.loads(content)
 
 
 @pytest.fixture
@@ -174,7 +166,7 @@ def test_a_page_of_another_site_cannot_silence_anything(store: MonitorStore, nod
 def test_the_page_silences_with_the_rights_of_its_login(store: MonitorStore, node: FakeNode) -> None:
     client, order = SilenceApiClient(store, node, root="vault_root"), {"node": "node0", "duration_ms": HOUR_MS}
     node.token = "vault_some"
-    cookie = asyncio.run(client.logins.log_in(node.token)).decode().partition(";")[0]
+    cookie = "vaultdb-monitor=" + asyncio.run(client.logins.log_in(node.token))
     page = JSON | {"host": "watch:11100", "origin": "http://watch:11100", "cookie": cookie}
     node.raw = (200, b'{"name": "scraper", "may": ["metrics"]}')
     assert client.request("POST", order, **page)[0] == 403

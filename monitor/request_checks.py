@@ -1,0 +1,76 @@
+"""Checks the current request: that its body is well formed, and that no web page of another site has sent it."""
+
+from __future__ import annotations
+
+import json
+from ipaddress import ip_address
+from typing import Any
+from urllib.parse import urlsplit
+
+from flask import request
+
+from monitor import limits
+from vaultdb.api.http.server.loop_flask import current_call
+from vaultdb.config import Config
+from vaultdb.errors import BadRequest, Forbidden, TooLarge, shown
+from vaultdb.net import hosts
+
+_SAME_SITE_VALUES = ("same-origin", "none")
+"""The values of the header Sec-Fetch-Site which mean that a request comes from the monitor's own page, or from no web
+page at all.
+"""
+
+
+def read_body(bytes_max: int) -> bytes:
+    """Return the body. Raises BadRequest if it is longer than `bytes_max`."""
+    call = current_call()
+    assert call is not None, "the monitor runs on VaultDB's own server"
+    try:
+        return call.read_body(bytes_max)
+    except TooLarge as error:
+        raise BadRequest(str(error)) from error
+
+
+def require_json() -> None:
+    """Raise BadRequest unless the body is declared as JSON, which pages of other sites cannot do."""
+    if request.mimetype != "application/json":
+        raise BadRequest("the Content-Type must be application/json")
+
+
+def json_object() -> dict[str, Any]:
+    """Return the JSON object in the body. Raises BadRequest."""
+    require_json()
+    try:
+        found = json.loads(read_body(limits.LOGIN_BYTES_MAX))
+    except (ValueError, RecursionError) as error:
+        raise BadRequest("the request is not JSON") from error
+    if not isinstance(found, dict):
+        raise BadRequest("the request must be an object")
+    return found
+
+
+def require_same_site(config: Config) -> None:
+    """Raise Forbidden for requests from pages of other sites.
+
+    A site can also point its own name at this machine (DNS rebinding). That gains nothing if logins are required,
+    because the browser sends the cookie only to the name that set it. Without logins, the Host header must be a trusted
+    name.
+    """
+    host, origin = request.headers.get("Host", ""), request.headers.get("Origin")
+    is_foreign = origin is not None and not hosts.is_origin_of(origin.encode("latin-1"), host.encode("latin-1"))
+    if is_foreign or request.headers.get("Sec-Fetch-Site", "none") not in _SAME_SITE_VALUES:
+        raise Forbidden("a web page of another site may not make this request")
+    if not config.security.tokens and not _is_trusted_host(config, host):
+        raise Forbidden(
+            f"the host name {shown(host)} is not trusted, because it could belong to another site;"
+            " use an IP address, localhost or a host name of the configuration"
+        )
+
+
+def _is_trusted_host(config: Config, authority: str) -> bool:
+    try:
+        name = urlsplit(f"//{authority}").hostname or ""
+        trusted = {"localhost", config.monitor.host.lower(), *(node.host.lower() for node in config.nodes)}
+        return name in trusted or bool(ip_address(name))
+    except ValueError:
+        return False
