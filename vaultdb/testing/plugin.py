@@ -1,5 +1,7 @@
 """Fixtures for pytest, which loads this plugin automatically where VaultDB is installed
 (docs/developing/testing.md).
+
+PYTEST_DONT_REWRITE: this marker prevents a warning if the module is named in `pytest_plugins` after it was imported.
 """
 
 from __future__ import annotations
