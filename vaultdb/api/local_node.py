@@ -17,7 +17,7 @@ from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.results import Fields, OnOutcomes
 from vaultdb.api.model.token_requests import TokenRequest
 from vaultdb.api.status import cluster_health, report
-from vaultdb.config import NodeConfig
+from vaultdb.config import LogLevel, NodeConfig
 from vaultdb.kv.commands import Command
 from vaultdb.runtime.clock import NS_PER_MS
 from vaultdb.runtime.supervisor_link import SupervisorLink
@@ -92,7 +92,7 @@ class LocalNode(Gateway):
     async def load(self, may_read: Callable[[bytes], bool] = lambda _: True) -> Fields:
         return {"node": self._config.name} | self._counters.load.report(may_read)
 
-    async def set_log_level(self, level: str) -> Fields:
+    async def set_log_level(self, level: LogLevel) -> Fields:
         self._supervision.set_log_level(level)
         return {"level": level, "configured": self._config.config.logging.level}
 

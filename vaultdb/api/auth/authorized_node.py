@@ -33,6 +33,7 @@ from vaultdb.api.model.results import Digest, Fields, OnOutcomes, OnValues, Read
 from vaultdb.api.model.scans import PAGE_KEYS_DEFAULT, OpenScan, PageReply, RangePage, Row, ScanEncoder, ScanSpec
 from vaultdb.api.model.token_requests import TokenRequest
 from vaultdb.api.model.watches import OpenWatch, WatchEncoder, WatchSpec
+from vaultdb.config import LogLevel
 from vaultdb.errors import Busy, Forbidden, Rejected, Unauthorized
 from vaultdb.kv.commands import KIND_FIELD, Command
 from vaultdb.kv.retention import PrefixRule
@@ -318,7 +319,7 @@ class AuthorizedNode(AwaitableKeys):
         self._rights.check(MEMBERS)
         return await self._node.upgrade()
 
-    async def set_log_level(self, level: str) -> Fields:
+    async def set_log_level(self, level: LogLevel) -> Fields:
         self._rights.check(MEMBERS)
         return await self._node.set_log_level(level)
 

@@ -49,7 +49,7 @@ from vaultdb.api.model.results import (
 )
 from vaultdb.api.model.token_requests import TokenAdmin
 from vaultdb.api.model.watches import ChangesReply, WatchEncoder, WatchSpec
-from vaultdb.config import ApiSettings
+from vaultdb.config import ApiSettings, LogLevel
 from vaultdb.errors import REJECTIONS, BadRequest, BrokenInvariant, Busy, Rejected, Unavailable, Unknown, VaultError
 from vaultdb.kv.commands import Command
 from vaultdb.kv.retention import PrefixRule
@@ -287,7 +287,7 @@ class Gateway(AwaitableKeys):
     async def upgrade(self) -> Fields:
         return await self._administer(administration.UPGRADE)
 
-    async def set_log_level(self, level: str) -> Fields:
+    async def set_log_level(self, level: LogLevel) -> Fields:
         return await self._administer(administration.LOG_LEVEL, level)
 
     async def retention_rules(self) -> Fields:

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple, Protocol
 
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.results import Fields
+from vaultdb.config import LogLevel
 from vaultdb.kv.retention import PrefixRule
 
 MEMBERS = "members"
@@ -72,7 +73,7 @@ class Administration(Protocol):
         """Activate the newest formats that all members support."""
         ...
 
-    async def set_log_level(self, level: str) -> Fields: ...
+    async def set_log_level(self, level: LogLevel) -> Fields: ...
 
     async def retention_rules(self) -> Fields: ...
 
