@@ -46,7 +46,7 @@ def test_the_program_describes_itself_without_importing_subcommands(option: str)
     found = loaded(PROGRAM, str(PROJECT), option)
     assert {name for name in found if name.startswith("vaultdb.")} <= {
         "vaultdb.cli", "vaultdb.cli.commit", "vaultdb.cli.completion", "vaultdb.cli.console",
-        "vaultdb.cli.first_process", "vaultdb.cli.paths", "vaultdb.runtime",
+        "vaultdb.cli.first_process", "vaultdb.cli.paths", "vaultdb.runtime", "vaultdb.runtime.locations",
         "vaultdb.cli.options", "vaultdb.cli.program", "vaultdb.errors", "vaultdb.supervisor",
         "vaultdb.supervisor.open_files", "vaultdb.runtime.command_line",
     }  # fmt: skip
