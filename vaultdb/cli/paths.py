@@ -8,8 +8,6 @@ from typing import Any
 
 import click
 
-from vaultdb.runtime import locations
-
 _URL = re.compile(r"[A-Za-z][A-Za-z0-9+]*://")
 _REMOTE = re.compile(r"[^/]+:/")
 """Matches a URL, and host:/path as scp and rsync write it. As a path, it would create a directory with a colon."""
@@ -35,6 +33,8 @@ class ArchiveLocation(LocalPath):
     """A directory or the URL of an object store, as a string."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        from vaultdb.runtime import locations  # imported late, because few commands need it
+
         value = locations.expand(value)
         return value if _URL.match(value) else super().convert(value, param, ctx)
 

@@ -38,7 +38,8 @@ class NoAnswer(Unavailable):
 
     @property
     def rejects_token(self) -> bool:
-        return self.status in (401, 403)
+        """Whether the token is invalid or lacks a right. After many failures, a node answers 429 instead of 401."""
+        return self.status in (401, 403) or (self.status == 429 and "limit" not in self._problem)
 
     @property
     def processes(self) -> list[dict[str, Any]]:
@@ -50,12 +51,14 @@ class NoAnswer(Unavailable):
 
     def observation(self, address: NodeAddress) -> NodeObservation:
         """Describe the node at `address`, given that its /status failed with this error."""
+        is_over_limit = self.status == 429 and not self.rejects_token
         return NodeObservation(
             address=address,
             error=str(self),
             is_down=self.refused,
             refuses_status=self.status != 0,
-            rejects_token=self.rejects_token,
+            rejects_token=self.rejects_token or is_over_limit,
+            is_over_limit=is_over_limit,
             certificate_error=self.certificate_error,
             processes=tuple(map(parse_process, self.processes)),
             has_lost_data=self._problem.get("lost_data") is True,

@@ -39,7 +39,9 @@ class NodeObservation:
     refuses_status: bool = False
     """True if the node answered the request for /status with an error."""
     rejects_token: bool = False
-    """True if the node answered /status with 401 or 403, because it does not accept the caller's token."""
+    """True if the node refused /status because of the caller's token."""
+    is_over_limit: bool = False
+    """True if that token is valid, but has exceeded one of its limits."""
     certificate_error: str = ""
     """The reason why the caller rejected the node's TLS certificate, or empty if it did not."""
     is_pending: bool = False

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from tests.health.builders import (
     NOW_MS,
     REFUSED,
     TIMEOUT,
+    address,
     answer,
     cluster,
     disconnected_peers,
@@ -15,6 +18,7 @@ from tests.health.builders import (
     observed,
 )
 from vaultdb.health.findings import Severity
+from vaultdb.health.no_answer import NoAnswer
 from vaultdb.health.observations import LeaderTerm, NodeObservation, Observer
 
 LEADERLESS: dict[str, Any] = {
@@ -153,3 +157,15 @@ def test_releases_that_differ_for_longer_than_an_upgrade() -> None:
     assert findings_by_code(*observations(23)) == {}
     finding = findings_by_code(*observations(25))["releases_differ"]
     assert finding.message(NOW_MS).startswith("The nodes run different releases (for 1d01h): 0.2.0 on node0 and")
+
+
+@pytest.mark.parametrize(
+    ("problem", "expected"),
+    [({"token_refused": True}, "no valid token"), ({"limit": "connections"}, "exceeded a limit")],
+)
+def test_a_throttled_token_is_not_a_lost_quorum(problem: dict[str, object], expected: str) -> None:
+    findings = findings_by_code(
+        *(NoAnswer("no", status=429, problem=problem).observation(address(i)) for i in range(5))
+    )
+    assert list(findings) == ["no_token"]
+    assert findings["no_token"].what.endswith(expected)

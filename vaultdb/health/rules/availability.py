@@ -24,7 +24,15 @@ RELEASES_DIFFER_S = 24 * 3600
 
 def no_token(cluster: ClusterObservation) -> Iterator[Finding]:
     """Report that the nodes reject the token with which they were polled."""
-    if cluster.rejects_token:
+    if cluster.rejects_token and any(node.is_over_limit for node in cluster.nodes):
+        yield Finding(
+            code=NO_TOKEN,
+            severity=Severity.WARNING,
+            what=f"The token of {cluster.observer.name} has exceeded a limit",
+            why=next(node.error for node in cluster.nodes if node.is_over_limit),
+            effect="the cluster cannot be checked until you raise the limit or use another token",
+        )
+    elif cluster.rejects_token:
         observer = cluster.observer
         place = observer.token_file or "its place"
         # The advice is not given to a user of a command, who would need the missing token to create another. The name
