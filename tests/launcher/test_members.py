@@ -15,6 +15,7 @@ from tests.launcher.fake_cluster import FakeApi, FakeMembers, row
 from tests.processes import PATIENCE_S
 from vaultdb.cli import Setting, cli
 from vaultdb.client.admin import ClusterAdmin, address_of
+from vaultdb.config import NodeConfig
 from vaultdb.errors import ChangeRefused, ConfigInvalid, NotFound, NotLeader, Unavailable, Unknown, VaultError
 
 Run = Callable[..., Result]
@@ -65,6 +66,20 @@ def test_the_log_level_is_set_at_each_node(run: Run) -> None:
     assert (partly.exit_code, partly.stdout) == (1, done.stdout)
     assert "node0: no node answers: 127.0.0.1:" in partly.stderr
     assert run("log-level", "loud").exit_code == 2
+
+
+def test_a_configured_node_listens_where_the_command_line_says(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    started: list[str] = []
+
+    def supervise(node: NodeConfig, _mains: object) -> int:
+        started.append(node.listen_host)
+        return 0
+
+    monkeypatch.setattr("vaultdb.supervisor.supervisor.run", supervise)
+    monkeypatch.setattr("vaultdb.runtime.logs.configure", lambda *_, **__: None)
+    assert run("node", "--id", "0", "--listen", "127.0.0.2").exit_code == 0
+    assert "--listen" in run("node", "--id", "0", "--listen", "no host").stderr
+    assert started == ["127.0.0.2"]
 
 
 def test_unknown_values_are_shown_as_a_dash(run: Run, members: FakeMembers) -> None:

@@ -113,12 +113,11 @@ def join(
     """
     path = config.data_path / name / "identity.json"
     identity = JoinedIdentity.read(path)
-    if listen is not None:
-        listen = _canonical_host(listen, config.nodes[0], "--listen")
-    elif identity is not None:
+    if listen is None and identity is not None:
         listen = identity.listen
     if listen is not None:
-        config = replace(config, listen={**config.listen, name: listen})
+        config = with_listen(config, name, listen)
+        listen = config.listen[name]
     if identity is None:
         identity = _join_first_time(config, name, wanted, cluster)
     else:
@@ -126,6 +125,11 @@ def join(
     joined = configuration.with_nodes(config, identity.members, _SOURCE)
     replace(identity, listen=listen).write(path)
     return joined.node(identity.me.id, joins=True)
+
+
+def with_listen(config: Config, name: str, listen: str) -> Config:
+    """Return `config` with the value of --listen as the listen address of the node `name`. Raises ConfigInvalid."""
+    return replace(config, listen={**config.listen, name: _canonical_host(listen, config.nodes[0], "--listen")})
 
 
 def _canonical_host(host: Any, like: NodeAddress, source: str) -> str:

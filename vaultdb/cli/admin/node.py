@@ -29,7 +29,7 @@ _NEXT = "; default: one above the highest in use."
 @click.option(
     "--host", metavar="HOST", help=f"With --join: address for the other members; default {joining.DEFAULT_HOST}."
 )
-@click.option("--listen", metavar="HOST", help="With --join: address to listen on, if not --host; 0.0.0.0 for all.")
+@click.option("--listen", metavar="HOST", help="Address to listen on, if not the node's host; 0.0.0.0 for all.")
 @click.option("--http-port", type=int, metavar="PORT", help=f"With --join: port for clients{_NEXT}")
 @click.option("--peer-port", type=int, metavar="PORT", help=f"With --join: port for the other members{_NEXT}")
 @click.option("--native-port", type=int, metavar="PORT", help=f"With --join: port for the Redis protocol{_NEXT}")
@@ -46,12 +46,11 @@ def node(
     """
     chosen = {"host": host, "http_port": http_port, "peer_port": peer_port, "native_port": native_port}
     wanted = {field: value for field, value in chosen.items() if value is not None}
-    is_new = bool(wanted) or listen is not None
     if seed is None and node_id is None:
         raise click.UsageError("Missing option '--id', for a node of the configuration, or '--join', for a new one.")
-    if (seed is None) != (name is None) or (seed is None and is_new) or (seed is not None and node_id is not None):
+    if (seed is None) != (name is None) or (seed is None and wanted) or (seed is not None and node_id is not None):
         raise click.UsageError(
-            "--join and --name require each other, and exclude --id. --host, --listen and ports require --join."
+            "--join and --name require each other, and exclude --id. --host and ports require --join."
         )
     given, _ = options.load()
     configuration = memory.fit_to_memory(given, nodes=1)
@@ -64,6 +63,8 @@ def node(
         else:
             assert node_id is not None
             this_node = configuration.node(node_id)
+            if listen is not None:
+                this_node = joining.with_listen(configuration, this_node.name, listen).node(node_id)
         parts = setting.parts()
         logs.configure(this_node.config.logging, node=this_node.name, process="supervisor")
         if configuration != memory.with_api_cache_share(given, nodes=1):
