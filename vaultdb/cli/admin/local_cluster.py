@@ -31,7 +31,7 @@ from vaultdb.cluster import (
     tables,
     view,
 )
-from vaultdb.cluster.launcher import config_reload, control, daemon, node_control
+from vaultdb.cluster.launcher import config_reload, control, daemon, last_writes, node_control
 from vaultdb.cluster.launcher.children import EntryPoints
 from vaultdb.cluster.launcher.runner import START_DEADLINE_MS, ClusterRunner
 from vaultdb.config import Config
@@ -118,6 +118,8 @@ def stop(
     running = {node.name: unit_of(one.pid) for node in nodes for one in processes.of_node(node)[:1]}
     elsewhere = _running_elsewhere(cluster) if cluster.launcher else []
     stop_cluster(cluster)
+    if cluster.launcher and (warning := last_writes.warning(cluster.config)):
+        click.echo(warning, err=True)
     if hidden := discovery.unreadable_data_dirs(cluster.config):
         raise Unavailable(f"{hidden[0]} belongs to another user: only that user or root can stop its nodes")
     if not cluster.launcher and not running:
@@ -179,6 +181,9 @@ def stop_cluster(cluster: record.RunningCluster) -> None:
         if found and name not in launched:
             found[0].signal(signal.SIGTERM)
     deadline_ms = cluster.config.supervisor.stop_deadline_ms + node_control.STOP_GRACE_MS
+    # The archiver's log counts too, because `start` may have been given the archive with --set.
+    if cluster.config.backup.archive or (cluster.config.data_path / "archiver.log").exists():
+        deadline_ms += cluster.config.supervisor.stop_deadline_ms + last_writes.DEADLINE_MS
     left = processes.wait_until_gone([*filter(None, [cluster.launcher]), *chain(*living.values())], deadline_ms)
     if left:
         raise Unavailable(f"still running after {deadline_ms // 1000} s: pid {', '.join(str(one.pid) for one in left)}")
