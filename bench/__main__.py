@@ -88,6 +88,7 @@ GROUPS = {
         "redis-lock": Benchmark("faults.redis_lock", "holds a redis-py lock while leaders are killed"),
         "redis-transactions": Benchmark("faults.redis_transactions", "uses WATCH and MULTI while leaders are killed"),
         "operations": Benchmark("faults.operations", "upgrades, replaces, grows and restores under load (root)"),
+        "drill": Benchmark("faults.drill.main", "repairs several disasters in a row, as the manual says", _COMPILER),
         "alerting": Benchmark("faults.alerting.main", "checks that faults are reported in time (root)", _FAULT_TOOLS),
         "chaos": Benchmark("chaos.main", "all kinds of faults at once, with every reply checked (root)", _FAULT_TOOLS),
     },

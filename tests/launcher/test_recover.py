@@ -369,7 +369,7 @@ def test_archived_revisions_are_not_reused_but_the_archive_is_not_required(
     monkeypatch.setattr(lineage, "open_store", deny)
     done = recover(config, source, *archive)
     assert done.exit_code == 0, done.output
-    assert "cannot be compared with those in the archive: access is denied" in done.stderr
+    assert "access is denied" in done.stderr
 
 
 def assert_recovered(config: Config, source: Path, before: dict[str, bytes]) -> None:

@@ -157,7 +157,9 @@ def _build_data_dir(
     state = work / _STATE
     captured = stopped_node.capture(source, state, config.storage)
     manifest = captured.manifest
-    bump = _choose_bump(config, manifest.revision, options)
+    bump = lineage.choose_bump(
+        [config.backup.archive], manifest.revision, options.revisions_bump, must_agree=False, warn=options.warn
+    )
     restore.check_free_space([config.data_path], manifest.total_bytes)
     verify.read_all(state, manifest)
     alone = configuration.with_nodes(config, (node.me,), _SOURCE)
@@ -181,16 +183,6 @@ def _build_data_dir(
         old_revision=manifest.revision,
         notice=notice,
     )
-
-
-def _choose_bump(config: Config, revision: int, options: RecoveryOptions) -> int:
-    """An unreadable archive only causes a warning, because a node's host often has no access to it."""
-    archives = [config.backup.archive]
-    try:
-        return lineage.choose_bump(archives, revision, options.revisions_bump, must_agree=False, warn=options.warn)
-    except Unavailable as error:
-        options.warn(f"the new revisions cannot be compared with those in the archive: {error.__cause__ or error}")
-        return restore.REVISIONS_BUMP
 
 
 def _put_in_place(config: Config, result: RecoveryResult) -> None:
