@@ -222,7 +222,7 @@ def test_a_key_expires_after_its_ttl(client: Any) -> None:
         ("put", ["k", b""], {"lease": 7}, "a lease is what"),
         ("put", ["k", b""], {"if_revision": -1}, "0 for no such key"),
         ("put_many", [["k"]], {}, "takes a dictionary"),
-        ("increment", ["k", 1.5], {}, "whole numbers, not 1.5"),
+        ("increment", ["k", 1.5], {}, "whole numbers or Decimals, not 1.5"),
         ("increment", ["k"], {"min": [0]}, "whole numbers"),
         ("get_many", ["keys"], {}, "not one str"),
         ("delete_range", [], {}, "everything=True"),

@@ -24,7 +24,7 @@ from vaultdb.errors import Unavailable, Undecided, Unknown, VaultError
 from vaultdb.testing import MemoryNode
 
 KEY = "quotes/A"
-LARGE = b" " * 70_000
+LARGE = b" " * 300_000
 """A value of this size is never batched."""
 
 
@@ -168,7 +168,7 @@ async def abandon_behind_a_slow_write(
     abandoned one.
     """
     release = network.hold_next()
-    slow = asyncio.create_task(client.put_many({"slow": b""}))
+    slow = asyncio.create_task(client.put("slow", LARGE))
     await until(lambda: network.sent)
     give_up = network.hold_next(undecided())
     earlier = asyncio.create_task(WRITES[first](client, KEY, b"1"))
@@ -365,4 +365,4 @@ def test_threads_keep_the_order_of_their_calls(error: BaseException) -> None:
         with contextlib.suppress(VaultError):
             network.send(*network.sent[0], PATIENCE_S)
         assert [int(one.value or b"") for one in reversed(client.history(KEY))] == [*range(not is_retried, 8)]
-        assert (sizes, tickets) == ([3, 2], {})
+        assert (sizes, tickets) == ([4, 2], {})

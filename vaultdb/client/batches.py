@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator, Sequence
-from typing import Any, Generic, TypeVar
+from collections.abc import Callable, Iterator, Sequence
+from decimal import Decimal
+from functools import partial
+from typing import Any, Generic, TypeVar, overload
 
 from vaultdb import limits
 from vaultdb.client._core.calls import ClientCalls, revision_of
-from vaultdb.client._core.requests import Append, Batch, Delete, Get, Operation, Put, key_of
+from vaultdb.client._core.requests import Append, Batch, Delete, Get, NodeReply, Operation, Put, key_of
 from vaultdb.client._core.steps import Steps
 from vaultdb.errors import BadRequest, Unavailable, Undecided, Unreadable, VaultError
 
@@ -27,7 +29,7 @@ class PendingResult(Generic[T]):
     """The result of an operation in a batch, available once the batch has been sent."""
 
     def __init__(self) -> None:
-        self._error: VaultError | None = BadRequest("the batch has not been sent yet: it is at the end of its `with`")
+        self._error: VaultError | None = BadRequest("the batch has not been sent yet; read results after its `with`")
         self._value: T | None = None
 
     @property
@@ -68,7 +70,15 @@ class BatchBuilder(Generic[V]):
     def delete(self, key: str, *, if_revision: int | None = None) -> PendingResult[bool]:
         return self._add(Delete(key_of(key), revision_of(if_revision)))
 
-    def increment(self, key: str, by: int = 1, *, min: int | None = None, max: int | None = None) -> PendingResult[int]:
+    @overload
+    def increment(
+        self, key: str, by: int = 1, *, min: int | None = None, max: int | None = None
+    ) -> PendingResult[int]: ...
+    @overload
+    def increment(
+        self, key: str, by: Decimal, *, min: int | Decimal | None = None, max: int | Decimal | None = None
+    ) -> PendingResult[Decimal]: ...
+    def increment(self, key: str, by: Any = 1, *, min: Any = None, max: Any = None) -> PendingResult[Any]:
         return self._add(self._calls.increment(key, by, min, max))
 
     def append(self, prefix: str, value: V, *, ttl_s: float | None = None) -> PendingResult[int]:
@@ -93,25 +103,35 @@ class BatchBuilder(Generic[V]):
         not_sent = Unavailable("it was not sent, because the call timed out or was interrupted before")
         for pending in self._pending:
             pending._resolve(None, not_sent)
-        yield from self._calls.executor.write_order().run(Batch(self._operations), self._calls.timeout_s, self._send)
+        executor, timeout_s, parts = self._calls.executor, self._calls.timeout_s, [*_split(self._operations)]
+        if len(parts) == 1:
+            yield from self._send(parts, executor.write_in_order, timeout_s)
+        else:  # No later write may come between the parts.
+            send = partial(self._send, parts, executor.write)
+            yield from executor.write_order().run(Batch(self._operations), timeout_s, send)
 
-    def _send(self, timeout_s: float) -> Steps[None]:
+    def _send(
+        self, parts: Sequence[Sequence[Operation]], write: Callable[[Batch, float], Steps[NodeReply]], timeout_s: float
+    ) -> Steps[None]:
         remaining = iter(self._pending)
-        for part in _split(self._operations):
+        for part in parts:
             part_results = list(itertools.islice(remaining, len(part)))
             for pending in part_results:
                 pending._resolve(None, Undecided("the program was interrupted before there was an answer"))
             try:
-                answer = yield from self._calls.executor.write(Batch(part), timeout_s)
+                answer = yield from write(Batch(part), timeout_s)
             except VaultError as error:
                 for pending in part_results:
                     pending._resolve(None, error)
                 for pending in remaining:
-                    pending._resolve(None, Unavailable(f"it was not sent, because what came before failed: {error}"))
+                    pending._resolve(None, Unavailable(f"it was not sent, because an earlier part failed: {error}"))
                 raise
             result: Any = answer.result
             timeout_s = self._calls.timeout_s
-            for pending, operation, one in zip(part_results, part, result, strict=True):
+            for position, (pending, operation, one) in enumerate(zip(part_results, part, result, strict=True)):
+                # The node counts the operations of other calls in the request too, unless its message has the position.
+                if isinstance(one, VaultError) and not str(one).startswith(one.about.get("operation", "")):
+                    one.naming(operation=f"operations[{position}]")
                 self._deliver(pending, operation, one)
         for pending in self._pending:
             if pending.error is not None:

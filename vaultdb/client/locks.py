@@ -9,10 +9,11 @@ A waiting client reads the key and watches it from that revision, so it cannot m
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from vaultdb.client._core import callbacks, forks
+from vaultdb.client._core import callbacks, forks, retry_log
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.executor import RequestExecutor
 from vaultdb.client._core.ranges import ResumingWatcher
@@ -33,11 +34,14 @@ from vaultdb.client._core.requests import (
 )
 from vaultdb.client._core.steps import SleepStep, Steps
 from vaultdb.client.expressions import Key
-from vaultdb.errors import BadRequest, Compacted, LeaseNotFound, Lost, Taken, VaultError
+from vaultdb.errors import BadRequest, Compacted, LeaseNotFound, Lost, Taken, Unavailable, Undecided, VaultError
 from vaultdb.runtime.clock import NS_PER_S
 
 OnLost = Callable[[], object]
 L = TypeVar("L", bound="Lease")
+
+GRACE_S = 2.0
+"""How long after `wait_s` the nodes may still answer, so that even `wait_s=0` survives a leader election."""
 
 
 class Lease:
@@ -100,14 +104,14 @@ class Lease:
         self._is_lost = True
         yield from callbacks.call(self._on_lost)
 
-    def release(self) -> Steps[None]:
+    def release(self, timeout_s: float = math.inf) -> Steps[None]:
         """Revoke the lease, which deletes its keys immediately. If no node can be reached, they are deleted when the
         lease expires.
         """
         if self.is_held:  # false in a forked child: the parent still holds it
             self.end()
             with contextlib.suppress(VaultError):
-                yield from self._executor.read(RevokeLease(self.id), self.left_s)
+                yield from self._executor.read(RevokeLease(self.id), min(self.left_s, timeout_s))
 
 
 class Lock(Lease):
@@ -140,49 +144,85 @@ def grant_lease(kind: type[L], calls: ClientCalls[Any], ttl_s: float, on_lost: O
 def acquire_lock(
     calls: ClientCalls[Any], name: str, owner: str, ttl_s: float, wait_s: float | None, on_lost: OnLost | None
 ) -> Steps[Lock]:
-    """Acquire a lock, waiting until the key is free. If `wait_s` is None, there is no time limit. Raises Taken."""
+    """Acquire a lock, waiting until the key is free. If `wait_s` is None, there is no time limit. Raises Taken, or
+    Unavailable if the cluster does not answer in time.
+    """
     key = key_of(f"lock/{name}")
     if not isinstance(owner, str):
-        raise BadRequest(f"who holds {key} is a str, not {owner!r}")
-    executor, deadline_ns = calls.executor, None
-    if wait_s is not None:
-        deadline_ns = executor.now_ns() + int(seconds_of("wait_s", wait_s, least="from 0 on") * NS_PER_S)
+        raise BadRequest(f"the owner of {key} must be a str, not {owner!r}")
+    wait = _LockWait(calls, key, math.inf if wait_s is None else seconds_of("wait_s", wait_s, least="from 0 on"))
     while True:
-        answer = yield from calls.read(Get(key))
+        answer = yield from wait.calls().read(Get(key))
         assert isinstance(answer.result, KeyState)
         if answer.result.value is not None:
-            if deadline_ns is not None and executor.now_ns() >= deadline_ns:
-                holder = answer.result.value.decode(errors="replace")
+            holder = answer.result.value.decode(errors="replace")
+            if wait.left_s <= 0:
                 raise Taken(f"{key} is held by {holder}").naming(key=key, holder=holder)
-            yield from _wait_until_free(executor, key, answer.revision, deadline_ns, calls.timeout_s)
+            yield from wait.until_free(answer.revision, holder)
             continue
-        lock = yield from grant_lease(Lock, calls, ttl_s, on_lost)
+        lock = yield from grant_lease(Lock, wait.calls(), ttl_s, on_lost)
         try:
-            attempt = yield from calls.write(Txn([Key(key).missing], [Put(key, owner.encode(), lease=lock.id)]))
-        except LeaseNotFound:  # this took longer than the lease lasts
+            attempt = yield from wait.calls().write(Txn([Key(key).missing], [Put(key, owner.encode(), lease=lock.id)]))
+        except LeaseNotFound as error:
+            reason = f"the lease for {key} expired before the lock was acquired, because ttl_s={ttl_s} is too short"
+            if wait.left_s + GRACE_S <= 0:
+                raise Unavailable(reason) from error
+            wait.log(reason)
             continue
+        except Undecided:  # Otherwise the lock might stay taken until its lease expires.
+            yield from lock.release(GRACE_S / 2)
+            raise
         assert isinstance(attempt.result, TxnReply)
         if attempt.result.succeeded:
             lock.key, lock.token = key, attempt.revision
             return lock
-        yield from lock.release()
+        yield from lock.release(wait.calls().timeout_s)
 
 
-def _wait_until_free(
-    executor: RequestExecutor, key: str, revision: int, deadline_ns: int | None, timeout_s: float
-) -> Steps[None]:
-    """Wait until the key is deleted. The watch starts right after `revision`, at which the key existed, so no release
-    is missed.
-    """
-    watcher = ResumingWatcher(executor, WatchRequest(KeyRange.of_key(key), revision + 1), timeout_s)
-    try:
-        while deadline_ns is None or executor.now_ns() < deadline_ns:
-            if deadline_ns is not None:
-                watcher.take_s = min(watcher.take_s, (deadline_ns - executor.now_ns()) / NS_PER_S)
-            events = yield from watcher.next()
-            if any(value is None for event in events for _, value in event.changes):
-                return
-    except Compacted:
-        return
-    finally:
-        watcher.close()
+class _LockWait:
+    """Keeps the requests that acquire a lock within `wait_s`, and logs the reason for a long wait."""
+
+    def __init__(self, calls: ClientCalls[Any], key: str, wait_s: float) -> None:
+        self._calls = calls
+        self._key = key
+        self._wait_s = wait_s
+        self._started_ns = calls.executor.now_ns()
+        self._is_logged = False
+
+    @property
+    def _elapsed_s(self) -> float:
+        return (self._calls.executor.now_ns() - self._started_ns) / NS_PER_S
+
+    @property
+    def left_s(self) -> float:
+        return self._wait_s - self._elapsed_s
+
+    def calls(self) -> ClientCalls[Any]:
+        """Return the client's calls, with the timeout for the next request."""
+        timeout_s = min(self._calls.timeout_s, max(self.left_s + GRACE_S, GRACE_S / 2))
+        return ClientCalls(self._calls.executor, self._calls.codec, timeout_s=timeout_s)
+
+    def log(self, reason: str) -> None:
+        """Log the reason only once, because a standby process may wait for days."""
+        if not self._is_logged and self._elapsed_s >= retry_log.QUIET_S:
+            self._is_logged = True
+            limit = "without a time limit" if self._wait_s == math.inf else f"for up to {max(self.left_s, 1):.0f} s"
+            retry_log.warn("%s; waiting %s", reason, limit)
+
+    def until_free(self, revision: int, holder: str) -> Steps[None]:
+        """Wait until the key is deleted, time runs out, or the watch loses its node. The watch starts right after
+        `revision`, at which the key existed, so no release is missed.
+        """
+        watch = WatchRequest(KeyRange.of_key(self._key), revision + 1)
+        watcher = ResumingWatcher(self._calls.executor, watch, self.calls().timeout_s)
+        try:
+            while (left_s := self.left_s) > 0:
+                self.log(f"{self._key} is held by {holder}")
+                watcher.take_s = min(watcher.take_s, left_s)
+                events = yield from watcher.next()
+                if watcher.stream is None or any(value is None for event in events for _, value in event.changes):
+                    return
+        except Compacted:
+            return
+        finally:
+            watcher.close()

@@ -112,7 +112,7 @@ def test_a_write_has_the_same_id_in_a_batch_and_alone(address: str) -> None:
     with Client(address) as client:
         client.put("gone", b"")
         client.increment("n")
-        (session,) = client._calls.executor._process_state().sessions._sessions
+        session = client._calls.executor._process_state().sessions._sessions.pop()  # This keeps it open.
 
     async def main() -> None:
         transport = AsyncConnectionPool()
@@ -166,7 +166,7 @@ async def sent(
             await asyncio.sleep(0)
         slow.go.set()
         await calling
-        return slow.requests
+        return [*slow.requests]
 
 
 def test_joint_puts_of_different_keys_are_one_transaction() -> None:

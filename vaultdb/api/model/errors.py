@@ -14,7 +14,7 @@ def too_many_operations(operations_max: int) -> TooLarge:
 
 def with_position(error: BadRequest | TooLarge, position: str) -> BadRequest | TooLarge:
     """Return a copy of the error that names the position of the failed operation, such as `then[3]`."""
-    return type(error)(f"{position}: {error}").naming(operation=position, **error.about)
+    return type(error)(f"{position}: {error}").naming(**{**error.about, "operation": position})
 
 
 def error_fields(error: VaultError) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from copy import copy
@@ -17,6 +18,7 @@ from vaultdb.client._batching.batch_queue import (
     execute_unqueued,
     kind_of,
 )
+from vaultdb.client._batching.task_order import count_call
 from vaultdb.client._core.event_loops import LoopLocal, fail
 from vaultdb.client._core.executor import RequestExecutor
 from vaultdb.client._core.order import Ticket, WriteOrder, waited_too_long
@@ -25,17 +27,6 @@ from vaultdb.client._core.steps import SleepStep, Steps, run_async
 from vaultdb.errors import Undecided, VaultError
 
 T = TypeVar("T")
-
-
-def _is_own_task() -> bool:
-    """Return whether the current call of the client is a task by itself, as in `create_task(client.put(…))`.
-
-    Such a call starts only in the next iteration of the event loop. A write that is awaited directly therefore lets one
-    iteration pass before it joins the queue of its key, so that it does not overtake the calls that were made before
-    it.
-    """
-    task = asyncio.current_task()
-    return task is not None and getattr(task.get_coro(), "__qualname__", "").startswith("AsyncClient.")
 
 
 class _TaskTicket(Ticket):
@@ -60,17 +51,17 @@ class AsyncWriteOrder(WriteOrder):
     """The unfinished writes of a client's tasks in one event loop."""
 
     def run(self, request: Request, timeout_s: float, execute: Callable[[float], Steps[T]]) -> Steps[T]:
-        if not _is_own_task():
+        if count_call():
             yield SleepStep(0)
         return (yield from self._run(_TaskTicket(request), timeout_s, execute))
 
 
 class _AsyncCall(Ticket):
-    """A call that is sent in a batch. If it has to wait for an earlier write, `on_wake` adds it to the batch queue once
-    that write has ended.
+    """A call that is sent in a batch. If it has to wait for earlier writes, `on_wake` adds it to the batch queue once
+    they have ended.
     """
 
-    on_wake: Callable[[_AsyncQueue, _AsyncCall], None]
+    on_wake: Callable[[_AsyncQueue, _AsyncCall], None] | None = None
     queue: _AsyncQueue
 
     def __init__(self, request: SingleRequest) -> None:
@@ -82,8 +73,11 @@ class _AsyncCall(Ticket):
         return self.future.done()
 
     def wake(self) -> None:
-        if not self.future.get_loop().is_closed():
-            self.on_wake(self.queue, self)
+        if self.on_wake is None or self.is_batched or self.future.get_loop().is_closed():
+            return
+        if self.queue.order.is_next(self):
+            on_wake, self.on_wake = self.on_wake, None
+            on_wake(self.queue, self)
 
     def time_out(self) -> None:
         if not self.is_batched:
@@ -117,6 +111,7 @@ class AsyncBatcher:
         """
         self._executor = executor
         executor.write_order = LoopLocal(partial(AsyncWriteOrder, executor.now_ns)).get
+        executor.batcher = weakref.ref(self)
         self._transport = transport
         self._joint_puts = joint_puts
         self._queues = LoopLocal(lambda: lru_cache(QUEUES_MAX)(partial(_AsyncQueue, executor)))
@@ -124,9 +119,9 @@ class AsyncBatcher:
 
     def submit(self, request: SingleRequest, timeout_s: float) -> Awaitable[Any]:
         """Execute a request, possibly batched with others, and return an awaitable of its result."""
-        kind = kind_of(request, self._executor.nodes, self._joint_puts)
+        kind = kind_of(request, self._executor, self._joint_puts)
         if kind is None:
-            return self._execute_unqueued(request, timeout_s)
+            return run_async(execute_unqueued(self._executor, request, timeout_s), self._transport)
         queue = self._queues.get()(kind, timeout_s)
         if queue.has_writes:
             return self._write(queue, request)
@@ -137,8 +132,8 @@ class AsyncBatcher:
         return call.future
 
     async def _write(self, queue: _AsyncQueue, request: SingleRequest) -> Any:
-        """Execute a write after the earlier writes of its key."""
-        if not _is_own_task():
+        """Execute a write after the earlier writes of its keys."""
+        if count_call():
             await asyncio.sleep(0)
         call, timer = _AsyncCall(request), None
         try:
@@ -157,22 +152,19 @@ class AsyncBatcher:
                 queue.order.finish([call])
 
     def _enqueue(self, queue: _AsyncQueue, call: _AsyncCall) -> None:
-        if queue.in_flight < IN_FLIGHT_MAX and not queue.is_flush_scheduled:
+        queue.waiting.append(call)
+        if queue.may_send(queue.in_flight) and not queue.is_flush_scheduled:
             queue.is_flush_scheduled = True  # more calls may arrive in this iteration of the loop
             asyncio.get_running_loop().call_soon(self._flush, queue)
-        queue.waiting.append(call)
         if queue.timer is None:
             self._start_timer(queue)
-
-    async def _execute_unqueued(self, request: SingleRequest, timeout_s: float) -> Any:
-        return (await run_async(execute_unqueued(self._executor, request, timeout_s), self._transport)).result
 
     async def _execute_unbatched(self, queue: _AsyncQueue, request: SingleRequest) -> Any:
         """Send a call directly from the caller's task. This is the fast path under low load."""
         queue.in_flight += 1
         queue.started += 1
         try:
-            return (await run_async(execute_one(self._executor, request, queue.timeout_s), self._transport)).result
+            return await run_async(execute_one(self._executor, request, queue.timeout_s), self._transport)
         finally:
             queue.in_flight -= 1
             self._flush(queue)
@@ -180,7 +172,7 @@ class AsyncBatcher:
     def _flush(self, queue: _AsyncQueue) -> None:
         """Send queued calls until the queue is empty or IN_FLIGHT_MAX is reached."""
         queue.is_flush_scheduled = False
-        while queue.waiting and queue.in_flight < IN_FLIGHT_MAX:
+        while queue.waiting and queue.may_send(queue.in_flight):
             self._start_batch(queue)
 
     def _start_batch(self, queue: _AsyncQueue) -> None:

@@ -3,9 +3,9 @@
 While few requests of a kind are in flight, each call is sent immediately. Further calls queue until one of those
 requests finishes, and are then sent together. So batches grow with the load.
 
-Writes are sent as a Batch, in which each has its own outcome and revision. With `joint_puts`, plain puts of different
-keys become one transaction instead. That costs the cluster a sixth as much, because they share one WriteId, one stored
-result and one revision.
+Writes, including transactions, are sent as a Batch, in which each has its own outcome and revision. With `joint_puts`,
+plain puts of different keys become one transaction instead. That costs the cluster a sixth as much, because they share
+one WriteId, one stored result and one revision.
 
 A queue holds at most one write per key. Later writes of that key wait in the WriteOrder, and the batch that takes the
 first one takes them along if it has room. A burst on one key therefore needs only a few requests.
@@ -16,26 +16,31 @@ from __future__ import annotations
 import contextlib
 from collections import deque
 from collections.abc import Iterator, Sequence
-from itertools import islice
+from functools import partial
+from itertools import accumulate, islice
 from typing import Any, Generic, TypeVar
 
 from vaultdb import limits
 from vaultdb.client._core.executor import RequestExecutor
-from vaultdb.client._core.nodes import NodeSelector
-from vaultdb.client._core.order import Ticket
+from vaultdb.client._core.order import Ticket, written_keys
 from vaultdb.client._core.requests import (
     LINEARIZABLE,
     STALE,
+    TRANSACTIONS,
     Append,
     Batch,
+    Comparison,
+    Get,
     GetMany,
     NodeReply,
     Put,
     PutMany,
     SingleRequest,
+    Txn,
 )
 from vaultdb.client._core.steps import Steps
-from vaultdb.errors import Forbidden
+from vaultdb.client._transport.error_decoder import strip_batch_position
+from vaultdb.errors import Forbidden, VaultError
 
 IN_FLIGHT_MAX = 2
 """While this many requests of a kind are in flight, further calls are queued."""
@@ -48,13 +53,22 @@ QUEUES_MAX = 100
 queue, and a program may use a different timeout for every call. Calls in an evicted queue are still executed.
 """
 _BATCH_CALLS_MAX = 500
+"""A batch is full once it has this many calls. Each operation of an explicit batch counts as a call."""
 _BYTES_MAX = 1 << 20
+_CALL_BYTES_MAX = _BYTES_MAX // 4
+"""A larger write has a request to itself."""
+_OPERATION_BYTES = 160
+"""The bytes that each operation or comparison counts in addition to its key and value. The value is chosen so that the
+transactions of a batch stay within the limit on operations.
+"""
 _READ_BYTES = _BYTES_MAX // limits.BATCH_OPERATIONS_MAX + 1
 """The bytes that each key of a read counts toward _BYTES_MAX. The value is chosen so that a batch of reads stays within
 the limit on operations.
 """
 PUTS, WRITES, READS, STALE_READS, ENTRIES = "puts", "writes", "reads", "stale reads", "entries"
-APPENDS = "appends"
+
+assert (_BYTES_MAX + _CALL_BYTES_MAX) // _OPERATION_BYTES <= limits.COMMAND_OPERATIONS_MAX
+assert min(limits.BATCH_OPERATIONS_MAX, limits.SESSION_WINDOW) >= 2 * _BATCH_CALLS_MAX
 
 
 C = TypeVar("C", bound=Ticket)
@@ -68,16 +82,22 @@ class BatchQueue(Generic[C]):
         self.delay_s_max = min(DELAY_S_MAX, timeout_s / _DELAY_DIVISOR)
         self.waiting: deque[C] = deque()
         self.order = executor.write_order()
-        self.has_writes = kind in (PUTS, WRITES, APPENDS)
+        self.has_writes = kind in (PUTS, WRITES)
         self._executor = executor
         self._joint_puts = kind == PUTS
 
     def add_write(self, call: C) -> bool:
-        """Put a write behind the client's earlier writes to the same key. Return True if there are none, so that it may
-        be queued for a batch now.
+        """Put a write behind the client's earlier writes to the same keys. Return True if there are none, so that it
+        may be queued for a batch now.
         """
-        call.keys, call.queue = [call.request.key], self
+        call.keys, call.queue = written_keys(call.request), self
         return self.order.add(call, self.timeout_s)
+
+    def may_send(self, in_flight: int) -> bool:
+        """Return whether the next batch should be sent now, given the number of requests in flight."""
+        return in_flight < IN_FLIGHT_MAX or (
+            bool(self.waiting) and _is_refused(self._executor, self.waiting[0].request)
+        )
 
     def next_batch(self) -> tuple[Sequence[C], Steps[Sequence[Any]]]:
         """Dequeue the next batch. Returns its calls, and a generator of the I/O operations that execute them. The
@@ -93,64 +113,99 @@ class BatchQueue(Generic[C]):
     def _take(self) -> list[C]:
         """Take as many of the waiting calls as fit into one request."""
         calls: list[C] = []
-        room_bytes = _BYTES_MAX
+        room_calls, room_bytes, room_txns = _BATCH_CALLS_MAX, _BYTES_MAX, self._executor.txn_support.per_batch
         for call in self._candidates(calls):
             if not call.is_abandoned:
-                call.is_batched = True
+                call.queue, call.is_batched = self, True
                 calls.append(call)
                 request = call.request
-                if type(request) is Put or type(request) is Append:
-                    room_bytes -= len(request.value)
-                elif type(request) is GetMany:
-                    room_bytes -= len(request.keys) * _READ_BYTES
-                if len(calls) == _BATCH_CALLS_MAX or room_bytes <= 0:
+                room_calls -= len(request.operations) if type(request) is Batch else 1
+                room_bytes -= _size_bytes(request)
+                if room_calls <= 0 or room_bytes <= 0:
+                    break
+                if type(request) in TRANSACTIONS and (room_txns := room_txns - 1) <= 0:
                     break
         return calls
 
     def _candidates(self, taken: Sequence[C]) -> Iterator[C]:
         """Yield the calls that may join the next batch: first the queued calls, which are removed from the queue, and
-        then the writes that wait for a call in `taken` because they have the same key.
+        then the writes that wait for a call in `taken` because they share a key.
 
         A batch with two writes to one key cannot be merged into one transaction. If puts are being merged, the waiting
         writes are therefore yielded only if they outnumber the calls in `taken`.
         """
-        while self.waiting:
+        while self.waiting and not (taken and _is_refused(self._executor, self.waiting[0].request)):
             yield self.waiting.popleft()
         if self.has_writes:
-            later = [*islice(self.order.followers(taken), _BATCH_CALLS_MAX)]
-            if not self._joint_puts or len(later) > len(taken):
+            later = self.order.followers(taken, self._may_join)
+            if not self._joint_puts:
                 yield from later
+            elif len(first := [*islice(later, _BATCH_CALLS_MAX)]) > len(taken):
+                yield from first
+
+    def _may_join(self, call: Ticket) -> bool:
+        """Return whether a waiting write may join a batch of this queue. If it has another timeout, the batch must
+        neither give up before the write would, nor keep it waiting for more than twice its timeout.
+        """
+        if call.queue is None or _is_refused(self._executor, call.request):
+            return False
+        return call.queue is self or bool(0 <= self.timeout_s - self.order.time_left_s(call, 0) <= call.queue.timeout_s)
 
 
-def kind_of(request: SingleRequest, nodes: NodeSelector, joint_puts: bool) -> str | None:
-    """Return the kind of a request, or None if it cannot be batched. Only requests of the same kind share a batch."""
-    if type(request) is Put:
-        _, value, ttl_ms, lease, if_revision = request
-        if len(value) >= _BYTES_MAX // 16:
-            return None
-        return PUTS if joint_puts and ttl_ms is None and lease is None and if_revision is None else WRITES
-    if type(request) is Append:  # in batches of their own, because an earlier release refuses a batch that has one
-        return APPENDS if len(request.value) < _BYTES_MAX // 16 else None
+def _is_refused(executor: RequestExecutor, request: SingleRequest) -> bool:
+    """Return whether the nodes are known to refuse a batch that contains this request."""
+    return type(request) in TRANSACTIONS and not executor.txn_support.per_batch
+
+
+def _size_bytes(request: Any) -> int:
+    """Return the bytes that a request, an operation or a comparison counts toward _BYTES_MAX."""
+    kind = type(request)
+    if kind is Put or kind is Append:
+        return _OPERATION_BYTES + len(request.key) + len(request.value)
+    if kind is GetMany:
+        return len(request.keys) * _READ_BYTES
+    if kind is Txn:
+        return sum(map(_size_bytes, (*request.compare, *request.then, *request.otherwise)))
+    if kind is PutMany:
+        return _OPERATION_BYTES * len(request.keys) + sum(map(len, request.keys)) + sum(map(len, request.values))
+    if kind is Batch:
+        return sum(map(_size_bytes, request.operations))
+    has_value = kind is Comparison and isinstance(request.operand, bytes | str)
+    return _OPERATION_BYTES + len(request.key) + (len(request.operand) if has_value else 0)
+
+
+def _is_plain_put(request: SingleRequest) -> bool:
+    return type(request) is Put and request[2:] == (None, None, None)
+
+
+def kind_of(request: SingleRequest, executor: RequestExecutor, joint_puts: bool) -> str | None:
+    """Return the kind of queue for a request, or None if it cannot be batched."""
     if type(request) is GetMany:
         if request.level == LINEARIZABLE:
             return ENTRIES if request.with_revisions else READS
-        can_join = request.level == STALE and not request.with_revisions and nodes.are_open
+        can_join = request.level == STALE and not request.with_revisions and executor.nodes.are_open
         return STALE_READS if can_join else None  # HTTP reads one key at a time
-    return WRITES
+    if _size_bytes(request) > _CALL_BYTES_MAX or _is_refused(executor, request):
+        return None
+    if type(request) is Batch and (len(request.operations) > _BATCH_CALLS_MAX or Get in map(type, request.operations)):
+        return None  # A get might not see the earlier writes of its request.
+    return PUTS if joint_puts and _is_plain_put(request) else WRITES
 
 
-def execute_unqueued(executor: RequestExecutor, request: SingleRequest, timeout_s: float) -> Steps[NodeReply]:
-    """Execute a request that bypasses the queues. A write still waits for the earlier writes of its key."""
+def execute_unqueued(executor: RequestExecutor, request: SingleRequest, timeout_s: float) -> Steps[Any]:
+    """Execute a request that bypasses the queues. A write still waits for the earlier writes of its keys."""
     if isinstance(request, GetMany):
         return execute_one(executor, request, timeout_s)
-    return executor.write_in_order(request, timeout_s)
+    return executor.write_order().run(request, timeout_s, partial(execute_one, executor, request))
 
 
-def execute_one(executor: RequestExecutor, request: SingleRequest, timeout_s: float) -> Steps[NodeReply]:
-    """Execute one request now, without batching."""
+def execute_one(executor: RequestExecutor, request: SingleRequest, timeout_s: float) -> Steps[Any]:
+    """Execute one request now, and return its result. For a transaction, that is the whole NodeReply, as in a batch."""
     if not isinstance(request, GetMany):
-        return executor.write(request, timeout_s)
-    return _read_many(executor, request, timeout_s) if len(request.keys) > 1 else executor.read(request, timeout_s)
+        answer = yield from executor.write(request, timeout_s)
+        return answer if type(request) in TRANSACTIONS else answer.result
+    steps = _read_many(executor, request, timeout_s) if len(request.keys) > 1 else executor.read(request, timeout_s)
+    return (yield from steps).result
 
 
 def execute_batch(
@@ -160,13 +215,26 @@ def execute_batch(
     is raised.
     """
     if len(requests) == 1:
-        return [(yield from execute_one(executor, requests[0], timeout_s)).result]
+        return [(yield from execute_one(executor, requests[0], timeout_s))]
     if isinstance(requests[0], GetMany):
         return (yield from _read_batch(executor, requests, timeout_s))
-    if joint_puts and len(keys := {request.key: request.value for request in requests}) == len(requests):
+    if joint_puts and len(keys := {one.key: one.value for one in requests if _is_plain_put(one)}) == len(requests):
         with contextlib.suppress(Forbidden):  # perhaps only one key is forbidden, so fall back to a Batch
             return [(yield from executor.write(PutMany([*keys], [*keys.values()]), timeout_s)).revision] * len(keys)
-    return (yield from executor.write(Batch(requests), timeout_s)).result  # type: ignore[return-value]
+    return (yield from _write_batch(executor, requests, timeout_s))
+
+
+def _write_batch(executor: RequestExecutor, requests: Sequence[Any], timeout_s: float) -> Steps[Sequence[Any]]:
+    parts = [request.operations if type(request) is Batch else (request,) for request in requests]
+    batch = Batch([operation for part in parts for operation in part], [*accumulate(map(len, parts))])
+    found = iter((yield from executor.write(batch, timeout_s)).result)  # type: ignore[call-overload]
+    results = []
+    for request in requests:
+        result = [*islice(found, len(request.operations))] if type(request) is Batch else next(found)
+        if isinstance(result, VaultError) and type(request) not in TRANSACTIONS:
+            strip_batch_position(result)
+        results.append(result)
+    return results
 
 
 def _read_batch(executor: RequestExecutor, requests: Sequence[GetMany], timeout_s: float) -> Steps[Sequence[Any]]:

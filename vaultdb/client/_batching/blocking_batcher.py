@@ -8,6 +8,7 @@ bypasses the queue, because the interrupted thread cannot serve it.
 from __future__ import annotations
 
 import threading
+import weakref
 from collections.abc import Sequence
 from copy import copy
 from functools import lru_cache, partial
@@ -106,7 +107,7 @@ class _BlockingQueue(BatchQueue[_BlockingCall]):
         """
         with self._lock:
             self.in_flight.pop(thread, None)
-            if len(self.in_flight) >= IN_FLIGHT_MAX and not is_late:
+            if not self.may_send(len(self.in_flight)) and not is_late:
                 return None
             if self._interrupted:
                 batch = self._interrupted.pop()
@@ -159,6 +160,7 @@ class BlockingBatcher:
         one transaction.
         """
         self._executor = executor
+        executor.batcher = weakref.ref(self)
         self._transport = transport
         self._joint_puts = joint_puts
         self._state = _BatcherState(executor)
@@ -169,20 +171,23 @@ class BlockingBatcher:
         if state.generation != forks.generation:
             state = self._state = _BatcherState(self._executor)
         thread, order = threading.get_ident(), state.order
-        kind = kind_of(request, self._executor.nodes, self._joint_puts)
+        kind = kind_of(request, self._executor, self._joint_puts)
         if kind is None or thread in order.calling_threads:
-            return run(execute_unqueued(self._executor, request, timeout_s), self._transport).result
+            return run(execute_unqueued(self._executor, request, timeout_s), self._transport)
         queue, call = state.queues(kind, timeout_s), _BlockingCall(request)
         try:
             order.calling_threads.add(thread)
             if queue.has_writes and not queue.add_write(call):
                 run(order.wait(call), self._transport)
             if call.is_batched or queue.enqueue(call, thread):
-                return self._wait(queue, call, thread)
-            return run(execute_one(self._executor, request, timeout_s), self._transport).result
+                return self._wait(call.queue or queue, call, thread)
+            return run(execute_one(self._executor, request, timeout_s), self._transport)
         finally:
             call.is_abandoned = True
             try:
+                if call.deadline_ns is not None:  # A batch of another queue may have taken it along.
+                    with order.lock:
+                        queue = call.queue
                 if thread in queue.in_flight or call.result is None:
                     queue.finish(thread, call)
             finally:
@@ -193,7 +198,7 @@ class BlockingBatcher:
         is_late = False
         while call.result is None:
             if clock.ms_until(deadline_ns) < 0:
-                raise Undecided("an interrupted thread has taken it along")
+                raise Undecided("the thread that was sending this call was interrupted")
             if batch := queue.claim_batch(call, thread, is_late=is_late):
                 batch.execute(self._transport, queue.order)
             else:

@@ -2,9 +2,11 @@
 
 calls.py                   turns the arguments of a call into a request, and the reply into a result
 executor.py                sends a request with retries; nodes.py, read_routing.py and ports.py choose where to
+batch_retries.py           resends the parts of a batch that a node has refused
 sessions.py                the ids that make a retried write happen only once, and never after a later one
 order.py                   sends the writes of each key in the order of the calls
 requests.py, steps.py      the requests and replies, and the interface to the transport
+transact.py                runs a transaction function until it commits; read_set.py and turns.py are its parts
 ranges.py                  scans and watches
 tapes.py                   reads a tape with a scan and then a watch, and deletes its old entries
 freshness.py               the proofs from which a mirror knows its age

@@ -5,6 +5,7 @@ replies into results.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from decimal import Decimal
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -128,7 +129,7 @@ class ClientCalls(Generic[V]):
     def put(self, key: str, value: V, ttl_s: float | None, lease: Any, if_revision: int | None) -> Put:
         return Put(key_of(key), self.encode(value), ttl_ms_of(ttl_s), lease_of(lease), revision_of(if_revision))
 
-    def increment(self, key: str, by: int, min: int | None, max: int | None) -> Increment:
+    def increment(self, key: str, by: int | Decimal, min: int | Decimal | None, max: int | Decimal | None) -> Increment:
         """Build an increment request. Raises BadRequest if an argument is invalid, or if the codec cannot decode the
         decimal text in which nodes store the sum.
         """
@@ -142,7 +143,7 @@ class ClientCalls(Generic[V]):
     def append(self, prefix: str, value: V, ttl_s: float | None) -> Append:
         return Append(prefix_of(prefix), self.encode(value), ttl_ms_of(ttl_s))
 
-    # Calls that are never batched.
+    # Calls that return steps. Writes encode their values at once, before the first step.
 
     def read(self, request: ReadRequest) -> Steps[NodeReply]:
         return self.executor.read(request, self.timeout_s)
@@ -154,6 +155,9 @@ class ClientCalls(Generic[V]):
         if not isinstance(values, Mapping):
             raise BadRequest(f"put_many takes a dictionary of keys and values, not {type(values).__name__}")
         request = PutMany(keys_of(values), self._encode_all(values.values()), ttl_ms_of(ttl_s), lease_of(lease))
+        return self._put_many(request)
+
+    def _put_many(self, request: PutMany) -> Steps[int]:
         return (yield from self.write(request)).revision if request.keys else self.executor.revision
 
     def delete_range(self, span: KeyRange, everything: bool) -> Steps[int]:
@@ -194,6 +198,9 @@ class ClientCalls(Generic[V]):
         once: bool,
     ) -> Steps[Outcome]:
         request = Txn([self._comparison(one) for one in compare], self._operations(then), self._operations(otherwise))
+        return self._txn(request, once)
+
+    def _txn(self, request: Txn, once: bool) -> Steps[Outcome]:
         answer = yield from self.executor.write_in_order(request, self.timeout_s, once=once)
         assert isinstance(answer.result, TxnReply)
         done = request.then if answer.result.succeeded else request.otherwise

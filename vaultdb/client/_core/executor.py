@@ -15,6 +15,7 @@ from typing import Any
 
 from vaultdb import limits
 from vaultdb.client._core import forks
+from vaultdb.client._core.batch_retries import Attempts, BatchSender, TxnSupport, final_results, has_written, undecided
 from vaultdb.client._core.freshness import FreshnessProofs
 from vaultdb.client._core.nodes import NodeEndpoint, NodeSelector
 from vaultdb.client._core.order import WriteOrder
@@ -22,7 +23,9 @@ from vaultdb.client._core.ports import PortSelector
 from vaultdb.client._core.read_routing import ReadRouter
 from vaultdb.client._core.requests import (
     LINEARIZABLE,
+    TRANSACTIONS,
     Batch,
+    CloseSession,
     Get,
     GetMany,
     KeepLease,
@@ -37,14 +40,13 @@ from vaultdb.client._core.requests import (
     Request,
     RevokeLease,
     ScanPage,
-    SingleWrite,
     Txn,
     WriteId,
     WriteRequest,
 )
 from vaultdb.client._core.retry_log import RetryLog
 from vaultdb.client._core.sessions import SessionPool
-from vaultdb.client._core.steps import SleepStep, Steps
+from vaultdb.client._core.steps import SleepStep, Steps, WaitStep
 from vaultdb.errors import (
     Busy,
     Forbidden,
@@ -85,6 +87,7 @@ leader, and needs a read lease or the leader's confirmation for linearizable rea
 immediately, so they continue while one node hangs.
 """
 _DISCOVERY_TIMEOUT_S = 0.5
+_CLOSE_TIMEOUT_S = 1.0
 _TIMEOUT_S_MIN = 0.001
 
 
@@ -124,6 +127,9 @@ class RequestExecutor:
         """The highest revision seen in any reply. It is the minimum revision for reads at the level `session`."""
         self.proofs = FreshnessProofs(age_ns or now_ns)
         self.retry_log = RetryLog()
+        self.txn_support = TxnSupport(now_ns)
+        self.batcher: Callable[[], Any] = lambda: None
+        """A weak reference to the client's batcher, so that the connections are closed when the client is dropped."""
         self._calls = 0
         self._next_discovery_ns = 0
         self._state = _ProcessState(ReadRouter(self.nodes, self.generator, now_ns), now_ns)
@@ -158,8 +164,11 @@ class RequestExecutor:
         return answer, budget.node
 
     def write_in_order(self, request: WriteRequest, timeout_s: float, *, once: bool = True) -> Steps[NodeReply]:
-        """Execute a write once the earlier writes to its keys have ended."""
-        return self.write_order().run(request, timeout_s, partial(self.write, request, once=once))
+        """Execute a write after the earlier writes to its keys, possibly batched with others."""
+        if once and isinstance(request, (*TRANSACTIONS, Batch)) and (batcher := self.batcher()) is not None:
+            result = yield WaitStep(partial(batcher.submit, request), timeout_s)
+            return result if type(result) is NodeReply else NodeReply(result, self.revision)
+        return (yield from self.write_order().run(request, timeout_s, partial(self.write, request, once=once)))
 
     def write(self, request: WriteRequest, timeout_s: float, *, once: bool = True) -> Steps[NodeReply]:
         """Execute a write now. Raises Undecided if the timeout expires and the write may have happened. After any other
@@ -186,26 +195,51 @@ class RequestExecutor:
                 continue
             started_ns = self.now_ns()
             try:
-                answer = yield from self._send_with_retries(request, write_id, budget)
+                answer = yield from self._send_write(request, write_id, budget)
             except SessionNotFound as error:
                 sessions.forget(write_id.session)
                 if self.now_ns() - started_ns > SESSION_TTL_MS * clock.NS_PER_MS // 2:
-                    raise Undecided(f"the session ended while it was not known how the write did: {error}") from error
+                    raise Undecided(f"the session ended before the outcome of the write was known: {error}") from error
                 # If any attempt had been executed, the session would exist. So none was, and no delayed one will be.
                 if budget.backoff_s() is None:
-                    raise Unavailable(f"the time was over before it could be sent again: {error}") from error
+                    raise Unavailable(f"the call timed out before the write could be resent: {error}") from error
             except BaseException as error:
                 if not isinstance(error, Rejected):
                     sessions.abandon(request, write_id, count)
                 raise
             else:
-                if _has_written(request, answer):
+                if type(request) is not Batch or has_written(answer.result):  # type: ignore[arg-type]
                     sessions.executed(write_id)
                 if type(request) is Batch and Undecided in map(type, answer.result):  # type: ignore[call-overload]
                     sessions.abandon(request, write_id, count)
                 return answer
             finally:
                 sessions.release(write_id)
+
+    def _send_write(self, request: WriteRequest, write_id: WriteId, budget: RetryBudget) -> Steps[NodeReply]:
+        if type(request) is not Batch:
+            return self._send_with_retries(request, write_id, budget)
+
+        def send(part: Request, part_id: WriteId, attempts: Attempts) -> Steps[NodeReply]:
+            return self._send_with_retries(part, part_id, budget, attempts=attempts)
+
+        return BatchSender(request, write_id, send, self.txn_support).run()
+
+    def close_sessions(self) -> Steps[None]:
+        """Close the idle sessions. Later writes open new ones. This gives up quickly, because sessions also expire."""
+        budget = RetryBudget(self, _CLOSE_TIMEOUT_S)
+        for session in self._process_state().sessions.take_idle():
+            for _ in self.nodes.all:
+                if (now_ns := self.now_ns()) >= budget.deadline_ns:
+                    return
+                node = self.nodes.choose(now_ns)
+                try:
+                    yield from self.ports.send(node, CloseSession(session), None, budget.timeout_s(now_ns))
+                    break
+                except VaultError as error:
+                    if error.retry_after_s is None:
+                        break
+                    self.nodes.failed(node, self.now_ns(), now_ns)
 
     def _fence(self, sessions: SessionPool, session: str, lowest: int, budget: RetryBudget) -> Steps[None]:
         """Make the nodes refuse all delayed writes of the session with numbers below `lowest`. Raises Rejected."""
@@ -225,10 +259,17 @@ class RequestExecutor:
             sessions.release(write_id)
 
     def _send_with_retries(
-        self, request: Request, write_id: WriteId | None, budget: RetryBudget, *, is_final: bool = False
+        self,
+        request: Request,
+        write_id: WriteId | None,
+        budget: RetryBudget,
+        *,
+        is_final: bool = False,
+        attempts: Attempts | None = None,
     ) -> Steps[NodeReply]:
         """Send the request to one node after another until it succeeds, fails permanently, or time runs out. With
-        `is_final`, the request is not retried after an attempt whose outcome is unknown.
+        `is_final`, the request is not retried after an attempt whose outcome is unknown. `attempts` is read and
+        updated, for writes that are sent in more than one request.
         """
         now_ns, router = self.now_ns, self._process_state().read_router
         started_ns = now_ns()
@@ -236,9 +277,9 @@ class RequestExecutor:
         if self._calls > _CALLS_BEFORE_DISCOVERY and started_ns >= self._next_discovery_ns:
             yield from self._discover_members(budget)
             started_ns = now_ns()
+        unknown = None if attempts is None else attempts.unknown
         if started_ns >= budget.deadline_ns:
-            raise Unavailable("the time was over before the request was sent")
-        unknown: Unknown | None = None
+            raise undecided(unknown) if unknown else Unavailable("the call timed out before the request was sent")
         node_error: VaultError | None = None
         untrusted: set[NodeEndpoint] = set()
         budget.node = None
@@ -250,12 +291,10 @@ class RequestExecutor:
             try:
                 answer = yield from self.ports.send(node, request, write_id, budget.timeout_s(started_ns))
                 if type(request) is Batch:
-                    _raise_if_retryable(answer)
-                    if unknown is not None:
-                        answer = _with_refusals_undecided(request, answer, unknown)
+                    answer = final_results(request, answer, unknown)
             except VaultError as error:
                 if unknown is not None and write_id is not None and isinstance(error, Unauthorized | Forbidden):
-                    raise Undecided(f"it is not known whether it happened: {unknown}; {error}") from error
+                    raise undecided(unknown, error) from error
                 if error.retry_after_s is None and (error.is_answer or unknown is None):
                     raise
                 self.nodes.failed(node, now_ns(), started_ns)
@@ -263,6 +302,8 @@ class RequestExecutor:
                 if node.rank < 0:
                     self._next_discovery_ns = 0
                 unknown = error if isinstance(error, Unknown) else unknown
+                if attempts is not None:
+                    attempts.unknown = unknown
                 node_error = error if error.is_answer else node_error
                 if isinstance(error, Untrusted):
                     untrusted.add(node)
@@ -271,9 +312,7 @@ class RequestExecutor:
                 pause_s = None if is_final and unknown else budget.backoff_s(_reserve_s(node_error))
                 if pause_s is None:
                     if unknown is not None and (write_id is not None or is_final):
-                        raise Undecided(
-                            _undecided_message("it is not known whether it happened", unknown, node_error)
-                        ) from None
+                        raise undecided(unknown, node_error) from None
                     if node_error is not None and not isinstance(node_error, Unknown):
                         raise node_error from None
                     if unknown is None and type(error) is not Unavailable:
@@ -344,51 +383,6 @@ def _reserve_s(node_error: VaultError | None) -> float:
 def _sequence_count(request: WriteRequest) -> int:
     """Return how many sequence numbers a write uses in its session."""
     return len(request.operations) if isinstance(request, Batch) else 1
-
-
-def _has_written(request: WriteRequest, answer: NodeReply) -> bool:
-    """Return whether a reply proves that the state machine has executed a write of the request. For a batch, this
-    requires at least one successful write, which is recognized by its result being an int.
-    """
-    results: Any = answer.result
-    return type(request) is not Batch or any(isinstance(one, int) for one in results)
-
-
-def _raise_if_retryable(answer: NodeReply) -> None:
-    """Raise the first retryable error among the results of a batch, so that the batch is resent. The node does not
-    repeat the operations that succeeded. If any write has happened or may have, the error is Unknown, so that the
-    refusal of a retry cannot make the batch look as if it had no effect.
-
-    SessionNotFound is raised too: the session exists either for the whole batch or for none of it.
-    """
-    results: Any = answer.result
-    for one in results:
-        if isinstance(one, VaultError) and (one.retry_after_s is not None or isinstance(one, SessionNotFound)):
-            if isinstance(one, SessionNotFound | Unknown) or not any(isinstance(it, int | Unknown) for it in results):
-                raise one
-            raise Unknown(f"a part of the batch was refused: {one}")
-
-
-def _with_refusals_undecided(batch: Batch, answer: NodeReply, unknown: Unknown) -> NodeReply:
-    """Return the reply to a retried batch with each write's Forbidden error replaced by Undecided. The write may have
-    taken effect in an earlier attempt, before the token lost its permission.
-    """
-    results: Any = answer.result
-    return answer._replace(
-        result=[
-            Undecided(f"it is not known whether it happened: {unknown}; {result}")
-            if isinstance(result, Forbidden) and isinstance(operation, SingleWrite)
-            else result
-            for operation, result in zip(batch.operations, results, strict=True)
-        ]
-    )
-
-
-def _undecided_message(message: str, unknown: Unknown, node_error: VaultError | None) -> str:
-    """Build the message for Undecided. It includes the last error that any node returned, which may explain why the
-    attempt on another node timed out.
-    """
-    return f"{message}: {unknown}" + ("" if node_error in (None, unknown) else f"; {node_error}")
 
 
 class RetryBudget:

@@ -7,10 +7,9 @@ several consecutive writes of a key, because a node executes a batch in order.
 A ticket ends with its request, even if the outcome is unknown. sessions.py keeps such a write from taking effect after
 a later one.
 
-Puts, deletes, increments and appends that queue up behind a request are sent together, up to 500 at a time.
-Transactions, `put_many`, explicit batches, values of 64 KiB or more, and calls with different timeouts each need their
-own round trip. A failed write does not block later ones. Reads, lease renewals and writes to other keys never wait, but
-a client's `delete_range` calls run one at a time. `revert` joins the queue once it has computed its preview.
+Writes that queue up behind a request are sent together (`_batching`). A failed write does not block later ones. Reads,
+lease renewals and writes to other keys never wait, but a client's `delete_range` calls run one at a time. `revert`
+joins the queue once it has computed its preview.
 """
 
 from __future__ import annotations
@@ -18,7 +17,6 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
 from typing import Any, TypeVar
 
 from vaultdb.client._core.requests import Batch, DeleteRange, KeyRange, PutMany, Request, SingleWrite, Txn
@@ -34,18 +32,17 @@ _RECHECK_S = 0.2
 """How often a waiting thread checks whether its write may be sent, because an interrupt may have lost its wake-up."""
 
 
-def written_keys(request: Request) -> list[str | None]:
+def written_keys(request: Any) -> list[str | None]:
     """Return the distinct keys that a write may change."""
-    operations: Sequence[Any]
+    if isinstance(request, SingleWrite):
+        return [request.key]
     if type(request) is PutMany:
         return [*request.keys]
-    if type(request) is DeleteRange:
-        return [RANGES]
     if type(request) is Txn:
-        operations = [*request.then, *request.otherwise]
-    else:
-        operations = request.operations if type(request) is Batch else [request]
-    return [*dict.fromkeys([one.key for one in operations if isinstance(one, SingleWrite)])]
+        return [*{one.key: None for one in (*request.then, *request.otherwise) if isinstance(one, SingleWrite)}]
+    if type(request) is Batch:
+        return [*{key: None for one in request.operations for key in written_keys(one)}]
+    return [RANGES] if type(request) is DeleteRange else []
 
 
 def waited_too_long() -> Unavailable:
@@ -58,7 +55,7 @@ class Ticket:
     """
 
     keys: Sequence[str | None] = ()
-    queue: object = None
+    queue: Any = None
     """The batch queue through which the call is sent, if any."""
     deadline_ns: int | None = None
     """The time at which the call times out. It is set only if the call has to wait for an earlier one."""
@@ -186,17 +183,32 @@ class WriteOrder:
         """Return `timeout_s`, less the time that the call has waited for earlier writes."""
         return timeout_s if ticket.deadline_ns is None else (ticket.deadline_ns - self._now_ns()) / NS_PER_S
 
-    def followers(self, batch: Sequence[Ticket]) -> Iterator[Any]:
-        """Yield the writes that are queued directly behind those in `batch` and can be sent with them.
+    def is_next(self, ticket: Ticket) -> bool:
+        """Return whether all earlier writes to the keys of a waiting write have ended."""
+        return all(next(one for one in self._tickets[key] if not one.has_ended) is ticket for key in ticket.keys)
 
-        Each write in `batch` must have a single key, and be at the front of that key's queue. The caller must hold
-        `lock`.
+    def followers(self, batch: Sequence[Ticket], may_join: Callable[[Ticket], bool]) -> Iterator[Any]:
+        """Yield the waiting writes that can be appended to `batch`, in order. Those are the writes that `may_join`
+        accepts, and that wait only for writes in `batch` or for writes that were yielded before them.
+
+        The caller must hold `lock`.
         """
-        for first in batch:
-            for ticket in islice(self._tickets[first.keys[0]], 1, None):
-                if not ticket.has_ended:
-                    if ticket.queue is not first.queue:
-                        break
+        included, members = [*batch], {*batch}
+        positions: dict[str | None, int] = {}
+
+        def first_left(key: str | None) -> Ticket | None:
+            tickets = self._tickets.get(key, ())
+            for position in range(positions.get(key, 0), len(tickets)):
+                if (ticket := tickets[position]) not in members and not ticket.has_ended:
+                    positions[key] = position
+                    return ticket
+            return None
+
+        for earlier in included:  # The list grows meanwhile.
+            for ticket in dict.fromkeys(map(first_left, earlier.keys)):
+                if ticket is not None and may_join(ticket) and all(first_left(key) is ticket for key in ticket.keys):
+                    included.append(ticket)
+                    members.add(ticket)
                     yield ticket
 
     def finish(self, tickets: Sequence[Ticket]) -> None:

@@ -8,12 +8,13 @@ names the argument.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from decimal import Decimal
 from numbers import Real
 from operator import index
 from types import MappingProxyType
 from typing import Any, Literal, NamedTuple, SupportsIndex
 
-from vaultdb import limits
+from vaultdb import decimals, limits
 from vaultdb.errors import BadRequest, TooLarge, shown
 
 
@@ -150,10 +151,17 @@ class Delete(NamedTuple):
 
 
 class Increment(NamedTuple):
+    """The three numbers are either all integers or all decimals, and the sum has the same type."""
+
     key: str
-    by: int = 1
-    min: int | None = None
-    max: int | None = None
+    by: int | Decimal = 1
+    min: int | Decimal | None = None
+    max: int | Decimal | None = None
+
+    def amounts(self) -> dict[str, int | str]:
+        """Return the given numbers by name, as they are sent. A node recognizes a decimal by its exponent."""
+        given = {"by": self.by, "min": self.min, "max": self.max}
+        return {name: f"{one:e}" if isinstance(one, Decimal) else one for name, one in given.items() if one is not None}
 
 
 class Append(NamedTuple):
@@ -177,15 +185,28 @@ class DeleteRange(NamedTuple):
     limit: int = limits.COMMAND_OPERATIONS_MAX
 
 
+class RangeState(NamedTuple):
+    """What a scan found: the number of keys, and a revision after which none of them was written. If `span` has both a
+    prefix and a start or end, it is their intersection.
+    """
+
+    span: KeyRange
+    keys: int
+    revision: int
+
+    def bounds(self) -> dict[str, str]:
+        return {name: bound for name, bound in self.span._asdict().items() if bound} or {"prefix": ""}
+
+
 class Comparison(NamedTuple):
-    """A condition of a transaction. `what` is "revision", "value", "number" or "exists"."""
+    """A condition of a transaction. `what` is "revision", "value", "number", "exists" or "range"."""
 
     key: str
     what: str
     relation: str
     operand: Any
     """What the key is compared with: an int for "revision", bytes for "value", a decimal number as a str for "number",
-    and a bool for "exists".
+    a bool for "exists", and a RangeState for "range".
 
     For "value", this is the program's own object until the client encodes it with the codec.
     """
@@ -217,10 +238,15 @@ class PutMany(NamedTuple):
         return Txn((), puts)
 
 
+TRANSACTIONS = (Txn, PutMany)
+
+
 class Batch(NamedTuple):
     """Independent operations, each of which succeeds or fails by itself."""
 
-    operations: Sequence[Operation]
+    operations: Sequence[Operation | Txn | PutMany]
+    boundaries: Sequence[int] = ()
+    """If the batch combines several calls, the position at which each one ends. It may be split there."""
 
 
 class GrantLease(NamedTuple):
@@ -250,11 +276,15 @@ class KeepSession(NamedTuple):
     session: str
 
 
+class CloseSession(NamedTuple):
+    session: str
+
+
 ReadRequest = Get | GetMany | ScanPage | WatchRequest | ListMembers | CheckHealth | HistoryRequest
 WriteRequest = SingleWrite | DeleteRange | Txn | PutMany | Batch | GrantLease | KeepLease | RevokeLease | OpenSession
-SingleRequest = SingleWrite | GetMany
+SingleRequest = SingleWrite | Txn | PutMany | Batch | GetMany
 """The requests that can be batched automatically."""
-Request = ReadRequest | WriteRequest | KeepSession
+Request = ReadRequest | WriteRequest | KeepSession | CloseSession
 
 
 class WriteId(NamedTuple):
@@ -294,7 +324,7 @@ class TxnReply(NamedTuple):
     results: Sequence[Result]
 
 
-Result = KeyState | int | bool
+Result = KeyState | int | Decimal | bool
 """The result of one operation. A get returns a KeyState, a put the revision, and an increment the new value. An Append
 or Last returns the number of the newest entry under its prefix. A delete returns whether the key existed.
 """
@@ -327,7 +357,7 @@ class NodeReply(NamedTuple):
     HistoryRequest           the JSON document
     SingleWrite              Result
     Txn, PutMany             TxnReply
-    Batch                    for each operation, a Result or an error
+    Batch                    for each operation, a Result, the NodeReply of a transaction, or an error
     DeleteRange              the number of deleted keys, and whether more remain
     GrantLease, OpenSession  the id
     ListMembers              MemberList
@@ -409,14 +439,25 @@ def value_of(value: object) -> bytes:
     return bytes(value)
 
 
-def increment_of(key: object, by: SupportsIndex, min: SupportsIndex | None, max: SupportsIndex | None) -> Increment:
-    """Build an increment from any integer types, including NumPy's. Raises BadRequest or TooLarge."""
+def increment_of(key: object, by: Any, min: Any, max: Any) -> Increment:
+    """Build an increment from any integer types, including NumPy's. If one of the numbers is a Decimal, the increment
+    is decimal. Raises BadRequest or TooLarge.
+    """
+    is_decimal = isinstance(by, Decimal) or isinstance(min, Decimal) or isinstance(max, Decimal)
+    convert = _decimal_of if is_decimal else index
     try:
         return Increment(
-            key_of(key), index(by), None if min is None else index(min), None if max is None else index(max)
+            key_of(key), convert(by), None if min is None else convert(min), None if max is None else convert(max)
         )
     except TypeError as error:
-        raise BadRequest(f"by, min and max are whole numbers, not {by!r}, {min!r} and {max!r}") from error
+        raise BadRequest(f"by, min and max are whole numbers or Decimals, not {by!r}, {min!r} and {max!r}") from error
+
+
+def _decimal_of(given: Decimal | SupportsIndex) -> Decimal:
+    number = given if isinstance(given, Decimal) else Decimal(index(given))
+    if decimals.fixed_point(number) is None:
+        raise BadRequest(f"{number!s:.60} is not a finite number of at most {decimals.BYTES_MAX} characters")
+    return number
 
 
 def integer_of(what: str, given: SupportsIndex, least: int | None = None) -> int:

@@ -8,7 +8,7 @@ from vaultdb.runtime.clock import NS_PER_S
 
 LOGGER = "vaultdb.client"
 """The name of the logger. Python writes its warnings to standard error unless the program configures `logging`."""
-_QUIET_S = 2.0
+QUIET_S = 2.0
 """Shorter waits are not logged, because an ordinary leader election takes less time than this."""
 _INTERVAL_S = 10.0
 
@@ -23,7 +23,7 @@ class RetryLog:
         """Log why a call is being retried, unless it started recently, its deadline has passed, or a warning was just
         logged.
         """
-        if now_ns - started_ns < _QUIET_S * NS_PER_S or now_ns < self._next_ns or deadline_ns <= now_ns:
+        if now_ns - started_ns < QUIET_S * NS_PER_S or now_ns < self._next_ns or deadline_ns <= now_ns:
             return
         self._next_ns = now_ns + int(_INTERVAL_S * NS_PER_S)
         left_s = (deadline_ns - now_ns) / NS_PER_S

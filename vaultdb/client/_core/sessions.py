@@ -2,7 +2,7 @@
 
 A WriteId is a session and a sequence number in it. The numbers of a session's unanswered writes must lie within
 limits.SESSION_WINDOW. A slow write would therefore block later ones, so those continue in another session, which is
-kept for reuse. The server expires a session some time after its last write; it need not be closed.
+kept for reuse. If a session is not closed, the server expires it some time after its last write.
 
 A write that the client has abandoned without learning its outcome may still be on its way. A node refuses it once the
 session has executed a command whose `lowest` is above the write's numbers. Such a command is a *fence*. A later write
@@ -106,6 +106,20 @@ class SessionPool:
         with self._lock:
             self._sessions = [one for one in self._sessions if one.id != session]
             self._abandoned.pop(session, None)
+
+    def take_idle(self) -> list[str]:
+        """Remove and return the sessions whose writes all have a known outcome, so that they can be closed."""
+        with self._lock:
+            if self._is_claiming:
+                return []
+            self._is_claiming = True
+            try:
+                self._apply_releases()
+                idle = [one.id for one in self._sessions if not one.pending and one.id not in self._abandoned]
+                self._sessions = [one for one in self._sessions if one.id not in idle]
+                return idle
+            finally:
+                self._is_claiming = False
 
     def abandon(self, request: WriteRequest, write_id: WriteId, count: int) -> None:
         """Record that a write, which uses `count` sequence numbers, may still take effect."""

@@ -76,9 +76,8 @@ class SleepStep(NamedTuple):
 
 
 class WaitStep(NamedTuple):
-    """An I/O operation that pauses a write until the same client's earlier writes to its keys have ended, or for at
-    most `timeout_s`. This keeps writes in the order of their calls. The function `wait` blocks in Client, and returns
-    an awaitable in AsyncClient.
+    """An I/O operation that waits for other calls of the same client, such as earlier writes to the same key or the
+    sender of a shared batch. The function `wait` blocks in Client, and returns an awaitable in AsyncClient.
     """
 
     wait: Callable[[float], Any]

@@ -133,9 +133,11 @@ class BlockingConnection:
         """Shut the connection down from another thread, which wakes the thread that is reading from it."""
         if self._generation != forks.generation:  # in a forked child, this would shut down the parent's connection too
             return
+        # SSLSocket.shutdown would also discard the TLS state, so use the plain socket class. That of eventlet has no
+        # such method, and wraps a plain socket in `fd` instead.
+        kind = socket.socket if hasattr(socket.socket, "shutdown") else socket.SocketType
         with contextlib.suppress(OSError):
-            # SSLSocket.shutdown would also discard the TLS state
-            socket.socket.shutdown(self.sock, socket.SHUT_RDWR)
+            kind.shutdown(getattr(self.sock, "fd", self.sock), socket.SHUT_RDWR)
 
 
 def _open_socket(port: NodePort, trust: Trust | None, timeout_s: float) -> socket.socket:

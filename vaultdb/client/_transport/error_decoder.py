@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from vaultdb.client._transport.in_memory import UNDECIDED
-from vaultdb.errors import Compacted, PreconditionFailed, Rejected, Undecided, Unknown, VaultError
+from vaultdb.errors import Compacted, PreconditionFailed, Rejected, Unauthorized, Undecided, Unknown, VaultError
 
 
 def _subclasses(tree: type[VaultError]) -> Iterator[type[VaultError]]:
@@ -55,6 +55,8 @@ def decode_http_error(status: int, document: Mapping[str, Any], retry_after: str
 
     Raises KeyError if the document was not written by a node.
     """
+    if document.get("token_refused"):  # The node throttles failed logins, but waiting cannot make the token valid.
+        status, document, retry_after = Unauthorized.http_status, {**document, "code": Unauthorized.code}, None
     retry_after_s = None
     if retry_after is not None:
         retry_after_s = int(retry_after) if retry_after.isascii() and retry_after.isdigit() else 1

@@ -9,16 +9,19 @@ import json
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping, Sequence
+from decimal import Decimal
 from itertools import takewhile
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 from vaultdb import limits
 from vaultdb.client._core.requests import (
+    TRANSACTIONS,
     Append,
     Batch,
     Bounded,
     CheckHealth,
+    CloseSession,
     Comparison,
     Delete,
     DeleteRange,
@@ -26,6 +29,7 @@ from vaultdb.client._core.requests import (
     GetMany,
     GrantLease,
     HistoryRequest,
+    Increment,
     KeepLease,
     KeepSession,
     KeyRange,
@@ -159,9 +163,15 @@ def _watch(request: WatchRequest) -> _RequestParts:
     return _RequestParts("GET", target)
 
 
-def _txn(request: Txn) -> _RequestParts:
+def _txn(request: Txn) -> Document:
     document = {"compare": [_compare(one) for one in request.compare], "then": [*map(_operation, request.then)]}
-    return _post("/txn", document | {"else": [*map(_operation, request.otherwise)]})
+    return document | {"else": [*map(_operation, request.otherwise)]}
+
+
+def _batch_item(one: Operation | Txn | PutMany) -> Document:
+    if isinstance(one, PutMany):
+        one = one.txn()
+    return {"txn": _txn(one)} if isinstance(one, Txn) else _operation(one)
 
 
 def _post(target: str, document: Document) -> _RequestParts:
@@ -169,6 +179,8 @@ def _post(target: str, document: Document) -> _RequestParts:
 
 
 def _compare(one: Comparison) -> Document:
+    if one.what == "range":
+        return {**one.operand.bounds(), "count": one.operand.keys, "unchanged_since": one.operand.revision}
     document: Document = {"key": one.key}
     if isinstance(one.operand, bytes):
         document["value_base64"] = b64encode(one.operand).decode()
@@ -180,6 +192,8 @@ def _compare(one: Comparison) -> Document:
 def _operation(one: Operation) -> Document:
     if isinstance(one, Get):
         return {"get": one.key}
+    if isinstance(one, Increment):
+        return {"increment": one.key, **one.amounts()}
     fields = _present(one._asdict())
     document = {type(one).__name__.lower(): fields.pop("key")}
     if isinstance(one, Put | Append):
@@ -199,12 +213,13 @@ _ENCODERS: dict[type, Callable[[Any], _RequestParts]] = {
     DeleteRange: lambda request: _RequestParts(
         "DELETE", _target("/keys", **_range(request.range), limit=request.limit)
     ),
-    Txn: _txn,
-    Batch: lambda request: _post("/batch", {"operations": [*map(_operation, request.operations)]}),
+    Txn: lambda request: _post("/txn", _txn(request)),
+    Batch: lambda request: _post("/batch", {"operations": [*map(_batch_item, request.operations)]}),
     GrantLease: lambda request: _post("/lease", {"ttl_ms": request.ttl_ms}),
     KeepLease: lambda request: _RequestParts("POST", f"/lease/{quote(request.lease, safe='')}/keepalive"),
     RevokeLease: lambda request: _RequestParts("DELETE", f"/lease/{quote(request.lease, safe='')}"),
     KeepSession: lambda request: _RequestParts("POST", f"/session/{request.session}/keepalive"),
+    CloseSession: lambda request: _RequestParts("DELETE", f"/session/{request.session}"),
     OpenSession: lambda request: _post("/session", {"ttl_ms": request.ttl_ms})._replace(
         headers=f"Idempotency-Key: {request.key}\r\n"
     ),
@@ -308,13 +323,15 @@ def _result(operation: Operation, document: Document) -> Result:
     if isinstance(operation, Delete):
         return bool(document["deleted"])
     name = "revision" if isinstance(operation, Put) else "number" if isinstance(operation, Append | Last) else "value"
-    number: int = document[name]
-    return number
+    number: int | str = document[name]
+    return Decimal(number) if isinstance(number, str) else number
 
 
-def _batch_result(operation: Operation, document: Document) -> Result | VaultError:
+def _batch_result(operation: Operation | Txn | PutMany, document: Document) -> Result | NodeReply | VaultError:
     """Decode the result or error of one operation in a batch."""
     if document["status"] < 300:
+        if isinstance(operation, TRANSACTIONS):
+            return NodeReply(_result_of(_wire_form(operation), document), document["revision"])
         return _result(operation, document)
     if document["code"] == "not_found" and isinstance(operation, Get):
         return KeyState(None, 0)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from decimal import Decimal
 from itertools import chain, islice, repeat
 from typing import Any
 
@@ -15,9 +16,11 @@ import hiredis
 
 from vaultdb.client._core.requests import (
     NATIVE_CURSOR,
+    TRANSACTIONS,
     Append,
     Batch,
     Bounded,
+    CloseSession,
     Comparison,
     Delete,
     DeleteRange,
@@ -110,7 +113,7 @@ def _operation(one: Operation) -> Words:
             return "PUT", key, value
         return "PUT", key, value, *_options(TTL=ttl_ms, LEASE=lease, IF=if_revision)
     if type(one) is Increment:
-        return "INCREMENT", one.key, *_options(BY=one.by, MIN=one.min, MAX=one.max)
+        return "INCREMENT", one.key, *_options(**one.amounts())
     if type(one) is Delete:
         return "DELETE", one.key, *_options(IF=one.if_revision)
     if type(one) is Append:
@@ -121,7 +124,7 @@ def _operation(one: Operation) -> Words:
 
 
 def _options(**options: Any) -> Iterator[Any]:
-    return chain.from_iterable((name, value) for name, value in options.items() if value is not None)
+    return chain.from_iterable((name.upper(), value) for name, value in options.items() if value is not None)
 
 
 def _single_command(one: Operation) -> Words:
@@ -139,6 +142,8 @@ def _goes_as_batch(request: Request | Operation) -> bool:
 
 
 def _compare(one: Comparison) -> Words:
+    if one.what == "range":
+        return "UNCHANGED", *_options(**one.operand.bounds(), count=one.operand.keys, since=one.operand.revision)
     if one.what == "exists":
         return "EXISTS" if one.operand else "MISSING", one.key
     operand = int(one.operand) if one.what == "revision" else one.operand
@@ -155,6 +160,13 @@ def _put_many(request: PutMany) -> Words:
     if request.ttl_ms is not None or request.lease is not None:
         return _txn(request.txn())
     return "VAULT.TXN", "THEN", *chain.from_iterable(zip(repeat("PUT"), request.keys, request.values, strict=False))
+
+
+def _batch_item(one: Operation | Txn | PutMany) -> Words:
+    if not isinstance(one, TRANSACTIONS):
+        return _operation(one)
+    _, *arguments = _ENCODERS[type(one)](one)
+    return "TXN", len(arguments), *arguments
 
 
 def _get_many(request: GetMany) -> Words:
@@ -176,11 +188,12 @@ _ENCODERS: dict[type, Callable[[Any], Words]] = {
     ),
     Txn: _txn,
     PutMany: _put_many,
-    Batch: lambda request: ("VAULT.BATCH", *chain.from_iterable(map(_operation, request.operations))),
+    Batch: lambda request: ("VAULT.BATCH", *chain.from_iterable(map(_batch_item, request.operations))),
     GrantLease: lambda request: ("VAULT.LEASE", "GRANT", request.ttl_ms),
     KeepLease: lambda request: ("VAULT.LEASE", "KEEP", request.lease),
     RevokeLease: lambda request: ("VAULT.LEASE", "REVOKE", request.lease),
     KeepSession: lambda request: ("VAULT.SESSION", "KEEP", request.session),
+    CloseSession: lambda request: ("VAULT.SESSION", "CLOSE", request.session),
     OpenSession: lambda request: ("VAULT.IDEMPOTENT", request.key, "VAULT.SESSION", "OPEN", request.ttl_ms),
 }
 
@@ -233,11 +246,15 @@ def _txn_result(request: Txn, reply: Sequence[Any]) -> NodeReply:
 
 def _batch_of(request: Batch, reply: Sequence[Any]) -> NodeReply:
     results = islice(reply, 1, None)
-    result = [
-        one if isinstance(one, VaultError) else _result(operation, one)
-        for operation, one in zip(request.operations, results, strict=True)
-    ]
-    return NodeReply(result, reply[0])
+    return NodeReply([_batch_result(*one) for one in zip(request.operations, results, strict=True)], reply[0])
+
+
+def _batch_result(operation: Operation | Txn | PutMany, result: Any) -> Result | NodeReply | VaultError:
+    if isinstance(result, VaultError):
+        return result
+    if isinstance(operation, TRANSACTIONS):
+        return _DECODERS[type(operation)](operation, result)
+    return _result(operation, result)
 
 
 def _result(operation: Operation, result: Any) -> Result:
@@ -245,8 +262,8 @@ def _result(operation: Operation, result: Any) -> Result:
         return KeyState(None, 0) if result is None else KeyState(result[0], result[1])
     if type(operation) is Delete:
         return bool(result)
-    number: int = result
-    return number
+    number: int | bytes = result
+    return Decimal(number.decode()) if isinstance(number, bytes) else number
 
 
 def _id_of(_request: Request, reply: Sequence[Any]) -> NodeReply:
@@ -259,7 +276,7 @@ _DECODERS: dict[type, Callable[[Any, Any], NodeReply]] = {
     ScanPage: _page_of,
     Put: lambda _, revision: NodeReply(revision, revision),
     Delete: lambda _, reply: NodeReply(bool(reply[1]), reply[0]),
-    Increment: lambda _, reply: NodeReply(reply[1], reply[0]),
+    Increment: lambda request, reply: NodeReply(_result(request, reply[1]), reply[0]),
     Append: lambda _, reply: NodeReply(reply[1], reply[0]),
     DeleteRange: lambda _, reply: NodeReply((reply[1], bool(reply[2])), reply[0]),
     Txn: _txn_result,
@@ -269,6 +286,7 @@ _DECODERS: dict[type, Callable[[Any, Any], NodeReply]] = {
     KeepLease: _id_of,
     RevokeLease: _id_of,
     KeepSession: _id_of,
+    CloseSession: _id_of,
     OpenSession: _id_of,
 }
 
