@@ -4,7 +4,7 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 
-.PHONY: run demo help check test test-long chaos bench docs dist deb lock clean tools
+.PHONY: run demo help check test test-long test-release chaos bench docs dist deb lock clean tools release-tools
 
 run: $(VENV)/run.stamp ## start a local cluster of five nodes
 	$(BIN)/python launcher.py
@@ -13,14 +13,14 @@ demo: $(VENV)/run.stamp ## trade on real prices while the leader is killed, and 
 	$(BIN)/python launcher.py demo
 
 help: ## list these targets
-	@sed -n 's/^\([a-z-]*\):.* ## /\1:/p' Makefile | awk -F: '{ printf "make %-10s %s\n", $$1, $$2 }'
+	@sed -n 's/^\([a-z-]*\):.* ## /\1:/p' Makefile | awk -F: '{ printf "make %-13s %s\n", $$1, $$2 }'
 	@echo
 	@echo "$(BIN)/python -m bench             lists all benchmarks and fault campaigns"
 	@echo "$(BIN)/python -m tests.simulation  runs simulated clusters with random faults"
 	@echo "$(BIN)/python -m tests.fuzzing     fuzzes the parsers"
 
-# `test` takes about five minutes on two shared cores, needs no root and installs nothing outside .venv. `test-long` has
-# the tests with the marker `long`; tests/conftest.py says which those are.
+# `test` takes about five minutes on two shared cores, needs no root and installs nothing outside .venv. `test-long` and
+# `test-release` share the tests with the marker `long`; tests/conftest.py says which those are.
 # There are more workers than cores, because many tests wait for real processes. With still more, the nodes of the long
 # tests would get too little processor time to meet their deadlines. Bytecode is cached even if the environment disables
 # that, or every new process would compile what it imports.
@@ -29,19 +29,25 @@ test: WORKERS ?= 4
 test: $(VENV)/dev.stamp ## run the quick tests, including real clusters
 	$(PYTEST) -m "not long"
 
-test-long: WORKERS ?= 3
-test-long: tools ## run the long tests (root)
-	$(PYTEST) -m long
+test-long test-release: WORKERS ?= 3
+test-long: tools ## run the long tests of real clusters, security, the browser and earlier releases (root)
+	$(PYTEST) -m "long and not release"
+
+# TESTS=<files or folders> runs a part.
+test-release: release-tools ## run the tests of packaging, third-party servers and the fault campaigns (root)
+	$(PYTEST) -m release $(TESTS)
 
 # The Debian packages that long tests need, as program:package or file:package. They are installed if the user is root.
 PACKAGES = chromium:chromium strace:strace mkfs.ext4:e2fsprogs ip:iproute2 nft:nftables tcpdump:tcpdump \
-  redis-cli:redis-tools cc:gcc /usr/include/hiredis/hiredis.h:libhiredis-dev debootstrap:debootstrap \
-  promtool:prometheus nginx:nginx haproxy:haproxy apache2:apache2 npm:npm go:golang-go javac:default-jdk-headless \
-  ping:iputils-ping spin:spin httpie:httpie
-ENVIRONMENTS = $(foreach name,libraries lowest lowest-client typescript,$(VENV)/$(name)/stamp)
-# Scripts are compared with Valkey 9: the valkey-server on the PATH, or else conda-forge's, if micromamba is installed.
-tools: $(ENVIRONMENTS) ## install what the long tests need (root)
+  redis-cli:redis-tools cc:gcc /usr/include/hiredis/hiredis.h:libhiredis-dev npm:npm go:golang-go \
+  javac:default-jdk-headless ping:iputils-ping httpie:httpie
+RELEASE_PACKAGES = debootstrap:debootstrap promtool:prometheus nginx:nginx haproxy:haproxy apache2:apache2 spin:spin
+tools: $(VENV)/typescript/stamp ## install what the long tests need (root)
 	@packaging/install_tools.sh $(PACKAGES)
+
+# Scripts are compared with Valkey 9: the valkey-server on the PATH, or else conda-forge's, if micromamba is installed.
+release-tools: tools $(foreach name,libraries lowest lowest-client,$(VENV)/$(name)/stamp)
+	@packaging/install_tools.sh $(RELEASE_PACKAGES)
 	@valkey-server --version 2>/dev/null | grep -q ' v=9\.' || test -x $(VENV)/valkey/bin/valkey-server \
 	  || micromamba create --quiet --yes --prefix $(CURDIR)/$(VENV)/valkey --channel conda-forge valkey-server=9.1 \
 	  || echo "MISSING, so scripts will NOT be compared with Valkey: valkey-server 9, or micromamba to install it"
@@ -68,8 +74,9 @@ check: $(VENV)/dev.stamp ## run the linter, the formatter's check and the type c
 
 # See docs/measurements/reliability.md. SEED=<number> repeats the faults of an earlier run.
 SEED ?=
+MINUTES ?=
 chaos: $(VENV)/dev.stamp ## run clients and all kinds of faults at once, and check every reply (root)
-	$(BIN)/python -m bench chaos $(if $(SEED),--seed $(SEED))
+	$(BIN)/python -m bench chaos $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES))
 
 # FULL=1 runs all workloads on a million keys. COMPARE=<commit> compares with that version instead of etcd and Redis.
 # PAGE=docs/measurements/benchmarks.md writes the result there. COMPILED=1 measures the compiled build.

@@ -1,7 +1,8 @@
 """Shared setup for all tests, and the rules for writing one.
 
 - Mark a test `long` if it needs root or a system package, or if it costs more than a few seconds of processor time, as
-  starting a cluster of its own does. `make test` runs all the others.
+  starting a cluster of its own does. `make test` runs all the others. `_RELEASE_TESTS` lists the long tests that only
+  `make test-release` runs.
 - Tests run in parallel and on busy machines. Wait for a condition (`processes.wait_until`), not for a fixed time, and
   do not assert how long something takes. If something must not expire early, give it a timeout that no test reaches.
 - A busy machine may cause an election at any moment. A test that cannot tolerate one must wait until the cluster is
@@ -34,7 +35,31 @@ from vaultdb.runtime import logs
 from vaultdb.supervisor.ownership import make_private_dir
 
 _LONG_FIXTURES = {"browser", "valkey_port"}
-"""Fixtures that need a program which only `make test-long` installs."""
+"""Fixtures that need a program which only `make tools` installs."""
+_RELEASE_FIXTURES = {"valkey_port", "s3"}
+_RELEASE_TESTS = (
+    # Packages, images, the compiled build and the lowest versions.
+    "tests/packaging/",
+    "tests/launcher/test_environment.py",
+    "tests/launcher/test_installed.py",
+    # Third-party servers and libraries.
+    "tests/resp/test_libraries.py",
+    "tests/resp/test_import.py",
+    "tests/documentation/test_languages.py",
+    "tests/system/test_proxies.py",
+    # The campaigns and their tools.
+    "tests/bench/",
+    "tests/fuzzing/",
+    "tests/simulation/",
+    *(
+        f"tests/system/test_{name}.py"
+        for name in (
+            "byte_flips", "disk_faults", "exactly_once", "leader_faults", "nemesis", "night", "operations", "power_cut",
+            "process_kills", "redis_lock", "watch_events", "watched_counter",
+        )
+    ),
+)  # fmt: skip
+"""The long tests in these folders and files, and those with one of `_RELEASE_FIXTURES`, get the marker `release`."""
 _WAITING_SHARE = 0.8
 """The files that wait for real processes are spread over this first part of the queue."""
 
@@ -48,11 +73,12 @@ hypothesis.settings.register_profile("patient", deadline=None, suppress_health_c
 hypothesis.settings.load_profile("patient")
 
 
-def pytest_configure() -> None:
+def pytest_configure(config: pytest.Config) -> None:
     """Replace ignored signals with handlers that do nothing, so that the programs that tests start still receive them.
 
     A shell may ignore these signals in background jobs. Unlike SIG_IGN, a handler is not inherited by a new program.
     """
+    config.addinivalue_line("markers", "release: a long test that only `make test-release` runs")
     for number in (signal.SIGINT, signal.SIGHUP):
         if signal.getsignal(number) == signal.SIG_IGN:
             signal.signal(number, lambda *_: None)
@@ -84,13 +110,16 @@ def _compile_share(root: Path) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
-    """Mark the tests that need a browser or Valkey as long, and order the tests that `-m` has selected."""
+    """Add the markers `long` and `release`, and order the tests that `-m` has selected."""
     root = str(config.rootpath)
     for item in items:
         if root in item.nodeid:
             raise pytest.UsageError(f"{item.nodeid}: a test's name must be the same in every checkout, so give `ids`")
-        if not _LONG_FIXTURES.isdisjoint(getattr(item, "fixturenames", ())):
+        fixtures = set(getattr(item, "fixturenames", ()))
+        if fixtures & _LONG_FIXTURES:
             item.add_marker("long")
+        if item.get_closest_marker("long") and (fixtures & _RELEASE_FIXTURES or item.nodeid.startswith(_RELEASE_TESTS)):
+            item.add_marker("release")
     yield
     items[:] = _scheduled(items)
 

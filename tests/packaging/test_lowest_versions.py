@@ -1,4 +1,4 @@
-"""Both packages work with the lowest versions that they allow. `make test-long` installs those."""
+"""Both packages work with the lowest versions that they allow. `make test-release` installs those."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.processes import PATIENCE_S
 
 PYTHON, CLIENT_PYTHON = (Path(sys.prefix) / name / "bin" / "python" for name in ("lowest", "lowest-client"))
 installed = pytest.mark.skipif(
-    not (PYTHON.exists() and CLIENT_PYTHON.exists()), reason="`make test-long` installs the lowest versions"
+    not (PYTHON.exists() and CLIENT_PYTHON.exists()), reason="`make test-release` installs the lowest versions"
 )
 
 

@@ -28,6 +28,6 @@ def node() -> Iterator[LocalCluster]:
 def valkey_port() -> Iterator[int]:
     program = find_valkey()
     if program is None:
-        pytest.skip("scripts are NOT compared with Valkey 9, which `make test-long` installs")
+        pytest.skip("scripts are NOT compared with Valkey 9, which `make test-release` installs")
     with redis_server(program) as port:
         yield port

@@ -1,6 +1,6 @@
 """Runs typical programs for popular Redis-based libraries. Each must print the same with VaultDB as with redis-server.
 
-`make test-long` installs the libraries in a separate environment. The output must not depend on timing, so keys and
+`make test-release` installs the libraries in a separate environment. The output must not depend on timing, so keys and
 locks last for an hour, and the libraries' timeouts are switched off.
 """
 
@@ -27,7 +27,7 @@ pytestmark = [
     pytest.mark.system,
     pytest.mark.long,
     pytest.mark.skipif(PROGRAM is None, reason="needs Debian's redis-tools"),
-    pytest.mark.skipif(not PYTHON.exists(), reason="`make test-long` installs the libraries"),
+    pytest.mark.skipif(not PYTHON.exists(), reason="`make test-release` installs the libraries"),
 ]
 
 
