@@ -2,6 +2,7 @@
 
 server          the process and its polling loop; start reading here
 collector       the current state of the cluster, updated by each poll
+archive_summary the last known state of the archive
 events          the event log
 load            latency percentiles and error rates
 history         a week of chart data and availability

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from monitor import limits
+from monitor.archive_summary import ArchiveSummary, summarize
 from monitor.events import FIRST_VERSION, EventDetails, EventKind, EventLevel, EventLog, changes_between
 from monitor.history import ChartHistory, ChartSample, NodeFigures
 from monitor.load import LoadMeter
@@ -161,6 +162,7 @@ class Collector:
         self._observer = Observer.for_this_process("the monitor", tokens.describe_source(config.security.token_file))
         self.poll_ms = max(config.monitor.poll_ms, limits.POLL_MS_MIN)
         self.nodes = [TrackedNode(address) for address in config.nodes]
+        self.archive: ArchiveSummary | None = None
         self.version = 0
         self.nodes_version = 0
         """The value of the update counter `version` when the list of nodes last changed. A browser that was last
@@ -241,6 +243,7 @@ class Collector:
         )
         self.tracker.update(evaluate(self.cluster), wall_ms, self.cluster.unresponsive, is_complete=is_complete)
         self.history.record_availability(wall_ms, accepts=self.cluster.accepts_writes)
+        self.archive = summarize(self.cluster, self.archive)
         self._update_leader(now_ns)
         for finding in self.tracker.started:
             text = finding.message(wall_ms)

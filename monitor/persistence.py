@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from monitor import limits, silences
 from monitor.alerts import notifications
+from monitor.archive_summary import ArchiveSummary
 from monitor.collector import Collector, LeaderInfo
 from monitor.events import EventDetails, EventKind, EventLevel, MonitorEvent
 from monitor.history import ChartSample, HistoryBucket
@@ -32,10 +33,11 @@ KEPT_MS = {
 
 @dataclass(frozen=True, slots=True)
 class LastObservation:
-    """The time of the last saved poll, and the last known leader."""
+    """The time of the last saved poll, and the last known leader and state of the archive."""
 
     at_ms: int
     leader: LeaderInfo | None
+    archive: ArchiveSummary | None = None
 
 
 class StatePersister:
@@ -50,6 +52,7 @@ class StatePersister:
         """The version of the monitor's state up to which all changes have been passed to the store."""
         last = next(iter(store.load(LAST, LastObservation)), None)
         collector.restore(store.load(SAMPLES, ChartSample), None if last is None else last.leader)
+        collector.archive = None if last is None else last.archive
         # If the file cannot be opened now, it may be later. Numbering from `now_ms` keeps new events from overwriting
         # those in it.
         collector.events.restore(store.load(EVENTS, MonitorEvent), after=now_ms if store.fault else 0)
@@ -84,7 +87,7 @@ class StatePersister:
                 store.put(SAMPLES, f"{sample.at_ms:015}", sample.at_ms, sample, soon=False)
             for step in collector.history.newest():
                 store.put(f"step {step.step_ms}", f"{step.at_ms:015}", step.at_ms, step, soon=False)
-            store.put(LAST, "", now_ms, LastObservation(now_ms, collector.last_leader), soon=False)
+            store.put(LAST, "", now_ms, LastObservation(now_ms, collector.last_leader, collector.archive), soon=False)
         self._version = collector.version
 
 

@@ -19,6 +19,7 @@ overwritten keys more than once.
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from typing import Any
 
 from monitor import limits
@@ -27,7 +28,7 @@ from monitor.events import MonitorEvent
 from monitor.history import ChartSample, NodeFigures, describe_availability
 from vaultdb.health.findings import Finding, Severity
 from vaultdb.health.node_status import PeerLink, ProcessInfo
-from vaultdb.health.rules import archive, availability
+from vaultdb.health.rules import availability
 from vaultdb.runtime.clock import NS_PER_MS
 
 
@@ -44,7 +45,7 @@ def report(collector: Collector, *, incarnation: str, since: int, now_ns: int, w
         "history_ms": limits.HISTORY_MS,
         "cluster": cluster_summary(collector, now_ns),
         "availability": _availability(collector, wall_ms),
-        "archive": _archive(collector),
+        "archive": collector.archive and asdict(collector.archive),
         "findings": [_finding(finding, wall_ms) for finding in collector.tracker.current],
         "nodes": [_node(collector, node, now_ns) for node in collector.nodes],
         "backup": _backup(collector),
@@ -73,17 +74,6 @@ def _availability(collector: Collector, wall_ms: int) -> dict[str, Any]:
         "sentence": describe_availability(windows),
         "windows": [{**window._asdict(), "accepted": window.accepted} for window in windows],
     }
-
-
-def _archive(collector: Collector) -> dict[str, Any] | None:
-    """Return the state of the archive, or None if there is no archive. A timestamp in the result is None if it is
-    unknown or its event has never happened.
-    """
-    if (newest := archive.newest_info(collector.cluster)) is None:
-        return None
-    info, _ = newest
-    names = ("owner", "timeline", "base_ms", "check_ms", "gap_ms")
-    return {"lag_ms": info.lag_ms, **{name: getattr(info.report, name, None) or None for name in names}}
 
 
 def _backup(collector: Collector) -> dict[str, Any] | None:

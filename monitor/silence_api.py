@@ -130,7 +130,8 @@ class SilenceApi:
             finally:
                 client.close()
             if right not in found.get("may", ()):
-                raise Forbidden(f'this token lacks the right "{right}"')
+                outage = "" if self._collector.leader else "; without a leader, only the root token keeps that right"
+                raise Forbidden(f'this token lacks the right "{right}"{outage}')
             return str(found.get("name"))
         raise Unavailable(
             "no node answers, so the token cannot be checked; only the first token (keys/token) works now"

@@ -68,14 +68,24 @@ function showArchive({ archive, at_ms: nowMs }) {
   const never = archive?.owner ? "none yet" : "unknown"; // only the archiver's report has these times
   const age = (ms) => (ms ? `${duration(nowMs - ms)} ago` : never);
   byId("archive").hidden = !archive;
-  if (archive) text(byId("archive"), `Archive lag: ${duration(archive.lag_ms)} · last base: ${age(archive.base_ms)} · last check: ${age(archive.check_ms)}`);
+  if (archive) text(byId("archive"), `Archive lag: ${duration(archive.lag_ms)} · last base: ${age(archive.base_ms)} · last check: ${age(archive.check_ms)}. ${restorable(archive)}`);
+}
+
+function restorable(archive) {
+  return archive?.restorable_ms ? `The archive can be restored up to ${utc(archive.restorable_ms)}.` : "";
+}
+
+/** Show an outage on the pages that do not have the headline. */
+function showOutage({ cluster, archive }) {
+  const isHidden = view === "cluster" || ["serving", "impaired", "starting"].includes(cluster.condition);
+  message(byId("outage"), isHidden ? "" : `${cluster.headline}. ${restorable(archive)}`);
+  byId("outage").hidden = isHidden;
 }
 
 function showTiles(cluster) {
   const [, , , , writeMs, readMs, failures] = store.samples.at(-1) ?? [0, [], [], [], [], [], []];
   text(byId("cluster-name"), cluster.name);
-  text(byId("tile-writes").previousSibling, reads.hasLeader ? "Writes" : "Write attempts"); // the rates include refused requests
-  text(byId("tile-reads").previousSibling, reads.hasLeader ? "Reads" : "Read attempts");
+  text(byId("tile-reads").previousSibling, reads.hasLeader ? "Reads" : "Read attempts"); // the rate includes refused reads
   text(byId("tile-writes"), perSecond(cluster.writes_per_s));
   text(byId("tile-write-latency"), milliseconds(writeMs[1]));
   text(byId("tile-reads"), perSecond(cluster.reads_per_s));
@@ -107,6 +117,7 @@ function showAges() {
   if (!report) return;
   const sinceMs = link.silentMs;
   showHeadline(report.cluster, sinceMs);
+  showOutage(report);
   findings.update(report.findings, report.at_ms + sinceMs);
   table.update(report.nodes, sinceMs, report.poll_ms);
   if (view === "nodes") membersPage.update(report, sinceMs);

@@ -38,7 +38,10 @@ export class MembersPage {
     this.#silences = report.silences;
     text(this.#summary, `A write needs ${report.cluster.quorum} ${report.cluster.quorum === 1 ? "voter" : "voters"}. Select a node to see its charts.`);
     this.#members.update(report.nodes);
-    this.#backups.update(backupRows(report, report.at_ms + sinceMs), "No node reports a backup or an archive. Set `backup.target_dir` to have backups shown here.");
+    const empty = report.cluster.leader
+      ? "No node reports a backup or an archive. Set `backup.target_dir` to have backups shown here."
+      : "The state of the backups is unknown. Run `vaultdb archive list` to see what can be restored.";
+    this.#backups.update(backupRows(report, report.at_ms + sinceMs), empty);
   }
 }
 
@@ -48,6 +51,7 @@ function backupRows({ backup, archive }, nowMs) {
   const reported = (ms) => (archive.owner ? ago(ms) : "unknown"); // only the archiver's report has these times
   return [
     backup && ["Newest verified backup", ago(backup.created_ms), [`in ${backup.directory}`, backup.fault].filter(Boolean).join(": ")],
+    archive?.restorable_ms && ["Last restorable time", ago(archive.restorable_ms), utc(archive.restorable_ms)],
     archive && ["Archive lag", duration(archive.lag_ms), archive.owner ? `archived by ${archive.owner}` : "no archiver has reported"],
     archive && ["Last base of the archive", reported(archive.base_ms), archive.timeline && `timeline ${archive.timeline}`],
     archive && ["Last check of the archive", reported(archive.check_ms)],

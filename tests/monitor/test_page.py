@@ -75,6 +75,10 @@ def test_page_shows_leader_changes_and_lost_nodes(
         assert page.locator("#picture .wire").count() == 4
         assert page.locator('#picture .wire[data-state="cut"]').count() == 3
         assert page.locator("#chart-lag .tick[text-anchor=end]").last.text_content() == "100"
+        assert not page.locator("#outage").is_visible()
+        for place in ("nodes", "node/node2"):
+            page.goto(f"{monitor.url}/#/{place}")
+            watched_page.wait_for_text("#outage", "There is no quorum")
         assert watched_page.errors == []
 
 

@@ -10,6 +10,7 @@ from monitor import limits
 from monitor.events import MonitorEvent
 from monitor.persistence import EVENTS, KEPT_MS, StatePersister
 from monitor.store import MonitorStore
+from tests.health.rules.test_archive import state as archiver_state
 from tests.monitor.test_collector import ScriptedCluster
 
 DOWN = "node3 is down"
@@ -140,3 +141,18 @@ def test_the_history_says_when_it_is_damaged_or_not_kept(runs: MonitorRuns, tmp_
     (tmp_path / "history.sqlite").write_bytes(b"?" * 10_000)
     runs.restart()
     assert runs.watch(1)[0].startswith("The history of the monitor was damaged")
+
+
+def test_the_restorable_time_outlasts_all_nodes_and_a_restart(runs: MonitorRuns) -> None:
+    runs.answers[0]["consensus"]["archive"] = archiver_state({}).status()
+    runs.watch(3)
+    restorable_ms = runs.report()["archive"]["restorable_ms"]
+    assert restorable_ms
+    runs.answers = dict.fromkeys(range(5), "refused")
+    runs.watch(3)
+    runs.restart(away_ms=60_000)
+    runs.watch(1)
+    assert runs.report()["archive"]["restorable_ms"] == restorable_ms
+    runs.answers = ScriptedCluster().answers
+    runs.watch(3)
+    assert runs.report()["archive"] is None, "the cluster serves, and has no archive"
