@@ -8,7 +8,7 @@ x-container: &container
   tmpfs: [/tmp]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  restart: on-failure
+  restart: unless-stopped
   stop_grace_period: 30s  # longer than `stop_deadline_ms` of the configuration
   mem_limit: 1g           # the caches adapt to it
 

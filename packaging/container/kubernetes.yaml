@@ -31,10 +31,21 @@ spec:
     spec:
       terminationGracePeriodSeconds: 30  # longer than `stop_deadline_ms` of the configuration
       securityContext: {runAsNonRoot: true, runAsUser: 10001, runAsGroup: 10001, fsGroup: 10001}
+      topologySpreadConstraints:  # With three machines or more, none has a majority of the nodes.
+        - maxSkew: 1
+          minDomains: 3
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector: {matchLabels: {app: vaultdb}}
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {matchLabels: {app: vaultdb}}
       containers:
         - name: node
           image: vaultdb
-          command: [sh, -c, 'exec vaultdb node --id "${HOSTNAME##*-}" --config /etc/vaultdb/production.toml']
+          command: [sh, -c, 'exec vaultdb node --id "${HOSTNAME##*-}" --listen 0.0.0.0 --config /etc/vaultdb/production.toml']
           ports:
             - {name: http, containerPort: 11000}
             - {name: peers, containerPort: 12000}

@@ -12,7 +12,6 @@ import pytest
 import yaml
 
 from vaultdb import config
-from vaultdb.api.http.routing.routes import ROUTES
 from vaultdb.cli import Setting, cli
 from vaultdb.cluster import defaults
 from vaultdb.cluster.provisioning import template
@@ -49,6 +48,7 @@ def test_the_services_match_the_configured_nodes() -> None:
     for name, service in services.items():
         cli(service["command"], standalone_mode=False, obj=Setting())
         assert service["read_only"]
+        assert service["restart"] == "unless-stopped"
         assert int(service["stop_grace_period"].rstrip("s")) * 1000 > PRODUCTION.supervisor.stop_deadline_ms
         mounted = dict(volume.split(":")[1::-1] for volume in service["volumes"])
         assert (CONTAINER / mounted[CONFIG_PATH]).resolve() == defaults.PRODUCTION
@@ -80,6 +80,9 @@ def test_the_stateful_set_matches_the_nodes() -> None:
 
     pod = nodes["spec"]["template"]["spec"]
     assert pod["terminationGracePeriodSeconds"] * 1000 > PRODUCTION.supervisor.stop_deadline_ms
+    machines = pod["topologySpreadConstraints"][0]
+    assert (machines["maxSkew"], machines["minDomains"], machines["whenUnsatisfiable"]) == (1, 3, "DoNotSchedule")
+    assert machines["labelSelector"] == nodes["spec"]["selector"]
     user = re.findall(r"^USER (\d+):(\d+)$", image(), re.MULTILINE)
     assert user == [(str(pod["securityContext"]["runAsUser"]), str(pod["securityContext"]["runAsGroup"]))]
     (container,) = pod["containers"]
@@ -87,10 +90,9 @@ def test_the_stateful_set_matches_the_nodes() -> None:
     assert ports == {port["name"]: port["port"] for port in service["spec"]["ports"]}
     first = template.for_hosts(hosts)[1][0]
     assert ports == {"http": first.http_port, "peers": first.peer_port, "native": first.native_port}
-    routes = {route.path for route in ROUTES}
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
         http_get = container[probe]["httpGet"]
-        assert (http_get["port"], http_get["path"] in routes) == ("http", True), probe
+        assert (http_get["port"], http_get["path"] in ("/health/live", "/health/ready")) == ("http", True), probe
     assert container["readinessProbe"]["httpGet"]["path"] == "/health/ready"
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
     assert mounts == {"data": PRODUCTION.data_dir, "configuration": str(Path(CONFIG_PATH).parent), "tmp": "/tmp"}
@@ -100,5 +102,5 @@ def test_the_stateful_set_matches_the_nodes() -> None:
         [shell, option, line.replace("exec vaultdb", "echo")], env={"HOSTNAME": hosts[3].split(".")[0]},
         capture_output=True, text=True, check=True,
     )  # fmt: skip
-    assert output.stdout == f"node --id 3 --config {CONFIG_PATH}\n"
+    assert output.stdout == f"node --id 3 --listen 0.0.0.0 --config {CONFIG_PATH}\n"
     cli(output.stdout.split(), standalone_mode=False, obj=Setting())

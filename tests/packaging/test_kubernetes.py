@@ -104,6 +104,7 @@ class Pod:
 
     def start(self) -> None:
         command = [word.replace("/etc/", f"{self._root}/etc/") for word in self._container["command"]]
+        command[-1] = command[-1].replace("0.0.0.0", self._address[0])  # These pods share one network namespace.
         with (self._root / "log").open("ab") as log:
             self._process = subprocess.Popen(command, env=self._environment, cwd=self._root, stdout=log, stderr=log)
 
