@@ -148,7 +148,7 @@ def _uses(method: Callable[..., Any]) -> list[str]:
     function = inspect.unwrap(method)
     if inspect.iscoroutinefunction(function):
         return ["await"]
-    if function is not method and not inspect.iscoroutinefunction(function):
+    if function is not method:
         return ["async with" if inspect.isasyncgenfunction(function) else "with"]
     given = _given(method)
     return [] if given is None else [word for name, word in PROTOCOLS.items() if hasattr(given, name)]
@@ -160,7 +160,7 @@ def _given(method: Callable[..., Any]) -> type | None:
     """
     function = inspect.unwrap(method)
     hint = typing.get_type_hints(function).get("return")
-    if function is not method:
+    if function is not method and not inspect.iscoroutinefunction(function):
         (hint,) = typing.get_args(hint)
     found = typing.get_origin(hint) or hint
     return found if inspect.isclass(found) and found.__module__.startswith("vaultdb.") else None
