@@ -6,7 +6,7 @@ import { badgeOf, conditionOf, pageOf } from "./state.js";
 
 const FIGURES = [
   ["Lag", (node) => integer(node.lag), "Entries that the leader has committed and this node has not applied yet", (node) => node.lag > 1000],
-  ["Writes/s", (node) => decimal(node.writes_per_s), "Writes requested by the clients of this node"],
+  ["Writes/s", (node) => decimal(node.writes_per_s), "Successful writes by the clients of this node"],
   ["Reads/s", (node) => decimal(node.reads_per_s), "Reads requested by the clients of this node"],
   ["Keys", (node) => keys(node.status ?? {}), "Exact up to 16,384"],
   ["Data size", (node) => bytes(node.status?.data_bytes), "The files of the database, which include the history"],

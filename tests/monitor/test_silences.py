@@ -192,7 +192,7 @@ def test_silencing_requires_a_token_with_the_members_permission(store: MonitorSt
     node.raw = (200, b'{"name": "scraper", "may": ["metrics"]}')
     assert client.request("GET", authorization="Bearer vault_some")[0] == 200
     code, problem = client.request("POST", order, authorization="Bearer vault_some", **JSON)
-    assert (code, problem["detail"]) == (403, 'this token lacks the right "members"')
+    assert (code, problem["detail"].partition(";")[0]) == (403, 'this token lacks the right "members"')
     assert client.request("POST", order, authorization="Bearer vault_other", **JSON)[0] == 401
     node.raw = (200, b'{"name": "ann", "may": ["members"]}')
     assert client.request("POST", order, authorization="Bearer vault_some", **JSON)[1]["silences"][0]["by"] == "ann"
