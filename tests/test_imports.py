@@ -61,7 +61,7 @@ ALLOWED: dict[str, set[str]] = {
         "files.change_csv",
         *API,
     },
-    "api.resp": {"api.model", "api.load", "api.gateway", "api.auth", "api.transport", *API},
+    "api.resp": {"api.status.member_probe", "api.model", "api.load", "api.gateway", "api.auth", "api.transport", *API},
     "api": {"health", *API},
     "supervisor": {"consensus", "storage", "api", *SHARED},
     "client": {"files.change_csv", *CLIENT},

@@ -32,6 +32,7 @@ from vaultdb.config import NodeConfig
 from vaultdb.errors import BrokenInvariant, ExitCode, Fatal
 from vaultdb.net import listen_address
 from vaultdb.net.certificates import certificates_of
+from vaultdb.net.tls import trust_of
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, deadline_after_ms, monotonic_ns, wall_ms
 from vaultdb.runtime.logs import logger
 from vaultdb.runtime.supervisor_link import SupervisorLink, tune_garbage_collector
@@ -116,7 +117,13 @@ class ApiProcess:
         self._is_serving = False
         self._stopping = asyncio.Event()
         identity = RedisServerIdentity(
-            node.name, node.config.cluster.name, __version__, node.me.host, node.me.native_port, len(node.config.nodes)
+            node.name,
+            node.config.cluster.name,
+            __version__,
+            node.me.host,
+            node.me.native_port,
+            len(node.config.nodes),
+            trust=trust_of(node.config.security),
         )
         self._redis_connections = RedisConnections(
             local,

@@ -88,6 +88,7 @@ _ERROR_DETAILS = {
     "oldest_revision?": described("The oldest revision that can still be read.", INTEGER),
     "oldest_time?": described("The oldest time that can still be read.", TEXT),
     "rebuild?": described("The state of the rebuild, if the node has lost its data.", TEXT),
+    "token_refused?": described("The token is invalid, and the address is throttled.", BOOLEAN),
     "lost_data?": described("The node cannot check tokens, because its data is lost.", BOOLEAN),
     "awaits_cluster?": described("The node cannot check tokens, because it is not a member of a cluster yet.", BOOLEAN),
 }
