@@ -15,7 +15,7 @@ from tests.client.test_commands import run
 from vaultdb import Client
 from vaultdb.cli.connection import EXIT_NO
 from vaultdb.client import BYTES, DECIMAL, DECIMAL_JSON, JSON, MSGPACK, TEXT, Codec, Key
-from vaultdb.errors import BadRequest, NotANumber
+from vaultdb.errors import BadRequest, NotANumber, OutOfRange
 
 pytestmark = pytest.mark.system
 
@@ -94,3 +94,19 @@ def test_the_command_line_compares_numbers_as_numbers(address: str) -> None:
     assert status(document(number="10000.0")) == 0
     assert status(document(number=500, relation="<")) == EXIT_NO
     assert status(document(value="500", relation="<")) == 0
+
+
+def test_decimal_increments_are_exact_in_every_kind_of_call(client: Any) -> None:
+    assert repr(client.increment("position", Decimal("0.10"))) == "Decimal('0.10')"
+    assert client.txn(POSITION.value >= 0.1, then=POSITION.increment(Decimal(2))).results == [Decimal("2.10")]
+    with client.batch() as batch:
+        batch.increment("position", Decimal("1e-40"))
+    assert client.get("position") == b"2.1" + b"0" * 38 + b"1"
+    assert not holds(client, POSITION.value <= 2.1)
+    with pytest.raises(OutOfRange, match=r"above the max of 3\.1"):
+        client.increment("position", 1, max=Decimal("3.1"))
+    with pytest.raises(NotANumber):
+        client.increment("position", 1)
+    for invalid in (0.5, "0.5", Decimal("NaN"), Decimal("1e999999"), Decimal("0e-999999")):
+        with pytest.raises(BadRequest):
+            client.increment("position", invalid)

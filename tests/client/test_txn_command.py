@@ -158,3 +158,16 @@ def test_both_forms_are_equivalent() -> None:
         ' "else": [{"increment": "n", "by": -5, "min": 0}]}'
     )
     assert lines.then == [Key("a").put(b"x y"), Key("b").put(b"-7")]
+
+
+def test_ranges_and_decimals_work_in_both_forms(client: Client[bytes]) -> None:
+    revision = client.put("ÿ1", b"5")
+    assert output_of("incr", "cash", "-0.0000001") == "-0.0000001\n"
+    lines = f"if unchanged ÿ --count 1 --since {revision}", "if value ÿ1 >= 5.0", "incr cash 1 --max 2.5"
+    compare = [{"prefix": "ÿ", "count": 1, "unchanged_since": revision}, {"key": "ÿ1", "number": 5, "relation": "<="}]
+    document = json.dumps({"compare": compare, "then": [{"increment": "cash", "by": "1e0"}]})
+    assert output_of("txn", *lines) == "cash\t0.9999999\n"
+    assert json.loads(output_of("txn", "--json", input=document))["results"][0]["value"] == "1.9999999"
+    assert "above the max of 2.5" in run("txn", *lines).stderr
+    client.put("ÿ2", b"")
+    assert run("txn", *lines).exit_code == run("txn", input=document).exit_code == EXIT_NO

@@ -3,7 +3,7 @@
 Start with `machine`, which applies committed entries. The other modules are its parts:
 
     commands, validation          the command format, and the checks before a proposal and after its commit
-    write_set                     the keys that a command may change
+    effects, write_set            what a command reads and writes, and the keys that a proposal may change
     store, failures               the interface to storage, the results of commands, and their error codes
     transactions                  commands that read before they write
     tapes                         the numbers of appended entries

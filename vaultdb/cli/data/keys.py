@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import itertools
 import sys
-from typing import TYPE_CHECKING
+from decimal import Decimal
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from vaultdb import decimals
 from vaultdb.cli import completion, output
 from vaultdb.cli.connection import EXIT_NO, data_command, exit_with_error
 from vaultdb.cli.console import DataCommand
@@ -101,19 +103,37 @@ def read_value(value: str | None, *, is_hex: bool) -> bytes:
     return output.from_hex(given) if is_hex else given
 
 
+def amount(text: str | int) -> int | Decimal:
+    """Parse a number of `incr`, which is decimal if it has a point or an exponent. Raises BadParameter."""
+    if decimals.has_point_or_exponent(str(text).encode(errors="replace")):
+        return Decimal(text)
+    try:
+        return int(text)
+    except ValueError:
+        raise click.BadParameter(f"{text!r} is not a valid integer or decimal number.") from None
+
+
 @click.command(cls=DataCommand)
 @data_command
 @KEY
-@click.argument("by", metavar="[N]", type=int, default=1)
-@click.option("--min", "low", type=int, help="Refuse a sum below this.")
-@click.option("--max", "high", type=int, help="Refuse a sum above this.")
+@click.argument("by", metavar="[N]", type=amount, default=1)
+@click.option("--min", "low", type=amount, metavar="N", help="Refuse a sum below this.")
+@click.option("--max", "high", type=amount, metavar="N", help="Refuse a sum above this.")
 @AS_JSON
-def incr(client: Client[bytes], key: str, by: int, low: int | None, high: int | None, as_json: bool) -> None:
-    """Increment KEY by N (default 1), and show the result. N is added exactly once, even if nodes fail."""
-    _print_number(key, value=client.increment(key, by, min=low, max=high), as_json=as_json)
+def incr(client: Client[bytes], key: str, by: Any, low: Any, high: Any, as_json: bool) -> None:
+    """Increment KEY by N (default 1), and show the result. N is added exactly once, even if nodes fail.
+
+    If N or a bound has a decimal point, the sum is an exact decimal.
+    """
+    _print_number(key, value=printable(client.increment(key, by, min=low, max=high)), as_json=as_json)
 
 
-def _print_number(key: str, *, as_json: bool, **fields: int) -> None:
+def printable(number: int | Decimal) -> int | str:
+    """Return a number as the HTTP API does: a decimal becomes a string without an exponent."""
+    return f"{number:f}" if isinstance(number, Decimal) else int(number)
+
+
+def _print_number(key: str, *, as_json: bool, **fields: int | str) -> None:
     if as_json:
         output.print_json({"key": key, **fields})
     else:

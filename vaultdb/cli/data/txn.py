@@ -10,6 +10,7 @@ import click
 from vaultdb.cli import output
 from vaultdb.cli.connection import EXIT_NO, data_command
 from vaultdb.cli.data import txn_json, txn_text
+from vaultdb.cli.data.keys import printable
 from vaultdb.client.values import Entry
 
 if TYPE_CHECKING:
@@ -30,8 +31,9 @@ def txn(client: Client[bytes], lines: tuple[str, ...], as_json: bool) -> None:
     \b
       if missing KEY              every `if` must hold
       if exists KEY
-      if revision KEY = NUMBER    or !=, <, >
-      if value KEY = TEXT         < and > compare numerically if TEXT is a number
+      if revision KEY = NUMBER    or !=, <, <=, >, >=
+      if value KEY = TEXT         <, <=, > and >= compare numerically if TEXT is a number
+      if unchanged PREFIX         --count N --since REVISION [--start KEY] [--end KEY]
       put KEY VALUE               [--ttl SECONDS] [--hex]
       del KEY
       get KEY
@@ -62,7 +64,7 @@ def txn(client: Client[bytes], lines: tuple[str, ...], as_json: bool) -> None:
 
 
 def _result_bytes(result: Any) -> bytes | None:
-    return result.value if isinstance(result, Entry) else str(int(result)).encode()
+    return result.value if isinstance(result, Entry) else str(printable(result)).encode()
 
 
 COMMANDS = (txn,)

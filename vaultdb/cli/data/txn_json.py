@@ -5,13 +5,27 @@ The request is parsed by the server's own parser, and the resulting command is c
 
 from __future__ import annotations
 
+import json
+from decimal import Decimal
 from typing import Any
 
 import click
 
 from vaultdb.cli import output
+from vaultdb.cli.data.keys import printable
 from vaultdb.cli.data.txn_text import ParsedTxn
-from vaultdb.client._core.requests import Append, Comparison, Delete, Get, Increment, Last, Operation, Put
+from vaultdb.client._core.requests import (
+    Append,
+    Comparison,
+    Delete,
+    Get,
+    Increment,
+    KeyRange,
+    Last,
+    Operation,
+    Put,
+    RangeState,
+)
 from vaultdb.client._core.tapes import entry_key
 from vaultdb.client.values import Entry, Outcome
 from vaultdb.errors import BadRequest, TooLarge
@@ -25,7 +39,7 @@ _SUBJECTS = {
     commands.NUMBER: "number",
     commands.EXISTS: "exists",
 }
-_RELATIONS = {commands.EQUAL: "=", commands.NOT_EQUAL: "!=", commands.LESS: "<", commands.GREATER: ">"}
+_RELATIONS = {relation: symbol for symbol, relation in commands.RELATIONS.items()}
 
 
 def parse(text: str) -> ParsedTxn:
@@ -36,11 +50,15 @@ def parse(text: str) -> ParsedTxn:
         _, compare, then, otherwise = parse_transaction(text.encode(errors="surrogateescape"))
     except (BadRequest, TooLarge) as error:
         raise click.UsageError(str(error)) from error
-    return ParsedTxn([*map(_comparison, compare)], [*map(_operation, then)], [*map(_operation, otherwise)])
+    comparisons = [*map(_comparison, compare, json.loads(text).get("compare", ()))]
+    return ParsedTxn(comparisons, [*map(_operation, then)], [*map(_operation, otherwise)])
 
 
-def _comparison(compare: Any) -> Comparison:
+def _comparison(compare: Any, fields: Fields) -> Comparison:
     key, subject, relation, operand = compare
+    if subject == commands.RANGE:  # The end of a prefix in the command may not be UTF-8.
+        span = KeyRange(*(fields.get(name, "") for name in KeyRange._fields))
+        return Comparison(key.decode(), "range", "=", RangeState(span, *operand[1:]))
     if subject == commands.NUMBER:
         operand = operand.decode()
     return Comparison(key.decode(), _SUBJECTS[subject], _RELATIONS[relation], operand)
@@ -52,8 +70,8 @@ def _operation(operation: Any) -> Operation:
             return Put(key.decode(), value)
         case [commands.PUT, key, value, ttl_ms, lease]:
             return Put(key.decode(), value, ttl_ms or None, f"{lease:x}" if lease else None)
-        case [commands.INCREMENT, key, by, minimum, maximum]:
-            return Increment(key.decode(), by, minimum, maximum)
+        case [commands.INCREMENT, key, *amounts]:
+            return Increment(key.decode(), *(Decimal(one.decode()) if type(one) is bytes else one for one in amounts))
         case [commands.APPEND, prefix, value, ttl_ms]:
             return Append(prefix.decode(), value, ttl_ms or None)
         case [commands.LAST, prefix]:
@@ -78,7 +96,7 @@ def _result(action: Operation, result: Any, revision: int) -> Fields:
     if isinstance(action, Delete):
         return {"key": action.key, "deleted": int(result)}
     if isinstance(action, Increment):
-        return {"key": action.key, "value": result, "revision": revision}
+        return {"key": action.key, "value": printable(result), "revision": revision}
     if isinstance(action, Append):
         return {"key": entry_key(action.key, result), "number": result, "revision": revision}
     if isinstance(action, Last):

@@ -14,19 +14,20 @@ same name.
 from __future__ import annotations
 
 import shlex
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import click
 
 from vaultdb import decimals
 from vaultdb.cli import output
 from vaultdb.cli.console import DataCommand
+from vaultdb.cli.data.keys import amount
 from vaultdb.cli.durations import Duration
-from vaultdb.client._core.requests import Comparison, Operation, key_of
+from vaultdb.client._core.requests import Comparison, KeyRange, Operation, RangeState, key_of
 from vaultdb.client.expressions import Key
 from vaultdb.errors import VaultError
 
-RELATIONS = ("=", "!=", "<", ">")
+RELATIONS = ("=", "!=", "<", ">", "<=", ">=")
 
 
 class ParsedTxn(NamedTuple):
@@ -65,15 +66,32 @@ def _comparison(words: list[str]) -> Comparison:
     match words:
         case ["missing" | "exists" as what, name]:
             return Key(name).missing if what == "missing" else Key(name).exists
+        case ["unchanged", *arguments]:
+            comparison: Comparison = _unchanged.main(arguments, "unchanged", standalone_mode=False)
+            return comparison
         case ["revision", name, relation, operand] if operand.isdecimal():
             return make_comparison(name, "revision", relation, int(operand))
-        case ["value", name, "<" | ">" as relation, operand] if decimals.parse(_bytes(operand)) is not None:
+        case ["value", name, "<" | ">" | "<=" | ">=" as relation, operand] if (
+            decimals.parse(_bytes(operand)) is not None
+        ):
             return make_comparison(name, "number", relation, operand)
         case ["value", name, relation, operand]:
             return make_comparison(name, "value", relation, _bytes(operand))
     raise click.UsageError(
-        "a comparison must be `if missing KEY`, `if exists KEY`, `if revision KEY = NUMBER` or `if value KEY = TEXT`"
+        "a comparison must be `if missing KEY`, `if exists KEY`, `if revision KEY = NUMBER`, `if value KEY = TEXT`"
+        " or `if unchanged PREFIX --count N --since REVISION`"
     )
+
+
+@click.command(cls=DataCommand, add_help_option=False)
+@click.argument("prefix")
+@click.option("--start", default="")
+@click.option("--end", default="")
+@click.option("--count", type=click.IntRange(0), required=True)
+@click.option("--since", type=click.IntRange(0), required=True)
+def _unchanged(prefix: str, start: str, end: str, count: int, since: int) -> Comparison:
+    span = KeyRange(*(bound and key_of(bound) for bound in (prefix, start, end)))
+    return Comparison(prefix, "range", "=", RangeState(span, count, since))
 
 
 def make_comparison(name: str, what: str, relation: str, operand: int | bytes | str) -> Comparison:
@@ -119,10 +137,10 @@ def _get(key: str) -> Operation:
 
 @click.command(cls=DataCommand, add_help_option=False)
 @click.argument("key")
-@click.argument("by", type=int, default=1)
-@click.option("--min", "low", type=int)
-@click.option("--max", "high", type=int)
-def _increment(key: str, by: int, low: int | None, high: int | None) -> Operation:
+@click.argument("by", type=amount, default=1)
+@click.option("--min", "low", type=amount, metavar="N")
+@click.option("--max", "high", type=amount, metavar="N")
+def _increment(key: str, by: Any, low: Any, high: Any) -> Operation:
     return Key(key).increment(by, min=low, max=high)
 
 
