@@ -1,0 +1,91 @@
+"""Executes the reads of one run of a transaction function, and records what they found. This module does no I/O.
+
+Each read is linearizable by itself. If the recorded comparisons all hold at one later moment, the reads would have
+returned the same at that moment, which is then the transaction's place in the serial order.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Hashable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from vaultdb.client._core.executor import BACKOFF_S_MIN, RequestExecutor
+from vaultdb.client._core.ranges import Paginator
+from vaultdb.client._core.requests import Comparison, GetMany, KeyRange, KeyState, RangeState, ScanPage, key_of
+from vaultdb.client._core.steps import SleepStep, Steps
+from vaultdb.errors import BadRequest, Compacted, CursorExpired, TooLarge
+
+Row = tuple[str, bytes, int]
+
+
+class ReadSet:
+    """The keys and ranges that a transaction function has read."""
+
+    def __init__(self, executor: RequestExecutor, left_s: Callable[[], float], revision: int | None) -> None:
+        """With `revision`, the reads return the state at that revision for as long as the history can provide it."""
+        self._executor = executor
+        self._left_s = left_s
+        self._revision = revision
+        self.keys: dict[str, KeyState] = {}
+        self._ranges: dict[RangeState, None] = {}
+
+    @property
+    def is_consistent(self) -> bool:
+        """Whether the reads are known to come from one state without asking a node."""
+        return self._revision is not None or len(self.keys) + len(self._ranges) <= 1
+
+    def comparisons(self) -> list[Comparison]:
+        """Return the conditions under which every read would return the same again."""
+        keys = [Comparison(key, "revision", "=", found.revision) for key, found in self.keys.items()]
+        return keys + [Comparison(one.span.prefix or one.span.start, "range", "=", one) for one in self._ranges]
+
+    def changed_by(self, written: Collection[str]) -> set[Hashable]:
+        """Return the keys and ranges that were read, and that a write to the keys `written` changes."""
+        spans = {one.span for one in self._ranges for key in written if contains(one.span, key)}
+        return {*spans, *(key for key in written if key in self.keys)}
+
+    def fetch(self, keys: Sequence[str]) -> Steps[None]:
+        """Add those of `keys` to `self.keys` that have not been read yet."""
+        while keys := [key for key in keys if key not in self.keys]:
+            states: Any = (yield from self._executor.read(GetMany(keys, with_revisions=True), self._left_s())).result
+            for key, state in zip(keys, states, strict=False):  # The reply may have only the first ones.
+                if self._revision is None or 0 < state.revision <= self._revision:
+                    self.keys.setdefault(key, state)
+                else:
+                    rows = yield from self._rows(ScanPage(KeyRange.of_key(key)))
+                    self.keys.setdefault(key, KeyState(*rows[0][1:]) if rows else KeyState(None, 0))
+
+    def scan(self, span: KeyRange, limit: int | None, reverse: bool) -> Steps[list[Row]]:
+        """Read a range. If it has `limit` keys or more, only the part up to the last one read must stay unchanged."""
+        rows = yield from self._rows(ScanPage(span, limit=limit, reverse=reverse))
+        if len(rows) == limit:
+            last, _, _ = rows[-1]
+            try:
+                span = span._replace(start=key_of(last)) if reverse else span._replace(end=key_of(last + "\0"))
+            except (BadRequest, TooLarge):  # The key is not UTF-8, or is too long to serve as a bound.
+                return (yield from self.scan(span, None, reverse))
+        self._ranges[RangeState(span, len(rows), max((revision for _, _, revision in rows), default=0))] = None
+        return rows
+
+    def _rows(self, first: ScanPage) -> Steps[list[Row]]:
+        if self._revision is not None and not first.reverse:  # Historical scans run only forwards.
+            with suppress(Compacted, BadRequest):  # The first releases have no historical scans.
+                return (yield from self._all_pages(first._replace(at={"at_revision": self._revision})))
+        self._revision = None
+        while True:  # The first page raises Unavailable when the time is over.
+            with suppress(CursorExpired):
+                return (yield from self._all_pages(first))
+            yield SleepStep(BACKOFF_S_MIN)
+
+    def _all_pages(self, first: ScanPage) -> Steps[list[Row]]:
+        pages = Paginator(self._executor, first, self._left_s())
+        rows: list[Row] = []
+        while not pages.is_exhausted:
+            pages.timeout_s = self._left_s()
+            rows += (yield from pages.next()).rows
+        return rows
+
+
+def contains(span: KeyRange, key: str) -> bool:
+    return key.startswith(span.prefix or "") and span.start <= key and (not span.end or key < span.end)

@@ -1,0 +1,65 @@
+"""Queues the transaction functions of one client that would conflict with each other. This module does no I/O.
+
+Without it, n concurrent calls that update one key would need about n²/2 attempts, and one of them could lose every
+time. Correctness never depends on the queues, because the nodes check every commit.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Collection, Hashable
+from typing import Any, Protocol
+from weakref import WeakKeyDictionary
+
+from vaultdb.client._core.executor import RequestExecutor
+
+
+class Waiter(Protocol):
+    """An event such as `threading.Event`. In AsyncClient, `wait` returns an awaitable."""
+
+    def set(self) -> None: ...
+
+    def wait(self, timeout_s: float, /) -> Any: ...
+
+
+class TurnQueues:
+    """A first-in, first-out queue for each key or range. A call joins all its queues at once, so it cannot deadlock."""
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()
+        self._queues: dict[Hashable, dict[Waiter, None]] = {}
+        self._names: dict[Waiter, Collection[Hashable]] = {}
+
+    def join(self, waiter: Waiter, names: Collection[Hashable]) -> bool:
+        """Add the waiter to the queues of `names`, unless it has joined before. Return whether it is its turn."""
+        with self._lock:
+            if names and waiter not in self._names:
+                self._names[waiter] = names
+                for name in names:
+                    self._queues.setdefault(name, {})[waiter] = None
+            return self._is_first(waiter)
+
+    def leave(self, waiter: Waiter) -> None:
+        """Remove the waiter from its queues, and wake those whose turn it is now."""
+        with self._lock:
+            following = set()
+            for name in self._names.pop(waiter, ()):
+                queue = self._queues[name]
+                del queue[waiter]
+                if queue:
+                    following.add(next(iter(queue)))
+                else:
+                    del self._queues[name]
+            for other in filter(self._is_first, following):
+                other.set()
+
+    def _is_first(self, waiter: Waiter) -> bool:
+        return all(next(iter(self._queues[name])) is waiter for name in self._names.get(waiter, ()))
+
+
+_by_write_order: WeakKeyDictionary[object, TurnQueues] = WeakKeyDictionary()
+
+
+def queues_of(executor: RequestExecutor) -> TurnQueues:
+    """Return the queues of a client. Like its write order, they are separate for each process and event loop."""
+    return _by_write_order.setdefault(executor.write_order(), TurnQueues())
