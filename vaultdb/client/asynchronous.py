@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, Generic, Self, TypeVar, overload
 
 from vaultdb.client._batching.async_batcher import AsyncBatcher
+from vaultdb.client._batching.task_order import count_call, starts_when_called, until_awaited
 from vaultdb.client._core import callbacks, event_loops, retention, revert
 from vaultdb.client._core.calls import range_of, revision_of
 from vaultdb.client._core.history import HistoryCalls, Moment
@@ -64,10 +65,14 @@ class AsyncClient(BaseClient[V]):
         return self._with_options(codec, read, timeout_s)
 
     async def close(self) -> None:
-        """Close the idle connections. Later calls open new ones."""
-        await self._transport.close()
+        """Close the idle sessions and connections. Later calls open new ones."""
+        try:
+            await self._run(self._calls.executor.close_sessions())
+        finally:
+            await self._transport.close()
 
     async def __aenter__(self) -> Self:
+        count_call()
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -212,10 +217,12 @@ class AsyncClient(BaseClient[V]):
         """Return what `revert` would change, including the keys that had a ttl or a lease and would lose it."""
         return await self._run(revert.preview(self._calls, prefix, to))
 
+    @starts_when_called
     async def revert(self, prefix: str | RevertPreview[Any], *, to: Moment | None = None) -> int | None:
         """Atomically restore the keys that begin with `prefix` to an earlier revision or time, or execute a preview.
         Return the new revision, or None if no key differs.
         """
+        await until_awaited()
         return await self._run(revert.revert(self._calls, prefix, to))
 
     # Retention of history.
@@ -256,34 +263,46 @@ class AsyncClient(BaseClient[V]):
 
     # Writing.
 
+    @starts_when_called
     async def put(
         self, key: str, value: V, *, ttl_s: float | None = None, lease: Any = None, if_revision: int | None = None
     ) -> int:
         """Set a key, and return the revision."""
         request = self._calls.put(key, value, ttl_s, lease, if_revision)
+        await until_awaited()
         revision: int = await self._submit(request)
         return revision
 
+    @starts_when_called
     async def put_many(self, values: Mapping[str, V], *, ttl_s: float | None = None, lease: Any = None) -> int:
         """Set all keys or none, and return their common revision."""
-        return await self._run(self._calls.put_many(values, ttl_s, lease))
+        steps = self._calls.put_many(values, ttl_s, lease)
+        await until_awaited()
+        return await self._run(steps)
 
+    @starts_when_called
     async def delete(self, key: str, *, if_revision: int | None = None) -> bool:
         """Delete a key, and return whether it existed."""
         request = Delete(key_of(key), revision_of(if_revision))
+        await until_awaited()
         return bool(await self._submit(request))
 
+    @starts_when_called
     async def delete_range(
         self, prefix: str | None = None, *, start: str = "", end: str = "", everything: bool = False
     ) -> int:
         """Delete a range, and return the number of keys deleted."""
+        await until_awaited()
         return await self._run(self._calls.delete_range(range_of(prefix, start, end), everything))
 
+    @starts_when_called
     async def increment(self, key: str, by: int = 1, *, min: int | None = None, max: int | None = None) -> int:
         """Add `by` to a number, and return the sum. A missing key counts as 0."""
+        await until_awaited()
         total: int = await self._submit(self._calls.increment(key, by, min, max))
         return total
 
+    @starts_when_called
     async def txn(
         self,
         *compare: Comparison,
@@ -292,15 +311,20 @@ class AsyncClient(BaseClient[V]):
         once: bool = True,
     ) -> Outcome:
         """Atomically execute `then` if every comparison holds, and `otherwise` if not."""
-        return await self._run(self._calls.txn(compare, then, otherwise, once))
+        steps = self._calls.txn(compare, then, otherwise, once)
+        await until_awaited()
+        return await self._run(steps)
 
     # Tapes.
 
+    @starts_when_called
     async def append(self, prefix: str, value: V, *, ttl_s: float | None = None) -> int:
         """Append a value to the tape (a sequence of numbered keys) under `prefix`, and return the new entry's
         number.
         """
-        number: int = await self._submit(self._calls.append(prefix, value, ttl_s))
+        request = self._calls.append(prefix, value, ttl_s)
+        await until_awaited()
+        number: int = await self._submit(request)
         return number
 
     async def last_number(self, prefix: str) -> int:

@@ -64,8 +64,11 @@ class Client(BaseClient[V]):
         return self._with_options(codec, read, timeout_s)
 
     def close(self) -> None:
-        """Close the idle connections. Later calls open new ones."""
-        self._transport.close()
+        """Close the idle sessions and connections. Later calls open new ones."""
+        try:
+            self._run(self._calls.executor.close_sessions())
+        finally:
+            self._transport.close()
 
     def __enter__(self) -> Self:
         return self
