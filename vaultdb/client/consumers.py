@@ -286,6 +286,8 @@ class BaseConsumer(Generic[V]):
             raise Lost(f"the outcome of the last commit of {self} is not known; consume again from the stored position")
         if not self._stored_revision or not self._lock.is_held:
             raise Lost(f"{self} is no longer active in this process")
+        if self._reader.cluster.is_replaced:
+            raise Lost(f"the cluster of {self} has been replaced; consume again from the stored position")
 
     def _end(self) -> None:
         """Stop reading entries, and close the watch connection. If another thread or task is waiting for entries,

@@ -1,7 +1,9 @@
 """Mirrors: local copies of a key range that a watch keeps up to date. This module does no I/O.
 
 A mirror is loaded at one revision, and its watch starts at the next. So it misses no change and never goes back in
-time. Its age is the time since the client asked for the latest proof (_core/freshness.py) whose revision the mirror has
+time, unless the cluster is replaced, in which case it is loaded again.
+
+Its age is the time since the client asked for the latest proof (_core/freshness.py) whose revision the mirror has
 reached. To stay within a bound, it asks for proofs, and for progress events, several times within that bound. A
 second thread or task asks for the proofs, because under load a read takes long enough to delay the changes.
 """
@@ -19,6 +21,7 @@ from vaultdb.client._core import callbacks, forks, retry_log
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.decoder import ValueDecoder, combined_error, separate_unreadable
 from vaultdb.client._core.executor import BACKOFF_S_MAX
+from vaultdb.client._core.identity import ClusterIdentity
 from vaultdb.client._core.ranges import CHECK_S, ResumingWatcher, read_range
 from vaultdb.client._core.requests import KeyRange, RawEvent, WatchRequest, integer_of, seconds_of
 from vaultdb.client._core.steps import SleepStep, Steps
@@ -80,6 +83,8 @@ class MirrorState(Generic[V]):
         self._check_s = CHECK_S
         self._watcher: ResumingWatcher | None = None
         self._fresh_ns = 0
+        self._cluster = ClusterIdentity()
+        """The cluster that the data came from."""
         self._waiters: dict[Callable[[], object], int] = {}
         """For each call of `wait`, the function that wakes it and the revision that it waits for."""
         self._is_ended = False
@@ -96,7 +101,8 @@ class MirrorState(Generic[V]):
 
     @property
     def staleness_s(self) -> float:
-        self._fresh_ns = fresh_ns = max(self._fresh_ns, self._proofs.fresh_ns(self.revision))
+        cluster = self._cluster.id  # read before the revision, because `load` sets it after the revision
+        self._fresh_ns = fresh_ns = max(self._fresh_ns, self._proofs.fresh_ns(self.revision, cluster))
         return (self._proofs.now_ns() - fresh_ns) / NS_PER_S
 
     def decoded(self, key: str, kept: V | _Encoded) -> V:
@@ -169,8 +175,8 @@ class MirrorState(Generic[V]):
         """Load the range, and return its differences from the previous contents as an event, or None if there are
         none.
         """
-        started_ns = self._proofs.now_ns()
-        revision, rows = yield from read_range(self._executor, self._range, self._calls.timeout_s)
+        started_ns, cluster = self._proofs.now_ns(), ClusterIdentity()
+        revision, rows = yield from read_range(self._executor, self._range, self._calls.timeout_s, cluster)
         decoder = ValueDecoder(self._calls.codec)
         decoded = {key: decoder.decode(key, data) for key, data, _ in rows}
         values = {key: _to_keep(decoded[key], data) for key, data, _ in rows}
@@ -178,7 +184,7 @@ class MirrorState(Generic[V]):
         changes: dict[str, V | None] = dict.fromkeys(deleted)
         changes |= {key: decoded[key] for key, kept in values.items() if self._is_new(key, kept)}
         with self.lock:
-            self.values, self.revision, self._fresh_ns = values, revision, started_ns
+            self.values, self.revision, self._fresh_ns, self._cluster = values, revision, started_ns, cluster
         self._wake_waiters()
         _warn(decoder.errors)
         return separate_unreadable(Event(revision, changes, deleted)) if changes else None
@@ -234,7 +240,7 @@ class MirrorState(Generic[V]):
         if self._watcher is None:
             progress_ms = min(round(1000 * self._check_s), _PROGRESS_MS_MAX)
             watch = WatchRequest(self._range, self.revision + 1, progress_ms=progress_ms)
-            self._watcher = ResumingWatcher(self._executor, watch, self._calls.timeout_s)
+            self._watcher = ResumingWatcher(self._executor, watch, self._calls.timeout_s, self._cluster)
         return self._watcher
 
     def _close_watch(self) -> None:

@@ -438,7 +438,9 @@ def test_an_interrupted_watch_loses_nothing() -> None:
     """
     interrupts = [KeyboardInterrupt(), KeyboardInterrupt()]
 
-    def script(cluster: Cluster, _node: NodeEndpoint, _request: Request, _name: WriteId | None) -> NodeReply:
+    def script(cluster: Cluster, _node: NodeEndpoint, request: Request, _name: WriteId | None) -> NodeReply:
+        if isinstance(request, ListMembers):
+            return led_by("node2")
         cluster.sleep(10)
         if interrupts:
             raise interrupts.pop()

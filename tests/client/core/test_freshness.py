@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.client.scripted import Cluster, Stream
+from tests.client.scripted import Cluster, Stream, led_by
 from vaultdb import limits
 from vaultdb.client import TEXT
 from vaultdb.client._core.calls import ClientCalls
@@ -17,6 +17,7 @@ from vaultdb.client._core.requests import (
     Get,
     KeyRange,
     KeyState,
+    ListMembers,
     NodeReply,
     PageRows,
     RawEvent,
@@ -67,6 +68,8 @@ class BusyCluster(Cluster):
         if port.node in self.frozen | self.cut_off:
             self.sleep(timeout_s)
             raise Unknown("no answer")
+        if isinstance(request, ListMembers):
+            return led_by("node0")
         revision = self.now_ns // WRITE_NS
         self.sleep(self.reply_s)
         if isinstance(request, WatchRequest):

@@ -10,6 +10,7 @@ transact.py                runs a transaction function until it commits; read_se
 ranges.py                  scans and watches
 tapes.py                   reads a tape with a scan and then a watch, and deletes its old entries
 freshness.py               the proofs from which a mirror knows its age
+identity.py                notices that the cluster has been replaced, as by a restore
 history.py, retention.py   reads of earlier revisions, and the rules for keeping them
 revert.py                  restores a prefix to an earlier revision
 decoder.py, callbacks.py   calls into the program's codec and callbacks

@@ -3,7 +3,8 @@ does no I/O.
 
 A linearizable read of a missing key returns a revision that includes every write acknowledged before the read was sent.
 That revision and the time of sending are called a proof. A copy that has reached the revision is no older than the
-request, however late the reply arrives and whichever node sends it.
+request, however late the reply arrives and whichever node sends it. A proof applies only to copies from the same
+cluster (identity.py).
 """
 
 from __future__ import annotations
@@ -35,22 +36,23 @@ class FreshnessProofs:
         """
         self.revision = 0
         """The latest revision that the cluster is known to have reached."""
-        self._proofs: deque[tuple[int, int]] = deque(maxlen=PROOFS_MAX)
+        self._proofs: deque[tuple[int, int, str]] = deque(maxlen=PROOFS_MAX)
 
     @property
     def key(self) -> str:
         """A key that does not exist, which is read only to learn the cluster's current revision."""
         return self.prefix + _MISSING_KEY
 
-    def add(self, asked_ns: int, revision: int) -> None:
+    def add(self, asked_ns: int, revision: int, cluster: str) -> None:
         self.revision = revision
-        self._proofs.append((asked_ns, revision))
+        self._proofs.append((asked_ns, revision, cluster))
 
-    def fresh_ns(self, revision: int) -> int:
+    def fresh_ns(self, revision: int, cluster: str) -> int:
         """Return the latest time at which a copy of the data at `revision` is known to have been up to date, meaning
-        that it includes every write acknowledged before then. Return 0 if no such time is known.
+        that it includes every write acknowledged before then. Return 0 if no such time is known. `cluster` is the
+        id of the copy's cluster, or empty if that is unknown.
         """
-        for asked_ns, needed in reversed(self._proofs.copy()):  # another thread may add one
-            if needed <= revision:
+        for asked_ns, needed, origin in reversed(self._proofs.copy()):  # another thread may add one
+            if needed <= revision and (origin == cluster or not origin or not cluster):
                 return asked_ns
         return 0

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from vaultdb import limits
 from vaultdb.client._core import forks
 from vaultdb.client._core.executor import BACKOFF_S_MAX, BACKOFF_S_MIN, RequestExecutor, RetryBudget
+from vaultdb.client._core.identity import ClusterIdentity
 from vaultdb.client._core.nodes import NodeEndpoint
 from vaultdb.client._core.requests import Get, KeyRange, KeyState, NodeReply, PageRows, RawEvent, ScanPage, WatchRequest
 from vaultdb.client._core.steps import EventStream, ReceiveStep, SleepStep, Steps
-from vaultdb.errors import BadRequest, Busy, CursorExpired, Forbidden, Unavailable, VaultError
+from vaultdb.errors import BadRequest, Busy, Compacted, CursorExpired, Forbidden, Unavailable, VaultError
 from vaultdb.runtime.clock import NS_PER_S
 
 _PAGE_KEYS_MAX = 10_000
@@ -42,7 +44,10 @@ class Paginator:
     All pages come from the node that served the first one, except in a historical scan, which any node can continue.
     """
 
-    def __init__(self, executor: RequestExecutor, first: ScanPage, timeout_s: float) -> None:
+    def __init__(
+        self, executor: RequestExecutor, first: ScanPage, timeout_s: float, cluster: ClusterIdentity | None = None
+    ) -> None:
+        self._read = executor.read_with_node if cluster is None else partial(cluster.read, executor)
         self._executor = executor
         self.remaining = first.limit
         """The number of keys until the scan reaches its limit, or None if it has no limit."""
@@ -79,7 +84,7 @@ class Paginator:
         budget = RetryBudget(self._executor, self.timeout_s)
         if self._node is not None and not page.at:
             return (yield from self._continue_on(self._node, page, budget))
-        answer, self._node = yield from self._executor.read_with_node(page, budget)
+        answer, self._node = yield from self._read(page, budget)
         self.revision = answer.revision
         return answer
 
@@ -111,8 +116,13 @@ class ResumingWatcher:
     keeps reporting that nothing changes, so the watch also probes the cluster's revision (freshness.py).
     """
 
-    def __init__(self, executor: RequestExecutor, watch: WatchRequest, timeout_s: float) -> None:
-        """Create a watcher. `timeout_s` is how long it keeps trying to connect while no node accepts the watch."""
+    def __init__(
+        self, executor: RequestExecutor, watch: WatchRequest, timeout_s: float, cluster: ClusterIdentity | None = None
+    ) -> None:
+        """Create a watcher. `timeout_s` is how long it keeps trying to connect while no node accepts the watch.
+        `cluster` is shared with the scan that the watch continues, if any.
+        """
+        self._cluster = cluster or ClusterIdentity()
         self._executor = executor
         self._proofs = executor.proofs
         self._generation = forks.generation
@@ -158,19 +168,37 @@ class ResumingWatcher:
             yield from self._connect() if self.stream is None else self._receive(CHECK_S)
 
     def _connect(self) -> Steps[None]:
-        watch = self._watch
-        try:
-            answer, self._node = yield from self._executor.read_with_node(watch, self._budget)
-        except BadRequest as error:
-            if "progress_ms" not in str(error):
-                raise
-            watch = watch._replace(progress_ms=None)  # the node runs an earlier release
-            answer, self._node = yield from self._executor.read_with_node(watch, self._budget)
-        self.stream = answer.result  # type: ignore[assignment]
+        watch, cluster = self._watch, self._cluster
+        while not cluster.is_replaced:
+            try:
+                answer, self._node = yield from cluster.read(self._executor, watch, self._budget)
+            except BadRequest as error:
+                if cluster.id and "not there yet" in str(error):  # The revision has gone back.
+                    cluster.is_replaced = True
+                elif watch.progress_ms is not None and "progress_ms" in str(error):
+                    watch = watch._replace(progress_ms=None)  # the node runs an earlier release
+                else:
+                    raise
+            else:
+                self.stream = answer.result  # type: ignore[assignment]
+                break
+        if cluster.is_replaced:
+            self.close()
+            raise (yield from self._replaced())
         self._has_heartbeats = watch.progress_ms is not None
         self._received_bytes = 0
         self._received_ns = self._behind_ns = self._executor.now_ns()
         self._previous = None if watch.from_revision is None else watch.from_revision - 1
+
+    def _replaced(self) -> Steps[Compacted]:
+        """Return the error for a watch whose cluster has been replaced."""
+        span = self._watch.range
+        answer = yield from self._executor.read(Get(span.prefix or span.start or self._proofs.key), self.timeout_s)
+        error = Compacted(
+            "the cluster has been replaced, for example by a restore, so changes that this watch delivered may have"
+            " been lost; read the keys again"
+        )
+        return error.naming(oldest_revision=answer.revision + 1)
 
     def next(self) -> Steps[Sequence[RawEvent]]:
         """Return the events that have arrived, including those that only report progress. Return an empty sequence if
@@ -227,8 +255,8 @@ class ResumingWatcher:
         """
         if (following := self._watch.from_revision) is None:
             return False
-        if self._target is None or self._target < following:
-            revision = self._proofs.revision
+        revision = self._proofs.revision  # It may go back if the cluster is replaced.
+        if self._target is None or min(self._target, revision) < following:
             self._target, self._behind_ns = revision if revision >= following else None, now_ns
             return False
         is_stuck = self._patience_left_s(max(self._behind_ns, self._advanced_ns)) <= 0
@@ -304,7 +332,7 @@ class ResumingWatcher:
         """
         if self.stream is None or self.until_probe_s(interval_s) > _WAIT_S_MIN:
             return
-        proofs = self._proofs
+        proofs, position = self._proofs, (self._watch.from_revision or 1) - 1
         asked_ns = proofs.asked_ns = proofs.now_ns()
         try:
             answer = yield from self._read_anywhere(Get(proofs.key))
@@ -315,8 +343,9 @@ class ResumingWatcher:
             else:
                 self._probe_from_ns = proofs.now_ns() + _PROBE_RETRY_NS
         else:
-            if answer.result == KeyState(None, 0):
-                proofs.add(asked_ns, answer.revision)
+            is_same_cluster = answer.revision >= position and not self._cluster.is_replaced
+            if answer.result == KeyState(None, 0) and is_same_cluster:
+                proofs.add(asked_ns, answer.revision, self._cluster.id)
 
     def _read_anywhere(self, request: Get) -> Steps[NodeReply]:
         """Send a read to the node that serves the watch or, if that fails, to any node. The watch switches nodes only
@@ -339,7 +368,7 @@ class ResumingWatcher:
 
 
 def read_range(
-    executor: RequestExecutor, span: KeyRange, timeout_s: float
+    executor: RequestExecutor, span: KeyRange, timeout_s: float, cluster: ClusterIdentity | None = None
 ) -> Steps[tuple[int, list[tuple[str, bytes, int]]]]:
     """Read a whole range, and return the revision and the (key, value, revision) of each key.
 
@@ -348,7 +377,7 @@ def read_range(
     """
     restarts = 0
     while True:
-        pages = Paginator(executor, ScanPage(span), timeout_s)
+        pages = Paginator(executor, ScanPage(span), timeout_s, cluster)
         rows: list[tuple[str, bytes, int]] = []
         try:
             while not pages.is_exhausted:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.client._core.calls import ClientCalls
+from vaultdb.client._core.identity import ClusterIdentity
 from vaultdb.client._core.ranges import Paginator, ResumingWatcher
 from vaultdb.client._core.requests import Delete, KeyRange, ScanPage, WatchRequest
 from vaultdb.client._core.steps import Steps
@@ -48,7 +49,17 @@ class _EntryScan:
     the node normally keeps no cursor while the caller processes the entries.
     """
 
-    def __init__(self, calls: ClientCalls[Any], prefix: str, after: int, last: int, *, keys_only: bool = False) -> None:
+    def __init__(
+        self,
+        calls: ClientCalls[Any],
+        prefix: str,
+        after: int,
+        last: int,
+        *,
+        keys_only: bool = False,
+        cluster: ClusterIdentity | None = None,
+    ) -> None:
+        self._cluster = cluster
         self.after = after
         self._calls = calls
         self._prefix = prefix
@@ -89,7 +100,7 @@ class _EntryScan:
     def _begin(self, limit: int | None) -> None:
         self._begun_after = self.after
         first = ScanPage(_entry_range(self._prefix, self.after, self._last), limit=limit, keys_only=self._keys_only)
-        self._pages = Paginator(self._calls.executor, first, self._calls.timeout_s)
+        self._pages = Paginator(self._calls.executor, first, self._calls.timeout_s, self._cluster)
 
 
 def delete_entries(calls: ClientCalls[Any], prefix: str, last: int) -> Steps[int]:
@@ -132,6 +143,8 @@ class TapeReader:
         self._calls = calls
         self._prefix = prefix
         self._received = after
+        self.cluster = ClusterIdentity()
+        """Once the cluster is replaced, `entries` must not be used, because numbers may have been assigned again."""
         self._pages: _EntryScan | None = None
         self._watcher: ResumingWatcher | None = None
 
@@ -170,9 +183,9 @@ class TapeReader:
                 f"the position {self._received} is beyond the last number of {self._prefix!r}, which is {last}"
             )
         if last > self._received:
-            self._pages = _EntryScan(calls, self._prefix, self._received, last)
+            self._pages = _EntryScan(calls, self._prefix, self._received, last, cluster=self.cluster)
         watch = WatchRequest(_entry_range(self._prefix, self._received, limits.TAPE_NUMBER_MAX), revision + 1)
-        self._watcher = ResumingWatcher(calls.executor, watch, calls.timeout_s)
+        self._watcher = ResumingWatcher(calls.executor, watch, calls.timeout_s, self.cluster)
 
     def _scan(self, pages: _EntryScan, timeout_s: float) -> Steps[None]:
         self.entries += yield from pages.next(timeout_s)

@@ -98,7 +98,7 @@ class WatchHub:
     def _begin(self, spec: WatchSpec, current_revision: int, encoder: WatchEncoder) -> WatchStream:
         position = current_revision if spec.position is None else spec.position
         if position > current_revision:
-            raise BadRequest(
+            raise BadRequest(  # The Python client looks for the last three words.
                 f"the watch would begin behind revision {position};"
                 f" the store is at {current_revision}, and not there yet"
             )
