@@ -6,10 +6,8 @@ put the date in the ranking's name, and remove old ones with `client.delete_rang
 
 from __future__ import annotations
 
-from typing import Any
-
 from vaultdb import Client
-from vaultdb.client import Key
+from vaultdb.client import Transaction
 
 LIMIT = 10**30
 """The largest absolute value that can be ranked."""
@@ -17,26 +15,22 @@ LIMIT = 10**30
 
 def put(client: Client[str], ranking: str, name: str, number: int | None) -> None:
     """Set the score of `name` in the ranking to `number`, or remove `name` from the ranking if `number` is None."""
-    total = f"ranking/{ranking}/totals/{name}"
-    while True:
-        old = client.entry(total)
-        if client.txn(Key(total).revision == old.revision, then=_moved(ranking, name, old.value, number)):
-            return
+    client.transact(_move, ranking, name, number)
 
 
 def add(client: Client[str], ranking: str, name: str, by: int, event: str) -> None:
     """Add `by` to the score of `name`. `event` is a unique id, such as that of a trade; repeated calls with the same id
     add only once.
     """
-    total, counted = Key(f"ranking/{ranking}/totals/{name}"), Key(f"ranking/{ranking}/events/{event}")
-    old = client.entry(f"ranking/{ranking}/totals/{name}")
-    while True:
-        moved = _moved(ranking, name, old.value, int(old.value or 0) + by)
-        is_new = [counted.missing, total.revision == old.revision]
-        done = client.txn(*is_new, then=[counted.put(str(by)), *moved], otherwise=[counted.get(), total.get()])
-        if done or done.results[0].revision:
-            return
-        old = done.results[1]  # another program has changed it
+    total, counted = f"ranking/{ranking}/totals/{name}", f"ranking/{ranking}/events/{event}"
+
+    def add_once(tx: Transaction[str]) -> None:
+        found = tx.get_many([total, counted])
+        if counted not in found:
+            tx.put(counted, str(by))
+            _move(tx, ranking, name, int(found.get(total, 0)) + by)
+
+    client.transact(add_once)
 
 
 def top(client: Client[str], ranking: str, count: int = 10) -> list[tuple[str, int]]:
@@ -46,18 +40,19 @@ def top(client: Client[str], ranking: str, count: int = 10) -> list[tuple[str, i
     return [(entry.key.removeprefix(places).partition("/")[2], int(entry.value or 0)) for entry in found]
 
 
-def _moved(ranking: str, name: str, old: str | None, new: int | None) -> list[Any]:
-    """Return the operations that change the score of `name` from `old` to `new`, and update its index entry. None means
-    that the name is not in the ranking.
-    """
-    total = Key(f"ranking/{ranking}/totals/{name}")
-    leave = [] if old is None else [_place(ranking, name, int(old)).delete()]
+def _move(tx: Transaction[str], ranking: str, name: str, new: int | None) -> None:
+    """Change the score of `name` together with its index entry."""
+    total = f"ranking/{ranking}/totals/{name}"
+    if (old := tx.get(total)) is not None:
+        tx.delete(_place(ranking, name, int(old)))
     if new is None:
-        return [*leave, total.delete()]
-    return [*leave, total.put(str(new)), _place(ranking, name, new).put(str(new))]
+        tx.delete(total)
+    else:
+        tx.put(total, str(new))
+        tx.put(_place(ranking, name, new), str(new))
 
 
-def _place(ranking: str, name: str, number: int) -> Key:
+def _place(ranking: str, name: str, number: int) -> str:
     if abs(number) > LIMIT:
         raise ValueError(f"the number of {name} is not within ±{LIMIT}: {number}")
-    return Key(f"ranking/{ranking}/places/{LIMIT - number:031d}/{name}")
+    return f"ranking/{ranking}/places/{LIMIT - number:031d}/{name}"

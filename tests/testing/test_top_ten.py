@@ -11,7 +11,7 @@ import pytest
 
 from examples import top_ten
 from vaultdb import Client
-from vaultdb.client import Entry
+from vaultdb.client import Transaction
 from vaultdb.errors import Undecided
 from vaultdb.testing import MemoryNode
 
@@ -83,15 +83,15 @@ def test_another_change_comes_between_reading_and_writing(
     expected: list[tuple[str, int]],
 ) -> None:
     top_ten.put(client, "r", "AAPL", 5)
-    read = client.entry
+    read = Transaction.get
 
-    def read_slowly(key: str) -> Entry[str]:
-        found = read(key)
+    def read_slowly(tx: Transaction[str], key: str) -> str | None:
+        found = read(tx, key)
         monkeypatch.undo()
         top_ten.add(client, "r", "AAPL", 1, "trade 8811")
         return found
 
-    monkeypatch.setattr(client, "entry", read_slowly)
+    monkeypatch.setattr(Transaction, "get", read_slowly)
     change(client)
     assert top_ten.top(client, "r") == expected
 

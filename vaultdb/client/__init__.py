@@ -3,6 +3,7 @@
     blocking.py, asynchronous.py   the two clients; base.py has what they share
     values.py, codecs.py           results, and the conversion of values to bytes
     expressions.py, batches.py     transactions and explicit batches
+    transactions.py                what the function of `transact` reads and writes with
     locks.py, mirrors.py           leases, locks, and local copies of a range
     consumers.py                   the consumers of tapes, and trimming
     changes.py                     the iterators over the changes of a range, and their export as CSV
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from vaultdb.client.expressions import Key
     from vaultdb.client.locks import Lease, Lock
     from vaultdb.client.mirrors import AsyncMirror, Mirror
+    from vaultdb.client.transactions import AsyncTransaction, Transaction
     from vaultdb.client.usage import DiskUsage, Usage, UsageEntry
     from vaultdb.client.values import (
         Change,
@@ -59,6 +61,7 @@ __all__ = [
     "AsyncClient",
     "AsyncConsumer",
     "AsyncMirror",
+    "AsyncTransaction",
     "Bounded",
     "Change",
     "Client",
@@ -80,6 +83,7 @@ __all__ = [
     "RevertPreview",
     "Snapshot",
     "TapeEntry",
+    "Transaction",
     "Usage",
     "UsageEntry",
     "Version",
@@ -94,6 +98,7 @@ _MODULES = {
     "mirrors": ("AsyncMirror", "Mirror"),
     "_core.requests": ("Bounded",),
     "locks": ("Lease", "Lock"),
+    "transactions": ("AsyncTransaction", "Transaction"),
     "usage": ("DiskUsage", "Usage", "UsageEntry"),
     "values": (
         "Change",

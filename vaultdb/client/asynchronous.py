@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, suppress
-from typing import Any, Generic, Self, TypeVar, overload
+from decimal import Decimal
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from vaultdb.client._batching.async_batcher import AsyncBatcher
 from vaultdb.client._batching.task_order import count_call, starts_when_called, until_awaited
@@ -24,6 +25,7 @@ from vaultdb.client.environment import whoami
 from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock, grant_lease
 from vaultdb.client.mirrors import AsyncMirror, MirrorState
 from vaultdb.client.times import resolved
+from vaultdb.client.transactions import AsyncTransaction, transact_async
 from vaultdb.client.usage import DiskUsage, Usage, read_disk_usage, read_usage
 from vaultdb.client.values import (
     ConsumerStatus,
@@ -39,6 +41,7 @@ from vaultdb.client.values import (
 
 W = TypeVar("W")
 T = TypeVar("T")
+P = ParamSpec("P")
 L = TypeVar("L", bound=Lease)
 
 
@@ -295,11 +298,17 @@ class AsyncClient(BaseClient[V]):
         await until_awaited()
         return await self._run(self._calls.delete_range(range_of(prefix, start, end), everything))
 
+    @overload
+    async def increment(self, key: str, by: int = 1, *, min: int | None = None, max: int | None = None) -> int: ...
+    @overload
+    async def increment(
+        self, key: str, by: Decimal, *, min: int | Decimal | None = None, max: int | Decimal | None = None
+    ) -> Decimal: ...
     @starts_when_called
-    async def increment(self, key: str, by: int = 1, *, min: int | None = None, max: int | None = None) -> int:
+    async def increment(self, key: str, by: Any = 1, *, min: Any = None, max: Any = None) -> int | Decimal:
         """Add `by` to a number, and return the sum. A missing key counts as 0."""
         await until_awaited()
-        total: int = await self._submit(self._calls.increment(key, by, min, max))
+        total: int | Decimal = await self._submit(self._calls.increment(key, by, min, max))
         return total
 
     @starts_when_called
@@ -314,6 +323,19 @@ class AsyncClient(BaseClient[V]):
         steps = self._calls.txn(compare, then, otherwise, once)
         await until_awaited()
         return await self._run(steps)
+
+    @starts_when_called
+    async def transact(
+        self,
+        function: Callable[Concatenate[AsyncTransaction[V], P], Awaitable[T] | T],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> T:
+        """Run `function(tx, *args, **kwargs)`, which may be asynchronous, as one transaction, and return its result."""
+        await until_awaited()
+        result: T = await transact_async(self, function, args, kwargs)
+        return result
 
     # Tapes.
 

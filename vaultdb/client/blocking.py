@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Generic, Self, TypeVar, overload
+from decimal import Decimal
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 from vaultdb.client._batching.blocking_batcher import BlockingBatcher
 from vaultdb.client._core import callbacks, retention, revert
@@ -23,6 +24,7 @@ from vaultdb.client.environment import whoami
 from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock, grant_lease
 from vaultdb.client.mirrors import Mirror, MirrorState
 from vaultdb.client.times import resolved
+from vaultdb.client.transactions import Transaction, transact
 from vaultdb.client.usage import DiskUsage, Usage, read_disk_usage, read_usage
 from vaultdb.client.values import (
     ConsumerStatus,
@@ -38,6 +40,7 @@ from vaultdb.client.values import (
 
 W = TypeVar("W")
 T = TypeVar("T")
+P = ParamSpec("P")
 L = TypeVar("L", bound=Lease)
 
 
@@ -302,11 +305,17 @@ class Client(BaseClient[V]):
         """
         return self._run(self._calls.delete_range(range_of(prefix, start, end), everything))
 
-    def increment(self, key: str, by: int = 1, *, min: int | None = None, max: int | None = None) -> int:
+    @overload
+    def increment(self, key: str, by: int = 1, *, min: int | None = None, max: int | None = None) -> int: ...
+    @overload
+    def increment(
+        self, key: str, by: Decimal, *, min: int | Decimal | None = None, max: int | Decimal | None = None
+    ) -> Decimal: ...
+    def increment(self, key: str, by: Any = 1, *, min: Any = None, max: Any = None) -> int | Decimal:
         """Add `by` to a number, and return the sum. A missing key counts as 0. Raises OutOfRange if the sum would be
         outside `min` to `max`.
         """
-        total: int = self._submit(self._calls.increment(key, by, min, max))
+        total: int | Decimal = self._submit(self._calls.increment(key, by, min, max))
         return total
 
     def txn(
@@ -324,6 +333,18 @@ class Client(BaseClient[V]):
         transaction is then not retried if it may have happened.
         """
         return self._run(self._calls.txn(compare, then, otherwise, once))
+
+    def transact(
+        self, function: Callable[Concatenate[Transaction[V], P], T], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """Run `function(tx, *args, **kwargs)` as one strictly serializable transaction, and return its result.
+
+        The writes of `tx` are committed exactly once, or not at all if the function raises. If something that it has
+        read changes meanwhile, the function runs again, so it should have no other side effects. Raises Conflict if
+        that continues until the timeout.
+        """
+        result: T = transact(self, function, args, kwargs)
+        return result
 
     # Tapes.
 
