@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from vaultdb.cli import endpoint_cache
-from vaultdb.cli.admin.restore import KEEP_TOKENS
+from vaultdb.cli.admin.restore import BUMP_REVISIONS, KEEP_TOKENS
 from vaultdb.cli.options import ClusterOptions, cluster_options
 from vaultdb.cli.paths import PATH
 from vaultdb.errors import Unavailable
@@ -40,13 +40,7 @@ CONFIRMATION = "the others are lost"
     "--ignore", "ignored", metavar="NODE", multiple=True, help="Treat NODE as lost without contacting it; repeatable."
 )
 @click.option("--node", "name", metavar="NODE", help="Node that gets the data; default: the node that it came from.")
-@click.option(
-    "--bump-revisions",
-    "bump",
-    type=click.IntRange(1, 1 << 50),
-    metavar="N",
-    help="Must exceed the number of writes that DIR lacks; default: a billion, or more if the archive requires it.",
-)
+@BUMP_REVISIONS
 @KEEP_TOKENS
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def recover_cluster(

@@ -8,6 +8,7 @@ from datetime import datetime
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
 from vaultdb.cli.console import exit_on_termination
 from vaultdb.cli.moments import MOMENT
@@ -20,6 +21,20 @@ from vaultdb.maintenance.archive import lineage, reader, replay
 from vaultdb.maintenance.archive.store import local_path, open_store
 from vaultdb.supervisor.ownership import nearest_existing
 
+
+def _unless_default(context: click.Context, _option: click.Parameter, value: int) -> int | None:
+    return None if context.get_parameter_source("bump") is ParameterSource.DEFAULT else value
+
+
+BUMP_REVISIONS = click.option(
+    "--bump-revisions",
+    "bump",
+    type=click.IntRange(1, 1 << 50),
+    default=restore.REVISIONS_BUMP,
+    callback=_unless_default,
+    metavar="N",
+    help="Must exceed the number of lost writes; default: a billion, or more if the archive requires it.",
+)
 KEEP_TOKENS = click.option("--keep-tokens", is_flag=True, help="Keep the tokens too. This undoes later revocations.")
 
 
@@ -30,13 +45,7 @@ KEEP_TOKENS = click.option("--keep-tokens", is_flag=True, help="Keep the tokens 
     "--at", "moment", type=MOMENT, metavar="REVISION|TIME", help="The moment in the archive; default: the latest."
 )
 @TIMELINE
-@click.option(
-    "--bump-revisions",
-    "bump",
-    type=click.IntRange(1, 1 << 50),
-    metavar="N",
-    help="Must exceed the number of writes since the backup; default: a billion, or more if the archive requires it.",
-)
+@BUMP_REVISIONS
 @click.option("--node", "names", metavar="NODE", multiple=True, help="Restore only this node; repeatable.")
 @KEEP_TOKENS
 @exit_on_termination()
