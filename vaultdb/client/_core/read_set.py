@@ -18,6 +18,9 @@ from vaultdb.errors import BadRequest, Compacted, CursorExpired, TooLarge
 
 Row = tuple[str, bytes, int]
 
+_REVERSED_KEYS_MAX = 1_000
+"""Historical scans run only forwards, so the client reverses the range, if it has no more keys than this."""
+
 
 class ReadSet:
     """The keys and ranges that a transaction function has read."""
@@ -69,9 +72,14 @@ class ReadSet:
         return rows
 
     def _rows(self, first: ScanPage) -> Steps[list[Row]]:
-        if self._revision is not None and not first.reverse:  # Historical scans run only forwards.
+        if self._revision is not None:
+            past = first._replace(at={"at_revision": self._revision})
             with suppress(Compacted, BadRequest):  # The first releases have no historical scans.
-                return (yield from self._all_pages(first._replace(at={"at_revision": self._revision})))
+                if not first.reverse:
+                    return (yield from self._all_pages(past))
+                rows = yield from self._all_pages(past._replace(reverse=False, limit=_REVERSED_KEYS_MAX + 1))
+                if len(rows) <= _REVERSED_KEYS_MAX:
+                    return rows[::-1][: first.limit]
         self._revision = None
         while True:  # The first page raises Unavailable when the time is over.
             with suppress(CursorExpired):
