@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from bench.chaos.nemesis import NemesisEvent
 from bench.chaos.record import DONE
 from bench.chaos.run import ChaosRun
-from bench.chaos.workload import feed, hot_keys, limited
+from bench.chaos.workload import feed, hot_keys, limited, transact
 from bench.checkers.suite import check_history
 from bench.checkers.timeline import render
 from bench.checkers.violations import ConsistencyViolation
@@ -39,6 +39,7 @@ def violations(run: ChaosRun) -> list[ConsistencyViolation]:
             operations, traces, lock_holds, history_results=history_results, max_silent=run.silent_revisions
         ),
         *feed.violations(operations, traces),
+        *transact.violations(traces),
     ]
 
 

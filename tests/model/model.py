@@ -6,8 +6,10 @@ where `must_know` is false. The rules are those of docs/developing/history.md.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from decimal import Decimal
 from typing import NamedTuple
 
 from vaultdb.client import Entry, RetentionRule
@@ -19,7 +21,9 @@ TAPE = "a/t"
 ENTRIES = tuple(f"{TAPE}{number:020}" for number in range(1, 11))
 """The keys of all entries that a run may append."""
 POSITION, CONSUMER_LOCK = f"consumer/c/{TAPE}", f"lock/consumer/c/{TAPE}"
-ALL_KEYS = tuple(sorted((*KEYS, *ENTRIES, POSITION, CONSUMER_LOCK)))
+ACCOUNTS, ORDERS = ("cash/1", "cash/2"), ("open/1", "open/2", "open/3")
+"""Only transaction functions put these keys."""
+ALL_KEYS = tuple(sorted((*KEYS, *ACCOUNTS, *ORDERS, *ENTRIES, POSITION, CONSUMER_LOCK)))
 _NAMES = (*ALL_KEYS, *PREFIXES)
 """A prefix stands for all keys under it that were never written."""
 
@@ -100,12 +104,12 @@ class Draft:
         self.changes[key] = None
         return True
 
-    def increment(self, key: str, by: int) -> int:
+    def increment(self, key: str, by: int | Decimal) -> int | Decimal:
         item = self.keys.get(key, Item(b"0"))
-        if not item.value.removeprefix(b"-").isdigit():
+        if not re.fullmatch(rb"-?\d+" if isinstance(by, int) else rb"-?[\d.]+", item.value):
             raise Failed
-        total = int(item.value) + by
-        self.put(key, item._replace(value=b"%d" % total))
+        total = type(by)(item.value.decode()) + by
+        self.put(key, item._replace(value=str(total).encode()))
         return total
 
 

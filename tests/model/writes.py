@@ -12,10 +12,12 @@ from typing import Any
 import pytest
 
 from tests.model.model import (
+    ACCOUNTS,
     ALL_KEYS,
     CONSUMER_LOCK,
     ENTRIES,
     KEYS,
+    ORDERS,
     POSITION,
     PREFIXES,
     TAPE,
@@ -29,8 +31,11 @@ from tests.model.redis_commands import COMMANDS, Effect
 from tests.model.world import DURATIONS_MS, Mismatch, World, expect
 from tests.resp.wire import Request
 from vaultdb import AsyncClient, errors
-from vaultdb.client import DECIMAL, Entry, Key, RetentionRule
+from vaultdb.client import DECIMAL, Entry, Key, RetentionRule, Transaction
 from vaultdb.client._core.requests import Comparison, Operation
+
+INEQUALITIES = operator.lt, operator.le, operator.gt, operator.ge
+ORDER_LIMIT = 10
 
 Write = Callable[[World], None]
 WRITES: dict[Write, int] = {}
@@ -209,10 +214,22 @@ def consume(world: World) -> None:
     model.delete([CONSUMER_LOCK], "lease_revoked")
 
 
+@write(1)
+def trim(world: World) -> None:
+    model, through, force = world.model, world.random.randint(0, len(ENTRIES)), world.chance(0.3)
+    world.note("trim", through, force)
+    if not force and POSITION not in model.keys:
+        with pytest.raises(errors.Conflict):
+            world.client.trim(TAPE, through=through)
+        return
+    last = model.last_number if force else min(int(model.keys[POSITION].value), max(model.last_number - 1, 0))
+    expect(world.client.trim(TAPE, through=through, force=force), model.delete(ENTRIES[: min(through, last)]))
+
+
 def _comparison(world: World) -> tuple[Comparison, Callable[[Draft], bool]]:
-    key, relation = world.key(), world.pick((operator.eq, operator.ne, operator.lt, operator.gt))
+    key, relation = world.key(), world.pick((operator.eq, operator.ne, *INEQUALITIES))
     revision, value = world.model.entry(key, world.revision()).revision, world.value()
-    order, number = world.pick((operator.lt, operator.gt)), world.pick((-2, 1.5, 9, 500))
+    inequality, number = world.pick(INEQUALITIES), world.pick((-2, 1.5, 9, 500))
 
     def value_holds(draft: Draft) -> bool:
         stored = draft.entry(key).value
@@ -222,13 +239,13 @@ def _comparison(world: World) -> tuple[Comparison, Callable[[Draft], bool]]:
         stored = draft.entry(key).value
         if stored is not None and not re.fullmatch(rb"-?[\d.]+", stored):
             raise Failed
-        return stored is not None and bool(order(float(stored), number))
+        return stored is not None and bool(inequality(float(stored), number))
 
     choices: list[tuple[Comparison, Callable[[Draft], bool]]] = [
         (Key(key).exists, lambda draft: key in draft.keys),
         (relation(Key(key).revision, revision), lambda draft: relation(draft.entry(key).revision, revision)),
         (relation(Key(key).value, value), value_holds),
-        (order(Key(key).value, number), number_holds),
+        (inequality(Key(key).value, number), number_holds),
     ]
     return world.pick(choices)
 
@@ -236,10 +253,11 @@ def _comparison(world: World) -> tuple[Comparison, Callable[[Draft], bool]]:
 def _operation(world: World) -> tuple[Operation, Effect]:
     key = world.key()
     options, item = _binding(world, world.value())
+    by: int | Decimal = Decimal("-0.25") if world.chance(0.3) else 2
     choices: list[tuple[Operation, Effect]] = [
         (Key(key).put(item.value, **options), lambda draft: draft.put(key, item)),
         (Key(key).delete(), lambda draft: draft.delete(key)),
-        (Key(key).increment(2), lambda draft: draft.increment(key, 2)),
+        (Key(key).increment(by), lambda draft: draft.increment(key, by)),
         (Key(key).get(), lambda draft: draft.entry(key)),
     ]
     return world.pick(choices)
@@ -263,6 +281,99 @@ def transaction(world: World) -> None:
         world.model.commit(draft)
         outcome = world.client.txn(*compare, **branches)
         expect((outcome.succeeded, list(outcome.results), outcome.revision), (holds, results, world.model.revision))
+
+
+class _Rival:
+    """Makes another write, or none, in the middle of the first run of a transaction function."""
+
+    def __init__(self, world: World, other: Write) -> None:
+        self._world = world
+        self._writes = [other] if world.chance(0.6) else []
+
+    def interfere(self) -> None:
+        if self._writes:
+            self._world.note("meanwhile:")
+            self._writes.pop()(self._world)
+            self._world.model.end_step()
+
+
+def _total(world: World, keys: tuple[str, ...]) -> int:
+    return sum(int(world.model.draft().entry(key).value or 0) for key in keys)
+
+
+@write(3)
+def transfer(world: World) -> None:
+    """Transfers keep their total of 0, and a function that only reads never returns another."""
+    amount, rival = world.pick((0, 0, 1, -7, 20)), _Rival(world, transfer)
+    source, target = ACCOUNTS
+
+    def move(tx: Transaction[bytes]) -> int:
+        debited = int(tx.get(source) or 0) - amount
+        rival.interfere()
+        credited = int(tx.get(target) or 0) + amount
+        if amount:
+            tx.put(source, b"%d" % debited)
+            tx.put(target, b"%d" % credited)
+        return debited + credited
+
+    world.note("transfer", amount)
+    expect(world.client.transact(move), 0)
+    if amount:
+        draft = world.model.draft()
+        draft.increment(source, -amount)
+        draft.increment(target, amount)
+        world.model.commit(draft)
+
+
+@write(4)
+def order(world: World) -> None:
+    """Cancel an order if it exists. Otherwise place it, unless a scan shows that it would exceed the limit."""
+    key, amount, rival = world.pick(ORDERS), world.random.randint(3, 8), _Rival(world, order)
+
+    def place(tx: Transaction[bytes]) -> None:
+        orders = {entry.key: int(entry.value or 0) for entry in tx.scan("open/")}
+        if key in orders:
+            tx.delete(key)
+        elif sum(orders.values()) + amount <= ORDER_LIMIT:
+            tx.put(key, b"%d" % amount)
+        else:
+            return
+        rival.interfere()
+
+    world.note("order", key, amount)
+    world.client.transact(place)
+    draft = world.model.draft()
+    if not draft.delete(key) and _total(world, ORDERS) + amount <= ORDER_LIMIT:
+        draft.put(key, Item(b"%d" % amount))
+    world.model.commit(draft)
+    expect(sum(map(int, world.client.get_many(ORDERS).values())), _total(world, ORDERS))
+
+
+@write(4)
+def own_writes(world: World) -> None:
+    """A transaction function writes at random, and reads what it has written."""
+    draft = world.model.draft()
+
+    def function(tx: Transaction[bytes]) -> None:
+        for _ in range(4):
+            key, span, limit, reverse = world.key(), world.span(), world.pick((None, 1, 2)), world.chance(0.5)
+            options, item = _binding(world, world.value())
+            if world.chance(0.4):
+                tx.delete(key)
+                draft.delete(key)
+            elif world.chance(0.5) and (draft.entry(key).value or b"").isdigit():
+                tx.increment(key, 5)
+                draft.increment(key, 5)
+            else:
+                tx.put(key, item.value, **options)
+                draft.put(key, item)
+            world.note("transact: after", draft.changes, "scan", span, limit, reverse)
+            wanted = sorted(((name, one.value) for name, one in draft.keys.items() if span.has(name)), reverse=reverse)
+            expect([entry[:2] for entry in tx.scan(**span._asdict(), limit=limit, reverse=reverse)], wanted[:limit])
+            expect(tx.get(key), draft.entry(key).value)
+
+    world.client.transact(function)
+    world.model.commit(draft)
 
 
 @write(12)

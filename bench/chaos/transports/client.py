@@ -97,6 +97,18 @@ class _ThreadedClient:
         finally:
             await asyncio.to_thread(consumer.close)
 
+    async def transact(self, function: Any) -> Any:
+        """Runs an asynchronous transaction function with the blocking client."""
+
+        def run(tx: Any) -> Any:
+            try:
+                function(_AwaitableReads(tx)).send(None)
+            except StopIteration as end:
+                return end.value
+            raise AssertionError("a transaction function may await only its reads")
+
+        return await asyncio.to_thread(self._client.transact, run)
+
     def batch(self) -> AbstractAsyncContextManager[BatchBuilder[str]]:
         return _enter_in_thread(self._client.batch())
 
@@ -112,6 +124,21 @@ async def _enter_in_thread(context: AbstractContextManager[T]) -> AsyncIterator[
     with ExitStack() as stack:
         yield await asyncio.to_thread(stack.enter_context, context)
         await asyncio.to_thread(stack.close)
+
+
+class _AwaitableReads:
+    """Gives a Transaction the interface of an AsyncTransaction. Its reads still block."""
+
+    def __init__(self, tx: Any) -> None:
+        self._tx = tx
+
+    def __getattr__(self, name: str) -> Any:
+        method = getattr(self._tx, name)
+
+        async def read(*arguments: Any) -> Any:
+            return method(*arguments)
+
+        return read if name in ("get", "get_many", "scan") else method
 
 
 class _ThreadedScan:

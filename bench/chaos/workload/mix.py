@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from bench.chaos.transports.registry import VAULTDB_TRANSPORTS
-from bench.chaos.workload import bookings, historical, leases, reads, tapes, writes
+from bench.chaos.workload import bookings, historical, leases, reads, tapes, transact, writes
 from bench.chaos.workload.base import WorkloadOp, WorkloadState
 
 
@@ -39,6 +39,9 @@ OPERATIONS = (
     WeightedOp(tapes.AppendOp.generate, 5),
     WeightedOp(leases.generate, 6, transports=("http", "native")),
     WeightedOp(bookings.generate, 5, transports=bookings.TRANSPORTS),
+    WeightedOp(transact.PaymentOp.generate, 6, transports=transact.TRANSPORTS),
+    WeightedOp(transact.AuditOp.generate, 3, transports=transact.TRANSPORTS),
+    WeightedOp(transact.OrderOp.generate, 12, transports=transact.TRANSPORTS),
     WeightedOp(historical.ReadThenOp.generate, 4, transports=historical.TRANSPORTS),
     WeightedOp(historical.ScanThenOp.generate, 3, transports=historical.TRANSPORTS),
     WeightedOp(historical.HistoryOp.generate, 3, transports=historical.TRANSPORTS),
@@ -50,6 +53,7 @@ NEED_NEWEST_FORMATS = (
     "Withdraw",
     "Append",
     "Consume",
+    "Order",
 )
 """The operations that need the newest data formats. A cluster that was created by an earlier release must refuse
 them.

@@ -13,7 +13,7 @@ from bench.chaos.record import DONE, ClientRecord
 from bench.chaos.transports.base import OpResult, SendHttp, SendNative
 from bench.chaos.workload.base import SingleKeyOp, WorkloadState
 from bench.chaos.workload.locks import TTL_S, AcquireOp
-from bench.checkers.history import Changes, EndOp, ModelLease, RecordedOp, State, binding, put
+from bench.checkers.history import Changes, EndOp, ModelLease, RecordedOp, State, binding, put, removed
 from vaultdb.client import AsyncClient, AsyncConsumer, Key
 from vaultdb.errors import Gap, Unknown, VaultError
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
@@ -28,6 +28,9 @@ _WAIT_S = 5.0
 _PAUSE_S = 0.5
 _POLLS_MAX = 20
 _TTL_CHANCE = 0.2
+_TRIM_CHANCE = 0.3
+_TRIMMED_MAX = 1_000
+"""Later entries are never trimmed, so that each trim is a single write."""
 
 
 def _entry(number: int) -> str:
@@ -108,6 +111,21 @@ class CommitOp:
         return True, {CONSUMED: str(consumed), _POSITION: str(self.after + len(self.values))}
 
 
+@dataclass(frozen=True)
+class TrimOp:
+    """Deletes the entries up to a number that the consumer has committed. The output is how many there were."""
+
+    through: int
+
+    @property
+    def keys(self) -> frozenset[str]:
+        return frozenset(map(_entry, range(1, self.through + 1)))
+
+    def step(self, state: State) -> tuple[object, Changes]:
+        existing = [key for key in self.keys if key in state]
+        return len(existing), removed(existing)
+
+
 class ConsumerClient:
     """A client that repeatedly competes to become the tape's active consumer and commits some entries. It records the
     writes that this causes, for the checkers.
@@ -163,3 +181,8 @@ class ConsumerClient:
         operation.returned_ns, operation.output, operation.revision = monotonic_ns(), True, outcome.revision
         self._record.operations.append(operation)
         self._record.outcomes["Consume", DONE] += 1
+        if 0 < after <= _TRIMMED_MAX and self._workload.rng.random() < _TRIM_CHANCE:
+            trim = RecordedOp(self._workload.client, TrimOp(after), monotonic_ns())
+            self._record.operations.append(trim)  # After an error, its outcome stays unknown.
+            trim.output = await self._client.trim(TAPE, through=after)
+            trim.returned_ns = monotonic_ns()
