@@ -1,4 +1,4 @@
-"""Orders that are executed once: a state machine moved by compare-and-set, safe to retry. See
+"""Orders that are executed once: a state machine moved by transactions, safe to retry. See
 docs/developing/recipes.md.
 
 NEW ──► SENT ──► PARTLY_FILLED ──► FILLED        every open state ──► CANCELLED
@@ -17,7 +17,7 @@ from typing import Any
 
 from examples.common import arguments, client_of
 from vaultdb import Client
-from vaultdb.client import Key
+from vaultdb.client import Transaction
 from vaultdb.errors import PreconditionFailed
 
 
@@ -83,19 +83,22 @@ class OrderBook:
         return there
 
     def read(self, order_id: str) -> tuple[Order, int]:
-        """Return the order and its revision, which a compare-and-set of it needs."""
+        """Return the order and its revision."""
         entry = self._client.entry(_key(order_id))
-        if entry.value is None:
-            raise NotPossible(f"there is no order {order_id}")
-        fields = json.loads(entry.value)
-        return Order(**{**fields, "state": State(fields["state"])}), entry.revision
+        return _parse(order_id, entry.value), entry.revision
 
     def claim(self, order_id: str, worker: str) -> bool:
         """Move the order from NEW to SENT. This returns True for only one worker, which then sends it to the
         exchange.
         """
-        order, revision = self.read(order_id)
-        return order.state is State.NEW and self._change(order.moved(State.SENT, worker=worker), revision)
+
+        def claim(tx: Transaction[str]) -> bool:
+            order = _load(tx, order_id)
+            if order.state is State.NEW:
+                _store(tx, order.moved(State.SENT, worker=worker))
+            return order.state is State.NEW
+
+        return self._client.transact(claim)
 
     def fill(self, order_id: str, execution_id: str, quantity: int) -> Order:
         """Record an execution exactly once, however often the exchange reports it, and return the updated order.
@@ -104,30 +107,39 @@ class OrderBook:
         NotPossible if `quantity` exceeds the open quantity.
         """
         record = f"execution/{order_id}/{execution_id}"
-        while True:
-            order, revision = self.read(order_id)
-            if self._client.get(record) is not None:
+
+        def fill(tx: Transaction[str]) -> Order:
+            order = _load(tx, order_id)
+            if tx.get(record) is not None:
                 return order
             filled = order.filled + quantity
             if quantity < 1 or filled > order.quantity:
                 raise NotPossible(f"order {order_id}: {quantity} of {order.quantity - order.filled} open")
             state = State.FILLED if filled == order.quantity else State.PARTLY_FILLED
-            changed = order.moved(state, filled=filled)
-            if self._change(changed, revision, Key(record).put(str(quantity))):
-                return changed
+            tx.put(record, str(quantity))
+            return _store(tx, order.moved(state, filled=filled))
+
+        return self._client.transact(fill)
 
     def cancel(self, order_id: str) -> Order:
         """Cancel the unfilled part of the order. Raises NotPossible if it is already filled or cancelled."""
-        while True:
-            order, revision = self.read(order_id)
-            changed = order.moved(State.CANCELLED)
-            if self._change(changed, revision):
-                return changed
+        return self._client.transact(lambda tx: _store(tx, _load(tx, order_id).moved(State.CANCELLED)))
 
-    def _change(self, order: Order, revision: int, *others: Any) -> bool:
-        """Write the order and `others` atomically if the order is still at `revision`, and return whether it was."""
-        key = Key(_key(order.id))
-        return bool(self._client.txn(key.revision == revision, then=[key.put(order.text()), *others]))
+
+def _load(tx: Transaction[str], order_id: str) -> Order:
+    return _parse(order_id, tx.get(_key(order_id)))
+
+
+def _store(tx: Transaction[str], order: Order) -> Order:
+    tx.put(_key(order.id), order.text())
+    return order
+
+
+def _parse(order_id: str, text: str | None) -> Order:
+    if text is None:
+        raise NotPossible(f"there is no order {order_id}")
+    fields = json.loads(text)
+    return Order(**{**fields, "state": State(fields["state"])})
 
 
 def _key(order_id: str) -> str:

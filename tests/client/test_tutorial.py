@@ -11,7 +11,14 @@ pytestmark = pytest.mark.system
 
 
 @pytest.mark.parametrize(
-    "page", ["README.md", "docs/developing/client.md", "docs/developing/recipes.md", "docs/developing/tapes.md"]
+    "page",
+    [
+        "README.md",
+        "docs/developing/client.md",
+        "docs/developing/recipes.md",
+        "docs/developing/tapes.md",
+        "docs/developing/transactions.md",
+    ],
 )
 def test_the_programs_of_a_page_run(
     page: str, node: LocalCluster, address: str, monkeypatch: pytest.MonkeyPatch

@@ -84,7 +84,13 @@ ELSEWHERE = {
 """Maps the start of each block that this module does not run to the test that covers it."""
 
 PROGRAMS = dict.fromkeys(
-    ("README.md", "docs/developing/client.md", "docs/developing/recipes.md", "docs/developing/tapes.md"),
+    (
+        "README.md",
+        "docs/developing/client.md",
+        "docs/developing/recipes.md",
+        "docs/developing/tapes.md",
+        "docs/developing/transactions.md",
+    ),
     ("client/test_tutorial.py", "test_the_programs_of_a_page_run"),
 )
 """Maps each page whose Python programs are run in sequence to the test that runs them."""
