@@ -132,3 +132,9 @@ def _write(cluster: _TokenCluster) -> None:
     below_limit = {"key": "limits/a", "number": "1000.5", "relation": "<"}
     send("desk7", "POST", "/txn", json.dumps({"compare": [below_limit], "then": [{"increment": "limits/b"}]}).encode())
     send("desk7", "PUT", "/key/limits/b", b"2")
+    unchanged = {"prefix": "limits/a", "count": 1, "unchanged_since": cluster.digests()["revision"]}
+    exact = {
+        "compare": [unchanged, below_limit | {"relation": "<="}],
+        "then": [{"increment": "limits/b", "by": "0.50"}],
+    }
+    assert send("desk7", "POST", "/txn", json.dumps(exact).encode())["succeeded"]
