@@ -22,8 +22,9 @@ from monitor.history import ChartHistory, ChartSample, NodeFigures
 from monitor.load import LoadMeter
 from vaultdb.config import Config, NodeAddress
 from vaultdb.health.evaluation import evaluate
-from vaultdb.health.node_status import FOLLOWER, LEARNER, MemberInfo, NodeStatus, ProcessInfo
+from vaultdb.health.node_status import FOLLOWER, LEARNER, MemberInfo, NodeStatus
 from vaultdb.health.observations import ClusterObservation, NodeObservation, Observer
+from vaultdb.health.status_model import ProcessStatus
 from vaultdb.health.tracker import FindingTracker
 from vaultdb.net import tokens
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
@@ -69,7 +70,7 @@ class TrackedNode:
     failures: int = 0
     writes_per_s: float | None = None
     reads_per_s: float | None = None
-    known_processes: dict[str, ProcessInfo] = field(default_factory=dict)
+    known_processes: dict[str, ProcessStatus] = field(default_factory=dict)
     member_role: str | None = None
     """The node's role in the newest membership, or None until a membership is known."""
 

@@ -8,7 +8,8 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from monitor import limits
-from vaultdb.health.node_status import NodeStatus, ProcessInfo
+from vaultdb.health.node_status import NodeStatus
+from vaultdb.health.status_model import ProcessStatus
 
 SUPERVISOR = "supervisor"
 FIRST_VERSION = 1
@@ -86,7 +87,7 @@ class EventLog:
 
 
 def changes_between(
-    name: str, before: NodeStatus, after: NodeStatus, previous: Mapping[str, ProcessInfo]
+    name: str, before: NodeStatus, after: NodeStatus, previous: Mapping[str, ProcessStatus]
 ) -> Iterator[EventDetails]:
     """Yield the events for restarts and role changes of the node `name` between two of its statuses.
 
@@ -104,7 +105,7 @@ def changes_between(
         )
 
 
-def _restarts(name: str, previous: Mapping[str, ProcessInfo], after: NodeStatus) -> Iterator[EventDetails]:
+def _restarts(name: str, previous: Mapping[str, ProcessStatus], after: NodeStatus) -> Iterator[EventDetails]:
     """Yield an event for each process whose pid or creation time has changed, or a single event if the whole node
     restarted.
     """

@@ -27,8 +27,8 @@ from monitor.collector import Collector, Contact, TrackedNode, total
 from monitor.events import MonitorEvent
 from monitor.history import ChartSample, NodeFigures, describe_availability
 from vaultdb.health.findings import Finding, Severity
-from vaultdb.health.node_status import PeerLink, ProcessInfo
 from vaultdb.health.rules import availability
+from vaultdb.health.status_model import PeerLink, ProcessStatus
 from vaultdb.runtime.clock import NS_PER_MS
 
 
@@ -80,7 +80,11 @@ def _backup(collector: Collector) -> dict[str, Any] | None:
     """Return the newest verified backup that any node reports, or None if no node has a backup directory."""
     reported = [info for status in collector.cluster.statuses.values() if (info := status.machine.backups) is not None]
     newest = max(reported, key=lambda info: (info.created_ms, info.fault), default=None)
-    return None if newest is None else newest.model_dump(include={"directory", "created_ms", "fault"})
+    return (
+        None
+        if newest is None
+        else newest.model_dump(include={"directory", "created_ms"}) | {"fault": newest.fault or ""}
+    )
 
 
 def cluster_summary(collector: Collector, now_ns: int) -> dict[str, Any]:
@@ -228,7 +232,7 @@ def _link(collector: Collector, peer: PeerLink) -> dict[str, Any]:
     }
 
 
-def _process(process: ProcessInfo) -> dict[str, Any]:
+def _process(process: ProcessStatus) -> dict[str, Any]:
     return {
         "name": process.name,
         "pid": process.pid,

@@ -5,16 +5,15 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Iterator
-from dataclasses import asdict
-from functools import cached_property
+from dataclasses import asdict, is_dataclass
 from typing import Any
 
 import pytest
-from pydantic import BaseModel
 
 from tests.monitor.fakes import member, process, status, with_members
 from vaultdb.health import node_status
-from vaultdb.health.node_status import describe_exit, parse_status
+from vaultdb.health.node_status import parse_status
+from vaultdb.health.status_model import describe_exit
 from vaultdb.runtime.histograms import BOUNDS_US
 
 ODD: list[Any] = [
@@ -47,10 +46,8 @@ def field_paths(value: Any) -> Iterator[tuple[str | int, ...]]:
 
 def public_values(value: Any) -> dict[str, Any]:
     """Return the fields and computed properties of a model, for `json.dumps`."""
-    if not isinstance(value, BaseModel):
-        return asdict(value)
-    computed = [name for name, one in vars(type(value)).items() if isinstance(one, property | cached_property)]
-    return {name: getattr(value, name) for name in (*type(value).model_fields, *computed)}
+    computed = [name for name, one in vars(type(value)).items() if isinstance(one, property)]
+    return asdict(value) if is_dataclass(value) else {name: getattr(value, name) for name in (*vars(value), *computed)}
 
 
 def test_a_healthy_answer_is_read_in_full() -> None:

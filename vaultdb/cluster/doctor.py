@@ -30,7 +30,7 @@ from vaultdb.errors import ConfigInvalid, VaultError
 from vaultdb.health import remedies
 from vaultdb.health.evaluation import evaluate
 from vaultdb.health.findings import Severity
-from vaultdb.health.node_status import SyncLatency, parse_status
+from vaultdb.health.node_status import parse_status
 from vaultdb.health.observations import ClusterObservation, NodeObservation, Observer
 from vaultdb.health.rules import machines
 from vaultdb.net import hosts
@@ -306,20 +306,19 @@ def _measure_node(node: NodeConfig, view: ProbedNode | None) -> NodeObservation:
     """Return an observation of the node in which the disk and certificate fields are measured now. Raises OSError."""
     now_ms, directory = wall_ms(), nearest_existing(node.data_dir)
     typical_ms, free_bytes = sync_ms(directory), disks.free_bytes(directory)
-    reported = None if view is None else view.status
-    reported = reported or parse_status({"node": node.name})
     ends_ms = fault = None
     with contextlib.suppress(ConfigInvalid):  # `_startup_checks` has reported that
         if (certificates := certificates_of(node.config.security, node.name)) is not None:
             ends_ms, fault = certificates.validity()
-    measured = {
-        "time_ms": now_ms,
-        "sync": SyncLatency(typical_ms=typical_ms, since_ms=now_ms if typical_ms >= SLOW_MS else None),
+    reported = {} if view is None or view.status is None else view.status.document.to_json()
+    consensus = (reported.get("consensus") or {}) | {
+        "sync": {"typical_ms": typical_ms, "since_ms": now_ms if typical_ms >= SLOW_MS else None},
         "disk_free_bytes": free_bytes,
         "disk_full": free_bytes < node.config.disk.reserve_bytes,
-        "machine": reported.machine.model_copy(update={"certificate_ends_ms": ends_ms, "certificate_fault": fault}),
     }
-    return NodeObservation(address=node.me, status=reported.model_copy(update=measured))
+    api = (reported.get("api") or {}) | {"time_ms": now_ms}
+    api["machine"] = (api.get("machine") or {}) | {"certificate": {"ends_ms": ends_ms, "fault": fault}}
+    return NodeObservation(address=node.me, status=parse_status(reported | {"consensus": consensus, "api": api}))
 
 
 def _machine_checks(config: Config, here: Sequence[NodeObservation]) -> Iterator[tuple[tuple[str, ...], DoctorCheck]]:

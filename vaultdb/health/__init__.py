@@ -3,7 +3,8 @@
     status_client   fetches /status from a node; the only module here that does I/O
     load            parses /load, and merges it for the whole cluster
     no_answer       the error for a node that gave no status
-    node_status     parses /status into checked values
+    status_model    the model of /status, which nodes build and the OpenAPI document describes
+    node_status     parses /status with that model, and derives what the checks need
     observations    describes one node, and the whole cluster, as seen from outside
     rules/          the checks, each of which yields findings
     remedies        builds the shell commands that findings recommend

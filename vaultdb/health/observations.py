@@ -9,7 +9,8 @@ from functools import cached_property
 from typing import NamedTuple
 
 from vaultdb.config import NodeAddress
-from vaultdb.health.node_status import NodeStatus, ProcessInfo
+from vaultdb.health.node_status import NodeStatus
+from vaultdb.health.status_model import ProcessStatus
 from vaultdb.net import hosts
 from vaultdb.runtime import command_line
 from vaultdb.runtime.service import Service, is_packaged
@@ -46,7 +47,7 @@ class NodeObservation:
     """The reason why the caller rejected the node's TLS certificate, or empty if it did not."""
     is_pending: bool = False
     """True if the node has not answered yet and may still be starting."""
-    processes: tuple[ProcessInfo, ...] = ()
+    processes: tuple[ProcessStatus, ...] = ()
     """The node's processes, if they are known from a source other than `status`, such as its supervisor's status
     file.
     """

@@ -3,5 +3,6 @@
 report.py          builds /status
 metrics.py         converts that to /metrics
 cluster_health.py  checks all members, for /cluster/health
+member_probe.py    asks another member whether it is ready, for Sentinel
 host.py            monitors the disk, write latency, certificates and backups
 """

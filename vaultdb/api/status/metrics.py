@@ -106,7 +106,7 @@ METRIC_FIELDS = (
     MetricField("vaultdb_archive_check_time_seconds", "consensus.archive.report.check_ms",
         "When the archive last passed a restore check, in Unix time; 0 if it has not.", _MS),
     # The api.
-    MetricField("vaultdb_writes_total", "api.writes_total", "Writes that clients asked this node for."),
+    MetricField("vaultdb_writes_total", "api.writes_total", "Writes by this node's clients that succeeded."),
     MetricField("vaultdb_reads_total", "api.reads_total", "Reads of one key that clients asked this node for."),
     MetricField("vaultdb_cached_reads_total", "api.cached_reads",
         "Reads of one key that the api answered from the cache."),

@@ -11,6 +11,7 @@ from vaultdb import __version__
 from vaultdb.api.gateway.readiness import NotReady
 from vaultdb.api.model.results import Fields, ProcessStatuses
 from vaultdb.config import Config, NodeAddress, NodeConfig
+from vaultdb.health.status_model import Status
 from vaultdb.net import hosts
 
 
@@ -29,7 +30,7 @@ def compose(
     leader_id = _leader_id(raft.get("leader"))
     members = _members(node, raft)
     unresponsive = [name for name, fields in statuses._asdict().items() if fields is None]
-    return {
+    fields = {
         "node": node.name,
         "id": node.id,
         "cluster": node.config.cluster.name,
@@ -58,6 +59,7 @@ def compose(
             *(["disk"] if raft.get("disk_full") else []),
         ],
     }
+    return Status.from_json(fields).to_json()
 
 
 def unready_reason(statuses: ProcessStatuses) -> str | None:

@@ -9,9 +9,9 @@ from datetime import UTC, datetime
 from functools import partial
 
 from vaultdb.health.findings import Finding, Severity
-from vaultdb.health.node_status import ArchiveInfo
 from vaultdb.health.observations import ClusterObservation, NodeObservation
 from vaultdb.health.rules.machines import approximate_duration
+from vaultdb.health.status_model import ArchiveInfo
 
 ARCHIVE_LAG = "archive_lag"
 ARCHIVE_BASE = "archive_base"
@@ -83,12 +83,12 @@ def archive(cluster: ClusterObservation) -> Iterator[Finding]:
     age_ms = now_ms - (report.base_ms or report.active_since_ms)
     if age_ms > 2 * report.base_interval_ms + _GRACE_MS:
         what = f"The archive has had no new base for {approximate_duration(age_ms / 1000)}"
-        yield finding(code=ARCHIVE_BASE, what=what, why=report.base_fault, effect="a restore takes longer")
+        yield finding(code=ARCHIVE_BASE, what=what, why=report.base_fault or "", effect="a restore takes longer")
     age_ms = now_ms - (report.check_ms or report.active_since_ms)
     effect = "it may be impossible to restore"
     if age_ms > 2 * report.check_interval_ms + _GRACE_MS:
         what = f"The archive has passed no restore check for {approximate_duration(age_ms / 1000)}"
-        yield finding(code=ARCHIVE_CHECK, what=what, why=report.check_fault, effect=effect)
+        yield finding(code=ARCHIVE_CHECK, what=what, why=report.check_fault or "", effect=effect)
     elif report.check_fault:
         what = "The archive's last restore check failed"
         yield finding(code=ARCHIVE_CHECK, what=what, why=report.check_fault, effect=effect)

@@ -10,8 +10,9 @@ from statistics import median
 
 from vaultdb.health import remedies
 from vaultdb.health.findings import Finding, Remedy, Severity, capitalize, duration, minute_stamp
-from vaultdb.health.node_status import NodeStatus, PeerLink
+from vaultdb.health.node_status import NodeStatus
 from vaultdb.health.observations import ClusterObservation, NodeObservation
+from vaultdb.health.status_model import PeerLink
 from vaultdb.runtime.disks import slow_disk_message
 
 SLOW_DISK = "slow_disk"
@@ -58,8 +59,10 @@ def slow_writes(cluster: ClusterObservation, node: NodeObservation) -> Iterator[
     """Report a p99 write latency that has been high for SLOW_WRITES_MS. That delay avoids reporting the slow writes
     caused by an election, which drop out of the statistics after a minute.
     """
-    slow = None if node.status is None else node.status.machine.slow_writes
-    if slow is not None and cluster.now_ms - _to_observer_ms(node, slow.since_ms) >= SLOW_WRITES_MS:
+    slow = None if node.status is None else node.status.machine.writes
+    if slow is None or slow.since_ms is None or slow.p99_ms is None:
+        return
+    if cluster.now_ms - _to_observer_ms(node, slow.since_ms) >= SLOW_WRITES_MS:
         yield Finding(
             code=SLOW_WRITES,
             severity=Severity.WARNING,
@@ -211,7 +214,7 @@ def backups(cluster: ClusterObservation) -> Iterator[Finding]:
     ]
     if not reported:
         return
-    created_ms, info, now_ms, node = max(reported, key=lambda one: (one[0], one[1].fault))
+    created_ms, info, now_ms, node = max(reported, key=lambda one: (one[0], one[1].fault or ""))
     if now_ms - created_ms <= info.age_max_ms:
         return
     remedy = remedies.vaultdb_command(cluster, node, "backup", f"{info.directory}/{minute_stamp(now_ms)}")
@@ -226,7 +229,7 @@ def backups(cluster: ClusterObservation) -> Iterator[Finding]:
         code=NO_BACKUP,
         severity=Severity.WARNING,
         what=what,
-        why=info.fault,
+        why=info.fault or "",
         effect="if a majority of the disks fails, all writes since the last backup are lost",
         has_duration=False,
         remedy=remedy,

@@ -6,8 +6,9 @@ from collections.abc import Iterator
 
 from vaultdb.health import remedies
 from vaultdb.health.findings import Finding, Remedy, Severity, duration
-from vaultdb.health.node_status import NodeStatus, ProcessInfo
+from vaultdb.health.node_status import NodeStatus
 from vaultdb.health.observations import ClusterObservation, NodeObservation
+from vaultdb.health.status_model import ProcessStatus
 
 DOWN = "node_down"
 SILENT = "node_silent"
@@ -127,11 +128,11 @@ def rebuilding(cluster: ClusterObservation, node: NodeObservation) -> Iterator[F
         )
 
 
-def _rebuild_process(node: NodeObservation) -> ProcessInfo | None:
+def _rebuild_process(node: NodeObservation) -> ProcessStatus | None:
     return next((process for process in _processes_of(node) if process.name == _REBUILD_PROCESS), None)
 
 
-def _processes_of(node: NodeObservation) -> tuple[ProcessInfo, ...]:
+def _processes_of(node: NodeObservation) -> tuple[ProcessStatus, ...]:
     return node.processes or (() if node.status is None else node.status.processes)
 
 
@@ -258,7 +259,7 @@ def processes(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
             )
 
 
-def _describe_exit(process: ProcessInfo) -> tuple[Severity, str, str] | None:
+def _describe_exit(process: ProcessStatus) -> tuple[Severity, str, str] | None:
     """Return (severity, what happened, effect on clients) for a process with a problem, or None for a healthy one."""
     if process.state == "waiting":
         return Severity.WARNING, "exited and will be restarted", _WITHOUT_PROCESS
