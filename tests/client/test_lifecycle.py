@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from types import FrameType
+from typing import Any
 
 import pytest
 
@@ -249,3 +250,28 @@ def test_the_package_is_cheap_to_import() -> None:
     )
     done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True)
     assert done.stdout == "[]\n"
+
+
+@pytest.mark.parametrize("client", ["blocking-http", "asynchronous-native"], indirect=True)
+def test_closing_ends_the_session_and_leaves_the_client_usable(client: Any, node: LocalCluster) -> None:
+    for total in (1, 2):
+        assert client.increment("n") == total
+        (session,) = client._calls.executor._process_state().sessions._sessions
+        client.close()
+        assert node.request(0, "POST", f"/session/{session.id}/keepalive").status == 410
+
+
+def test_a_watch_can_be_aborted_if_sockets_are_wrapped(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Eventlet replaces the socket class with a wrapper, which has `shutdown` only on its instances."""
+
+    class GreenSocket:
+        def __init__(self, plain: socket.socket) -> None:
+            self.fd, self.shutdown, self.close = plain, plain.shutdown, plain.close
+
+    with Client(address) as client, client.watch("k") as watch, monkeypatch.context() as patch:
+        stream: Any = watch._watcher.stream
+        stream.sock = GreenSocket(stream.sock)
+        patch.setattr(socket, "socket", GreenSocket)
+        stream.abort()
+        with pytest.raises(BrokenPipeError):
+            stream.sock.fd.send(b"x")

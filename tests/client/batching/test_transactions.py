@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
+import redis
 
 from bench.harness.cluster import LocalCluster
 from tests.client.test_order import BlockingNetwork, Network, in_batch, play, undecided, until
@@ -197,3 +198,12 @@ def test_threads_share_requests_for_transactions(memory_node: MemoryNode) -> Non
 def test_a_node_refuses_malformed_transactions(node: LocalCluster, operations: Any, status: int, message: str) -> None:
     reply = node.request(0, "POST", "/batch", json.dumps({"operations": operations}).encode())
     assert (reply.status, message in reply.json["detail"]) == (status, True), reply.json
+
+
+@pytest.mark.parametrize("count", ["0", "-1", "4", "x"])
+def test_a_node_refuses_a_wrong_argument_count(node: LocalCluster, count: str) -> None:
+    with (
+        redis.Redis(node.host, node.ports(0)["native"]) as connection,
+        pytest.raises(redis.ResponseError, match="count of TXN"),
+    ):
+        connection.execute_command("VAULT.BATCH", "TXN", count, "THEN", "GET", "a")  # type: ignore[no-untyped-call]
