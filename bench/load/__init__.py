@@ -10,5 +10,5 @@ Each generator answers a different question:
 
 dialects.py encodes requests for VaultDB, etcd (with grpc.py) and Redis. retrying_client.py retries a request on other
 nodes. sse.py reads one watch, and watcher.py resumes a watch across nodes. messages.py and mutations.py produce
-malformed input.
+malformed input. bookings.py runs transactions through the Python client.
 """

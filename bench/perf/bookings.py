@@ -1,0 +1,132 @@
+"""Measures transactions through the Python client: bookings of one position, and transaction functions.
+
+    python -m bench bookings [--nodes 5] [--seconds 2] [--rounds 3]
+
+Concurrent bookings are compared, in turns and on the same cluster, with the client of 0.2.0, which does not keep them
+in order. Each `transact` client is a process that reads a position, checks it, and writes it with a fill.
+
+The exit status is 0 only if no call fails, every position equals its number of bookings, and the current client reaches
+0.8 times the rate of the earlier one.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import statistics
+import subprocess
+import sys
+import uuid
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import NamedTuple
+
+from bench.harness import tables
+from bench.harness.cluster import ROOT, LocalCluster, checkout
+from vaultdb import Client
+
+COLUMNS = ("workload", "per second", "0.2.0 client", "ratio", "slowest call (ms)", "errors")
+RATIO_MIN = 0.8
+_EARLIER = "3e3d948"
+
+
+class Workload(NamedTuple):
+    name: str
+    kind: str
+    callers: int = 1
+    clients: int = 1
+    accounts: int = 1
+    is_compared: bool = False
+    is_burst: bool = False
+
+
+WORKLOADS = (
+    Workload("`txn` on one position, 200 tasks", "tasks", 200, is_compared=True),
+    Workload("`txn` on one position, 32 threads", "threads", 32, is_compared=True),
+    Workload("`txn` on one position, a burst of 10,000", "tasks", 10_000, is_burst=True),
+    Workload("`transact`, 8 clients on separate accounts", "transact", clients=8, accounts=8),
+    Workload("`transact`, 8 clients on one account", "transact", clients=8),
+)
+
+
+class Round(NamedTuple):
+    per_second: float
+    slowest_s: float
+    errors: list[str]
+
+
+def measure(nodes: str, workload: Workload, seconds: float, program: Path = ROOT) -> Round:
+    """Run the workload on new accounts, with the client in the directory `program`."""
+    prefix = uuid.uuid4().hex
+    with ExitStack() as stack:
+        pipes = []
+        for number in range(workload.clients):
+            arguments = nodes, f"{prefix}/{number % workload.accounts}", workload.kind, workload.callers, seconds
+            process = subprocess.Popen(
+                [sys.executable, "-P", ROOT / "bench/load/bookings.py", *map(str, arguments)],
+                env=os.environ | {"PYTHONPATH": str(program)}, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+            )  # fmt: skip
+            stack.enter_context(process)
+            assert process.stdin is not None
+            assert process.stdout is not None
+            pipes.append((process.stdin, process.stdout))
+        for _, output in pipes:
+            output.readline()
+        for start, _ in pipes:
+            start.close()
+        reports = [json.load(output) for _, output in pipes]
+    booked, errors = sum(one["booked"] for one in reports), [error for one in reports for error in one["errors"]]
+    with Client(nodes) as client:
+        stored = sum(int(entry.value or 0) for entry in client.scan(f"position/{prefix}/"))
+    if stored != booked:
+        errors.append(f"{booked} fills were booked, but the positions total {stored}")
+    return Round(booked / max(one["seconds"] for one in reports), max(one["slowest_s"] for one in reports), errors)
+
+
+def summarize(name: str, current: Sequence[Round], earlier: Sequence[Round]) -> tuple[tuple[str, ...], list[str]]:
+    """Return the row of a workload, and the reasons why it has failed."""
+    rate = statistics.median(one.per_second for one in current)
+    errors = [error for one in current for error in one.errors]
+    faults, comparison = errors[:3], ("", "")
+    if earlier:
+        earlier_rate = statistics.median(one.per_second for one in earlier)
+        comparison = f"{earlier_rate:,.0f}", f"{rate / earlier_rate:.2f}"
+        if rate < RATIO_MIN * earlier_rate:
+            faults.append(f"the rate is less than {RATIO_MIN} times that of the 0.2.0 client")
+    slowest_ms = 1000 * max(one.slowest_s for one in current)
+    row = name, f"{rate:,.0f}", *comparison, f"{slowest_ms:,.0f}", str(len(errors))
+    return row, [f"{name}: {fault}" for fault in faults]
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--nodes", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=2.0, help="the duration of a round")
+    parser.add_argument("--rounds", type=int, default=3, help="`transact` runs them as one long round")
+    arguments = parser.parse_args()
+    if arguments.rounds < 1 or arguments.seconds <= 0:
+        parser.error("--rounds and --seconds must be positive")
+    summaries = []
+    with LocalCluster(arguments.nodes) as cluster:
+        nodes = ",".join(f"{cluster.host}:{cluster.base_port + node}" for node in range(cluster.nodes))
+        try:
+            program = checkout(_EARLIER, cluster.directory / "earlier")
+        except (subprocess.CalledProcessError, FileNotFoundError):
+            program = None
+            print(f"The 0.2.0 client is left out, because git cannot provide commit {_EARLIER}.", file=sys.stderr)
+        for workload in WORKLOADS:
+            rounds = arguments.rounds if workload.is_compared else 1
+            seconds = 0 if workload.is_burst else arguments.seconds * arguments.rounds / rounds
+            current, earlier = [], []
+            for _ in range(rounds):
+                current.append(measure(nodes, workload, seconds))
+                if workload.is_compared and program is not None:
+                    earlier.append(measure(nodes, workload, seconds, program))
+            summaries.append(summarize(workload.name, current, earlier))
+    print(tables.table(COLUMNS, [row for row, _ in summaries]))
+    faults = [fault for _, some in summaries for fault in some]
+    for fault in faults:
+        print(f"WRONG: {fault}", file=sys.stderr)
+    return 1 if faults else 0
