@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from tests.client.test_commands import run
 from tests.launcher.archives import START_MS, ArchivedCluster
 from vaultdb import Client, limits
 from vaultdb.cli.connection import EXIT_NO
-from vaultdb.errors import TooLarge
+from vaultdb.errors import TooLarge, Unavailable
 from vaultdb.kv import commands
 from vaultdb.maintenance.archive import undo
 
@@ -88,6 +89,28 @@ def test_an_export_needs_no_cluster_and_an_earlier_purge_hides_nothing(archived_
     nowhere = ("--nodes", f"127.0.0.1:{free_ports(1)}")
     assert archived_vault.export("--at", "4", *nowhere)[0]["r/secret"] == b"2"
     assert "r/secret" not in archived_vault.export("--at", "1", *nowhere)[0]
+
+
+def test_an_export_does_not_ignore_a_running_node_that_gives_no_answer(
+    archived_vault: ArchivedVault, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object, **__: object) -> None:
+        raise Unavailable("this node is cut off")
+
+    monkeypatch.setattr("vaultdb.client.admin.ClusterAdmin.members", refuse)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        done = run(
+            "export", "-", "--archive", archived_vault.archive, "--nodes", f"127.0.0.1:{server.getsockname()[1]}"
+        )
+    assert (done.exit_code, done.stdout, "stop the nodes" in done.stderr) == (1, "", True)
+
+
+def test_a_clock_step_does_not_hide_the_purge_of_a_restored_cluster(archived_vault: ArchivedVault) -> None:
+    archived_vault.archived.behind_ms += 3_600_000
+    archived_vault.archived.write()
+    with ArchivedCluster.writing(Path(archived_vault.archive), START_MS + 60_000, revision=1_000) as restored:
+        restored.write((commands.PUT, [limits.PURGE_KEY, b"r/secret"]))
+    assert "r/secret" not in archived_vault.export("--at", "1")[0]
 
 
 def test_a_trial_restore_does_not_hide_a_purge(archived_vault: ArchivedVault) -> None:

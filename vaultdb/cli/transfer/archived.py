@@ -9,17 +9,22 @@ from typing import TYPE_CHECKING
 
 import click
 
+from vaultdb.cli.connection import explicit_client_args
 from vaultdb.cli.console import exit_on_termination
 from vaultdb.cli.options import ClusterOptions
 from vaultdb.cli.transfer import common
 from vaultdb.client._core import revert
+from vaultdb.client.environment import nodes_or_default
 from vaultdb.client.values import Difference, Entry, RevertPreview
 from vaultdb.errors import ConfigInvalid, Unavailable
 from vaultdb.maintenance import progress
 from vaultdb.maintenance.archive.undo import ArchivedKey, archived_keys
+from vaultdb.net import hosts
 
 if TYPE_CHECKING:
     from vaultdb.client.blocking import Client
+
+_CONNECT_TIMEOUT_S = 1.0
 
 
 @contextlib.contextmanager
@@ -43,9 +48,27 @@ def exported(
         try:
             store, _ = resources.enter_context(common.open_store(options, nodes, cacert))
         except (Unavailable, ConfigInvalid) as error:
-            _warn(f"only the purges that are in the archive are respected, because the cluster is not there: {error}")
+            if running := _running_node(options, nodes, cacert):
+                raise Unavailable(
+                    f"cannot ask the running node {running} which keys have been purged: {error}. Check your token, or"
+                    " stop the nodes to rely on the purges in the archive"
+                ) from error
+            _warn(f"the cluster cannot be reached, so only the purges in the archive are respected: {error}")
         keys = resources.enter_context(archived_keys(archive, timeline, moment, prefix, store, _warn))
         yield keys.revision, rows()
+
+
+def _running_node(options: ClusterOptions, nodes: str | None, cacert: str | None) -> str | None:
+    """Return the address of a node that accepts connections, or None if there is none."""
+    with contextlib.suppress(ConfigInvalid):
+        if explicit := explicit_client_args(options, nodes, cacert):
+            addresses, _ = nodes_or_default(**explicit)
+        else:
+            addresses = [(node.host, node.http_port) for node in options.local_cluster().config.nodes]
+        for host, port in addresses:
+            if hosts.accepts_connections(host, port, _CONNECT_TIMEOUT_S):
+                return hosts.with_port(host, port)
+    return None
 
 
 def preview_revert(

@@ -132,13 +132,18 @@ class _Purges:
 
 
 def _timelines_from(timeline: Timeline) -> list[Timeline]:
-    """Return `timeline` (an archived cluster history), followed by the timelines that end later, sorted by their end
-    times. The later timelines matter because a cluster that was restored from `timeline` may have purged keys. A
-    timeline that consists of a single backup is left out unless it ends last.
+    """Return `timeline` (an archived cluster history), followed by the timelines that end at a later time or a higher
+    revision, sorted by their end times. They matter because a cluster that was restored from `timeline` may have purged
+    keys. A timeline that consists of a single backup is left out unless it ends last.
     """
     others = [one for one in replay.restorable_timelines(timeline.store) if one.name != timeline.name]
     ends = {one: replay.end_of(one) for one in (timeline, *others)} if others else {}
-    later = sorted((one for one in others if ends[one].time_ms > ends[timeline].time_ms), key=lambda o: ends[o].time_ms)
+    later = [
+        one
+        for one in sorted(others, key=lambda one: ends[one].time_ms)
+        if ends[one].time_ms > ends[timeline].time_ms
+        or (one.name > timeline.name and ends[one].revision > ends[timeline].revision)  # A clock may have jumped.
+    ]
     return [timeline, *(one for one in later if one is later[-1] or one.bases()[0] != ends[one])]
 
 
