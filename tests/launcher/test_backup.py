@@ -1071,3 +1071,12 @@ def test_a_refused_token_is_reported_once(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setattr(ClusterAdmin, "_request", refuse)
     with pytest.raises(Forbidden, match=r"^no right$"):
         ClusterAdmin([("127.0.0.1", 100)], timeout_s=1).backup()
+
+
+def test_a_local_backup_says_so_if_the_node_does_not_report_its_log(
+    config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("vaultdb.cluster.view.fetch", lambda *_: {"consensus": None})
+    monkeypatch.setattr("vaultdb.cli.admin.backup._receive", lambda *_: 40)
+    done = command(config, "backup", "--local", "--node", "node1", str(tmp_path / "backup"))
+    assert "may have more. To be sure, stop node1" in done.output
