@@ -27,6 +27,7 @@ from vaultdb.errors import (
     BadRequest,
     Busy,
     Conflict,
+    Forbidden,
     Gap,
     Lost,
     NotANumber,
@@ -138,8 +139,10 @@ class BaseConsumer(Generic[V]):
         self._check(is_in_doubt=self._is_undecided)
         if self._is_polling or self._is_committing:
             raise BadRequest(f"cannot seek while another thread or task is reading from or committing {self}")
-        self._reader.close()
+        previous = self._reader
+        previous.close()
         self._move_to(number - 1)
+        self._reader.cluster = previous.cluster
 
     def _poll(self, limit: int, wait_s: float | None) -> Steps[list[TapeEntry[V]]]:
         limit = integer_of("limit is a number of entries above 0", limit, least=1)
@@ -436,7 +439,10 @@ def trim(calls: ClientCalls[Any], prefix: str, through: Through, force: bool) ->
         raise BadRequest("a forced trim needs `through`, the number of the last entry to delete")
     last, _ = yield from calls.last_number(prefix)
     if not force:
-        _, rows = yield from read_range(calls.executor, KeyRange(_POSITIONS), calls.timeout_s)
+        try:
+            _, rows = yield from read_range(calls.executor, KeyRange(_POSITIONS), calls.timeout_s)
+        except Forbidden as error:
+            raise Forbidden(f"to find the slowest consumer, trim needs a token that may read {_POSITIONS}") from error
         positions = [_checked_position(key, value) for key, value, _ in rows if key.split("/", 2)[2:] == [prefix]]
         if not positions:
             raise Conflict(

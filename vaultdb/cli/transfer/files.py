@@ -12,7 +12,7 @@ from vaultdb.cli.options import ClusterOptions, cluster_options
 from vaultdb.cli.paths import ARCHIVE, PATH_TEXT, TIMELINE
 
 if TYPE_CHECKING:
-    from vaultdb.client._core.history import Moment
+    from datetime import datetime
 
 _KINDS = ("csv", "jsonl", "directory")
 _DELIMITER_NAMES = {"tab": "\t", "\\t": "\t", "comma": ",", "semicolon": ";"}
@@ -145,7 +145,7 @@ def export_file(
     options: ClusterOptions, nodes: str | None, cacert: str | None,
     file: str, kind: str | None, prefix: str, strip_prefix: bool, coding: str,
     delimiter: str | None, keys: tuple[str, ...], separator: str, columns: tuple[str, ...],
-    is_one_way: bool, is_base64: bool, moment: Moment | None, archive: str | None, timeline: str | None,
+    is_one_way: bool, is_base64: bool, moment: int | datetime | None, archive: str | None, timeline: str | None,
     force: bool, as_json: bool,
 ) -> None:  # fmt: skip
     """Export keys to CSV, JSON Lines or a directory of files. FILE can be - for standard output.

@@ -55,7 +55,7 @@ def separate_unreadable(event: Event[V]) -> Event[V]:
     return event
 
 
-def unreadable_error(codec: Codec[V], key: str, cause: Exception, value: bytes = b"") -> Unreadable:
+def unreadable_error(codec: Codec[V], key: str, cause: Exception, value: bytes) -> Unreadable:
     """Return the error for a value whose decoding raised `cause`."""
     error = Unreadable(f"the value of {key!r} is nothing that {codec.name} can read: {type(cause).__name__}: {cause}")
     error.__cause__, error.value = cause, value

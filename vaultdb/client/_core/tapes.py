@@ -89,9 +89,8 @@ class _EntryScan:
         ]
         if entries:
             self.after = entries[-1].number
-        if (
-            pages.remaining == 0
-        ):  # If the scan found only other keys, repeating it with a limit would not get past them.
+        if pages.remaining == 0:
+            # If the scan found only other keys, repeating it with a limit would not get past them.
             self._begin(_SCAN_KEYS if self.after > self._begun_after else None)
         elif pages.is_exhausted:
             self.after = self._last
