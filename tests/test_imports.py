@@ -76,7 +76,7 @@ ALLOWED: dict[str, set[str]] = {
     "demo": {"cluster", "supervisor", "client", *SHARED},
     "cli": {"health", "supervisor", "cluster", "maintenance", "demo", "client", "files", *SHARED},
     # `vaultdb txn` reads JSON with the parser of POST /txn.
-    "cli.data.txn_json": {"cli", "client", "kv.commands", "api.http.endpoints.transactions", *BASE},
+    "cli.data.txn_json": {"cli", "client", "kv.commands", "api.http.operations.transactions", *BASE},
     "testing": {"api", "storage", "kv", "wire", "client", "Client", "config", "net.tokens", "runtime.clock", *BASE},
 }
 """The parts of `vaultdb` that each part may import, besides itself. A module belongs to the longest matching name."""

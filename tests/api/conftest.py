@@ -6,10 +6,9 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from werkzeug.routing import Rule
 
 from tests.api.backends import Backends
-from tests.api.frontends import FlaskFrontend, Frontend, HttpFrontend
+from tests.api.frontends import FlaskFrontend, Frontend, HttpFrontend, ServiceFrontend
 from tests.api.node import close_nodes
 from tests.api.server import ApiServer
 from tests.certificates import made_certificates
@@ -28,18 +27,6 @@ class ServerFrontend:
 def _close_nodes() -> Iterator[None]:
     yield
     close_nodes()
-
-
-@pytest.fixture(autouse=True)
-def _no_url_builders(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Skip Werkzeug's compilation of the functions behind `url_for`, which the api never calls. It takes ten times as
-    long as most tests, each of which creates its own app.
-    """
-
-    def build(*_arguments: object, **_values: object) -> None:
-        raise NotImplementedError("url_for is disabled in these tests")
-
-    monkeypatch.setattr(Rule, "_compile_builder", lambda *_: build)
 
 
 @pytest.fixture(scope="session")
@@ -75,6 +62,8 @@ def backends(server: ApiServer) -> Iterator[Backends]:
 def _frontend(name: str, request: pytest.FixtureRequest) -> Any:
     if name == "flask":
         return FlaskFrontend()
+    if name == "service":
+        return ServiceFrontend()
     if name == "http":
         return HttpFrontend()
     frontend = ServerFrontend(request.getfixturevalue("server" if name == "server" else "tls_server"))
@@ -85,6 +74,7 @@ def _frontend(name: str, request: pytest.FixtureRequest) -> Any:
 FRONTENDS = [
     "flask",
     "http",
+    pytest.param("service", marks=pytest.mark.long),
     pytest.param("server", marks=(pytest.mark.system, pytest.mark.long)),
     pytest.param("tls", marks=(pytest.mark.system, pytest.mark.long)),
 ]
@@ -97,8 +87,8 @@ def frontend(request: pytest.FixtureRequest) -> Frontend:
     return found
 
 
-@pytest.fixture(params=["flask", "http"])
+@pytest.fixture(params=["flask", "http", "service"])
 def fake_frontend(request: pytest.FixtureRequest) -> Frontend:
-    """Each of the two in-process front ends in turn, over an empty store."""
+    """Each of the in-process front ends in turn, over an empty store."""
     found: Frontend = _frontend(request.param, request)
     return found

@@ -14,12 +14,23 @@ import jsonschema_rs
 
 from bench.harness.cluster import LocalCluster
 from tests.processes import PATIENCE_S
-from vaultdb.api.http.routing import routes
-from vaultdb.api.http.routing.openapi import document
-from vaultdb.api.http.routing.route import JSON
+from vaultdb.api.http.app import default_app
+from vaultdb.api.http.openapi import JSON, document
 from vaultdb.net import tokens
 
-DOCUMENT = document(routes.ROUTES)
+ROUTES = list(default_app().routes.values())
+DOCUMENT = document(ROUTES)
+ARCHIVER_REPORT = {
+    "owner": "vault0-5d1f2a9c",
+    "timeline": "20261220T103159Z-9c3be1f0",
+    "index": 5000,
+    "lag_ms": 800,
+    **dict.fromkeys(("active_since_ms", "base_ms", "check_ms"), 1_700_000_000_000),
+    "base_interval_ms": 21_600_000,
+    "check_interval_ms": 14_400_000,
+    "gap_ms": 0,
+    **dict.fromkeys(("log_fault", "base_fault", "check_fault")),
+}
 _EVENTS = 10
 _OF_HTTP = {"accept", "authorization", "connection", "content-length", "content-type", "date", "transfer-encoding"}
 
@@ -73,7 +84,8 @@ class SchemaCheckedNode:
         """`request` is a method and a target. `body` is sent as JSON, unless it is bytes."""
         method, target = request.split()
         path, _, query = target.partition("?")
-        path = routes.pattern_of(path.encode()).replace("<", "{").replace(">", "}")
+        endpoint, _ = default_app().url_map.bind("").match(path, method)
+        path = default_app().routes[endpoint].openapi_path
         operation = DOCUMENT["paths"][path][method.lower()]
         parameters = {one["name"]: one for one in map(resolved, operation["parameters"])}
         _check_texts({**dict(parse_qsl(query)), **(headers or {})}, parameters)

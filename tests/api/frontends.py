@@ -1,4 +1,4 @@
-"""Both front ends of the HTTP API, Flask and the node's own server, each over its own in-memory node."""
+"""The HTTP API over an in-memory node: with the fast path, through Flask alone, and over a blocking `Service`."""
 
 from __future__ import annotations
 
@@ -8,18 +8,21 @@ import io
 import json
 from collections.abc import Mapping
 from typing import Any, NamedTuple, NoReturn, Protocol
+from unittest import mock
 from urllib.parse import unquote_to_bytes
+
+from werkzeug.routing import Rule
 
 from tests.api.backends import Backends
 from tests.api.conversation import READ_BYTES, MemoryConnection, MemoryTransport, turns
 from tests.api.node import LoopNode
 from tests.processes import PATIENCE_S
-from vaultdb.api.flask_app import create_app
+from vaultdb.api.flask_app import ADMIN_OPERATIONS, AdminRequest, RangePlan, TokenPlan, create_app
 from vaultdb.api.gateway.counters import ApiCounters
-from vaultdb.api.http.endpoints import batches
-from vaultdb.api.http.endpoints.auth import TokenPlan
-from vaultdb.api.http.routing.route import RangePlan
-from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.http.app import default_app
+from vaultdb.api.http.fast_path import FastPathHandler
+from vaultdb.api.http.handler import HttpHandler
+from vaultdb.api.http.operations import batches
 from vaultdb.api.model.batches import BatchItems
 from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.results import WriteResult
@@ -65,19 +68,26 @@ class BlockingService:
         return asyncio.run(batches.execute_as_json(self._node, items, once))
 
     def open(self, _plan: RangePlan) -> NoReturn:
-        """A stream needs a loop that outlives the call, as in the front ends of tests/api/ranges.py."""
+        """A stream would need a loop that outlives the call."""
         raise Unavailable("no ranges here")
 
-    def tokens(self, plan: TokenPlan, _body: bytes) -> NoReturn:
-        asyncio.run(self._node.tokens(plan))
+    def tokens(self, _plan: TokenPlan, _body: bytes) -> NoReturn:
+        self._node.token_admin()
+
+    def admin(self, request: AdminRequest) -> Any:
+        operation, argument = request
+        for method, name in ADMIN_OPERATIONS.items():
+            if name == operation:
+                return getattr(self, method)(*([] if argument is None else [argument]))
+        return self.ask_consensus(operation, argument)
 
     def __getattr__(self, name: str) -> Any:
         return lambda *arguments, **options: asyncio.run(getattr(self._node, name)(*arguments, **options))
 
 
-def handler_of(node: LoopNode, counters: ApiCounters | None = None) -> HttpHandler:
+def handler_of(node: Any, counters: ApiCounters | None = None, *, fast_path: bool = True) -> HttpHandler:
     """Return the HTTP handler for `node`, set up as in an api process."""
-    return HttpHandler(node, create_app(None), counters or ApiCounters())
+    return (FastPathHandler if fast_path else HttpHandler)(node, default_app(), counters or ApiCounters())
 
 
 def call_wsgi(
@@ -124,11 +134,14 @@ def call_wsgi(
     return started[0], started[1], chunks
 
 
-class FlaskFrontend:
+class ServiceFrontend:
+    """`flask_app.create_app`, called as by another WSGI server."""
+
     def __init__(self) -> None:
         node = LoopNode()
         self.backends = node.backends
-        self.app = create_app(BlockingService(node))
+        with mock.patch.object(Rule, "_compile_builder", return_value=lambda: None):  # `url_for` is slow to compile.
+            self.app = create_app(BlockingService(node))
 
     def request(
         self,
@@ -145,11 +158,13 @@ class FlaskFrontend:
 class HttpFrontend:
     """The node's own HTTP server, from request parsing to the handler, without a socket."""
 
+    fast_path = True
+
     def __init__(self) -> None:
         node = LoopNode()
         self.backends = node.backends
         self.counters = ApiCounters()
-        self.handler = handler_of(node, self.counters)
+        self.handler = handler_of(node, self.counters, fast_path=self.fast_path)
 
     def request(self, method: str, target: str, headers: Mapping[str, str] | None = None, body: bytes = b"") -> Reply:
         client = MemoryTransport()
@@ -178,3 +193,7 @@ class HttpFrontend:
                 if not client.is_closed:
                     conversation.send(client.socket.sent[begin : begin + READ_BYTES])
             await asyncio.wait_for(client.ended.wait(), PATIENCE_S)
+
+
+class FlaskFrontend(HttpFrontend):
+    fast_path = False

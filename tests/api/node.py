@@ -15,7 +15,6 @@ from tests.api.backends import Backends
 from vaultdb.api.gateway.backup import Backup
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import Gateway
-from vaultdb.api.model.admin import AdminRequest
 from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.results import Fields, OnOutcomes, OnValues, ReadValues, WriteOutcome
@@ -139,10 +138,10 @@ class LoopNode(Gateway):
         for action in held:
             self._complete(action)
 
-    async def admin(self, request: AdminRequest) -> Fields:
+    async def ask_consensus(self, operation: str, argument: Any = None) -> Fields:
         if self._fault is not None:
             raise self._fault
-        return await super().admin(request)
+        return await super().ask_consensus(operation, argument)
 
     # An api process adds the following methods to the gateway, in `LocalNode`.
 
@@ -155,7 +154,7 @@ class LoopNode(Gateway):
     async def health(self, token: str) -> Fields:
         return {"serves": True, "findings": [], "token": token}
 
-    async def tokens(self, _request: object) -> NoReturn:
+    def token_admin(self) -> NoReturn:
         raise Conflict("no tokens here")
 
     async def backup(self, *, is_stale: bool) -> Backup:

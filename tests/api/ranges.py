@@ -10,27 +10,18 @@ import asyncio
 import contextlib
 import json
 import threading
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from functools import cached_property
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar
 
 import pytest
 
 from tests.api.conversation import MemoryConnection, SlowTransport, turns
-from tests.api.frontends import Reply, call_wsgi
+from tests.api.frontends import Reply, handler_of
 from tests.api.links import ME, SETTINGS, ScriptedLink
 from tests.processes import PATIENCE_S
-from vaultdb.api.flask_app import create_app
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import Gateway
-from vaultdb.api.http.protocol.responses import HttpResponse
-from vaultdb.api.http.protocol.streams import BlockingStream
-from vaultdb.api.http.routing import dispatch
-from vaultdb.api.http.routing.route import RangePlan
-from vaultdb.api.http.server.handler import HttpHandler
-from vaultdb.api.model.levels import ConsistencyLevel
-from vaultdb.api.model.node import Node
-from vaultdb.api.model.results import ReadResult
 from vaultdb.config import StorageSettings
 from vaultdb.kv.state import ReplicatedState
 from vaultdb.runtime.clock import deadline_after_ms, monotonic_ns, ms_until
@@ -251,38 +242,8 @@ class Watcher:
 # Both front ends, each over its own node.
 
 
-class BlockingService:
-    """The parts of `flask_app.Service` that ranges need, for a node in another thread."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, node: Node) -> None:
-        self._loop, self._node = loop, node
-
-    def read(self, key: bytes, *, level: ConsistencyLevel) -> ReadResult:
-        return self._wait_for(self._node.read(key, level=level))
-
-    def open(self, plan: RangePlan) -> HttpResponse | BlockingStream:
-        opened = self._wait_for(dispatch.execute(self._node, plan, b""))
-        if isinstance(opened, HttpResponse):
-            return opened
-        return BlockingStream(
-            opened.headers,
-            self._following(opened.chunks()),
-            lambda: self._loop.call_soon_threadsafe(opened.close),
-        )
-
-    def _following(self, chunks: AsyncIterator[bytes]) -> Iterator[bytes]:
-        async def following() -> bytes:
-            return await anext(chunks, b"")
-
-        while chunk := self._wait_for(following()):
-            yield chunk
-
-    def _wait_for(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(PATIENCE_S)
-
-
 class RangeFrontend:
-    """Runs a node in a thread, and sends it requests. `kind` selects the front end: "flask" or "http"."""
+    """Runs a node in a thread, and sends it requests. `kind` is "http", or "flask" for no fast path."""
 
     def __init__(self, kind: str) -> None:
         self.kind = kind
@@ -291,9 +252,7 @@ class RangeFrontend:
         self._thread.start()
         self.node = self.call(RangeNode)
         self.storage = self.node.storage
-        node = cast(Node, self.node.gateway)
-        self.app = create_app(cast(Any, BlockingService(self.loop, node)))
-        self.handler = HttpHandler(node, self.app, ApiCounters())
+        self.handler = handler_of(self.node.gateway, fast_path=kind == "http")
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(PATIENCE_S)
@@ -320,18 +279,7 @@ class RangeFrontend:
         self, method: str, target: str, headers: Mapping[str, str] | None = None
     ) -> Iterator[tuple[int, dict[str, str], Iterator[bytes]]]:
         """Yield the status, the headers and an iterator over the body. The client disconnects on exit."""
-        opened = self._flask if self.kind == "flask" else self._http
-        with opened(method, target, headers or {}) as found:
-            yield found
-
-    @contextlib.contextmanager
-    def _flask(self, method: str, target: str, headers: Mapping[str, str]) -> Iterator[Any]:
-        status, fields, chunks = call_wsgi(self.app, method, target, headers)
-        with contextlib.closing(chunks):
-            yield status, fields, iter(chunks)
-
-    @contextlib.contextmanager
-    def _http(self, method: str, target: str, headers: Mapping[str, str]) -> Iterator[Any]:
+        headers = headers or {}
         lines = [f"{method} {target} HTTP/1.1", "Host: x", *(f"{name}: {value}" for name, value in headers.items())]
 
         async def begin() -> tuple[MemoryConnection, SlowTransport]:

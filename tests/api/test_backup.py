@@ -85,7 +85,7 @@ def test_sizes_beyond_the_limit_of_the_old_tar_format() -> None:
     ("method", "target", "headers", "body", "status", "phrase"),
     [
         ("POST", "/cluster/backup?now=1", {}, b"", 400, "known here: consistency"),
-        ("POST", "/cluster/backup?consistency=session", {}, b"", 400, "not one of linearizable, stale"),
+        ("POST", "/cluster/backup?consistency=session", {}, b"", 400, "must be 'linearizable' or 'stale'"),
         ("POST", "/cluster/backup", {}, b"{}", 400, "this request takes no body"),
         ("POST", "/cluster/backup", {"Sec-Fetch-Site": "cross-site"}, b"", 403, "another site"),
         ("POST", "/cluster/backup", {"Idempotency-Key": "1"}, b"", 501, "Idempotency-Key"),

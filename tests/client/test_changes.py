@@ -101,7 +101,7 @@ def test_an_unreadable_value_does_not_end_the_list(vault: Client[bytes]) -> None
 def test_all_interfaces_export_the_same_csv(
     node: ListeningNode, vault: Client[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("vaultdb.api.http.endpoints.history.ROWS_MAX", 2)
+    monkeypatch.setattr("vaultdb.api.http.blueprints.history.ROWS_MAX", 2)
     monkeypatch.setattr("vaultdb.client._core.history._PAGE_ROWS", 2)
     for value in (b"=1+1", b"-5", 'é,"\n'.encode(), b"\xff"):
         vault.put("@r", value)
@@ -150,7 +150,7 @@ def test_a_purged_value_is_listed_as_such_but_not_replayed(node: ListeningNode, 
 def test_a_csv_file_is_aborted_if_changes_go_missing(
     node: ListeningNode, vault: Client[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("vaultdb.api.http.endpoints.history.ROWS_MAX", 1)
+    monkeypatch.setattr("vaultdb.api.http.blueprints.history.ROWS_MAX", 1)
     read = HistoryClient.read
 
     async def pruned_after_the_first_page(client: HistoryClient, spec: Any) -> Any:

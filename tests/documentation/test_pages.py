@@ -21,7 +21,7 @@ import pytest
 from bench.__main__ import BENCHMARKS
 from tests.documentation import generate
 from tests.documentation.pages import PAGES, PROJECT, blocks, code_in_text, commands, prose, text_of
-from vaultdb.api.http.routing.routes import ROUTES
+from vaultdb.api.http.app import default_app
 from vaultdb.cli import Setting, cli
 from vaultdb.config import Config, NodeAddress
 from vaultdb.runtime import checkpoint
@@ -187,10 +187,10 @@ def test_every_documented_route_exists() -> None:
         for method, path in re.findall(r"\b(GET|POST|PUT|DELETE) (/[\w/<>-]*(?:\.json)?)", text_of(page)):
             routes = [
                 route
-                for route in ROUTES
+                for route in default_app().routes.values()
                 if re.fullmatch(re.sub(r"<key>", ".+", re.sub(r"<(id|name)>", "[^/]+", route.path)), path)
             ]
-            assert any(method in route.methods.split(", ") for route in routes), f"{page}: {method} {path}"
+            assert any(method == route.method for route in routes), f"{page}: {method} {path}"
 
 
 def test_every_documented_setting_exists() -> None:

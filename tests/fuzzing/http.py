@@ -4,26 +4,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
-from typing import NamedTuple
-from urllib.parse import unquote_to_bytes
+from typing import NamedTuple, NoReturn, Self
 
 import h11
-import httptools
 
 from bench.load import messages
-from tests.api.conversation import MemoryConnection
+from tests.api.conversation import MemoryConnection, turns
+from tests.api.frontends import handler_of
 from tests.fuzzing.target import cut, target
 from vaultdb import limits
 from vaultdb.api.gateway.scans.cursors import CursorCodec, ScanCursor
-from vaultdb.api.http.endpoints import batches, cluster
-from vaultdb.api.http.endpoints.cluster import AdminPlan
-from vaultdb.api.http.endpoints.writes import BatchPlan, HttpWritePlan, MultiMatchPlan
 from vaultdb.api.http.protocol import conditions
-from vaultdb.api.http.protocol import head as http_head
 from vaultdb.api.http.protocol.responses import HttpResponse
-from vaultdb.api.http.routing import routes
 from vaultdb.api.http.server.request import HttpRequest
-from vaultdb.errors import BadRequest, CursorExpired, Rejected
+from vaultdb.api.model.awaitable_keys import AwaitableKeys
+from vaultdb.errors import BadRequest, CursorExpired, Unavailable
 from vaultdb.kv.validation import is_valid_command
 from vaultdb.versions import NEWEST
 from vaultdb.wire.codec import pack, unpack
@@ -61,24 +56,6 @@ class Request(NamedTuple):
     method: str
     target: bytes
     body: bytes
-
-
-class Parsed:
-    """A request as parsed by httptools."""
-
-    def __init__(self, data: bytes) -> None:
-        self.url, self.headers, self.body = b"", list[tuple[bytes, bytes]](), b""
-        self.parser = httptools.HttpRequestParser(self)
-        self.parser.feed_data(data)
-
-    def on_url(self, url: bytes) -> None:
-        self.url += url
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        self.headers.append((name.lower(), value))
-
-    def on_body(self, body: bytes) -> None:
-        self.body += body
 
 
 class _Server:
@@ -153,27 +130,33 @@ def http_connection(data: bytes) -> None:
             assert ours.target == theirs.target.removesuffix(b"?")
 
 
+class _RefusingNode(AwaitableKeys):
+    """Checks the commands that it gets, and refuses everything."""
+
+    def propose(self, commands: Iterable[object], *_: object, **_options: object) -> NoReturn:
+        assert all(is_valid_command(unpack(pack(command)), NEWEST.commands) for command in commands)
+        raise Unavailable("refused")
+
+    def reserve_reads(self, _count: int) -> Self:
+        return self
+
+    def __getattr__(self, _name: str) -> NoReturn:
+        raise Unavailable("refused")
+
+
+async def _first_status(data: bytes, *, fast_path: bool) -> bytes:
+    with MemoryConnection(handler_of(_RefusingNode(), fast_path=fast_path).handle) as conversation:
+        conversation.send(data)
+        await turns()
+    await turns()
+    return conversation.client.received[9:12]
+
+
 @target(_HTTP, _WORDS, weight=3)
 def http_request(data: bytes) -> None:
-    """api/requests: whatever a request says, it is refused with a sentence, or becomes a command that replicas take."""
-    try:
-        parsed = Parsed(data)
-    except (httptools.HttpParserError, httptools.HttpParserUpgrade):
-        return
-    path, _, query = parsed.url.partition(b"?")
-    headers = dict(parsed.headers)
-    try:
-        http_head.check(parsed.parser.get_method(), parsed.parser.get_http_version(), parsed.headers)
-        plan = routes.plan(parsed.parser.get_method().decode(), unquote_to_bytes(path), query, headers)
-        if isinstance(plan, HttpWritePlan | MultiMatchPlan):
-            for action in [plan] if isinstance(plan, HttpWritePlan) else plan.attempts:
-                assert is_valid_command(unpack(pack(action.make_command(action.key, parsed.body))), NEWEST.commands)
-        elif isinstance(plan, BatchPlan):
-            batches.parse_items(parsed.body, plan.idempotency_key)
-        elif isinstance(plan, AdminPlan):
-            cluster.parse_request(plan, parsed.body)
-    except Rejected:
-        pass
+    """api/http: a request is refused or becomes a valid command, with the same status on the fast path and in Flask."""
+    fast, slow = (_loop.run_until_complete(_first_status(data, fast_path=is_on)) for is_on in (True, False))
+    assert fast == slow != b"500", (data, fast, slow)
 
 
 _cursors = CursorCodec()

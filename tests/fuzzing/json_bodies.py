@@ -8,11 +8,11 @@ from typing import Any
 from unittest import mock
 
 from tests.fuzzing.target import target
-from vaultdb.api.auth import token_table
-from vaultdb.api.http.endpoints import batches, cluster, transactions
-from vaultdb.api.http.endpoints.writes import parse_pairs
-from vaultdb.api.http.protocol.checks import RequestKind
-from vaultdb.api.model import admin
+from vaultdb.api.http.blueprints import cluster
+from vaultdb.api.http.operations import batches, transactions
+from vaultdb.api.http.operations.writes import parse_pairs
+from vaultdb.api.http.protocol import json_body
+from vaultdb.api.model.token_requests import RoleSpec, TokenSpec, parse
 from vaultdb.errors import Rejected
 from vaultdb.kv import hashes
 from vaultdb.kv.commands import Txn
@@ -81,7 +81,7 @@ def _outcome(read: Callable[[bytes], Any], body: bytes) -> Any:
 
 
 def _items_of(body: bytes) -> Any:
-    return batches.parse_items(body, None)
+    return batches.parse_items(body)
 
 
 @target([_TXN, _BATCH, *_PLAIN], _WORDS, weight=3)
@@ -110,14 +110,10 @@ _CHANGES = (
 @target([*_CHANGES, b'{"name": "desk7", "read": ["prices/"], "may": ["metrics"], "ttl_ms": 5}'], _WORDS)
 def json_of_orders(body: bytes) -> None:
     """POST /cluster/…, and /auth/…: a document, or Rejected."""
-    for operation in (admin.CHANGE, admin.TRANSFER):
-        _outcome(lambda body, operation=operation: cluster.parse_request(_admin(operation), body), body)  # type: ignore[misc]
-    _outcome(token_table.parse_token_request, body)
-    _outcome(lambda body: token_table.parse_role_request("desk", body), body)
-
-
-def _admin(operation: str) -> cluster.AdminPlan:
-    return cluster.AdminPlan(RequestKind.POST, operation)
+    _outcome(cluster.parse_changes, body)
+    _outcome(lambda body: json_body.parse(cluster.NewLeader, body), body)
+    _outcome(lambda body: parse(TokenSpec, body), body)
+    _outcome(lambda body: parse(RoleSpec, body), body)
 
 
 @target([b'{"bid":"100.25","ask":"100.50"}', b'{"a":"\\udcff"}'], _WORDS)

@@ -18,7 +18,7 @@ from vaultdb import Client
 from vaultdb.api.auth.authorized_node import AuthorizedNode
 from vaultdb.api.auth.rate_limits import _Bucket
 from vaultdb.api.gateway import history
-from vaultdb.api.http.endpoints.history import _versions_response
+from vaultdb.api.http.protocol.history_pages import versions_response
 from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.api.resp.txn.buffer import TxnBuffer
 from vaultdb.client._core.read_set import ReadSet
@@ -82,7 +82,7 @@ BUGS = {
     "a list omits purged values": Bug(
         "changes", ChangeSearch._in_history, "if start <= key", "if value is not False and start <= key"
     ),
-    "a purge leaves no trace": Bug("history", _versions_response, "in found.purges", "in ()"),
+    "a purge leaves no trace": Bug("history", versions_response, "in found.purges", "in ()"),
     "messages appear as keys": Bug("diff", _ChangeCursor.take, " and not key.startswith(limits.MESSAGE_PREFIX)", ""),
     "messages block an export": Bug("export", _ChangeCursor.take, " and not key.startswith(limits.MESSAGE_PREFIX)", ""),
     "two unknown states count as equal": Bug(

@@ -30,9 +30,14 @@ class FailingCluster(NamedTuple):
     cluster: StandaloneCluster
 
 
+@pytest.fixture(scope="module", params=["true", "false"], ids=["fast path", "flask"])
+def fast_path(request: pytest.FixtureRequest) -> dict[str, str]:
+    return {"api.fast_path": request.param}
+
+
 @pytest.fixture(scope="module", params=[world for world in WORLDS if world not in WORKING])
-def failing(request: pytest.FixtureRequest) -> Iterator[FailingCluster]:
-    with WORLDS[request.param]() as cluster:
+def failing(request: pytest.FixtureRequest, fast_path: dict[str, str]) -> Iterator[FailingCluster]:
+    with WORLDS[request.param](**fast_path) as cluster:
         yield FailingCluster(request.param, cluster)
 
 
@@ -48,8 +53,8 @@ def check_redis(release: Path, world: str, cluster: StandaloneCluster) -> None:
 
 
 @pytest.mark.parametrize(("release", "world"), RECORDED, ids=[f"{one.name}-{world}" for one, world in RECORDED])
-def test_requests_are_answered_as_before(release: Path, world: str) -> None:
-    with WORLDS[world]() as cluster:
+def test_requests_are_answered_as_before(release: Path, world: str, fast_path: dict[str, str]) -> None:
+    with WORLDS[world](**fast_path) as cluster:
         check_http(release, world, cluster)
 
 

@@ -10,7 +10,7 @@ from bench.harness.cluster import LocalCluster
 from tests.released import past, state
 from tests.released.documents import Document
 from tests.released.releases import read
-from vaultdb.api.http.protocol.params import parse_time
+from vaultdb.api.http.models.queries import parse_time
 from vaultdb.api.model.history import format_time
 
 pytestmark = [pytest.mark.system, pytest.mark.long]
@@ -44,11 +44,11 @@ def _check_times(cluster: LocalCluster, recorded: Document) -> None:
     answered = 0
     for key in ("limits/a", "limits/b", "locks/eod", "locks/leased"):
         changes = recorded["answers"][f"/history?key={key}&revision={recorded['revision']}"]
-        timed = [(parse_time("", one["time"]) if "time" in one else 0, one.get("value")) for one in changes]
+        timed = [(parse_time(one["time"]) if "time" in one else 0, one.get("value")) for one in changes]
         for query_ms in {time_ms - before for time_ms, _ in timed if time_ms for before in (0, 1)}:
             reply = cluster.request(1, "GET", f"/key/{key}?at={format_time(query_ms)}")
             if reply.status == 410:
-                assert query_ms < parse_time("", reply.json["oldest_time"])
+                assert query_ms < parse_time(reply.json["oldest_time"])
                 continue
             value = next((value for time_ms, value in timed if time_ms <= query_ms), None)
             assert (reply.status, reply.json.get(key)) == (404 if value is None else 200, value), reply

@@ -17,6 +17,8 @@ from typing import Any, NamedTuple
 
 import hiredis
 import pytest
+from vaultdb.api.http.routing import routes
+from vaultdb.api.http.routing.route import ANY_TOKEN, KEYS, PUBLIC, WRITE
 
 from bench.harness.cluster import HttpReply, LocalCluster
 from tests.documentation.answers import is_shown
@@ -25,8 +27,6 @@ from tests.monitor.browser import WatchedPage
 from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import Client
-from vaultdb.api.http.routing import routes
-from vaultdb.api.http.routing.route import ANY_TOKEN, KEYS, PUBLIC, WRITE
 from vaultdb.api.resp.commands import COMMANDS
 from vaultdb.errors import Forbidden, Unknown
 from vaultdb.files.redis_client import RedisAddress, RedisClient

@@ -10,7 +10,7 @@ A package imports only those above it in this list, and http/ and resp/ do not i
     auth/          tokens, rights and the audit log
     http/          the HTTP server and its endpoints
     resp/          the Redis server and Lua scripts
-    flask_app.py   the HTTP API as a Flask application
+    flask_app.py   `create_app` of earlier releases, as an adapter over the same blueprints
     local_node.py  completes the gateway to a `Node`
     process.py     assembles and runs everything
 """

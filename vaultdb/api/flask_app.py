@@ -1,43 +1,123 @@
-"""The HTTP API as a Flask application: every route, under any WSGI server and Flask's test client.
+"""Keeps `create_app(service, enter)` of earlier releases working: the API's blueprints over a blocking `Service`, under
+any WSGI server. The service enforces the callers' rights.
 
-Paths are used unchanged: slashes are not merged, nothing is redirected, and everything after /key/ is the key.
+A node does not use this module. To add routes or hooks to a node, see docs/developing/extensions.md.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
-from typing import Any, Protocol, cast
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AbstractContextManager, nullcontext
+from enum import Enum
+from functools import partial, wraps
+from types import SimpleNamespace
+from typing import Any, NamedTuple, NoReturn, Protocol, cast
 
 import flask
-from werkzeug.exceptions import HTTPException
-from werkzeug.routing import BaseConverter
+from flask import g, request
 
-from vaultdb import limits
-from vaultdb.api.http.endpoints import batches, cluster
-from vaultdb.api.http.endpoints.auth import TokenPlan
-from vaultdb.api.http.endpoints.cluster import AdminPlan
-from vaultdb.api.http.endpoints.history import HistoryPlan
-from vaultdb.api.http.endpoints.scans import ScanPlan
-from vaultdb.api.http.endpoints.watches import WatchPlan
-from vaultdb.api.http.endpoints.writes import BatchPlan
-from vaultdb.api.http.protocol import checks, request_id, responses
-from vaultdb.api.http.protocol import head as http_head
+from vaultdb.api.http import app as api
+from vaultdb.api.http.access import BACKEND_KEY, Backend, Caller
+from vaultdb.api.http.models.headers import ReadHeaders, WriteHeaders
+from vaultdb.api.http.operations import batches
+from vaultdb.api.http.protocol import request_id, responses
 from vaultdb.api.http.protocol.checks import Headers
-from vaultdb.api.http.protocol.responses import HttpResponse
-from vaultdb.api.http.protocol.streams import BlockingStream
-from vaultdb.api.http.routing import dispatch, routes
-from vaultdb.api.http.routing.route import Plan, RangePlan
-from vaultdb.api.model import admin
-from vaultdb.api.model.admin import AdminRequest
+from vaultdb.api.http.protocol.responses import HeaderList, HttpResponse
 from vaultdb.api.model.batches import BatchItems
 from vaultdb.api.model.chunks import OpenBackup
+from vaultdb.api.model.history import HistorySpec
 from vaultdb.api.model.idempotency import IdempotencyKey
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node
-from vaultdb.api.model.results import Digest, ReadResult, WriteResult
-from vaultdb.errors import BadRequest, TooLarge, VaultError
+from vaultdb.api.model.results import Digest, Fields, ReadResult, WriteResult
+from vaultdb.api.model.scans import ScanSpec
+from vaultdb.api.model.watches import WatchSpec
 from vaultdb.kv.commands import Command
-from vaultdb.runtime.logs import logger
+from vaultdb.wire import ipc
+
+ADMIN_OPERATIONS = {
+    "change_members": "change",
+    "set_log_level": "log_level",
+    "retention_rules": "retention",
+    "set_retention": "retain",
+    "delete_retention": "forget",
+    "claim_archiver": "archiver_claim",
+    "release_archiver": "archiver_release",
+    "report_archiver": "archiver_report",
+} | {name: name for name in ("versions", "upgrade", "purge", "usage", "disk", "compact", "compaction", "read_log")}
+"""The `AdminRequest.operation` for each method of a node."""
+_TOKEN_OPERATIONS = {"list_tokens": "list", "own_token": "self", "create_token": "create", "revoke_token": "revoke"}
+"""The `TokenPlan.operation` for a view. For the other views, it is their name with spaces."""
+
+
+class AdminRequest(NamedTuple):
+    operation: str
+    argument: Any
+
+    @property
+    def is_mutation(self) -> bool:
+        return self.operation in ("change", "transfer", "upgrade", "log_level", "retain", "forget", "purge", "compact")
+
+    @property
+    def needs_no_right(self) -> bool:
+        return not self.is_mutation and self.operation not in ("retention", "compaction")
+
+    @property
+    def adds_one_member(self) -> bool:
+        return self.operation == "change" and [change["change"] for change in self.argument] == ["add"]
+
+
+class RequestKind(Enum):
+    READ = "read"
+    PUT = "put"
+    DELETE = "delete"
+    POST = "post"
+
+
+class TokenPlan(NamedTuple):
+    kind: RequestKind
+    operation: str
+    name: str = ""
+
+
+class ScanPlan(NamedTuple):
+    spec: ScanSpec
+    counted: bool = False
+    streamed: bool = False
+    head: bool = False
+
+
+class WatchPlan(NamedTuple):
+    spec: WatchSpec
+    is_over: bool = False
+    """Whether the watch cannot be resumed, so that the response must have status 204."""
+    head: bool = False
+
+
+class HttpReadPlan(NamedTuple):
+    key: bytes
+    level: ConsistencyLevel
+    raw: bool
+    may_be_raw: bool
+    if_match: tuple[int, ...]
+    if_none_match: bytes | None
+
+
+class HistoryPlan(NamedTuple):
+    spec: HistorySpec
+    read: HttpReadPlan | None = None
+    """The format of the response, if an earlier value of one key is read."""
+    is_csv: bool = False
+    head: bool = False
+
+
+RangePlan = ScanPlan | WatchPlan | HistoryPlan
+
+
+class BlockingStream(NamedTuple):
+    headers: HeaderList
+    chunks: Iterator[bytes]
+    close: Callable[[], object]
 
 
 class Service(Protocol):
@@ -76,156 +156,121 @@ client's rights, and the headers to use for the request. Raises VaultError.
 """
 
 
-class _RestOfPath(BaseConverter):
-    """Matches the rest of the path, including slashes, or nothing."""
-
-    regex = r"[\s\S]*"
-    part_isolating = False
-
-
-class _UntypedResponse(flask.Response):
-    default_mimetype = None
-    """None, so that a response without a body gets no Content-Type."""
-
-
 def create_app(service: Service | None, enter: Authenticate | None = None) -> flask.Flask:
     """Create the Flask application for `service`.
 
     If `service` is None, only the documentation pages work. If `enter` is given, it authenticates each request and
     supplies the service for it, and `service` is used for public routes only. The application keeps no state.
     """
-    app = flask.Flask("vaultdb.api", static_folder=None)
-    app.response_class = _UntypedResponse
-    app.config["MAX_CONTENT_LENGTH"] = limits.HTTP_BODY_BYTES_MAX
-    app.url_map.merge_slashes = False
-    app.url_map.strict_slashes = True
-    app.url_map.converters["everything"] = _RestOfPath
-    log = logger("api.flask")
-
-    def answer(**_parts: str) -> flask.Response:
-        """Handle a request for any route. Flask's URL variables are ignored, because `routes.plan` parses the path
-        itself.
-        """
-        method, path, headers = flask.request.method, _path(), _headers()
-        admitted = service
-        if enter is not None and not routes.is_public(method, path):
-            admitted, headers = enter(headers, flask.request.remote_addr or "")
-        plan = routes.plan(method, path, flask.request.query_string, headers)
-        body = b"" if method == "OPTIONS" else _body(plan, headers)
-        return _to_flask_response(_execute_blocking(cast(Service, admitted), plan, body))
+    app = api.create_app()
+    app.extensions[BACKEND_KEY] = _ServiceBackend(cast(Service, service), enter)
+    views: dict[str, Any] = app.view_functions
+    for endpoint, view in views.items():
+        if endpoint == "keys.batch":
+            views[endpoint] = wraps(view)(partial(_batch))
+        elif endpoint.startswith("tokens."):
+            operation = _TOKEN_OPERATIONS.get(view.__name__, view.__name__.replace("_", " "))
+            views[endpoint] = wraps(view)(partial(_tokens, operation))
 
     @app.after_request
     def add_request_id(response: flask.Response) -> flask.Response:
-        if name := request_id.of(_headers()):
+        if name := request_id.of(api.raw_headers()):
             response.headers["X-Request-Id"] = name.decode()
         return response
-
-    for route in routes.ROUTES:
-        # the rule for keys also matches paths that end in /increment
-        rule = route.path.removesuffix("/increment").replace("<key>", "<everything:key>")
-        methods = route.methods.split(", ")
-        app.add_url_rule(rule, route.path, answer, methods=methods, provide_automatic_options=False)
-
-    @app.errorhandler(VaultError)
-    def on_vault_error(error: VaultError) -> flask.Response:
-        return _to_flask_response(responses.problem(error))
-
-    @app.errorhandler(HTTPException)
-    def on_http_exception(error: HTTPException) -> flask.Response:
-        """Convert Werkzeug's own errors to this API's error format."""
-        try:
-            if error.code in (404, 405):
-                return answer()
-            if error.code == 500:
-                return _to_flask_response(responses.internal_error())
-            if error.code == 413:
-                raise TooLarge(f"the body is over the limit of {limits.HTTP_BODY_BYTES_MAX} bytes")
-            raise BadRequest(error.description or "the request is malformed")
-        except VaultError as api_error:
-            return on_vault_error(api_error)
-
-    @app.errorhandler(Exception)
-    def on_unexpected_error(error: Exception) -> flask.Response:
-        log.error("request failed", path=flask.request.path, exc_info=error)
-        return _to_flask_response(responses.internal_error())
 
     return app
 
 
-class _AsyncService:
-    """Wraps a blocking `Service` in coroutines that never suspend, so that `dispatch.execute` can use it as a node."""
+def _batch(headers: WriteHeaders, body: BatchItems) -> HttpResponse:
+    if headers.idempotency_key is not None:
+        headers.idempotency_key.nth(len(body) - 1)  # This checks the longest derived key.
+    return batches.response(g.caller.node.service.batch(body, headers.idempotency_key))
+
+
+def _tokens(operation: str, name: str = "", body: bytes = b"") -> HttpResponse:
+    kind = RequestKind.__members__.get(request.method, RequestKind.READ)
+    status, document = g.caller.node.service.tokens(TokenPlan(kind, operation, name), body)
+    return responses.document(document, status)
+
+
+class _ServiceBackend(Backend):
+    def __init__(self, service: Service, enter: Authenticate | None) -> None:
+        super().__init__(cast(Node, _ServiceNode(service)))
+        self._enter = enter
+
+    async def authenticate(self, _path: bytes, headers: Headers) -> Caller:
+        is_added_route = request.endpoint not in (None, *cast(api.ApiFlask, flask.current_app).routes)
+        if self._enter is None or is_added_route:
+            return Caller(self.node, headers)
+        service, headers = self._enter(headers, request.remote_addr or "")
+        return Caller(cast(Node, _ServiceNode(service)), headers)
+
+    def limit(self) -> AbstractContextManager[None]:
+        return nullcontext()
+
+
+class _ServiceNode:
+    """Presents a `Service` to the views as a node. Its coroutines never suspend, so they need no event loop."""
 
     def __init__(self, service: Service) -> None:
-        self._service = service
+        self.service = service
+        self.scans = self
 
-    async def write(self, command: Command, *, queued: bool, idempotency_key: IdempotencyKey | None) -> WriteResult:
-        return self._service.write(command, queued=queued, once=idempotency_key)
-
-    def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
-        method = getattr(self._service, name)
-
+    def __getattr__(self, name: str) -> Callable[..., Any]:
         async def call(*arguments: Any, **options: Any) -> Any:
-            return method(*arguments, **options)
+            if name in ADMIN_OPERATIONS:
+                return self.service.admin(AdminRequest(ADMIN_OPERATIONS[name], arguments[0] if arguments else None))
+            return getattr(self.service, name)(*arguments, **options)
 
         return call
 
+    async def write(self, command: Command, *, queued: bool, idempotency_key: IdempotencyKey | None) -> WriteResult:
+        return self.service.write(command, queued=queued, once=idempotency_key)
 
-def _execute_blocking(service: Service, plan: Plan, body: bytes) -> HttpResponse | BlockingStream:
-    """Execute a parsed request on a blocking service, and return its response. Most requests are passed to
-    `dispatch.execute`, with the service wrapped to look like a `Node`. Batches, scans, watches, history reads, token
-    requests and backups are handled here, because `Service` has different methods for them.
-    """
-    match plan:
-        case BatchPlan():
-            items = batches.parse_items(body, plan.idempotency_key)
-            return batches.response(service.batch(items, plan.idempotency_key))
-        case ScanPlan() | WatchPlan() | HistoryPlan():
-            return service.open(plan)
-        case TokenPlan():
-            status, document = service.tokens(plan, body)
-            return responses.document(document, status)
-        case AdminPlan(operation=admin.BACKUP):
-            backup = service.backup(is_stale=plan.is_stale)
-            return BlockingStream(cluster.backup_headers(backup), backup.chunks(), backup.close)
-    try:
-        dispatch.execute(cast(Node, _AsyncService(service)), plan, body).send(None)
-    except StopIteration as end:
-        response: HttpResponse = end.value
-        return response
-    raise AssertionError("the coroutines of a blocking service never suspend")
+    async def members(self, *, is_stale: bool) -> Fields:
+        return self.service.admin(AdminRequest("members_here" if is_stale else "members", None))
 
+    async def transfer_leadership(self, member_id: int | None) -> Fields:
+        return self.service.admin(AdminRequest("transfer", -1 if member_id is None else member_id))
 
-def _path() -> bytes:
-    """The percent-decoded path as bytes. WSGI passes it as if it were Latin-1 (PEP 3333)."""
-    path: str = flask.request.environ["PATH_INFO"]
-    return path.encode("latin-1")
+    async def backup(self, *, is_stale: bool) -> SimpleNamespace:
+        backup = self.service.backup(is_stale=is_stale)
 
+        async def chunks() -> AsyncIterator[bytes]:
+            for chunk in backup.chunks():
+                yield chunk
 
-def _headers() -> Headers:
-    return {name.lower().encode("latin-1"): value.encode("latin-1") for name, value in flask.request.headers.items()}
+        return SimpleNamespace(
+            manifest=backup.manifest, size_bytes=backup.size_bytes, chunks_from_thread=chunks, close=backup.close
+        )
 
+    def count(self, spec: ScanSpec) -> NoReturn:
+        self._open(ScanPlan(spec, counted=True))
 
-def _body(plan: Plan, headers: Headers) -> bytes:
-    """Read the whole body. Raises BadRequest if it is truncated, so that a partial value is never written."""
-    checks.check_announced_body(plan.body_bytes_max, headers)
-    announced = flask.request.content_length
-    environ = flask.request.environ
-    coding = environ.get("HTTP_TRANSFER_ENCODING")
-    if coding is not None:
-        http_head.check_coding(coding.encode("latin-1"))
-    if announced is None and coding is not None and not environ.get("wsgi.input_terminated"):
-        raise BadRequest("a chunked body needs a server that can tell its end; send Content-Length")
-    body = flask.request.get_data(cache=False)
-    if announced is not None and len(body) != announced:
-        raise BadRequest(f"the body has {len(body)} bytes; Content-Length announced {announced}")
-    checks.check_received_bytes(plan.body_bytes_max, len(body))
-    return body
+    def page(self, spec: ScanSpec, _convert: object) -> NoReturn:
+        self._open(ScanPlan(spec))
 
+    def stream(self, spec: ScanSpec, _encoder: object) -> NoReturn:
+        self._open(ScanPlan(spec, streamed=True))
 
-def _to_flask_response(answer: HttpResponse | BlockingStream) -> flask.Response:
-    headers = [(name.decode("latin-1").title(), value.decode("latin-1")) for name, value in answer.headers]
-    if isinstance(answer, HttpResponse):
-        return _UntypedResponse(answer.body, answer.status, headers)
-    response = _UntypedResponse(answer.chunks, 200, headers)
-    response.call_on_close(answer.close)
-    return response
+    def check_watch(self, spec: WatchSpec) -> NoReturn:
+        self._open(WatchPlan(spec, is_over=True))
+
+    def watch(self, spec: WatchSpec, _encoder: object) -> NoReturn:
+        self._open(WatchPlan(spec))
+
+    def history(self, spec: HistorySpec) -> NoReturn:
+        if spec.what != ipc.VALUE:
+            self._open(HistoryPlan(spec, is_csv=request.args.get("format") == "csv"))
+        wanted = ReadHeaders(g.caller.headers)
+        read = HttpReadPlan(g.key, spec.level, wanted.prefers_raw, wanted.accepts_raw, (), wanted.if_none_match)
+        self._open(HistoryPlan(spec, read))
+
+    def _open(self, plan: RangePlan) -> NoReturn:
+        """End the view with the service's response. For ranges and history, a service builds the response itself."""
+        answer = self.service.open(plan._replace(head=request.method == "HEAD"))
+        if isinstance(answer, HttpResponse):
+            flask.abort(api.flask_response(*answer))
+        response = api.flask_response(200, answer.headers, answer.chunks)
+        response.call_on_close(answer.close)
+        flask.abort(response)

@@ -13,11 +13,11 @@ import zmq
 
 from vaultdb import __version__
 from vaultdb.api.auth.authenticator import Authenticator
-from vaultdb.api.flask_app import create_app
 from vaultdb.api.gateway.counters import OUTCOMES, ApiCounters
 from vaultdb.api.gateway.ipc.link import DealerLink
-from vaultdb.api.http.server.connections import HttpConnections
-from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.http.app import create_app
+from vaultdb.api.http.fast_path import FastPathHandler
+from vaultdb.api.http.handler import HttpHandler
 from vaultdb.api.http.server.state import refusal_without_tls
 from vaultdb.api.load.node_load import NodeLoad
 from vaultdb.api.local_node import LocalNode
@@ -97,6 +97,7 @@ class ApiProcess:
         self._stop_deadline_ns: int | None = None
         self._certificates = certificates_of(node.config.security, node.name)
         settings = node.config.api
+        app = create_app(settings.extensions)
         self._context: zmq.Context[zmq.Socket[bytes]] = zmq.Context()
         consensus = DealerLink(loop, self._context, node.consensus_endpoint)
         storage = DealerLink(loop, self._context, node.storage_endpoint)
@@ -107,10 +108,9 @@ class ApiProcess:
                 local, local.readiness, node.config.security, AppliedTable.of(supervision.shared)
             )
             self._counters.load.token_limits = authenticator.token_limits
-        handler = self._handler = HttpHandler(local, create_app(None), self._counters, authenticator)
-        self._http = HttpConnections(
-            handler.handle, settings, self._counters, authenticator, handler.request_cache, handler.read_cached
-        )
+        has_fast_path = not settings.extensions if settings.fast_path is None else settings.fast_path
+        self._handler = (FastPathHandler if has_fast_path else HttpHandler)(local, app, self._counters, authenticator)
+        self._http = self._handler.connections(settings)
         expiring_tokens = authenticator.expiring_tokens if authenticator is not None else list
         self._host_monitor = HostMonitor(node, loop, self._certificates, expiring_tokens, self._counters.write_times)
         self._listeners = Listeners(self._http, self._certificates, refusal_without_tls)

@@ -208,6 +208,12 @@ class ApiSettings:
     """Idle HTTP connections are closed after this time. Set it higher than your load balancer's idle timeout (often up
     to 350 s), or requests can be lost.
     """
+    extensions: tuple[str, ...] = ()
+    """Functions that extend the node's Flask application, such as `"package.module:init_app"`."""
+    fast_path: bool | None = None
+    """Whether ordinary reads and writes of keys bypass Flask and its hooks. By default, they do unless `extensions` is
+    set.
+    """
 
 
 @dataclass(frozen=True, config=STRICT)

@@ -9,6 +9,7 @@ from vaultdb.api.auth import token_table
 from vaultdb.api.auth.authenticator import Authenticator, LeaderContact
 from vaultdb.api.auth.rights import ALL_RIGHTS
 from vaultdb.api.model.node import Node
+from vaultdb.api.model.token_requests import LimitsSpec, TokenSpec, parse
 from vaultdb.config import SecuritySettings
 from vaultdb.net import tokens
 
@@ -29,7 +30,7 @@ class InMemoryAuthenticator(Authenticator):
 
     def token(self, name: str) -> str:
         """Return the token with this name, which is created with all rights on first use. Raises BadRequest."""
-        token_table.parse_token_request(json.dumps({"name": name, "read": [""]}, default=repr).encode())
+        parse(TokenSpec, json.dumps({"name": name}, default=repr))
         if name not in self._secrets:
             self._secrets[name] = secret = tokens.generate()
             self.headers.add(f"Bearer {secret}".encode())
@@ -39,7 +40,7 @@ class InMemoryAuthenticator(Authenticator):
 
     def limit(self, name: str, limits: Mapping[str, int | None]) -> None:
         """Change these limits of the named token. Raises BadRequest or NotFound."""
-        changes = token_table.parse_limits_request(json.dumps(limits, default=repr).encode())
+        changes = parse(LimitsSpec, json.dumps(limits, default=repr)).changes
         self._update(token_table.with_token_limits(self._table, name, changes))
 
     def _update(self, table: token_table.TokenTable) -> None:

@@ -14,13 +14,13 @@ from itertools import count
 from typing import Any, NoReturn, Self, TypeVar
 
 import uvloop
-from werkzeug.exceptions import NotFound as NoPage
 
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.gateway import Gateway
+from vaultdb.api.http.app import default_app
+from vaultdb.api.http.fast_path import FastPathHandler
 from vaultdb.api.http.protocol import responses
 from vaultdb.api.http.server.connections import HttpConnections
-from vaultdb.api.http.server.handler import HttpHandler
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
 from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.results import OnOutcomes
@@ -62,11 +62,11 @@ class MemoryNode:
         self._consensus = InMemoryConsensus(loop, self._storage, self.address, DEFAULT_PORT)
         settings = ApiSettings()
         self._api = _FaultInjectingGateway(loop, self._consensus.link, self._storage.link, settings)
-        self._handler = HttpHandler(self._api, NoPage(), ApiCounters())
+        self._handler = FastPathHandler(self._api, default_app(), ApiCounters())
         self._tokens = InMemoryAuthenticator(
             self._api, self._api.readiness, lambda: self._consensus.clock_ms * NS_PER_MS
         )
-        self._token_handler = HttpHandler(self._api, NoPage(), ApiCounters(), self._tokens)
+        self._token_handler = FastPathHandler(self._api, default_app(), ApiCounters(), self._tokens)
         """The HTTP handler for requests that carry a token created by `MemoryNode.token`."""
         self._connections = HttpConnections(
             self._handle, settings, ApiCounters(), request_cache=self._handler.request_cache
@@ -254,8 +254,8 @@ class _FaultInjectingGateway(Gateway):
     async def health(self, _token: str) -> NoReturn:
         await self.status()
 
-    async def tokens(self, _request: object) -> NoReturn:
-        await self.status()
+    def token_admin(self) -> NoReturn:
+        raise NotFound("an in-memory node cannot manage tokens over HTTP; use MemoryNode.token")
 
     async def backup(self, *, is_stale: bool) -> NoReturn:  # noqa: ARG002
         await self.status()

@@ -19,7 +19,7 @@ api → consensus
         too_stale) if it cannot get one in that time.
     STATUS, instance_id, batch
     ADMIN, instance_id, batch, deadline_ns, operation, argument
-        An admin request about the members. The operations and their arguments are in api/http/endpoints/cluster.py.
+        An admin request about the members. The operations and their arguments are in api/http/blueprints/cluster.py.
         It also carries the archiver's report, and its reads of the log (consensus/archiving.py).
     ROLL_LOG, instance_id, batch, index
         Starts a new log segment, unless the segments that hold the entries up to index can already be deleted. The

@@ -17,10 +17,10 @@ from vaultdb.api.auth import token_admin, token_table
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.login_throttle import BURST, INTERVAL_NS, LoginThrottle
 from vaultdb.api.auth.rights import ALL_RIGHTS, Rights
-from vaultdb.api.flask_app import create_app
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.gateway.readiness import NotReady
-from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.http.app import default_app
+from vaultdb.api.http.fast_path import FastPathHandler
 from vaultdb.api.load.clients import ClientTable
 from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.levels import ConsistencyLevel
@@ -416,7 +416,7 @@ def test_only_a_token_that_may_write_everything_learns_the_lease_of_a_key() -> N
         granted = [commands.lease_grant(7, 60_000), commands.put([(b"a/1", b"v")], lease=7)]
         for command in granted:
             await write(node, command)
-        handler = HttpHandler(cast(Node, node), create_app(None), ApiCounters(), node.authenticator)
+        handler = FastPathHandler(cast(Node, node), default_app(), ApiCounters(), node.authenticator)
         for token, learns in ((await node.make(), False), (ROOT, True)):
             await node.enter(token)
             request = f"GET /key/a/1 HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {token}\r\n\r\n"

@@ -5,18 +5,19 @@ from __future__ import annotations
 import json
 from typing import cast
 
-import pytest
-
+from tests.api.conversation import MemoryConnection, turns
+from tests.api.frontends import handler_of
 from tests.api.ranges import RangeNode, events_of, with_range_node
 from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
 from vaultdb.api.auth.rights import Rights
 from vaultdb.api.auth.token_table import AccessToken
+from vaultdb.api.http.protocol import ndjson, sse
 from vaultdb.api.http.protocol.checks import Headers
-from vaultdb.api.http.protocol.responses import HttpResponse
-from vaultdb.api.http.protocol.streams import ResponseStream
-from vaultdb.api.http.routing import dispatch, routes
+from vaultdb.api.http.protocol.responses import header_lines
 from vaultdb.api.model.node import Node
-from vaultdb.errors import Forbidden
+from vaultdb.api.model.ranges import Range
+from vaultdb.api.model.scans import ScanSpec
+from vaultdb.api.model.watches import WatchSpec
 
 NDJSON = {b"accept": b"application/x-ndjson"}
 AFTER_COMPACTED = {b"last-event-id": b"-1"}
@@ -28,13 +29,16 @@ class PrefixReader:
     def __init__(self, node: RangeNode) -> None:
         self.is_valid = True
         principal = Principal(AccessToken("desk", "", Rights((b"a/",), ()), 0, 0))
-        self._node = AuthorizedNode(cast(Node, node.gateway), principal, self._revalidate)
+        self.node = AuthorizedNode(cast(Node, node.gateway), principal, self._revalidate)
 
     async def _revalidate(self, _: Principal) -> bool:
         return self.is_valid
 
-    async def get(self, path: bytes, query: bytes, headers: Headers) -> HttpResponse | ResponseStream:
-        return await dispatch.execute(self._node, routes.plan("GET", path, query, headers), b"")
+    async def status_of(self, path: bytes, query: bytes, headers: Headers) -> int:
+        with MemoryConnection(handler_of(self.node).handle) as conversation:
+            conversation.send(b"GET %b?%b HTTP/1.0\r\n%b\r\n" % (path, query, header_lines([*headers.items()])))
+            await turns()
+            return conversation.client.statuses[0]
 
 
 @with_range_node
@@ -47,16 +51,14 @@ async def test_other_ranges_are_forbidden(node: RangeNode) -> None:
         (b"/watch", b"prefix=b/", {}),
         (b"/watch", b"prefix=b/", AFTER_COMPACTED),
     ):
-        with pytest.raises(Forbidden):
-            await reader.get(path, query, headers)
+        assert await reader.status_of(path, query, headers) == 403
 
 
 @with_range_node
 async def test_a_scan_ends_with_an_error_when_its_token_is_revoked(node: RangeNode) -> None:
     node.write((b"a/1", b"secret"))
     reader = PrefixReader(node)
-    stream = await reader.get(b"/keys", b"prefix=a/", NDJSON)
-    assert isinstance(stream, ResponseStream)
+    stream = await reader.node.stream(ScanSpec(Range.of_prefix(b"a/")), ndjson.Encoder())
     chunks = stream.chunks()
     assert json.loads(await anext(chunks)) == {"revision": 1}
     reader.is_valid = False
@@ -68,8 +70,7 @@ async def test_a_scan_ends_with_an_error_when_its_token_is_revoked(node: RangeNo
 async def test_a_watch_is_dropped_when_its_token_is_revoked(node: RangeNode) -> None:
     node.write((b"a/1", b"old"))
     reader = PrefixReader(node)
-    stream = await reader.get(b"/watch", b"prefix=a/", {})
-    assert isinstance(stream, ResponseStream)
+    stream = await reader.node.watch(WatchSpec(Range.of_prefix(b"a/")), sse)
     chunks = stream.chunks()
     await anext(chunks)
     reader.is_valid = False

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
@@ -13,13 +13,9 @@ from tests.api.ranges import RangeNode, settle, with_range_node
 from vaultdb import limits
 from vaultdb.api.gateway.scans import scanner, views
 from vaultdb.api.gateway.scans.cursors import CursorCodec, ScanCursor
-from vaultdb.api.http.endpoints import scans
-from vaultdb.api.http.endpoints.scans import ScanPlan
-from vaultdb.api.http.protocol.responses import HttpResponse
-from vaultdb.api.http.protocol.streams import ResponseStream
+from vaultdb.api.http.protocol import json_rows, ndjson
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
-from vaultdb.api.model.node import Node
-from vaultdb.api.model.scans import ScanSpec
+from vaultdb.api.model.scans import OpenScan, ScanSpec
 from vaultdb.errors import Busy, CursorExpired, Unavailable
 from vaultdb.wire import ipc
 
@@ -28,15 +24,13 @@ def fill(node: RangeNode, count: int) -> None:
     node.storage.write(*({b"k%05d" % number: b"v"} for number in range(count)))
 
 
-async def respond(node: RangeNode, plan: ScanPlan) -> HttpResponse | ResponseStream:
-    return await scans.respond(cast(Node, node.gateway), plan)
+async def open_stream(node: RangeNode, spec: ScanSpec) -> OpenScan:
+    return await node.gateway.scans.stream(spec, ndjson.Encoder())
 
 
-async def page(node: RangeNode, scan: ScanSpec | ScanPlan) -> dict[str, Any]:
-    response = await respond(node, scan if isinstance(scan, ScanPlan) else ScanPlan(scan))
-    assert isinstance(response, HttpResponse)
-    found: dict[str, Any] = json.loads(response.body)
-    return found
+async def page(node: RangeNode, spec: ScanSpec) -> dict[str, Any]:
+    state, cursor, rows = await node.gateway.scans.page(spec, json_rows.rows)
+    return {"revision": state.revision, "keys": [*map(json.loads, rows)], "more": cursor is not None, "cursor": cursor}
 
 
 async def following(node: RangeNode, cursor: str, limit: int = 10) -> dict[str, Any]:
@@ -127,17 +121,16 @@ async def test_later_pages_are_never_read_from_a_different_state(node: RangeNode
 @with_range_node
 async def test_streams_and_counts_are_bounded(node: RangeNode) -> None:
     fill(node, 5_000)
-    streams = [await respond(node, ScanPlan(ScanSpec(), streamed=True)) for _ in range(scanner.STREAMS_MAX)]
-    for plan in (ScanPlan(ScanSpec(), streamed=True), ScanPlan(ScanSpec(), counted=True)):
+    streams = [await open_stream(node, ScanSpec()) for _ in range(scanner.STREAMS_MAX)]
+    for refused in (open_stream(node, ScanSpec()), node.gateway.scans.count(ScanSpec())):
         with pytest.raises(Busy, match="in progress"):
-            await respond(node, plan)
+            await refused
     assert (await page(node, ScanSpec(limit=10)))["more"]
     for stream in streams:
-        assert not isinstance(stream, HttpResponse)
         stream.close()
         stream.close()
     await settle()
-    assert (await page(node, ScanPlan(ScanSpec(), counted=True)))["count"] == 5_000
+    assert (await node.gateway.scans.count(ScanSpec()))[0].keys == 5_000
     assert node.storage.views == 1  # Only the cursor's view remains.
 
 
@@ -147,14 +140,14 @@ async def test_an_abandoned_count_keeps_its_slot(node: RangeNode) -> None:
     disconnects, although storage is still counting.
     """
     node.storage.held = True
-    plan = ScanPlan(ScanSpec(level=STALE), counted=True)
-    pending = [asyncio.ensure_future(page(node, plan)) for _ in range(scanner.STREAMS_MAX)]
+    spec = ScanSpec(level=STALE)
+    pending = [asyncio.ensure_future(node.gateway.scans.count(spec)) for _ in range(scanner.STREAMS_MAX)]
     await settle()
     for one in pending:
         one.cancel()
     await asyncio.gather(*pending, return_exceptions=True)
     with pytest.raises(Busy):
-        await page(node, plan)
+        await node.gateway.scans.count(spec)
     node.storage.send(ipc.PAGE, node.storage.sent[-1][2], 1, 1, 0, [], False, 7, b"")
     await settle()
     assert node.gateway.scans.streams == scanner.STREAMS_MAX - 1
@@ -223,8 +216,7 @@ async def test_a_slow_client_has_one_page_read_ahead_and_no_more(node: RangeNode
     """Promise: a stream uses constant memory. Planted bug: pages are read as fast as storage returns them."""
     fill(node, 5_000)
     node.storage.sent.clear()
-    stream = await respond(node, ScanPlan(ScanSpec(level=STALE), streamed=True))
-    assert not isinstance(stream, HttpResponse)
+    stream = await open_stream(node, ScanSpec(level=STALE))
     chunks = stream.chunks()
     for _ in range(2):
         await anext(chunks)
@@ -236,8 +228,7 @@ async def test_a_slow_client_has_one_page_read_ahead_and_no_more(node: RangeNode
 @with_range_node
 async def test_a_shutdown_ends_a_stream_with_a_reason(node: RangeNode) -> None:
     fill(node, 5_000)
-    stream = await respond(node, ScanPlan(ScanSpec(), streamed=True))
-    assert not isinstance(stream, HttpResponse)
+    stream = await open_stream(node, ScanSpec())
     chunks = stream.chunks()
     body = await anext(chunks)
     node.gateway.stop_streams()
@@ -246,7 +237,7 @@ async def test_a_shutdown_ends_a_stream_with_a_reason(node: RangeNode) -> None:
     assert json.loads(body.splitlines()[-1])["error"]["code"] == "unavailable"
     stream.close()
     with pytest.raises(Unavailable):
-        await respond(node, ScanPlan(ScanSpec(), streamed=True))
+        await open_stream(node, ScanSpec())
 
 
 @with_range_node

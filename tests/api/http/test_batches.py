@@ -12,7 +12,7 @@ import pytest
 
 from tests.api.node import LoopNode
 from vaultdb import limits
-from vaultdb.api.http.endpoints import batches
+from vaultdb.api.http.operations import batches
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
 from vaultdb.api.model.results import OnValues, ReadValues, Versioned
 from vaultdb.errors import Busy, Forbidden, Rejected, Unavailable, VaultError
@@ -50,7 +50,7 @@ class Node(LoopNode):
 
 def perform(node: Node, *operations: dict[str, Any]) -> list[dict[str, Any]]:
     async def run() -> list[dict[str, Any]]:
-        items = batches.parse_items(json.dumps({"operations": operations}).encode(), None)
+        items = batches.parse_items(json.dumps({"operations": operations}).encode())
         return [json.loads(result) for result in await batches.execute_as_json(node, items, None)]
 
     return asyncio.run(run())
@@ -163,7 +163,7 @@ def test_the_fast_parser_agrees_with_the_general_parser(body: bytes, monkeypatch
 
     def parse() -> object:
         try:
-            return batches.parse_items(body, None)
+            return batches.parse_items(body)
         except Rejected as error:
             return type(error), str(error), error.about
 

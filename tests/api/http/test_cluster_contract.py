@@ -12,7 +12,7 @@ from tests.api.frontends import Frontend, HttpFrontend
 from tests.api.http.test_contract import problem
 from tests.api.server import ApiServer
 from vaultdb import limits
-from vaultdb.api.http.endpoints import cluster
+from vaultdb.api.http.blueprints import cluster
 from vaultdb.errors import Busy, ChangeRefused, Unavailable, Unknown, VaultError
 
 NEW = {"change": "add", "name": "node5", "host": "10.0.0.5", "http_port": 11005, "peer_port": 12005, "native_port": 1}
@@ -66,20 +66,20 @@ def test_requests_become_operations(
         (b"\xff", "the body is not UTF-8"),
         (b"[]", "the body is an array; it must be a JSON object"),
         (b"[" * 60_000, "too deep"),
-        (b'{"change": "promote", "id": ' + b"9" * 5_000 + b"}", 'the field "id" must be a valid integer'),
+        (b'{"change": "promote", "id": ' + b"9" * 5_000 + b"}", 'the field "id" is a number; it must be an integer'),
         (b'{"change": "promote", "id": 1, "id": 2}', 'the field "id" is given twice'),
-        (body({}), 'the field "change" is missing; it must be one of add, promote, demote, remove'),
-        (body({"change": "grow"}), 'the field "change" is "grow"'),
-        (body({"change": ["add"]}), 'the field "change" is ["add"]'),
-        (body({"change": "promote"}), 'the field "id" is missing; "promote" needs id'),
+        (body({}), 'the field "change" must be one of add, promote, demote, remove'),
+        (body({"change": "grow"}), 'the field "change" must be one of'),
+        (body({"change": ["add"]}), 'the field "change" must be one of'),
+        (body({"change": "promote"}), 'the field "id" is missing'),
         (body({"change": "promote", "id": -1}), 'the field "id" must be greater than or equal to 0; it is -1'),
         (body({"change": "promote", "id": 10_001}), 'the field "id" must be less than or equal to 10000'),
-        (body({"change": "promote", "id": "5"}), 'the field "id" must be a valid integer; it is "5"'),
-        (body({"change": "promote", "id": True}), 'the field "id" must be a valid integer; it is true'),
+        (body({"change": "promote", "id": "5"}), 'the field "id" is a string; it must be an integer'),
+        (body({"change": "promote", "id": True}), 'the field "id" is true; it must be an integer'),
         (body({"change": "promote", "id": 5, "now": 1}), 'the field "now" is unknown; known here: change, id'),
         (body(NEW | {"http_port": 0}), 'the field "http_port" must be greater than or equal to 1; it is 0'),
         (body(NEW | {"peer_port": 65_536}), 'the field "peer_port" must be less than or equal to 65535'),
-        (body(NEW | {"native_port": None}), 'the field "native_port" must be a valid integer; it is null'),
+        (body(NEW | {"native_port": None}), 'the field "native_port" is null; it must be an integer'),
         (body(NEW | {"name": "Node5"}), 'the field "name" must be 1 to 32 small letters, digits and hyphens'),
         (body(NEW | {"name": "n" * 33}), 'the field "name" must be 1 to 32 small letters, digits and hyphens'),
         (body(NEW | {"name": "node5\n"}), 'the field "name" must be 1 to 32 small letters, digits and hyphens'),
@@ -103,10 +103,10 @@ def test_bad_changes_are_refused_by_field(frontend: Frontend, sent: bytes, phras
 @pytest.mark.parametrize(
     ("method", "target", "sent", "phrase"),
     [
-        ("POST", "/cluster/leader", body({"id": "node1"}), 'the field "id" must be a valid integer; it is "node1"'),
+        ("POST", "/cluster/leader", body({"id": "node1"}), 'the field "id" is a string; it must be an integer'),
         ("POST", "/cluster/leader", body({"name": "node1"}), 'the field "name" is unknown; known here: id'),
         ("POST", "/cluster/leader", body([]), "the body is an array; it must be a JSON object"),
-        ("POST", "/cluster/version", body({"peers": 4}), "an upgrade takes no fields"),
+        ("POST", "/cluster/version", body({"peers": 4}), 'the field "peers" is unknown'),
         ("PUT", "/log-level", body({"level": "loud"}), "the field \"level\" must be 'debug', 'info', 'warning' or"),
         ("PUT", "/log-level", body({}), 'the field "level" is missing'),
         (
@@ -122,7 +122,7 @@ def test_bad_changes_are_refused_by_field(frontend: Frontend, sent: bytes, phras
         ("DELETE", "/cluster/members/1", b"x", "no body"),
         ("GET", "/cluster/members", b"x", "no body"),
         ("GET", "/cluster/members?x=1", b"", 'the parameter "x" is unknown; known here: consistency'),
-        ("GET", "/cluster/members?consistency=none", b"", "linearizable, stale"),
+        ("GET", "/cluster/members?consistency=none", b"", "'linearizable' or 'stale'"),
         ("POST", "/cluster/members?consistency=stale", body(NEW), 'the parameter "consistency" is unknown'),
         ("DELETE", "/cluster/members/1?x", b"", 'the parameter "x" is unknown; this route has none'),
     ],

@@ -8,7 +8,6 @@ import tracemalloc
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import Executor
 from contextlib import contextmanager
-from typing import Any, cast
 
 import pytest
 
@@ -16,12 +15,11 @@ from tests.api.conversation import MemoryConnection, MemoryTransport, turns
 from tests.api.node import LoopNode
 from vaultdb import limits
 from vaultdb.api.gateway.counters import ApiCounters
+from vaultdb.api.http.app import default_app
+from vaultdb.api.http.fast_path import FastPathHandler
 from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.server.connection import PIECE_BYTES, PIPELINED_MAX
-from vaultdb.api.http.server.connections import HttpConnections
-from vaultdb.api.http.server.handler import HttpHandler
 from vaultdb.api.http.server.request import HttpRequest
-from vaultdb.api.model.node import Node
 from vaultdb.config import ApiSettings
 from vaultdb.errors import Unavailable
 from vaultdb.kv import commands
@@ -308,12 +306,9 @@ class Keys(LoopNode):
 
 @contextmanager
 def conversation_with(node: Keys, counters: ApiCounters) -> Iterator[MemoryConnection]:
-    def no_flask(*_: Any) -> Any:
-        raise AssertionError("not for Flask")
-
-    handler = HttpHandler(cast(Node, node), no_flask, counters)
+    handler = FastPathHandler(node, default_app(), counters)
     settings = ApiSettings(connections_max=100, body_timeout_ms=60_000, idle_timeout_ms=60_000)
-    connections = HttpConnections(handler.handle, settings, counters, None, handler.request_cache, handler.read_cached)
+    connections = handler.connections(settings)
     with MemoryConnection(handler.handle, connections=connections) as conversation:
         yield conversation
 
@@ -402,10 +397,10 @@ def test_a_request_like_an_earlier_one_is_answered_as_if_it_were_the_first(reque
             known = conversation.connections.request_cache
             for request in requests:
                 if not are_known:
-                    known._plans.clear()
+                    known._heads.clear()
                 conversation.send(request)
                 await turns()
-            assert len(known._plans) <= 1
+            assert len(known._heads) <= 1
             return re.sub(b"date: .*", b"", conversation.client.received)
 
     assert asyncio.run(answers(are_known=True)) == asyncio.run(answers(are_known=False))

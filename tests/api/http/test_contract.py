@@ -10,7 +10,7 @@ from urllib.parse import quote
 import pytest
 from structlog.testing import capture_logs
 
-from tests.api.frontends import BlockingService, FlaskFrontend, Frontend, HttpFrontend, Reply
+from tests.api.frontends import BlockingService, Frontend, HttpFrontend, Reply, ServiceFrontend
 from tests.api.node import LoopNode
 from vaultdb import limits
 from vaultdb.api.flask_app import create_app
@@ -438,8 +438,8 @@ class TestRoutes:
         [
             ("GET", "/key/k?x=1", 'the parameter "x" is unknown; known here: consistency'),
             ("PUT", "/key/k?consistency=stale", 'the parameter "consistency" is unknown; known here: ack'),
-            ("GET", "/key/k?consistency=eventual", "linearizable, bounded, session, stale"),
-            ("POST", "/key?ack=none", "committed, queued"),
+            ("GET", "/key/k?consistency=eventual", "'linearizable', 'bounded', 'session' or 'stale'"),
+            ("POST", "/key?ack=none", "'committed' or 'queued'"),
             ("GET", "/key/k?consistency=stale&consistency=stale", "given twice"),
             ("GET", "/status?x", 'the parameter "x" is unknown; this route has none'),
             ("GET", "/health/live?%FF=1", "is unknown"),
@@ -450,6 +450,10 @@ class TestRoutes:
     def test_unknown_parameters_are_named(self, frontend: Frontend, method: str, target: str, phrase: str) -> None:
         """Promise: a misspelt parameter is rejected, instead of silently leaving the default in effect."""
         assert phrase in problem(frontend.request(method, target), 400, "bad_request")
+
+    @pytest.mark.parametrize("host", ["vault_1:11000", "a..b", "x" * 70, "", "x:0", "[::1%eth0]"])
+    def test_the_host_need_not_be_a_dns_name(self, frontend: Frontend, host: str) -> None:
+        assert frontend.request("GET", "/health/live", {"Host": host}).status == 200
 
     def test_index_and_health(self, frontend: Frontend) -> None:
         assert frontend.request("GET", "/").json["name"] == "VaultDB"
@@ -549,6 +553,6 @@ def test_a_fault_in_the_authenticator_is_an_internal_error() -> None:
 
 def test_flasks_own_client_works() -> None:
     """Promise: create_app is an ordinary Flask application."""
-    client = FlaskFrontend().app.test_client()
+    client = ServiceFrontend().app.test_client()
     assert client.post("/key", data=b'{"k": "v"}').json == {"revision": 1}
     assert client.get("/key/k").json == {"k": "v"}

@@ -1,10 +1,10 @@
-"""Flask and the node's own server answer the same requests on the same store with the same bytes."""
+"""A real node, Flask without the fast path, and `flask_app.create_app` answer the same requests with the same bytes."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.api.frontends import FlaskFrontend, HttpFrontend
+from tests.api.frontends import FlaskFrontend, ServiceFrontend
 from tests.api.http.test_cluster_contract import NEW, body
 from tests.api.http.test_contract import RAW
 from tests.api.server import ApiServer
@@ -130,8 +130,8 @@ def test_the_frontends_give_byte_identical_responses(server: ApiServer, script: 
     """Promise: the status, headers and body are the same on every front end."""
     assert server.siblings is not None
     server.siblings.backends.reset()
-    flask, http = FlaskFrontend(), HttpFrontend()
+    flask, service = FlaskFrontend(), ServiceFrontend()
     for method, target, headers, sent in script:
-        replies = [way.request(method, target, headers, sent) for way in (flask, http, server)]
+        replies = [way.request(method, target, headers, sent) for way in (flask, service, server)]
         results = [(reply.status, reply.stable_headers, reply.body) for reply in replies]
         assert results[0] == results[1] == results[2], f"{method} {target}"

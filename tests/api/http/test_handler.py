@@ -14,7 +14,8 @@ from tests.api.conversation import MemoryConnection, turns
 from tests.api.frontends import handler_of
 from tests.api.node import LoopNode
 from tests.processes import PATIENCE_S
-from vaultdb.api.http.server.handler import INFO_REQUESTS_MAX, HttpHandler
+from vaultdb.api.http.access import BACKEND_KEY, INFO_REQUESTS_MAX
+from vaultdb.api.http.handler import HttpHandler
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
 from vaultdb.api.model.results import Digest
 from vaultdb.errors import Busy
@@ -73,7 +74,8 @@ def test_queries_in_flight_are_bounded(path: str) -> None:
     asyncio.run(main())
 
 
-def test_a_refused_write_does_not_stay_in_memory() -> None:
+@pytest.mark.parametrize("fast_path", [True, False])
+def test_a_refused_write_does_not_stay_in_memory(fast_path: bool) -> None:
     """Planted bug: the rejection is raised, so its traceback keeps the request and its value alive until the next
     garbage collection. Under overload, this accumulated a gigabyte in three seconds.
     """
@@ -81,7 +83,7 @@ def test_a_refused_write_does_not_stay_in_memory() -> None:
 
     async def main() -> None:
         node = SlowNode()
-        handler = handler_of(node)
+        handler = handler_of(node, fast_path=fast_path)
         with MemoryConnection(record) as conversation:
             handlers.append(handler.handle)
             node.refusal = Busy("too much")
@@ -110,6 +112,6 @@ def test_a_preflight_of_a_browser_leaves_nothing_behind() -> None:
         handler = handler_of(SlowNode())
         for number in range(5):
             assert await get(handler, f"/key/{number}", "OPTIONS") == 204
-        assert not handler._info_limits
+        assert not handler._extra_environ[BACKEND_KEY]._limits
 
     asyncio.run(main())

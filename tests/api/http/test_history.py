@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.api.frontends import Reply
+from tests.api.frontends import HttpFrontend, Reply, handler_of
 from tests.api.ranges import RangeFrontend
 from vaultdb import limits
 from vaultdb.api.auth.authorized_node import AuthorizedNode, Principal
@@ -20,12 +20,10 @@ from vaultdb.api.auth.rights import Rights
 from vaultdb.api.auth.token_table import AccessToken
 from vaultdb.api.gateway.history import QUERIES_MAX
 from vaultdb.api.gateway.scans.cursors import CursorCodec, ScanCursor
-from vaultdb.api.http.endpoints.history import HistoryPlan
-from vaultdb.api.http.routing import routes
 from vaultdb.api.model.history import HistorySpec
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
-from vaultdb.errors import BadRequest, Forbidden, Unauthorized
+from vaultdb.errors import BadRequest, Compacted, Unauthorized
 from vaultdb.kv.rows import TimeRow, time_from
 from vaultdb.wire import ipc
 
@@ -224,13 +222,13 @@ def test_a_cursor_with_invalid_fields_is_refused() -> None:
         ("/key/a?revision=9", "no revision 9 yet; the store is at 1"),
         ("/key/a?revision=1&x=1", "x"),
         ("/key/a?revision=1&consistency=bounded", "max_staleness_ms"),
-        ("/key/a?at=yesterday", "is no time"),
-        ("/key/a?at=2026-01-01T00:00:00", "is no time"),
+        ("/key/a?at=yesterday", "it must be a time"),
+        ("/key/a?at=2026-01-01T00:00:00", "it must be a time"),
         ("/key/a?at=2026-01-01T00:00:00Z&revision=1", "exclude each other"),
         ("/keys?at_revision=9", "no revision 9 yet"),
         ("/keys?at_revision=1&at=2026-01-01T00:00:00Z", "exclude each other"),
-        ("/keys?at_revision=1&count=true", "count= does not go with an earlier revision"),
-        ("/keys?at_revision=1&reverse=true", "reverse= does not go with an earlier revision"),
+        ("/keys?at_revision=1&count=true", "count= cannot be combined with an earlier revision"),
+        ("/keys?at_revision=1&reverse=true", "reverse= cannot be combined with an earlier revision"),
         ("/history", "key= is missing"),
         ("/history?key=", "key"),
         ("/history?key=a&limit=0", "limit"),
@@ -293,17 +291,13 @@ def test_historical_reads_use_the_current_rights(target: str, may: bool) -> None
     class Inner:
         async def history(self, spec: HistorySpec) -> None:
             specs.append(spec)
+            raise Compacted("the history is empty")
 
     principal = Principal(AccessToken("desk", "", Rights((b"a/",), (b"",)), 0, 0))
     guard = AuthorizedNode(cast(Node, Inner()), principal, _admits)
-    path, _, query = target.partition("?")
-    plan = routes.plan("GET", path.encode(), query.encode(), {})
-    assert isinstance(plan, HistoryPlan)
-    if may:
-        asyncio.run(guard.history(plan.spec))
-    else:
-        with pytest.raises(Forbidden):
-            asyncio.run(guard.history(plan.spec))
+    frontend = HttpFrontend()
+    frontend.handler = handler_of(guard)
+    assert frontend.request("GET", target).status == (410 if may else 403)
     assert bool(specs) == may
 
 

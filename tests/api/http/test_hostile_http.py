@@ -12,12 +12,12 @@ import pytest
 
 from tests.api.backends import Backends
 from tests.api.conversation import MemoryConnection, turns
-from tests.api.frontends import FlaskFrontend, HttpFrontend
+from tests.api.frontends import HttpFrontend, ServiceFrontend
 from tests.api.raw_http import exchange, put, rest_of, statuses
 from tests.api.server import ApiServer
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import limits
-from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.http.handler import HttpHandler
 from vaultdb.errors import Unavailable
 from vaultdb.runtime.clock import deadline_after_ms, ms_until
 
@@ -47,7 +47,7 @@ def test_a_truncated_body_changes_nothing_in_either_frontend() -> None:
     assert http.send_part(put("k", "Content-Length: 10\r\n", b"half")) == b""
     assert http.send_part(put("k", "Transfer-Encoding: chunked\r\n", b"1\r\na\r\n1\r\nb\r\n")) == b""
     assert http.backends.data == {}
-    flask = FlaskFrontend()
+    flask = ServiceFrontend()
     assert flask.request("PUT", "/key/k", {"Content-Length": "10"}, b"half").status == 400
     assert flask.request("PUT", "/key/k", {"Transfer-Encoding": "chunked"}).status == 400
     assert flask.backends.data == {}

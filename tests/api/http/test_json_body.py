@@ -9,11 +9,10 @@ import pytest
 from tests.api.frontends import Frontend
 from tests.api.http.test_contract import problem
 from vaultdb import limits
-from vaultdb.api.http.endpoints import cluster, transactions
-from vaultdb.api.http.endpoints.writes import parse_pairs
-from vaultdb.api.http.protocol.checks import RequestKind
+from vaultdb.api.http.blueprints import cluster
+from vaultdb.api.http.operations import transactions
+from vaultdb.api.http.operations.writes import parse_pairs
 from vaultdb.api.http.protocol.json_body import parse_members
-from vaultdb.api.model import admin
 from vaultdb.errors import BadRequest
 
 ROUTES = {
@@ -27,7 +26,6 @@ ROUTES = {
     "/cluster/leader": ('{"id": 2}', "a JSON object whose fields are id"),
 }
 """For each route, a valid body and the description of the expected body in its error messages."""
-CHANGE = cluster.AdminPlan(RequestKind.POST, admin.CHANGE)
 
 OTHERS = {
     "an empty body": (b"", "it is empty"),
@@ -63,7 +61,7 @@ def test_every_route_reports_what_it_received_and_what_it_expects(frontend: Fron
 def refused(body: bytes) -> str:
     """Return the error message, without the part about the expected body. All parsers must give the same one."""
     details = []
-    for read in (parse_pairs, transactions.parse_transaction, lambda sent: cluster.parse_request(CHANGE, sent)):
+    for read in (parse_pairs, transactions.parse_transaction, cluster.parse_changes):
         with pytest.raises(BadRequest) as raised:
             read(body)
         details.append(str(raised.value).partition("; send ")[0])

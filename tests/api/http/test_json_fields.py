@@ -4,21 +4,36 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from typing import Any
+from functools import partial
+from typing import Annotated, Any
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
+from typing_extensions import TypedDict
 
 from vaultdb import limits
-from vaultdb.api.http.endpoints import batches, transactions
-from vaultdb.api.http.endpoints.writes import parse_pairs
+from vaultdb.api.http.operations import batches, transactions
+from vaultdb.api.http.operations.writes import parse_pairs
 from vaultdb.api.http.protocol import json_body
-from vaultdb.api.http.protocol.json_body import array, base64, boolean, integer, parse, parse_fields, string, utf8
 from vaultdb.api.model import operations
 from vaultdb.errors import BadRequest, Rejected, TooLarge
 
-KNOWN = {"s": string, "u": utf8, "i": integer, "b": boolean, "x": base64}
+
+@json_body.model()
+class Item(TypedDict, total=False):
+    s: str
+    u: json_body.Text
+    i: json_body.Integer
+    b: bool
+    x: json_body.Base64
+
+
+@json_body.model()
+class Document(Item, total=False):
+    a: Annotated[list[Item], json_body.items("a", partial(json_body.validate, Item))]
+    c: Annotated[list[Item], json_body.items("c", partial(json_body.validate, Item))]
+
 
 fields = st.fixed_dictionaries(
     {},
@@ -33,8 +48,7 @@ SPACES = st.text(" \t\n\r", max_size=3)
 
 
 def parsed(text: str) -> dict[str, Any]:
-    arrays = {name: array(name, lambda members: parse_fields(members, KNOWN)) for name in ("a", "c")}
-    return parse(text.encode(errors="surrogatepass"), {**KNOWN, **arrays}, 5)
+    return json_body.parse(Document, text.encode(errors="surrogatepass"), 5)
 
 
 def spaced(value: Any, draw: Callable[[], str]) -> str:
@@ -139,7 +153,7 @@ def test_keys_and_values_match_those_of_the_json(text: str) -> None:
 MANY = 8_000_000
 LARGEST = {
     "/txn": (transactions.parse_transaction, limits.COMMAND_OPERATIONS_MAX),
-    "/batch": (lambda body: batches.parse_items(body, None), limits.BATCH_OPERATIONS_MAX),
+    "/batch": (batches.parse_items, limits.BATCH_OPERATIONS_MAX),
     "/key": (parse_pairs, limits.COMMAND_OPERATIONS_MAX),
 }
 
@@ -193,7 +207,7 @@ def test_the_largest_legal_bodies_are_read() -> None:
     assert len(body) > json_body.UNCOUNTED_CHARACTERS_MAX
     assert len(transactions.parse_transaction(body).then) == limits.COMMAND_OPERATIONS_MAX
     conditional = {**put, "if_revision": 7}
-    items = batches.parse_items(json.dumps({"operations": [conditional] * limits.BATCH_OPERATIONS_MAX}).encode(), None)
+    items = batches.parse_items(json.dumps({"operations": [conditional] * limits.BATCH_OPERATIONS_MAX}).encode())
     assert len(items) == limits.BATCH_OPERATIONS_MAX
     pairs = {f"key{number}": "," * 100 for number in range(limits.COMMAND_OPERATIONS_MAX)}
     assert len(parse_pairs(json.dumps(pairs).encode())) == limits.COMMAND_OPERATIONS_MAX

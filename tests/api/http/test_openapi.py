@@ -5,9 +5,10 @@ the requests that follow from it.
 from __future__ import annotations
 
 import ast
-import dataclasses
+import html
 import json
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -21,23 +22,19 @@ from schemathesis.specs.openapi.checks import (
     status_code_conformance,
 )
 
-from tests.api.described import DOCUMENT, SchemaCheckedNode, check, resolved
+from tests.api.described import ARCHIVER_REPORT, DOCUMENT, ROUTES, SchemaCheckedNode, check, resolved
 from tests.api.frontends import FlaskFrontend
 from tests.api.server import ApiServer
 from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import limits
-from vaultdb.api.auth.token_table import RoleSpec, TokenSpec
-from vaultdb.api.http.endpoints import batches, transactions
-from vaultdb.api.http.endpoints import cluster as cluster_requests
-from vaultdb.api.http.routing.route import JSON
-from vaultdb.api.http.routing.routes import ROUTES
-from vaultdb.api.http.schemas import bodies as schemas
-from vaultdb.errors import NotImplementedYet, Rejected
+from vaultdb.api.http.openapi import JSON
+from vaultdb.api.http.operations import batches, transactions
 from vaultdb.net import tokens
 
 SCHEMA = schemathesis.openapi.from_dict(DOCUMENT)
 CHECKS = (status_code_conformance, content_type_conformance, response_schema_conformance)
+MODELS = DOCUMENT["components"]["schemas"]
 ENDLESS = "/watch"
 INVENTED = ("/status", "/cluster/")
 """The backends of `server` script these documents. test_a_real_node_answers_as_described checks the real ones."""
@@ -52,13 +49,21 @@ def test_every_route_is_described() -> None:
     paths = frontend.request("GET", "/openapi.json").json["paths"]
     page = frontend.request("GET", "/docs").body.decode()
     for route in ROUTES:
-        for method, operation in route.operations.items():
-            path = route.path.replace("<", "{").replace(">", "}")
-            if operation.summary:
-                assert paths[path][method.lower()]["summary"] == operation.summary
-                assert f"<b>{method}</b> {route.path.replace('<', '&lt;').replace('>', '&gt;')}<" in page
-                anchor = paths[path][method.lower()]["operationId"]
-                assert page.count(f"<a href=#{anchor}>") == page.count(f"<h2 id={anchor}>") == 1
+        assert paths[route.openapi_path][route.method.lower()]["summary"].endswith(".")
+        assert f"<b>{route.method}</b> {route.path.replace('<', '&lt;').replace('>', '&gt;')}<" in page
+        assert page.count(f"<a href=#{route.operation_id}>") == page.count(f"<h2 id={route.operation_id}>") == 1
+    assert """curl -X PUT -d '100.5' localhost:11000/key/price\n{"revision": 4711}""" in html.unescape(page)
+
+
+@pytest.fixture(scope="module", params=["true", pytest.param("false", marks=pytest.mark.long)])
+def fast_path(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
+
+
+@pytest.fixture(scope="module")
+def server(fast_path: Any) -> Iterator[ApiServer]:
+    with closing(ApiServer(fast_path=fast_path)) as started:
+        yield started.wait_until_up()
 
 
 @pytest.mark.system
@@ -88,17 +93,11 @@ def fields_of(schema: Any) -> set[str]:
 
 
 def test_every_field_that_the_server_parses_is_described() -> None:
-    parsed = {
-        "Transaction": {*transactions._SECTIONS},
-        "Comparison": {*transactions._COMPARE_FIELDS, *transactions._RANGE_FIELDS},
-        "Operation": {*transactions.OPERATION_FIELDS},
-        "Batch": {*batches._FIELDS},
-        "BatchOperation": {*batches._OPERATION_FIELDS} - {"last"},  # "last" is parsed only to give a clear error.
-        "MemberChange": cluster_requests._TYPES.keys() - {"level"},
-        "NewToken": {field.name for field in dataclasses.fields(TokenSpec)},
-        "NewRole": {field.name for field in dataclasses.fields(RoleSpec)},
-    }
-    assert {name: fields_of(schemas.REQUESTS[name]) for name in parsed} == parsed
+    """Catches: a field is added to a model, but to none of its variants."""
+    for model in (transactions.Comparison, transactions.Operation):
+        assert fields_of(MODELS[model.__name__]) == {*model.__annotations__}
+    # A batch parses "last" only to give a clear error.
+    assert fields_of(MODELS["BatchOperation"]) == {*batches.BatchOperation.__annotations__} - {"last"}
 
 
 def test_every_field_that_an_error_can_have_is_described() -> None:
@@ -113,7 +112,7 @@ def test_every_field_that_an_error_can_have_is_described() -> None:
         for keyword in node.keywords
         if keyword.arg
     }
-    assert {"key", "lease"} <= added <= fields_of(schemas.RESPONSES["Problem"])
+    assert {"key", "lease"} <= added <= fields_of(MODELS["Problem"])
 
 
 def test_a_write_accepts_exactly_the_headers_that_are_described() -> None:
@@ -123,38 +122,36 @@ def test_a_write_accepts_exactly_the_headers_that_are_described() -> None:
         "If-Match": b"*",
         "If-None-Match": b"*",
     }
-    for operation in (one for route in ROUTES for one in route.documented.values() if one.method != "GET"):
+    frontend = FlaskFrontend()
+    for route in (route for route in ROUTES if route.method != "GET"):
+        described = DOCUMENT["paths"][route.openapi_path][route.method.lower()]["parameters"]
+        target = route.openapi_path.format(key="a", id="10", name="a") + "?unknown"
         for name, value in values.items():
-            is_accepted = True
-            try:
-                operation.plan(b"10", b"", {name.lower().encode(): value})
-            except Rejected as error:
-                is_accepted = not isinstance(error, NotImplementedYet)
-            assert is_accepted == (name in operation.headers.request), (operation.method, operation.path, name)
+            expected = 400 if name in [resolved(one)["name"] for one in described] else 501
+            assert frontend.request(route.method, target, {name: value.decode()}).status == expected, (route, name)
 
 
 def test_the_examples_fit_their_schemas() -> None:
-    operations = [operation for path in DOCUMENT["paths"].values() for operation in path.values()]
-    bodies = [body for one in operations for body in (one.get("requestBody", {}), *one["responses"].values())]
-    examples = [content for body in bodies if "example" in (content := body.get("content", {}).get(JSON, {}))]
+    examples = [(example, schema) for schema in MODELS.values() for example in schema.get("examples", ())]
     assert len(examples) > 30
-    for content in examples:
-        check(content["example"], content["schema"])
+    for example, schema in examples:
+        check(example, schema)
 
 
 def test_an_undescribed_field_is_noticed() -> None:
     history = {"key": "a", "revision": 1, "oldest_revision": 0, "more": False, "next_revision": None, "purges": []}
-    check({**history, "changes": [{"revision": 1, "value": "a"}]}, schemas.RESPONSES["History"])
+    check({**history, "changes": [{"revision": 1, "value": "a"}]}, MODELS["History"])
     with pytest.raises(AssertionError, match="colour"):
-        check({**history, "changes": [{"revision": 1, "colour": "a"}]}, schemas.RESPONSES["History"])
+        check({**history, "changes": [{"revision": 1, "colour": "a"}]}, MODELS["History"])
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[SchemaCheckedNode]:
+def node(tmp_path: Path, fast_path: str) -> Iterator[SchemaCheckedNode]:
     root = tokens.generate()
     with tokens.new_file(tmp_path / "root.token") as file:
         file.write(root)
     settings = {
+        "api.fast_path": fast_path,
         "security.tokens": "true",
         "security.root_token_sha256": tokens.digest_of(root),
         "security.token_file": str(tmp_path / "root.token"),
@@ -280,8 +277,7 @@ def _cluster(ask: SchemaCheckedNode) -> None:
     ask("GET /cluster/log?after=0")
     ask("POST /compact")
     wait_until(lambda: ask("GET /compact")["state"] == "done", "the node is compacted")
-    (report,) = (route for route in ROUTES if route.path == "/cluster/archiver/report")
-    ask("PUT /cluster/archiver/report", report.operations["PUT"].example_body)
+    ask("PUT /cluster/archiver/report", ARCHIVER_REPORT)
     ports = {f"{kind}_port": port for kind, port in ask.cluster.ports(1).items()}
     ask("POST /cluster/members", {"change": "add", "name": "node1", "host": "127.0.0.1", "id": 1, **ports})
     wait_until(lambda: ask("GET /cluster/health")["findings"], "the new member is found to be down")

@@ -12,13 +12,14 @@ import pytest
 from structlog.testing import capture_logs
 
 from tests.api.conversation import MemoryConnection, turns
-from tests.api.frontends import FlaskFrontend
+from tests.api.frontends import ServiceFrontend
 from tests.api.http.test_connection import GET, PUT, STALE, Keys
 from tests.api.links import ScriptedNode, scripted, turn
 from vaultdb.api.gateway import reads, stages, writes
 from vaultdb.api.gateway.counters import ApiCounters
-from vaultdb.api.http.server import handler as http_handler
-from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.http import handler as http_handler
+from vaultdb.api.http.app import default_app
+from vaultdb.api.http.fast_path import FastPathHandler
 from vaultdb.api.load import slow_log
 from vaultdb.api.load.node_load import NodeLoad
 from vaultdb.api.load.slow_log import LINES_MAX
@@ -37,7 +38,7 @@ def _all_levels(_quiet_logs: None) -> None:
 @contextmanager
 def conversation_with(node: object, slow_ms: int = 0) -> Iterator[MemoryConnection]:
     counters = ApiCounters(NodeLoad(slow_ms))
-    handler = HttpHandler(cast(Node, node), lambda *_: [], counters)
+    handler = FastPathHandler(cast(Node, node), default_app(), counters)
     with MemoryConnection(handler.handle, counters) as conversation:
         conversation.connections.request_cache = handler.request_cache
         yield conversation
@@ -100,11 +101,12 @@ def test_an_id_that_is_not_safe_is_replaced(name: bytes) -> None:
     async def scenario() -> None:
         with conversation_with(Keys()) as conversation:
             conversation.send(named(GET.replace(b"/key/a", b"/nothing"), name))
+            await turns()
             (given,) = ids(conversation.client.received)
             assert re.fullmatch(b"[0-9a-f]{16}", given)
 
     asyncio.run(scenario())
-    reply = FlaskFrontend().request("GET", "/nothing", {"X-Request-Id": name.decode("latin-1")})
+    reply = ServiceFrontend().request("GET", "/nothing", {"X-Request-Id": name.decode("latin-1")})
     assert re.fullmatch("[0-9a-f]{16}", reply.headers["x-request-id"])
 
 

@@ -14,8 +14,8 @@ from tests.resp.node import IDENTITY, turns
 from tests.resp.test_dispatcher import Client
 from vaultdb import limits
 from vaultdb.api.gateway.counters import ApiCounters
-from vaultdb.api.http.server.connections import HttpConnections
-from vaultdb.api.http.server.handler import HttpHandler
+from vaultdb.api.http.app import default_app
+from vaultdb.api.http.fast_path import FastPathHandler
 from vaultdb.api.load.node_load import NodeLoad
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.token_requests import LimitsSpec, TokenSpec, parse
@@ -49,10 +49,7 @@ class Ports(AuthNode):
         self.secrets = {"root": ROOT}
         self._now_ns = monotonic_ns()
         node, authenticator = cast(Node, self), self.authenticator if has_tokens else None
-        handler = HttpHandler(node, lambda *_: [], self.counters, authenticator)
-        self._http = HttpConnections(
-            handler.handle, ApiSettings(), self.counters, authenticator, handler.request_cache, handler.read_cached
-        )
+        self._http = FastPathHandler(node, default_app(), self.counters, authenticator).connections(ApiSettings())
         broker = PubSubBroker(cast(Any, None), cast(Any, None))
         self._redis = RedisConnections(node, broker, IDENTITY, 100, 1_000, authenticator, self.counters)
 

@@ -9,7 +9,7 @@ from tests.api.load.ports import SLOW_MS, Ports, with_ports
 from tests.resp.node import turns
 from vaultdb import limits
 from vaultdb.api.gateway import stages
-from vaultdb.api.http.server import handler
+from vaultdb.api.http import handler
 from vaultdb.api.load.clients import OTHER_TOKENS, ClientTable
 from vaultdb.api.resp import dispatcher
 from vaultdb.api.status import metrics
@@ -130,6 +130,7 @@ def test_slow_requests_name_keys_only_to_those_who_may_read_them(monkeypatch: py
         http, redis, reader = ports.http("desk"), await ports.redis("desk"), await ports.redis("desk")
         await redis.ask(("SET", "quick", 1))
         await redis.ask(("PING",))  # This node makes the tokens reload after every write.
+        await http.ask("GET", "/key/quick")  # Once its token is cached, the PUT finishes first, on the fast path.
         ports.is_paused = True
         with capture_logs() as lines:
             await http.ask("PUT", "/key/open/%C3%A4", "secret")

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Iterator
 
 import pytest
 
-from tests.api.node import LoopNode
+from tests.api.frontends import HttpFrontend
 from tests.monitor.fakes import FakeCluster, configuration, status
-from vaultdb.api.http.protocol.responses import HttpResponse
-from vaultdb.api.http.routing import dispatch, routes
 from vaultdb.api.model.results import Fields
 from vaultdb.api.status import cluster_health
 from vaultdb.config import NodeConfig
@@ -44,12 +41,8 @@ def test_any_node_reports_the_health_of_the_whole_cluster(cluster: FakeCluster) 
     ("authorization", "token"), [(b"Bearer vault_a", "vault_a"), (b"Basic vault_a", ""), (None, "")]
 )
 def test_the_route_passes_the_token_on(authorization: bytes | None, token: str) -> None:
-    planned = routes.plan(
-        "GET", b"/cluster/health", b"", {} if authorization is None else {b"authorization": authorization}
-    )
-    answer = asyncio.run(dispatch.execute(LoopNode(), planned, b""))
-    assert isinstance(answer, HttpResponse)
-    assert json.loads(answer.body)["token"] == token
+    headers = {} if authorization is None else {"Authorization": authorization.decode()}
+    assert HttpFrontend().request("GET", "/cluster/health", headers).json["token"] == token
 
 
 def test_it_needs_no_leader(cluster: FakeCluster) -> None:

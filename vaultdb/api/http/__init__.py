@@ -1,8 +1,14 @@
-"""The HTTP API. A package imports only those above it in this list.
+"""The HTTP API: a Flask application, and the server that runs it on the event loop.
 
-protocol/   parses and builds the parts of HTTP messages
-schemas/    the JSON Schemas for /openapi.json
-endpoints/  plans each kind of request, and builds its response
-routing/    the route table, and the execution of a plan
-server/     connections, and the handler with its fast paths
+app.py                     creates the application, with its hooks, error handlers and extensions
+blueprints/                the views
+access.py                  authentication, and the decorators `requires` and `audited`
+signature.py               validates a request against the annotations of its view
+models/                    the shared models of queries and headers, and those of the replies
+openapi.py, docs_page.py   generate /openapi.json and /docs from the views
+handler.py                 connects the application to a node, and counts its requests
+fast_path.py               answers the most frequent requests without Flask
+operations/                the functions that the fast path shares with the views
+protocol/                  parses and builds the parts of HTTP messages
+server/                    connections, and the WSGI gateway
 """

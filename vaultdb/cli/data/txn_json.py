@@ -44,7 +44,7 @@ _RELATIONS = {relation: symbol for symbol, relation in commands.RELATIONS.items(
 
 def parse(text: str) -> ParsedTxn:
     """Parse a transaction. Raises UsageError with the position of the invalid field."""
-    from vaultdb.api.http.endpoints.transactions import parse_transaction  # imported late: the text form is faster
+    from vaultdb.api.http.operations.transactions import parse_transaction  # imported late: the text form is faster
 
     try:
         _, compare, then, otherwise = parse_transaction(text.encode(errors="surrogateescape"))

@@ -1,41 +1,24 @@
-"""Checks that all routes share: of headers, query parameters, keys in paths, and body sizes."""
+"""Checks that all routes share: of headers, keys in paths, and body sizes."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from enum import Enum
-from urllib.parse import parse_qsl
 
 from vaultdb import limits
-from vaultdb.api.http.protocol import conditions, head, idempotency_headers
+from vaultdb.api.http.protocol import head
 from vaultdb.errors import BadRequest, Forbidden, NotImplementedYet, TooLarge, UnsupportedMedia, shown
 from vaultdb.kv import commands
 from vaultdb.net import hosts
 
 JSON_TYPE = b"application/json"
-
-UNSUPPORTED_ON_KEY_WRITES = frozenset((b"content-range",))
-UNSUPPORTED_ON_OTHER_WRITES = UNSUPPORTED_ON_KEY_WRITES | conditions.HEADERS
-"""The headers that are refused on writes other than PUT and DELETE of one key. They include the conditional headers."""
-_UNSUPPORTED_ON_ADMIN = UNSUPPORTED_ON_OTHER_WRITES | idempotency_headers.HEADERS
-"""The headers that are refused on admin requests, which support neither conditions nor idempotency keys."""
+RAW_TYPE = b"application/octet-stream"
 
 _NO_BODY = "this request takes no body"
-_QUERY_FIELDS_MAX = 16
 _TRUSTED_SITES = (b"same-origin", b"none")
 """The values of Sec-Fetch-Site for a request from a page that this node served, or from no page at all."""
 
 Headers = Mapping[bytes, bytes]
 """The headers of a request, by lower-case name. The values of a repeated header are joined by commas."""
-Parameters = Mapping[str, tuple[str, ...] | None]
-"""The values that each parameter may have, by its name. None allows any value."""
-
-
-class RequestKind(Enum):
-    READ = "read"
-    PUT = "put"
-    DELETE = "delete"
-    POST = "post"
 
 
 def checked_key(key: bytes) -> bytes:
@@ -72,19 +55,10 @@ def check_received_bytes(bytes_max: int, size_bytes: int) -> None:
 
 def check_write(headers: Headers) -> None:
     """Check the headers of a request that changes something. Raises Forbidden or UnsupportedMedia."""
-    _reject_cross_site(headers)
+    reject_cross_site(headers)
     coding = headers.get(b"content-encoding", b"identity").strip().lower()
     if coding != b"identity":
         raise UnsupportedMedia(f"Content-Encoding {coding.decode('latin-1')} is not understood; send the body as it is")
-
-
-def admin_parameters(query: bytes, headers: Headers, allowed: Parameters) -> dict[str, str]:
-    """Check the headers of an admin request that changes something, and return its query parameters. Raises
-    Rejected.
-    """
-    check_write(headers)
-    reject_unsupported(headers, _UNSUPPORTED_ON_ADMIN)
-    return parameters(query, allowed)
 
 
 def reject_unsupported(headers: Headers, names: frozenset[bytes]) -> None:
@@ -92,35 +66,6 @@ def reject_unsupported(headers: Headers, names: frozenset[bytes]) -> None:
     if not names.isdisjoint(headers):
         name = next(name for name in sorted(names) if name in headers).decode().title()
         raise NotImplementedYet(f"{name} is not supported yet, and ignoring it could do harm; send the request without")
-
-
-def parameters(query: bytes, allowed: Parameters) -> dict[str, str]:
-    """Parse a query string. Each parameter may occur only once, and must have one of its allowed values. Raises
-    BadRequest.
-
-    Bytes that are not UTF-8 become lone surrogates, so encoding such a value fails.
-    """
-    if not query:
-        return {}
-    text = query.decode("utf-8", "surrogateescape")
-    try:
-        pairs = parse_qsl(
-            text, keep_blank_values=True, max_num_fields=_QUERY_FIELDS_MAX, encoding="utf-8", errors="surrogateescape"
-        )
-    except ValueError as error:
-        raise BadRequest(f"the query string has more than {_QUERY_FIELDS_MAX} parameters") from error
-    given: dict[str, str] = {}
-    for name, value in pairs:
-        if name not in allowed:
-            hint = f"known here: {', '.join(allowed)}" if allowed else "this route has none"
-            raise BadRequest(f"the parameter {shown(name)} is unknown; {hint}")
-        if name in given:
-            raise BadRequest(f"the parameter {name} is given twice")
-        values = allowed[name]
-        if values is not None and value not in values:
-            raise BadRequest(f"{name}={shown(value)} is not one of {', '.join(values)}")
-        given[name] = value
-    return given
 
 
 def weights(accept: bytes, *types: bytes) -> list[float]:
@@ -144,7 +89,7 @@ def accepts(accept: bytes, media_type: bytes) -> bool:
     return decisive is not None and weights(accept, decisive)[0] > 0
 
 
-def _reject_cross_site(headers: Headers) -> None:
+def reject_cross_site(headers: Headers) -> None:
     """Raises Forbidden if the browser says that a page of another site sent the request.
 
     A node without authentication trusts everybody who can reach it, and a browser on the same host lets every page

@@ -11,9 +11,9 @@ import re
 from vaultdb.errors import BadRequest, shown
 from vaultdb.kv import commands
 
-IF_MATCH = b"if-match"
-IF_NONE_MATCH = b"if-none-match"
-HEADERS: frozenset[bytes] = frozenset((IF_MATCH, IF_NONE_MATCH))
+Condition = tuple[int, int, int]
+"""The fields of a `commands.Compare` that follow its key."""
+
 TAGS_MAX = 16
 
 
@@ -21,23 +21,19 @@ _TAG = re.compile(rb'(W/)?"([!#-~\x80-\xff]*)"')
 _REVISION = re.compile(rb"[1-9][0-9]{0,18}")
 
 
-def comparisons(key: bytes, if_match: bytes | None, if_none_match: bytes | None) -> tuple[commands.Compare, ...]:
-    """Return the comparisons of `key` that the two headers require. If-Match must not name several revisions. Raises
-    BadRequest, naming the header.
+def alternatives(if_match: bytes | None, if_none_match: bytes | None) -> list[list[Condition]]:
+    """Return a list of conditions for each revision in If-Match, or a single list if it names none. A write is allowed
+    if all conditions in one of the lists hold. Raises BadRequest, naming the header.
     """
-    compares: list[commands.Compare] = []
-    if if_match is not None:
-        if if_match.strip() == b"*":
-            compares.append(commands.compare_exists(key, True))
-        else:
-            compares.append(commands.compare_revision(key, if_match_revisions(if_match)[0]))
-    if if_none_match is not None:
-        if if_none_match.strip() == b"*":
-            compares.append(commands.compare_exists(key, False))
-        else:
-            revisions = _revisions("If-None-Match", if_none_match)
-            compares += (commands.compare_revision(key, revision, commands.NOT_EQUAL) for revision in revisions)
-    return tuple(compares)
+    common: list[Condition] = []
+    if if_none_match is not None and if_none_match.strip() == b"*":
+        common = [(commands.EXISTS, commands.EQUAL, False)]
+    elif if_none_match is not None:
+        common = [(commands.REVISION, commands.NOT_EQUAL, tag) for tag in _revisions("If-None-Match", if_none_match)]
+    if if_match is None:
+        return [common]
+    matches = [(commands.REVISION, commands.EQUAL, revision) for revision in if_match_revisions(if_match)]
+    return [[match, *common] for match in matches or [(commands.EXISTS, commands.EQUAL, True)]]
 
 
 def if_match_revisions(if_match: bytes) -> tuple[int, ...]:

@@ -1,7 +1,9 @@
 """Parses the JSON bodies of requests: objects with known fields, and arrays of such objects.
 
-The standard library's C decoder reads them. An unknown, repeated or mistyped field is refused with an error that names
-it. Within an array, the message starts with the position, as in `then[3]: `. Numbers must be signed 64-bit integers. If
+The standard library decodes a body, because pydantic's decoder hides repeated fields, and pydantic validates the
+objects. An unknown, repeated or mistyped field is refused with an error that names it.
+
+Within an array, the message starts with the position, as in `then[3]: `. Numbers must be signed 64-bit integers. If
 the body is not JSON, the error explains the usual mistakes of shells, forms and editors.
 """
 
@@ -13,7 +15,21 @@ import json
 import json.decoder
 import re
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from functools import cache
+from typing import Annotated, Any, TypeVar
+
+from pydantic import (
+    ConfigDict,
+    Field,
+    PlainValidator,
+    Strict,
+    TypeAdapter,
+    ValidationError,
+    WithJsonSchema,
+    WrapValidator,
+    with_config,
+)
+from pydantic_core import ErrorDetails
 
 from vaultdb import limits
 from vaultdb.api.model.errors import too_many_operations, with_position
@@ -24,10 +40,6 @@ T = TypeVar("T")
 
 Members = tuple[tuple[str, Any], ...]
 """A JSON object as (name, value) pairs, in which a name may repeat. JSON arrays are lists."""
-FieldParser = Callable[[Any], Any]
-"""Checks and converts the value of one field. Raises WrongType."""
-FieldParsers = Mapping[str, FieldParser]
-
 
 UNCOUNTED_CHARACTERS_MAX = 256 * limits.KIB
 """Bodies up to this length are parsed without first counting their strings and commas, because parsing them takes a few
@@ -144,103 +156,135 @@ def _not_json(error: json.JSONDecodeError, wanted: str) -> BadRequest:
     return BadRequest(f"the body is not JSON: {error.msg} {where}")
 
 
-# Fields.
+# Models.
 
 
-class WrongType(Exception):
-    """The value is not of the type that the field takes."""
-
-    def __init__(self, wanted: str) -> None:
-        self.wanted = wanted
+class WrongType(ValueError):
+    """The value is not of the type that the field takes. The message names that type."""
 
 
-def parse(body: bytes, parsers: FieldParsers, operations_max: int = 1) -> dict[str, Any]:
-    """Parse a body that must be a JSON object, and convert its fields. Its arrays may have `operations_max` items in
+def model(*variants: str, example: Mapping[str, Any] | None = None) -> Callable[[T], T]:
+    """Decorate the TypedDict of a JSON object in a request.
+
+    If only some combinations of its fields are valid, `variants` lists them for /openapi.json, as in "put value
+    ttl_ms?". The code that uses the object checks the combination.
+    """
+
+    def variant(names: list[str], properties: dict[str, Any]) -> dict[str, Any]:
+        fields = {name.removesuffix("?"): properties[name.removesuffix("?")] for name in names}
+        required = [name for name in names if not name.endswith("?")]
+        return {"type": "object", "properties": fields, "required": required, "additionalProperties": False}
+
+    def describe(schema: dict[str, Any]) -> None:
+        schema["additionalProperties"] = False
+        if variants:
+            properties = schema["properties"]
+            schema.clear()
+            schema["oneOf"] = [variant(names.split(), properties) for names in variants]
+        if example is not None:
+            schema["examples"] = [example]
+
+    decorate: Callable[[Any], Any] = with_config(ConfigDict(strict=True, json_schema_extra=describe))
+    return decorate
+
+
+def parse(shape: type, body: bytes, operations_max: int = 1) -> dict[str, Any]:
+    """Validate a body against a TypedDict that is decorated with `model`. Its arrays may have `operations_max` items in
     total. Raises BadRequest or TooLarge.
     """
-    wanted = f"a JSON object whose fields are {', '.join(parsers)}"
-    return parse_body_fields(parse_members(body, wanted, operations_max), parsers, operations_max)
+    return validate_body(shape, parse_members(body, _description(shape), operations_max), operations_max)
 
 
-def parse_body_fields(members: Members, parsers: FieldParsers, operations_max: int = 1) -> dict[str, Any]:
+@cache
+def _description(shape: type) -> str:
+    return f"a JSON object whose fields are {', '.join(shape.__annotations__)}" if shape.__annotations__ else "{}"
+
+
+def validate_body(shape: type, members: Members, operations_max: int) -> dict[str, Any]:
     """Like `parse`, but for the result of `parse_members`."""
-    if sum(len(value) for _, value in members if type(value) is list) > operations_max:
+    if sum([len(value) for _, value in members if type(value) is list]) > operations_max:
         raise too_many_operations(operations_max)
-    return parse_fields(members, parsers)
+    return validate(shape, members)
 
 
-def parse_fields(members: Any, parsers: FieldParsers) -> dict[str, Any]:
-    """Convert the fields of a JSON object with their parsers. Raises WrongType if `members` is not a JSON object, and
-    BadRequest or TooLarge if a field is invalid.
-    """
+def validate(shape: type, members: Any) -> dict[str, Any]:
+    """Validate one JSON object. Raises WrongType if `members` is not one, or Rejected if a field is invalid."""
     if type(members) is not tuple:
         raise WrongType("a JSON object")
-    found: dict[str, Any] = {}
-    for name, value in members:
-        if name not in parsers:
-            message = f"the field {shown(name)} is unknown; known here: {', '.join(parsers)}"
-            raise BadRequest(message).naming(field=name)
-        if name in found:
-            raise BadRequest(f"the field {shown(name)} is given twice").naming(field=name)
-        try:
-            found[name] = parsers[name](value)
-        except WrongType as error:
-            message = f'the field "{name}" is {type_name(value)}; it must be {error.wanted}'
-            raise BadRequest(message).naming(field=name) from error
-    return found
+    fields, (known, validate_fields) = dict(members), _validator(shape)
+    if len(fields) < len(members) or not known.issuperset(fields):
+        seen = set()
+        for name, _ in members:
+            if name not in known or name in seen:
+                unknown = f"unknown; known here: {', '.join(shape.__annotations__) or 'none'}"
+                message = f"the field {shown(name)} is {'given twice' if name in seen else unknown}"
+                raise BadRequest(message).naming(field=name)
+            seen.add(name)
+    try:
+        return validate_fields(fields)
+    except ValidationError as error:
+        first = error.errors()[0]
+        raise BadRequest(f'the field "{first["loc"][0]}" {_reason(first)}').naming(field=first["loc"][0]) from None
 
 
-def array(name: str, parse_item: Callable[[Any], T]) -> FieldParser:
-    """Return a parser for an array whose items `parse_item` converts. Error messages start with `name` and the item's
-    index.
-    """
+@cache
+def _validator(shape: type) -> tuple[frozenset[str], Callable[[object], dict[str, Any]]]:
+    return frozenset(shape.__annotations__), TypeAdapter(shape).validator.validate_python
 
-    def parse_array(values: Any) -> list[T]:
+
+def _reason(error: ErrorDetails) -> str:
+    if error["type"] == "missing":
+        return "is missing"
+    if wanted := _WANTED_TYPES.get(error["type"]) or error.get("ctx", {}).get("error"):
+        return f"is {type_name(error['input'])}; it must be {wanted}"
+    value = type_name(error["input"]) if isinstance(error["input"], list | tuple) else json.dumps(error["input"])[:60]
+    return f"{re.sub('^[A-Za-z]+ should', 'must', error['msg'])}; it is {value}"
+
+
+_WANTED_TYPES = {
+    "int_type": "an integer of 64 bits, written without point or exponent",
+    "bool_type": "true or false",
+    "string_type": "a JSON string",
+    "bytes_type": "a JSON string",
+    "string_unicode": "text without half a surrogate pair",
+}
+
+
+def items(name: str, parse_item: Callable[[Any], object]) -> WrapValidator:
+    """Annotate the array `name` with the function that validates and converts each of its objects."""
+
+    def parse_array(values: Any, _default: object) -> list[object]:
         if type(values) is not list:
             raise WrongType("an array of objects")
-        items: list[T] = []
+        parsed: list[object] = []
         for value in values:
             try:
-                items.append(parse_item(value))
+                parsed.append(parse_item(value))
             except WrongType as error:
-                place = f"{name}[{len(items)}]"
-                message = f"{place} is {type_name(value)}; it must be {error.wanted}"
-                raise BadRequest(message).naming(operation=place) from error
+                place = f"{name}[{len(parsed)}]"
+                raise BadRequest(f"{place} is {type_name(value)}; it must be {error}").naming(operation=place) from None
             except (BadRequest, TooLarge) as error:
-                raise with_position(error, f"{name}[{len(items)}]") from error
-        return items
+                raise with_position(error, f"{name}[{len(parsed)}]") from error
+        return parsed
 
-    return parse_array
-
-
-def integer(value: Any) -> int:
-    if type(value) is not int or not INTEGER_MIN <= value <= INTEGER_MAX:
-        raise WrongType("an integer of 64 bits, written without point or exponent")
-    return value
+    return WrapValidator(parse_array)
 
 
-def boolean(value: Any) -> bool:
-    if type(value) is not bool:
-        raise WrongType("true or false")
-    return value
-
-
-def string(value: Any) -> str:
-    if type(value) is not str:
-        raise WrongType("a JSON string")
-    return value
-
-
-def utf8(value: Any) -> bytes:
+def _decode_base64(value: Any) -> bytes:
     try:
-        return string(value).encode()
-    except UnicodeEncodeError as error:
-        raise WrongType("text without half a surrogate pair") from error
-
-
-def base64(value: Any) -> bytes:
-    """The bytes that a string stands for in base64 (RFC 4648, with padding)."""
-    try:
-        return binascii.a2b_base64(string(value).encode("ascii"), strict_mode=True)
-    except (UnicodeEncodeError, binascii.Error) as error:
+        return binascii.a2b_base64(value, strict_mode=True)
+    except (TypeError, ValueError) as error:
         raise WrongType("base64 with padding (RFC 4648)") from error
+
+
+# The builders in kv/commands.py enforce the limits that only appear in the JSON Schemas here.
+Text = Annotated[bytes, Strict(False), WithJsonSchema({"type": "string"})]
+Key = Annotated[Text, WithJsonSchema({"type": "string", "minLength": 1, "maxLength": limits.KEY_BYTES_MAX})]
+Base64 = Annotated[
+    bytes, PlainValidator(_decode_base64), WithJsonSchema({"type": "string", "contentEncoding": "base64"})
+]
+Integer = Annotated[int, Field(ge=INTEGER_MIN, le=INTEGER_MAX)]
+Count = Annotated[Integer, WithJsonSchema({"type": "integer", "format": "int64", "minimum": 0})]
+TtlMs = Annotated[
+    Integer, WithJsonSchema({"type": "integer", "format": "int64", "minimum": 1, "maximum": limits.TTL_MS_MAX})
+]

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from vaultdb.api.http.protocol.checks import RequestKind
 from vaultdb.api.model.errors import outcome_of
 from vaultdb.api.model.operations import conditional_result
 from vaultdb.api.model.results import WriteResult
@@ -36,7 +35,7 @@ class HttpResponse(NamedTuple):
     body: bytes
 
 
-def written(kind: RequestKind, queued: bool, command: Command, result: WriteResult) -> HttpResponse:
+def written(is_delete: bool, queued: bool, command: Command, result: WriteResult) -> HttpResponse:
     """Return the response to a put or delete that was committed or, with `ack=queued`, queued. Raises
     PreconditionFailed.
     """
@@ -48,7 +47,7 @@ def written(kind: RequestKind, queued: bool, command: Command, result: WriteResu
     revision = b"%d" % result.revision
     headers = [JSON_CONTENT]
     body = b'{"revision": %s' % revision
-    if kind is RequestKind.DELETE:
+    if is_delete:
         body += b', "deleted": %d' % result.keys
     else:
         headers.append((b"etag", b'"%s"' % revision))
@@ -83,6 +82,10 @@ def state_headers(revision: int, applied_index: int, level: str, staleness_ms: i
     return headers
 
 
+def text_headers(headers: HeaderList) -> list[tuple[str, str]]:
+    return [(name.decode("latin-1").title(), value.decode("latin-1")) for name, value in headers]
+
+
 def header_lines(headers: HeaderList) -> bytes:
     return b"".join([b"%b: %b\r\n" % header for header in headers])
 
@@ -109,7 +112,7 @@ def problem(error: VaultError, headers: HeaderList | None = None) -> HttpRespons
 
 def internal_error() -> HttpResponse:
     """The response to an internal error, without details. A write may or may not have happened."""
-    detail = "the server met a fault that it did not expect; its log has the details"
+    detail = "an internal error occurred; see the node's log for details"
     return with_body(500, [_PROBLEM], _problem_body(500, "internal_error", "internal error", detail, "unknown"))
 
 

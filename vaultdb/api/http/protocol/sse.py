@@ -18,7 +18,7 @@ import json
 from vaultdb.api.http.protocol import json_rows
 from vaultdb.kv.store import Author
 
-CONTENT_TYPE = b"text/event-stream"
+MEDIA_TYPE = "text/event-stream"
 COMPACTED_ID = -1
 """The id of the `compacted` event. It is a number, because clients expect that of every id, but not a valid
 revision.

@@ -22,7 +22,7 @@ from vaultdb.api.http.protocol import checks, request_id, responses
 from vaultdb.api.http.protocol import head as http_head
 from vaultdb.api.http.protocol.responses import HeaderList
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
-from vaultdb.api.http.server.request_cache import CachedPlan
+from vaultdb.api.http.server.request_cache import ParsedHead
 from vaultdb.api.http.server.state import HttpServerState
 from vaultdb.errors import BodyTimeout, Busy, Rejected, TooLarge, Unavailable
 from vaultdb.net.certificates import client_common_name
@@ -123,8 +123,8 @@ class HttpConnection(asyncio.Protocol):
             self._requests or self._in_message or self._writable or self._certificate_auth or self._shared.is_stopping
         )
         if is_idle and (cached := self._shared.request_cache.find(data)) is not None:
-            key, cached_plan, body = cached  # a call with `*cached` would be slower
-            self._dispatch_cached(key, cached_plan, body)
+            key, head, body = cached  # a call with `*cached` would be slower
+            self._dispatch_cached(key, head, body)
             return
         self._parse_batch(data)
         is_single = is_idle and len(self._requests) == 1 and not (self._in_message or self._is_closing)
@@ -341,20 +341,21 @@ class HttpConnection(asyncio.Protocol):
         if self._shared.unfinished_bytes > limits.API_OUTBOX_BYTES_MAX:
             raise Busy(f"bodies in progress are over the limit of {limits.API_OUTBOX_BYTES_MAX} bytes")
 
-    def _dispatch_cached(self, key: bytes, cached_plan: CachedPlan, body: bytes) -> None:
+    def _dispatch_cached(self, key: bytes, head: ParsedHead, body: bytes) -> None:
         """Dispatch a request that was found in the request cache. This is the hot path of most requests."""
         shared, load = self._shared, self.load
         if load.name is None:
-            load.rename(cached_plan.headers.get(b"user-agent", b""))
-        answer = shared.read_cached(load, key, cached_plan) if cached_plan.template else None
+            load.rename(head.raw_headers.get(b"user-agent", b""))
+        answer = shared.read_cached(load, key, head) if head.template else None
         if type(answer) is bytes:
             self.deadline_ns = shared.idle_until_ns
             data = shared.usual_preamble + answer
             load.sent_bytes += len(data)
             self.transport.write(data)
             return
-        request = HttpRequest(self, cached_plan.method, b"", b"", cached_plan.headers)
-        request.body, request.is_complete, request.is_dispatched, request.cached = body, True, True, (key, cached_plan)
+        request = HttpRequest(self, head.method, b"", b"", head.raw_headers)
+        request.key, request.parsed, request.body = key, head, body
+        request.is_complete = request.is_dispatched = True
         answer = answer or shared.handle(request)
         self._requests.append(request)
         self.deadline_ns = _NEVER

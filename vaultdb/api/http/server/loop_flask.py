@@ -11,6 +11,8 @@ from wsgiref.types import WSGIEnvironment
 
 import flask
 from flask.typing import ResponseReturnValue
+from werkzeug.exceptions import BadHost
+from werkzeug.routing import MapAdapter
 
 from vaultdb.api.http.server import greenlets
 from vaultdb.api.http.server.wsgi import ENVIRON_KEY, AsyncBody, WsgiCall
@@ -35,6 +37,15 @@ class LoopFlask(flask.Flask):
         if call is None:
             return super().async_to_sync(func)
         return lambda *arguments, **options: call.wait_for(func(*arguments, **options))
+
+    def create_url_adapter(self, request: flask.Request | None) -> MapAdapter | None:
+        """Accept every Host header that the connection has accepted. Werkzeug refuses names that are invalid in DNS."""
+        try:
+            return super().create_url_adapter(request)
+        except BadHost:
+            if request is None:
+                raise
+            return self.url_map.bind("", default_method=request.method, path_info=request.path)
 
     def dispatch_request(self) -> ResponseReturnValue:
         request = flask.request

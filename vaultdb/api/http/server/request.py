@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import Any, Protocol
+from typing import Protocol
 
 from vaultdb.api.gateway.stages import StageTimer
 from vaultdb.api.http.protocol.checks import Headers
 from vaultdb.api.http.protocol.responses import HeaderList, HttpResponse
-from vaultdb.api.http.server.request_cache import CachedPlan
+from vaultdb.api.http.server.request_cache import ParsedHead
 from vaultdb.api.load.clients import ConnectionLoad
 
 
@@ -69,12 +69,12 @@ class HttpRequest:
     """The size limit of the body while the handler is waiting for it, and otherwise None."""
     body_waiter: asyncio.Future[None] | None = None
     """The future on which an application waits for the body. It is cancelled if the body will never arrive."""
-    planned: Any = None
-    """The handler's parsed form of the request, kept while the body is still arriving. Otherwise None."""
-    cached: tuple[bytes, CachedPlan] | None = None
-    """The request's key and the cached parse result of an earlier request, if the two requests differ only in key and
-    value. Otherwise None.
-    """
+    parsed: ParsedHead | None = None
+    """The validated head, if the request is on the fast path. If it comes from the request cache, `path` is empty."""
+    route = "unknown"
+    """The pattern of the route, such as "/key/<key>", once it is known."""
+    key = b""
+    """The key in the path, once it is known."""
     data = b""
     """The raw request, if it arrived alone and in one piece. Only then can it be added to the request cache."""
     stages: StageTimer | None = None

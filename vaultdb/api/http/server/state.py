@@ -11,7 +11,7 @@ from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.protocol import responses
 from vaultdb.api.http.protocol.responses import HeaderList
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
-from vaultdb.api.http.server.request_cache import CachedPlan, RequestCache
+from vaultdb.api.http.server.request_cache import ParsedHead, RequestCache
 from vaultdb.api.load.clients import ConnectionLoad
 from vaultdb.api.transport.connections import SHUTDOWN_GRACE_MS, C, ConnectionSet
 from vaultdb.config import ApiSettings
@@ -29,7 +29,7 @@ class HttpServerState(ConnectionSet[C]):
         counters: ApiCounters,
         authenticator: Authenticator | None = None,
         request_cache: RequestCache | None = None,
-        read_cached: Callable[[ConnectionLoad, bytes, CachedPlan], HttpAnswer | None] = lambda *_: None,
+        read_cached: Callable[[ConnectionLoad, bytes, ParsedHead], HttpAnswer | None] = lambda *_: None,
     ) -> None:
         """`handle` is called for each request in order. It returns the response, or None if it will reply later. A read
         that is in `request_cache` is first offered to `read_cached`, which returns None if `handle` is needed.

@@ -1,0 +1,221 @@
+"""Creates the Flask application of the HTTP API. It keeps no state, so several nodes can share one."""
+
+from __future__ import annotations
+
+import inspect
+import pkgutil
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import cache
+from typing import Any, get_args
+
+import flask
+from flask import current_app, g, request
+from flask.typing import ResponseReturnValue
+from werkzeug import exceptions
+from werkzeug.routing import BaseConverter
+
+from vaultdb import errors, limits
+from vaultdb.api.auth.admin_audit import AdminAudit
+from vaultdb.api.http import openapi
+from vaultdb.api.http.access import ANY_TOKEN, PUBLIC, current_backend, rights_of
+from vaultdb.api.http.blueprints import archiver, cluster, docs, history, keys, leases, node, ranges, tokens
+from vaultdb.api.http.protocol import checks, head, request_id, responses
+from vaultdb.api.http.protocol.checks import Headers
+from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.server import greenlets, wsgi
+from vaultdb.api.http.server.loop_flask import LoopFlask, current_call
+from vaultdb.api.http.signature import Signature
+from vaultdb.runtime.logs import logger
+
+BLUEPRINTS = [module.blueprint for module in (docs, keys, ranges, history, leases, node, cluster, archiver, tokens)]
+_ERROR_CODES = {
+    kind.http_status: kind.code
+    for kind in (errors.BodyTimeout, errors.TooLarge, errors.UnsupportedMedia, errors.Busy, errors.Unavailable)
+}
+"""The API's error codes for the statuses of `abort`, where they differ from the name of the status."""
+
+
+def create_app(extensions: Sequence[str] = ()) -> ApiFlask:
+    """Create the application, and pass it to each function in `extensions`, which are named as "module:function".
+    Raises ConfigInvalid if one of them fails.
+    """
+    app = ApiFlask("vaultdb.api", static_folder=None)
+    app.config["MAX_CONTENT_LENGTH"] = limits.HTTP_BODY_BYTES_MAX
+    app.url_map.merge_slashes = False
+    app.url_map.converters["key"] = _KeyConverter
+    for blueprint in BLUEPRINTS:
+        app.register_blueprint(blueprint)
+    app.routes = app.extensions[openapi.ROUTES_KEY] = openapi.routes_of(app)
+    for route in app.routes.values():
+        if not route.rights:
+            raise TypeError(f"the view of {route.method} {route.path} must declare its rights with @requires")
+    app.after_request(_finish_response)
+    app.register_error_handler(exceptions.HTTPException, _on_http_exception)
+    app.register_error_handler(Exception, _on_exception)
+    for name in extensions:
+        _load_extension(app, name)
+    app.before_request(_authenticate)  # It comes last, so that the hooks of extensions see refused requests too.
+    return app
+
+
+@cache
+def default_app() -> ApiFlask:
+    """Return a shared application without extensions."""
+    return create_app()
+
+
+def _load_extension(app: flask.Flask, name: str) -> None:
+    try:
+        init_app = pkgutil.resolve_name(name)
+        if inspect.iscoroutinefunction(init_app):
+            raise TypeError("the function must not be async")
+        init_app(app)
+    except (Exception, SystemExit) as error:
+        logger("api.http").error("extension failed", extension=name, exc_info=error)
+        fault = f'cannot load "{name}": {type(error).__name__}: {error}; fix the extension or remove it from the list'
+        raise errors.ConfigInvalid("api.extensions", [fault]) from error
+
+
+class _KeyConverter(BaseConverter):
+    """Matches any text, even if it is empty or has slashes or line breaks."""
+
+    regex = r"[\s\S]*"
+    part_isolating = False
+
+
+class ApiFlask(LoopFlask):
+    """Checks the caller's rights for all views, and validates the arguments of the API's own."""
+
+    routes: Mapping[str, openapi.Route]
+    """The API's own routes, by Flask endpoint."""
+
+    def call_view(self, view: Callable[..., Any], arguments: Mapping[str, Any]) -> ResponseReturnValue:
+        route = self.routes.get(request.endpoint or "")
+        if route is not None:
+            arguments = _validated_arguments(view, route.signature, arguments)
+        if PUBLIC not in (rights := rights_of(view, request.method)):
+            g.caller.check(rights or (ANY_TOKEN,))
+            if route is None and current_call() is not None and request.method not in ("GET", "HEAD", "OPTIONS"):
+                checks.reject_cross_site(g.caller.headers)
+        if route is None or not inspect.iscoroutinefunction(view):
+            return super().call_view(view, arguments)
+        result = greenlets.wait_for(view(**arguments))
+        return self.make_response(
+            responses.document(result, route.signature.reply.status) if isinstance(result, dict) else result
+        )
+
+    def make_response(self, rv: ResponseReturnValue | HttpResponse) -> flask.Response:
+        return flask_response(*rv) if isinstance(rv, HttpResponse) else super().make_response(rv)
+
+    def make_default_options_response(self) -> flask.Response:
+        return _options_response(", ".join(sorted(super().make_default_options_response().allow)))
+
+
+class _UntypedResponse(flask.Response):
+    default_mimetype = None
+    automatically_set_content_length = False
+
+
+def flask_response(status: int, headers: responses.HeaderList, body: bytes | Iterable[bytes]) -> flask.Response:
+    """Return a response with exactly these headers."""
+    return _UntypedResponse(body, status, responses.text_headers(headers))
+
+
+def _options_response(methods: str) -> flask.Response:
+    return _UntypedResponse(status=204, headers={"Allow": methods})
+
+
+def _raw_path() -> bytes:
+    """Return the percent-decoded path. Unlike `request.path`, it keeps leading slashes and bytes that are not UTF-8."""
+    path: str = request.environ["PATH_INFO"]
+    return path.encode("latin-1")
+
+
+def raw_headers() -> Headers:
+    return {name.lower().encode("latin-1"): value.encode("latin-1") for name, value in request.headers}
+
+
+def _authenticate() -> flask.Response | None:
+    path, endpoint = _raw_path(), request.endpoint
+    if path == b"*" and request.method == "OPTIONS":
+        return _options_response(head.METHODS)
+    if path.startswith(b"//"):
+        request.routing_exception, endpoint = exceptions.NotFound(), None
+    elif isinstance(request.routing_exception, exceptions.MethodNotAllowed):  # A public path says so without a token.
+        with suppress(exceptions.HTTPException):
+            endpoint, _ = current_app.url_map.bind("").match(request.path, "GET")
+    is_preflight = request.method == "OPTIONS" and getattr(request.url_rule, "provide_automatic_options", True)
+    if not is_preflight and PUBLIC not in rights_of(current_app.view_functions.get(endpoint or ""), request.method):
+        g.caller = greenlets.wait_for(current_backend().authenticate(path, raw_headers()))
+    return None
+
+
+def _validated_arguments(view: object, signature: Signature, variables: Mapping[str, str]) -> dict[str, Any]:
+    """Validate the request. Its body is only read if everything else is valid."""
+    found: dict[str, Any] = {}
+    for variable, text in variables.items():
+        _, parse = get_args(signature.annotations[variable]) or (str, str)
+        found[variable] = parse(text)
+    headers = g.caller.headers if "caller" in g else raw_headers()
+    if "key" in signature.annotations:
+        before, _, after = str(request.url_rule).encode().partition(b"<key:key>")
+        found["key"] = g.key = checks.checked_key(_raw_path().removeprefix(before).removesuffix(after))
+    found["query"], found["headers"] = signature.parse_head(request.method, request.query_string, headers)
+    body = _read_body(signature.body.bytes_max, headers)
+    if (event := getattr(view, "audit_event", None)) and (call := current_call()):
+        name, address = call.request.id or request_id.new(), request.remote_addr or ""
+        entry = AdminAudit(event, _raw_path(), body or request.query_string, name, g.caller.principal, address)
+        g.audit_entry = call.cleanup.enter_context(entry)
+    found["body"] = signature.parse_body(body)
+    return {name: value for name, value in found.items() if name in signature.annotations}
+
+
+def _read_body(bytes_max: int, headers: Headers) -> bytes:
+    """Read the whole body. Raises Rejected if it is too large or truncated."""
+    if (call := current_call()) is not None:
+        return call.read_body(bytes_max)
+    checks.check_announced_body(bytes_max, headers)
+    announced = request.content_length
+    if b"transfer-encoding" in headers and announced is None and not request.environ.get("wsgi.input_terminated"):
+        raise errors.BadRequest("this WSGI server cannot find the end of a chunked body; send Content-Length")
+    body = request.get_data()
+    if announced is not None and len(body) != announced:
+        raise errors.BadRequest(f"the body has {len(body)} bytes; Content-Length announced {announced}")
+    checks.check_received_bytes(bytes_max, len(body))
+    return body
+
+
+def _finish_response(response: flask.Response) -> flask.Response:
+    """Mark the response as a node's, and record what the audit log and the slow request log need."""
+    response.headers.setdefault("Vaultdb-Api", "1")
+    if "audit_entry" in g:
+        g.audit_entry.status = response.status_code
+    if (call := current_call()) is not None and request.url_rule is not None:
+        call.request.route, call.request.key = openapi.path_of(request.url_rule), g.get("key", b"")
+    return response
+
+
+def _on_http_exception(exception: exceptions.HTTPException) -> ResponseReturnValue:
+    """Convert routing errors and `abort` to the API's error format, keeping their status and headers."""
+    status = exception.code or 500
+    if exception.response is not None or status < 400:
+        return exception.get_response()
+    if status == 500:
+        return flask_response(*responses.internal_error())
+    if exception is request.routing_exception:
+        if isinstance(exception, exceptions.MethodNotAllowed):
+            allowed = ", ".join(sorted(exception.valid_methods or ()))
+            return _on_exception(errors.MethodNotAllowed(request.method, allowed))
+        if status == 404:
+            return _on_exception(errors.NotFound("there is no such route"))
+    error = (errors.Rejected if status < 500 or status in (501, 503) else errors.Unknown)(exception.description)
+    error.http_status, error.code = status, _ERROR_CODES.get(status, exception.name.lower().replace(" ", "_"))
+    response = _on_exception(error)
+    response.headers.extend([header for header in exception.get_headers() if header[0] != "Content-Type"])
+    return response
+
+
+def _on_exception(error: Exception) -> flask.Response:
+    call = current_call()
+    return flask_response(*wsgi.error_response(error, _raw_path(), b"" if call is None else call.request.id))

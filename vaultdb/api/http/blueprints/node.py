@@ -1,0 +1,136 @@
+"""The status, metrics, log level and disk of the node that receives the request."""
+
+from typing import Annotated, Literal
+
+from flask import Blueprint
+from pydantic import Field
+from typing_extensions import TypedDict
+
+from vaultdb.api.auth.rights import ARCHIVE, MEMBERS, METRICS
+from vaultdb.api.http.access import (
+    KEYS,
+    PUBLIC,
+    audited,
+    current_backend,
+    current_node,
+    requires,
+)
+from vaultdb.api.http.models import admin_replies
+from vaultdb.api.http.models.queries import (
+    LevelQuery,
+    Prefix,
+    between,
+)
+from vaultdb.api.http.protocol import json_body, responses
+from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.signature import Reply
+from vaultdb.api.model.admin import UsageSpec
+from vaultdb.api.model.results import Fields
+from vaultdb.api.status import metrics
+from vaultdb.config import LogLevel
+from vaultdb.errors import BadRequest
+from vaultdb.health.status_model import Status
+
+blueprint = Blueprint("node", __name__)
+
+
+@blueprint.get("/health/live")
+@requires(PUBLIC)
+async def live() -> Annotated[Fields, admin_replies.Live]:
+    """Return 200 while the process is running."""
+    return {"live": True}
+
+
+@blueprint.get("/health/ready")
+@requires(PUBLIC)
+async def ready() -> Annotated[Fields, admin_replies.Ready]:
+    """Return 200 if linearizable reads work."""
+    with current_backend().limit():
+        await current_backend().node.ready()
+    return {"ready": True}
+
+
+@blueprint.get("/status")
+@requires(METRICS)
+async def status() -> Annotated[Fields, Status]:
+    """Return this node's status."""
+    with current_backend().limit():
+        return await current_node.status()
+
+
+@blueprint.get("/metrics")
+@requires(METRICS)
+async def prometheus_metrics() -> Annotated[HttpResponse, Reply(media_type="text/plain")]:
+    """Return Prometheus metrics."""
+    with current_backend().limit():
+        return responses.page(metrics.CONTENT_TYPE, metrics.exposition(await current_node.status()))
+
+
+@blueprint.get("/load")
+@requires(METRICS)
+async def load() -> Annotated[Fields, admin_replies.Load]:
+    """List this node's busiest clients, busiest keys and slow requests."""
+    return await current_node.load()
+
+
+@blueprint.get("/digest")
+@requires(METRICS, ARCHIVE)
+async def digest() -> Annotated[Fields, admin_replies.Digest]:
+    """Return a hash of this node's data."""
+    with current_backend().limit():
+        return (await current_node.digest())._asdict()
+
+
+@json_body.model(example={"level": "debug"})
+class NewLogLevel(TypedDict):
+    level: LogLevel
+
+
+@blueprint.put("/log-level")
+@requires(MEMBERS)
+@audited("log level changed")
+async def set_log_level(body: NewLogLevel) -> Annotated[Fields, admin_replies.LogLevel]:
+    """Change this node's log level until the next restart."""
+    return await current_node.set_log_level(body["level"])
+
+
+class UsageQuery(LevelQuery):
+    prefix: Prefix = Field(b"", description="Count only the keys with this prefix.")
+    separator: Prefix = Field(b"/", description="The text that separates the segments of keys. The default is `/`.")
+    order: Literal["size", "name"] = Field("size", description="List the largest entries, or all entries by name.")
+    start: Prefix = Field(b"", description="The first key to include.")
+    limit: Annotated[int, between(1, 1_000)] = Field(100, description="The maximum number of entries, 100 by default.")
+
+
+@blueprint.get("/usage")
+@requires(KEYS)
+async def usage(query: UsageQuery) -> Annotated[Fields, admin_replies.Usage]:
+    """Report key counts and sizes, grouped by path segment."""
+    if not query.separator:
+        raise BadRequest("separator= is empty; send the text that separates the segments of keys, such as / or :")
+    if query.start and not query.start.startswith(query.prefix):
+        raise BadRequest("start= must begin with the prefix")
+    spec = UsageSpec(query.prefix, query.start, query.separator, query.order == "name", query.limit, query.level)
+    return await current_node.usage(spec)
+
+
+@blueprint.get("/disk")
+@requires(METRICS)
+async def disk() -> Annotated[Fields, admin_replies.Disk]:
+    """Report this node's disk usage."""
+    return await current_node.disk()
+
+
+@blueprint.post("/compact")
+@requires(MEMBERS)
+@audited("compaction started")
+async def compact() -> Annotated[Fields, admin_replies.Compaction]:
+    """Start a compaction on this node."""
+    return await current_node.compact()
+
+
+@blueprint.get("/compact")
+@requires(MEMBERS)
+async def compaction() -> Annotated[Fields, admin_replies.Compaction]:
+    """Return the status of the latest compaction."""
+    return await current_node.compaction()

@@ -1,0 +1,157 @@
+"""Scans, watches and deletions of ranges of keys."""
+
+from typing import Annotated
+
+from flask import Blueprint, g
+from pydantic import Field
+
+from vaultdb import limits
+from vaultdb.api.http.access import (
+    KEYS,
+    commit,
+    current_node,
+    requires,
+)
+from vaultdb.api.http.models import replies
+from vaultdb.api.http.models.headers import STATE, WatchHeaders, WriteHeaders
+from vaultdb.api.http.models.queries import (
+    Flag,
+    Key,
+    LevelQuery,
+    RangeQuery,
+    Revision,
+    Time,
+    between,
+)
+from vaultdb.api.http.protocol import json_rows, ndjson, responses, sse
+from vaultdb.api.http.protocol.checks import JSON_TYPE, weights
+from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.server.loop_flask import StreamResponse, cancel_on_disconnect
+from vaultdb.api.http.signature import Reply
+from vaultdb.api.model.levels import REVISION_MAX
+from vaultdb.api.model.ranges import Range
+from vaultdb.api.model.scans import PAGE_KEYS_MAX, STREAM_KEYS_MAX, ScanSpec
+from vaultdb.api.model.watches import WatchSpec
+from vaultdb.errors import BadRequest
+from vaultdb.kv import commands
+from vaultdb.wire import ipc
+
+blueprint = Blueprint("ranges", __name__)
+
+_WATCH_HEADERS = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
+
+
+class ScanQuery(LevelQuery, RangeQuery):
+    limit: Annotated[int, between(1, STREAM_KEYS_MAX)] | None = Field(
+        None, description=f"The maximum number of keys to return. A page can have up to {PAGE_KEYS_MAX}."
+    )
+    cursor: str | None = Field(None, description="The cursor from the previous page.")
+    final: Flag = Field(False, description="End the scan after `limit` keys, without keeping a cursor.")
+    keys_only: Flag = Field(False, description="Omit the values.")
+    reverse: Flag = Field(False, description="Return the keys in descending order.")
+    count: Flag = Field(False, description="Return only the number of keys.")
+    revision_at_least: Revision = Field(0, description="Skip keys that were last written before this revision.")
+    at_revision: Revision | None = Field(None, description="Read the range as it was at this revision.")
+    at: Time | None = Field(None, description="Read the range as it was at this time, such as `2026-12-20T10:32:00Z`.")
+
+    def spec(self) -> ScanSpec:
+        if self.cursor is not None:
+            others = self.model_fields_set - {"cursor", "limit", "final"}
+            self.refuse(*others, because="cannot be combined with cursor=, which keeps the options of the first page")
+            return ScanSpec(limit=self.limit, cursor=self.cursor, is_final=self.final)
+        if self.count:
+            self.refuse("limit", "keys_only", "reverse", "final", because="cannot be combined with count=true")
+        revision, time_ms = self.moment("at_revision", "at")
+        if (revision, time_ms) != (ipc.NOW, None):
+            self.refuse("count", "reverse", "revision_at_least", because="cannot be combined with an earlier revision")
+        return ScanSpec(
+            self.range or Range(),
+            self.level,
+            self.limit,
+            keys_only=self.keys_only,
+            reverse=self.reverse,
+            revision_at_least=self.revision_at_least,
+            revision=revision,
+            time_ms=time_ms,
+            is_final=self.final,
+        )
+
+
+@blueprint.get("/keys")
+@requires(KEYS)
+async def scan(
+    query: ScanQuery,
+) -> Annotated[
+    HttpResponse | StreamResponse,
+    Reply(replies.Page | replies.KeyCount, headers=STATE, media_type=ndjson.MEDIA_TYPE, item=replies.ScanLine),
+]:
+    """Scan a range, in pages or as a stream."""
+    cancel_on_disconnect()
+    spec = query.spec()
+    if query.count:
+        reply, index = await current_node.scans.count(spec)
+        headers = responses.state_headers(reply.revision, reply.applied_index, spec.level.name, index.age_ms)
+        return responses.page(JSON_TYPE, b'{"revision": %d, "count": %d}' % (reply.revision, reply.keys), headers)
+    stream_weight, page_weight = weights(g.caller.headers.get(b"accept", b""), ndjson.MEDIA_TYPE.encode(), JSON_TYPE)
+    if 0 < stream_weight >= page_weight:
+        stream = await current_node.scans.stream(spec, ndjson.Encoder())
+        fields = [("Cache-Control", "no-store"), *responses.text_headers(responses.state_headers(*stream.state))]
+        return StreamResponse(stream.chunks(), stream.close, headers=fields, content_type=ndjson.MEDIA_TYPE)
+    if (query.limit or 0) > PAGE_KEYS_MAX:
+        raise BadRequest(f"the parameter limit must be a number from 1 to {PAGE_KEYS_MAX}, unless the scan is streamed")
+    state, cursor, rows = await current_node.scans.page(spec, json_rows.rows)
+    page = f'{{"revision":{state.revision},"keys":[{",".join(rows)}],{ndjson.continuation(cursor)}}}\n'
+    return responses.page(JSON_TYPE, page.encode(), responses.state_headers(*state))
+
+
+class DeleteRangeQuery(RangeQuery):
+    limit: Annotated[int, between(1, limits.COMMAND_OPERATIONS_MAX)] = Field(
+        limits.COMMAND_OPERATIONS_MAX, description="The maximum number of keys to delete."
+    )
+
+
+@blueprint.delete("/keys")
+@requires(KEYS)
+async def delete_range(query: DeleteRangeQuery, headers: WriteHeaders) -> Annotated[HttpResponse, replies.RangeDeleted]:
+    """Delete a range of keys."""
+    if query.range is None:
+        raise BadRequest("no range is given; send prefix=, or start= and end= (an empty prefix selects all keys)")
+    result = await commit(commands.delete_range(*query.range, query.limit), headers.idempotency_key)
+    return responses.write_document({"revision": result.revision, "deleted": result.keys, "more": result.body}, result)
+
+
+class WatchQuery(RangeQuery):
+    key: Key | None = Field(None, description="Watch only this key.")
+    from_revision: Annotated[int, between(1, REVISION_MAX)] | None = Field(
+        None, description="The first revision to report. By default, only new changes are reported."
+    )
+    conflate: Flag = Field(False, description="If the client falls behind, send only the latest value of each key.")
+    keys_only: Flag = Field(False, description="Omit the values.")
+    progress_ms: Annotated[int, between(limits.WATCH_PROGRESS_MS_MIN, limits.WATCH_PROGRESS_MS_MAX)] | None = Field(
+        None, description="The interval between progress events."
+    )
+
+
+@blueprint.get("/watch")
+@requires(KEYS)
+async def watch(
+    query: WatchQuery, headers: WatchHeaders
+) -> Annotated[
+    HttpResponse | StreamResponse,
+    Reply(headers=("Vaultdb-Revision", *_WATCH_HEADERS), media_type=sse.MEDIA_TYPE, item=replies.WatchEvent),
+]:
+    """Stream changes as Server-Sent Events."""
+    cancel_on_disconnect()
+    if query.key is not None:
+        query.refuse("prefix", "start", "end", because="cannot be combined with key=")
+    watched = (query.range or Range()) if query.key is None else Range.of_key(query.key)
+    if headers.is_compacted:
+        current_node.check_watch(WatchSpec(watched))
+        return responses.empty(204)  # This stops a browser from reconnecting.
+    position = headers.position  # A browser reconnects with the original URL, so its header takes precedence.
+    if position is None and query.from_revision is not None:
+        position = query.from_revision - 1
+    spec = WatchSpec(watched, position, query.keys_only, query.conflate, query.progress_ms)
+    stream = await current_node.watch(spec, sse)
+    fields = {**_WATCH_HEADERS, "Vaultdb-Revision": str(stream.position)}
+    return StreamResponse(stream.chunks(), stream.close, headers=fields, content_type=sse.MEDIA_TYPE)

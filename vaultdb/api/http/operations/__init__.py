@@ -1,0 +1,5 @@
+"""Turns validated requests into commands, and results into responses, for both the views and the fast path.
+
+reads.py, writes.py          reads and writes of keys
+transactions.py, batches.py  the JSON of transactions and batches
+"""
