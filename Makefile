@@ -92,6 +92,7 @@ bench: $(VENV)/dev.stamp ## run the YCSB workloads, compared with etcd and Redis
 	$(if $(COMPILED),$(BIN)/python packaging/compiled.py)
 	$(BIN)/python -m bench ycsb $(if $(COMPARE),--compare $(COMPARE)) $(if $(FULL),--full) $(if $(PAGE),--update $(PAGE)) \
 	  $(if $(ROWS),--rows "$(ROWS)") $(if $(KEPT),--kept)
+	$(if $(ROWS)$(COMPARE),,$(BIN)/python -m bench bookings)
 
 docs: $(VENV)/dev.stamp ## regenerate the references of routes, commands and settings
 	$(BIN)/python -m tests.documentation.generate

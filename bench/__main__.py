@@ -47,6 +47,7 @@ GROUPS = {
             "perf.lua_scripts", "throughput of scripts, and their effect on other clients", _COMPILER
         ),
         "tape": Benchmark("perf.tape", "appends and consumers through kills, and appends against puts", _COMPILER),
+        "bookings": Benchmark("perf.bookings", "concurrent transactions on one key, and transaction functions"),
         "archive": Benchmark("perf.archive", "the cost of the archiver, and what is lost with all nodes", _COMPILER),
         "watchers": Benchmark("perf.watchers", "the cost of thousands of watches for writers"),
         "mirrors": Benchmark("perf.mirrors", "the age of mirrors under a feed of quotes"),
