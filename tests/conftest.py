@@ -73,12 +73,11 @@ hypothesis.settings.register_profile("patient", deadline=None, suppress_health_c
 hypothesis.settings.load_profile("patient")
 
 
-def pytest_configure(config: pytest.Config) -> None:
+def pytest_configure() -> None:
     """Replace ignored signals with handlers that do nothing, so that the programs that tests start still receive them.
 
     A shell may ignore these signals in background jobs. Unlike SIG_IGN, a handler is not inherited by a new program.
     """
-    config.addinivalue_line("markers", "release: a long test that only `make test-release` runs")
     for number in (signal.SIGINT, signal.SIGHUP):
         if signal.getsignal(number) == signal.SIG_IGN:
             signal.signal(number, lambda *_: None)
