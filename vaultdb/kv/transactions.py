@@ -222,7 +222,7 @@ class PendingTransaction:
         if len(keys) != count:
             return False
         for at in range(0, count, READ_KEYS):
-            found = [*filter(None, self._state.read_all(keys[at : at + READ_KEYS]).values())]
+            found = [one for one in self._state.read_all(keys[at : at + READ_KEYS]).values() if one is not None]
             self._charge(sum([len(versioned[VALUE_FIELD]) for versioned in found]))
             if any(versioned[REVISION_FIELD] > revision for versioned in found):
                 return False
