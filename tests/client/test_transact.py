@@ -10,13 +10,14 @@ from decimal import Decimal
 from functools import partial
 from itertools import islice
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from tests.client.transports import second_client
 from tests.processes import PATIENCE_S
 from vaultdb import AsyncClient, Client, errors, limits
-from vaultdb.client import DECIMAL, JSON, AsyncTransaction, Transaction
+from vaultdb.client import DECIMAL, JSON, AsyncTransaction, Key, Transaction
 from vaultdb.testing import MemoryNode
 
 pytestmark = pytest.mark.system
@@ -145,6 +146,27 @@ def test_reads_are_checked_again_if_the_history_has_lost_their_revision() -> Non
             return first, tx.get("b")
 
         assert client.transact(function) == (39, 39)
+
+
+def test_a_scan_is_invalid_in_a_cluster_that_has_an_earlier_state(memory_node: MemoryNode) -> None:
+    with MemoryNode() as node, Client(node.address) as restored, Client(memory_node.address) as client:
+        for each in (restored, client, client):
+            each.put("o/1", b"")
+        _, compare = client.transact(lambda tx: (tx.scan("o/"), tx._attempt.comparisons()))
+        assert [bool(each.txn(*compare, then=Key("a").get())) for each in (client, restored)] == [True, False]
+
+
+def test_concurrent_calls_share_requests(memory_node: MemoryNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def copy(tx: AsyncTransaction[bytes], key: str) -> None:
+        tx.put(key, await tx.get(key) or b"")
+
+    async def main() -> None:
+        async with AsyncClient(memory_node.address, timeout_s=3_600) as client:
+            monkeypatch.setattr(client._transport, "send", send := Mock(wraps=client._transport.send))
+            await asyncio.gather(*(client.transact(copy, str(number)) for number in range(300)))
+            assert 0 < send.call_count < 150
+
+    asyncio.run(main())
 
 
 def test_a_bound_fails_the_whole_transaction(client: Any) -> None:

@@ -38,12 +38,12 @@ pytestmark = pytest.mark.sources
 
 SEEDS = range(1, 41)
 FIRST_SEEDS = {
-    "a rule keeps one change too few": 3,
+    "a rule keeps one change too few": 6,
     "a purge leaves the values in the history": 4,
-    "a resumed watch gets purged values": 17,
+    "a resumed watch gets purged values": 11,
     "a list omits purged values": 3,
     "messages appear as keys": 4,
-    "messages block an export": 2,
+    "messages block an export": 4,
     "two unknown states count as equal": 3,
     "a diff forgets ttls and leases": 2,
     "numbers are compared as text": 2,

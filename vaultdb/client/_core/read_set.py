@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Sequence
 from contextlib import suppress
-from typing import Any
+from functools import partial
 
 from vaultdb.client._core.executor import BACKOFF_S_MIN, RequestExecutor
 from vaultdb.client._core.ranges import Paginator
 from vaultdb.client._core.requests import Comparison, GetMany, KeyRange, KeyState, RangeState, ScanPage, key_of
-from vaultdb.client._core.steps import SleepStep, Steps
+from vaultdb.client._core.steps import SleepStep, Steps, WaitStep
 from vaultdb.errors import BadRequest, Compacted, CursorExpired, TooLarge
 
 Row = tuple[str, bytes, int]
@@ -31,7 +31,7 @@ class ReadSet:
         self._left_s = left_s
         self._revision = revision
         self.keys: dict[str, KeyState] = {}
-        self._ranges: dict[RangeState, None] = {}
+        self._ranges: dict[RangeState, list[Comparison]] = {}
 
     @property
     def is_consistent(self) -> bool:
@@ -41,7 +41,7 @@ class ReadSet:
     def comparisons(self) -> list[Comparison]:
         """Return the conditions under which every read would return the same again."""
         keys = [Comparison(key, "revision", "=", found.revision) for key, found in self.keys.items()]
-        return keys + [Comparison(one.span.prefix or one.span.start, "range", "=", one) for one in self._ranges]
+        return keys + [one for comparisons in self._ranges.values() for one in comparisons]
 
     def changed_by(self, written: Collection[str]) -> set[Hashable]:
         """Return the keys and ranges that were read, and that a write to the keys `written` changes."""
@@ -50,14 +50,17 @@ class ReadSet:
 
     def fetch(self, keys: Sequence[str]) -> Steps[None]:
         """Add those of `keys` to `self.keys` that have not been read yet."""
-        while keys := [key for key in keys if key not in self.keys]:
-            states: Any = (yield from self._executor.read(GetMany(keys, with_revisions=True), self._left_s())).result
-            for key, state in zip(keys, states, strict=False):  # The reply may have only the first ones.
-                if self._revision is None or 0 < state.revision <= self._revision:
-                    self.keys.setdefault(key, state)
-                else:
-                    rows = yield from self._rows(ScanPage(KeyRange.of_key(key)))
-                    self.keys.setdefault(key, KeyState(*rows[0][1:]) if rows else KeyState(None, 0))
+        if not (keys := [key for key in keys if key not in self.keys]):
+            return
+        batcher = self._executor.batcher()
+        assert batcher is not None
+        states = yield WaitStep(partial(batcher.submit, GetMany(keys, with_revisions=True)), self._left_s())
+        for key, state in zip(keys, states, strict=True):
+            if self._revision is None or 0 < state.revision <= self._revision:
+                self.keys.setdefault(key, state)
+            else:
+                rows = yield from self._rows(ScanPage(KeyRange.of_key(key)))
+                self.keys.setdefault(key, KeyState(*rows[0][1:]) if rows else KeyState(None, 0))
 
     def scan(self, span: KeyRange, limit: int | None, reverse: bool) -> Steps[list[Row]]:
         """Read a range. If it has `limit` keys or more, only the part up to the last one read must stay unchanged."""
@@ -68,7 +71,12 @@ class ReadSet:
                 span = span._replace(start=key_of(last)) if reverse else span._replace(end=key_of(last + "\0"))
             except (BadRequest, TooLarge):  # The key is not UTF-8, or is too long to serve as a bound.
                 return (yield from self.scan(span, None, reverse))
-        self._ranges[RangeState(span, len(rows), max((revision for _, _, revision in rows), default=0))] = None
+        revision, newest = max(((revision, key) for key, _, revision in rows), default=(0, ""))
+        state = RangeState(span, len(rows), revision)
+        self._ranges[state] = [Comparison(span.prefix or span.start, "range", "=", state)]
+        # A restore can take keys back to lower revisions, which the comparison of the range would not notice.
+        with suppress(BadRequest):  # There is no key, or it is not UTF-8.
+            self._ranges[state].append(Comparison(key_of(newest), "revision", "=", revision))
         return rows
 
     def _rows(self, first: ScanPage) -> Steps[list[Row]]:

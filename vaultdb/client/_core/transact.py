@@ -52,6 +52,7 @@ from vaultdb.runtime.clock import NS_PER_S
 
 _BACKOFF_ATTEMPTS = 8
 """The longest pause after the first conflict, as a multiple of the time that an attempt takes."""
+_TIMEOUT_STEPS = 30
 _RESERVE_SHARE = 0.1
 """No new attempt starts in this last part of the timeout, because a commit that times out has an unknown outcome."""
 
@@ -144,7 +145,10 @@ class TransactCall:
         try:
             while True:
                 runs, began_left_s = runs + 1, self._left_s()
-                attempt, self._revision = Attempt(ReadSet(self._executor, self._left_s, self._revision)), None
+                attempt, self._revision = (
+                    Attempt(ReadSet(self._executor, self._request_timeout_s, self._revision)),
+                    None,
+                )
                 try:
                     yield from function(attempt)
                 finally:
@@ -187,7 +191,7 @@ class TransactCall:
         # A transaction needs an operation. This one needs no right that the comparison does not need.
         check = Txn(compare, (), [Get(compare[0].key or "\0")])
         try:
-            reply = yield from self._executor.read(check, self._left_s())
+            reply = yield from self._executor.read(check, self._request_timeout_s())
         except VaultError as error:
             if isinstance(attempt.error, Unavailable):  # It explains the outage better.
                 return True
@@ -197,9 +201,7 @@ class TransactCall:
         return reply.result.succeeded
 
     def _commit(self, attempt: Attempt) -> Steps[Outcome]:
-        if (left_s := self._left_s()) <= 0:
-            raise Unavailable(f"the timeout of {self._timeout_s:g} s expired before the commit; nothing was written")
-        calls = ClientCalls(self._executor, BYTES, timeout_s=left_s)
+        calls = ClientCalls(self._executor, BYTES, timeout_s=self._request_timeout_s())
         if attempt.position is None:
             return calls.txn(attempt.comparisons(), attempt.writes, (), True)
         consumer, through = attempt.position
@@ -212,6 +214,13 @@ class TransactCall:
             found: Any = (yield from self._executor.read(Get(lock.key), self._left_s())).result
             if found.revision != lock.token:
                 raise Lost(f"{lock} is no longer held; nothing was written")
+
+    def _request_timeout_s(self) -> float:
+        """Return the time that is left, rounded down, because only requests with equal timeouts are batched."""
+        if (left_s := self._left_s()) <= 0:
+            raise Unavailable(f"the transaction exceeded its timeout of {self._timeout_s:g} s; nothing was written")
+        step_s = self._timeout_s / _TIMEOUT_STEPS
+        return left_s // step_s * step_s or left_s
 
     def _left_s(self) -> float:
         return (self._deadline_ns - self._executor.now_ns()) / NS_PER_S
