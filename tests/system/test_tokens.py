@@ -17,16 +17,17 @@ from typing import Any, NamedTuple
 
 import hiredis
 import pytest
-from vaultdb.api.http.routing import routes
-from vaultdb.api.http.routing.route import ANY_TOKEN, KEYS, PUBLIC, WRITE
 
 from bench.harness.cluster import HttpReply, LocalCluster
+from tests.api.described import ARCHIVER_REPORT
 from tests.documentation.answers import is_shown
 from tests.documentation.pages import blocks, commands
 from tests.monitor.browser import WatchedPage
 from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import Client
+from vaultdb.api.http.access import ANY_TOKEN, KEYS, PUBLIC, WRITE
+from vaultdb.api.http.app import default_app
 from vaultdb.api.resp.commands import COMMANDS
 from vaultdb.errors import Forbidden, Unknown
 from vaultdb.files.redis_client import RedisAddress, RedisClient
@@ -49,7 +50,6 @@ class Line(NamedTuple):
 
 
 _TXN = {"compare": [{"key": "own/a", "exists": True}], "then": [{"get": "own/a"}], "else": [{"delete": "own/a"}]}
-(_REPORT,) = (one.operations["PUT"].example_body for one in routes.ROUTES if one.path == "/cluster/archiver/report")
 _BATCH = {"operations": [{"put": "own/a", "value": "1"}]}
 _TOKEN = {"name": "made", "may": ["tokens"]}
 ROUTES = {
@@ -60,9 +60,6 @@ ROUTES = {
     "GET /key/<key>": Line(KEYS, "/key/own/a"),
     "PUT /key/<key>": Line(KEYS, "/key/own/a", b"1"),
     "DELETE /key/<key>": Line(KEYS, "/key/own/a"),
-    "GET /key/<key>/increment": Line(KEYS, "/key/own/a/increment"),
-    "PUT /key/<key>/increment": Line(KEYS, "/key/own/a/increment", b"1"),
-    "DELETE /key/<key>/increment": Line(KEYS, "/key/own/a/increment"),
     "POST /key/<key>/increment": Line(KEYS, "/key/own/n/increment"),
     "POST /append": Line(KEYS, "/append?prefix=own/t/", b"1"),
     "GET /keys": Line(KEYS, "/keys?prefix=own/"),
@@ -102,7 +99,7 @@ ROUTES = {
     "GET /cluster/log": Line("archive", "/cluster/log"),
     "PUT /cluster/archiver": Line("archive", "/cluster/archiver?owner=a&timeline=b"),
     "DELETE /cluster/archiver": Line("archive", "/cluster/archiver?owner=a"),
-    "PUT /cluster/archiver/report": Line("archive", "/cluster/archiver/report", json.dumps(_REPORT).encode()),
+    "PUT /cluster/archiver/report": Line("archive", "/cluster/archiver/report", json.dumps(ARCHIVER_REPORT).encode()),
     "GET /auth/tokens": Line("tokens", "/auth/tokens"),
     "POST /auth/tokens": Line("tokens", "/auth/tokens", json.dumps(_TOKEN).encode()),
     "POST /auth/tokens/<name>/limits": Line("tokens", "/auth/tokens/made/limits", b'{"writes": 100}'),
@@ -167,15 +164,10 @@ FAST: dict[str, str] = {
 """Maps an example of each Redis command to the right that it requires."""
 
 
-def rights() -> Iterator[tuple[str, str]]:
-    for route in routes.ROUTES:
-        for method, operation in route.operations.items():
-            yield f"{method} {route.path}", operation.right
-
-
 def test_every_route_and_command_has_a_declared_right() -> None:
     """Promise: every route and command has a declared right. For routes, it matches the API documentation."""
-    assert {name: line.right for name, line in ROUTES.items()} == dict(rights())
+    declared = {f"{route.method} {route.path}": route.rights[0] for route in default_app().routes.values()}
+    assert {name: line.right for name, line in ROUTES.items()} == declared
     assert {typed.split()[0] for typed in FAST} == {name.decode() for name in COMMANDS}
 
 

@@ -15,7 +15,6 @@ from vaultdb.api.gateway.gateway import STATUS_TIMEOUT_MS, Gateway
 from vaultdb.api.gateway.ipc.channel import IpcTransport
 from vaultdb.api.model.idempotency import IdempotencyKeys
 from vaultdb.api.model.results import Fields, OnOutcomes
-from vaultdb.api.model.token_requests import TokenRequest
 from vaultdb.api.status import cluster_health, report
 from vaultdb.config import LogLevel, NodeConfig
 from vaultdb.kv.commands import Command
@@ -102,9 +101,6 @@ class LocalNode(Gateway):
         """
         with self._health_check_limit:
             return await cluster_health.check_cluster(self._config, await self.status(), token)
-
-    async def tokens(self, request: TokenRequest) -> Fields:
-        return await request.call(self.token_admin())
 
     async def backup(self, *, is_stale: bool) -> Backup:
         return await self.backups.begin(is_stale=is_stale)

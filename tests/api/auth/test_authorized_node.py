@@ -50,6 +50,5 @@ def test_a_right_allows_its_operations_and_no_others(right: str) -> None:
         return True
 
     names = [name for name, _ in inspect.getmembers(Node, inspect.iscoroutinefunction)]
-    names = [name for name in names if name not in ("admin", "tokens")]
     allowed = {name for name in names if asyncio.run(reaches_the_node(name))}
     assert allowed == {*ALLOWED_TO_ALL, *ALLOWED_BY.get(right, "").split()}

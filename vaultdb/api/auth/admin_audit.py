@@ -9,31 +9,10 @@ from __future__ import annotations
 from typing import Self
 
 from vaultdb.api.auth.authorized_node import Principal
-from vaultdb.api.model import admin, token_requests
 from vaultdb.errors import Unknown
 from vaultdb.runtime.logs import audit_logger
 
 _REQUEST_CHARACTERS_MAX = 1_000
-_EVENTS = {
-    admin.CHANGE: "change of members",
-    admin.TRANSFER: "leadership handed over",
-    admin.UPGRADE: "newer formats switched on",
-    admin.BACKUP: "backup",
-    admin.LOG_LEVEL: "log level changed",
-    admin.RETAIN: "retention set",
-    admin.FORGET: "retention removed",
-    admin.PURGE: "past of a key purged",
-    admin.COMPACT: "compaction started",
-    token_requests.CREATE: "token made",
-    token_requests.REVOKE: "token revoked",
-    token_requests.SET_ROLE: "role set",
-    token_requests.DELETE_ROLE: "role deleted",
-    token_requests.LIMIT_TOKEN: "limits of a token set",
-    token_requests.LIMIT_ROLE: "limits of a role set",
-}
-"""The name of the audit event for each kind of admin request. A request that did not succeed is logged as _REFUSED or
-_UNKNOWN instead, with this name in the field `order`.
-"""
 _REFUSED = "order refused"
 _UNKNOWN = "order with unknown outcome"
 
@@ -43,17 +22,20 @@ class AdminAudit:
 
     def __init__(
         self,
-        operation: str,
+        event: str,
         path: bytes,
         request: bytes,
         request_id: bytes,
         principal: Principal | None,
         address: str,
     ) -> None:
-        """`request` is the request's body, or its query string if there is no body. `principal` is the authenticated
+        """`event` is the name that the view declares with `audited`. A request that did not succeed is logged as
+        _REFUSED or _UNKNOWN instead, with this name in the field `order`.
+
+        `request` is the request's body, or its query string if there is no body. `principal` is the authenticated
         user, or None if the node requires no tokens.
         """
-        self._event = _EVENTS.get(operation, operation)
+        self._event = event
         self._fields = {
             "identity": None if principal is None else principal.name,
             "address": address,

@@ -21,7 +21,7 @@ from vaultdb.api.auth.rights import ARCHIVE, BACKUP, JOIN, MEMBERS, METRICS
 from vaultdb.api.auth.token_admin import TokenManager, consume_join_token
 from vaultdb.api.auth.token_table import AccessToken
 from vaultdb.api.model import idempotency
-from vaultdb.api.model.admin import AdminRequest, ArchiverClaim, UsageSpec
+from vaultdb.api.model.admin import ArchiverClaim, UsageSpec
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.chunks import OpenBackup
 from vaultdb.api.model.history import HistoryResult, HistorySpec
@@ -31,7 +31,6 @@ from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
 from vaultdb.api.model.results import Digest, Fields, OnOutcomes, OnValues, ReadIndex, ReadValues, WriteOutcome
 from vaultdb.api.model.scans import PAGE_KEYS_DEFAULT, OpenScan, PageReply, RangePage, Row, ScanEncoder, ScanSpec
-from vaultdb.api.model.token_requests import TokenRequest
 from vaultdb.api.model.watches import OpenWatch, WatchEncoder, WatchSpec
 from vaultdb.config import LogLevel
 from vaultdb.errors import Busy, Forbidden, Rejected, Unauthorized
@@ -292,9 +291,6 @@ class AuthorizedNode(AwaitableKeys):
         self._rights.check(METRICS, ARCHIVE)
         return await self._node.digest()
 
-    async def admin(self, request: AdminRequest) -> Fields:
-        return await request.call(self)
-
     async def members(self, *, is_stale: bool = False) -> Fields:
         """Any token may list the members, since clients need that to find the leader."""
         return await self._node.members(is_stale=is_stale)
@@ -376,11 +372,6 @@ class AuthorizedNode(AwaitableKeys):
     async def backup(self, *, is_stale: bool) -> OpenBackup:
         self._rights.check(BACKUP, ARCHIVE)
         return await self._node.backup(is_stale=is_stale)
-
-    async def tokens(self, request: TokenRequest) -> Fields:
-        if request.operation != "self":
-            self._rights.check("tokens")
-        return await request.call(self.token_admin())
 
     def token_admin(self) -> TokenManager:
         return TokenManager(self._node, self._principal.token)

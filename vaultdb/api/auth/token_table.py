@@ -18,54 +18,12 @@ from __future__ import annotations
 import dataclasses
 import json
 from collections.abc import Mapping, Sequence
-from typing import Annotated, Any, Literal, NamedTuple, TypeVar
-
-from pydantic import Field, TypeAdapter, ValidationError
-from pydantic.dataclasses import dataclass
+from typing import Any, NamedTuple
 
 from vaultdb import limits
 from vaultdb.api.auth.rate_limits import NO_LIMITS, Limits
-from vaultdb.api.auth.rights import JOIN, Rights
-from vaultdb.config import STRICT, Name
+from vaultdb.api.auth.rights import Rights
 from vaultdb.errors import BadRequest, Conflict, NotFound, TooLarge, TooMany, Unauthorized, shown
-
-T = TypeVar("T")
-Prefixes = Annotated[
-    tuple[Annotated[str, Field(max_length=limits.KEY_BYTES_MAX)], ...], Field(max_length=limits.TOKEN_RULES_MAX)
-]
-
-
-@dataclass(frozen=True, config=STRICT)
-class RoleSpec:
-    """The body of a request that sets a role."""
-
-    read: Prefixes = ()
-    write: Prefixes = ()
-    purge: Prefixes = ()
-    may: tuple[Literal["members", "backup", "tokens", "metrics", "archive"], ...] = ()
-
-    @property
-    def rights(self) -> Rights:
-        return Rights(_prefixes(self.read), _prefixes(self.write), frozenset(self.may), _prefixes(self.purge))
-
-
-@dataclass(frozen=True, config=STRICT)
-class TokenSpec:
-    """The body of a request that creates a token."""
-
-    name: Name
-    role: Name | None = None
-    """The role whose rights the token gets. Without a role, it gets the rights in the following fields."""
-    read: Prefixes = ()
-    write: Prefixes = ()
-    purge: Prefixes = ()
-    may: tuple[Literal["members", "backup", "tokens", "metrics", "archive", "join"], ...] = ()
-    ttl_ms: Annotated[int, Field(ge=1, le=limits.TTL_MS_MAX)] | None = None
-    """The token's lifetime from now on, by the wall clock. Without it the token does not expire."""
-
-    @property
-    def rights(self) -> Rights:
-        return Rights(_prefixes(self.read), _prefixes(self.write), frozenset(self.may), _prefixes(self.purge))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -126,55 +84,8 @@ class TokenTable(NamedTuple):
         return found
 
 
-JOIN_TTL_MS = 3_600_000
-"""The default lifetime of a token that lets a node join the cluster."""
-
 ROOT = "root"
 """The name of the root token, whose hash is in the configuration (config.SecuritySettings)."""
-
-_TOKEN_SPEC = TypeAdapter(TokenSpec)
-_ROLE_SPEC = TypeAdapter(RoleSpec)
-_LIMITS_SPEC: TypeAdapter[dict[str, int | None]] = TypeAdapter(
-    dict[str, Annotated[int, Field(strict=True, ge=0, le=limits.TOKEN_LIMIT_MAX)] | None]
-)
-_NAME: TypeAdapter[str] = TypeAdapter(Name)
-
-
-def parse_role_request(name: str, body: bytes) -> AccessRole:
-    """Parse a request for a role. Raises BadRequest, naming the field."""
-    try:
-        _NAME.validate_python(name)
-    except ValidationError as error:
-        raise BadRequest(f"the role's name {_first_message(error)}").naming(field="name") from error
-    found = _validate(_ROLE_SPEC, body, '{"read": ["prices/"]}')
-    return AccessRole(name, found.rights)
-
-
-def parse_token_request(body: bytes) -> TokenSpec:
-    """Parse a request for a token. Raises BadRequest, naming the field."""
-    found = _validate(_TOKEN_SPEC, body, '{"name": "desk7", "read": ["prices/"]}')
-    if found.role is not None:
-        if any(found.rights):
-            raise BadRequest('a token has the rights of its role, or its own: leave out "role", or the others')
-        return found
-    if not any(found.rights):
-        raise BadRequest(
-            'the token could do nothing: name a "role", prefixes in "read", "write" or "purge", or rights in "may"'
-        )
-    if JOIN in found.may:
-        if found.read or found.write or found.purge or len(found.may) > 1:
-            raise BadRequest(f'a token with the right "{JOIN}" has no other: it is void once it was used')
-        return found if found.ttl_ms is not None else dataclasses.replace(found, ttl_ms=JOIN_TTL_MS)
-    return found
-
-
-def parse_limits_request(body: bytes) -> dict[str, int | None]:
-    """Parse a request that changes limits, and return the fields of `Limits` that it names. Raises BadRequest."""
-    changes = _validate(_LIMITS_SPEC, body, '{"writes": 100}')
-    for name in changes:
-        if name not in Limits._fields:
-            raise BadRequest(f"{shown(name)} is none of {', '.join(Limits._fields)}").naming(field=name)
-    return changes
 
 
 def decode(value: bytes | None) -> TokenTable:
@@ -274,22 +185,6 @@ def without_used_token(table: TokenTable, used: AccessToken) -> TokenTable:
     if len(kept) == len(table.tokens):
         raise Unauthorized("the token is void: it was good for one node")
     return table._replace(tokens=kept)
-
-
-def _validate(adapter: TypeAdapter[T], body: bytes, example: str) -> T:
-    try:
-        return adapter.validate_json(body)
-    except ValidationError as error:
-        first_error = error.errors()[0]
-        if first_error["type"] == "json_invalid":
-            raise BadRequest(f"the body is not JSON such as {example}") from error
-        field = ".".join(map(str, first_error["loc"])) or "the body"
-        raise BadRequest(f"{field}: {_first_message(error)}").naming(field=field) from error
-
-
-def _first_message(error: ValidationError) -> str:
-    text = error.errors()[0]["msg"]
-    return text[0].lower() + text[1:]
 
 
 def rights_in(row: Mapping[str, Any]) -> Rights:

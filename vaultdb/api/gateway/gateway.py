@@ -30,8 +30,8 @@ from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
 from vaultdb.api.gateway.watches.hub import WatchHub
 from vaultdb.api.gateway.watches.stream import WatchStream
 from vaultdb.api.gateway.writes import WriteBatcher
-from vaultdb.api.model import admin as administration
-from vaultdb.api.model.admin import AdminRequest, ArchiverClaim, UsageSpec
+from vaultdb.api.model import admin
+from vaultdb.api.model.admin import ArchiverClaim, UsageSpec
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.history import HistoryResult, HistorySpec
 from vaultdb.api.model.idempotency import IdempotencyKeys
@@ -265,30 +265,25 @@ class Gateway(AwaitableKeys):
             raise Unavailable("the storage process of this node was replaced meanwhile; try again")
         return checkpoint_reply
 
-    async def admin(self, request: AdminRequest) -> Fields:
-        return await request.call(self)
-
     # The operations of `Administration`, which documents them.
 
     async def members(self, *, is_stale: bool = False) -> Fields:
-        return await self._administer(administration.MEMBERS_HERE if is_stale else administration.MEMBERS)
+        return await self._administer(admin.MEMBERS_HERE if is_stale else admin.MEMBERS)
 
     async def change_members(self, changes: list[Fields]) -> Fields:
-        return await self._administer(administration.CHANGE, changes)
+        return await self._administer(admin.CHANGE, changes)
 
     async def transfer_leadership(self, member_id: int | None) -> Fields:
-        return await self._administer(
-            administration.TRANSFER, administration.ANY_MEMBER if member_id is None else member_id
-        )
+        return await self._administer(admin.TRANSFER, admin.ANY_MEMBER if member_id is None else member_id)
 
     async def versions(self) -> Fields:
-        return await self._administer(administration.VERSIONS)
+        return await self._administer(admin.VERSIONS)
 
     async def upgrade(self) -> Fields:
-        return await self._administer(administration.UPGRADE)
+        return await self._administer(admin.UPGRADE)
 
     async def set_log_level(self, level: LogLevel) -> Fields:
-        return await self._administer(administration.LOG_LEVEL, level)
+        return await self._administer(admin.LOG_LEVEL, level)
 
     async def retention_rules(self) -> Fields:
         return await retention.list_rules(self)
@@ -333,13 +328,15 @@ class Gateway(AwaitableKeys):
 
     async def report_archiver(self, report: Fields) -> Fields:
         with self._archiver_limit:
-            return await self.ask_consensus(administration.ARCHIVER_REPORT, report)
+            return await self.ask_consensus(admin.ARCHIVER_REPORT, report)
 
     def token_admin(self) -> TokenAdmin:
         """Raise Unavailable. This is reached only if the node requires no tokens. Any client could then give itself any
         rights, and use them on another node that does require tokens.
         """
         raise Unavailable("this node takes requests without tokens; `tokens = true` in [security] changes that")
+
+    # Requests to the other processes, and housekeeping.
 
     async def _administer(self, operation: str, argument: object = None) -> Fields:
         with self._admin_limit:
@@ -353,7 +350,7 @@ class Gateway(AwaitableKeys):
         """Send an ADMIN message (wire/ipc.py) and return the reply. A change is never sent twice."""
         self._check_open()
         deadline_ns = monotonic_ns() + self._timeout_ns
-        is_change = operation in (administration.CHANGE, administration.TRANSFER, administration.UPGRADE)
+        is_change = operation in (admin.CHANGE, admin.TRANSFER, admin.UPGRADE)
         fields = (deadline_ns, operation, argument)
         query = IpcQuery(deadline_ns, ipc.ADMIN, fields, Fields, partial(_admin_timed_out, is_change))
         if is_change:

@@ -1,27 +1,25 @@
-"""Administrative requests: membership, upgrades, backups, the archiver, the log level and retention."""
+"""The administrative operations of a node: membership, upgrades, the log level, retention, space and archiving."""
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.results import Fields
 from vaultdb.config import LogLevel
 from vaultdb.kv.retention import PrefixRule
 
+# The names of operations in the ADMIN message to the consensus process (wire/ipc.py).
 MEMBERS = "members"
 MEMBERS_HERE = "members_here"
 CHANGE = "change"
 TRANSFER = "transfer"
 VERSIONS = "versions"
 UPGRADE = "upgrade"
-BACKUP = "backup"
 LOG_LEVEL = "log_level"
-RETENTION, RETAIN, FORGET, PURGE = "retention", "retain", "forget", "purge"
 READ_LOG = "read_log"
-ARCHIVER_CLAIM, ARCHIVER_RELEASE, ARCHIVER_REPORT = "archiver_claim", "archiver_release", "archiver_report"
-ARCHIVER_OPERATIONS = (READ_LOG, ARCHIVER_CLAIM, ARCHIVER_RELEASE, ARCHIVER_REPORT)
-USAGE, DISK, COMPACT, COMPACTION = "usage", "disk", "compact", "compaction"
+ARCHIVER_REPORT = "archiver_report"
+
 ANY_MEMBER = -1
 
 
@@ -110,39 +108,3 @@ class Administration(Protocol):
     async def report_archiver(self, report: Fields) -> Fields:
         """Record the state of the archiver, which this node then shows in its status."""
         ...
-
-
-class AdminRequest(NamedTuple):
-    """An administrative operation and its argument, as the ADMIN message carries them (wire/ipc.py)."""
-
-    operation: str
-    argument: Any
-
-    @property
-    def is_mutation(self) -> bool:
-        return self.operation in (CHANGE, TRANSFER, UPGRADE, LOG_LEVEL, RETAIN, FORGET, PURGE, COMPACT)
-
-    async def call(self, node: Administration) -> Fields:
-        """Call the method that executes this request."""
-        operation, argument = self
-        return await {
-            MEMBERS: lambda: node.members(is_stale=False),
-            MEMBERS_HERE: lambda: node.members(is_stale=True),
-            CHANGE: lambda: node.change_members(argument),
-            TRANSFER: lambda: node.transfer_leadership(argument),
-            VERSIONS: node.versions,
-            UPGRADE: node.upgrade,
-            LOG_LEVEL: lambda: node.set_log_level(argument),
-            RETENTION: node.retention_rules,
-            RETAIN: lambda: node.set_retention(argument),
-            FORGET: lambda: node.delete_retention(argument),
-            PURGE: lambda: node.purge(argument),
-            USAGE: lambda: node.usage(argument),
-            DISK: node.disk,
-            COMPACT: node.compact,
-            COMPACTION: node.compaction,
-            READ_LOG: lambda: node.read_log(argument),
-            ARCHIVER_CLAIM: lambda: node.claim_archiver(argument),
-            ARCHIVER_RELEASE: lambda: node.release_archiver(argument),
-            ARCHIVER_REPORT: lambda: node.report_archiver(argument),
-        }[operation]()

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Protocol, TypeVar
 
 from vaultdb import limits
-from vaultdb.api.model.admin import Administration, AdminRequest
+from vaultdb.api.model.admin import Administration
 from vaultdb.api.model.callbacks import resolve
 from vaultdb.api.model.chunks import OpenBackup
 from vaultdb.api.model.history import HistoryResult, HistorySpec
@@ -32,7 +32,7 @@ from vaultdb.api.model.results import (
     WriteResult,
 )
 from vaultdb.api.model.scans import OpenScan, PageReply, RangePage, Row, ScanEncoder, ScanSpec
-from vaultdb.api.model.token_requests import TokenAdmin, TokenRequest
+from vaultdb.api.model.token_requests import TokenAdmin
 from vaultdb.api.model.watches import OpenWatch, WatchEncoder, WatchSpec
 from vaultdb.errors import Busy, VaultError
 from vaultdb.kv import commands
@@ -142,14 +142,6 @@ class Node(KeyAccess, Administration, Protocol):
 
     async def watch(self, spec: WatchSpec, encoder: WatchEncoder) -> OpenWatch:
         """Open a watch whose events are encoded by `encoder`."""
-        ...
-
-    async def admin(self, request: AdminRequest) -> Fields:
-        """Execute an admin request, such as a change of members or of a retention rule."""
-        ...
-
-    async def tokens(self, request: TokenRequest) -> Fields:
-        """Execute a request about tokens or roles."""
         ...
 
     def token_admin(self) -> TokenAdmin:

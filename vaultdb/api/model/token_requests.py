@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, NamedTuple, Protocol, TypeVar
+from typing import Annotated, Literal, Protocol, TypeVar
 
 from pydantic import BaseModel, Field, TypeAdapter, ValidationError
 
@@ -113,35 +113,3 @@ def check_role_name(name: str) -> None:
 def _first_message(error: ValidationError) -> str:
     text = error.errors()[0]["msg"]
     return text[0].lower() + text[1:]
-
-
-LIST, SELF, CREATE, REVOKE = "list", "self", "create", "revoke"
-LIST_ROLES, SET_ROLE, DELETE_ROLE = "list roles", "set role", "delete role"
-LIMIT_TOKEN, LIMIT_ROLE = "limit token", "limit role"
-
-
-class TokenRequest(NamedTuple):
-    """A request that lists or changes tokens or roles. `operation` is one of this module's constants, such as
-    CREATE.
-    """
-
-    operation: str
-    name: str = ""
-    """The name of the token or role, if the request changes one."""
-    body: bytes = b""
-    """The JSON that describes the new token, role or limits."""
-
-    async def call(self, admin: TokenAdmin) -> Fields:
-        """Call the method that executes this request."""
-        operation, name, body = self
-        return await {
-            LIST: admin.list_tokens,
-            SELF: admin.own_token,
-            CREATE: lambda: admin.create_token(parse(TokenSpec, body)),
-            REVOKE: lambda: admin.revoke_token(name),
-            LIMIT_TOKEN: lambda: admin.limit_token(name, parse(LimitsSpec, body)),
-            LIST_ROLES: admin.list_roles,
-            SET_ROLE: lambda: admin.set_role(name, parse(RoleSpec, body)),
-            DELETE_ROLE: lambda: admin.delete_role(name),
-            LIMIT_ROLE: lambda: admin.limit_role(name, parse(LimitsSpec, body)),
-        }[operation]()
