@@ -78,6 +78,11 @@ ELSEWHERE = {
     "$ vaultdb monitor --test-alert": ("monitor/alerts/test_monitor.py", "test_each_receiver_is_tried"),
     "$ vaultdb silence": ("monitor/alerts/test_silence_command.py", "test_no_alert_is_sent_for_a_node_in_maintenance"),
     "[Service]\nEnvironment=https_proxy=": ("monitor/alerts/test_proxies.py", "test_https_is_tunnelled"),
+    **dict.fromkeys(
+        ("[api]\nextensions = ", "from vaultdb import Client\nfrom vaultdb.api.http.access "),
+        ("api/http/test_extensions.py", "test_a_node_serves_the_routes_of_the_manual"),
+    ),
+    "from flask_cors import CORS": ("api/http/test_extensions.py", "test_cors_and_tracing_work_as_in_the_manual"),
     "[[monitor.webhook]]": ("test_config.py", "test_the_receivers_of_the_documentation_are_valid"),
     "[monitor.": ("test_config.py", "test_the_receivers_of_the_documentation_are_valid"),
 }
