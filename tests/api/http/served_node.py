@@ -8,12 +8,12 @@ from typing import NamedTuple, cast
 from wsgiref.types import WSGIApplication
 
 import httptools
-from vaultdb.api.http.handler import HttpHandler
 
 from tests.api.auth.test_access import AuthNode
 from tests.api.conversation import MemoryConnection, MemoryTransport, turns
 from tests.processes import PATIENCE_S
 from vaultdb.api.gateway.counters import ApiCounters
+from vaultdb.api.http.handler import HttpHandler
 from vaultdb.api.model.node import Node
 from vaultdb.config import ApiSettings
 from vaultdb.runtime.clock import monotonic_ns
