@@ -14,15 +14,13 @@ from vaultdb.errors import Rejected, Unavailable, VaultError
 
 
 class WrongMaster(Rejected):
-    """Raised when a node, asked as a sentinel, names a master other than itself. The checkers report this as a wrong
-    output.
-    """
+    """Raised when a sentinel names a master that is no node. The checkers report this as a wrong output."""
 
     code = "wrong_master"
 
 
 class SentinelTransport(NativeOpTransport):
-    """Asks a node for the master before each attempt, and sends the command only if the node names itself."""
+    """Asks a node for the master before each attempt, and sends the command to the node that it names."""
 
     async def _execute(self, node: MachineAddress, *words: str | int | bytes) -> Any:
         try:
@@ -30,6 +28,7 @@ class SentinelTransport(NativeOpTransport):
             named = await super()._execute(node, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", master[b"name"])
         except VaultError as error:  # The node is not ready, or runs a release without Sentinel.
             raise Unavailable(f"no master is named: {error}") from error
-        if named != [node.host.encode(), b"%d" % node.native]:
-            raise WrongMaster(f"{node.host} names {named}")
-        return await super()._execute(node, *words)
+        for address in self.addresses:
+            if named == [address.host.encode(), b"%d" % address.native]:
+                return await super()._execute(address, *words)
+        raise WrongMaster(f"{node.host} names {named}")
