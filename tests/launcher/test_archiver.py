@@ -375,6 +375,13 @@ def test_a_stopping_archiver_ships_its_whole_backlog(cluster: Cluster, monkeypat
     assert spans(cluster) == [(2, 22)]
 
 
+def test_the_check_fails_if_retained_history_differs(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(check, "restored_state", lambda *_: check.RestoredState(cluster.state_hash().digest, True))
+    monkeypatch.setattr(check, "compare_history", Mock(side_effect=CorruptData("a change is missing")))
+    report = SteppedArchiver(cluster).work()
+    assert (report["check_ms"], report["check_fault"]) == (0, "a change is missing")
+
+
 def test_reports_continue_without_a_quorum(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     archiver = SteppedArchiver(cluster)
     archiver.work()

@@ -128,8 +128,7 @@ def test_a_stop_under_load_archives_every_acknowledged_write(tmp_path: Path) -> 
         assert report_of(cluster)["timeline"] == timeline.name
         archive.rename(tmp_path / "unmounted")
         archive.touch()
-        cluster.stop()
-        assert "Not a directory" in (cluster.directory / "archiver.failure").read_text()
+        assert "The archive may lack the last writes" in cluster.launch("stop").stderr
         archive.unlink()
         cluster.launch("archive", "--stopped")
         assert archived_revision(archive, tmp_path) >= max(revisions)
@@ -151,7 +150,7 @@ def test_the_archiver_reads_from_a_learner_while_it_is_up(tmp_path: Path) -> Non
                 archiver.terminate()
             assert "reading from another node" in archiver.communicate()[1]
     (timeline,) = reader.timelines(open_store(str(tmp_path)))
-    assert timeline.manifest(timeline.bases()[0]).node == 2
+    assert (timeline.manifest(timeline.bases()[0]).node, archiver.returncode) == (2, 0)
     assert archived_revision(tmp_path, tmp_path) >= revision
 
 

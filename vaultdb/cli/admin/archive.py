@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from typing import Any
 
 import click
@@ -48,7 +49,7 @@ def run_archiver(options: ClusterOptions, node: str | None, stopped: bool) -> No
         end = tail.archive_tail(configuration, open_store(configuration.backup.archive))
         click.echo(f"The archive contains all writes up to revision {end.revision}.")
     else:
-        archiver.run(configuration, foreground.ForegroundSupervision(), node)
+        sys.exit(archiver.run(configuration, foreground.ForegroundSupervision(), node))
 
 
 @archive.command("list")

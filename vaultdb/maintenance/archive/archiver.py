@@ -54,7 +54,10 @@ class _Activity(NamedTuple):
 
 
 def run(config: Config, supervision: SupervisorLink, node: str | None = None) -> int:
-    """Run an archiver until it is asked to stop. It reads from the member `node` if possible. Raises ConfigInvalid."""
+    """Run an archiver until it is asked to stop. It reads from the member `node` if possible.
+
+    Return the exit status, which is 1 if the last writes could not be archived. Raises ConfigInvalid.
+    """
 
     def keeps_running() -> bool:
         supervision.heartbeat()
@@ -62,8 +65,9 @@ def run(config: Config, supervision: SupervisorLink, node: str | None = None) ->
 
     # The archiver retries by itself, so that it can renew its lease and report the failure in between.
     store = open_store(config.backup.archive, patience_ms=0)
-    Archiver(config, ClusterSource(config, node), store).run(keeps_running)
-    return ExitCode.CLEAN
+    archiver = Archiver(config, ClusterSource(config, node), store)
+    archiver.run(keeps_running)
+    return ExitCode.CLEAN if archiver.activity is None else 1
 
 
 class Archiver:
