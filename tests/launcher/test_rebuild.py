@@ -15,6 +15,7 @@ import pytest
 
 from tests.launcher.conftest import free_ports
 from tests.launcher.fake_cluster import Document, FakeMembers
+from tests.launcher.fake_nodes import FakeNode, membership
 from tests.launcher.test_joining import as_row
 from vaultdb.cluster import processes, view
 from vaultdb.cluster.joining import JoinedIdentity
@@ -307,7 +308,7 @@ def test_waiting_for_a_node_that_does_not_come_up_times_out(config: Config, clus
             row["caught_up"] &= row["id"] != 2
 
     cluster._apply = added_but_never_caught_up  # type: ignore[method-assign]
-    with pytest.raises(Unavailable, match=r"stands at index \d+, for .* given again, goes on"):
+    with pytest.raises(Unavailable, match=r"stands at index \d+, for .* again to resume"):
         run(config, cluster)
     cluster.rows[-1]["caught_up"] = True
     run(config, cluster)
@@ -418,11 +419,24 @@ def test_a_node_that_runs_elsewhere_is_not_removed(
     monkeypatch.setattr(rebuild, "_STOP_GRACE_MS", 50)
     shutil.rmtree(config.node(2).data_dir)
     cluster.rows[2]["connected"] = True
-    with pytest.raises(Unavailable, match="node2 still runs, on another machine: give this command there"):
+    with pytest.raises(Unavailable, match="node2 is still running on another machine; run this command there"):
         run(config, cluster)
     assert cluster.admin_requests == []
     assert not config.node(2).data_dir.exists()
     assert not (config.data_path / "node2.rebuild.json").exists()
+
+
+@pytest.mark.parametrize("status", [200, 503])
+def test_a_node_that_runs_elsewhere_without_a_leader_is_not_removed(
+    config: Config, cluster: Members, monkeypatch: pytest.MonkeyPatch, status: int
+) -> None:
+    """Planted bug: only the leader is asked whether the node is running."""
+    monkeypatch.setattr(view, "PARALLEL_TIMEOUT_S", 30.0)
+    with contextlib.closing(FakeNode(config.nodes[2], membership(config.nodes))) as node:
+        node.problem = status, {"detail": "there is no leader"}
+        with pytest.raises(Unavailable, match="on another machine"):
+            run(config, cluster)
+    assert cluster.admin_requests == []
 
 
 def test_a_stopped_node_is_not_removed_while_the_others_see_it_connected(

@@ -27,6 +27,7 @@ from vaultdb.cluster.joining import ADDRESS_FIELDS, JoinedIdentity
 from vaultdb.cluster.launcher import control, node_control
 from vaultdb.config import Config, NodeAddress, NodeConfig
 from vaultdb.errors import ChangeRefused, IoFailed, Unavailable
+from vaultdb.health.no_answer import NoAnswer
 from vaultdb.maintenance.owner import copy_owner
 from vaultdb.maintenance.progress import Advance
 from vaultdb.maintenance.rebuild_plan import RebuildPlan, RebuildPlanFile
@@ -177,6 +178,8 @@ class Rebuild:
         _check_disk(node)
         if not processes.of_node(node):
             self._wait_until_disconnected()
+            if _responds(node):  # it may be cut off from the leader
+                raise _runs_elsewhere(self._name)
         if document["leader"] == row["id"]:
             self._notify(f"Node {self._cluster.transfer(None)['leader']} leads now, instead of {self._name}.")
 
@@ -261,7 +264,7 @@ class Rebuild:
     def _wait_until_disconnected(self) -> Document:
         """Wait until the cluster has no connection to the node, and return the member list (/cluster/members).
 
-        This proves that the node is not running on another machine. Raises Unavailable after a timeout.
+        Raises Unavailable after a timeout.
         """
         deadline_ns = clock.deadline_after_ms(_STOP_GRACE_MS)
         while True:
@@ -270,7 +273,7 @@ class Rebuild:
             if row is None or not row["connected"]:
                 return document
             if clock.ms_until(deadline_ns) <= 0:
-                raise Unavailable(f"{self._name} still runs, on another machine: give this command there")
+                raise _runs_elsewhere(self._name)
             clock.sleep_ms(_POLL_MS)
 
     def _add_member(self, plan: RebuildPlan) -> NodeConfig:
@@ -418,9 +421,7 @@ class _StallTimer:
     def wait(self, state: str) -> None:
         """Sleep for one poll interval. After the deadline, raise Unavailable with `state` in the message instead."""
         if clock.ms_until(self._deadline_ns) <= 0:
-            raise Unavailable(
-                f"{self._name} {state}, for {STALLED_MS // 1000} s; the same command, given again, goes on"
-            )
+            raise Unavailable(f"{self._name} {state}, for {STALLED_MS // 1000} s; run the same command again to resume")
         clock.sleep_ms(_POLL_MS)
 
 
@@ -443,6 +444,19 @@ def check_possible(document: Document, row: Document, *, force: bool) -> None:
         )
     if document["leader"] == row["id"] and not force:
         raise Unavailable(f"{name} leads, so its disk works; --force hands the leadership over first")
+
+
+def _responds(node: NodeConfig) -> bool:
+    """Return whether the node answers a request for its status, even with an error."""
+    try:
+        view.fetch(node, "/status", view.PARALLEL_TIMEOUT_S)
+    except NoAnswer as error:
+        return error.status != 0
+    return True
+
+
+def _runs_elsewhere(name: str) -> Unavailable:
+    return Unavailable(f"{name} is still running on another machine; run this command there")
 
 
 def _check_disk(node: NodeConfig) -> None:
