@@ -248,7 +248,7 @@ def decode_response(request: Request, response: RawResponse, host: str = "this a
 
 
 _NO_ROUTE = "there is no such route"
-_MALFORMED = (LookupError, TypeError, ValueError, AttributeError, RecursionError)
+_MALFORMED = (LookupError, TypeError, ValueError, AttributeError, ArithmeticError, RecursionError)
 
 
 def _decode_get(response: RawResponse) -> NodeReply:

@@ -209,7 +209,7 @@ def decode_reply(request: Request, reply: Any) -> NodeReply:
         if isinstance(reply, VaultError):
             raise reply
         return _DECODERS[type(request)](request, reply)
-    except (LookupError, TypeError, ValueError, AttributeError) as error:
+    except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError) as error:
         raise Unknown(f"the node's answer is not understood: {error!r}") from error
 
 
