@@ -29,6 +29,7 @@ def test_admin_requests_keep_their_operations_and_arguments() -> None:
         ("DELETE /history?key=a", None, ("purge", b"a")),
         ("GET /usage", None, ("usage", (b"", b"", b"/", False, 100, LINEARIZABLE))),
         ("GET /disk", None, ("disk", None)),
+        ("POST /compact", None, ("compact", ())),
         ("GET /compact", None, ("compaction", None)),
         ("PUT /log-level", {"level": "info"}, ("log_level", "info")),
         ("POST /cluster/leader", None, ("transfer", -1)),

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import shutil
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from bench.harness.cluster import LocalCluster
 from tests.packaging.environments import run
+from tests.patient import PatientCluster
 
 MODULES = Path(sys.prefix) / "typescript" / "node_modules"
 
@@ -18,6 +20,12 @@ pytestmark = [
     pytest.mark.long,
     pytest.mark.skipif(not MODULES.exists(), reason="`make test-long` installs TypeScript, if there is npm"),
 ]
+
+
+@pytest.fixture(params=["true", "false"], ids=["fast path", "flask"])
+def node(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
+    with PatientCluster(1, settings={"api.fast_path": request.param}) as cluster:
+        yield cluster
 
 
 def test_a_generated_client_compiles_strictly_and_runs_a_transaction(node: LocalCluster, tmp_path: Path) -> None:

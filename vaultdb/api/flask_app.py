@@ -44,7 +44,7 @@ ADMIN_OPERATIONS = {
     "claim_archiver": "archiver_claim",
     "release_archiver": "archiver_release",
     "report_archiver": "archiver_report",
-} | {name: name for name in ("versions", "upgrade", "purge", "usage", "disk", "compact", "compaction", "read_log")}
+} | {name: name for name in ("versions", "upgrade", "purge", "usage", "disk", "compaction", "read_log")}
 """The `AdminRequest.operation` for each method of a node."""
 _TOKEN_OPERATIONS = {"list_tokens": "list", "own_token": "self", "create_token": "create", "revoke_token": "revoke"}
 """The `TokenPlan.operation` for a view. For the other views, it is their name with spaces."""
@@ -229,6 +229,9 @@ class _ServiceNode:
 
     async def members(self, *, is_stale: bool) -> Fields:
         return self.service.admin(AdminRequest("members_here" if is_stale else "members", None))
+
+    async def compact(self) -> Fields:
+        return self.service.admin(AdminRequest("compact", ()))
 
     async def transfer_leadership(self, member_id: int | None) -> Fields:
         return self.service.admin(AdminRequest("transfer", -1 if member_id is None else member_id))

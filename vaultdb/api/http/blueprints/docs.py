@@ -1,6 +1,10 @@
-"""The descriptions of the API. They need no token, so each is built only once."""
+"""The descriptions of the API. They need no token, so each is built only once.
+
+Generating the schemas would stall the event loop, so those views are plain functions, which run in a thread.
+"""
 
 import json
+import threading
 from functools import lru_cache
 from typing import Annotated, Any
 
@@ -18,6 +22,7 @@ from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.signature import Reply
 
 blueprint = Blueprint("docs", __name__)
+_building = threading.Lock()
 
 
 @blueprint.get("/")
@@ -29,16 +34,18 @@ async def index() -> Annotated[HttpResponse, admin_replies.Index]:
 
 @blueprint.get("/openapi.json")
 @requires(PUBLIC)
-async def openapi_document() -> Annotated[HttpResponse, dict[str, Any]]:
+def openapi_document() -> Annotated[HttpResponse, dict[str, Any]]:
     """Describe the API in OpenAPI 3.1."""
-    return _document(_routes())
+    with _building:
+        return _document(_routes())
 
 
 @blueprint.get("/docs")
 @requires(PUBLIC)
-async def docs() -> Annotated[HttpResponse, Reply(media_type="text/html")]:
+def docs() -> Annotated[HttpResponse, Reply(media_type="text/html")]:
     """Describe the API, with examples."""
-    return _page(_routes())
+    with _building:
+        return _page(_routes())
 
 
 def _routes() -> tuple[openapi.Route, ...]:

@@ -81,7 +81,7 @@ TtlMs = Annotated[int, between(1, limits.TTL_MS_MAX)]
 class Query(BaseModel):
     """The parameters of a route. This base class accepts none."""
 
-    model_config = ConfigDict(frozen=True, defer_build=True)
+    model_config = ConfigDict(frozen=True)
 
     @classmethod
     @lru_cache(maxsize=256)
