@@ -130,6 +130,7 @@ def test_a_syntax_error_reports_its_position_and_the_text_there(body: bytes, phr
         ("/txn", b'{"then": [{"get": "a"}, {"put": "b", "value": 1}]}', {"operation": "then[1]", "field": "value"}),
         ("/txn", b'{"then": [{"get": "a"}, 7]}', {"operation": "then[1]"}),
         ("/txn", b'{"compare": [{"key": "a", "exist": true}]}', {"operation": "compare[0]", "field": "exist"}),
+        ("/key/n/increment", b'{"max": [], "by": []}', {"field": "max"}),
         ("/txn", b'{"when": []}', {"field": "when"}),
         ("/txn", b'{"\\ud800": []}', {"field": "\ud800"}),
         ("/batch", b'{"operations": [{"get": "a"}, {"get": ""}]}', {"operation": "operations[1]"}),

@@ -41,8 +41,8 @@ export async function main(baseUrl: string): Promise<void> {
 export const mistakes: Schemas["Transaction"][] = [
   // @ts-expect-error: A put needs a value.
   { then: [{ put: "a" }] },
-  // @ts-expect-error: The amount is a number.
-  { then: [{ increment: "a", by: "1" }] },
+  // @ts-expect-error: The amount is a number or a decimal string.
+  { then: [{ increment: "a", by: true }] },
   // @ts-expect-error: There is no such relation.
   { compare: [{ key: "a", revision: 1, relation: "~" }] },
 ];

@@ -18,7 +18,7 @@ import inspect
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, get_args
+from typing import Annotated, Any, get_args, get_origin
 
 from vaultdb import limits
 from vaultdb.api.http.models.headers import ConditionalHeaders, RequestHeaders
@@ -62,6 +62,8 @@ class Signature:
         if "body" in annotations:
             kind, body = get_args(annotations["body"]) or (annotations["body"], Body())
             self.body = replace(body, model=body.model or kind)
+        if get_origin(annotations.get("return")) is not Annotated:
+            raise TypeError(f"the view {view.__name__} must describe its reply, as in `-> Annotated[Fields, Model]`")
         _, reply = get_args(annotations["return"])
         self.reply = reply if isinstance(reply, Reply) else Reply(reply)
         parse = self.body.parse or partial(json_body.parse, self.body.model)

@@ -223,7 +223,8 @@ def validate(shape: type, members: Any) -> dict[str, Any]:
     try:
         return validate_fields(fields)
     except ValidationError as error:
-        first = error.errors()[0]
+        order: list[int | str] = [*fields, *shape.__annotations__]
+        first = min(error.errors(), key=lambda one: order.index(one["loc"][0]))
         raise BadRequest(f'the field "{first["loc"][0]}" {_reason(first)}').naming(field=first["loc"][0]) from None
 
 
