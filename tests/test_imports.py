@@ -70,7 +70,7 @@ ALLOWED: dict[str, set[str]] = {
     "files": {"client", "kv", "runtime.disks", *CLIENT},
     "cluster": {"client", "wire", "health", "supervisor", "consensus", *SHARED},
     # A restore writes the log and the database of stopped nodes, and a backup is verified by reading it as they would.
-    "maintenance": {"kv.commands", "client", "cluster", "supervisor", "consensus", "storage", *SHARED},
+    "maintenance": {"kv.commands", "client", "cluster", "health", "supervisor", "consensus", "storage", *SHARED},
     # A restore keeps the roles in the stored table of tokens.
     "maintenance.restored_tokens": {"api.auth.token_table", "api.auth.rights", "kv.store", "storage", *SHARED},
     "demo": {"cluster", "supervisor", "client", *SHARED},
