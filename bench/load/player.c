@@ -103,7 +103,7 @@ static double percentile_ms(int kind, double share) {
 static size_t http_answer(const char *text, size_t bytes, int *is_good) {
   const char *body = memmem(text, bytes, "\r\n\r\n", 4);
   if (body == NULL) return 0;
-  *is_good = !memcmp(text + 9, "200", 3);
+  *is_good = !memcmp(text + 9, "200", 3) || !memcmp(text + 9, "202", 3);
   for (const char *line = text; line < body; line = (char *)memchr(line, '\n', body + 4 - line) + 1)
     if (!strncasecmp(line, "content-length:", 15)) {
       size_t length = body + 4 - text + strtoul(line + 15, NULL, 10);
