@@ -103,10 +103,17 @@ def test_six_writes_in_flight_are_worth_a_wait(cluster: Cluster) -> None:
     assert in_turn(cluster, cluster.members, ONE) == [0, 0, 0, 0, 1]
 
 
-def test_queued_proposals_do_not_wait(cluster: Cluster) -> None:
+def test_a_queued_proposal_ends_the_wait(cluster: Cluster) -> None:
     """A single client can have many queued writes in flight, and would end up waiting for its own next writes."""
-    crowded(cluster)
-    assert in_turn(cluster, cluster.members, queued=True) == [1, 2, 3, 4, 5]
+    leader = crowded(cluster)
+    assert in_turn(cluster, [leader]) == [0]
+    assert in_turn(cluster, [leader], queued=True) == [1]
+
+
+def test_a_proposal_does_not_wait_behind_collected_writes(cluster: Cluster) -> None:
+    leader = crowded(cluster)
+    assert in_turn(cluster, [leader] * 2, queued=True) == [1, 1]
+    assert in_turn(cluster, [leader]) == [1]
 
 
 def test_large_proposals_do_not_wait(cluster: Cluster) -> None:

@@ -1,6 +1,7 @@
 """A deterministic simulation of a whole cluster in one thread, with the real driver and Raft core on every node.
 
     python -m tests.simulation --seeds 1000                   run many seeds on all cores
+    python -m tests.simulation --first 500000                 the same, with bursts of asynchronous writes
     python -m tests.simulation --first 1000000                the same, with read leases
     python -m tests.simulation --first 2000000                the same, with the real gateway, state machine and cache
     python -m tests.simulation --minutes 10                   run as many seeds as fit in the time
@@ -21,6 +22,7 @@ a time limit.
     changes             membership changes and leadership transfers
     observed, checkers  Raft's safety properties, checked at every step
     leases              the safety properties of read leases; read_leases.pml models them for Spin
+    queued_writes       bursts of asynchronous writes, and the checks of their order and delay
     read_path           all kinds of commands and reads at a lease holder, with the real code in place of the models
     liveness            the checks that the cluster recovers after the faults stop
     cluster, runner     running one seed; running many

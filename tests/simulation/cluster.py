@@ -31,6 +31,7 @@ from tests.simulation.nemesis import Nemesis
 from tests.simulation.network import Network
 from tests.simulation.node import Member
 from tests.simulation.plan import Plan
+from tests.simulation.queued_writes import send_bursts
 from tests.simulation.snapshots import Transfers
 from tests.simulation.world import World
 from vaultdb.config import ApiSettings, Config, NodeAddress, NodeConfig, RaftSettings
@@ -114,7 +115,7 @@ class Cluster:
         self.read_leases = ReadLeaseChecker(self.checks)
         self.network.on_sent = self._sent
         self.transfers = Transfers(self.world, self.members, lambda src, dst: (src, dst) not in self.network.blocked)
-        self.snapshots_installed = 0
+        self.snapshots_installed = self.writes_collected = 0
         for node in range(self.plan.nodes):
             self._add(self._config(None).node(node))
         for node in range(self.plan.nodes, self.plan.nodes + self.plan.spares):
@@ -167,6 +168,8 @@ class Cluster:
             self.members[node].start()
         for client in self.clients:
             client.begin()
+        if self.plan.queued_bursts:
+            send_bursts(self)
         self.nemesis.begin()
         self.administrator.begin()
         self.world.run_until(self.plan.safety_ms * NS_PER_MS)
@@ -237,6 +240,7 @@ class Cluster:
                     "terms_led": checks.elections.terms_led,
                     "entries": checks.commits.commit_index,
                     "commands": checks.ledger.commands,
+                    "writes_collected": self.writes_collected,
                     "due_entries": checks.times.empty_entries,
                     "expired": max(member.storage.state.expired for member in self.members.values()),
                     "reads_confirmed": checks.reads.confirmed,

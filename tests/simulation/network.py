@@ -243,7 +243,8 @@ class Network:
 class SimulatedPeers:
     """The driver's peer connections until the next crash. Each loop iteration sends at most one frame to each peer."""
 
-    def __init__(self, network: Network, me: Endpoint) -> None:
+    def __init__(self, network: Network, me: Endpoint, on_send: Callable[[NodeId, PeerItem], None]) -> None:
+        self._on_send = on_send
         self._network = network
         self._me = me
         self._outgoing: dict[NodeId, list[PeerItem]] = {}
@@ -275,6 +276,7 @@ class SimulatedPeers:
             self._network.connect_soon((me.id, peer))
 
     def send(self, peer: NodeId, item: PeerItem) -> None:
+        self._on_send(peer, item)
         if peer in self._me.connected:
             self._outgoing.setdefault(peer, []).append(item)
 

@@ -15,6 +15,7 @@ from tests.simulation.disk import Disk, SimulatedLog, SimulatedWriter
 from tests.simulation.network import SimulatedPeers
 from tests.simulation.observed import ObservedRaft
 from tests.simulation.pace import Pace
+from tests.simulation.queued_writes import QueuedWriteChecker
 from tests.simulation.snapshots import Snapshots
 from tests.simulation.storage import State, Storage, write_set
 from tests.simulation.world import CLOCK_PERMILLE_MAX, CLOCK_PERMILLE_MIN, NodeClock
@@ -141,14 +142,15 @@ class Member:
         config = self.cluster.limited(raft_config(node))
         self.raft = ObservedRaft(config, self.log.restored, self.log, random.Random(rng.getrandbits(64)))
         self.raft.watch(self.world, self.cluster.checks)
+        self._queued_writes = QueuedWriteChecker(self, self.api)
         self.driver = Driver(
             node,
             self.raft,
             self.log,  # type: ignore[arg-type]
             DriverInterfaces(
                 self.writer,
-                SimulatedPeers(self.cluster.network, self),
-                self.api,
+                SimulatedPeers(self.cluster.network, self, self._queued_writes.on_sent),
+                self._queued_writes,
                 StorageStream(self.storage.send, _STREAM_WINDOW_BYTES),
                 self.snapshots,
                 self.snapshots,
@@ -310,7 +312,9 @@ class Member:
         boot_ns = self.clock.now_ns()
         self.raft.time_was_read()
         yield 7
+        self._queued_writes.before_run()
         driver.run_once(now_ns, now_ns // NS_PER_MS, boot_ns)
+        self._queued_writes.after_run(boot_ns)
         self._turned()
 
     def _take_local(self, now_ns: int) -> None:

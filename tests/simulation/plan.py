@@ -7,6 +7,8 @@ from dataclasses import dataclass, replace
 
 from vaultdb import limits
 
+QUEUED_SEEDS = 500_000
+"""From this seed up to READ_LEASE_SEEDS, the load includes bursts of asynchronous writes."""
 READ_LEASE_SEEDS = 1_000_000
 """From this seed on, followers and learners ask for read leases."""
 READ_PATH_SEEDS = 2_000_000
@@ -75,6 +77,7 @@ class Plan:
     memory_bytes: int
     promotion_lag: int
     read_leases: bool = False
+    queued_bursts: bool = False
 
     @property
     def shares_leases(self) -> bool:
@@ -87,7 +90,7 @@ class Plan:
     def draw(rng: random.Random, seed: int = 0) -> Plan:
         plan = Plan._draw(rng)
         if seed < READ_LEASE_SEEDS:
-            return plan
+            return replace(plan, queued_bursts=seed >= QUEUED_SEEDS)
         # Only nearby nodes get a lease, and leases are so short that faults must be frequent and brief to hit one. Calm
         # runs have few faults apart from the ambushes, which then hit a healthy cluster.
         is_calm = rng.random() < 0.4

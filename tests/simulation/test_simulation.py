@@ -15,7 +15,7 @@ from tests.simulation.checkers import Violation
 from tests.simulation.cluster import Cluster
 from tests.simulation.elections import gaps_ms
 from tests.simulation.liveness import Liveness
-from tests.simulation.plan import READ_LEASE_SEEDS, READ_PATH_SEEDS
+from tests.simulation.plan import QUEUED_SEEDS, READ_LEASE_SEEDS, READ_PATH_SEEDS
 from tests.simulation.runner import Outcome, SimulationFailed, outcomes, quiet, run_seed
 from vaultdb.consensus.requests import group_commit
 from vaultdb.consensus.requests.group_commit import GroupCommit
@@ -93,6 +93,12 @@ def test_promises_hold_while_leaders_wait_for_more_proposals(monkeypatch: pytest
     for seed in range(1, 7):
         run_seed(seed)
     assert decisions[True] > 30
+
+
+@pytest.mark.parametrize(("first", "seeds"), [(1, 2), pytest.param(3, 16, marks=pytest.mark.long)])
+def test_collected_writes_keep_their_order_under_faults(first: int, seeds: int) -> None:
+    collected = sum(run_seed(QUEUED_SEEDS + seed).writes_collected for seed in range(first, first + seeds))
+    assert collected > 20 * seeds
 
 
 def test_every_node_reports_its_status() -> None:

@@ -42,7 +42,7 @@ from vaultdb.consensus.requests.lease import LeasePublisher
 from vaultdb.consensus.requests.log_time import LogTime, newest_command
 from vaultdb.consensus.requests.reads import PendingReads, ReadIndexService
 from vaultdb.consensus.requests.replies import ApiReplies
-from vaultdb.consensus.requests.router import ProposalRouter
+from vaultdb.consensus.requests.router import EntryTime, ProposalRouter
 from vaultdb.consensus.requests.time_of_day import TimeOfDay
 from vaultdb.consensus.requests.write_latency import WriteLatencies
 from vaultdb.consensus.retention import LogRetention
@@ -169,6 +169,7 @@ class Driver:
             self._disk_space,
             self._fitness,
             self_healing=node.config.cluster.self_healing,
+            before_transfer=self._append_collection,
         )
         self._archiver = archiving.ArchiverState(node.config.backup)
         self._retention = LogRetention(
@@ -384,6 +385,7 @@ class Driver:
         self._now_ns, self._now_boot_ns = now_ns, boot_ns
         self._log_time.update(boot_ns, wall_ms)
         self._wall_ms = wall_ms
+        self._router.drop_collection_if_deposed()
         self._disk_speed.update(now_ns, wall_ms, self._writer.busy_ms(now_ns))
         self._availability.update(now_ns)
         self._disk_space.update(now_ns)
@@ -423,7 +425,8 @@ class Driver:
             self._commit_notice_at_ns = None
         elif self._commit_notice_at_ns is None:
             self._commit_notice_at_ns = boot_ns + _COMMIT_NOTICE_DELAY_NS
-        due_ns = (self._router.group_commit.wakes_at_ns or self._log_time.due_ns()) if proposes else None
+        entry_due_ns = self._router.collects_until_ns or self._router.group_commit.wakes_at_ns
+        due_ns = (entry_due_ns or self._log_time.due_ns()) if proposes else None
         lease_end_ns = self._raft.clock_due_us() * NS_PER_US or None
         times_ns = (due_ns, lease_end_ns, self._commit_notice_at_ns, self._apply_pacer.wakes_at_ns(boot_ns))
         return min((time_ns for time_ns in times_ns if time_ns is not None), default=None)
@@ -457,8 +460,11 @@ class Driver:
         return self._disk_speed.slow_ms
 
     def may_stop(self, now_ns: int) -> bool:
-        """Return whether a stopping node may exit now. A leader must keep running until it has handed over."""
-        return self._handover.may_stop(now_ns)
+        """Return whether a stopping node may exit now. A leader must keep running until it has appended the
+        asynchronous writes that it has collected, and has handed over.
+        """
+        self._router.is_stopping = True
+        return self._router.collects_until_ns is None and self._handover.may_stop(now_ns)
 
     @property
     def is_waiting(self) -> bool:
@@ -582,6 +588,7 @@ class Driver:
         if leads:
             self._reconciler.update(now_ns, self._roster)
         if len(self._administration):
+            self._append_collection()  # A request may transfer the leadership, or remove this node.
             availability = self._availability
             view = LeadershipView(self._roster, leads, availability.reaches_leader, availability.unavailable_reason)
             self._administration.update(now_ns, view)
@@ -613,7 +620,7 @@ class Driver:
                 self._router.refuse_local(disk_space.refusal())
         elif disk_space.is_full or (leads_quorum and disk_space.lacks_quorum(self._raft.membership.voter_sets)):
             self._router.refuse(disk_space.refusal())
-        elif leads_quorum and not self._log_time.is_known:
+        elif leads_quorum and (not self._log_time.is_known or self._router.may_have_to_resend):
             self._router.hold()
         elif leads_quorum:
             return self._propose(boot_ns)
@@ -621,6 +628,7 @@ class Driver:
             self._router.forward(now_ns)
         else:
             self._router.wait()
+        self._append_collection()
         return False
 
     def _propose(self, boot_ns: int) -> bool:
@@ -632,21 +640,31 @@ class Driver:
         # If this node has only just been elected, the clock has not yet seen the entries that it got as a follower.
         if self._term_start[0] != self._raft.term:
             self._log_time.appended(self._raft.unwritten, self._raft.term, boot_ns)
-        if self._router.waits_for_more(boot_ns):
+        if self._router.collect(boot_ns) or self._router.waits_for_more(boot_ns):
             return True
-        stamp_ms, due_ns = self._log_time.now_ms(boot_ns), self._log_time.due_ns()
-        term = self._raft.term
-        behind_ms = self._time_of_day.behind_ms(self._admission.in_use, term, stamp_ms, self._wall_ms)
-        if self._router.propose(stamp_ms, behind_ms):
-            self._time_of_day.record(term, behind_ms)
+        term, time, due_ns = self._raft.term, self._entry_time(), self._log_time.due_ns()
+        if self._router.propose(time):
+            self._time_of_day.record(term, time.behind_ms)
             return True
         if due_ns is None or boot_ns < due_ns:
             return True
-        index = self._router.propose_empty(stamp_ms, behind_ms)
+        index = self._router.propose_empty(time)
         if index is not None:
-            self._time_of_day.record(term, behind_ms)
+            self._time_of_day.record(term, time.behind_ms)
             self._log_time.marked(index)
         return index is not None
+
+    def _append_collection(self) -> None:
+        """Append the collected asynchronous writes ahead of time, because this leader may be unable to do so later."""
+        if self._router.collects_until_ns is not None:
+            time = self._entry_time()
+            self._router.append_collection(time)
+            self._time_of_day.record(self._raft.term, time.behind_ms)
+
+    def _entry_time(self) -> EntryTime:
+        stamp_ms = self._log_time.now_ms(self._now_boot_ns)
+        behind_ms = self._time_of_day.behind_ms(self._admission.in_use, self._raft.term, stamp_ms, self._wall_ms)
+        return EntryTime(self._now_boot_ns, stamp_ms, behind_ms)
 
     # Periodic tasks and status.
 

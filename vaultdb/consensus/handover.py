@@ -51,10 +51,12 @@ class HandoverPolicy:
         fitness: LeaderFitness,
         *,
         self_healing: bool,
+        before_transfer: Callable[[], None],
     ) -> None:
         """With `self_healing`, a working leader also hands over if it has a slow disk, lossy links or frequent
-        restarts.
+        restarts. `before_transfer` is called before each attempt, while entries can still be appended.
         """
+        self._before_transfer = before_transfer
         self._raft = raft
         self._peers = peers
         self._append_latencies = append_latencies
@@ -180,6 +182,7 @@ class HandoverPolicy:
         self._next_ns = now_ns + _RETRY_NS
         if in_progress:
             return False
+        self._before_transfer()
         try:
             self._raft.transfer_leadership(target)
         except ChangeRefused as error:

@@ -163,19 +163,26 @@ class RaftNode:
 
     # Requests.
 
-    def propose(self, payloads: Sequence[bytes]) -> tuple[int, int]:
+    def has_room(self, size_bytes: int) -> bool:
+        """Return whether payloads of this size fit within `uncommitted_bytes_max`. Any size fits while nothing is
+        uncommitted.
+        """
+        waiting_bytes = self._log.uncommitted_bytes
+        return not waiting_bytes or waiting_bytes + size_bytes <= self._config.uncommitted_bytes_max
+
+    def propose(self, payloads: Sequence[bytes], *, is_admitted: bool = False) -> tuple[int, int]:
         """Append one COMMAND entry for each payload, and return (term, index of the first).
 
         If an entry of another term is committed at one of these indexes, that payload was lost. Raises NotLeader, or
-        Busy during a handover or if `uncommitted_bytes_max` would be exceeded. Any size is accepted while nothing is
-        uncommitted.
+        Busy during a handover or if there is no room. With `is_admitted`, the caller has checked `has_room` earlier
+        and has promised to append the payloads, so their size is not checked again.
         """
         protocol, log = self._protocol, self._log
         self._leading()
         self._refuse_while_transferring()
-        waiting_bytes = log.uncommitted_bytes
-        if waiting_bytes and waiting_bytes + sum(map(len, payloads)) > self._config.uncommitted_bytes_max:
-            raise Busy(f"{waiting_bytes} bytes wait for commit; the limit is {self._config.uncommitted_bytes_max}")
+        if not is_admitted and not self.has_room(sum(map(len, payloads))):
+            limit = self._config.uncommitted_bytes_max
+            raise Busy(f"{log.uncommitted_bytes} bytes wait for commit; the limit is {limit}")
         first, term = log.last_index + 1, protocol.term
         log.append([Entry(term, first + n, EntryKind.COMMAND, payload) for n, payload in enumerate(payloads)])
         return term, first

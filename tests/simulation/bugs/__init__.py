@@ -4,6 +4,26 @@ This shows that the checkers are able to fail. Each bug lists the number of seed
 expected failure message. The bugs are patched in at run time, so the production code contains no hooks for them.
 """
 
-from tests.simulation.bugs import lease_rules, log, log_time, members, proposals, read_leases, read_path, reads
+from tests.simulation.bugs import (
+    lease_rules,
+    log,
+    log_time,
+    members,
+    proposals,
+    queued_writes,
+    read_leases,
+    read_path,
+    reads,
+)
 
-__all__ = ["lease_rules", "log", "log_time", "members", "proposals", "read_leases", "read_path", "reads"]
+__all__ = [
+    "lease_rules",
+    "log",
+    "log_time",
+    "members",
+    "proposals",
+    "queued_writes",
+    "read_leases",
+    "read_path",
+    "reads",
+]

@@ -2,6 +2,7 @@
 
 router.py, proposals.py      proposing, forwarding and retrying writes
 group_commit.py              waiting for more proposals, so that they share an entry
+queued_writes.py             asynchronous writes, which are acknowledged first and then collected into an entry
 log_time.py, time_of_day.py  the timestamps in entries
 reads.py                     read indexes for linearizable and bounded reads
 lease.py                     the node's lease, with which the api serves linearizable reads by itself

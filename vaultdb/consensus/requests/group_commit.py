@@ -49,8 +49,8 @@ class ProposalGroup(NamedTuple):
     is_urgent: bool
     """Whether the proposals must be appended without waiting for more.
 
-    That is so if they total at least _ENOUGH_BYTES, or if they include an asynchronous (`queued`) write, which is
-    answered as soon as it is appended.
+    That is so if they total at least _ENOUGH_BYTES, or if they include an asynchronous (`queued`) write. Those have
+    their own time limit (queued_writes.py).
     """
 
 

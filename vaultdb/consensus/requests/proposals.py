@@ -13,9 +13,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from vaultdb import limits
 from vaultdb.errors import Busy
+from vaultdb.raft.messages import NodeId
 from vaultdb.runtime.clock import NS_PER_MS
 
 ProposalKey = tuple[int, int]
@@ -41,6 +43,21 @@ class PendingProposal:
     """Whether the time that the proposal waited for a leader has been recorded in the metrics (write_latency.py)."""
 
 
+class RoutedProposal(NamedTuple):
+    """A local or forwarded proposal that is about to be put into an entry."""
+
+    origin: NodeId
+    instance_id: int
+    batch: int
+    queued: bool
+    payload: bytes
+    term: int
+    """The term in which the proposing node sent the proposal.
+
+    The proposal may be appended only in this term, and a refusal must name this term.
+    """
+
+
 class ProposalTable:
     """The proposals of this node whose outcome is not known yet. A proposal is called parked while it waits to be sent
     to a leader.
@@ -54,6 +71,10 @@ class ProposalTable:
         self._all: dict[ProposalKey, PendingProposal] = {}
         self._parked: dict[ProposalKey, PendingProposal] = {}
         self._parked_bytes = 0
+        self._needs_sorting = False
+        """Whether an asynchronous write was parked again. It may have been acknowledged, so it must regain its place
+        ahead of newer proposals.
+        """
         self.resent_total = 0
 
     def __len__(self) -> int:
@@ -78,6 +99,9 @@ class ProposalTable:
 
         The list ends before it would exceed `bytes_max`, but has at least one proposal if any is waiting.
         """
+        if self._needs_sorting:
+            self._needs_sorting = False
+            self._parked = {key: proposal for key, proposal in self._all.items() if key in self._parked}
         batch: list[PendingProposal] = []
         size = 0
         for proposal in self._parked.values():
@@ -86,6 +110,10 @@ class ProposalTable:
                 break
             batch.append(proposal)
         return batch
+
+    def has_queued_before(self, term: int) -> bool:
+        """Return whether the outcome of an asynchronous write that was sent before `term` is still unknown."""
+        return any(proposal.queued and PARKED < proposal.term < term for proposal in self._all.values())
 
     def sent(self, proposals: Iterable[PendingProposal], term: int) -> None:
         """Mark `proposals` as sent to the leader of `term`.
@@ -145,6 +173,8 @@ class ProposalTable:
         return [proposal for proposal in expired if proposal.term == PARKED]
 
     def _park(self, proposal: PendingProposal) -> None:
+        if proposal.queued and proposal.term != PARKED:
+            self._needs_sorting = True
         proposal.term = PARKED
         self._parked[proposal.key] = proposal
         self._parked_bytes += len(proposal.payload)

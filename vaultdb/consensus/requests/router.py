@@ -23,7 +23,8 @@ from vaultdb.consensus.peers.format import (
     PeerItem,
 )
 from vaultdb.consensus.requests.group_commit import GroupCommit
-from vaultdb.consensus.requests.proposals import PendingProposal, ProposalTable
+from vaultdb.consensus.requests.proposals import PendingProposal, ProposalTable, RoutedProposal
+from vaultdb.consensus.requests.queued_writes import QueuedWrites
 from vaultdb.consensus.requests.replies import ApiReplies
 from vaultdb.consensus.requests.write_latency import WriteLatencies
 from vaultdb.errors import Busy, InsufficientStorage, Rejected, Unavailable
@@ -46,19 +47,14 @@ _REFUSALS: dict[int, Callable[[], Rejected]] = {
 }
 
 
-class RoutedProposal(NamedTuple):
-    """A local or forwarded proposal that is about to be put into an entry."""
+class EntryTime(NamedTuple):
+    """The time at which an entry is made."""
 
-    origin: NodeId
-    instance_id: int
-    batch: int
-    queued: bool
-    payload: bytes
-    term: int
-    """The term in which the proposing node sent the proposal.
-
-    The proposal may be appended only in this term, and a refusal must name this term.
-    """
+    boot_ns: int
+    stamp_ms: int
+    """The entry's timestamp (log_time.py)."""
+    behind_ms: int | None
+    """How far the timestamp is behind the wall clock, or None if the entry need not record this (time_of_day.py)."""
 
 
 class ProposalRouter:
@@ -85,8 +81,8 @@ class ProposalRouter:
         self._observed_index = raft.commit_index
         """The index up to which committed entries have been searched for this node's proposals."""
         self._observed_term = 0
-        self._queued_bytes: dict[int, int] = {}
-        """The bytes of asynchronous writes that are acknowledged but not committed yet, by the index of their entry."""
+        self._queued = QueuedWrites()
+        self.is_stopping = False
         self._pause = (0, 0)
         """A pair (term, time in ns). Until that time, no proposals are forwarded to the leader of that term."""
         self.entries_total = 0
@@ -98,6 +94,18 @@ class ProposalRouter:
     @property
     def resent_total(self) -> int:
         return self._proposals.resent_total
+
+    @property
+    def collects_until_ns(self) -> int | None:
+        """The time at which the collected asynchronous writes must be appended, or None if there are none."""
+        return self._queued.collects_until_ns if self._queued.collected else None
+
+    @property
+    def may_have_to_resend(self) -> bool:
+        """Whether an earlier leader may have lost asynchronous writes of this node. Newer proposals must then wait for
+        the first commit of the current term, or else the resent writes would overwrite them.
+        """
+        return self._observed_term < self._raft.term and self._proposals.has_queued_before(self._raft.term)
 
     # Input.
 
@@ -139,31 +147,64 @@ class ProposalRouter:
 
     # Routing. The driver chooses one of these actions in every iteration.
 
+    def collect(self, boot_ns: int) -> bool:
+        """Acknowledge and collect the waiting proposals, if they are all asynchronous and there is time and room for
+        them. Return whether a collection stays open, so that no entry is due. This node must lead a quorum.
+        """
+        queued = self._queued
+        if boot_ns >= queued.collects_until_ns:
+            return False
+        local = self._proposals.parked(limits.ENTRY_BATCH_BYTES)
+        waiting = [*self._routed(local), *self._forwarded]
+        if any(not one.queued or self._is_outdated(one) for one in waiting):
+            return False
+        size = self._proposals.parked_bytes + sum(len(one.payload) for one in self._forwarded)
+        total = queued.collected_bytes + size
+        if size > self._queue_room_bytes() or total > limits.ENTRY_BATCH_BYTES or not self._raft.has_room(total):
+            return False
+        for proposal in waiting:
+            queued.collect(proposal)
+            self._acknowledge(proposal, accepted=True)
+        self._forwarded.clear()
+        self._sent(local)
+        return bool(queued.collected)
+
+    def append_collection(self, time: EntryTime) -> None:
+        """Append the collected writes, if there are any, even if this leader can accept no new writes."""
+        if self._queued.collected:
+            self._append([], time)
+
+    def drop_collection_if_deposed(self) -> None:
+        """Drop the collected writes if this node no longer leads their term. Their origins will resend them."""
+        collected = self._queued.collected
+        if collected and (self._raft.role is not Role.LEADER or self._is_outdated(collected[0])):
+            self._queued.clear_collection()
+
     def waits_for_more(self, boot_ns: int) -> bool:
         """Return whether this leader should wait for more proposals, so that they share an entry."""
         proposals = [(self._id, one.queued, one.payload) for one in self._proposals.parked(limits.ENTRY_BATCH_BYTES)]
-        proposals += [(one.origin, one.queued, one.payload) for one in self._forwarded]
+        proposals += [(one.origin, one.queued, one.payload) for one in (*self._queued.collected, *self._forwarded)]
         return self.group_commit.waits(proposals, self._raft.commit_index, boot_ns)
 
-    def propose(self, stamp_ms: int, behind_ms: int | None = None) -> bool:
-        """Append all waiting proposals to the log, and return whether an entry was made. This node must lead a quorum.
+    def propose(self, time: EntryTime) -> bool:
+        """Append the collected writes and then all waiting proposals to the log, and return whether an entry was made.
 
-        `stamp_ms` is the timestamp of the entries. `behind_ms` is how far that is behind the wall clock, or None if the
-        entries need not record this (time_of_day.py).
+        This node must lead a quorum.
         """
         entries_before = self.entries_total
         self._refuse_outdated()
         while self._forwarded or self._proposals.parked(1):
-            if not self._propose_entry(stamp_ms, behind_ms):
+            if not self._propose_entry(time):
                 break
             self._refuse_outdated()
+        self.append_collection(time)
         self._refuse_forwarded(REFUSED_LEADER)
         return self.entries_total > entries_before
 
-    def propose_empty(self, stamp_ms: int, behind_ms: int | None = None) -> int | None:
+    def propose_empty(self, time: EntryTime) -> int | None:
         """Append an empty entry, to advance the state machine's time. Return its index, or None if the core is busy."""
         try:
-            index = self._raft.propose([_entry(stamp_ms, [], behind_ms)])[1]
+            index = self._raft.propose([_entry(time, [])])[1]
         except Busy:
             return None
         self.entries_total += 1
@@ -195,13 +236,12 @@ class ProposalRouter:
         """Forward all waiting proposals to the connected leader, unless it has just said that it cannot take any."""
         self._refuse_forwarded(REFUSED_LEADER)
         term, until_ns = self._pause
-        if self._raft.term == term and now_ns < until_ns:
+        if (self._raft.term == term and now_ns < until_ns) or self.may_have_to_resend:
             return
         while batch := self._proposals.parked(limits.ENTRY_BATCH_BYTES):
             proposals = [(*proposal.key, proposal.queued, proposal.payload) for proposal in batch]
             self._peers.send(self._raft.leader, Forward(self._raft.term, proposals))
-            self._proposals.sent(batch, self._raft.term)
-            self._write_latencies.sent(batch)
+            self._sent(batch)
 
     def wait(self) -> None:
         """Keep this node's own proposals waiting, because it can reach no leader. Refuse the proposals that followers
@@ -209,52 +249,68 @@ class ProposalRouter:
         """
         self._refuse_forwarded(REFUSED_LEADER)
 
-    def _propose_entry(self, stamp_ms: int, behind_ms: int | None) -> bool:
-        """Append one entry with up to ENTRY_BATCH_BYTES of proposals. If the core is busy, refuse them and return
-        False.
-        """
+    def _propose_entry(self, time: EntryTime) -> bool:
+        """Append up to ENTRY_BATCH_BYTES of waiting proposals. If the core is busy, refuse them and return False."""
         local = self._proposals.parked(limits.ENTRY_BATCH_BYTES)
-        routed = [RoutedProposal(self._id, *p.key, p.queued, p.payload, self._raft.term) for p in local]
+        routed = self._routed(local)
         size = sum(len(proposal.payload) for proposal in local)
         while self._forwarded:
-            size += len(self._forwarded[0].payload)
-            if routed and size > limits.ENTRY_BATCH_BYTES:
+            next_size = size + len(self._forwarded[0].payload)
+            if routed and next_size > limits.ENTRY_BATCH_BYTES:
                 break
+            size = next_size
             routed.append(self._forwarded.popleft())
             self._refuse_outdated()
-        entry = _entry(stamp_ms, [(t.origin, t.instance_id, t.batch, t.payload) for t in routed], behind_ms)
+        if self._queued.collected_bytes + size > limits.ENTRY_BATCH_BYTES:
+            self.append_collection(time)
         try:
-            term, index = self._raft.propose([entry])
+            self._append(routed, time)
         except Busy as error:
             self._forwarded.extendleft(reversed(routed[len(local) :]))
             self._refuse_forwarded(REFUSED_BUSY)
             self._refuse(local, error)
             return False
+        self._sent(local)
+        return True
+
+    def _append(self, new: list[RoutedProposal], time: EntryTime) -> None:
+        """Append one entry with the collected writes, followed by `new`. Raises Busy, but never if `new` is empty."""
+        routed = self._queued.collected + new
+        _, index = self._raft.propose([_entry(time, routed)], is_admitted=not new)
         self.entries_total += 1
         self.group_commit.proposed([(one.origin, one.queued, one.payload) for one in routed], index)
         for origin in {proposal.origin for proposal in routed} - {self._id}:
             self._raft.await_commit(origin)
-        self._proposals.sent(local, term)
-        self._write_latencies.sent(local)
         self._write_latencies.proposed(index, (proposal.payload for proposal in routed))
-        self._acknowledge_queued(routed, index)
-        return True
+        room_bytes, acknowledged_bytes = self._queue_room_bytes(), 0
+        for proposal in new:
+            if proposal.queued:
+                has_room = acknowledged_bytes + len(proposal.payload) <= room_bytes
+                acknowledged_bytes += len(proposal.payload) if has_room else 0
+                self._acknowledge(proposal, accepted=has_room)
+        self._queued.appended(index, acknowledged_bytes, time.boot_ns)
 
-    def _acknowledge_queued(self, routed: list[RoutedProposal], index: int) -> None:
-        """Tell the nodes that proposed asynchronous (`queued`) writes whether the leader's queue had room for them."""
-        held = sum(self._queued_bytes.values())
-        for origin, instance_id, batch, queued, payload, term in routed:
-            if not queued:
-                continue
-            has_room = held + len(payload) <= limits.QUEUED_BYTES_MAX
-            if has_room:
-                held += len(payload)
-                self._queued_bytes[index] = self._queued_bytes.get(index, 0) + len(payload)
-            if origin == self._id:
-                self._replies.send([ipc.QUEUED, instance_id, batch, has_room])
-            else:
-                verdict = TAKEN_QUEUED if has_room else TAKEN_SYNC
-                self._peers.send(origin, ForwardAnswer(term, [(instance_id, batch, verdict)]))
+    def _queue_room_bytes(self) -> int:
+        """Return the size of the writes that may still be acknowledged before their commit.
+
+        It is 0 on a leader that is stopping or is losing its vote, because that may be gone before the commit.
+        """
+        is_leaving = self.is_stopping or self._id not in self._raft.membership.voters
+        return 0 if is_leaving else self._queued.room_bytes
+
+    def _acknowledge(self, proposal: RoutedProposal, *, accepted: bool) -> None:
+        """Tell the origin of an asynchronous write that it is queued, or else that it must wait for the commit."""
+        if proposal.origin == self._id:
+            self._replies.send([ipc.QUEUED, proposal.instance_id, proposal.batch, accepted])
+        else:
+            self._send_verdict(proposal, TAKEN_QUEUED if accepted else TAKEN_SYNC)
+
+    def _routed(self, local: list[PendingProposal]) -> list[RoutedProposal]:
+        return [RoutedProposal(self._id, *p.key, p.queued, p.payload, self._raft.term) for p in local]
+
+    def _sent(self, local: list[PendingProposal]) -> None:
+        self._proposals.sent(local, self._raft.term)
+        self._write_latencies.sent(local)
 
     def _refuse_outdated(self) -> None:
         """Refuse the forwarded proposals at the head of the queue that were not sent in the current term.
@@ -283,7 +339,7 @@ class ProposalRouter:
     # Outcomes.
 
     def leadership_changed(self) -> None:
-        self._queued_bytes.clear()
+        self._queued.leadership_changed()
         self.group_commit.leadership_changed()
 
     def committed(self, commit_index: int, entries: Callable[[int, int], list[Entry]], now_ns: int) -> bool:
@@ -292,7 +348,7 @@ class ProposalRouter:
         An entry of a new term shows that the proposals of earlier terms which have not appeared are lost, and these are
         sent again. `entries(first, bytes_max)` reads the entries.
         """
-        if not len(self._proposals) and not self._queued_bytes:
+        if not len(self._proposals) and not self._queued.awaits_commit:
             self._observed_index = max(self._observed_index, commit_index)
             return False
         has_local = False
@@ -306,7 +362,7 @@ class ProposalRouter:
                         if origin == self._id:
                             self._proposals.remove((instance_id, batch))
                             has_local = True
-                self._queued_bytes.pop(entry.index, None)
+                self._queued.committed(entry.index)
                 self._observed_index = entry.index
         return has_local
 
@@ -331,5 +387,7 @@ class ProposalRouter:
             self._replies.refuse(*proposal.key, Unavailable(unavailable_reason()))
 
 
-def _entry(stamp_ms: int, proposals: list[tuple[int, int, int, bytes]], behind_ms: int | None) -> bytes:
+def _entry(time: EntryTime, routed: list[RoutedProposal]) -> bytes:
+    _, stamp_ms, behind_ms = time
+    proposals = [(one.origin, one.instance_id, one.batch, one.payload) for one in routed]
     return pack([stamp_ms, proposals] if behind_ms is None else [stamp_ms, proposals, behind_ms])
