@@ -105,7 +105,7 @@ def test_a_collected_write_outlives_the_deadline_of_its_request(cluster: Cluster
 
 
 def test_collected_and_uncommitted_writes_share_one_limit(leader: Member, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "QUEUED_BYTES_MAX", 2 * len(PAYLOAD))
+    monkeypatch.setattr(limits, "QUEUED_BYTES_MAX", 2 * len(PAYLOAD) + 1)
     pause_disks(leader.cluster)
     assert [queue(leader, batch) for batch in (3, 4, 5)] == [True, False, False]
     pause_disks(leader.cluster, paused=False)

@@ -152,7 +152,7 @@ class ProposalRouter:
         them. Return whether a collection stays open, so that no entry is due. This node must lead a quorum.
         """
         queued = self._queued
-        if boot_ns >= queued.collects_until_ns:
+        if boot_ns >= queued.collects_until_ns or not (room_bytes := self._queue_room_bytes()):
             return False
         local = self._proposals.parked(limits.ENTRY_BATCH_BYTES)
         waiting = [*self._routed(local), *self._forwarded]
@@ -160,7 +160,7 @@ class ProposalRouter:
             return False
         size = self._proposals.parked_bytes + sum(len(one.payload) for one in self._forwarded)
         total = queued.collected_bytes + size
-        if size > self._queue_room_bytes() or total > limits.ENTRY_BATCH_BYTES or not self._raft.has_room(total):
+        if size > room_bytes or total > limits.ENTRY_BATCH_BYTES or not self._raft.has_room(total):
             return False
         for proposal in waiting:
             queued.collect(proposal)
