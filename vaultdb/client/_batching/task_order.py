@@ -10,14 +10,16 @@ value before the program changes it. The write methods use `starts_when_called` 
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import sys
 import types
 from collections.abc import Callable, Coroutine, Generator
 from functools import wraps
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 from weakref import WeakKeyDictionary
+
+if TYPE_CHECKING:
+    import asyncio
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
@@ -37,6 +39,8 @@ def _add_calls(task: asyncio.Task[Any] | None, count: int) -> int:
 
 
 def _current_task() -> asyncio.Task[Any] | None:
+    import asyncio  # Programs with a blocking client do not load it.
+
     try:
         return asyncio.current_task()
     except RuntimeError:  # No loop is running, as in `asyncio.run(client.put(…))`.

@@ -1,9 +1,10 @@
-"""Helpers for asyncio: per-loop state, background tasks, and failing a future."""
+"""Helpers for asyncio: per-loop state, background tasks, waiting, and failing a future."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
 from vaultdb.errors import VaultError
@@ -36,6 +37,22 @@ class LoopLocal(Generic[T]):
     def pop(self) -> T | None:
         """Remove and return the object for the running loop, or None if there is none."""
         return self._all.pop(asyncio.get_running_loop(), None)
+
+
+class LoopEvent:
+    """An asyncio event that any thread can set, and whose `wait` has a timeout."""
+
+    def __init__(self) -> None:
+        self._loop, self._event = asyncio.get_running_loop(), asyncio.Event()
+
+    def set(self) -> None:
+        with suppress(RuntimeError):  # The loop is closed.
+            self._loop.call_soon_threadsafe(self._event.set)
+
+    async def wait(self, timeout_s: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self._event.wait()
 
 
 def start(coroutine: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:

@@ -170,17 +170,19 @@ class RequestExecutor:
             return result if type(result) is NodeReply else NodeReply(result, self.revision)
         return (yield from self.write_order().run(request, timeout_s, partial(self.write, request, once=once)))
 
-    def write(self, request: WriteRequest, timeout_s: float, *, once: bool = True) -> Steps[NodeReply]:
+    def write(
+        self, request: WriteRequest, timeout_s: float, *, once: bool = True, is_wanted: Callable[[], bool] | None = None
+    ) -> Steps[NodeReply]:
         """Execute a write now. Raises Undecided if the timeout expires and the write may have happened. After any other
         error, it has not happened.
 
-        With `once=False` the write gets no WriteId, so it is not retried if it may have happened.
+        With `once=False` the write gets no WriteId, so it is not retried if it may have happened. `is_wanted` is called
+        before each attempt. If it returns false, the write ends as if it had timed out.
         """
-        budget = RetryBudget(self, timeout_s)
+        budget = RetryBudget(self, timeout_s, is_wanted)
         sessions = self._process_state().sessions
         if not once:
-            while fence := sessions.needed_fence(request, None):
-                yield from self._fence(sessions, *fence, budget)
+            yield from self.fence(request, timeout_s)
             budget.use_longest_attempts()  # an attempt that times out ends the call
             return (yield from self._send_with_retries(request, None, budget, is_final=True))
         count = _sequence_count(request)
@@ -241,6 +243,12 @@ class RequestExecutor:
                         break
                     self.nodes.failed(node, self.now_ns(), now_ns)
 
+    def fence(self, request: WriteRequest, timeout_s: float) -> Steps[None]:
+        """Ensure that no abandoned write to the keys of `request` can still take effect. Raises Rejected."""
+        sessions, budget = self._process_state().sessions, RetryBudget(self, timeout_s)
+        while fence := sessions.needed_fence(request, None):
+            yield from self._fence(sessions, *fence, budget)
+
     def _fence(self, sessions: SessionPool, session: str, lowest: int, budget: RetryBudget) -> Steps[None]:
         """Make the nodes refuse all delayed writes of the session with numbers below `lowest`. Raises Rejected."""
         message = "it was not sent, because an earlier write with an unknown outcome could still overwrite it"
@@ -285,6 +293,10 @@ class RequestExecutor:
         budget.node = None
         calls_before = _spill_threshold(request, write_id)
         while True:
+            if budget.is_wanted is not None and not budget.is_wanted():
+                if unknown is not None and write_id is not None:
+                    raise undecided(unknown, node_error)
+                raise node_error or Unavailable("no node has accepted the write in time")
             order = router.order(request, started_ns)
             node = budget.node = self.nodes.choose(started_ns, budget.node, spill_at=calls_before, order=order)
             node.in_flight.add(budget)
@@ -388,9 +400,13 @@ def _sequence_count(request: WriteRequest) -> int:
 class RetryBudget:
     """Tracks the deadline of one call, and the growing timeouts and backoffs of its attempts."""
 
-    __slots__ = ("_attempt_s", "_backoff_s", "_executor", "_started_ns", "deadline_ns", "node")
+    __slots__ = ("_attempt_s", "_backoff_s", "_executor", "_started_ns", "deadline_ns", "is_wanted", "node")
 
-    def __init__(self, executor: RequestExecutor, timeout_s: float) -> None:
+    def __init__(
+        self, executor: RequestExecutor, timeout_s: float, is_wanted: Callable[[], bool] | None = None
+    ) -> None:
+        self.is_wanted = is_wanted
+        """If set, returns whether another attempt may begin. Unlike the deadline, it never cuts an attempt short."""
         self.node: NodeEndpoint | None = None
         """The node of the latest attempt."""
         self._executor = executor
