@@ -39,6 +39,11 @@ GROUPS = {
         "ycsb": Benchmark(
             "perf.ycsb.main", "YCSB workloads, compared with etcd and Redis or a commit", (*_OTHER_STORES, *_COMPILER)
         ),
+        "h2load": Benchmark(
+            "perf.ycsb.h2load",
+            "checks the load generator of ycsb against h2load",
+            ("h2load:nghttp2-client", "etcd:etcd-server", *_COMPILER),
+        ),
         "local-reads": Benchmark(
             "perf.local_reads", "reads under read leases, and the cost of a holder's failure", _COMPILER
         ),

@@ -84,6 +84,14 @@ def http_request(method: str, path: str, body: str = "") -> bytes:
     return f"{method} {path} HTTP/1.1\r\nHost: localhost\r\n{length}\r\n{body}".encode()
 
 
+def booking(fill: int) -> TapeRequest:
+    """Return an HTTP transaction that records a new fill and adds it to a position, within limits."""
+    key, quantity = f"fill/{fill}", 100 if fill % 2 else -100
+    increment = {"increment": "position/AAPL", "by": quantity, "min": -(10**9), "max": 10**9}
+    txn = {"compare": [{"key": key, "exists": False}], "then": [{"put": key, "value": str(quantity)}, increment]}
+    return TapeRequest(KINDS.index(UPDATE), http_request("POST", "/txn", json.dumps(txn)), b'"succeeded": true')
+
+
 class HttpDialect:
     """Encodes requests for VaultDB's HTTP API."""
 

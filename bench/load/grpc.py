@@ -23,12 +23,20 @@ def call(method: str, message: bytes) -> bytes:
 
     Raises ValueError if the message does not fit in one frame.
     """
-    return _headers(method) + _frame(_DATA, _END_STREAM, struct.pack(">?I", False, len(message)) + message)
+    return _headers(method) + _frame(_DATA, _END_STREAM, body(message))
+
+
+def body(message: bytes) -> bytes:
+    """Return the HTTP body of a call."""
+    return struct.pack(">?I", False, len(message)) + message
 
 
 @cache
 def _headers(method: str) -> bytes:
-    """Return the HEADERS frame. Its fields are literals without Huffman coding (RFC 7541, section 6.2.2)."""
+    """Return the HEADERS frame. Its fields are literals that the server adds to its table (RFC 7541, section 6.2.1).
+
+    player.c refers to them by index in later calls, and relies on their number.
+    """
     fields = {
         ":method": "POST",
         ":scheme": "http",
@@ -37,7 +45,7 @@ def _headers(method: str) -> bytes:
         "content-type": "application/grpc",
         "te": "trailers",
     }
-    block = (b"\0%c%b%c%b" % (len(name), name.encode(), len(text), text.encode()) for name, text in fields.items())
+    block = (b"\x40%c%b%c%b" % (len(name), name.encode(), len(text), text.encode()) for name, text in fields.items())
     return _frame(_HEADERS, _END_HEADERS, b"".join(block))
 
 

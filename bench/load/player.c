@@ -11,9 +11,10 @@
 // If RATE is not 0, that many requests are due per second, on one connection after the other. Latency is then measured
 // from the time at which a request was due, so it includes any wait for the connection's previous request.
 //
-// For gRPC, a request consists of the HTTP/2 frames of one call, and this program fills in their stream id. As with the
-// other protocols, a request costs one send. Replies are not decoded, and the server's pings are not acknowledged: it
-// would send a new one with nearly every reply, to estimate a window that these small requests do not need.
+// For gRPC, a request consists of the HTTP/2 frames of one call, and this program fills in their stream id. Like etcd's
+// own client, it opens one socket per port, multiplexes the CONNECTIONS on these, compresses repeated headers, and sends
+// the calls that are ready together. Replies are not decoded, and the server's pings are not acknowledged: it would
+// send a new one with nearly every reply, to estimate a window that these small requests do not need.
 //
 // The output is a series of records, each a request number, a length and that many bytes. They are samples of the
 // replies, except the last one, which has the number RESULT. It is JSON with the number of all replies, the seconds that
@@ -39,6 +40,9 @@
 enum { KINDS = 8, STEPS = 64 * 64, ANSWER_MAX = 1 << 20, SILENCE_MS = 120000, SAMPLED = 251, CONNECTIONS_MAX = 1000 };
 // HTTP/2: the size of a frame's header, the types of frames, and a flag.
 enum { FRAME_HEAD = 9, DATA = 0, HEADERS = 1, RST_STREAM = 3, GOAWAY = 7, END_STREAM = 1 };
+// HPACK: the number of fields that grpc.py puts in a header block, the first index of the dynamic table, and the number
+// of blocks that fit in that table.
+enum { FIELDS = 6, DYNAMIC_INDEX = 62, BLOCKS_MAX = 8 };
 static const uint32_t RESULT = 0xffffffff;
 
 typedef struct {
@@ -47,11 +51,21 @@ typedef struct {
   uint16_t is_part; // the operation ends with the next request, which is sent when this one is answered
 } Entry;
 
+// A socket that carries the gRPC calls of several Connections.
 typedef struct {
   int socket;
+  uint32_t calls, block_count;
+  const char *blocks[BLOCKS_MAX]; // the HEADERS frames whose fields are in the server's table, oldest first
+  size_t in_bytes, out_bytes;
+  char in[ANSWER_MAX], out[1 << 16];
+} Channel;
+
+typedef struct {
+  int socket;
+  Channel *channel;          // replaces the socket for gRPC
   uint32_t first, end, next; // its part of the requests, and the next one to send
   uint32_t open, sent;       // the number of requests in flight, and the first request of the last batch
-  uint32_t calls;            // the number of gRPC calls so far
+  uint32_t stream;           // the stream id of its gRPC call, in network byte order
   int is_done;
   uint64_t begun_ns, due_ns; // when the requests in flight began, and when the next one is due if there is a RATE
   char *answer;
@@ -61,7 +75,10 @@ typedef struct {
 static const Entry *entries;
 static const char *requests;
 static size_t (*parse_answer)(const char *text, size_t bytes, int *is_good);
-static uint32_t pipeline, busy;
+static Connection clients[CONNECTIONS_MAX];
+static Channel *channels; // client N uses channel N % channel_count
+static uint32_t connections, channel_count, pipeline, busy;
+static uint64_t begun_ns;  // when the warm-up ends
 static uint64_t end_ns;    // when the run ends, or UINT64_MAX if each request is sent once
 static uint64_t period_ns; // the time between the requests of one connection, or 0 without a RATE
 static uint64_t counts[KINDS], steps[KINDS][STEPS], answered, failed;
@@ -137,23 +154,50 @@ static size_t grpc_answer(const char *text, size_t bytes, int *is_good) {
   for (size_t at = 0; at + FRAME_HEAD <= bytes;) {
     char type = text[at + 3], flags = text[at + 4];
     if ((at += frame_bytes(text + at)) > bytes) break;
-    // A server that replies before it has seen the end of a call then resets that stream, with the code NO_ERROR.
-    if (type == RST_STREAM && !memcmp(text + at - 4, "\0\0\0\0", 4)) continue;
     has_message |= type == DATA;
     *is_good = has_message && type == HEADERS;
-    if (type == RST_STREAM || type == GOAWAY || (type == HEADERS && flags & END_STREAM)) return at;
+    if (type == RST_STREAM || (type == HEADERS && flags & END_STREAM)) return at;
   }
   return 0;
 }
 
-// Returns a copy of the frames of a gRPC call, on the connection's next stream.
-static const char *on_next_stream(Connection *client, const char *frames, size_t bytes) {
-  static char copy[1 << 16];
-  if (bytes > sizeof copy) fail("a call has more than %zu bytes", sizeof copy);
-  uint32_t stream = htonl(2 * client->calls++ + 1);
-  memcpy(copy, frames, bytes);
-  for (size_t at = 0; at < bytes; at += frame_bytes(copy + at)) memcpy(copy + at + 5, &stream, sizeof stream);
-  return copy;
+static void send_all(int socket, const char *text, size_t bytes) {
+  if (send(socket, text, bytes, MSG_NOSIGNAL) != (ssize_t)bytes) fail("a request could not be sent: %m");
+}
+
+static void flush(Channel *channel) {
+  if (channel->out_bytes) send_all(channel->socket, channel->out, channel->out_bytes);
+  channel->out_bytes = 0;
+}
+
+// Copies a HEADERS frame to `out`. If the channel has sent the same frame before, indexes replace its fields.
+static void compress_headers(Channel *channel, const char *frame, char *out) {
+  size_t bytes = frame_bytes(frame);
+  memcpy(out, frame, bytes);
+  for (uint32_t block = 0; block < channel->block_count; block++)
+    if (frame_bytes(channel->blocks[block]) == bytes && !memcmp(channel->blocks[block], frame, bytes)) {
+      memcpy(out, (char[]){0, 0, FIELDS}, 3);
+      for (int field = 0; field < FIELDS; field++)
+        out[FRAME_HEAD + field] = 0x80 | (DYNAMIC_INDEX + (channel->block_count - block) * FIELDS - 1 - field);
+      return;
+    }
+  if (channel->block_count == BLOCKS_MAX) fail("the calls have more than %d different methods", BLOCKS_MAX);
+  channel->blocks[channel->block_count++] = frame;
+}
+
+// Buffers the frames of a gRPC call, on the next stream of the client's channel.
+static void queue_call(Connection *client, const char *frames, size_t bytes) {
+  Channel *channel = client->channel;
+  if (bytes > sizeof channel->out) fail("a call has more than %zu bytes", sizeof channel->out);
+  if (channel->out_bytes + bytes > sizeof channel->out) flush(channel);
+  client->stream = htonl(2 * channel->calls++ + 1);
+  for (const char *frame = frames; frame < frames + bytes; frame += frame_bytes(frame)) {
+    char *out = channel->out + channel->out_bytes;
+    if (frame[3] == HEADERS) compress_headers(channel, frame, out);
+    else memcpy(out, frame, frame_bytes(frame));
+    memcpy(out + 5, &client->stream, sizeof client->stream);
+    channel->out_bytes += frame_bytes(out);
+  }
 }
 
 static void show(uint32_t number, const char *text, uint32_t bytes) {
@@ -170,8 +214,8 @@ static void send_batch(Connection *client) {
   size_t bytes = entries[client->next].at - entries[client->sent].at;
   if (client->sent == client->first || !entries[client->sent - 1].is_part) client->begun_ns = now_ns();
   const char *text = requests + entries[client->sent].at;
-  if (parse_answer == grpc_answer) text = on_next_stream(client, text, bytes);
-  if (send(client->socket, text, bytes, MSG_NOSIGNAL) != (ssize_t)bytes) fail("a request could not be sent: %m");
+  if (client->channel) queue_call(client, text, bytes);
+  else send_all(client->socket, text, bytes);
 }
 
 // Sends the next batch if the connection is idle and the batch is due, or notes that the connection is done.
@@ -188,11 +232,17 @@ static void advance(Connection *client, uint64_t at_ns) {
   }
 }
 
-static void receive(Connection *client, int is_counted) {
-  ssize_t got = recv(client->socket, client->answer + client->bytes, ANSWER_MAX - client->bytes, 0);
+static void receive(int socket, char *buffer, size_t *bytes) {
+  ssize_t got = recv(socket, buffer + *bytes, ANSWER_MAX - *bytes, 0);
   if (got <= 0) fail("the server has closed the connection, or answers with more than %d bytes", ANSWER_MAX);
-  client->bytes += got;
-  uint64_t took_ns = now_ns() - client->begun_ns;
+  *bytes += got;
+}
+
+// Counts the complete replies that a client has received, and sends its next requests.
+static void handle_answers(Connection *client) {
+  uint64_t at_ns = now_ns(), took_ns = at_ns - client->begun_ns;
+  // With a RATE, every request that was due in the measured time counts, however late its reply is.
+  int is_counted = period_ns ? client->begun_ns >= begun_ns : at_ns >= begun_ns && at_ns < end_ns;
   size_t done = 0, length;
   int is_good;
   while (client->open && done < client->bytes) {
@@ -211,6 +261,24 @@ static void receive(Connection *client, int is_counted) {
     done += length;
   }
   memmove(client->answer, client->answer + done, client->bytes -= done);
+  advance(client, at_ns);
+}
+
+// Passes each complete frame to the client whose call it belongs to. Other frames are skipped.
+static void demultiplex(Channel *channel) {
+  const char *frame = channel->in, *stop = frame + channel->in_bytes;
+  for (size_t bytes; frame + FRAME_HEAD <= stop && frame + (bytes = frame_bytes(frame)) <= stop; frame += bytes) {
+    if (frame[3] == GOAWAY) fail("the server has closed the connection");
+    for (uint32_t number = channel - channels; number < connections; number += channel_count) {
+      Connection *client = &clients[number];
+      if (!client->open || memcmp(frame + 5, &client->stream, sizeof client->stream)) continue;
+      if (client->bytes + bytes > ANSWER_MAX) fail("the server answers with more than %d bytes", ANSWER_MAX);
+      memcpy(client->answer + client->bytes, frame, bytes);
+      client->bytes += bytes;
+      handle_answers(client);
+    }
+  }
+  memmove(channel->in, frame, channel->in_bytes = stop - frame);
 }
 
 // Begins HTTP/2 with the largest windows, so that no reply waits for a WINDOW_UPDATE.
@@ -219,7 +287,7 @@ static void greet_http2(int socket, int port) {
                                 "\0\0\6\4\0\0\0\0\0\0\4\x7f\xff\xff\xff" // SETTINGS: the window of each stream
                                 "\0\0\4\10\0\0\0\0\0\x7f\xff\0\0";       // WINDOW_UPDATE: that of the connection
   static const char acknowledgement[] = "\0\0\0\4\1\0\0\0\0";
-  char first; // of the server's SETTINGS, which grpc_answer skips later
+  char first; // of the server's SETTINGS, which demultiplex skips later
   if (send(socket, preface, sizeof preface - 1, MSG_NOSIGNAL) < 0 || recv(socket, &first, 1, MSG_PEEK) < 1 || first ||
       send(socket, acknowledgement, FRAME_HEAD, MSG_NOSIGNAL) < 0)
     fail("port %d does not speak HTTP/2", port);
@@ -262,15 +330,16 @@ static int start_timer(int poll, uint64_t start_ns, uint64_t interval_ns) {
 }
 
 int main(int argc, char **argv) {
-  static Connection clients[CONNECTIONS_MAX];
   if (argc < 10) fail("usage: player FILE http|grpc|redis CONNECTIONS PIPELINE RATE GREETING SECONDS BEGIN PORT...");
-  uint32_t count, connections = atoi(argv[3]);
+  uint32_t count, ports = argc - 9;
+  connections = atoi(argv[3]);
   double rate = atof(argv[5]), seconds = atof(argv[7]), begin = atof(argv[8]);
   open_requests(argv[1], &count);
   parse_answer = !strcmp(argv[2], "http") ? http_answer : !strcmp(argv[2], "grpc") ? grpc_answer : redis_answer;
   pipeline = atoi(argv[4]);
   if (connections < 1 || connections > CONNECTIONS_MAX || pipeline < 1 || count < connections) fail("too few or too many");
   if (pipeline > 1 && (rate || parse_answer == grpc_answer)) fail("a PIPELINE is not possible with a RATE or with gRPC");
+  if (parse_answer == grpc_answer) channels = calloc(channel_count = ports, sizeof *channels);
   int poll = epoll_create1(0);
   for (uint32_t number = 0; number < connections; number++) {
     Connection *client = &clients[number];
@@ -278,11 +347,15 @@ int main(int argc, char **argv) {
     client->end = (uint64_t)count * (number + 1) / connections;
     client->next = client->first + begin * (client->end - client->first);
     client->answer = malloc(ANSWER_MAX);
-    client->socket = connected(atoi(argv[9 + number % (argc - 9)]), argv[6]);
+    client->channel = channels ? &channels[number % ports] : NULL;
+    if (channels && number >= ports) continue;
+    client->socket = connected(atoi(argv[9 + number % ports]), argv[6]);
+    if (channels) client->channel->socket = client->socket;
     struct epoll_event event = {.events = EPOLLIN, .data.ptr = client};
     epoll_ctl(poll, EPOLL_CTL_ADD, client->socket, &event);
   }
-  uint64_t start_ns = now_ns(), begun_ns = start_ns + (uint64_t)(seconds * 2e8), interval_ns = rate ? 1e9 / rate : 0;
+  uint64_t start_ns = now_ns(), interval_ns = rate ? 1e9 / rate : 0;
+  begun_ns = start_ns + (uint64_t)(seconds * 2e8);
   end_ns = seconds ? begun_ns + (uint64_t)(seconds * 8e8) : UINT64_MAX;
   period_ns = interval_ns * connections;
   busy = connections;
@@ -292,6 +365,7 @@ int main(int argc, char **argv) {
     advance(&clients[number], start_ns);
   }
   for (uint64_t heard_ns = start_ns, ticks; busy;) {
+    for (uint32_t number = 0; number < channel_count; number++) flush(&channels[number]);
     struct epoll_event events[64];
     int ready = epoll_wait(poll, events, 64, SILENCE_MS);
     if (ready <= 0 || now_ns() - heard_ns > SILENCE_MS * 1000000ull) fail("no answer within %d ms", SILENCE_MS);
@@ -300,9 +374,13 @@ int main(int argc, char **argv) {
       uint64_t at_ns = now_ns();
       if (client != NULL) {
         heard_ns = at_ns;
-        // With a RATE, every request that was due in the measured time counts, however late its reply is.
-        receive(client, rate ? client->begun_ns >= begun_ns : at_ns >= begun_ns && at_ns < end_ns);
-        advance(client, at_ns);
+        if (client->channel) {
+          receive(client->channel->socket, client->channel->in, &client->channel->in_bytes);
+          demultiplex(client->channel);
+        } else {
+          receive(client->socket, client->answer, &client->bytes);
+          handle_answers(client);
+        }
       } else if (read(timer, &ticks, sizeof ticks) > 0) {
         for (uint32_t other = 0; other < connections; other++) advance(&clients[other], at_ns);
       }

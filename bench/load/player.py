@@ -115,6 +115,7 @@ class RequestTape:
     ) -> None:
         """`program` comes from `compile_player`; the requests are stored beside it. `protocol` is http, grpc or
         redis. With a `rate`, that many requests are sent per second. `greeting` is sent first on each connection.
+        With grpc, `connections` is the number of concurrent calls, which share one connection per port.
         """
         self._program = program
         self._options = (protocol, connections, pipeline, rate, greeting)

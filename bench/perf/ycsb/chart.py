@@ -16,7 +16,7 @@ def draw(found: YcsbResults, names: Sequence[str], directory: Path) -> None:
     """Write the chart to `directory`. `names` holds the names of VaultDB and etcd in `found`."""
     rows = [row for row, by_name in found.items() if row.setup == HTTP and set(names) <= by_name.keys()]
     bars = pygal.HorizontalBar(
-        title=f"Operations a second, {HTTP.connections} connections: {names[0]} over HTTP, {names[1]} over gRPC",
+        title=f"Operations a second, {HTTP.connections} in flight: {names[0]} over HTTP, {names[1]} over gRPC",
         style=CleanStyle,
         js=[],
         explicit_size=True,

@@ -1,11 +1,12 @@
 """Runs the YCSB workloads on VaultDB, compared with etcd and Redis, or with another version of VaultDB.
 
     python -m bench ycsb [--full] [--update docs/measurements/benchmarks.md]
-    python -m bench ycsb --compare 3e3d948 [--rounds 5] [--seconds 1] [--rows PUT] [--kept]
+    python -m bench ycsb --compare c7fe603 [--rounds 5] [--seconds 3] [--rows PUT] [--kept]
 
 All systems run at the same time and are measured in turns, so that changes in the machine's speed affect all of them.
 Each has its writes on disk before it acknowledges them: VaultDB and etcd on a majority of five nodes, all of which get
-requests, and Redis on its single node. Where VaultDB gets HTTP, etcd gets gRPC from the same load generator.
+requests, and Redis on its single node. Where VaultDB gets HTTP, etcd gets gRPC from the same load generator, with
+the same number of requests in flight. They are multiplexed on one connection per node, as etcd's own client does.
 
 No row depends on those before it: each begins with all records cached on all nodes, and a row without linearizable
 reads begins when all read leases have ended. The exit status is 0 only if no request failed and no sampled answer was
@@ -35,6 +36,7 @@ from bench.load.dialects import (
     HttpPostDialect,
     RespDialect,
     WorkloadOperation,
+    booking,
     key_of,
     requests,
     value_of,
@@ -43,7 +45,7 @@ from bench.load.player import CallTape, PlayResult, RequestTape, Tape, TapeCall,
 from bench.perf.request_cost import CpuUsage
 from bench.perf.ycsb import report
 from bench.perf.ycsb.report import YcsbRound
-from bench.perf.ycsb.rows import POST, ROWS, ROWS_FULL, WORKLOADS, YcsbRow
+from bench.perf.ycsb.rows import BOOKING, POST, ROWS, ROWS_FULL, WORKLOADS, YcsbRow
 from bench.perf.ycsb.systems import SystemUnderTest, etcd, redis, vaultdb
 from vaultdb.cli.data.workloads import INSERT, MODIFY, SCAN, SCANNED_MAX, UPDATE, operation_kinds, record_chooser
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns, sleep_ms
@@ -53,10 +55,12 @@ _LOADERS = 8
 _SEED = 42
 _LEASES_END_MS = 1_500
 """The time after the last linearizable read by which no node holds a read lease."""
-_FIXED_RATE_FACTOR = 7
-"""The factor by which a measurement at a fixed rate lasts longer than one at full speed. With the default duration, it
-then includes the 1,000 writes that are needed to compute the 99.9th percentile.
-"""
+ROUND_S = 3.0
+"""The default length of a round, and the minimum for published figures."""
+_FIXED_RATE_S_MIN = 7.0
+"""A round at a fixed rate needs this long for the 1,000 writes from which the 99.9th percentile is computed."""
+_BOOKINGS_PER_S_MAX = 40_000
+"""Determines how many bookings are prepared for a round. If they run out, their replies are reported as wrong."""
 
 
 def operations(row: YcsbRow, keys: int, new: int) -> list[WorkloadOperation]:
@@ -127,7 +131,7 @@ class YcsbBenchmark:
         """
         prepared = operations(row, self._keys, self._new)
         self._new += self._keys
-        seconds = self._seconds * (_FIXED_RATE_FACTOR if row.setup.rate else 1)
+        seconds = max(self._seconds, _FIXED_RATE_S_MIN if row.setup.rate else 0)
         tapes = [(system, tape) for system in self._systems if (tape := self._tape(row, system, prepared)) is not None]
         found: dict[str, list[YcsbRound]] = {system.name: [] for system, _ in tapes}
         has_new = INSERT in WORKLOADS[row.workload].shares
@@ -137,18 +141,29 @@ class YcsbBenchmark:
             sleep_ms(_LEASES_END_MS)
         for round_number in range(self._rounds):
             begin = 0 if has_new else round_number / self._rounds  # a new record is written before it is read
+            if row.workload == BOOKING and round_number:
+                fresh = self._bookings(row)  # A fill can be booked only once.
+                tapes = [(system, fresh) for system, _ in tapes]
             for system, tape in tapes if round_number % 2 else reversed(tapes):
                 protocol = "http" if row.setup.by_client and system.program else row.setup.protocol
+                ports = [system.ports[protocol][system.leader()]] if row.setup.to_leader else system.ports[protocol]
                 before = CpuUsage.of(system.pids)
-                played = tape.play(system.ports[protocol], seconds, begin)
+                played = tape.play(ports, seconds, begin)
                 used = CpuUsage.of(system.pids).minus(before)
                 found[system.name].append(YcsbRound(played, used.cpu_us / played.answers))
         return found
+
+    def _bookings(self, row: YcsbRow) -> Tape:
+        fills = range(self._new, self._new + row.setup.connections + int(self._seconds * _BOOKINGS_PER_S_MAX))
+        self._new = fills.stop
+        return RequestTape(self._player, "http", map(booking, fills), connections=row.setup.connections)
 
     def _tape(self, row: YcsbRow, system: SystemUnderTest, prepared: list[WorkloadOperation]) -> Tape | None:
         setup = row.setup
         if setup.protocol not in system.dialects or (row.level == "log" and system.program is None):
             return None
+        if row.workload == BOOKING:
+            return self._bookings(row) if system.program else None  # etcd has no increment
         if setup.by_client:
             if row.workload == "E" and system.program is None:
                 return None  # redis-py has no scan of a range
@@ -228,13 +243,14 @@ def start(
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=1.0, help="of a round; default: 1")
+    parser.add_argument("--seconds", type=float, default=ROUND_S, help=f"of a round; default: {ROUND_S:g}")
     parser.add_argument("--rounds", type=int, help="default: 3, or 5 with --compare")
     parser.add_argument("--keys", type=int, help=f"default: {KEYS:,}")
     parser.add_argument("--full", action="store_true", help=f"all rows, and {KEYS_FULL:,} keys")
     parser.add_argument("--rows", type=re.compile, metavar="PATTERN", help="only these of all rows, such as '32 .*: A'")
     parser.add_argument("--kept", action="store_true", help="a rule of retention keeps every change of every key")
     parser.add_argument("--compare", metavar="COMMIT", help="another version of VaultDB, instead of etcd and Redis")
+    parser.add_argument("--alone", action="store_true", help="do not measure etcd and Redis")
     parser.add_argument("--update", type=Path, metavar="PAGE", help="put the result there, and the chart beside it")
     arguments = parser.parse_args()
     if shutil.which("cc") is None:
@@ -246,11 +262,13 @@ def main() -> int:
         parser.error(
             f"--rounds and --seconds must be positive, and --keys must be at least {_LOADERS * KEYS_PER_REQUEST}"
         )
+    if arguments.update and seconds < ROUND_S:
+        parser.error(f"--seconds is {seconds:g}, but published figures need rounds of at least {ROUND_S:g} s")
     rows = (*ROWS, *ROWS_FULL) if arguments.full or arguments.rows else ROWS
     chosen = [row for row in rows if not arguments.rows or arguments.rows.search(f"{row.setup.name}: {row}")]
     if not chosen:
         parser.error("--rows matches none of these:\n" + "\n".join(f"{row.setup.name}: {row}" for row in rows))
-    protocols = {row.setup.protocol for row in chosen}
+    protocols = {row.setup.protocol for row in chosen if not arguments.alone}
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="ycsb")))
         systems = start(stack, directory, arguments.compare, protocols, is_kept=arguments.kept)

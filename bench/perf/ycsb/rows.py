@@ -6,14 +6,14 @@ from typing import NamedTuple
 
 from vaultdb.cli.data import workloads
 
-PUT, POST, FIXED = "PUT", "POST /key", "2,000 reads and 200 writes a second"
+PUT, POST, BOOKING, FIXED = "PUT", "POST /key", "transaction", "2,000 reads and 200 writes a second"
 WORKLOADS = {
     **workloads.WORKLOADS,
-    **dict.fromkeys((PUT, POST), workloads.YcsbWorkload({workloads.UPDATE: 1.0})),
+    **dict.fromkeys((PUT, POST, BOOKING), workloads.YcsbWorkload({workloads.UPDATE: 1.0})),
     FIXED: workloads.YcsbWorkload({workloads.READ: 2_000 / 2_200, workloads.UPDATE: 200 / 2_200}),
 }
-"""The standard YCSB workloads, two that only update keys (with PUT, and with `POST /key`), and the mix that is sent at
-a fixed rate.
+"""The standard YCSB workloads, three that only write (with PUT, with `POST /key`, and with a transaction that books a
+fill), and the mix that is sent at a fixed rate.
 """
 
 
@@ -31,11 +31,14 @@ class ClientSetup(NamedTuple):
     """Whether a Python client is used: VaultDB's, or redis-py."""
     rate: int = 0
     """The requests per second, or 0 for as many as possible."""
+    to_leader: bool = False
+    """Whether all requests go to the leader, instead of being spread over the nodes."""
 
 
 HTTP = ClientSetup("HTTP, 64 connections", "http", 64)
 HTTP_FEW = ClientSetup("HTTP, 32 connections", "http", 32)
 HTTP_MANY = ClientSetup("HTTP, 128 connections", "http", 128)
+HTTP_LEADER = ClientSetup("HTTP, 256 connections to the leader", "http", 256, to_leader=True)
 HTTP_SINGLE = ClientSetup("HTTP, one connection", "http", 1)
 HTTP_FIXED = ClientSetup("HTTP, fixed rate", "http", 64, rate=2_200)
 REDIS = ClientSetup("Redis, 64 connections", "redis", 64)
@@ -56,7 +59,7 @@ class YcsbRow(NamedTuple):
     @property
     def takes_leases(self) -> bool:
         """Whether the row has linearizable reads, for which VaultDB's nodes take read leases."""
-        return self.level == "linearizable" and self.workload not in (PUT, POST)
+        return self.level == "linearizable" and self.workload not in (PUT, POST, BOOKING)
 
     def __str__(self) -> str:
         level = {"linearizable": "", "stale": ", stale", "log": ", through the log"}[self.level]
@@ -87,6 +90,7 @@ ROWS_FULL = (
         for what in (["A"], ["B"], ["C"], ["C", "stale"], [POST])
     ),
     YcsbRow(HTTP_FEW, PUT),
+    *(YcsbRow(HTTP_LEADER, name) for name in (PUT, POST, BOOKING)),
     *(YcsbRow(REDIS, name) for name in "DF"),  # Redis has no ordered keys to scan
     *(YcsbRow(CLIENT, name) for name in "DEF"),
 )

@@ -7,7 +7,7 @@ from __future__ import annotations
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -38,6 +38,8 @@ class SystemUnderTest(NamedTuple):
     """The pids of all processes that serve."""
     program: Path | None = None
     """The source tree from which VaultDB runs, or None if the store is etcd or Redis."""
+    leader: Callable[[], int] = lambda: 0
+    """Returns the position of the current leader in each list of ports."""
 
 
 @contextmanager
@@ -60,6 +62,7 @@ def vaultdb(
             {"http": HttpDialect, "redis": RespDialect},
             pids,
             program,
+            cluster.leader,
         )
 
 
@@ -70,7 +73,9 @@ def etcd() -> Iterator[SystemUnderTest]:
         output = subprocess.run(["etcd", "--version"], capture_output=True, text=True).stdout
         ports = [cluster.http_address(node)[1] for node in range(NODES)]
         pids = [pid for node in range(NODES) for pid in cluster.pids(node).values()]
-        yield SystemUnderTest("etcd", output.split()[2], {"http": ports}, {"http": EtcdDialect}, pids)
+        yield SystemUnderTest(
+            "etcd", output.split()[2], {"http": ports}, {"http": EtcdDialect}, pids, leader=cluster.leader
+        )
 
 
 @contextmanager
@@ -81,7 +86,14 @@ def redis() -> Iterator[SystemUnderTest]:
         raise FileNotFoundError("redis-server is not installed (apt install redis-server)")
     port = free_ports(1)
     with tempfile.TemporaryDirectory(prefix="redis") as directory:
-        options = {"port": port, "dir": directory, "save": "", "appendonly": "yes", "appendfsync": "always"}
+        options = {
+            "bind": "127.0.0.1",
+            "port": port,
+            "dir": directory,
+            "save": "",
+            "appendonly": "yes",
+            "appendfsync": "always",
+        }
         line = ["redis-server", *(part for name, value in options.items() for part in (f"--{name}", str(value)))]
         server = subprocess.Popen(line, executable=program, stdout=subprocess.DEVNULL)
         try:

@@ -12,7 +12,7 @@ from bench.harness.cluster import ROOT
 from bench.load.dialects import HttpDialect, RespDialect, key_of
 from bench.load.player import PlayResult, TapeRequest, compile_player
 from bench.perf.ycsb import main
-from bench.perf.ycsb.rows import HTTP, PUT, ROWS, ROWS_FULL, YcsbRow
+from bench.perf.ycsb.rows import BOOKING, HTTP, HTTP_LEADER, PUT, ROWS, ROWS_FULL, YcsbRow
 from bench.perf.ycsb.systems import SystemUnderTest
 from tests.patient import PatientCluster
 from vaultdb.cli.data.workloads import INSERT, READ
@@ -65,13 +65,40 @@ def test_each_row_begins_with_warm_caches_and_without_needless_leases(monkeypatc
     assert events == ["warm", "wait", "warm", "warm"]
 
 
+def test_each_round_books_new_fills_at_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    sent: list[bytes] = []
+
+    class FakeTape:
+        def __init__(self, _program: Path, _protocol: str, requests: Iterable[TapeRequest], **_: object) -> None:
+            self._texts = [request.text for request in requests]
+
+        def play(self, targets: Sequence[int], *_: float) -> PlayResult:
+            assert targets == [12]
+            sent.extend(self._texts)
+            return PlayResult({}, 1.0, 1, [])
+
+    monkeypatch.setattr(main, "RequestTape", FakeTape)
+    monkeypatch.setattr(main, "_LEASES_END_MS", 0)
+    system = SystemUnderTest("VaultDB", "", {"http": [11, 12], "redis": []}, {"http": HttpDialect}, [], ROOT, lambda: 1)
+    main.YcsbBenchmark(Path(), [system], KEYS, seconds=0.01, rounds=3).measure(YcsbRow(HTTP_LEADER, BOOKING))
+    assert len(set(sent)) == len(sent) > 3 * HTTP_LEADER.connections
+
+
+@pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
+def test_short_rounds_are_not_published(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.setattr("sys.argv", ["ycsb", "--seconds", "2.9", "--update", "page.md"])
+    with pytest.raises(SystemExit, match="2"):
+        main.main()
+    assert "at least 3 s" in capsys.readouterr().err
+
+
 @pytest.mark.long
 @pytest.mark.system
 @pytest.mark.skipif(shutil.which("cc") is None, reason="there is no C compiler")
 def test_every_row_is_answered_correctly(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """One node suffices, because the requests do not depend on the size of the cluster."""
     monkeypatch.setattr(main, "_LEASES_END_MS", 0)
-    monkeypatch.setattr(main, "_FIXED_RATE_FACTOR", 1)
+    monkeypatch.setattr(main, "_FIXED_RATE_S_MIN", 0)
     with PatientCluster(1) as cluster:
         ports = cluster.ports(0)
         addresses = {"http": [ports["http"]], "redis": [ports["native"]]}
