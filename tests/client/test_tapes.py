@@ -384,3 +384,17 @@ def test_the_command_line_trims(memory: MemoryNode, vault: Client[bytes]) -> Non
     vault.put("consumer/risk/t/", b"2")
     assert command(memory, "trim", "t/") == "2\n"
     assert json.loads(command(memory, "trim", "t/", "--through", "5", "--force", "--json")) == {"deleted": 3}
+
+
+def test_a_commit_in_a_task_does_not_cover_entries_that_are_read_after_the_call(memory_node: MemoryNode) -> None:
+    async def main() -> None:
+        async with AsyncClient(memory_node.address) as client:
+            await client.txn(then=[Key("t/").append(b"")] * 2)
+            async with client.consume("t/", "c") as consumer:
+                await anext(consumer)
+                commit = asyncio.create_task(consumer.commit())
+                await anext(consumer)
+                await commit
+            assert [one.position for one in await client.consumers()] == [1]
+
+    asyncio.run(main())

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from contextlib import AsyncExitStack, ExitStack
 from typing import Any, Generic, NamedTuple, Self
 
+from vaultdb.client._batching.task_order import starts_when_called, until_awaited
 from vaultdb.client._core import retry_log
 from vaultdb.client._core.calls import ClientCalls
 from vaultdb.client._core.ranges import read_range
@@ -211,16 +212,21 @@ class BaseConsumer(Generic[V]):
         return taken
 
     def _commit(
-        self, compare: Iterable[Comparison], then: Iterable[Operation] | Operation, through: Through = None
+        self,
+        compare: Iterable[Comparison],
+        then: Iterable[Operation] | Operation,
+        through: Through = None,
+        read: int | None = None,
     ) -> Steps[Outcome]:
-        return (yield from self._send_commit(self._prepare_commit(through), compare, then, self._calls))
+        return (yield from self._send_commit(self._prepare_commit(through, read), compare, then, self._calls))
 
-    def _prepare_commit(self, through: Through) -> _Commit:
+    def _prepare_commit(self, through: Through, read: int | None = None) -> _Commit:
         """Choose the position to store, and log a warning if the program seems to lose entries. The commit counts as
-        failed until `_send_commit` has succeeded.
+        failed until `_send_commit` has succeeded. `read` is the position at the time of the call, if that was earlier.
         """
         self._check(is_in_doubt=self._is_committing)
-        position = self.position if through is None else _number_in(self.prefix, through)
+        default = self.position if read is None else max(min(read, self.position), self._done)
+        position = default if through is None else _number_in(self.prefix, through)
         if position > self.position:
             raise BadRequest(f"cannot commit entry {position}, because {self} has only read up to {self.position}")
         if position < self._done:
@@ -374,12 +380,18 @@ class AsyncConsumer(BaseConsumer[V]):
         entries: list[TapeEntry[V]] = await self._client._run(self._poll(limit, wait_s))
         return entries
 
+    @starts_when_called
     async def commit(
         self, *compare: Comparison, then: Iterable[Operation] | Operation = (), through: Through = None
     ) -> Outcome:
-        """Store the position and execute `then` in one transaction, if every comparison holds. Raises Lost."""
+        """Store the position and execute `then` in one transaction, if every comparison holds. Raises Lost.
+
+        The position is taken when you call this method, even if the commit runs later in another task.
+        """
+        read, then = self.position, self._calls.listed(then)
+        await until_awaited()
         await self.__aenter__()
-        outcome: Outcome = await self._client._run(self._commit(compare, then, through))
+        outcome: Outcome = await self._client._run(self._commit(compare, then, through, read))
         return outcome
 
     async def seek(self, number: int) -> None:
