@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from vaultdb.client.asynchronous import AsyncHistoricalView
+from vaultdb.client.feeds import AsyncFeed
 
 
 class SyncAdapter:
@@ -31,7 +32,9 @@ class SyncAdapter:
         if inspect.isawaitable(result):
             return self._resolve(self._loop.run_until_complete(result))
         has_parts = (
-            hasattr(result, "__anext__") or hasattr(result, "__aenter__") or isinstance(result, AsyncHistoricalView)
+            hasattr(result, "__anext__")
+            or hasattr(result, "__aenter__")
+            or isinstance(result, AsyncHistoricalView | AsyncFeed)
         )
         return SyncAdapter(result, self._loop) if has_parts else result
 

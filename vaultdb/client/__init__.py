@@ -5,6 +5,7 @@
     expressions.py, batches.py     transactions and explicit batches
     transactions.py                what the function of `transact` reads and writes with
     locks.py, mirrors.py           leases, locks, and local copies of a range
+    feeds.py                       background writes of the latest value of each key
     consumers.py                   the consumers of tapes, and trimming
     changes.py                     the iterators over the changes of a range, and their export as CSV
     usage.py                       what takes up space
@@ -31,6 +32,7 @@ if TYPE_CHECKING:
     from vaultdb.client.codecs import BYTES, DECIMAL, DECIMAL_JSON, JSON, MSGPACK, TEXT, Codec
     from vaultdb.client.consumers import AsyncConsumer, Consumer
     from vaultdb.client.expressions import Key
+    from vaultdb.client.feeds import AsyncFeed, Feed
     from vaultdb.client.locks import Lease, Lock
     from vaultdb.client.mirrors import AsyncMirror, Mirror
     from vaultdb.client.transactions import AsyncTransaction, Transaction
@@ -60,6 +62,7 @@ __all__ = [
     "TEXT",
     "AsyncClient",
     "AsyncConsumer",
+    "AsyncFeed",
     "AsyncMirror",
     "AsyncTransaction",
     "Bounded",
@@ -72,6 +75,7 @@ __all__ = [
     "DiskUsage",
     "Entry",
     "Event",
+    "Feed",
     "History",
     "Key",
     "Lease",
@@ -95,6 +99,7 @@ _MODULES = {
     "codecs": ("BYTES", "DECIMAL", "DECIMAL_JSON", "JSON", "MSGPACK", "TEXT", "Codec"),
     "consumers": ("AsyncConsumer", "Consumer"),
     "expressions": ("Key",),
+    "feeds": ("AsyncFeed", "Feed"),
     "mirrors": ("AsyncMirror", "Mirror"),
     "_core.requests": ("Bounded",),
     "locks": ("Lease", "Lock"),

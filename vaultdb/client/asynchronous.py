@@ -22,6 +22,7 @@ from vaultdb.client.changes import AsyncChangeIterator
 from vaultdb.client.codecs import Codec
 from vaultdb.client.consumers import AsyncConsumer, Through, list_consumers, trim
 from vaultdb.client.environment import whoami
+from vaultdb.client.feeds import AsyncFeed
 from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock, grant_lease
 from vaultdb.client.mirrors import AsyncMirror, MirrorState
 from vaultdb.client.times import resolved
@@ -336,6 +337,23 @@ class AsyncClient(BaseClient[V]):
         await until_awaited()
         result: T = await transact_async(self, function, args, kwargs)
         return result
+
+    @asynccontextmanager
+    async def feed(
+        self, *, ttl_s: float | None = None, max_delay_s: float | None = None
+    ) -> AsyncIterator[AsyncFeed[V]]:
+        """Provide a feed for values of which only the latest matters. Its `put` is not awaited, and another task writes
+        the values in batches. The end of the `with` awaits `flush`, unless the task is cancelled.
+        """
+        feed: AsyncFeed[V] = AsyncFeed(self, ttl_s, max_delay_s, event_loops.LoopEvent)
+        sender, may_wait = event_loops.start(self._run(feed._send_all()), "vaultdb sends a feed"), True
+        try:
+            yield feed
+        except (KeyboardInterrupt, GeneratorExit, asyncio.CancelledError):
+            may_wait = False
+            raise
+        finally:
+            await self._run(feed._close(sender.cancel, may_wait=may_wait))
 
     # Tapes.
 

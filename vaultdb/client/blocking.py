@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from decimal import Decimal
@@ -21,6 +22,7 @@ from vaultdb.client.changes import ChangeIterator
 from vaultdb.client.codecs import Codec
 from vaultdb.client.consumers import Consumer, Through, list_consumers, trim
 from vaultdb.client.environment import whoami
+from vaultdb.client.feeds import Feed
 from vaultdb.client.locks import Lease, Lock, OnLost, acquire_lock, grant_lease
 from vaultdb.client.mirrors import Mirror, MirrorState
 from vaultdb.client.times import resolved
@@ -345,6 +347,24 @@ class Client(BaseClient[V]):
         """
         result: T = transact(self, function, args, kwargs)
         return result
+
+    @contextmanager
+    def feed(self, *, ttl_s: float | None = None, max_delay_s: float | None = None) -> Iterator[Feed[V]]:
+        """Provide a feed for values of which only the latest matters, such as quotes. Its `put` returns at once, and
+        another thread writes the values in batches. A key never goes back to an older value.
+
+        A key is deleted `ttl_s` after its last write. A value that is older than `max_delay_s` is dropped instead of
+        being sent or retried. The end of the `with` calls `flush`, except after Ctrl-C.
+        """
+        feed: Feed[V] = Feed(self, ttl_s, max_delay_s, threading.Event)
+        sender, may_wait = BackgroundRunner(feed._send_all(), self._transport, "vaultdb sends a feed"), True
+        try:
+            yield feed
+        except (KeyboardInterrupt, GeneratorExit):
+            may_wait = False
+            raise
+        finally:
+            self._run(feed._close(sender.stop, may_wait=may_wait))
 
     # Tapes.
 

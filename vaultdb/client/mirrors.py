@@ -454,9 +454,8 @@ class AsyncMirror(Mirror[V]):
 
     async def wait(self, revision: int, *, timeout_s: float | None = None) -> None:  # type: ignore[override]
         """Wait until the mirror includes the write that returned `revision`. Raises the errors of `Mirror.wait`."""
-        import asyncio  # Programs with a blocking client do not load it.
+        from vaultdb.client._core.event_loops import LoopEvent  # Programs with a blocking client do not load asyncio.
 
-        loop, reached = asyncio.get_running_loop(), asyncio.Event()
-        waiting = self._followed().waiting(revision, timeout_s, lambda: loop.call_soon_threadsafe(reached.set))
-        with waiting as seconds, suppress(TimeoutError):
-            await asyncio.wait_for(reached.wait(), seconds)
+        reached = LoopEvent()
+        with self._followed().waiting(revision, timeout_s, reached.set) as seconds:
+            await reached.wait(seconds)

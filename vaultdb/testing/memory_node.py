@@ -103,7 +103,8 @@ class MemoryNode:
         """Move the node's clock forward at once, as if all programs had been idle meanwhile.
 
         Keys and leases that expire in that time are gone when this returns. Mirrors are older by that time until
-        they next hear from the node, which `unavailable` prevents. Real time also counts towards their age.
+        they next hear from the node, which `unavailable` prevents. Real time also counts towards their age. The
+        unsent values of a feed grow older in the same way.
 
         To test `client.at(time)`, advance the clock between writes. Retention rules are applied once per simulated
         minute, and whenever a rule changes.

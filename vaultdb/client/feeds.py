@@ -1,0 +1,280 @@
+"""Feeds, which write the latest value of each key in the background. This module does no I/O.
+
+A feed has one batch in flight at a time, as an ordinary write of the client's session. If the batch fails, its values
+go back to the front of the queue, unless newer ones have replaced them. Before the feed sends anything else, it fences
+the failed batch (_core/sessions.py), so that batch cannot overwrite a later value. It also waits until the cluster is
+available, because a node without a leader would hold the next batch while its values grow old.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from copy import copy
+from itertools import islice
+from math import inf
+from typing import Any, Generic
+
+from vaultdb import limits
+from vaultdb.client._core import forks, retry_log
+from vaultdb.client._core.calls import ClientCalls
+from vaultdb.client._core.executor import BACKOFF_S_MIN
+from vaultdb.client._core.requests import CheckHealth, PutMany, key_of, seconds_of
+from vaultdb.client._core.steps import SleepStep, Steps, WaitStep
+from vaultdb.client._core.turns import Waiter
+from vaultdb.client.base import V
+from vaultdb.client.expressions import ttl_ms_of
+from vaultdb.errors import Lost, Unavailable, Undecided, Unknown, Untrusted, VaultError
+from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S
+
+_BATCH_KEYS_MAX = 1_000
+_BATCH_BYTES_MAX = limits.VALUE_BYTES_MAX
+_RETRY_NS = 3 * NS_PER_S
+"""How long a batch is retried although there are newer values for its keys."""
+_MARGIN_NS = 5 * NS_PER_MS
+"""A value that is this close to its deadline is dropped, because it would make its whole batch overdue."""
+_IDLE_S = 1.0
+"""How often an idle feed checks its queue, because an interrupt in `put` may have lost its wake-up."""
+_CLOSED = "the feed is closed; use it only inside its `with` block"
+
+_Update = tuple[int, int, bytes]
+"""The number of puts that preceded the key's entry into the queue, and the time and the value of its latest put."""
+
+
+class BaseFeed(Generic[V]):
+    """The logic that Feed and AsyncFeed share. Each put is counted in exactly one of `pending`, `written`, `replaced`
+    and `dropped`.
+    """
+
+    def __init__(
+        self, client: Any, ttl_s: float | None, max_delay_s: float | None, new_waiter: Callable[[], Waiter]
+    ) -> None:
+        self.written = 0
+        """The number of values that are known to be committed."""
+        self.replaced = 0
+        """The number of values that a newer value of the same key has replaced."""
+        self.dropped = 0
+        """The number of values that were given up because of `max_delay_s`."""
+        self._client = client
+        self._calls: ClientCalls[V] = client._calls
+        self._executor = self._calls.executor
+        self._ttl_ms = ttl_ms_of(ttl_s)
+        self._max_delay_ns = inf if max_delay_s is None else seconds_of("max_delay_s", max_delay_s) * NS_PER_S
+        self._now_ns = self._executor.proofs.now_ns  # In tests, this clock follows `MemoryNode.advance`.
+        self._new_waiter = new_waiter
+        self._generation = forks.generation
+        self._lock = threading.RLock()
+        self._queue: dict[str, _Update] = {}
+        """The unsent values. A key keeps its place when its value is replaced, so that no key starves."""
+        self._puts = 0
+        self._settled = 0
+        """The number of initial puts that are committed, or can no longer take effect."""
+        self._revision = 0
+        self._idle_sender: Waiter | None = None
+        self._flushes: dict[Waiter, int] = {}
+        """For each waiting call of `flush`, the number of puts that preceded it."""
+        self._failure: VaultError | None = None
+        """The latest temporary error since the last commit."""
+        self._error: VaultError | None = None
+        """The error that has stopped the feed."""
+        self._is_closed = False
+
+    def __repr__(self) -> str:
+        counts = ", ".join(f"{getattr(self, name):,} {name}" for name in ("pending", "written", "replaced", "dropped"))
+        return f"<Feed: {counts}>"
+
+    @property
+    def pending(self) -> int:
+        """The number of values that are unsent or in flight."""
+        with self._lock:
+            return self._puts - self.written - self.replaced - self.dropped
+
+    def put(self, key: str, value: V) -> None:
+        """Encode a value and queue it, in place of the key's unsent value. This never waits for the cluster, and may be
+        called from any thread.
+
+        Raises BadRequest or TooLarge for an invalid key or value, which does not affect the feed. Raises the permanent
+        error that has stopped the feed, if there is one, and Lost after the end of the `with` or after a fork.
+        """
+        key, data = key_of(key), self._calls.encode(value)
+        self._check()
+        with self._lock:
+            if self._is_closed:
+                raise Lost(_CLOSED)
+            earlier = self._queue.get(key)
+            self._queue[key] = earlier[0] if earlier else self._puts, self._now_ns(), data
+            self._puts += 1
+            if earlier:
+                self.replaced += 1
+            elif self._idle_sender is not None:
+                self._wake_sender()
+
+    def _check(self) -> None:
+        if self._generation != forks.generation:
+            raise Lost("the feed belongs to the parent of this process; create a new one after the fork")
+        if self._error is not None:
+            raise copy(self._error) from self._error
+
+    def _wake_sender(self) -> None:
+        sender, self._idle_sender = self._idle_sender, None
+        if sender is not None:
+            sender.set()
+
+    def _flush(self, timeout_s: float | None) -> Steps[int]:
+        timeout_s = self._calls.timeout_s if timeout_s is None else seconds_of("timeout_s", timeout_s)
+        self._check()
+        waiter, puts = self._new_waiter(), self._puts
+        self._flushes[waiter] = puts
+        try:
+            self._wake_flushes()
+            yield WaitStep(waiter.wait, min(timeout_s, threading.TIMEOUT_MAX))
+        finally:
+            del self._flushes[waiter]
+        if self._settled < puts:
+            self._check()
+            reason = self._failure or "the cluster has not confirmed them"
+            raise Undecided(f"the values of the feed were not committed within {timeout_s} s: {reason}")
+        return self._revision
+
+    def _wake_flushes(self) -> None:
+        for waiter, puts in self._flushes.copy().items():
+            if puts <= self._settled or self._error is not None:
+                waiter.set()
+
+    def _close(self, stop_sender: Callable[[], object], *, may_wait: bool) -> Steps[None]:
+        """Refuse further puts, flush if `may_wait`, and end `_send_all`. In a forked child, this does nothing."""
+        if self._generation != forks.generation:
+            return
+        with self._lock:
+            self._is_closed = True
+        try:
+            if may_wait:
+                yield from self._flush(None)
+        finally:
+            self._stop(Lost(_CLOSED))
+            stop_sender()
+
+    def _stop(self, error: VaultError) -> None:
+        self._error = self._error or error
+        self._wake_sender()
+        self._wake_flushes()
+
+    # The background thread or task.
+
+    def _send_all(self) -> Steps[None]:
+        """Send batches until the feed is closed or a permanent error occurs."""
+        self._executor.prefer_leader()
+        try:
+            while self._error is None:
+                with self._lock:
+                    batch = self._take_batch()
+                    self._settled = next(iter(batch.values()))[0] if batch else self._puts
+                    self._idle_sender = idle = None if batch else self._new_waiter()
+                self._wake_flushes()
+                if idle is None:
+                    yield from self._send(batch)
+                else:
+                    yield WaitStep(idle.wait, _IDLE_S)
+        except VaultError as error:
+            self._stop(error)
+        finally:
+            if self._generation == forks.generation:
+                self._stop(Lost("the feed has stopped, because its background thread or task has ended"))
+
+    def _take_batch(self) -> dict[str, _Update]:
+        batch: dict[str, _Update] = {}
+        size = 0
+        for key in [*islice(self._queue, _BATCH_KEYS_MAX)]:
+            size += len(key.encode()) + len(self._queue[key][2])
+            if batch and size > _BATCH_BYTES_MAX:
+                break
+            batch[key] = self._queue.pop(key)
+        return batch
+
+    def _send(self, batch: dict[str, _Update]) -> Steps[None]:
+        """Write a batch after the client's earlier writes to its keys, or else put it back into the queue. When this
+        returns, no attempt can take effect any more.
+        """
+        keys, order = PutMany([*batch], ()), self._executor.write_order()
+        try:
+            yield from order.run(keys, self._calls.timeout_s, lambda timeout_s: self._write(batch, timeout_s))
+        except VaultError as error:
+            self._record_failure(error)
+            with self._lock:
+                for key in batch.keys() & self._queue.keys():
+                    batch[key] = batch[key][0], *self._queue.pop(key)[1:]
+                    self.replaced += 1
+                self._queue = batch | self._queue
+            yield from self._recover(keys)
+
+    def _write(self, batch: dict[str, _Update], timeout_s: float) -> Steps[None]:
+        """Remove the overdue values from `batch`, and write the others."""
+        started_ns = self._now_ns()
+        oldest_ns = started_ns - self._max_delay_ns + min(_MARGIN_NS, self._max_delay_ns / 10)
+        for key in [key for key, (_, put_ns, _) in batch.items() if put_ns < oldest_ns]:
+            del batch[key]
+            self.dropped += 1
+            if self.dropped == 1:
+                reason = self._failure or "they could not be sent in time"
+                retry_log.warn("a feed has begun to drop values that are older than its max_delay_s: %s", reason)
+        if not batch:
+            return
+        _, times_ns, values = zip(*batch.values(), strict=True)
+        deadline_ns = min(times_ns) + self._max_delay_ns
+
+        def is_wanted() -> bool:
+            now_ns = self._now_ns()
+            is_outdated = now_ns - started_ns > _RETRY_NS and any(key in self._queue for key in batch)
+            return now_ns <= deadline_ns and not is_outdated
+
+        reply = yield from self._executor.write(PutMany([*batch], values, self._ttl_ms), timeout_s, is_wanted=is_wanted)
+        self._revision, self._failure = reply.revision, None
+        self.written += len(batch)
+
+    def _recover(self, keys: PutMany) -> Steps[None]:
+        """Wait until a failed write of `keys` can no longer take effect, and the cluster is available."""
+        while True:
+            yield SleepStep(BACKOFF_S_MIN)
+            try:
+                yield from self._executor.fence(keys, self._calls.timeout_s)
+                if isinstance(self._failure, Unavailable):
+                    yield from self._wait_until_ready()
+                return
+            except VaultError as error:
+                self._record_failure(error)
+
+    def _wait_until_ready(self) -> Steps[None]:
+        try:
+            yield from self._calls.read(CheckHealth("ready"))
+        except VaultError as error:
+            if error.retry_after_s is not None:  # A proxy may refuse this route, which must not stop the feed.
+                raise
+
+    def _record_failure(self, error: VaultError) -> None:
+        """Raise `error` if it is permanent, and otherwise keep it for messages."""
+        if isinstance(error, Untrusted) or (error.retry_after_s is None and not isinstance(error, Unknown)):
+            raise error
+        self._failure = error
+
+
+class Feed(BaseFeed[V]):
+    """Writes the latest value of each key in the background. `Client.feed` provides it."""
+
+    def flush(self, *, timeout_s: float | None = None) -> int:
+        """Wait until each value that was put before this call, or a newer value of its key, is committed or dropped.
+        Return the revision of the feed's last commit, or 0 if there is none.
+
+        Raises the permanent error that has stopped the feed. Raises Undecided after `timeout_s`, which defaults to that
+        of the client; the feed then keeps trying.
+        """
+        revision: int = self._client._run(self._flush(timeout_s))
+        return revision
+
+
+class AsyncFeed(BaseFeed[V]):
+    """The asyncio version of Feed. Only `flush` is awaited."""
+
+    async def flush(self, *, timeout_s: float | None = None) -> int:
+        """Wait until the values that were put so far are committed or dropped, and return the last revision."""
+        revision: int = await self._client._run(self._flush(timeout_s))
+        return revision
