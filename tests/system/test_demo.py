@@ -14,7 +14,7 @@ from bench.harness.cluster import ROOT, LocalCluster
 from vaultdb import Client
 from vaultdb.client import TEXT
 from vaultdb.demo import scenario
-from vaultdb.demo.prices import trading_days
+from vaultdb.demo.prices import dated_prices, trading_days
 from vaultdb.errors import Conflict
 from vaultdb.testing import MemoryNode
 
@@ -58,7 +58,7 @@ def demo(monkeypatch: pytest.MonkeyPatch) -> Iterator[scenario.Demo]:
     """A short demo on an in-memory node, which holds the prices of an earlier run and an unrelated key."""
     days = trading_days()[:4]
     with MemoryNode() as node, Client(node.address, codec=TEXT) as client:
-        client.put_many(days[2].pairs() | {"price/mine": "1"})
+        client.put_many(dated_prices(days[2:3]) | days[2].quotes() | {"price/mine": "1"})
         monkeypatch.setattr(scenario.Demo, "_client_of", lambda *_: client)
         monkeypatch.setattr(scenario.Demo, "_leader", lambda _: "node0")
         yield scenario.Demo(Mock(nodes=range(3)), Console(quiet=True), days)

@@ -5,13 +5,12 @@ from __future__ import annotations
 import csv
 import gzip
 import io
+from collections.abc import Iterable
 from importlib import resources
 from typing import NamedTuple
 
 PREFIX = "price/"
 LATEST_PREFIX = "quote/"
-LATEST_KEY = "quote/{symbol}"
-DAY_KEY = "price/{symbol}/{date}"
 
 
 class TradingDay(NamedTuple):
@@ -19,12 +18,14 @@ class TradingDay(NamedTuple):
     prices: dict[str, str]
     """The closing price of each symbol, as written in the file."""
 
-    def pairs(self) -> dict[str, str]:
-        """Return the keys and values to write for this day: each symbol's price under its dated key, and again under
-        the key for its latest price.
-        """
-        pairs = {DAY_KEY.format(symbol=symbol, date=self.date): price for symbol, price in self.prices.items()}
-        return pairs | {LATEST_KEY.format(symbol=symbol): price for symbol, price in self.prices.items()}
+    def quotes(self) -> dict[str, str]:
+        """Return each price under the key for its symbol's latest price."""
+        return {LATEST_PREFIX + symbol: price for symbol, price in self.prices.items()}
+
+
+def dated_prices(days: Iterable[TradingDay]) -> dict[str, str]:
+    """Return each price of these days under the key for its symbol and date."""
+    return {f"{PREFIX}{symbol}/{day.date}": price for day in days for symbol, price in day.prices.items()}
 
 
 def trading_days() -> list[TradingDay]:

@@ -1,9 +1,9 @@
 """The demo: feeds 33 years of prices of 20 companies to a trading desk while the leader is killed, and verifies that no
 price or trade is lost.
 
-Each trading day is one atomic command, which sets the day's 20 prices (`price/AAPL/2022-12-28`) and the 20 latest
-prices (`quote/AAPL`). Several threads write concurrently. The last day is written after all others are acknowledged, so
-that its prices are the latest ones. The writers need no code to handle the leader's death.
+Every dated price (`price/AAPL/2022-12-28`) must be kept, so threads write them with one atomic command per month. Only
+the latest quote (`quote/AAPL`) matters, so the quotes go through a feed, once their month is stored. Neither needs any
+code to handle the leader's death.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from vaultdb.client import BYTES, TEXT, Client
 from vaultdb.client.admin import ClusterAdmin
 from vaultdb.config import Config, NodeAddress
 from vaultdb.demo.desk import MAX_STALENESS_S, Desk
-from vaultdb.demo.prices import LATEST_KEY, LATEST_PREFIX, PREFIX, TradingDay, trading_days
+from vaultdb.demo.prices import LATEST_PREFIX, PREFIX, TradingDay, dated_prices, trading_days
 from vaultdb.errors import Conflict, Unavailable, shown
 from vaultdb.net import tokens
 from vaultdb.net.tls import CALLER, trust_of
@@ -31,7 +31,7 @@ from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, deadline_after_ms, monoto
 T = TypeVar("T")
 
 NODES_MIN = 3
-WRITERS = 8
+WRITERS = 2
 PAUSE_MS = 100
 """The polling interval while the demo waits for the cluster."""
 GIVE_UP_MS = 30_000
@@ -62,11 +62,11 @@ def run(
 
 def check_no_user_keys(client: Client[bytes]) -> None:
     """Raise Conflict if the demo would overwrite, or trade on, a key that is not left from an earlier run."""
-    prices = {key: price.encode() for day in trading_days() for key, price in day.pairs().items()}
+    prices = {key: price.encode() for key, price in dated_prices(trading_days()).items()}
     earlier_quotes = set()
     for key, value, _ in itertools.chain(client.scan(PREFIX), client.scan(LATEST_PREFIX)):
         if key.startswith(PREFIX) and prices.get(key) == value:
-            earlier_quotes.add((LATEST_KEY.format(symbol=key.split("/")[1]), value))
+            earlier_quotes.add((LATEST_PREFIX + key.split("/")[1], value))
         elif (key in prices or key.startswith(LATEST_PREFIX)) and (key, value) not in earlier_quotes:
             raise Conflict(
                 f"the demo writes under {PREFIX} and {LATEST_PREFIX}, where this cluster has other data, such as"
@@ -114,37 +114,42 @@ class Demo:
     # Writing.
 
     def _load(self, kill: Callable[[str], Any]) -> WriteGap:
-        """Write every day; kill the leader when half of them are acknowledged."""
-        *days, last = self._days
-        half = len(days) // 2
-        writes: list[TimedWrite] = []
+        """Store and publish every month, and kill the leader when half of them are acknowledged."""
+        *months, last = ([*days] for _, days in itertools.groupby(self._days, lambda day: day.date[: len("2022-12")]))
+        half = len(months) // 2
         begun_ns = monotonic_ns()
-        pool = ThreadPoolExecutor(WRITERS)
-        try:
-            writing = self._with_progress("loading", pool.map(self._write, days), len(days))
-            writes += itertools.islice(writing, half)
+        with self._client.feed() as quotes, ExitStack() as cleanup:
+
+            def publish(month: list[TradingDay], write: TimedWrite) -> TimedWrite:
+                for day in month:
+                    for key, price in day.quotes().items():
+                        quotes.put(key, price)
+                return write
+
+            pool = ThreadPoolExecutor(WRITERS)
+            cleanup.callback(pool.shutdown, cancel_futures=True)
+            writing = self._with_progress("loading", map(publish, months, pool.map(self._store, months)), len(months))
+            writes = [*itertools.islice(writing, half)]
             killed = self._leader()
-            self._console.print(f"{half:,} days are acknowledged; the leader, {killed}, is killed (-9).")
+            self._console.print(f"{half:,} months are acknowledged; the leader, {killed}, is killed (-9).")
             killed_ns = monotonic_ns()
             kill(killed)
             writes += writing
-        finally:
-            pool.shutdown(cancel_futures=True)
-        writes.append(self._write(last))  # at least one write follows the kill, even if all others finished before it
+            writes.append(publish(last, self._store(last)))  # This ensures that at least one write follows the kill.
         seconds = (monotonic_ns() - begun_ns) / NS_PER_S
-        values = 2 * sum(len(day.prices) for day in self._days)
+        count = sum(len(day.prices) for day in self._days)
         self._console.print(
-            f"{len(self._days):,} atomic commands with {values:,} values in {seconds:.1f} s:"
-            f" {len(self._days) / seconds:,.0f} commands/s, {values / seconds:,.0f} values/s."
+            f"{count:,} prices were stored and published in {seconds:.1f} s ({count / seconds:,.0f} per second)."
+            f" The feed wrote {quotes.written:,} quotes, and replaced {quotes.replaced:,} with newer ones."
         )
         first = min(write.acknowledged_ns for write in writes if write.begun_ns > killed_ns)
         after = [killed_ns, *sorted(write.acknowledged_ns for write in writes if write.acknowledged_ns > killed_ns)]
         longest = max(later - earlier for earlier, later in itertools.pairwise(after))
         return WriteGap(killed, (first - killed_ns) / NS_PER_MS, longest / NS_PER_MS)
 
-    def _write(self, day: TradingDay) -> TimedWrite:
+    def _store(self, month: list[TradingDay]) -> TimedWrite:
         begun_ns = monotonic_ns()
-        self._client.put_many(day.pairs())
+        self._client.put_many(dated_prices(month))
         return TimedWrite(begun_ns, monotonic_ns())
 
     # Reading.
@@ -161,7 +166,7 @@ class Demo:
         followers = [node for node in self._nodes if node.name not in (leader, gap.killed)]
         for node, symbol in zip(followers * 2, self._days[-1].prices, strict=False):
             with self._client_of([node]) as client:
-                latest = client.entry(LATEST_KEY.format(symbol=symbol))
+                latest = client.entry(LATEST_PREFIX + symbol)
             table.add_row(symbol, latest.value, node.name, str(latest.revision))
         self._console.print(table)
 
@@ -208,9 +213,7 @@ class Demo:
 
     def _verify(self) -> set[str]:
         """Read every price on every node, and compare with the file. Returns the keys that differ."""
-        expected: dict[str, str] = {}
-        for day in self._days:
-            expected |= day.pairs()
+        expected = dated_prices(self._days) | self._days[-1].quotes()
         wrong: set[str] = set()
         for node in self._nodes:
             with self._client_of([node]) as client:
