@@ -117,7 +117,7 @@ def batch(world: World) -> None:
 
 @write(2)
 def concurrent_writes(world: World) -> None:
-    """Four writes to one key start at once. The second and third share a request, and therefore a log entry."""
+    """Four writes to one key start at once. The last three share a request, and therefore a log entry."""
     key, first, second, model = world.key(), world.value(), world.value(), world.model
     world.note("without waiting: put", key, first, "delete, put", second, "txn with DECIMAL 1.50")
 
@@ -133,7 +133,7 @@ def concurrent_writes(world: World) -> None:
         draft = model.draft()
         wanted.append(draft.delete(key) if value is None else draft.put(key, Item(value)))
         model.commit(draft)
-        if value is not None:
+        if len(wanted) == 1:
             model.end_step()
     expect(asyncio.run(send()), wanted)
 
