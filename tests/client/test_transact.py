@@ -169,6 +169,26 @@ def test_concurrent_calls_share_requests(memory_node: MemoryNode, monkeypatch: p
     asyncio.run(main())
 
 
+def test_a_burst_sends_few_scans_at_a_time(memory_node: MemoryNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    client, in_flight = AsyncClient(memory_node.address, timeout_s=PATIENCE_S), [0]
+    send = client._transport.send
+
+    async def counted(*arguments: Any) -> Any:
+        in_flight.append(in_flight[-1] + 1)
+        try:
+            return await send(*arguments)
+        finally:
+            in_flight.append(in_flight[-1] - 1)
+
+    async def main() -> None:
+        async with client:
+            await asyncio.gather(*(client.transact(lambda tx: tx.scan("o/")) for _ in range(100)))
+
+    monkeypatch.setattr(client._transport, "send", counted)
+    asyncio.run(main())
+    assert max(in_flight) == 16
+
+
 def test_a_bound_fails_the_whole_transaction(client: Any) -> None:
     with pytest.raises(errors.OutOfRange):
         transact(client, lambda tx: (tx.put("a", b""), tx.increment("n", Decimal("0.5"), max=0)))

@@ -187,7 +187,7 @@ def transact(client: Any, function: Callable[..., Any], args: tuple[Any, ...], k
             raise BadRequest(f"{_FUNCTION} returned a coroutine, which Client cannot await; use AsyncClient")
         yield from ()
 
-    return client._run(TransactCall(client._calls, threading.Event()).run(call)).unwrap()
+    return client._run(TransactCall(client._calls, threading.Event).run(call)).unwrap()
 
 
 async def transact_async(
@@ -204,7 +204,7 @@ async def transact_async(
     def call(attempt: Attempt) -> Steps[None]:
         attempt.error = yield AwaitStep(store_result(attempt))
 
-    return (await client._run(TransactCall(client._calls, _AsyncWaiter()).run(call))).unwrap()
+    return (await client._run(TransactCall(client._calls, _AsyncWaiter).run(call))).unwrap()
 
 
 class _AsyncWaiter:

@@ -14,6 +14,7 @@ from vaultdb.client._core.executor import BACKOFF_S_MIN, RequestExecutor
 from vaultdb.client._core.ranges import Paginator
 from vaultdb.client._core.requests import Comparison, GetMany, KeyRange, KeyState, RangeState, ScanPage, key_of
 from vaultdb.client._core.steps import SleepStep, Steps, WaitStep
+from vaultdb.client._core.turns import Waiter, queues_of
 from vaultdb.errors import BadRequest, Compacted, CursorExpired, TooLarge
 
 Row = tuple[str, bytes, int]
@@ -25,10 +26,17 @@ _REVERSED_KEYS_MAX = 1_000
 class ReadSet:
     """The keys and ranges that a transaction function has read."""
 
-    def __init__(self, executor: RequestExecutor, left_s: Callable[[], float], revision: int | None) -> None:
+    def __init__(
+        self,
+        executor: RequestExecutor,
+        left_s: Callable[[], float],
+        new_waiter: Callable[[], Waiter],
+        revision: int | None,
+    ) -> None:
         """With `revision`, the reads return the state at that revision for as long as the history can provide it."""
         self._executor = executor
         self._left_s = left_s
+        self._new_waiter = new_waiter
         self._revision = revision
         self.keys: dict[str, KeyState] = {}
         self._ranges: dict[RangeState, list[Comparison]] = {}
@@ -95,6 +103,9 @@ class ReadSet:
             yield SleepStep(BACKOFF_S_MIN)
 
     def _all_pages(self, first: ScanPage) -> Steps[list[Row]]:
+        return queues_of(self._executor).limit_scan(self._read_pages(first), self._new_waiter(), self._left_s())
+
+    def _read_pages(self, first: ScanPage) -> Steps[list[Row]]:
         pages = Paginator(self._executor, first, self._left_s())
         rows: list[Row] = []
         while not pages.is_exhausted:

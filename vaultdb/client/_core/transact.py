@@ -128,11 +128,12 @@ def _apply(writes: Sequence[Put | Delete | Increment], value: bytes | None) -> b
 class TransactCall:
     """One call of `transact`."""
 
-    def __init__(self, calls: ClientCalls[Any], waiter: Waiter) -> None:
+    def __init__(self, calls: ClientCalls[Any], new_waiter: Callable[[], Waiter]) -> None:
         self._executor = calls.executor
         self._timeout_s = calls.timeout_s
         self._deadline_ns = self._executor.now_ns() + calls.timeout_s * NS_PER_S
-        self._waiter = waiter
+        self._new_waiter = new_waiter
+        self._waiter = new_waiter()
         self._prepared: dict[object, Any] = {}
         """The commits of consumers. Attempts share them, so that a conflict is not reported as a failed commit."""
         self._revision: int | None = None
@@ -145,10 +146,8 @@ class TransactCall:
         try:
             while True:
                 runs, began_left_s = runs + 1, self._left_s()
-                attempt, self._revision = (
-                    Attempt(ReadSet(self._executor, self._request_timeout_s, self._revision)),
-                    None,
-                )
+                attempt = Attempt(ReadSet(self._executor, self._request_timeout_s, self._new_waiter, self._revision))
+                self._revision = None
                 try:
                     yield from function(attempt)
                 finally:

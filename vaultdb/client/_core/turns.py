@@ -8,10 +8,17 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Collection, Hashable
-from typing import Any, Protocol
+from itertools import cycle
+from typing import Any, Protocol, TypeVar
 from weakref import WeakKeyDictionary
 
 from vaultdb.client._core.executor import RequestExecutor
+from vaultdb.client._core.steps import Steps, WaitStep
+
+T = TypeVar("T")
+
+_SCANS_MAX = 16
+"""The most concurrent scans by the transactions of a client. A node would refuse most scans of a large burst."""
 
 
 class Waiter(Protocol):
@@ -29,6 +36,16 @@ class TurnQueues:
         self._lock = threading.RLock()
         self._queues: dict[Hashable, dict[Waiter, None]] = {}
         self._names: dict[Waiter, Collection[Hashable]] = {}
+        self._scan_queues = cycle(range(_SCANS_MAX))
+
+    def limit_scan(self, scan: Steps[T], waiter: Waiter, timeout_s: float) -> Steps[T]:
+        """Execute `scan` once few enough others are in progress, or after `timeout_s`."""
+        try:
+            if not self.join(waiter, [next(self._scan_queues)]):
+                yield WaitStep(waiter.wait, timeout_s)
+            return (yield from scan)
+        finally:
+            self.leave(waiter)
 
     def join(self, waiter: Waiter, names: Collection[Hashable]) -> bool:
         """Add the waiter to the queues of `names`, unless it has joined before. Return whether it is its turn."""
