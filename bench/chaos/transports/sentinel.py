@@ -31,4 +31,6 @@ class SentinelTransport(NativeOpTransport):
         for address in self.addresses:
             if named == [address.host.encode(), b"%d" % address.native]:
                 return await super()._execute(address, *words)
+        if named and named[1] == b"%d" % node.native:  # All hosts use the same ports.
+            raise Unavailable(f"{node.host} names {named}, which may have joined since this client started")
         raise WrongMaster(f"{node.host} names {named}")
