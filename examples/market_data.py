@@ -1,4 +1,4 @@
-"""Latest quotes: one write sets many, and a slow display gets the newest of each instead of a backlog.
+"""Latest quotes: a feed publishes them, and a slow display gets the newest of each instead of a backlog.
 
 python -m examples.market_data show
 python -m examples.market_data publish      # in another terminal
@@ -25,6 +25,17 @@ class Board(NamedTuple):
     quotes: dict[str, str]
     """The latest quote of each symbol at `revision`."""
     changed: frozenset[str]
+
+
+def stream(vault: Client[str], ticks: Iterable[Mapping[str, str]], pause_s: float) -> None:
+    """Publish ticks without waiting for the cluster. A quote is dropped unless it can be sent within half a second, and
+    expires unless it is updated within a minute.
+    """
+    with client_of(vault).feed(ttl_s=60, max_delay_s=0.5) as quotes:
+        for tick in ticks:
+            for symbol, quote in tick.items():
+                quotes.put(PREFIX + symbol, quote)
+            time.sleep(pause_s)
 
 
 def publish(vault: Client[str], quotes: dict[str, str]) -> int:
@@ -70,9 +81,7 @@ def main() -> None:
     options = parser.parse_args()
     client = client_of(options.nodes)
     if options.what == "publish":
-        for tick in walk(seed=random.randrange(2**32)):
-            publish(client, tick)
-            time.sleep(options.pause_s)
+        stream(client, walk(seed=random.randrange(2**32)), options.pause_s)
     for board in boards(client):
         quotes = "  ".join(f"{symbol} {quote}" for symbol, quote in sorted(board.quotes.items()))
         print(f"{board.revision:>8}  {quotes}", flush=True)
