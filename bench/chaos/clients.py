@@ -23,11 +23,12 @@ from bench.chaos.mirrors import BOUNDS_S, read_mirrors
 from bench.chaos.record import DONE, ClientRecord
 from bench.chaos.transports.base import DirectTransport, OpTransport
 from bench.chaos.transports.client import AsyncClientTransport
+from bench.chaos.transports.http import HttpOpTransport
 from bench.chaos.transports.native import NativeOpTransport
 from bench.chaos.transports.registry import TRANSPORTS
 from bench.chaos.transports.sentinel import SentinelTransport
 from bench.chaos.watchers import WATCHERS
-from bench.chaos.workload import feed
+from bench.chaos.workload import feed, queued
 from bench.chaos.workload.base import WorkloadOp, WorkloadState
 from bench.chaos.workload.hot_keys import HotKeyLoad, HotKeyNode
 from bench.chaos.workload.limited import LimitedPutOp
@@ -54,6 +55,8 @@ _HOT_KEY_IDS = 80
 """The first id of the clients that read and write hot keys, as an offset from the first client id of their process."""
 _FEED_CLIENT = 70
 """The id of the client that publishes quotes, counted from the first id of its process."""
+_QUEUED_CLIENT = 75
+"""The id of the client that sends asynchronous writes, counted from the first id of its process."""
 _CATCH_UP_S = 120.0
 """How long watchers may take to catch up once the cluster is healed."""
 _FINISH_S = 120.0
@@ -146,6 +149,8 @@ class _ClientWorker:
         if spec.limited_token:
             addresses = [address._replace(token=spec.limited_token) for address in spec.addresses]
             load.append(self._run_client(_LIMITED_CLIENT, kind, addresses, LimitedPutOp.generate))
+        if kind is HttpOpTransport:
+            load.append(self._run_queued_writes(spec.first_id + _QUEUED_CLIENT))
         if kind is NativeOpTransport:
             load.append(self._run_client(_SENTINEL_CLIENT, SentinelTransport, spec.addresses, SentinelOp.generate))
         if issubclass(kind, AsyncClientTransport):
@@ -200,6 +205,13 @@ class _ClientWorker:
         rng = random.Random(self._generator.random())
         transport = TRANSPORTS[self._spec.transport](self._spec.addresses, rng)
         await feed.publish(transport, WorkloadState(client_id, rng), self._record, self._stopping)
+
+    async def _run_queued_writes(self, client_id: int) -> None:
+        rng = random.Random(self._generator.random())
+        transport = HttpOpTransport(self._spec.addresses, rng)
+        nodes = [transport.connection(address) for address in self._spec.addresses]
+        await queued.send_bursts(nodes, WorkloadState(client_id, rng), self._record, self._stopping)
+        await transport.close()
 
     async def _run_hot_keys(self) -> None:
         spec, rng = self._spec, random.Random(self._generator.random())

@@ -35,6 +35,8 @@ class ClientRecord:
     """Error code → the first message that had this code."""
     lock_holds: list[LockHold] = field(default_factory=list)
     history_results: list[HistoryResult] = field(default_factory=list)
+    queued_bursts: list[list[RecordedOp]] = field(default_factory=list)
+    """The sequences of puts that were acknowledged within one term, and so must have been applied in that order."""
     segments: list[Sequence[WatchSegment]] = field(default_factory=list)
     """The events that each watcher received, grouped by the connection on which they arrived."""
 

@@ -29,6 +29,13 @@ class HttpOpTransport(DirectTransport):
     async def execute(self, request: SendableOp) -> OpResult:
         return await request.via_http(self._send)
 
+    def connection(self, node: MachineAddress) -> Connection:
+        if node not in self._connections:
+            self._connections[node] = _ConnectTimeoutConnection(
+                node.host, node.http, timeout_s=ATTEMPT_TIMEOUT_S, token=node.token
+            )
+        return self._connections[node]
+
     async def _send(
         self,
         method: str,
@@ -42,11 +49,7 @@ class HttpOpTransport(DirectTransport):
 
         async def attempt(node: MachineAddress, idempotency_key: str | None) -> HttpOpReply:
             key_header = {} if idempotency_key is None else {"Idempotency-Key": idempotency_key}
-            connection = self._connections.get(node)
-            if connection is None:
-                connection = self._connections[node] = _ConnectTimeoutConnection(
-                    node.host, node.http, timeout_s=ATTEMPT_TIMEOUT_S, token=node.token
-                )
+            connection = self.connection(node)
             reply = await connection.request(method, path, data, tuple({**(headers or {}), **key_header}.items()))
             if 200 <= reply.status < 300:
                 return HttpOpReply(reply.headers, reply.body)
