@@ -48,6 +48,7 @@ GROUPS = {
             "perf.local_reads", "reads under read leases, and the cost of a holder's failure", _COMPILER
         ),
         "random-keys": Benchmark("perf.random_keys", "pipelined GET and SET of random keys on all nodes", _COMPILER),
+        "queued-writes": Benchmark("perf.queued_writes", "writes with and without ack=queued", _COMPILER),
         "lua-scripts": Benchmark(
             "perf.lua_scripts", "throughput of scripts, and their effect on other clients", _COMPILER
         ),
