@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from bench.chaos.nemesis import NemesisEvent
 from bench.chaos.record import DONE
 from bench.chaos.run import ChaosRun
-from bench.chaos.workload import feed, hot_keys, limited, queued, transact
+from bench.chaos.workload import conflated, feed, hot_keys, limited, queued, transact
 from bench.checkers.suite import check_history
 from bench.checkers.timeline import render
 from bench.checkers.violations import ConsistencyViolation
@@ -40,6 +40,7 @@ def violations(run: ChaosRun) -> list[ConsistencyViolation]:
         ),
         *feed.violations(operations, traces),
         *queued.violations((burst for record in run.records for burst in record.queued_bursts), traces),
+        *conflated.violations(traces),
         *transact.violations(traces),
     ]
 

@@ -28,7 +28,7 @@ from bench.chaos.transports.native import NativeOpTransport
 from bench.chaos.transports.registry import TRANSPORTS
 from bench.chaos.transports.sentinel import SentinelTransport
 from bench.chaos.watchers import WATCHERS
-from bench.chaos.workload import feed, queued
+from bench.chaos.workload import conflated, feed, queued
 from bench.chaos.workload.base import WorkloadOp, WorkloadState
 from bench.chaos.workload.hot_keys import HotKeyLoad, HotKeyNode
 from bench.chaos.workload.limited import LimitedPutOp
@@ -54,7 +54,7 @@ of the process.
 _HOT_KEY_IDS = 80
 """The first id of the clients that read and write hot keys, as an offset from the first client id of their process."""
 _FEED_CLIENT = 70
-"""The id of the client that publishes quotes, counted from the first id of its process."""
+"""The first id of the clients that publish quotes, counted from the first id of their process."""
 _QUEUED_CLIENT = 75
 """The id of the client that sends asynchronous writes, counted from the first id of its process."""
 _CATCH_UP_S = 120.0
@@ -161,6 +161,8 @@ class _ClientWorker:
             load += [self._read_mirrors(spec.first_id + _MIRROR_IDS + n, bound_s) for n, bound_s in enumerate(BOUNDS_S)]
         if kind is AsyncClientTransport:  # A pool of threads would start the puts in any order.
             load.append(self._run_feed(spec.first_id + _FEED_CLIENT))
+            for client_id, delay_s in enumerate(conflated.MAX_DELAYS_S, spec.first_id + _FEED_CLIENT + 1):
+                load.append(self._run_conflated_feed(client_id, delay_s))
         if issubclass(kind, DirectTransport):
             load.append(self._run_hot_keys())
         await asyncio.gather(*load)
@@ -212,6 +214,11 @@ class _ClientWorker:
         nodes = [transport.connection(address) for address in self._spec.addresses]
         await queued.send_bursts(nodes, WorkloadState(client_id, rng), self._record, self._stopping)
         await transport.close()
+
+    async def _run_conflated_feed(self, client_id: int, max_delay_s: float | None) -> None:
+        rng = random.Random(self._generator.random())
+        client = AsyncClientTransport(self._spec.addresses, rng).client
+        await conflated.publish(client, max_delay_s, WorkloadState(client_id, rng), self._record, self._stopping)
 
     async def _run_hot_keys(self) -> None:
         spec, rng = self._spec, random.Random(self._generator.random())

@@ -2,7 +2,7 @@
 
 `base` has the base classes, and `mix` sets the weight of each operation. The other modules define the operations:
 `reads`, `writes`, `leases`, `locks`, `tapes`, `bookings` for codecs and reverts, `transact` for transaction functions,
-and `historical` for reads of earlier revisions. Four loads are separate from the mix: `hot_keys` keeps read leases in
-use on all nodes, `feed` checks the order of a client's concurrent puts, `queued` checks asynchronous writes, and
-`limited` exceeds the limit of a token.
+and `historical` for reads of earlier revisions. Some loads are separate from the mix: `hot_keys` keeps read leases in
+use on all nodes, `feed` checks the order of a client's concurrent puts, `conflated` publishes with `client.feed()`,
+`queued` checks asynchronous writes, and `limited` exceeds the limit of a token.
 """
