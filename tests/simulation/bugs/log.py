@@ -90,7 +90,7 @@ def late_completions_vouch_for_replaced_entries(patches: Patches) -> None:
     patches.setattr(RaftLog, "_truncate", truncate)
 
 
-@bug(seeds=100, pinned=14, symptom=LOST + "|has term|moved its commit")
+@bug(seeds=100, pinned=18, symptom=LOST + "|has term|moved its commit")
 def heartbeats_commit_an_unmatched_tail(patches: Patches) -> None:
     """The leader sends its full commit index, and the follower accepts it unchecked."""
 
@@ -127,7 +127,7 @@ def appends_commit_an_unmatched_tail(patches: Patches) -> None:
     patches.setattr(protocol, "accept_append", accept_append)
 
 
-@bug(seeds=100, pinned=31, symptom="acknowledged|for durable|" + LOST)
+@bug(seeds=100, pinned=32, symptom="acknowledged|for durable|" + LOST)
 def a_late_append_truncates(patches: Patches) -> None:
     original = RaftLog.merge
 
@@ -173,6 +173,6 @@ def nobody_stands_after_losing_an_election(patches: Patches) -> None:
     patches.setattr(ElectionTimer, "tick", tick)
 
 
-@bug(seeds=500, pinned=14, symptom=DEAD)
+@bug(seeds=500, pinned=26, symptom=DEAD)
 def lost_appends_are_not_sent_again(patches: Patches) -> None:
     patches.setattr(replication, "QUIET_HEARTBEATS_MAX", 1 << 30)

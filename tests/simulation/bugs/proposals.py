@@ -23,7 +23,7 @@ def a_proposal_is_sent_twice_in_one_term(patches: Patches) -> None:
     patches.setattr(ProposalRouter, "forward", forward)
 
 
-@bug(seeds=500, pinned=94, symptom=TWICE)
+@bug(seeds=500, pinned=99, symptom=TWICE)
 def a_forwarded_proposal_is_taken_in_another_term(patches: Patches) -> None:
     patches.setattr(ProposalRouter, "_is_outdated", lambda _self, _taken: False)
 
@@ -41,7 +41,7 @@ def a_new_leader_seals_the_fate_of_what_was_sent_before(patches: Patches) -> Non
     patches.setattr(ProposalRouter, "leadership_changed", leadership_changed)
 
 
-@bug(seeds=200, pinned=106, symptom=TWICE)
+@bug(seeds=200, pinned=142, symptom=TWICE)
 def a_late_refusal_of_a_former_term_counts(patches: Patches) -> None:
     def refused(self: ProposalTable, key: tuple[int, int], _term: int) -> bool:
         proposal = self._all.get(key)

@@ -62,7 +62,7 @@ def reads_need_no_round(patches: Patches) -> None:
     patches.setattr(ReadRounds, "confirm_self", confirm_self)
 
 
-@bug(seeds=1000, pinned=106, symptom=STALE, needs=leases)
+@bug(seeds=1000, pinned=170, symptom=STALE, needs=leases)
 def a_lease_counts_from_the_receipt_of_the_answer(patches: Patches) -> None:
     original, original_clock = Protocol.on_heartbeat_response, RaftNode.clock
     received: dict[Protocol, set[int]] = {}
@@ -119,7 +119,7 @@ def a_promise_counts_time_before_it_was_asked_for(patches: Patches) -> None:
     patches.setattr(Driver, "run_once", turn)
 
 
-@bug(seeds=200, pinned=10, symptom=STALE, needs=leases)
+@bug(seeds=200, pinned=23, symptom=STALE, needs=leases)
 def a_lease_is_longer_than_the_promise(patches: Patches) -> None:
     def longer(node: Any) -> RaftConfig:
         config = raft_config(node)
