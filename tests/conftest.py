@@ -66,7 +66,8 @@ _WAITING_SHARE = 0.8
 # A fork must not collect the garbage of earlier tests: closing a RocksDB waits for threads that a fork does not have.
 os.register_at_fork(after_in_child=gc.freeze)
 
-subprocess.Popen = fork_server.Popen  # type: ignore[misc, assignment]
+if hasattr(os, "pidfd_open"):  # The fork server needs it, but some builds of Python lack it.
+    subprocess.Popen = fork_server.Popen  # type: ignore[misc, assignment]
 
 # By default, Hypothesis fails an example that takes 200 ms, as any may on a busy machine.
 hypothesis.settings.register_profile("patient", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
