@@ -10,15 +10,10 @@ from urllib.parse import urlsplit
 from flask import request
 
 from monitor import limits
-from vaultdb.api.http.server.loop_flask import current_call
+from vaultdb.api.http.protocol.checks import reject_cross_site
+from vaultdb.api.http.server.loop_flask import current_call, raw_headers
 from vaultdb.config import Config
 from vaultdb.errors import BadRequest, Forbidden, TooLarge, shown
-from vaultdb.net import hosts
-
-_SAME_SITE_VALUES = ("same-origin", "none")
-"""The values of the header Sec-Fetch-Site which mean that a request comes from the monitor's own page, or from no web
-page at all.
-"""
 
 
 def read_body(bytes_max: int) -> bytes:
@@ -56,10 +51,8 @@ def require_same_site(config: Config) -> None:
     because the browser sends the cookie only to the name that set it. Without logins, the Host header must be a trusted
     name.
     """
-    host, origin = request.headers.get("Host", ""), request.headers.get("Origin")
-    is_foreign = origin is not None and not hosts.is_origin_of(origin.encode("latin-1"), host.encode("latin-1"))
-    if is_foreign or request.headers.get("Sec-Fetch-Site", "none") not in _SAME_SITE_VALUES:
-        raise Forbidden("a web page of another site may not make this request")
+    reject_cross_site(raw_headers(), "make this request")
+    host = request.headers.get("Host", "")
     if not config.security.tokens and not _is_trusted_host(config, host):
         raise Forbidden(
             f"the host name {shown(host)} is not trusted, because it could belong to another site;"

@@ -82,7 +82,7 @@ ALLOWED: dict[str, set[str]] = {
 """The parts of `vaultdb` that each part may import, besides itself. A module belongs to the longest matching name."""
 
 OUTSIDE = {
-    "monitor": {"api.http.server", "api.transport", "client", "health", *SHARED},
+    "monitor": {"api.http.server", "api.http.protocol.checks", "api.transport", "client", "health", *SHARED},
     "bench": {*ALLOWED, "Client", "AsyncClient"},
     "examples": {"client", "errors", "Client"},
     "launcher.py": {"cli"},

@@ -94,3 +94,10 @@ def test_abort_keeps_its_status(status: int, code: str) -> None:
     app.before_request(lambda: flask.abort(status))
     reply = app.test_client().get("/")
     assert (reply.status_code, reply.get_json()["code"]) == (status, code)
+
+
+def test_the_hooks_of_a_program_run_before_enter() -> None:
+    service = mock.Mock(**{"status.return_value": {"node": "mine"}})
+    app = create_app(None, lambda headers, _: (flask.g.service, headers))
+    app.before_request(lambda: setattr(flask.g, "service", service))
+    assert app.test_client().get("/status").json == {"node": "mine"}

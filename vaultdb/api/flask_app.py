@@ -23,6 +23,7 @@ from vaultdb.api.http.operations import batches
 from vaultdb.api.http.protocol import request_id, responses
 from vaultdb.api.http.protocol.checks import Headers
 from vaultdb.api.http.protocol.responses import HeaderList, HttpResponse
+from vaultdb.api.http.server.loop_flask import raw_headers
 from vaultdb.api.model.batches import BatchItems
 from vaultdb.api.model.chunks import OpenBackup
 from vaultdb.api.model.history import HistorySpec
@@ -174,7 +175,7 @@ def create_app(service: Service | None, enter: Authenticate | None = None) -> fl
 
     @app.after_request
     def add_request_id(response: flask.Response) -> flask.Response:
-        if name := request_id.of(api.raw_headers()):
+        if name := request_id.of(raw_headers()):
             response.headers["X-Request-Id"] = name.decode()
         return response
 

@@ -1,13 +1,14 @@
 """Fetches and parses the nodes' responses to GET /load, and merges them for the whole cluster. `vaultdb top` and the
-monitor show the result.
+monitor show the result. The models also generate the OpenAPI schema.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from typing import Annotated, Any
 
-from pydantic import BaseModel, FiniteFloat
+from pydantic import BaseModel, Field, FiniteFloat
+from pydantic.json_schema import SkipJsonSchema
 
 from vaultdb import limits
 from vaultdb.health.no_answer import NoAnswer
@@ -19,6 +20,7 @@ each key six times as long.
 """
 
 _Row = dict[str, Any]
+_Base64 = Annotated[str | SkipJsonSchema[None], Field(description="The bytes in base64, if they are not UTF-8.")]
 
 
 class _Client(BaseModel):
@@ -39,14 +41,14 @@ class ClientLoad(_Client):
 
 class KeyLoad(BaseModel):
     key: str
-    key_base64: str | None = None
+    key_base64: _Base64 = None
     reads_per_s: FiniteFloat
     writes_per_s: FiniteFloat
 
 
 class PrefixLoad(BaseModel):
     prefix: str
-    prefix_base64: str | None = None
+    prefix_base64: _Base64 = None
     reads_per_s: FiniteFloat
     writes_per_s: FiniteFloat
 
@@ -55,11 +57,11 @@ class SlowRequest(_Client):
     id: int
     time_ms: int
     duration_ms: FiniteFloat
-    protocol: str
-    request: str
-    key: str | None
-    key_base64: str | None = None
-    status: int
+    protocol: str = Field(json_schema_extra={"enum": ["http", "redis"]})
+    request: str = Field(description="The method and route, or the command.")
+    key: str | None = Field(description="Null if there is none, or if the caller may not read it.")
+    key_base64: _Base64 = None
+    status: int = Field(description="The HTTP status, or its equivalent for a Redis reply.")
 
 
 class TokenLimits(BaseModel):
@@ -71,15 +73,15 @@ class TokenLimits(BaseModel):
 
 
 class LoadReport(BaseModel):
-    """One node's response to GET /load."""
+    """One node's response to GET /load. Clients, keys and prefixes are listed busiest first."""
 
     node: str
-    window_s: FiniteFloat
-    clients: list[ClientLoad]
-    keys: list[KeyLoad]
+    window_s: FiniteFloat = Field(description="The time over which the rates are averaged.")
+    clients: list[ClientLoad] = Field(description="A row without a token or address sums up the rest.")
+    keys: list[KeyLoad] = Field(description="Estimated from a sample.")
     prefixes: list[PrefixLoad]
-    hidden_keys: int
-    slow: list[SlowRequest]
+    hidden_keys: int = Field(description="The number of busy keys that the caller may not read.")
+    slow: list[SlowRequest] = Field(description="The latest slow requests, newest first.")
     limits: list[TokenLimits]
 
 

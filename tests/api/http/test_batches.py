@@ -13,9 +13,12 @@ import pytest
 from tests.api.node import LoopNode
 from vaultdb import limits
 from vaultdb.api.http.operations import batches
+from vaultdb.api.model.batches import execute_batch, transaction_item
+from vaultdb.api.model.idempotency import from_key
 from vaultdb.api.model.levels import LINEARIZABLE, ConsistencyLevel
-from vaultdb.api.model.results import OnValues, ReadValues, Versioned
-from vaultdb.errors import Busy, Forbidden, Rejected, Unavailable, VaultError
+from vaultdb.api.model.results import OnValues, ReadValues, Versioned, WriteResult
+from vaultdb.errors import Busy, Forbidden, Rejected, TooMuchAtOnce, Unavailable, VaultError
+from vaultdb.kv import commands
 
 LARGE = b"x" * limits.VALUE_BYTES_MAX
 ROOM_BYTES = limits.MESSAGE_BYTES_MAX - limits.MIB
@@ -195,3 +198,22 @@ def test_the_fast_path_for_plain_batches_gives_the_same_results(monkeypatch: pyt
     )
     monkeypatch.setattr(batches, "_plain", lambda _: None)
     assert short == run_batches()
+
+
+@pytest.mark.parametrize("is_replayed", [False, True])
+def test_the_values_that_the_transactions_of_a_batch_return_are_limited(is_replayed: bool) -> None:
+    value, count = b"x" * 60_000, 300
+    assert count * len(value) > limits.ENTRY_READ_BYTES_MAX
+    transaction = commands.txn([], [commands.op_get(b"a"), commands.op_put(b"b", b"")])
+
+    async def scenario() -> None:
+        node, key = LoopNode(), from_key(b"batch")
+        await node.write(commands.put([(b"a", value)]), queued=False)
+        for position in range(count if is_replayed else 0):
+            await node.write(transaction, queued=False, idempotency_key=key.nth(position))
+        outcomes, _ = await execute_batch(node, [transaction_item(transaction)] * count, key)
+        kinds = [*map(type, outcomes)]
+        assert set(kinds) == {WriteResult, TooMuchAtOnce}
+        assert kinds.count(WriteResult) * len(value) <= limits.ENTRY_READ_BYTES_MAX
+
+    asyncio.run(scenario())

@@ -8,6 +8,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable
+from functools import wraps
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -18,18 +19,21 @@ import pytest
 from flask.views import MethodView
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from structlog.testing import capture_logs
 
 from tests.api.auth.test_access import ROOT
 from tests.api.http.served_node import ServedNode
 from tests.documentation.pages import blocks
 from tests.patient import PatientCluster
 from tests.processes import PATIENCE_S
-from vaultdb.api.http.access import PUBLIC, requires
+from vaultdb.api.http.access import PUBLIC, audited, current_node, requires
 from vaultdb.api.http.app import create_app
 from vaultdb.api.http.blueprints import keys
 from vaultdb.api.model.token_requests import TokenSpec
+from vaultdb.config import LoggingSettings
 from vaultdb.errors import ConfigInvalid
 from vaultdb.net import tokens
+from vaultdb.runtime import logs
 
 ROUTES_EXAMPLE, TRACING_EXAMPLE = (
     block.text for block in blocks("docs/developing/extensions.md") if block.language == "python"
@@ -127,6 +131,43 @@ def test_a_failing_view_reveals_nothing_and_other_sites_cannot_post_to_it() -> N
         reply = await node.ask("POST /fail", ROOT)
         assert (reply.status, b"secret" in reply.body) == (500, False)
         assert (await node.ask("POST /fail", ROOT, Origin=SITE)).status == 403
+
+    asyncio.run(scenario())
+
+
+def test_a_view_in_a_thread_cannot_touch_the_node() -> None:
+    def in_thread() -> str:
+        return str(current_node.commands_in_use)
+
+    async def on_loop() -> str:
+        return in_thread()
+
+    async def scenario() -> None:
+        node = extended(lambda app: (app.get("/thread")(in_thread), app.get("/loop")(on_loop)))
+        assert [(await node.ask(f"GET {path}", ROOT)).status for path in ("/thread", "/loop")] == [500, 200]
+
+    asyncio.run(scenario())
+
+
+def test_the_view_of_an_extension_can_be_audited() -> None:
+    async def scenario() -> None:
+        node = extended(lambda app: app.post("/halt")(requires("members")(audited("halted")(lambda: ""))))
+        for token in (ROOT, await node.make()):
+            await node.ask("POST /halt", token)
+
+    logs.configure(LoggingSettings(level="info"))
+    with capture_logs() as lines:
+        asyncio.run(scenario())
+    assert [line["event"] for line in lines if line.get("path") == "/halt"] == ["halted", "order refused"]
+
+
+def test_a_view_of_the_api_keeps_its_status_in_a_plain_decorator() -> None:
+    def init_app(app: flask.Flask) -> None:
+        view = app.view_functions["tokens.create_token"]
+        app.view_functions["tokens.create_token"] = wraps(view)(lambda **given: app.ensure_sync(view)(**given))
+
+    async def scenario() -> None:
+        assert (await extended(init_app).ask("POST /auth/tokens", ROOT, b'{"name": "a", "read": [""]}')).status == 201
 
     asyncio.run(scenario())
 

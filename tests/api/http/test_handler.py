@@ -6,7 +6,7 @@ import asyncio
 import gc
 import weakref
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -14,11 +14,15 @@ from tests.api.conversation import MemoryConnection, turns
 from tests.api.frontends import handler_of
 from tests.api.node import LoopNode
 from tests.processes import PATIENCE_S
+from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.access import BACKEND_KEY, INFO_REQUESTS_MAX
+from vaultdb.api.http.app import default_app
 from vaultdb.api.http.handler import HttpHandler
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
+from vaultdb.api.load.node_load import NodeLoad
 from vaultdb.api.model.results import Digest
 from vaultdb.errors import Busy
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 
 class SlowNode(LoopNode):
@@ -115,3 +119,23 @@ def test_a_preflight_of_a_browser_leaves_nothing_behind() -> None:
         assert not handler._extra_environ[BACKEND_KEY]._limits
 
     asyncio.run(main())
+
+
+@pytest.mark.sources
+@pytest.mark.parametrize("is_body_late", [False, True])
+def test_the_wait_for_a_body_does_not_make_a_request_slow(is_body_late: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario() -> None:
+        counters = ApiCounters(load=NodeLoad(slow_ms=600_000))
+        handler = HttpHandler(cast(Any, LoopNode()), default_app(), counters)
+        head = b"PUT /key/a HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 1\r\n\r\n"
+        with MemoryConnection(handler.handle) as conversation:
+            with monkeypatch.context() as patches:  # The request begins an hour ago.
+                patches.setattr("vaultdb.api.gateway.stages.monotonic_ns", lambda: monotonic_ns() - 3_600 * NS_PER_S)
+                conversation.send(head if is_body_late else head + b"1")
+            await turns()
+            if is_body_late:
+                conversation.send(b"1")
+            await asyncio.wait_for(conversation.client.ended.wait(), PATIENCE_S)
+        assert (conversation.client.statuses, counters.load.slow.total) == ([200], 0 if is_body_late else 1)
+
+    asyncio.run(scenario())

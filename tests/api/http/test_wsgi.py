@@ -14,7 +14,7 @@ from werkzeug.wsgi import ClosingIterator
 
 from tests.api.conversation import MemoryConnection, SlowTransport, turns
 from tests.processes import PATIENCE_S
-from vaultdb.api.http.server.loop_flask import LoopFlask, StreamResponse
+from vaultdb.api.http.server.loop_flask import LoopFlask, StreamResponse, cancel_on_disconnect
 from vaultdb.api.http.server.standalone import serving
 from vaultdb.api.http.server.wsgi import WsgiHandler
 from vaultdb.config import ApiSettings
@@ -122,3 +122,22 @@ def test_a_server_on_a_socket_runs_the_generator_of_a_blocking_view_in_a_thread(
     received = asyncio.run(asyncio.wait_for(scenario(), PATIENCE_S))
     assert received.startswith(b"HTTP/1.1 299 ")
     assert received.endswith(b"\r\n\r\n4\r\nview\r\n4\r\nview\r\n0\r\n\r\n")
+
+
+@pytest.mark.parametrize("line", ["POST /thread", "GET /cancellable"])
+def test_a_view_does_no_work_for_a_client_that_has_already_left(line: str) -> None:
+    async def scenario() -> None:
+        site = Site()
+
+        @site.app.get("/cancellable")
+        async def cancellable() -> str:
+            cancel_on_disconnect()
+            site.events.append("worked")
+            return ""
+
+        with MemoryConnection(site.handler.handle) as conversation:
+            conversation.send(head(line))
+        await site.ended.wait()
+        assert site.events == []
+
+    asyncio.run(asyncio.wait_for(scenario(), PATIENCE_S))

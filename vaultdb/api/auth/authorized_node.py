@@ -20,7 +20,7 @@ from vaultdb.api.auth.rate_limits import EXEMPT_COMMANDS, NO_LIMITS, Limits, Rat
 from vaultdb.api.auth.rights import ARCHIVE, BACKUP, JOIN, MEMBERS, METRICS
 from vaultdb.api.auth.token_admin import TokenManager, consume_join_token
 from vaultdb.api.auth.token_table import AccessToken
-from vaultdb.api.model import idempotency
+from vaultdb.api.model import admin_replies, idempotency
 from vaultdb.api.model.admin import ArchiverClaim, UsageSpec
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.chunks import OpenBackup
@@ -319,20 +319,20 @@ class AuthorizedNode(AwaitableKeys):
         self._rights.check(MEMBERS)
         return await self._node.set_log_level(level)
 
-    async def retention_rules(self) -> Fields:
+    async def retention_rules(self) -> admin_replies.Rules:
         """Even listing the rules needs a right, because they reveal key prefixes."""
         self._rights.check(MEMBERS)
         return await self._node.retention_rules()
 
-    async def set_retention(self, rule: PrefixRule) -> Fields:
+    async def set_retention(self, rule: PrefixRule) -> admin_replies.RuleSet:
         self._rights.check(MEMBERS)
         return await self._node.set_retention(rule)
 
-    async def delete_retention(self, prefix: bytes) -> Fields:
+    async def delete_retention(self, prefix: bytes) -> admin_replies.RuleRemoved:
         self._rights.check(MEMBERS)
         return await self._node.delete_retention(prefix)
 
-    async def purge(self, key: bytes, *, by: str = "") -> Fields:
+    async def purge(self, key: bytes, *, by: str = "") -> admin_replies.Purged:
         self._rights.check_purge(key)
         return await self._node.purge(key, by=by or self._principal.name)
 
@@ -345,11 +345,11 @@ class AuthorizedNode(AwaitableKeys):
         self._rights.check(METRICS)
         return await self._node.disk()
 
-    async def compact(self) -> Fields:
+    async def compact(self) -> admin_replies.Compaction:
         self._rights.check(MEMBERS)
         return await self._node.compact()
 
-    async def compaction(self) -> Fields:
+    async def compaction(self) -> admin_replies.Compaction:
         self._rights.check(MEMBERS)
         return await self._node.compaction()
 
@@ -357,11 +357,11 @@ class AuthorizedNode(AwaitableKeys):
         self._rights.check(ARCHIVE)
         return await self._node.read_log(after)
 
-    async def claim_archiver(self, claim: ArchiverClaim) -> Fields:
+    async def claim_archiver(self, claim: ArchiverClaim) -> admin_replies.Archiver:
         self._rights.check(ARCHIVE)
         return await self._node.claim_archiver(claim)
 
-    async def release_archiver(self, owner: str) -> Fields:
+    async def release_archiver(self, owner: str) -> admin_replies.Released:
         self._rights.check(ARCHIVE)
         return await self._node.release_archiver(owner)
 

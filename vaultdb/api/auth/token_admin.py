@@ -16,9 +16,9 @@ from vaultdb.api.auth import token_table
 from vaultdb.api.auth.rate_limits import Limits
 from vaultdb.api.auth.rights import JOIN, TOKENS, Rights
 from vaultdb.api.auth.token_table import ROOT, AccessRole, AccessToken, TokenTable
+from vaultdb.api.model import admin_replies
 from vaultdb.api.model.levels import LINEARIZABLE
 from vaultdb.api.model.node import KeyAccess, read, update_internal_key
-from vaultdb.api.model.results import Fields
 from vaultdb.api.model.token_requests import LimitsSpec, RoleSpec, TokenSpec, check_role_name
 from vaultdb.errors import BadRequest, ChangeRefused, Forbidden, Unauthorized, shown
 from vaultdb.net import tokens
@@ -36,13 +36,13 @@ class TokenManager:
         self._node = node
         self._caller = caller
 
-    async def own_token(self) -> Fields:
+    async def own_token(self) -> admin_replies.Token:
         return self._caller.document()
 
-    async def list_tokens(self) -> Fields:
+    async def list_tokens(self) -> admin_replies.Tokens:
         return {"tokens": [token.document() for token in (await self._read()).tokens]}
 
-    async def create_token(self, spec: TokenSpec) -> Fields:
+    async def create_token(self, spec: TokenSpec) -> admin_replies.TokenCreated:
         rights = _requested_rights(spec)
         ttl_ms = spec.ttl_ms or (JOIN_TTL_MS if JOIN in rights.may else 0)
         now_ms, secret = wall_ms(), tokens.generate()
@@ -60,7 +60,7 @@ class TokenManager:
         table, revision = await self._change(change)
         return {**table.token(spec.name).document(), "token": secret, "revision": revision}
 
-    async def revoke_token(self, name: str) -> Fields:
+    async def revoke_token(self, name: str) -> admin_replies.Removed:
         def change(table: TokenTable, caller: AccessToken) -> TokenTable:
             _check_may_change(caller, table.token(name))
             return token_table.without_token(table, name)
@@ -68,7 +68,7 @@ class TokenManager:
         _, revision = await self._change(change)
         return {"name": name, "revision": revision}
 
-    async def limit_token(self, name: str, spec: LimitsSpec) -> Fields:
+    async def limit_token(self, name: str, spec: LimitsSpec) -> admin_replies.LimitsSet:
         def change(table: TokenTable, caller: AccessToken) -> TokenTable:
             self._check_limits_supported()
             changed = token_table.with_token_limits(table, name, spec.changes)
@@ -76,12 +76,12 @@ class TokenManager:
             return changed
 
         table, revision = await self._change(change)
-        return {"name": name, "limits": table.token(name).limits._asdict(), "revision": revision}
+        return {"name": name, "limits": token_table.limits_document(table.token(name).limits), "revision": revision}
 
-    async def list_roles(self) -> Fields:
+    async def list_roles(self) -> admin_replies.Roles:
         return {"roles": [role.document() for role in (await self._read()).roles]}
 
-    async def set_role(self, name: str, spec: RoleSpec) -> Fields:
+    async def set_role(self, name: str, spec: RoleSpec) -> admin_replies.RoleSet:
         check_role_name(name)
         rights = token_table.rights_in(spec.model_dump())
 
@@ -95,7 +95,7 @@ class TokenManager:
         table, revision = await self._change(change)
         return {**table.role(name).document(), "revision": revision}
 
-    async def delete_role(self, name: str) -> Fields:
+    async def delete_role(self, name: str) -> admin_replies.Removed:
         def change(table: TokenTable, caller: AccessToken) -> TokenTable:
             _check_may_change(caller, table.role(name))
             return token_table.without_role(table, name)
@@ -103,7 +103,7 @@ class TokenManager:
         _, revision = await self._change(change)
         return {"name": name, "revision": revision}
 
-    async def limit_role(self, name: str, spec: LimitsSpec) -> Fields:
+    async def limit_role(self, name: str, spec: LimitsSpec) -> admin_replies.LimitsSet:
         def change(table: TokenTable, caller: AccessToken) -> TokenTable:
             self._check_limits_supported()
             changed = token_table.with_role_limits(table, name, spec.changes)
@@ -111,7 +111,7 @@ class TokenManager:
             return changed
 
         table, revision = await self._change(change)
-        return {"name": name, "limits": table.role(name).limits._asdict(), "revision": revision}
+        return {"name": name, "limits": token_table.limits_document(table.role(name).limits), "revision": revision}
 
     def _check_limits_supported(self) -> None:
         # An older node would ignore the limits, and drop them when it changes the table.

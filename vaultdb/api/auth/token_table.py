@@ -18,11 +18,12 @@ from __future__ import annotations
 import dataclasses
 import json
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from vaultdb import limits
 from vaultdb.api.auth.rate_limits import NO_LIMITS, Limits
 from vaultdb.api.auth.rights import Rights
+from vaultdb.api.model import admin_replies
 from vaultdb.errors import BadRequest, Conflict, NotFound, TooLarge, TooMany, Unauthorized, shown
 
 
@@ -47,10 +48,15 @@ class AccessToken:
     def limits(self) -> Limits:
         return self.own_limits.falling_back_to(self.role_limits)
 
-    def document(self) -> dict[str, Any]:
+    def document(self) -> admin_replies.Token:
         """Return the fields that users may see: everything but the hash."""
-        times = {"expires_ms": self.expires_ms, "created_ms": self.created_ms}
-        return {"name": self.name, "role": self.role or None} | _document(self.rights, self.limits) | times
+        return {
+            "name": self.name,
+            "role": self.role or None,
+            **_document(self.rights, self.limits),
+            "expires_ms": self.expires_ms,
+            "created_ms": self.created_ms,
+        }
 
 
 class AccessRole(NamedTuple):
@@ -61,8 +67,8 @@ class AccessRole(NamedTuple):
     limits: Limits = NO_LIMITS
     """The limits that apply to each token with this role, unless the token overrides them."""
 
-    def document(self) -> dict[str, Any]:
-        return {"name": self.name} | _document(self.rights, self.limits)
+    def document(self) -> admin_replies.Role:
+        return {"name": self.name, **_document(self.rights, self.limits)}
 
 
 class TokenTable(NamedTuple):
@@ -198,13 +204,18 @@ def _limits(row: Mapping[str, Any]) -> Limits:
     return Limits(*map(row.get("limits", {}).get, Limits._fields))
 
 
-def _document(rights: Rights, token_limits: Limits = NO_LIMITS) -> dict[str, Any]:
-    return {
+def _document(rights: Rights, token_limits: Limits = NO_LIMITS) -> admin_replies.Grant:
+    document: admin_replies.Grant = {
         "read": [prefix.decode() for prefix in rights.read],
         "write": [prefix.decode() for prefix in rights.write],
         "purge": [prefix.decode() for prefix in rights.purge],
         "may": sorted(rights.may),
-    } | ({} if token_limits == NO_LIMITS else {"limits": token_limits._asdict()})
+    }
+    return document if token_limits == NO_LIMITS else {**document, "limits": limits_document(token_limits)}
+
+
+def limits_document(token_limits: Limits) -> admin_replies.Limits:
+    return cast(admin_replies.Limits, token_limits._asdict())
 
 
 def _prefixes(texts: Sequence[str]) -> tuple[bytes, ...]:

@@ -12,6 +12,7 @@ import secrets
 from typing import Protocol
 
 from vaultdb import limits
+from vaultdb.api.model import admin_replies
 from vaultdb.api.model.admin import MEMBERS_HERE, READ_LOG, ArchiverClaim
 from vaultdb.api.model.node import KeyAccess, write
 from vaultdb.api.model.results import Fields, ReadValues, WriteResult
@@ -27,7 +28,7 @@ class ArchiveSource(KeyAccess, Protocol):
     async def probe(self, key: bytes) -> ReadValues: ...
 
 
-async def claim(node: ArchiveSource, wanted: ArchiverClaim) -> Fields:
+async def claim(node: ArchiveSource, wanted: ArchiverClaim) -> admin_replies.Archiver:
     """Take or renew the lease that lets one archiver at a time copy the log. Return the name of the lease's holder. If
     the caller holds the lease, also return the name under which the archive stores this cluster's history of writes
     (its "timeline").
@@ -42,7 +43,7 @@ async def claim(node: ArchiveSource, wanted: ArchiverClaim) -> Fields:
         if (result := await _if_true(node, _is_held_by(owner), begin)).succeeded:
             return {"owner": wanted.owner, "timeline": wanted.timeline}
         holder = _holder_in(result)
-    return {"owner": holder and holder.decode(), "timeline": None}
+    return {"owner": None if holder is None else holder.decode(), "timeline": None}
 
 
 async def _take_or_renew(node: ArchiveSource, owner: bytes) -> bytes | None:
@@ -73,7 +74,7 @@ def _holder_in(failed: WriteResult) -> bytes | None:
     return None if found is None else bytes(found[0])
 
 
-async def release(node: ArchiveSource, owner: str) -> Fields:
+async def release(node: ArchiveSource, owner: str) -> admin_replies.Released:
     result = await _if_true(node, _is_held_by(owner.encode()), (commands.DELETE, limits.ARCHIVER_KEY))
     return {"released": result.succeeded}
 

@@ -30,7 +30,7 @@ from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
 from vaultdb.api.gateway.watches.hub import WatchHub
 from vaultdb.api.gateway.watches.stream import WatchStream
 from vaultdb.api.gateway.writes import WriteBatcher
-from vaultdb.api.model import admin
+from vaultdb.api.model import admin, admin_replies
 from vaultdb.api.model.admin import ArchiverClaim, UsageSpec
 from vaultdb.api.model.awaitable_keys import AwaitableKeys
 from vaultdb.api.model.history import HistoryResult, HistorySpec
@@ -285,16 +285,16 @@ class Gateway(AwaitableKeys):
     async def set_log_level(self, level: LogLevel) -> Fields:
         return await self._administer(admin.LOG_LEVEL, level)
 
-    async def retention_rules(self) -> Fields:
+    async def retention_rules(self) -> admin_replies.Rules:
         return await retention.list_rules(self)
 
-    async def set_retention(self, rule: PrefixRule) -> Fields:
+    async def set_retention(self, rule: PrefixRule) -> admin_replies.RuleSet:
         return await retention.set_rule(self, rule)
 
-    async def delete_retention(self, prefix: bytes) -> Fields:
+    async def delete_retention(self, prefix: bytes) -> admin_replies.RuleRemoved:
         return await retention.delete_rule(self, prefix)
 
-    async def purge(self, key: bytes, *, by: str = "") -> Fields:
+    async def purge(self, key: bytes, *, by: str = "") -> admin_replies.Purged:
         return await retention.purge(self, key, by)
 
     async def usage(self, spec: UsageSpec) -> Fields:
@@ -305,11 +305,11 @@ class Gateway(AwaitableKeys):
         self._check_open()
         return await self._space.disk()
 
-    async def compact(self) -> Fields:
+    async def compact(self) -> admin_replies.Compaction:
         self._check_open()
         return await self._space.compact()
 
-    async def compaction(self) -> Fields:
+    async def compaction(self) -> admin_replies.Compaction:
         self._check_open()
         return self._space.compaction()
 
@@ -318,11 +318,11 @@ class Gateway(AwaitableKeys):
         with self._archiver_limit:
             return await archiving.read_log(self, after)
 
-    async def claim_archiver(self, claim: ArchiverClaim) -> Fields:
+    async def claim_archiver(self, claim: ArchiverClaim) -> admin_replies.Archiver:
         with self._archiver_limit:
             return await archiving.claim(self, claim)
 
-    async def release_archiver(self, owner: str) -> Fields:
+    async def release_archiver(self, owner: str) -> admin_replies.Released:
         with self._archiver_limit:
             return await archiving.release(self, owner)
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from vaultdb import limits
+from vaultdb.api.model import admin_replies
 from vaultdb.api.model.levels import LINEARIZABLE
 from vaultdb.api.model.node import KeyAccess, read, update_internal_key, write
 from vaultdb.api.model.results import Fields
@@ -20,24 +21,24 @@ class RetentionNode(KeyAccess, Protocol):
     async def versions(self) -> Fields: ...
 
 
-async def list_rules(node: KeyAccess) -> Fields:
+async def list_rules(node: KeyAccess) -> admin_replies.Rules:
     found = (await read(node, (limits.RETENTION_KEY,), LINEARIZABLE)).result()
     return {"rules": [_document(rule) for rule in retention.decode_rules(found.value)]}
 
 
-async def set_rule(node: RetentionNode, rule: PrefixRule) -> Fields:
+async def set_rule(node: RetentionNode, rule: PrefixRule) -> admin_replies.RuleSet:
     await _check_supported(node)
     revision = await update_internal_key(node, limits.RETENTION_KEY, lambda value: _with_rule(value, rule))
     return {**_document(rule), "revision": revision}
 
 
-async def delete_rule(node: RetentionNode, prefix: bytes) -> Fields:
+async def delete_rule(node: RetentionNode, prefix: bytes) -> admin_replies.RuleRemoved:
     await _check_supported(node)
     revision = await update_internal_key(node, limits.RETENTION_KEY, lambda value: _without_rule(value, prefix))
     return {"prefix": prefix.decode(errors="replace"), "revision": revision}
 
 
-async def purge(node: RetentionNode, key: bytes, by: str) -> Fields:
+async def purge(node: RetentionNode, key: bytes, by: str) -> admin_replies.Purged:
     await _check_supported(node)
     revision = (await write(node, (commands.PUT, [limits.PURGE_KEY, key]), by=by)).revision
     return {"key": key.decode(errors="replace"), "revision": revision}
@@ -63,7 +64,7 @@ def _without_rule(value: bytes | None, prefix: bytes) -> bytes:
     return retention.encode_rules(rest)
 
 
-def _document(rule: PrefixRule) -> Fields:
+def _document(rule: PrefixRule) -> admin_replies.Rule:
     return {
         "prefix": rule.prefix.decode(errors="replace"),
         "age_ms": rule.age_ms or None,

@@ -17,6 +17,7 @@ from vaultdb.api.gateway.ipc.channel import IpcChannel
 from vaultdb.api.gateway.ipc.query import IpcQuery
 from vaultdb.api.gateway.reads import ReadBatcher
 from vaultdb.api.gateway.stages import CONSENSUS, STORAGE, in_stage
+from vaultdb.api.model import admin_replies
 from vaultdb.api.model.admin import UsageSpec
 from vaultdb.api.model.results import Fields
 from vaultdb.errors import InsufficientStorage, Unavailable, VaultError
@@ -40,7 +41,7 @@ class SpaceManager:
         self._timeout_ms = timeout_ms
         self._limit = ConcurrencyLimit(QUERIES_MAX, "queries about space are in progress on this node")
         self._task: asyncio.Task[None] | None = None
-        self._compaction: Fields = {"state": "idle", "progress": 0.0, "error": None}
+        self._compaction: admin_replies.Compaction = {"state": "idle", "progress": 0.0, "error": None}
 
     async def usage(self, spec: UsageSpec) -> Fields:
         with self._limit:
@@ -50,13 +51,13 @@ class SpaceManager:
         with self._limit:
             return await self._query(self._storage, ipc.DISK)
 
-    async def compact(self) -> Fields:
+    async def compact(self) -> admin_replies.Compaction:
         with self._limit:
             await self._begin_compaction()
         return self.compaction()
 
-    def compaction(self) -> Fields:
-        return dict(self._compaction)
+    def compaction(self) -> admin_replies.Compaction:
+        return self._compaction.copy()
 
     def close(self) -> None:
         if self._task is not None:

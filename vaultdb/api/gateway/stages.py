@@ -26,6 +26,10 @@ class StageTimer:
         self._stage = API
         self._since_ns = monotonic_ns()
 
+    def restart(self) -> None:
+        """Do not count the time that has passed in the current stage."""
+        self._since_ns = monotonic_ns()
+
     def enter(self, stage: int, now_ns: int) -> None:
         """Switch to `stage` at `now_ns`. A time before the previous switch is treated as the time of that switch."""
         if now_ns > self._since_ns:

@@ -39,7 +39,15 @@ INFO_REQUESTS_MAX = 64
 """The maximum number of concurrent requests for each path that queries the other processes, such as /status."""
 _EXEMPT_PATHS = (b"/lease/", b"/session/")
 
-current_node = cast(Node, LocalProxy(lambda: g.caller.node))
+
+def _callers_node() -> Node:
+    call = current_call()
+    if "caller" not in g or (call is not None and not call.is_on_loop):  # The node is not thread-safe.
+        raise RuntimeError("current_node works only in `async def` views that are not PUBLIC; use a Client instead")
+    return cast(Node, g.caller.node)
+
+
+current_node = cast(Node, LocalProxy(_callers_node))
 """The node, restricted to the caller's rights. Only `async def` views that are not PUBLIC may use it."""
 
 
@@ -53,7 +61,7 @@ def requires(right: str, *alternatives: str) -> Callable[[View], View]:
 
 
 def audited(event: str) -> Callable[[View], View]:
-    """Record each call of an API view in the audit log, including refused calls."""
+    """Record each call of a view in the audit log, including refused calls."""
     return _marker("audit_event", event)
 
 

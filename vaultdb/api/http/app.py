@@ -24,7 +24,7 @@ from vaultdb.api.http.protocol import checks, head, request_id, responses
 from vaultdb.api.http.protocol.checks import Headers
 from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.server import greenlets, wsgi
-from vaultdb.api.http.server.loop_flask import LoopFlask, current_call
+from vaultdb.api.http.server.loop_flask import LoopFlask, current_call, raw_headers
 from vaultdb.api.http.signature import Signature
 from vaultdb.runtime.logs import logger
 
@@ -55,7 +55,6 @@ def create_app(extensions: Sequence[str] = ()) -> ApiFlask:
     app.register_error_handler(Exception, _on_exception)
     for name in extensions:
         _load_extension(app, name)
-    app.before_request(_authenticate)  # It comes last, so that the hooks of extensions see refused requests too.
     return app
 
 
@@ -90,17 +89,27 @@ class ApiFlask(LoopFlask):
     routes: Mapping[str, openapi.Route]
     """The API's own routes, by Flask endpoint."""
 
+    def dispatch_request(self) -> ResponseReturnValue:
+        """Authenticate after all `before_request` hooks, so that they see refused requests too."""
+        if request.method == "OPTIONS" and _raw_path() == b"*":
+            return _options_response(head.METHODS)
+        _authenticate()
+        return super().dispatch_request()
+
     def call_view(self, view: Callable[..., Any], arguments: Mapping[str, Any]) -> ResponseReturnValue:
         route = self.routes.get(request.endpoint or "")
-        if route is not None:
+        if route is None:
+            _begin_audit(view)
+        else:
             arguments = _validated_arguments(view, route.signature, arguments)
         if PUBLIC not in (rights := rights_of(view, request.method)):
             g.caller.check(rights or (ANY_TOKEN,))
             if route is None and current_call() is not None and request.method not in ("GET", "HEAD", "OPTIONS"):
                 checks.reject_cross_site(g.caller.headers)
-        if route is None or not inspect.iscoroutinefunction(view):
+        if route is None:
             return super().call_view(view, arguments)
-        result = greenlets.wait_for(view(**arguments))
+        is_async = inspect.iscoroutinefunction(view)
+        result = greenlets.wait_for(view(**arguments)) if is_async else super().call_view(view, arguments)
         return self.make_response(
             responses.document(result, route.signature.reply.status) if isinstance(result, dict) else result
         )
@@ -132,14 +141,8 @@ def _raw_path() -> bytes:
     return path.encode("latin-1")
 
 
-def raw_headers() -> Headers:
-    return {name.lower().encode("latin-1"): value.encode("latin-1") for name, value in request.headers}
-
-
-def _authenticate() -> flask.Response | None:
+def _authenticate() -> None:
     path, endpoint = _raw_path(), request.endpoint
-    if path == b"*" and request.method == "OPTIONS":
-        return _options_response(head.METHODS)
     if path.startswith(b"//"):
         request.routing_exception, endpoint = exceptions.NotFound(), None
     elif isinstance(request.routing_exception, exceptions.MethodNotAllowed):  # A public path says so without a token.
@@ -148,7 +151,6 @@ def _authenticate() -> flask.Response | None:
     is_preflight = request.method == "OPTIONS" and getattr(request.url_rule, "provide_automatic_options", True)
     if not is_preflight and PUBLIC not in rights_of(current_app.view_functions.get(endpoint or ""), request.method):
         g.caller = greenlets.wait_for(current_backend().authenticate(path, raw_headers()))
-    return None
 
 
 def _validated_arguments(view: object, signature: Signature, variables: Mapping[str, str]) -> dict[str, Any]:
@@ -163,12 +165,18 @@ def _validated_arguments(view: object, signature: Signature, variables: Mapping[
         found["key"] = g.key = checks.checked_key(_raw_path().removeprefix(before).removesuffix(after))
     found["query"], found["headers"] = signature.parse_head(request.method, request.query_string, headers)
     body = _read_body(signature.body.bytes_max, headers)
-    if (event := getattr(view, "audit_event", None)) and (call := current_call()):
-        name, address = call.request.id or request_id.new(), request.remote_addr or ""
-        entry = AdminAudit(event, _raw_path(), body or request.query_string, name, g.caller.principal, address)
-        g.audit_entry = call.cleanup.enter_context(entry)
+    _begin_audit(view, body)
     found["body"] = signature.parse_body(body)
     return {name: value for name, value in found.items() if name in signature.annotations}
+
+
+def _begin_audit(view: object, body: bytes = b"") -> None:
+    """If the view is `audited`, log its event when the request ends."""
+    if (event := getattr(view, "audit_event", None)) and (call := current_call()):
+        name, address = call.request.id or request_id.new(), request.remote_addr or ""
+        principal = g.caller.principal if "caller" in g else None
+        entry = AdminAudit(event, _raw_path(), body or request.query_string, name, principal, address)
+        g.audit_entry = call.cleanup.enter_context(entry)
 
 
 def _read_body(bytes_max: int, headers: Headers) -> bytes:

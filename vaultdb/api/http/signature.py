@@ -6,7 +6,7 @@ A variable of the path is a `str`, a `key: bytes`, or `Annotated[T, parse]`. A v
     headers  a subclass of `RequestHeaders`. A write refuses conditions and idempotency keys that it does not declare.
     body     a TypedDict decorated with `json_body.model`, or `Annotated[T, Body(...)]`. Without it, a body is refused.
 
-It returns `Annotated[T, Model]` or `Annotated[T, Reply(...)]`, where T is a dict or a response.
+It returns a TypedDict. Any other dict or response is described as `Annotated[T, Model]` or `Annotated[T, Reply(...)]`.
 
 flask-openapi3, APIFlask and spectree validate `request.args` and `request.get_json()`. By then, repeated JSON fields
 and parameters that are not UTF-8 can no longer be detected, so this module calls pydantic itself.
@@ -19,6 +19,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Annotated, Any, get_args, get_origin
+
+from typing_extensions import is_typeddict
 
 from vaultdb import limits
 from vaultdb.api.http.models.headers import ConditionalHeaders, RequestHeaders
@@ -62,10 +64,7 @@ class Signature:
         if "body" in annotations:
             kind, body = get_args(annotations["body"]) or (annotations["body"], Body())
             self.body = replace(body, model=body.model or kind)
-        if get_origin(annotations.get("return")) is not Annotated:
-            raise TypeError(f"the view {view.__name__} must describe its reply, as in `-> Annotated[Fields, Model]`")
-        _, reply = get_args(annotations["return"])
-        self.reply = reply if isinstance(reply, Reply) else Reply(reply)
+        self.reply = _reply_of(view.__name__, annotations.get("return"))
         parse = self.body.parse or partial(json_body.parse, self.body.model)
         self.parse_body: Callable[[bytes], Any] = (
             (lambda body: parse(body) if body else {}) if self.body.is_optional else parse
@@ -81,3 +80,13 @@ class Signature:
         query = self.query.parse(query_string)
         query.check_headers(headers)
         return query, self.headers(headers)
+
+
+def _reply_of(view_name: str, returned: Any) -> Reply:
+    if is_typeddict(returned):
+        return Reply(returned)
+    if get_origin(returned) is not Annotated:
+        raise TypeError(f"the view {view_name} must describe its reply with a TypedDict, or as `Annotated[T, Model]`")
+    kind, described = get_args(returned)
+    reply = described if isinstance(described, Reply) else Reply(described)
+    return replace(reply, model=kind) if is_typeddict(kind) else reply

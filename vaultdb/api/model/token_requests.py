@@ -7,7 +7,7 @@ from typing import Annotated, Literal, Protocol, TypeVar
 from pydantic import BaseModel, Field, TypeAdapter, ValidationError
 
 from vaultdb import limits
-from vaultdb.api.model.results import Fields
+from vaultdb.api.model import admin_replies
 from vaultdb.config import STRICT, Name
 from vaultdb.errors import BadRequest
 
@@ -27,7 +27,7 @@ _NAME: TypeAdapter[str] = TypeAdapter(Name)
 class RoleSpec(BaseModel):
     """The rights of a role."""
 
-    model_config = STRICT
+    model_config = STRICT | {"json_schema_extra": {"examples": [{"read": ["prices/"]}]}}
 
     read: _Read = []
     write: _Write = []
@@ -38,7 +38,7 @@ class RoleSpec(BaseModel):
 class TokenSpec(BaseModel):
     """A new token. It has either a role or rights of its own."""
 
-    model_config = STRICT
+    model_config = STRICT | {"json_schema_extra": {"examples": [{"name": "desk", "read": ["prices/"]}]}}
 
     name: Name = Field(description="The name that identifies the token in logs and in the history.")
     role: Name | None = Field(default=None, description="The role whose rights the token has.")
@@ -54,7 +54,7 @@ class TokenSpec(BaseModel):
 class LimitsSpec(BaseModel):
     """Changes to the limits that each node enforces. Omitted limits stay as they are, and null removes a limit."""
 
-    model_config = STRICT
+    model_config = STRICT | {"json_schema_extra": {"examples": [{"writes": 100}]}}
 
     reads: _Limit = Field(default=None, description="The number of keys read per second.")
     writes: _Limit = Field(default=None, description="The number of keys written or deleted per second.")
@@ -71,23 +71,23 @@ class TokenAdmin(Protocol):
     effect. The result of a change includes the `revision` from which it applies.
     """
 
-    async def own_token(self) -> Fields: ...
+    async def own_token(self) -> admin_replies.Token: ...
 
-    async def list_tokens(self) -> Fields: ...
+    async def list_tokens(self) -> admin_replies.Tokens: ...
 
-    async def create_token(self, spec: TokenSpec) -> Fields: ...
+    async def create_token(self, spec: TokenSpec) -> admin_replies.TokenCreated: ...
 
-    async def revoke_token(self, name: str) -> Fields: ...
+    async def revoke_token(self, name: str) -> admin_replies.Removed: ...
 
-    async def limit_token(self, name: str, spec: LimitsSpec) -> Fields: ...
+    async def limit_token(self, name: str, spec: LimitsSpec) -> admin_replies.LimitsSet: ...
 
-    async def list_roles(self) -> Fields: ...
+    async def list_roles(self) -> admin_replies.Roles: ...
 
-    async def set_role(self, name: str, spec: RoleSpec) -> Fields: ...
+    async def set_role(self, name: str, spec: RoleSpec) -> admin_replies.RoleSet: ...
 
-    async def delete_role(self, name: str) -> Fields: ...
+    async def delete_role(self, name: str) -> admin_replies.Removed: ...
 
-    async def limit_role(self, name: str, spec: LimitsSpec) -> Fields: ...
+    async def limit_role(self, name: str, spec: LimitsSpec) -> admin_replies.LimitsSet: ...
 
 
 def parse(model: type[Spec], body: bytes | str) -> Spec:

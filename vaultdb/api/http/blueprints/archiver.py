@@ -3,27 +3,23 @@
 from typing import Annotated
 
 from flask import Blueprint
-from pydantic import BaseModel, Field
+from pydantic import Field, create_model
 
 from vaultdb import limits
 from vaultdb.api.auth.rights import ARCHIVE
-from vaultdb.api.http.access import (
-    current_node,
-    requires,
-)
-from vaultdb.api.http.models import admin_replies
-from vaultdb.api.http.models.queries import (
-    Query,
-    between,
-)
+from vaultdb.api.http.access import current_node, requires
+from vaultdb.api.http.models import replies
+from vaultdb.api.http.models.queries import Query, between
 from vaultdb.api.http.protocol import responses
 from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.signature import Body, Reply
+from vaultdb.api.model import admin_replies
 from vaultdb.api.model.admin import ArchiverClaim
 from vaultdb.api.model.results import Fields
 from vaultdb.api.model.token_requests import parse
 from vaultdb.config import STRICT
 from vaultdb.errors import BadRequest
+from vaultdb.health.status_model import ArchiverStatus
 from vaultdb.wire.codec import pack
 
 blueprint = Blueprint("archiver", __name__)
@@ -48,29 +44,18 @@ class ClaimQuery(OwnerQuery):
     abandon: _Name | None = Field(None, description="A timeline that the new one must replace.")
 
 
-class ArchiverReport(BaseModel):
-    """The state of the active archiver. `ArchiverStatus` describes the fields."""
-
-    model_config = STRICT
-
-    owner: _Name
-    timeline: _Name
-    index: _Number
-    lag_ms: _Number | None
-    active_since_ms: _Number
-    base_ms: _Number
-    base_interval_ms: _Number
-    check_ms: _Number
-    check_interval_ms: _Number
-    gap_ms: _Number
-    log_fault: _Fault
-    base_fault: _Fault
-    check_fault: _Fault
+# A status is parsed leniently, but a report must have all its fields, within limits.
+_BOUNDED: dict[object, object] = {str: _Name, int: _Number, str | None: _Fault}
+_REPORTED: Fields = {
+    name: (_BOUNDED[field.annotation], Field(description=field.description))
+    for name, field in ArchiverStatus.model_fields.items()
+}
+ArchiverReport = create_model("ArchiverReport", __config__=STRICT, **_REPORTED, lag_ms=(_Number | None, ...))
 
 
-def _parse_report(body: bytes) -> ArchiverReport:
+def _parse_report(body: bytes) -> Fields:
     try:
-        return parse(ArchiverReport, body)
+        return parse(ArchiverReport, body).model_dump()
     except BadRequest as error:
         raise error.naming(field=error.about.get("field", "the body")) from None
 
@@ -88,14 +73,14 @@ async def read_log(query: LogQuery) -> Annotated[HttpResponse, Reply(media_type=
 
 @blueprint.put("/cluster/archiver")
 @requires(ARCHIVE)
-async def claim(query: ClaimQuery) -> Annotated[Fields, admin_replies.Archiver]:
+async def claim(query: ClaimQuery) -> admin_replies.Archiver:
     """Acquire or renew the archiver's lease."""
     return await current_node.claim_archiver(ArchiverClaim(query.owner, query.timeline, query.abandon))
 
 
 @blueprint.delete("/cluster/archiver")
 @requires(ARCHIVE)
-async def release(query: OwnerQuery) -> Annotated[Fields, admin_replies.Released]:
+async def release(query: OwnerQuery) -> admin_replies.Released:
     """Release the archiver's lease."""
     return await current_node.release_archiver(query.owner)
 
@@ -103,7 +88,7 @@ async def release(query: OwnerQuery) -> Annotated[Fields, admin_replies.Released
 @blueprint.put("/cluster/archiver/report")
 @requires(ARCHIVE)
 async def report(
-    body: Annotated[ArchiverReport, Body(ArchiverReport, limits.ADMIN_BODY_BYTES_MAX, _parse_report)],
-) -> Annotated[Fields, admin_replies.NoFields]:
+    body: Annotated[Fields, Body(ArchiverReport, limits.ADMIN_BODY_BYTES_MAX, _parse_report)],
+) -> Annotated[Fields, replies.NoFields]:
     """Report the archive's status to this node."""
-    return await current_node.report_archiver(body.model_dump())
+    return await current_node.report_archiver(body)

@@ -12,19 +12,13 @@ from typing_extensions import TypedDict
 
 from vaultdb import limits
 from vaultdb.api.auth.rights import ARCHIVE, BACKUP, JOIN, MEMBERS, METRICS
-from vaultdb.api.http.access import (
-    ANY_TOKEN,
-    audited,
-    current_node,
-    requires,
-)
-from vaultdb.api.http.models import admin_replies
-from vaultdb.api.http.models.queries import (
-    Query,
-)
+from vaultdb.api.http.access import ANY_TOKEN, audited, current_node, requires
+from vaultdb.api.http.models import replies
+from vaultdb.api.http.models.queries import Query
 from vaultdb.api.http.protocol import json_body
 from vaultdb.api.http.server.loop_flask import StreamResponse, cancel_on_disconnect
 from vaultdb.api.http.signature import Body, Reply
+from vaultdb.api.model import admin_replies
 from vaultdb.api.model.results import Fields
 from vaultdb.config import Host, MemberId, Name, Port
 from vaultdb.errors import BadRequest, shown
@@ -150,7 +144,7 @@ async def versions() -> Annotated[Fields, admin_replies.Versions]:
 @requires(MEMBERS)
 @audited("newer formats switched on")
 async def upgrade(
-    body: Annotated[admin_replies.NoFields, Body(is_optional=True)],  # noqa: ARG001
+    body: Annotated[replies.NoFields, Body(is_optional=True)],  # noqa: ARG001
 ) -> Annotated[Fields, admin_replies.Versions]:
     """Activate the newest formats that all members support."""
     return await current_node.upgrade()

@@ -12,11 +12,8 @@ from flask import Blueprint, current_app
 
 from vaultdb import __version__
 from vaultdb.api.http import docs_page, openapi
-from vaultdb.api.http.access import (
-    PUBLIC,
-    requires,
-)
-from vaultdb.api.http.models import admin_replies
+from vaultdb.api.http.access import PUBLIC, requires
+from vaultdb.api.http.models import replies
 from vaultdb.api.http.protocol import responses
 from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.signature import Reply
@@ -27,7 +24,7 @@ _building = threading.Lock()
 
 @blueprint.get("/")
 @requires(PUBLIC)
-async def index() -> Annotated[HttpResponse, admin_replies.Index]:
+async def index() -> Annotated[HttpResponse, replies.Index]:
     """List the routes."""
     return _index(_routes())
 

@@ -9,13 +9,7 @@ from pydantic import Field
 from vaultdb import limits
 from vaultdb.api.auth.rights import MEMBERS
 from vaultdb.api.gateway.scans import cursors
-from vaultdb.api.http.access import (
-    KEYS,
-    PURGE,
-    audited,
-    current_node,
-    requires,
-)
+from vaultdb.api.http.access import KEYS, PURGE, audited, current_node, requires
 from vaultdb.api.http.models import replies
 from vaultdb.api.http.models.queries import (
     FromText,
@@ -33,10 +27,10 @@ from vaultdb.api.http.protocol import history_pages
 from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.server.loop_flask import StreamResponse, cancel_on_disconnect
 from vaultdb.api.http.signature import Reply
+from vaultdb.api.model import admin_replies
 from vaultdb.api.model.history import HistoryResult, HistorySpec
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.ranges import Range
-from vaultdb.api.model.results import Fields
 from vaultdb.errors import BadRequest, Compacted
 from vaultdb.files import change_csv
 from vaultdb.kv.retention import PrefixRule
@@ -126,7 +120,7 @@ class PurgeQuery(Query):
 @blueprint.delete("/history")
 @requires(MEMBERS, PURGE)
 @audited("past of a key purged")
-async def purge(query: PurgeQuery) -> Annotated[Fields, replies.Purged]:
+async def purge(query: PurgeQuery) -> admin_replies.Purged:
     """Erase a key's earlier values."""
     return await current_node.purge(query.key)
 
@@ -166,7 +160,7 @@ class RuleQuery(PrefixQuery):
 
 @blueprint.get("/retention")
 @requires(MEMBERS)
-async def list_retention() -> Annotated[Fields, replies.Rules]:
+async def list_retention() -> admin_replies.Rules:
     """List the retention rules."""
     return await current_node.retention_rules()
 
@@ -174,7 +168,7 @@ async def list_retention() -> Annotated[Fields, replies.Rules]:
 @blueprint.put("/retention")
 @requires(MEMBERS)
 @audited("retention set")
-async def set_retention(query: RuleQuery) -> Annotated[Fields, replies.RuleSet]:
+async def set_retention(query: RuleQuery) -> admin_replies.RuleSet:
     """Set the retention rule for a prefix."""
     return await current_node.set_retention(PrefixRule(query.prefix, query.age_ms, query.count))
 
@@ -182,6 +176,6 @@ async def set_retention(query: RuleQuery) -> Annotated[Fields, replies.RuleSet]:
 @blueprint.delete("/retention")
 @requires(MEMBERS)
 @audited("retention removed")
-async def delete_retention(query: PrefixQuery) -> Annotated[Fields, replies.RuleRemoved]:
+async def delete_retention(query: PrefixQuery) -> admin_replies.RuleRemoved:
     """Remove a rule, and discard the history that is no longer retained."""
     return await current_node.delete_retention(query.prefix)

@@ -11,17 +11,10 @@ from pydantic import Field
 
 from vaultdb import limits
 from vaultdb.api.http import openapi
-from vaultdb.api.http.access import (
-    KEYS,
-    count_write,
-    current_node,
-    requires,
-)
+from vaultdb.api.http.access import KEYS, count_write, current_node, requires
 from vaultdb.api.http.models import replies
 from vaultdb.api.http.models.headers import VALUE, ConditionalHeaders, ReadHeaders, WriteHeaders
-from vaultdb.api.http.models.queries import (
-    ReadQuery,
-)
+from vaultdb.api.http.models.queries import ReadQuery
 from vaultdb.api.http.operations import batches, reads, transactions, writes
 from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.server.loop_flask import cancel_on_disconnect

@@ -6,11 +6,7 @@ from flask import Blueprint
 from pydantic import Field
 from typing_extensions import TypedDict
 
-from vaultdb.api.http.access import (
-    WRITE,
-    commit,
-    requires,
-)
+from vaultdb.api.http.access import WRITE, commit, requires
 from vaultdb.api.http.models import replies
 from vaultdb.api.http.models.headers import WriteHeaders
 from vaultdb.api.http.protocol import json_body, responses

@@ -7,28 +7,19 @@ from pydantic import Field
 from typing_extensions import TypedDict
 
 from vaultdb.api.auth.rights import ARCHIVE, MEMBERS, METRICS
-from vaultdb.api.http.access import (
-    KEYS,
-    PUBLIC,
-    audited,
-    current_backend,
-    current_node,
-    requires,
-)
-from vaultdb.api.http.models import admin_replies
-from vaultdb.api.http.models.queries import (
-    LevelQuery,
-    Prefix,
-    between,
-)
+from vaultdb.api.http.access import KEYS, PUBLIC, audited, current_backend, current_node, requires
+from vaultdb.api.http.models import replies
+from vaultdb.api.http.models.queries import LevelQuery, Prefix, between
 from vaultdb.api.http.protocol import json_body, responses
 from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.signature import Reply
+from vaultdb.api.model import admin_replies
 from vaultdb.api.model.admin import UsageSpec
 from vaultdb.api.model.results import Fields
 from vaultdb.api.status import metrics
 from vaultdb.config import LogLevel
 from vaultdb.errors import BadRequest
+from vaultdb.health.load import LoadReport
 from vaultdb.health.status_model import Status
 
 blueprint = Blueprint("node", __name__)
@@ -36,14 +27,14 @@ blueprint = Blueprint("node", __name__)
 
 @blueprint.get("/health/live")
 @requires(PUBLIC)
-async def live() -> Annotated[Fields, admin_replies.Live]:
+async def live() -> replies.Live:
     """Return 200 while the process is running."""
     return {"live": True}
 
 
 @blueprint.get("/health/ready")
 @requires(PUBLIC)
-async def ready() -> Annotated[Fields, admin_replies.Ready]:
+async def ready() -> replies.Ready:
     """Return 200 if linearizable reads work."""
     with current_backend().limit():
         await current_backend().node.ready()
@@ -68,7 +59,7 @@ async def prometheus_metrics() -> Annotated[HttpResponse, Reply(media_type="text
 
 @blueprint.get("/load")
 @requires(METRICS)
-async def load() -> Annotated[Fields, admin_replies.Load]:
+async def load() -> Annotated[Fields, LoadReport]:
     """List this node's busiest clients, busiest keys and slow requests."""
     return await current_node.load()
 
@@ -124,13 +115,13 @@ async def disk() -> Annotated[Fields, admin_replies.Disk]:
 @blueprint.post("/compact")
 @requires(MEMBERS)
 @audited("compaction started")
-async def compact() -> Annotated[Fields, admin_replies.Compaction]:
+async def compact() -> admin_replies.Compaction:
     """Start a compaction on this node."""
     return await current_node.compact()
 
 
 @blueprint.get("/compact")
 @requires(MEMBERS)
-async def compaction() -> Annotated[Fields, admin_replies.Compaction]:
+async def compaction() -> admin_replies.Compaction:
     """Return the status of the latest compaction."""
     return await current_node.compaction()

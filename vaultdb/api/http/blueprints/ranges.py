@@ -6,23 +6,10 @@ from flask import Blueprint, g
 from pydantic import Field
 
 from vaultdb import limits
-from vaultdb.api.http.access import (
-    KEYS,
-    commit,
-    current_node,
-    requires,
-)
+from vaultdb.api.http.access import KEYS, commit, current_node, requires
 from vaultdb.api.http.models import replies
 from vaultdb.api.http.models.headers import STATE, WatchHeaders, WriteHeaders
-from vaultdb.api.http.models.queries import (
-    Flag,
-    Key,
-    LevelQuery,
-    RangeQuery,
-    Revision,
-    Time,
-    between,
-)
+from vaultdb.api.http.models.queries import Flag, Key, LevelQuery, RangeQuery, Revision, Time, between
 from vaultdb.api.http.protocol import json_rows, ndjson, responses, sse
 from vaultdb.api.http.protocol.checks import JSON_TYPE, weights
 from vaultdb.api.http.protocol.responses import HttpResponse

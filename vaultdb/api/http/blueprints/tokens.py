@@ -6,40 +6,24 @@ The views validate their bodies last, so that a caller first learns whether it m
 from typing import Annotated
 
 from flask import Blueprint
-from pydantic import Field
 
 from vaultdb import limits
 from vaultdb.api.auth.rights import TOKENS
-from vaultdb.api.http.access import (
-    ANY_TOKEN,
-    audited,
-    current_node,
-    requires,
-)
-from vaultdb.api.http.models import admin_replies
+from vaultdb.api.http.access import ANY_TOKEN, audited, current_node, requires
 from vaultdb.api.http.signature import Body, Reply
-from vaultdb.api.model.results import Fields
+from vaultdb.api.model import admin_replies
 from vaultdb.api.model.token_requests import LimitsSpec, RoleSpec, TokenSpec, parse
 
 blueprint = Blueprint("tokens", __name__)
 
-NewToken = Annotated[
-    bytes,
-    Body(
-        Annotated[TokenSpec, Field(examples=[{"name": "desk", "read": ["prices/"]}])],
-        limits.ADMIN_BODY_BYTES_MAX,
-        bytes,
-    ),
-]
-NewRole = Annotated[
-    bytes, Body(Annotated[RoleSpec, Field(examples=[{"read": ["prices/"]}])], limits.ADMIN_BODY_BYTES_MAX, bytes)
-]
-NewLimits = Annotated[bytes, Body(Annotated[LimitsSpec, Field(examples=[{"writes": 100}])], parse=bytes)]
+NewToken = Annotated[bytes, Body(TokenSpec, limits.ADMIN_BODY_BYTES_MAX, bytes)]
+NewRole = Annotated[bytes, Body(RoleSpec, limits.ADMIN_BODY_BYTES_MAX, bytes)]
+NewLimits = Annotated[bytes, Body(LimitsSpec, parse=bytes)]
 
 
 @blueprint.get("/auth/tokens")
 @requires(TOKENS)
-async def list_tokens() -> Annotated[Fields, admin_replies.Tokens]:
+async def list_tokens() -> admin_replies.Tokens:
     """List the tokens."""
     return await current_node.token_admin().list_tokens()
 
@@ -47,7 +31,7 @@ async def list_tokens() -> Annotated[Fields, admin_replies.Tokens]:
 @blueprint.post("/auth/tokens")
 @requires(TOKENS)
 @audited("token made")
-async def create_token(body: NewToken) -> Annotated[Fields, Reply(admin_replies.TokenCreated, 201)]:
+async def create_token(body: NewToken) -> Annotated[admin_replies.TokenCreated, Reply(status=201)]:
     """Create a token, and return its secret once."""
     return await current_node.token_admin().create_token(parse(TokenSpec, body))
 
@@ -55,7 +39,7 @@ async def create_token(body: NewToken) -> Annotated[Fields, Reply(admin_replies.
 @blueprint.delete("/auth/tokens/<name>")
 @requires(TOKENS)
 @audited("token revoked")
-async def revoke_token(name: str) -> Annotated[Fields, admin_replies.Removed]:
+async def revoke_token(name: str) -> admin_replies.Removed:
     """Revoke a token."""
     return await current_node.token_admin().revoke_token(name)
 
@@ -63,14 +47,14 @@ async def revoke_token(name: str) -> Annotated[Fields, admin_replies.Removed]:
 @blueprint.post("/auth/tokens/<name>/limits")
 @requires(TOKENS)
 @audited("limits of a token set")
-async def limit_token(name: str, body: NewLimits) -> Annotated[Fields, admin_replies.LimitsSet]:
+async def limit_token(name: str, body: NewLimits) -> admin_replies.LimitsSet:
     """Change a token's limits."""
     return await current_node.token_admin().limit_token(name, parse(LimitsSpec, body))
 
 
 @blueprint.get("/auth/roles")
 @requires(TOKENS)
-async def list_roles() -> Annotated[Fields, admin_replies.Roles]:
+async def list_roles() -> admin_replies.Roles:
     """List the roles."""
     return await current_node.token_admin().list_roles()
 
@@ -78,7 +62,7 @@ async def list_roles() -> Annotated[Fields, admin_replies.Roles]:
 @blueprint.put("/auth/roles/<name>")
 @requires(TOKENS)
 @audited("role set")
-async def set_role(name: str, body: NewRole) -> Annotated[Fields, admin_replies.RoleSet]:
+async def set_role(name: str, body: NewRole) -> admin_replies.RoleSet:
     """Set a role's rights."""
     return await current_node.token_admin().set_role(name, parse(RoleSpec, body))
 
@@ -86,7 +70,7 @@ async def set_role(name: str, body: NewRole) -> Annotated[Fields, admin_replies.
 @blueprint.delete("/auth/roles/<name>")
 @requires(TOKENS)
 @audited("role deleted")
-async def delete_role(name: str) -> Annotated[Fields, admin_replies.Removed]:
+async def delete_role(name: str) -> admin_replies.Removed:
     """Delete an unused role."""
     return await current_node.token_admin().delete_role(name)
 
@@ -94,13 +78,13 @@ async def delete_role(name: str) -> Annotated[Fields, admin_replies.Removed]:
 @blueprint.post("/auth/roles/<name>/limits")
 @requires(TOKENS)
 @audited("limits of a role set")
-async def limit_role(name: str, body: NewLimits) -> Annotated[Fields, admin_replies.LimitsSet]:
+async def limit_role(name: str, body: NewLimits) -> admin_replies.LimitsSet:
     """Change a role's limits."""
     return await current_node.token_admin().limit_role(name, parse(LimitsSpec, body))
 
 
 @blueprint.get("/auth/self")
 @requires(ANY_TOKEN)
-async def own_token() -> Annotated[Fields, admin_replies.Token]:
+async def own_token() -> admin_replies.Token:
     """Describe the caller's token."""
     return await current_node.token_admin().own_token()

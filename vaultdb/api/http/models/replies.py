@@ -1,34 +1,20 @@
-"""The JSON replies about keys, and errors, for /openapi.json.
+"""The JSON replies that only the HTTP API has, including errors. model/admin_replies.py has the others.
 
-Replies are not validated at run time. tests/api/http/test_openapi.py compares these models with those of a real node.
+For speed, replies with keys and values are encoded without their models. tests/api/http/test_openapi.py compares all
+models with the replies of a real node.
 """
 
-from collections.abc import Callable
-from typing import Annotated, Any, Literal, NotRequired, Required, TypeVar
+from typing import Annotated, Literal, NotRequired, Required
 
-from pydantic import ConfigDict, Field, with_config
+from pydantic import Field
 from typing_extensions import TypeAliasType, TypedDict
 
-T = TypeVar("T")
+from vaultdb.api.http.protocol import json_body
+from vaultdb.api.model.admin_replies import AtRevision, Base64, doc, example
 
-
-def example(**fields: Any) -> Callable[[T], T]:
-    decorate: Callable[[Any], Any] = with_config(ConfigDict(json_schema_extra={"examples": [fields]}))
-    return decorate
-
-
-def doc(description: str) -> Any:
-    return Field(description=description)
-
-
-Base64 = Annotated[str, doc("The bytes in base64, if they are not UTF-8.")]
 Amount = Annotated[int | str, doc("An integer, or an exact decimal number in a string.")]
 Outcome = Annotated[Literal["rejected", "unknown"], doc("With `unknown`, a write may have taken effect.")]
 Value = Annotated[dict[str, str], Field(min_length=1, max_length=1, examples=[{"price": "100.5"}])]
-
-
-class AtRevision(TypedDict):
-    revision: int
 
 
 class _Key(TypedDict, total=False):
@@ -247,11 +233,6 @@ class RangeHistory(TypedDict):
     next_revision: Annotated[int | None, doc("The `from_revision` of the next page. Also send `to_revision`.")]
 
 
-@example(key="price", revision=4711)
-class Purged(AtRevision):
-    key: str
-
-
 class KeyState(_Value, AtRevision):
     bound: NotRequired[Annotated[Literal[True], doc("The key had a TTL or a lease.")]]
 
@@ -272,21 +253,28 @@ class Diff(_NextPage):
     keys: list[Difference]
 
 
-class Rule(TypedDict):
-    prefix: str
-    age_ms: Annotated[int | None, doc("Null means no limit.")]
-    count: Annotated[int | None, doc("Null means no limit.")]
+@json_body.model()
+class NoFields(TypedDict): ...
 
 
-@example(rules=[{"prefix": "risk/", "age_ms": None, "count": 10}])
-class Rules(TypedDict):
-    rules: list[Rule]
+class IndexEntry(TypedDict):
+    path: str
+    methods: list[str]
+    what: str
 
 
-@example(prefix="risk/", age_ms=None, count=None, revision=4711)
-class RuleSet(Rule, AtRevision): ...
+class Index(TypedDict):
+    name: str
+    version: str
+    routes: list[IndexEntry]
+    links: dict[str, str]
 
 
-@example(prefix="risk/", revision=4711)
-class RuleRemoved(AtRevision):
-    prefix: str
+@example(live=True)
+class Live(TypedDict):
+    live: Literal[True]
+
+
+@example(ready=True)
+class Ready(TypedDict):
+    ready: Literal[True]

@@ -89,7 +89,7 @@ def accepts(accept: bytes, media_type: bytes) -> bool:
     return decisive is not None and weights(accept, decisive)[0] > 0
 
 
-def reject_cross_site(headers: Headers) -> None:
+def reject_cross_site(headers: Headers, action: str = "write here") -> None:
     """Raises Forbidden if the browser says that a page of another site sent the request.
 
     A node without authentication trusts everybody who can reach it, and a browser on the same host lets every page
@@ -98,8 +98,8 @@ def reject_cross_site(headers: Headers) -> None:
     site = headers.get(b"sec-fetch-site", b"none")
     if site not in _TRUSTED_SITES:
         what = f"Sec-Fetch-Site: {shown(site.decode('latin-1'))}"
-        raise Forbidden(f"a web page of another site may not write here ({what})")
+        raise Forbidden(f"a web page of another site may not {action} ({what})")
     origin = headers.get(b"origin")
     if origin is not None and not hosts.is_origin_of(origin, headers.get(b"host", b"")):
         what = f"Origin: {shown(origin.decode('latin-1'))}"
-        raise Forbidden(f"a web page of another site may not write here ({what} is not the Host of the request)")
+        raise Forbidden(f"a web page of another site may not {action} ({what} is not the Host of the request)")

@@ -5,7 +5,6 @@ A key or value that is not UTF-8 is encoded as base64, in a member whose name en
 
 from __future__ import annotations
 
-import base64
 import json
 from base64 import b64encode
 from collections.abc import Callable, Iterable
@@ -87,4 +86,4 @@ def value_fields(value: bytes) -> dict[str, str]:
     try:
         return {"value": value.decode()}
     except UnicodeDecodeError:
-        return {"value_base64": base64.b64encode(value).decode()}
+        return {"value_base64": b64encode(value).decode()}

@@ -10,12 +10,7 @@ from typing import Any, NamedTuple
 from vaultdb.api.model.errors import outcome_of
 from vaultdb.api.model.operations import conditional_result
 from vaultdb.api.model.results import WriteResult
-from vaultdb.errors import (
-    MethodNotAllowed,
-    PreconditionFailed,
-    Unauthorized,
-    VaultError,
-)
+from vaultdb.errors import MethodNotAllowed, PreconditionFailed, Unauthorized, VaultError
 from vaultdb.kv import commands
 from vaultdb.kv.commands import Command
 

@@ -14,6 +14,7 @@ from flask.typing import ResponseReturnValue
 from werkzeug.exceptions import BadHost
 from werkzeug.routing import MapAdapter
 
+from vaultdb.api.http.protocol.checks import Headers
 from vaultdb.api.http.server import greenlets
 from vaultdb.api.http.server.wsgi import ENVIRON_KEY, AsyncBody, WsgiCall
 
@@ -23,8 +24,12 @@ def current_call() -> WsgiCall | None:
     return flask.request.environ.get(ENVIRON_KEY)
 
 
+def raw_headers() -> Headers:
+    return {name.lower().encode("latin-1"): value.encode("latin-1") for name, value in flask.request.headers}
+
+
 def cancel_on_disconnect() -> None:
-    """Cancel the current view if its client disconnects. By default, a view runs to its end."""
+    """Cancel the current view if its client disconnects. By default, a view that has started runs to its end."""
     if (call := current_call()) is not None:
         call.cancel_on_disconnect()
 

@@ -81,6 +81,8 @@ class HttpRequest:
     """The timer for the slow request log. It is only set if that log is enabled and the request has to wait."""
     task: asyncio.Task[None] | None = None
     """The task to cancel if the client disconnects, if any."""
+    is_cancelled = False
+    """Whether the request can no longer be answered."""
 
     def __init__(
         self,
@@ -105,6 +107,7 @@ class HttpRequest:
 
     def cancel(self) -> None:
         """Stop waiting for the body and sending a stream, because the request can no longer be answered."""
+        self.is_cancelled = True
         for pending in (self.body_waiter, self.task):
             if pending is not None:
                 pending.cancel()

@@ -10,6 +10,7 @@ import asyncio
 import contextvars
 import io
 import sys
+import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -52,9 +53,8 @@ class AsyncBody:
 class WsgiHandler:
     """Answers the requests of HTTP connections with a WSGI application."""
 
-    def __init__(self, app: WSGIApplication, body_bytes_max: int = limits.HTTP_BODY_BYTES_MAX) -> None:
+    def __init__(self, app: WSGIApplication) -> None:
         self._app = app
-        self._body_bytes_max = body_bytes_max
         self._extra_environ: WSGIEnvironment = {}
         self._threads = ThreadPoolExecutor(THREADS_MAX, "view")
         self._tasks: set[asyncio.Task[None]] = set()
@@ -65,6 +65,8 @@ class WsgiHandler:
             self.start_task(request, self._call_app(request))
         elif not request.body_waiter.done():
             request.body_waiter.set_result(None)
+            if request.stages is not None:  # A slow upload does not make a request slow.
+                request.stages.restart()
         return None
 
     async def drain(self) -> None:
@@ -92,8 +94,7 @@ class WsgiHandler:
     async def _call_app(self, request: HttpRequest) -> HttpResponse | None:
         call = WsgiCall(request, self._threads)
         with call.cleanup:
-            environ = call.environ(self._body_bytes_max) | self._extra_environ
-            body = await greenlets.run(call.start, self._app, environ)
+            body = await greenlets.run(call.start, self._app, call.environ() | self._extra_environ)
             if isinstance(body, bytes):
                 return HttpResponse(call.status, call.headers, body)
             call.cancel_on_disconnect()
@@ -128,12 +129,18 @@ class WsgiCall:
         self.cleanup = ExitStack()
         """The callbacks to run when the response has been sent or abandoned."""
         self._loop = asyncio.get_running_loop()
+        self._loop_thread = threading.get_ident()
         self._threads = threads
         self._thread_context: contextvars.Context | None = None
         """The context of the view if it runs in a thread. The body that it returns is then iterated there too."""
         self._written: list[bytes] = []
 
-    def environ(self, body_bytes_max: int) -> WSGIEnvironment:
+    @property
+    def is_on_loop(self) -> bool:
+        """Whether the caller runs in the thread of the event loop."""
+        return threading.get_ident() == self._loop_thread
+
+    def environ(self) -> WSGIEnvironment:
         request, transport = self.request, self.request.connection.transport
         host, port, *_ = transport.get_extra_info("sockname") or ("localhost", 80)
         environ = {
@@ -147,7 +154,7 @@ class WsgiCall:
             "SERVER_PROTOCOL": f"HTTP/{request.version}",
             "wsgi.version": (1, 0),
             "wsgi.url_scheme": "https" if transport.get_extra_info("ssl_object") else "http",
-            "wsgi.input": _LazyInput(partial(self.read_body, body_bytes_max)),
+            "wsgi.input": _LazyInput(partial(self.read_body, limits.HTTP_BODY_BYTES_MAX)),
             "wsgi.input_terminated": True,
             "wsgi.errors": sys.stderr,
             "wsgi.multithread": True,
@@ -186,7 +193,12 @@ class WsgiCall:
         return self.request.body
 
     def cancel_on_disconnect(self) -> None:
+        self._raise_if_cancelled()
         self.request.task = asyncio.current_task()
+
+    def _raise_if_cancelled(self) -> None:
+        if self.request.is_cancelled:
+            raise asyncio.CancelledError
 
     def wait_for(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the event loop and return its result. Call this from the request's greenlet or thread."""
@@ -204,10 +216,17 @@ class WsgiCall:
                 raise asyncio.CancelledError
 
     async def in_thread(self, function: Callable[[], T]) -> T:
-        """Call a function that may block. A thread cannot be interrupted, so a cancellation waits for it."""
+        """Call a function that may block, unless the client disconnects before a thread is free. A thread cannot be
+        interrupted, so a cancellation waits for it.
+        """
+
+        def call() -> T:
+            self._raise_if_cancelled()
+            return function()
+
         if self._thread_context is None:
             self._thread_context = contextvars.copy_context()
-        future = self._loop.run_in_executor(self._threads, self._thread_context.run, function)
+        future = self._loop.run_in_executor(self._threads, self._thread_context.run, call)
         try:
             return await asyncio.shield(future)
         finally:

@@ -1,13 +1,30 @@
-"""The JSON replies about nodes, the cluster and tokens. health/status_model.py has those of the status and members."""
+"""The results of administrative operations, which are also their JSON replies.
 
-from typing import Annotated, Literal, NotRequired
+The models generate the OpenAPI schemas, and most are also the return types of the node's methods. The status,
+members and load have their models in health/, where they are parsed.
+"""
 
+from collections.abc import Callable
+from typing import Annotated, Any, Literal, NotRequired, TypeVar
+
+from pydantic import ConfigDict, Field, with_config
 from typing_extensions import TypedDict
 
 from vaultdb import config
-from vaultdb.api.http.models.replies import AtRevision, Base64, doc, example
-from vaultdb.api.http.protocol import json_body
 
+T = TypeVar("T")
+
+
+def example(**fields: Any) -> Callable[[T], T]:
+    decorate: Callable[[Any], Any] = with_config(ConfigDict(json_schema_extra={"examples": [fields]}))
+    return decorate
+
+
+def doc(description: str) -> Any:
+    return Field(description=description)
+
+
+Base64 = Annotated[str, doc("The bytes in base64, if they are not UTF-8.")]
 Accuracy = Annotated[Literal["exact", "estimate", "at_least"], doc("`at_least` means that sampling is incomplete.")]
 Prefixes = Annotated[list[str], doc("Key prefixes. An empty prefix matches all keys.")]
 Formats = Annotated[dict[str, int], doc("The version of each format, such as `log` and `commands`.")]
@@ -15,31 +32,8 @@ _RIGHTS = {"read": ["prices/"], "write": [], "purge": [], "may": []}
 _TOKEN = {"name": "desk", "role": None, **_RIGHTS, "expires_ms": 0, "created_ms": 1_700_000_000_000}
 
 
-@json_body.model()
-class NoFields(TypedDict): ...
-
-
-class IndexEntry(TypedDict):
-    path: str
-    methods: list[str]
-    what: str
-
-
-class Index(TypedDict):
-    name: str
-    version: str
-    routes: list[IndexEntry]
-    links: dict[str, str]
-
-
-@example(live=True)
-class Live(TypedDict):
-    live: Literal[True]
-
-
-@example(ready=True)
-class Ready(TypedDict):
-    ready: Literal[True]
+class AtRevision(TypedDict):
+    revision: int
 
 
 @example(level="debug", configured="info")
@@ -162,13 +156,16 @@ class LimitsSet(AtRevision):
     limits: Limits
 
 
-class Role(TypedDict):
-    name: str
+class Grant(TypedDict):
     read: Prefixes
     write: Prefixes
     purge: Prefixes
     may: Annotated[list[str], doc("The cluster operations that are allowed.")]
     limits: NotRequired[Limits]
+
+
+class Role(Grant):
+    name: str
 
 
 @example(roles=[{"name": "desk", **_RIGHTS}])
@@ -202,57 +199,26 @@ class Removed(AtRevision):
     name: str
 
 
-class _Client(TypedDict):
-    token: str | None
-    address: str | None
-    name: str | None
-
-
-class ClientLoad(_Client):
-    connections: int
-    requests_per_s: float
-    write_requests_per_s: float
-    received_bytes_per_s: float
-    sent_bytes_per_s: float
-    errors_per_s: float
-    refused_per_s: float
-
-
-class KeyLoad(TypedDict):
+@example(key="price", revision=4711)
+class Purged(AtRevision):
     key: str
-    key_base64: NotRequired[Base64]
-    reads_per_s: float
-    writes_per_s: float
 
 
-class PrefixLoad(TypedDict):
+class Rule(TypedDict):
     prefix: str
-    prefix_base64: NotRequired[Base64]
-    reads_per_s: float
-    writes_per_s: float
+    age_ms: Annotated[int | None, doc("Null means no limit.")]
+    count: Annotated[int | None, doc("Null means no limit.")]
 
 
-class SlowRequest(_Client):
-    id: int
-    time_ms: int
-    duration_ms: float
-    protocol: Literal["http", "redis"]
-    request: Annotated[str, doc("The method and route, or the command.")]
-    key: Annotated[str | None, doc("Null if there is none, or if the caller may not read it.")]
-    key_base64: NotRequired[Base64]
-    status: Annotated[int, doc("The HTTP status, or its equivalent for a Redis reply.")]
+@example(rules=[{"prefix": "risk/", "age_ms": None, "count": 10}])
+class Rules(TypedDict):
+    rules: list[Rule]
 
 
-class TokenLimits(Limits):
-    token: str
+@example(prefix="risk/", age_ms=None, count=None, revision=4711)
+class RuleSet(Rule, AtRevision): ...
 
 
-class Load(TypedDict):
-    node: str
-    window_s: Annotated[float, doc("The time over which the rates are averaged.")]
-    clients: Annotated[list[ClientLoad], doc("Busiest first. A row without a token or address sums up the rest.")]
-    keys: Annotated[list[KeyLoad], doc("Estimated from a sample, busiest first.")]
-    prefixes: list[PrefixLoad]
-    hidden_keys: Annotated[int, doc("The number of busy keys that the caller may not read.")]
-    slow: Annotated[list[SlowRequest], doc("The latest slow requests, newest first.")]
-    limits: list[TokenLimits]
+@example(prefix="risk/", revision=4711)
+class RuleRemoved(AtRevision):
+    prefix: str
