@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterable
 from decimal import Decimal
@@ -194,6 +193,8 @@ async def transact_async(
     client: Any, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> Any:
     """Implement `AsyncClient.transact`."""
+    from vaultdb.client._core.event_loops import LoopEvent  # Programs with a blocking client do not load asyncio.
+
     if callbacks.for_async(_FUNCTION, function) is None:
         raise BadRequest(f"{_FUNCTION} must be a function, not None")
 
@@ -204,21 +205,4 @@ async def transact_async(
     def call(attempt: Attempt) -> Steps[None]:
         attempt.error = yield AwaitStep(store_result(attempt))
 
-    return (await client._run(TransactCall(client._calls, _AsyncWaiter).run(call))).unwrap()
-
-
-class _AsyncWaiter:
-    """An asyncio event whose `wait` has a timeout."""
-
-    def __init__(self) -> None:
-        import asyncio  # Programs with a blocking client do not load it.
-
-        self._event, self._timeout = asyncio.Event(), asyncio.timeout
-
-    def set(self) -> None:
-        self._event.set()
-
-    async def wait(self, timeout_s: float) -> None:
-        with contextlib.suppress(TimeoutError):
-            async with self._timeout(timeout_s):
-                await self._event.wait()
+    return (await client._run(TransactCall(client._calls, LoopEvent).run(call))).unwrap()

@@ -66,6 +66,45 @@ def test_a_task_that_has_opened_the_client_follows_wrapped_writes_too(memory_nod
     asyncio.run(main())
 
 
+@in_both_loops
+def test_a_first_write_follows_one_that_another_task_has_just_awaited(memory_node: MemoryNode, run: Run) -> None:
+    async def write_when(event: asyncio.Event, name: str, client: AsyncClient[bytes]) -> None:
+        await event.wait()
+        await WRITES[name](client, KEY, b"2")
+
+    async def main() -> None:
+        async with AsyncClient(memory_node.address) as client:
+            for first, second in itertools.product(["put", "txn", "batch", "prefix"], repeat=2):
+                event = asyncio.Event()
+                later = asyncio.create_task(write_when(event, second, client))
+                await client.put(KEY, b"0")
+                event.set()
+                await WRITES[first](client, KEY, b"1")
+                await later
+                await expect_value(client, second, b"2")
+
+    run(main())
+
+
+def test_tasks_keep_their_order_while_another_write_to_the_key_waits(memory_node: MemoryNode) -> None:
+    async def spawn(client: AsyncClient[bytes]) -> list[int]:
+        async def increment() -> int:
+            return await client.increment(KEY)
+
+        spawned = asyncio.gather(increment(), client.increment(KEY))
+        last = await client.increment(KEY)
+        return [*await spawned, last]
+
+    async def main() -> None:
+        async with AsyncClient(memory_node.address) as client:
+            other = asyncio.create_task(spawn(client))
+            await asyncio.sleep(0)
+            total = await client.increment(KEY)
+            assert [*await other, total] == [1, 2, 3, 4]
+
+    asyncio.run(main())
+
+
 def test_a_write_has_the_value_of_the_moment_of_its_call(memory_node: MemoryNode) -> None:
     async def main() -> None:
         async with AsyncClient(memory_node.address, codec=JSON) as client:

@@ -18,12 +18,12 @@ from vaultdb.client._batching.batch_queue import (
     execute_unqueued,
     kind_of,
 )
-from vaultdb.client._batching.task_order import count_call
+from vaultdb.client._batching.task_order import TaskOrder
 from vaultdb.client._core.event_loops import LoopLocal, fail
 from vaultdb.client._core.executor import RequestExecutor
-from vaultdb.client._core.order import Ticket, WriteOrder, waited_too_long
+from vaultdb.client._core.order import Ticket, WriteOrder, waited_too_long, written_keys
 from vaultdb.client._core.requests import Request, SingleRequest
-from vaultdb.client._core.steps import SleepStep, Steps, run_async
+from vaultdb.client._core.steps import Steps, WaitStep, run_async
 from vaultdb.errors import Undecided, VaultError
 
 T = TypeVar("T")
@@ -50,9 +50,12 @@ class _TaskTicket(Ticket):
 class AsyncWriteOrder(WriteOrder):
     """The unfinished writes of a client's tasks in one event loop."""
 
+    def __init__(self, now_ns: Callable[[], int]) -> None:
+        super().__init__(now_ns)
+        self.tasks = TaskOrder()
+
     def run(self, request: Request, timeout_s: float, execute: Callable[[float], Steps[T]]) -> Steps[T]:
-        if count_call():
-            yield SleepStep(0)
+        yield WaitStep(lambda _: self.tasks.wait(written_keys(request)), 0)
         return (yield from self._run(_TaskTicket(request), timeout_s, execute))
 
 
@@ -85,6 +88,7 @@ class _AsyncCall(Ticket):
 
 
 class _AsyncQueue(BatchQueue[_AsyncCall]):
+    order: AsyncWriteOrder
     in_flight = 0
     started = 0
     """The number of requests started so far. The timer uses it to detect a stalled queue."""
@@ -133,8 +137,7 @@ class AsyncBatcher:
 
     async def _write(self, queue: _AsyncQueue, request: SingleRequest) -> Any:
         """Execute a write after the earlier writes of its keys."""
-        if count_call():
-            await asyncio.sleep(0)
+        await queue.order.tasks.wait(written_keys(request))
         call, timer = _AsyncCall(request), None
         try:
             if not queue.add_write(call):

@@ -2,7 +2,8 @@
 
 A task starts one iteration of the event loop after it is created. A task's first write therefore joins at once, which
 keeps the order in which the tasks were created. But if the task has called the client before, it may have just passed
-a write to `create_task`, so it lets one iteration pass first.
+a write to `create_task`, so it lets one iteration pass first. Another task's first write to the same key then has to
+wait as well, unless the waiting task has created that task since its previous write.
 
 An ordinary coroutine function runs no code until it is awaited, so it could neither notice such calls nor encode a
 value before the program changes it. The write methods use `starts_when_called` for this.
@@ -13,29 +14,93 @@ from __future__ import annotations
 import inspect
 import sys
 import types
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Sequence
+from contextvars import ContextVar
 from functools import wraps
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 from weakref import WeakKeyDictionary
+
+from vaultdb.client._core.order import RANGES
 
 if TYPE_CHECKING:
     import asyncio
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
-_calls: WeakKeyDictionary[asyncio.Task[Any], int] = WeakKeyDictionary()
+
+class _Period:
+    """A task's time between two writes. The tasks that it creates during that time inherit it through the context."""
+
+    unstarted = 0
+    """The number of calls from this period that have not been awaited yet."""
 
 
-def count_call() -> bool:
-    """Count a call by the current task, and return whether the task has made another one."""
-    return _add_calls(_current_task(), 1) > 1
+_period: ContextVar[_Period | None] = ContextVar("vaultdb_period", default=None)
 
 
-def _add_calls(task: asyncio.Task[Any] | None, count: int) -> int:
-    if task is None:
-        return 0
-    total = _calls[task] = _calls.get(task, 0) + count
-    return total
+class _Caller:
+    """What is known about a task that calls a client."""
+
+    calls = 0
+    is_spawned = False
+    """Whether it awaits a call that another task has made, as in `create_task(client.put(…))`."""
+
+    def __init__(self) -> None:
+        self.created_in = _period.get()
+        self.start_period()
+
+    def start_period(self) -> None:
+        self.period = _Period()
+        _period.set(self.period)
+
+
+_callers: WeakKeyDictionary[asyncio.Task[Any], _Caller] = WeakKeyDictionary()
+
+
+class TaskOrder:
+    """The writes of one client that are letting an iteration of the event loop pass."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[str | None, _Period] = {}
+        """For each key, the period that its latest waiting write has ended."""
+
+    @types.coroutine
+    def wait(self, keys: Sequence[str | None]) -> Generator[None, None, None]:
+        """Return when the current task's write to `keys` may join their queues."""
+        caller, waiting = count_call(), self._waiting
+        period = caller.period
+        caller.start_period()
+        if caller.calls == 1 and not (waiting and self._must_follow(caller, keys)):
+            return
+        waiting.update(dict.fromkeys(keys, period))
+        try:
+            yield  # This is what `asyncio.sleep(0)` does.
+        finally:
+            for key in keys:
+                if waiting.get(key) is period:
+                    del waiting[key]
+
+    def _must_follow(self, caller: _Caller, keys: Sequence[str | None]) -> bool:
+        """Return whether a task's first write belongs after a waiting one. A spawned call was made earlier, so it never
+        waits. Neither does a task that was created before such a call, because the call would overtake it.
+        """
+        if caller.is_spawned or (caller.created_in and caller.created_in.unstarted):
+            return False
+        shared = self._waiting.keys() if RANGES in keys else self._waiting.keys() & {RANGES, *keys}
+        return any(self._waiting[key] is not caller.created_in for key in shared)
+
+
+def count_call() -> _Caller:
+    """Count a call by the current task."""
+    caller = _current_caller()
+    caller.calls += 1
+    return caller
+
+
+def _current_caller() -> _Caller:
+    if (task := _current_task()) is None:
+        return _Caller()
+    return _callers.get(task) or _callers.setdefault(task, _Caller())
 
 
 def _current_task() -> asyncio.Task[Any] | None:
@@ -58,9 +123,12 @@ def starts_when_called(method: F) -> F:
     part is raised when the call is awaited, as usual.
     """
 
-    async def finish(started: Coroutine[Any, Any, Any] | Exception, caller: asyncio.Task[Any] | None) -> Any:
-        if caller is _current_task():
-            _add_calls(caller, -1)  # The write is counted again when it joins its queues.
+    async def finish(started: Coroutine[Any, Any, Any] | Exception, caller: _Caller, period: _Period) -> Any:
+        period.unstarted -= 1
+        if caller is (current := _current_caller()):
+            caller.calls -= 1  # The write is counted again when it joins its queues.
+        else:
+            current.is_spawned = True
         if isinstance(started, Exception):
             raise started
         return await _resume(started)
@@ -69,13 +137,13 @@ def starts_when_called(method: F) -> F:
 
     @wraps(method)
     def start(*arguments: Any, **options: Any) -> Coroutine[Any, Any, Any]:
-        coroutine, caller = method(*arguments, **options), _current_task()
-        _add_calls(caller, 1)
+        coroutine, caller = method(*arguments, **options), count_call()
+        caller.period.unstarted += 1
         try:
             coroutine.send(None)
         except Exception as error:  # noqa: BLE001 - it is raised when the call is awaited
-            return finish(error, caller)
-        return finish(coroutine, caller)
+            return finish(error, caller, caller.period)
+        return finish(coroutine, caller, caller.period)
 
     # Mocks and frameworks rely on `inspect.iscoroutinefunction`.
     if sys.version_info >= (3, 12):
