@@ -124,7 +124,7 @@ PUTS: dict[str, Callable[[AsyncClient[bytes], str, bytes], Coroutine[Any, Any, A
     "put_many": lambda client, key, value: client.put_many({key: value, "other": b""}),
     "txn": lambda client, key, value: client.txn(Key("never").exists, otherwise=Key(key).put(value)),
 }
-WRITES = {
+WRITES: dict[str, Callable[[AsyncClient[bytes], str, bytes], Coroutine[Any, Any, Any]]] = {
     **PUTS,
     "batch": in_batch,
     "delete": lambda client, key, _: client.delete(key),
