@@ -286,7 +286,7 @@ def _backups(directory: str, here: Sequence[NodeObservation]) -> DoctorCheck:
     run as a different user than this command.
     """
     reported = [observed.status.machine.backups for observed in here if observed.status is not None]
-    faults = [one.fault for one in reported if one is not None]
+    faults = [one.fault or "" for one in reported if one is not None]
     if not faults:
         try:
             os.stat(f"{directory}/.")  # the dot also tests the permission to enter it
