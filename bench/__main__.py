@@ -57,6 +57,7 @@ GROUPS = {
         "archive": Benchmark("perf.archive", "the cost of the archiver, and what is lost with all nodes", _COMPILER),
         "watchers": Benchmark("perf.watchers", "the cost of thousands of watches for writers"),
         "mirrors": Benchmark("perf.mirrors", "the age of mirrors under a feed of quotes"),
+        "feed": Benchmark("perf.feed", "a feed of quotes through a leader kill and the loss of the quorum"),
         "flood": Benchmark("perf.flood", "the latency of other clients while a limit refuses a flood of writes"),
         "encryption": Benchmark("perf.encryption", "the cost of TLS and CURVE"),
         "request-cost": Benchmark("perf.request_cost", "context switches and CPU time per request, by process"),
