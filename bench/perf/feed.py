@@ -102,7 +102,7 @@ def receive(nodes: str, name: str) -> Received:
     received = Received()
     with (
         Client(nodes, codec=TEXT, timeout_s=_PATIENCE_S) as client,
-        client.mirror(f"{name}/", on_change=received.add) as mirror,
+        client.mirror(f"{name}/", on_change=received.add, max_staleness_s=MAX_DELAY_S) as mirror,
         client.watch(key=name, from_revision=client.put(name, "ready") + 1) as end,
     ):
         mirror.wait(next(end).revision)
@@ -140,7 +140,7 @@ def measure(
         "keys that end on their last quote": f"{correct:,} of {len(offered.latest):,}",
         "oldest quote sent (ms)": f"{offered.oldest_sent_ms:,.0f}",
         "delay to a mirror, p50 / p99 / max (ms)": " / ".join(percentiles),
-        "quotes that arrived over 2 s late": f"{sum(delay_ms > 2_000 for delay_ms in delays_ms):,}",
+        "quotes that arrived over 5 s late": f"{sum(delay_ms > 5_000 for delay_ms in delays_ms):,}",
     }
     checks = {
         "the rate was not reached": rate >= _RATE_SHARE_MIN * options.rate,
