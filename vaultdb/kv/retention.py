@@ -39,7 +39,8 @@ def decode_rules(value: bytes | None) -> list[PrefixRule]:
             PrefixRule(bytes.fromhex(prefix), int(age_ms), int(count)) for prefix, age_ms, count in json.loads(value)
         ]
     except (ValueError, TypeError) as error:
-        raise CorruptData(f"the rules of retention cannot be read: {value[:100]!r}") from error
+        # The message can appear in /status, so it must not reveal the prefixes.
+        raise CorruptData("the stored retention rules are damaged") from error
 
 
 def longest_prefix(prefixes: Iterable[bytes], key: bytes) -> bytes | None:

@@ -134,3 +134,24 @@ def test_a_request_in_flight_does_not_outlast_the_rights_of_its_token() -> None:
             await lead.create_token(new)
 
     run_scenario(scenario)
+
+
+@pytest.mark.parametrize(
+    ("ttl_ms", "reads", "reason"),
+    [(None, 10, "expires later"), (3 * HOUR_MS, 10, "expires later"), (HOUR_MS, 11, "higher limits")],
+)
+def test_it_cannot_pass_its_rights_to_a_less_restricted_token(ttl_ms: int | None, reads: int, reason: str) -> None:
+    async def scenario(node: AuthNode) -> None:
+        lead, wider = await delegate(node, ttl_ms=2 * HOUR_MS), RoleSpec(read=["desk/"], may=["tokens"])
+        await node.root.limit_token("lead", LimitsSpec(reads=10))
+        await node.root.set_role("weak", RoleSpec(read=["desk/1"]))
+        await node.root.create_token(TokenSpec(name="old", role="weak", ttl_ms=ttl_ms))
+        await node.root.limit_token("old", LimitsSpec(reads=reads))
+        await lead.create_token(TokenSpec(name="child", role="weak"))
+        with pytest.raises(Forbidden, match=reason):
+            await lead.set_role("weak", wider)
+        await lead.set_role("weak", RoleSpec(read=["desk/12"]))
+        await lead.revoke_token("old")
+        assert (await lead.set_role("weak", wider))["may"] == ["tokens"]
+
+    run_scenario(scenario)

@@ -90,6 +90,8 @@ class TokenManager:
             for role in table.roles:
                 if role.name == name:
                     _check_may_change(caller, role)
+                    if not role.rights.covers(rights):
+                        _check_may_widen(caller, [token for token in table.tokens if token.role == name])
             return token_table.with_role(table, AccessRole(name, rights, caller.limits))
 
         table, revision = await self._change(change)
@@ -162,6 +164,19 @@ def _check_may_change(caller: AccessToken, target: AccessToken | AccessRole) -> 
         raise Forbidden(
             f"the {kind} {shown(target.name)} has rights that this token lacks; use a token that has them all"
         )
+
+
+def _check_may_widen(caller: AccessToken, holders: list[AccessToken]) -> None:
+    """Adding a right to a role grants it to the role's tokens, so the caller's expiry and limits must bind them too."""
+    for token in holders:
+        is_expired = 0 < token.expires_ms <= wall_ms()
+        outlives = caller.expires_ms and not 0 < token.expires_ms <= caller.expires_ms
+        if not is_expired and (outlives or caller.limits.exceeded_by(token.limits)):
+            raise Forbidden(
+                f"cannot add rights to the role {shown(token.role)}, because its token {shown(token.name)}"
+                f" {'expires later' if outlives else 'has higher limits'} than this token; create a new role, or use"
+                " a token without an expiry or limits"
+            )
 
 
 def _check_may_limit(caller: AccessToken, target: AccessToken | AccessRole, new: Limits) -> None:
