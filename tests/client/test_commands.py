@@ -216,9 +216,13 @@ def test_without_a_cluster_it_fails_immediately(tmp_path: Path, monkeypatch: pyt
     data directory.
     """
     monkeypatch.delenv("VAULTDB_NODES", raising=False)
-    result = run("get", "k", "--data", str(tmp_path))
+    file = tmp_path / "unused-ports.toml"  # Another cluster may be running on the default ports.
+    http, peer, native = range(port := free_ports(3), port + 3)
+    ports = f"http_port = {http}\npeer_port = {peer}\nnative_port = {native}\n"
+    file.write_text(f'data_dir = "data"\n[[node]]\nid = 0\nname = "node0"\nhost = "127.0.0.1"\n{ports}')
+    result = run("get", "k", "--config", str(file), "--data", str(tmp_path))
     assert result.exit_code == 1
-    assert f" start --data {tmp_path}`, or name a node" in result.stderr
+    assert f" start --config {file} --data {tmp_path}`, or name a node" in result.stderr
 
 
 def test_starting_a_cluster_is_not_suggested_for_remote_nodes(tmp_path: Path) -> None:
