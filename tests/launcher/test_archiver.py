@@ -313,7 +313,7 @@ def test_missing_objects_are_reported_and_replaced_before_the_next_check(cluster
     cluster.store.refused = "nothing"
     cluster.now_ms += 2_000
     report = archiver.work()
-    assert (report["lag_ms"], report["check_ms"], report["check_fault"]) == (0, cluster.now_ms, None)
+    assert (report["lag_ms"], report["check_ms"], report["check_fault"]) == (2_000, cluster.now_ms, None)
 
 
 def test_files_that_a_successor_pruned_during_a_pause_are_sent_again(
@@ -419,3 +419,21 @@ def test_a_wrong_url_is_refused_without_showing_secrets(url: str) -> None:
     with pytest.raises(ConfigInvalid) as refused:
         open_store(url)
     assert "secret" not in str(refused.value)
+
+
+def test_the_reported_time_is_one_that_can_be_restored(cluster: Cluster) -> None:
+    archiver = SteppedArchiver(cluster)
+    archiver.work()
+    cluster.write()
+    archiver.work()
+    cluster.now_ms += 2_000
+    assert cluster.now_ms - archiver.work()["lag_ms"] == cluster.timeline.spans()[-1].last.time_ms
+
+
+def test_a_successor_reports_a_base_that_has_lost_its_files(cluster: Cluster) -> None:
+    SteppedArchiver(cluster).work()
+    shutil.rmtree(cluster.directory / "archive" / cluster.timeline.path("files"))
+    cluster.holder, cluster.store.refused = None, "/files/"
+    cluster.now_ms += 2_000
+    report = SteppedArchiver(cluster).work()
+    assert (report["lag_ms"], report["gap_ms"]) == (None, cluster.now_ms)

@@ -12,7 +12,7 @@ import pytest
 from tests.launcher.archives import START_MS, ArchivedCluster
 from tests.launcher.test_backup import command, config  # noqa: F401
 from tests.launcher.test_restore_archive import value_at
-from vaultdb.errors import BadRequest, Unavailable
+from vaultdb.errors import BadRequest, NotFound, Unavailable
 from vaultdb.kv import commands
 from vaultdb.maintenance import stopped_node
 from vaultdb.maintenance.archive import lineage, reader, replay
@@ -127,3 +127,11 @@ def test_two_restores_of_one_backup_are_different_clusters(first, config):  # no
 def test_a_restore_warns_about_the_numbers_of_tapes(archive, first, config):  # noqa: F811
     first.write(commands.append(b"orders/", b"buy"))
     assert "their numbers will be assigned again" in command(config, "restore", str(archive)).output
+
+
+def test_a_fast_clock_on_a_follower_does_not_extend_the_archive(archive: Path, first: ArchivedCluster) -> None:
+    last = first.timeline.spans()[-1].last
+    first.timeline.add_segment([b""], last._replace(index=last.index + 1, time_ms=last.time_ms + 3_600_000))
+    assert value_at(archive, Until(time_ms=last.time_ms)) == 3
+    with pytest.raises(NotFound, match="does not have that moment"):
+        value_at(archive, Until(time_ms=last.time_ms + 60_000))

@@ -85,7 +85,7 @@ def test_only_a_configured_node_keeps_the_log_without_a_report() -> None:
 @pytest.mark.parametrize(
     ("report", "expected"),
     [
-        ({}, "the archive has all writes up to 2027-01-15T07:57:59Z"),
+        ({}, "the archive has all writes up to 2027-01-15T07:57:58Z"),
         (None, "`vaultdb archive list` shows what can be restored"),
         ({"base_ms": 0, "lag_ms": None}, "`vaultdb archive list` shows what can be restored"),
         ({"gap_ms": NOW_MS + 1, "lag_ms": None}, "`vaultdb archive list` shows what can be restored"),

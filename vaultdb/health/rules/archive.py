@@ -25,6 +25,8 @@ _GRACE_MS = 600_000
 prevents false alarms if the interval is short.
 """
 _GAP_SHOWN_MS = 24 * 3_600_000
+_REPORT_DELAY_MS = 1_000
+"""A margin for the time that a report spends in transit, which its lag does not include."""
 _TIME_MS_MAX = 10**14
 """A bound on the times that `datetime` can format."""
 
@@ -57,9 +59,8 @@ def with_restorable_time(cluster: ClusterObservation, effect: str) -> str:
         return effect
     if (time_ms := restorable_ms(cluster)) is None or time_ms > _TIME_MS_MAX:
         return f"{effect}; `vaultdb archive list` shows what can be restored"
-    return (
-        f"{effect}; the archive has all writes up to {datetime.fromtimestamp(time_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
-    )
+    time = datetime.fromtimestamp((time_ms - _REPORT_DELAY_MS) // 1000, UTC)
+    return f"{effect}; the archive has all writes up to {time:%Y-%m-%dT%H:%M:%SZ}"
 
 
 def archive(cluster: ClusterObservation) -> Iterator[Finding]:

@@ -210,7 +210,9 @@ class Archiver:
 
     def _claim(self) -> str | None:
         """Take or renew the lease. Return the cluster's timeline, or None if another archiver is active."""
-        end_ns, renew_ns = clock.deadline_after_ms(limits.ARCHIVER_LEASE_MS), clock.deadline_after_ms(_RENEW_MS)
+        # Without writes, only renewals advance the archive, so a low `lag_max_ms` needs more of them.
+        renew_ns = clock.deadline_after_ms(min(_RENEW_MS, idle_interval_ms(self._config.backup)))
+        end_ns = clock.deadline_after_ms(limits.ARCHIVER_LEASE_MS)
         try:
             holder, name = self._source.claim(self.owner, fmt.new_timeline_name(clock.wall_ms()), self._abandon)
         except VaultError:

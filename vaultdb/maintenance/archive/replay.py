@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager, ExitStack, closing, contextmanage
 from datetime import UTC, datetime
 from pathlib import Path
 
-from vaultdb import __version__
+from vaultdb import __version__, limits
 from vaultdb.config import StorageSettings
 from vaultdb.errors import BadRequest, CorruptData, IoFailed, NotFound
 from vaultdb.maintenance import progress
@@ -225,6 +225,9 @@ def _apply_log(timeline: Timeline, base: Position, until: Until, replay: Replay,
     if is_done:
         return
     index, revision, _ = replay.position
+    if replay.time_ms and end.time_ms > replay.time_ms + limits.ARCHIVER_LEASE_MS:
+        # Each renewal of the archiver's lease is a log entry, so the clock of the node that it read from was ahead.
+        end = end._replace(time_ms=replay.time_ms)
     reached = reader.latest(end, Position(index, revision, replay.time_ms))
     if until != NO_LIMIT and _is_at_or_after(reached, until):
         return

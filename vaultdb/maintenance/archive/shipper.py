@@ -116,7 +116,8 @@ class LogShipper:
             self._timeline.add_segment(entries, end)
             self._idle_upload_ns = clock.deadline_after_ms(self._idle_ms)
             self.position, self._last = end, Segment(end.index - len(entries) + 1, end)
-        self.complete_ms = requested_ms if is_last else end.time_ms
+        if entries or self.complete_ms is None:  # A restore accepts no time after the end of the last segment.
+            self.complete_ms = requested_ms if is_last else end.time_ms
         return is_last or not entries
 
     def _resume(self) -> None:

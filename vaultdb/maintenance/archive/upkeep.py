@@ -140,6 +140,8 @@ class Upkeep:
         spans, bases = self._timeline.spans(), self._timeline.bases()
         needs_base = self._timeline.find_missing(position.index) is not None
         self._restorable_ms = spans[-1].last.time_ms if spans and not self._timeline.find_missing(0) else None
+        if bases and self._restorable_ms is None:
+            self._mark_damaged()
         if len(spans) > 1:
             self.gap_ms = max(self.gap_ms, spans[-1].first.time_ms)
         if bases and not self.base.done_ms and (taken_ms := self._timeline.taken_ms(bases[-1])):
