@@ -358,7 +358,7 @@ def test_survivors_next_to_the_source_are_compared_with_another_data_option(conf
 def test_archived_revisions_are_not_reused_but_the_archive_is_not_required(
     config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def deny(_location: str) -> None:
+    def deny(_location: str, **_options: int) -> None:
         raise Unavailable("access is denied")
 
     source = leave(config, 3, LOG[:2], applied=2)

@@ -25,6 +25,10 @@ _PASSWORD = re.compile(r"(://[^\s:/@]*:)\S+@")
 _NEGATIVE = re.compile(r"-([\d.,]*\d(e[-+]?\d+)?|inf|infinity|nan)", re.IGNORECASE)
 
 
+def warn(message: str) -> None:
+    click.echo(f"Warning: {message}", err=True)
+
+
 def exit_immediately(_number: int, _frame: FrameType | None) -> None:
     """Exit without cleanup. This is the SIGINT handler while there is nothing to clean up."""
     os._exit(EXIT_INTERRUPTED)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
@@ -65,12 +65,22 @@ def find_local(config: Config) -> tuple[list[StoppedNode], list[str]]:
     return found, faults
 
 
-def most_up_to_date(config: Config) -> NodeConfig:
-    """Return the local node with the newest log. Raises Unavailable if no node has a readable one."""
+def check_one_cluster(nodes: list[StoppedNode], advice: str) -> None:
+    """Raise Unavailable if the nodes belong to different clusters, whose logs cannot be compared."""
+    names = {one.end.cluster_id: one.node.name for one in nodes if one.end.cluster_id}
+    if len(names) > 1:
+        raise Unavailable(f"{' and '.join(names.values())} belong to different clusters; {advice}")
+
+
+def most_up_to_date(config: Config, warn: Callable[[str], None]) -> NodeConfig:
+    """Return the local node with the newest log, and warn about each unreadable one. Raises Unavailable."""
     found, faults = find_local(config)
     if not found:
         message = f"no node has data in {config.data_path} that can be read; see --node."
         raise Unavailable(" ".join([message, *faults]))
+    check_one_cluster(found, "choose one with --node")
+    for fault in faults:
+        warn(f"{fault} It may have later writes.")
     return max(found, key=lambda one: one.end.position).node
 
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import click
 
 from vaultdb.cli.admin_client import admin_of
-from vaultdb.cli.console import DefaultCommandGroup, exit_on_termination
+from vaultdb.cli.console import DefaultCommandGroup, exit_on_termination, warn
 from vaultdb.cli.options import ClusterOptions, cluster_options, find_node
 from vaultdb.cli.paths import ARCHIVE, PATH
 from vaultdb.client.admin import ClusterAdmin
@@ -111,7 +111,7 @@ def create_backup(
 def _back_up_one_node(configuration: Config, target: _Target, name: str | None, source: Path | None) -> None:
     """Back up one node without a quorum: over HTTP if it is running, and otherwise from its data directory."""
     if source is None:
-        node = stopped_node.most_up_to_date(configuration) if name is None else find_node(configuration, name)
+        node = stopped_node.most_up_to_date(configuration, warn) if name is None else find_node(configuration, name)
         if lock_holder(node.lock_path) is not None or not node.log_dir.is_dir():
             _back_up_running_node(configuration, target, node)
             return

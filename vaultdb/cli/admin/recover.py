@@ -9,10 +9,12 @@ import click
 
 from vaultdb.cli import endpoint_cache
 from vaultdb.cli.admin.restore import BUMP_REVISIONS, KEEP_TOKENS
+from vaultdb.cli.console import warn
 from vaultdb.cli.options import ClusterOptions, cluster_options
 from vaultdb.cli.paths import PATH
 from vaultdb.errors import Unavailable
 from vaultdb.maintenance import recover, stopped_node, survivors
+from vaultdb.maintenance.archive import lineage
 from vaultdb.maintenance.loginspect import LogEnd
 
 CONFIRMATION = "the others are lost"
@@ -62,11 +64,14 @@ def recover_cluster(
             node = recover.target_of(configuration, source, end, name)
             for line in survivors.compare(configuration, source, end, others, ignored):
                 click.echo(line)
+            archive = configuration.backup.archive
+            if archive and (warning := lineage.compare_survivor(archive, end.cluster_id, end.index)):
+                warn(warning)
             _confirm(end, yes=yes)
             if not yes:  # A node may have come back while the prompt was waiting.
                 survivors.compare(configuration, source, end, others, ignored)
         is_listed = any(address.id == node.id for address in listed.nodes)
-        chosen = recover.RecoveryOptions(revisions_bump=bump, keep_tokens=keep_tokens, is_listed=is_listed, warn=_warn)
+        chosen = recover.RecoveryOptions(revisions_bump=bump, keep_tokens=keep_tokens, is_listed=is_listed, warn=warn)
         done = recover.recover(configuration, node, source, chosen)
     endpoint_cache.clear()
     revision = "" if done.old_revision is None else f" (revision {done.old_revision})"
@@ -82,10 +87,6 @@ def recover_cluster(
     )
     if done.notice:
         click.echo(done.notice)
-
-
-def _warn(message: str) -> None:
-    click.echo(f"Warning: {message}", err=True)
 
 
 def _confirm(end: LogEnd, *, yes: bool) -> None:

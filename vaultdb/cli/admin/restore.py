@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
-from vaultdb.cli.console import exit_on_termination
+from vaultdb.cli.console import exit_on_termination, warn
 from vaultdb.cli.moments import MOMENT
 from vaultdb.cli.options import ClusterOptions, cluster_options, find_node
 from vaultdb.cli.paths import ARCHIVE, TIMELINE
@@ -73,13 +73,13 @@ def restore_backup(
         manifest = verify.load(directory)
         bump = lineage.choose_bump(
             [configuration.backup.archive], manifest.revision, bump,
-            must_agree=bool(names), warn=_warn, source=source if backup is None else "",
+            must_agree=bool(names), warn=warn, source=source if backup is None else "",
         )  # fmt: skip
         found = verify.read_all(directory, manifest)
         try:
             verify.check_history(source, found)
         except CorruptData as error:
-            _warn(str(error))
+            warn(str(error))
         with progress.display("restore", manifest.total_bytes) as advance:
             restored = restore.restore(
                 configuration, directory, manifest, bump, advance, only=nodes, keep_tokens=keep_tokens
@@ -114,11 +114,7 @@ def _backup_from_archive(
 
 
 def _on_damaged_base(error: CorruptData) -> None:
-    _warn(f"a base backup cannot be used: {error}")
-
-
-def _warn(message: str) -> None:
-    click.echo(f"Warning: {message}", err=True)
+    warn(f"a base backup cannot be used: {error}")
 
 
 COMMANDS = (restore_backup,)

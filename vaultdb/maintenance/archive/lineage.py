@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import shlex
 from collections.abc import Callable, Iterable
 
-from vaultdb.errors import BadRequest, ConfigInvalid, CorruptData, Unavailable
+from vaultdb.errors import BadRequest, ConfigInvalid, CorruptData, Unavailable, VaultError
 from vaultdb.maintenance.archive import reader
 from vaultdb.maintenance.archive.format import Position
 from vaultdb.maintenance.archive.reader import Timeline
@@ -64,6 +65,21 @@ def choose_bump(
             + (" on every machine" if must_agree else "")
         )
     return given or advised
+
+
+def compare_survivor(location: str, cluster_id: str, index: int) -> str | None:
+    """Return a warning if the archive at `location` may have more of a cluster's log than a node that has `index`."""
+    try:
+        for timeline in reversed(reader.timelines(open_store(location, patience_ms=0))):
+            bases, end = timeline.bases(), _end(timeline)
+            if bases and end.index > index and timeline.manifest(bases[-1]).cluster_id == cluster_id:
+                return (
+                    f"the archive has {end.index - index:,} later log entries, up to revision {end.revision}. To keep"
+                    f" their writes, run `vaultdb restore {shlex.quote(location)} --timeline {timeline.name}` instead."
+                )
+    except VaultError as error:
+        return f"cannot check whether the archive has later writes: {error}."
+    return None
 
 
 def _may_continue(timeline: Timeline, other: Timeline) -> bool:

@@ -55,7 +55,7 @@ def archive_tail(config: Config, store: Store) -> Position:
         with contextlib.ExitStack() as cleanup:
             for address in config.nodes:
                 cleanup.enter_context(stopped_node.locked(config.node(address.id).data_dir))
-            committed, (node, end) = _last_committed(config)
+            committed, (node, end), faults = _last_committed(config)
             # On the nodes' file system, the copy of the database consists of hard links.
             state = cleanup.enter_context(temporary_directory(config.data_path)) / "state"
             log = cleanup.enter_context(open_offline_log(node.log_dir, end.cluster, end.node, state.parent))
@@ -74,14 +74,22 @@ def archive_tail(config: Config, store: Store) -> Position:
                 timeline.add_base(state)
                 if missing := timeline.find_missing(index):
                     raise Unavailable(f"{store.location}: {missing}")
+            if faults:
+                raise Unavailable(
+                    f"revision {revision} is archived, but a node that cannot be read may have later writes:"
+                    f" {' '.join(faults).rstrip('.')}"
+                )
             return head
     except OSError as error:
         raise IoFailed(f"{error.filename or config.data_path}: {error.strerror}") from error
 
 
-def _last_committed(config: Config) -> tuple[int, StoppedNode]:
-    """Return the highest log index that is known to be committed, and a node on this machine that has it."""
+def _last_committed(config: Config) -> tuple[int, StoppedNode, list[str]]:
+    """Return the highest log index that is known to be committed, a node on this machine that has it, and a message
+    for each node that cannot be read.
+    """
     nodes, faults = stopped_node.find_local(config)
+    stopped_node.check_one_cluster(nodes, "move the data that you do not need out of the way")
     found = []
     for stopped in nodes:
         end = stopped.end
@@ -94,10 +102,10 @@ def _last_committed(config: Config) -> tuple[int, StoppedNode]:
             with inspection.open_read_only(stopped.node.data_dir / "db") as engine:
                 found.append((max(committed, engine.position().applied_index), stopped))
         except VaultError as error:
-            faults.append(str(error))
+            faults.append(f"{stopped.node.name} is skipped: {error}.")
     if not found:
         raise Unavailable("; ".join([f"no node has readable data in {config.data_path}", *faults]))
-    return max(found, key=lambda one: one[0])
+    return *max(found, key=lambda one: one[0]), faults
 
 
 def _timeline_of(state: Path, cluster_id: str, store: Store) -> TimelineWriter:
