@@ -50,7 +50,7 @@ def restorable_ms(cluster: ClusterObservation) -> int | None:
     info, node = newest
     if info.report is None or not info.report.base_ms or info.report.gap_ms > info.report.base_ms:
         return None
-    return max(0, _now_ms(cluster, node) - info.lag_ms)
+    return max(0, _now_ms(cluster, node) - info.lag_ms - _REPORT_DELAY_MS)
 
 
 def with_restorable_time(cluster: ClusterObservation, effect: str) -> str:
@@ -59,7 +59,7 @@ def with_restorable_time(cluster: ClusterObservation, effect: str) -> str:
         return effect
     if (time_ms := restorable_ms(cluster)) is None or time_ms > _TIME_MS_MAX:
         return f"{effect}; `vaultdb archive list` shows what can be restored"
-    time = datetime.fromtimestamp((time_ms - _REPORT_DELAY_MS) // 1000, UTC)
+    time = datetime.fromtimestamp(time_ms // 1000, UTC)
     return f"{effect}; the archive has all writes up to {time:%Y-%m-%dT%H:%M:%SZ}"
 
 
