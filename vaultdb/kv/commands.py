@@ -226,14 +226,22 @@ def delete(keys: Sequence[bytes]) -> Delete:
 
 def txn(compares: Sequence[Compare], then: Sequence[Op], otherwise: Sequence[Op] = ()) -> Txn:
     """Execute `then` if all `compares` hold, else `otherwise`. This is atomic, and each op sees the ops before it."""
-    parts: list[Compare | Op] = [*compares, *then, *otherwise]
-    digits = limits.TAPE_NUMBER_DIGITS * [part[KIND_FIELD] for part in parts].count(APPEND)
-    size_bytes = sum([len(item) for part in parts for item in part if type(item) is bytes], digits)
-    ranges: list[Any] = [operand for _, target, _, operand in compares if target == RANGE]
+    size_bytes = 0
+    ranges: list[Any] = []
+    for key, target, _, operand in compares:
+        size_bytes += len(key) + (len(operand) if type(operand) is bytes else 0)
+        if target == RANGE:
+            ranges.append(operand)
+    for op in (*then, *otherwise):
+        if op[KIND_FIELD] == APPEND:
+            size_bytes += limits.TAPE_NUMBER_DIGITS
+        for item in op:
+            if type(item) is bytes:
+                size_bytes += len(item)
     if ranges:
         _check_ranges(len(ranges), sum(count for _, count, _ in ranges))
         size_bytes += sum(len(end) for end, _, _ in ranges)
-    _check_size(len(parts), size_bytes)
+    _check_size(len(compares) + len(then) + len(otherwise), size_bytes)
     return Txn(TXN, list(compares), list(then), list(otherwise))
 
 

@@ -148,22 +148,19 @@ class WriteBatcher:
         the error.
         """
         count, first = len(commands), self._last_request + 1
-        numbers = range(first, first + count)
-        if idempotency_keys is None:
-            requests = [_packed(request) for request in zip(numbers, commands, strict=True)]
-        else:
-            requests = [
-                _packed(
-                    (number, command) if idempotency_key is None else (number, command, idempotency_key.encode(command))
-                )
-                for number, command, idempotency_key in zip(numbers, commands, idempotency_keys, strict=True)
-            ]
-        size_bytes = sum(map(len, requests), _ARRAY_BYTES)
+        requests: list[bytes] = []
+        size_bytes = _ARRAY_BYTES
+        for at, command in enumerate(commands):
+            key = None if idempotency_keys is None else idempotency_keys[at]
+            request = _packed((first + at, command) if key is None else (first + at, command, key.encode(command)))
+            requests.append(request)
+            size_bytes += len(request)
         if self.size_bytes + size_bytes > self.bytes_max:
             return partial(Busy, f"{self.size_bytes} bytes of writes wait already; the limit is now {self.bytes_max}")
         self._last_request += count
         write = _PendingWrite(first, requests, size_bytes, callback, [None] * count, count, CURRENT_TIMER.get(), by)
-        self.in_flight.update(dict.fromkeys(numbers, write))
+        for number in range(first, first + count):
+            self.in_flight[number] = write
         self.size_bytes += size_bytes
         if not self._is_refusing:
             sampler = self._sampler
@@ -186,7 +183,7 @@ class WriteBatcher:
         """Handle RESULTS. Each result is [request, outcome, revision, count], optionally followed by body and replayed.
         `storage_started_ns` is when storage received the commands.
         """
-        self._complete([(request, _outcome_of(*result)) for request, *result in results], storage_started_ns)
+        self._complete([(result[0], _outcome_of(*result)) for result in results], storage_started_ns)
 
     def _propose(self, batch: list[_PendingWrite], queued: bool, deadline_ns: int) -> None:
         """Send a batch of writes to consensus in one message, or in several if the batch exceeds BATCH_BYTES_MAX. The
@@ -203,7 +200,7 @@ class WriteBatcher:
             is_split = write.size_bytes > _REQUESTS_BYTES_MAX
             number = write.first
             for part in [[request] for request in write.requests] if is_split else [write.requests]:
-                part_bytes = sum(map(len, part))
+                part_bytes = len(part[0]) if is_split else write.size_bytes - _ARRAY_BYTES
                 if requests and size_bytes + part_bytes > _REQUESTS_BYTES_MAX:
                     self._submit(numbers, requests, queued, deadline_ns)
                     numbers, requests, size_bytes, author = [], [], 0, ""
@@ -262,7 +259,9 @@ class WriteBatcher:
         self._complete([(request, outcome()) for request in requests if request in self.in_flight])
 
 
-def _outcome_of(outcome: int, revision: int, keys: int, body: Any = None, replayed: bool = False) -> WriteOutcome:
+def _outcome_of(
+    _request: int, outcome: int, revision: int, keys: int, body: Any = None, replayed: bool = False
+) -> WriteOutcome:
     """Convert a result from storage to a WriteResult or an error."""
     if outcome == ipc.DONE:
         return WriteResult(revision, keys, False, body, replayed)

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 from typing import Any
 
 from vaultdb.api.model.idempotency import IdempotencyKey, derive_id
@@ -35,16 +36,23 @@ _FIELDS_BY_VERB = {
 }
 
 
-def parse_operation(fields: dict[str, Any]) -> Op:
-    """Build an operation from its decoded fields. Raises BadRequest, naming the field, or TooLarge."""
-    verbs = [verb for verb in _FIELDS_BY_VERB if verb in fields]
+@lru_cache(maxsize=256)
+def _verb(*names: str) -> str:
+    """Return the verb of an operation with these fields. Raises BadRequest if they do not belong together."""
+    verbs = [verb for verb in _FIELDS_BY_VERB if verb in names]
     if len(verbs) != 1:
         given = f"{' and '.join(verbs)} are given" if verbs else "none is given"
         raise BadRequest(f"an operation has exactly one of put, delete, get, increment, append and last; {given}")
     verb = verbs[0]
-    for name in fields:
+    for name in names:
         if name not in _FIELDS_BY_VERB[verb]:
             raise BadRequest(f'the field "{name}" does not belong to {verb}')
+    return verb
+
+
+def parse_operation(fields: dict[str, Any]) -> Op:
+    """Build an operation from its decoded fields. Raises BadRequest, naming the field, or TooLarge."""
+    verb = _verb(*fields)
     key = fields[verb]
     if "ttl_ms" in fields and fields["ttl_ms"] < 1:  # in the format of commands, 0 means none
         raise BadRequest(f"ttl_ms is {fields['ttl_ms']}; it must be at least 1")

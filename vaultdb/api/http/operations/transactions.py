@@ -150,12 +150,10 @@ def _transaction(fields: dict[str, Any]) -> commands.Txn:
 def result_document(command: Command, result: WriteResult) -> dict[str, Any]:
     """Return the response document of a transaction, with the results of the branch that it executed."""
     assert isinstance(command, commands.Txn)
-    operations = command.then if result.succeeded else command.otherwise
-    results = [
-        _operation_result(operation, answer, result.revision)
-        for operation, answer in zip(operations, result.op_results, strict=True)
-    ]
-    return {"revision": result.revision, "succeeded": result.succeeded, "results": results}
+    succeeded, revision = result.succeeded, result.revision
+    operations = command.then if succeeded else command.otherwise
+    results = [_operation_result(operations[at], answer, revision) for at, answer in enumerate(result.op_results)]
+    return {"revision": revision, "succeeded": succeeded, "results": results}
 
 
 def _operation_result(operation: commands.Op, answer: Any, revision: int) -> dict[str, Any]:

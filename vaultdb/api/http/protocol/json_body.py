@@ -50,7 +50,7 @@ _OPERATION_PARTS = 16
 
 scan_string: Callable[[str, int], tuple[str, int]] = json.decoder.scanstring  # type: ignore[attr-defined]
 """Parses the JSON string whose content starts at a position. Returns it, and the position after its closing quote."""
-_read = json.JSONDecoder(object_pairs_hook=tuple).decode
+_DECODER = json.JSONDecoder(object_pairs_hook=tuple)
 _read_long_numbers = json.JSONDecoder(object_pairs_hook=tuple, parse_int=float).decode
 
 _EXCERPT_CHARACTERS = 20
@@ -98,6 +98,15 @@ def parse_members(body: bytes, wanted: str, operations_max: int = 1) -> Members:
     return document
 
 
+def _read(text: str) -> Any:
+    """Decode JSON. For a small object, it is faster not to look for whitespace around it."""
+    if text[:1] == "{" and text[-1] == "}":
+        document, end = _DECODER.raw_decode(text)
+        if end == len(text):
+            return document
+    return _DECODER.decode(text)
+
+
 def _check_parts(text: str, operations_max: int) -> None:
     """Raise TooLarge if a body has more strings and commas than `operations_max` operations can have. This runs before
     parsing, which could block the event loop for a long time.
@@ -128,10 +137,11 @@ def _text_of(body: bytes) -> str:
     """The text of a body, without the byte order mark that some editors write before UTF-8. Raises BadRequest for any
     other encoding.
     """
-    encoding = json.detect_encoding(body)
-    if not encoding.startswith("utf-8"):
-        raise BadRequest(f"the body is not UTF-8: it looks like {encoding.upper()}; {_AS_UTF8}")
-    body = body.removeprefix(codecs.BOM_UTF8)
+    if body[:2] != b'{"':
+        encoding = json.detect_encoding(body)
+        if not encoding.startswith("utf-8"):
+            raise BadRequest(f"the body is not UTF-8: it looks like {encoding.upper()}; {_AS_UTF8}")
+        body = body.removeprefix(codecs.BOM_UTF8)
     try:
         return body.decode()
     except UnicodeDecodeError as error:

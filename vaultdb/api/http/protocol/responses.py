@@ -22,6 +22,7 @@ JSON_CONTENT = (b"content-type", b"application/json")
 RAW_CONTENT = (b"content-type", b"application/octet-stream")
 _PROBLEM = (b"content-type", b"application/problem+json")
 _REPLAYED = (b"idempotent-replayed", b"true")
+_to_json = json.JSONEncoder(ensure_ascii=False, check_circular=False).encode
 
 
 class HttpResponse(NamedTuple):
@@ -61,7 +62,7 @@ def write_document(
     `written` instead.
     """
     replayed = [_REPLAYED] if result.replayed else []
-    body = json.dumps(document, ensure_ascii=False).encode()
+    body = _to_json(document).encode()
     return with_body(status, [JSON_CONTENT, *headers, *replayed], body)
 
 
@@ -112,7 +113,7 @@ def internal_error() -> HttpResponse:
 
 
 def document(value: dict[str, Any], status: int = 200) -> HttpResponse:
-    return json_text(json.dumps(value, ensure_ascii=False), status)
+    return json_text(_to_json(value), status)
 
 
 def json_text(text: str, status: int = 200) -> HttpResponse:
@@ -140,7 +141,7 @@ def _problem_body(status: int, code: str, title: str, detail: str, outcome: str,
         **about,
     }
     # A lone surrogate from the request is escaped again, as the client sent it.
-    return json.dumps(fields, ensure_ascii=False).encode(errors="backslashreplace")
+    return _to_json(fields).encode(errors="backslashreplace")
 
 
 _cached_problem_body = lru_cache(maxsize=16)(_problem_body)
