@@ -109,16 +109,20 @@ class LeaseTable:
         The leases that they name must exist. `is_contiguous` means that the keys are sorted and that no other key lies
         between them. One range scan then finds their old deadlines and leases, instead of one lookup for each key.
         """
-        # Only a value with a deadline or lease has four fields.
-        if not self.may_have_bindings and 4 not in map(len, filter(None, changes.values())):
-            return
+        if not self.may_have_bindings:
+            for versioned in changes.values():
+                if versioned is not None and len(versioned) == 4:  # It has a deadline or a lease.
+                    break
+            else:
+                return
         bound = self._find_bindings(list(changes), is_contiguous=is_contiguous)
         moves = []
         for key, versioned in changes.items():
             old, new = bound.get(key, UNBOUND), binding_of(versioned) or UNBOUND
             if old != UNBOUND or new != UNBOUND:
                 moves.append(_Rebinding(key, old, new, len(versioned[VALUE_FIELD]) if versioned else 0))
-        self._move_members(moves)
+        if moves:
+            self._move_members(moves)
         for key, old, new, _ in moves:
             if old == new:
                 continue

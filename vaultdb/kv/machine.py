@@ -37,7 +37,7 @@ from vaultdb.kv.store import (
     Store,
     Versioned,
 )
-from vaultdb.kv.transactions import PendingTransaction, execute_transaction
+from vaultdb.kv.transactions import PendingTransaction, execute_transaction, keys_expected_missing
 from vaultdb.kv.validation import RawArray, is_get_only_txn, is_valid_command, match_plain_write, match_put_only_txn
 from vaultdb.versions import COMMANDS_WITH_AUTHORS, COMMANDS_WITH_ORIGIN_READS, COMMANDS_WITH_TAPES, Versions
 
@@ -165,6 +165,8 @@ class StateMachine:
         if type(requests) is not list:
             return results
         state = self._state
+        if missing := keys_expected_missing(requests):
+            state.prefetch_missing(missing)
         first_event = len(state.events)
         for item in group_put_runs(requests):
             if type(item) is PutRun:
@@ -281,8 +283,8 @@ class StateMachine:
             count, body = self._dispatch(command, answer_bytes_max)
         except CommandFailed as failed:
             return self._failed(request, failed)
-        result: Result = [request, DONE, self._state.revision, count]
-        return result if body is None else [*result, body, False]
+        revision = self._state.revision
+        return [request, DONE, revision, count] if body is None else [request, DONE, revision, count, body, False]
 
     def _execute_gets(self, request: int, command: object) -> Result:
         """Execute a transaction that consists only of gets. It has no effect on the state or on later commands."""
@@ -301,14 +303,14 @@ class StateMachine:
         If the command fails, raise CommandFailed without changing anything.
         """
         match command:
+            case [commands.TXN, compares, then, otherwise]:
+                return execute_transaction(self._new_transaction(answer_bytes_max), compares, then, otherwise)
             case [commands.PUT, flat]:
                 return self._state.put(flat), None
             case [commands.PUT, flat, ttl_ms, lease]:
                 return self._put_with_expiry(flat, ttl_ms, lease), None
             case [commands.DELETE, keys]:
                 return self._delete(keys), None
-            case [commands.TXN, compares, then, otherwise]:
-                return execute_transaction(self._new_transaction(answer_bytes_max), compares, then, otherwise)
             case [commands.INCREMENT, key, delta, minimum, maximum]:
                 transaction = self._new_transaction()
                 total = transaction.increment(key, delta, minimum, maximum)

@@ -58,6 +58,7 @@ def group_put_runs(requests: list[Any]) -> Iterator[Any]:
             if (
                 type(command) is list
                 and len(command) == 4
+                and command[0] == APPEND
                 and type(request) is int
                 and (pair := _plain_append(command))
             ):

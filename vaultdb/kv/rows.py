@@ -283,6 +283,9 @@ def _numbers(value: bytes, expected: int) -> list[int]:
     ]
 
 
+_pack_integer, _pack_length = Struct(">cq").pack, Struct(">cI").pack
+
+
 def _pack(item: Any, pieces: list[bytes]) -> None:
     if item is None:
         pieces.append(b"n")
@@ -291,14 +294,14 @@ def _pack(item: Any, pieces: list[bytes]) -> None:
     elif item is False:
         pieces.append(b"f")
     elif type(item) is int:
-        pieces.append(b"i" + item.to_bytes(NUMBER_BYTES, "big", signed=True))
+        pieces.append(_pack_integer(b"i", item))
     elif type(item) is bytes:
-        pieces += (b"b", len(item).to_bytes(4, "big"), item)
+        pieces += (_pack_length(b"b", len(item)), item)
     elif type(item) is str:
         encoded = item.encode()
-        pieces += (b"u", len(encoded).to_bytes(4, "big"), encoded)
+        pieces += (_pack_length(b"u", len(encoded)), encoded)
     else:
-        pieces += (b"l", len(item).to_bytes(4, "big"))
+        pieces.append(_pack_length(b"l", len(item)))
         if item.count(None) == len(item):  # the results of a transaction of puts
             pieces.append(b"n" * len(item))
             return

@@ -34,6 +34,9 @@ class ReplicatedState:
         self._data: WriteBuffer[Versioned] = WriteBuffer()
         self._rows: WriteBuffer[bytes] = WriteBuffer()
         self.changes: Changes = self._data.changes
+        self._not_stored: set[bytes] = set()
+        """Keys that the store is known not to have. It is valid until the next write."""
+        self._unexpectedly_stored = 0
         self._tape_ends: dict[bytes, bytes] = {}
         """A cache for appends to tapes (sequences of numbered keys). It maps a tape's prefix to a key that is at or
         above all of the tape's stored keys.
@@ -75,7 +78,22 @@ class ReplicatedState:
     def read(self, key: bytes) -> Versioned | None:
         if key in self.changes:
             return self.changes[key]
-        return self._store.read((key,))[0]
+        return None if key in self._not_stored else self._store.read((key,))[0]
+
+    def prefetch_missing(self, keys: Sequence[bytes]) -> None:
+        """Look up keys that are expected to be missing, so that `read` need not look them up one by one.
+
+        Finding a key means reading its value, which no command is charged for. Once READ_KEYS keys have been found,
+        prefetching therefore stops until the next write.
+        """
+        for at in range(0, len(keys), READ_KEYS):
+            if self._unexpectedly_stored >= READ_KEYS:
+                return
+            chunk = keys[at : at + READ_KEYS]
+            stored = self._store.existing(chunk)
+            self._not_stored.update(chunk)
+            self._not_stored.difference_update(stored)
+            self._unexpectedly_stored += len(stored)
 
     def existing(self, keys: Sequence[bytes]) -> list[bytes]:
         """Return those of `keys` that exist, in the order of `keys`, so that all replicas get the same result."""
@@ -171,18 +189,22 @@ class ReplicatedState:
         self.changes.update(changes)
         flat: list[bytes | None] = []
         bound: list[int] = []
+        removed = 0
         for key, versioned in changes.items():
-            if versioned is not None and len(versioned) == 4:
-                bound.append(len(flat) // 2)
             flat.append(key)
-            flat.append(None if versioned is None else versioned[VALUE_FIELD])
+            if versioned is None:
+                flat.append(None)
+                removed += 1
+            else:
+                if len(versioned) == 4:
+                    bound.append(len(flat) // 2)
+                flat.append(versioned[VALUE_FIELD])
         if cause and self.in_use.commands >= COMMANDS_WITH_AUTHORS:
             self.events.append((self.revision, self.clock_ms, flat, cause))
         elif bound and self.in_use.commands >= COMMANDS_WITH_BOUND_EVENTS:
             self.events.append((self.revision, self.clock_ms, flat, None, bound))
         else:
             self.events.append((self.revision, self.clock_ms, flat))
-        removed = flat[1::2].count(None)
         self.keys_deleted += removed
         self.keys_written += len(changes) - removed
 
@@ -248,6 +270,8 @@ class ReplicatedState:
     def _clear_buffers(self) -> None:
         self._data.take()
         self._rows.take()
+        self._not_stored.clear()
+        self._unexpectedly_stored = 0
         self.changes = self._data.changes
         self.events = []
 

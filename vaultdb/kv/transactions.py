@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from decimal import Decimal
 from typing import Any
 
@@ -21,18 +21,20 @@ from vaultdb.kv.commands import (
     GET_REVISION,
     GREATER,
     GREATER_OR_EQUAL,
+    INCREMENT,
     INTEGER_MAX,
     INTEGER_MIN,
     KIND_FIELD,
-    LAST,
     LESS,
     LESS_OR_EQUAL,
     NOT_EQUAL,
     NUMBER,
+    OP_KEY_FIELD,
     PUT,
     RANGE,
     REVISION,
     STATE,
+    TXN,
     entry_key,
 )
 from vaultdb.kv.failures import ANSWER_TOO_LARGE, NOT_A_NUMBER, OUT_OF_RANGE, TOO_MUCH_AT_ONCE, CommandFailed
@@ -182,17 +184,22 @@ class PendingTransaction:
 
     def all_hold(self, compares: Sequence[RawArray]) -> bool:
         """Return whether all comparisons hold. Reading their keys in chunks saves a third of the time."""
-        for first in range(0, len(compares), READ_KEYS):
-            chunk = compares[first : first + READ_KEYS]
-            if len(chunk) > 1 and self._budget.may_prefetch:
-                keys = [key for key, target, _, _ in chunk if target != RANGE and key not in self._seen]
-                self._prefetched = self._state.read_all(keys)
-                self._budget.prefetched_bytes += sum(
-                    [len(found[VALUE_FIELD]) for found in self._prefetched.values() if found is not None]
-                )
-            if not all(_run_each(self._holds, chunk, "compare", first)):
-                return False
+        for position, (key, target, relation, operand) in enumerate(compares):
+            if position % READ_KEYS == 0 and position + 1 < len(compares) and self._budget.may_prefetch:
+                self._prefetch(compares[position : position + READ_KEYS])
+            try:
+                if not self._holds(key, target, relation, operand):
+                    return False
+            except CommandFailed as failed:
+                raise _labelled(failed, "compare", position, key) from None
         return True
+
+    def _prefetch(self, compares: Sequence[RawArray]) -> None:
+        keys = [key for key, target, _, _ in compares if target != RANGE and key not in self._seen]
+        self._prefetched = self._state.read_all(keys)
+        self._budget.prefetched_bytes += sum(
+            [len(found[VALUE_FIELD]) for found in self._prefetched.values() if found is not None]
+        )
 
     def _holds(self, key: bytes, target: int, relation: int, operand: Any) -> bool:
         if target == RANGE:
@@ -228,23 +235,25 @@ class PendingTransaction:
                 return False
         return True
 
-    def execute_op(self, kind: int, *operands: Any) -> Any:
+    def execute_op(self, op: RawArray) -> Any:
         """Execute one operation of a transaction, and return its result."""
+        kind, key = op[KIND_FIELD], op[OP_KEY_FIELD]
         if kind == PUT:
-            return self.put(*operands)
+            return self.put(key, op[2]) if len(op) == 3 else self.put(*op[1:])
+        if kind == INCREMENT:
+            _, _, delta, minimum, maximum = op
+            return self.increment(key, delta, minimum, maximum)
         if kind == DELETE:
-            return self.delete(*operands)
+            return self.delete(key)
         if kind == GET:
-            return self.get(*operands)
+            return self.get(key)
         if kind == GET_REVISION:
-            return self.get_revision(*operands)
+            return self.get_revision(key)
         if kind == EXPIRE:
-            return self.expire(*operands)
+            return self.expire(*op[1:])
         if kind == APPEND:
-            return self.append(*operands)
-        if kind == LAST:
-            return self.last_number(*operands)
-        return self.increment(*operands)
+            return self.append(*op[1:])
+        return self.last_number(key)
 
     def _without_renewals(self) -> dict[bytes, Versioned | None]:
         """Store the changes that only alter a key's TTL, which create no revision. Return the remaining changes."""
@@ -281,29 +290,35 @@ def execute_transaction(
     If the transaction fails, raise CommandFailed without changing anything.
     """
     succeeded = transaction.all_hold(compares)
-    if succeeded:
-        # A lone GET_REVISION marks a conditional write. Its client sent no list of operations for errors to refer to.
-        is_listed = [op[KIND_FIELD] for op in otherwise[:2]] != [GET_REVISION]
-        results = list(_run_each(transaction.execute_op, then, "then" if is_listed else ""))
-    else:
-        results = list(_run_each(transaction.execute_op, otherwise, "else"))
+    results: list[Any] = []
+    for op in then if succeeded else otherwise:
+        try:
+            results.append(transaction.execute_op(op))
+        except CommandFailed as failed:
+            # A lone GET_REVISION marks a conditional write, whose client sent no list of operations to refer to.
+            if succeeded and len(otherwise) == 1 and otherwise[0][KIND_FIELD] == GET_REVISION:
+                raise
+            raise _labelled(failed, "then" if succeeded else "else", len(results), op[OP_KEY_FIELD]) from None
     return transaction.commit(), [succeeded, results]
 
 
-def _run_each(run: Callable[..., Any], items: Sequence[RawArray], name: str, first: int = 0) -> Iterator[Any]:
-    """Yield the result of `run` for each item.
-
-    A failure is labelled with the item's position in the list called `name`, where `items` start at position `first`.
-    """
-    for position, item in enumerate(items, first):
+def keys_expected_missing(requests: list[Any]) -> list[bytes]:
+    """Return the keys that transactions check for absence in their first comparison. `requests` is unvalidated."""
+    keys: dict[bytes, None] = {}
+    for request in requests:
         try:
-            yield run(*item)
-        except CommandFailed as failed:
-            if not name or failed.code == TOO_MUCH_AT_ONCE:  # that failure concerns the whole entry
-                raise
-            # In both operations and comparisons, the key is the first field that is bytes.
-            key = next(part for part in item if type(part) is bytes)
-            raise failed.in_operation(f"{name}[{position}]", key) from failed
+            if type(request) is list and (command := request[1])[KIND_FIELD] == TXN and command[1]:
+                key, target, _, operand = command[1][0]
+                if not operand and target in (EXISTS, REVISION) and type(key) is bytes:
+                    keys[key] = None
+        except (LookupError, TypeError, ValueError):
+            continue  # The request is refused when it is applied.
+    return list(keys)
+
+
+def _labelled(failed: CommandFailed, name: str, position: int, key: bytes) -> CommandFailed:
+    """Label a failure with its position in the list called `name`, unless it concerns the whole entry."""
+    return failed if failed.code == TOO_MUCH_AT_ONCE else failed.in_operation(f"{name}[{position}]", key)
 
 
 def _parse_integer(key: bytes, value: bytes) -> int:

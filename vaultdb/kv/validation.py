@@ -137,7 +137,13 @@ def _is_transaction(command: RawArray) -> bool:
     _, compares, then, otherwise = command
     if type(compares) is not list or type(then) is not list or type(otherwise) is not list:
         return False
-    return all(map(_is_compare, compares)) and all(map(_is_op, then)) and all(map(_is_op, otherwise))
+    for compare in compares:
+        if not _is_compare(compare):
+            return False
+    for op in then + otherwise:  # noqa: SIM110  a loop is faster than `all` for a few operations
+        if not _is_op(op):
+            return False
+    return True
 
 
 def _version_needed(command: RawArray) -> int:
@@ -167,9 +173,9 @@ def _is_increment(command: RawArray) -> bool:
     if len(command) != 5:
         return False
     _, key, delta, minimum, maximum = command
-    if _is_decimal(delta):
-        return _is_key(key) and all(bound is None or _is_decimal(bound) for bound in (minimum, maximum))
-    return _is_key(key) and _is_integer(delta, INTEGER_MIN) and _is_bound(minimum) and _is_bound(maximum)
+    if type(delta) is int:
+        return _is_key(key) and INTEGER_MIN <= delta <= INTEGER_MAX and _is_bound(minimum) and _is_bound(maximum)
+    return _is_key(key) and _is_decimal(delta) and all(one is None or _is_decimal(one) for one in (minimum, maximum))
 
 
 def _is_append(command: RawArray) -> bool:
@@ -298,7 +304,7 @@ def _is_ttl_and_lease(fields: RawArray) -> bool:
 
 def _is_bound(bound: object) -> bool:
     """Return whether this is a valid minimum or maximum of an increment."""
-    return bound is None or _is_integer(bound, INTEGER_MIN)
+    return bound is None or (type(bound) is int and INTEGER_MIN <= bound <= INTEGER_MAX)
 
 
 def _is_key(key: object) -> bool:

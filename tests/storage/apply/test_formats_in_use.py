@@ -29,7 +29,8 @@ def next_release(monkeypatch: pytest.MonkeyPatch) -> None:
     """Simulate a newer release that has an additional command, which requires command version 4."""
     monkeypatch.setattr(versions, "NEWEST", NEWER)
     monkeypatch.setitem(validation._VALIDATORS, NEW_KIND, lambda command: len(command) == 1)
-    monkeypatch.setitem(validation._MIN_VERSIONS, NEW_KIND, 4)
+    needed = validation._version_needed
+    monkeypatch.setattr(validation, "_version_needed", lambda one: 4 if one == [NEW_KIND] else needed(one))
 
 
 def outcomes(applier: Applier, first_index: int, *entries: bytes) -> list[int]:
@@ -41,6 +42,7 @@ def applier_on(store: MemoryStore) -> Applier:
     return Applier(StateMachine(store), 0, StorageCounters())
 
 
+@pytest.mark.sources
 @pytest.mark.usefixtures("next_release")
 def test_a_new_command_is_refused_until_it_is_switched_on() -> None:
     """Planted bug: replicas of the new release execute a command that replicas of the old release refuse."""
@@ -53,6 +55,7 @@ def test_the_released_program_refuses_it_alike() -> None:
     assert outcomes(applier_on(MemoryStore()), 1, PUT, NEW_COMMAND) == [DONE, REFUSED]
 
 
+@pytest.mark.sources
 @pytest.mark.usefixtures("next_release")
 def test_a_reverted_activation_does_not_enable_new_formats() -> None:
     machine = StateMachine(MemoryStore())

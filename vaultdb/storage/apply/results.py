@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from vaultdb import limits
 from vaultdb.kv.store import Result
@@ -18,9 +18,8 @@ BUFFER_MS = 2_000
 BUFFER_BYTES_MAX = limits.API_OUTBOX_BYTES_MAX
 
 RESULTS_BYTES_MAX = limits.MESSAGE_BYTES_MAX // 2
-_FRAMING_BYTES = 9
-"""The packed size of the largest integer, which is also an upper bound for any msgpack header."""
-_PLAIN_BYTES = 1 + 4 * _FRAMING_BYTES
+_PLAIN_BYTES = 1 + 4 * 9
+"""The largest packed size of a result that consists of four integers."""
 
 
 class _UnsentMessage(NamedTuple):
@@ -76,22 +75,9 @@ def split_into_messages(results: list[Result]) -> Iterator[list[Result]]:
     """Split results into lists that each fit into a message. A single result always fits."""
     start, size_bytes = 0, 0
     for end, result in enumerate(results):
-        result_bytes = _PLAIN_BYTES if len(result) == 4 else _size_bytes(result)
+        result_bytes = _PLAIN_BYTES if len(result) == 4 else len(pack(result))
         if size_bytes + result_bytes > RESULTS_BYTES_MAX and end > start:
             yield results[start:end]
             start, size_bytes = end, 0
         size_bytes += result_bytes
     yield results[start:]
-
-
-def _size_bytes(item: Any) -> int:
-    """Return an upper estimate of the item's packed size."""
-    if type(item) is bytes:
-        return _FRAMING_BYTES + len(item)
-    if type(item) is list:
-        return _FRAMING_BYTES + sum(map(_size_bytes, item))
-    if type(item) is dict:
-        return _FRAMING_BYTES + sum(_size_bytes(name) + _size_bytes(value) for name, value in item.items())
-    if type(item) is str:
-        return _FRAMING_BYTES + 4 * len(item)
-    return _FRAMING_BYTES
