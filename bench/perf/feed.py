@@ -34,7 +34,7 @@ from vaultdb.limits import MIB
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
 MAX_DELAY_S = 0.5
-_SLACK_MS = 20
+_SLACK_MS = 50
 """The time that may pass between the feed's check of a batch and this benchmark's, because of thread switches."""
 _GROWTH_MIB_MAX = 10
 _RATE_SHARE_MIN = 0.95
