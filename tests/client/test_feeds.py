@@ -8,12 +8,14 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from tests.client.test_order import Network, play, until
 from tests.processes import PATIENCE_S, wait_until
 from vaultdb import AsyncClient, Client, limits
+from vaultdb.api.gateway.watches.changes import ChangeReader
 from vaultdb.client import JSON, feeds
 from vaultdb.client._core.requests import CheckHealth, PutMany, Request
 from vaultdb.errors import BadRequest, Busy, Forbidden, Lost, TooLarge, Unavailable, Undecided, Unknown, VaultError
@@ -295,3 +297,16 @@ def test_a_forked_child_cannot_use_the_feed(memory_node: MemoryNode) -> None:
         assert os.waitpid(child, 0)[1] == 0
         feed.flush()
         assert client.get("a") == b"parent"
+
+
+def test_the_first_watch_of_a_node_does_not_wait_for_earlier_batches(memory_node: MemoryNode) -> None:
+    """Catches: a mirror that moved to another node stalled for seconds, while the node read a feed's old batches."""
+    with (
+        Client(memory_node.address) as client,
+        patch.object(ChangeReader, "fetch", autospec=True, side_effect=ChangeReader.fetch) as fetch,
+    ):
+        revisions = [client.put("a", b"1") for _ in range(3)]
+        with client.watch("a", from_revision=revisions[-1]) as events:
+            assert next(events).revision == revisions[-1]
+        reader = memory_node._api.watches.changes
+        assert min(call.args[1] for call in fetch.call_args_list if call.args[0] is reader) == revisions[-1]

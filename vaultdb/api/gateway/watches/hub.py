@@ -35,8 +35,8 @@ PAUSE_MAX_S = 0.5
 this limit matters only if something else, such as a busy host or a suspended process, slowed that batch down.
 """
 BEGIN_BACK = 1_000
-"""How many revisions before the current revision the ring buffer of recent events starts. Watches that resume are
-usually slightly behind, and can then be served from the buffer.
+"""The ring buffer of recent events starts at the position of the node's first watch, but at most this many revisions
+back. Watches that resume are usually slightly behind, and can then be served from the buffer.
 """
 
 
@@ -103,7 +103,7 @@ class WatchHub:
                 f" the store is at {current_revision}, and not there yet"
             )
         if not self.ring.is_running:
-            self.ring.start(max(0, current_revision - BEGIN_BACK))
+            self.ring.start(max(0, position, current_revision - BEGIN_BACK))
         watch_filter = WatchFilter(spec.range, spec.keys_only, encoder.change_body)
         watch = WatchStream(
             self, watch_filter, position, conflates=spec.conflate, encoder=encoder, progress_ms=spec.progress_ms
