@@ -58,4 +58,5 @@ def test_missing_keys_share_lookups_and_stored_keys_stop_that_until_the_next_wri
     "compares", [1, b"x", {"a": 1}, [None], [[]], [b"abcd"], [[b"k", [], 0, 0]], [[[], commands.EXISTS, 0, False]]]
 )
 def test_malformed_comparisons_are_refused(compares: Any) -> None:
-    assert Node().do([commands.TXN, compares, [], []])[0] == REFUSED
+    request = [1, [commands.TXN, compares, [], []]]
+    assert [result[1] for result in Node().entry(request, request)] == [REFUSED] * 2

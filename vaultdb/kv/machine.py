@@ -165,7 +165,7 @@ class StateMachine:
         if type(requests) is not list:
             return results
         state = self._state
-        if missing := keys_expected_missing(requests):
+        if len(requests) > 1 and (missing := keys_expected_missing(requests)):
             state.prefetch_missing(missing)
         first_event = len(state.events)
         for item in group_put_runs(requests):
