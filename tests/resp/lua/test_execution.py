@@ -21,6 +21,7 @@ from tests.resp.wire import Request, encoded, replies_of
 from vaultdb import limits
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.results import OnValues
+from vaultdb.api.model.token_requests import TokenSpec
 from vaultdb.api.resp.connection import RedisConnections
 from vaultdb.api.resp.lua.executor import JobExecutor
 from vaultdb.api.resp.lua.jobs import SCRIPT, JobDone, ScriptJob
@@ -362,8 +363,8 @@ def test_a_script_that_waits_for_a_key_does_not_hold_up_others(run: Run) -> None
 async def log_in(client: Client) -> None:
     """Log in with a token that may read and write `own:`, and read `public:`."""
     assert isinstance(client.node, AuthNode)
-    rights = b'{"name": "app", "read": ["own:", "public:"], "write": ["own:"]}'
-    assert await client.ask("AUTH", (await client.node.token_request("create", "", rights))["token"]) == b"OK"
+    spec = TokenSpec(name="app", read=["own:", "public:"], write=["own:"])
+    assert await client.ask("AUTH", (await client.node.root.create_token(spec))["token"]) == b"OK"
 
 
 @pytest.mark.parametrize("earlier", [0, 20])
