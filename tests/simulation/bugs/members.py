@@ -94,7 +94,7 @@ def a_wiped_disk_is_trusted(patches: Patches) -> None:
     patches.setattr(Admission, "_assess", judge)
 
 
-@bug(seeds=8000, pinned=1253, symptom=TWO_LEADERS + "|" + LOST, needs=lost_disks)
+@bug(seeds=8000, pinned=2397, symptom=TWO_LEADERS + "|" + LOST, needs=lost_disks)
 def an_old_copy_is_trusted(patches: Patches) -> None:
     def is_ahead_of(_table: PositionTable, _sender: Sender) -> bool:
         return False
