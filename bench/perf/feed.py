@@ -34,6 +34,7 @@ from vaultdb.limits import MIB
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
 MAX_DELAY_S = 0.5
+COLUMNS = ("figure", "leader killed", f"no quorum, `max_delay_s={MAX_DELAY_S}`")
 _SLACK_MS = 50
 """The time that may pass between the feed's check of a batch and this benchmark's, because of thread switches."""
 _GROWTH_MIB_MAX = 10
@@ -183,8 +184,7 @@ def main() -> int:
 
         kill, kill_failures = measure(nodes, "kill", kill_leader, None, options)
         outage, outage_failures = measure(nodes, "outage", lose_quorum, MAX_DELAY_S, options)
-    columns = "figure", "leader killed", f"no quorum for {options.outage:g} s, `max_delay_s={MAX_DELAY_S}`"
-    print(tables.table(columns, [(name, kill[name], outage[name]) for name in kill]))
+    print(tables.table(COLUMNS, [(name, kill[name], outage[name]) for name in kill]))
     for failure in kill_failures + outage_failures:
         print(f"WRONG: {failure}", file=sys.stderr)
     return 1 if kill_failures or outage_failures else 0

@@ -135,6 +135,9 @@ class YcsbBenchmark:
         tapes = [(system, tape) for system in self._systems if (tape := self._tape(row, system, prepared)) is not None]
         found: dict[str, list[YcsbRound]] = {system.name: [] for system, _ in tapes}
         has_new = INSERT in WORKLOADS[row.workload].shares
+        if self._uncached:
+            for system, _ in tapes:
+                system.after_writes()
         self._warm_up()
         self._uncached = {key for kind, key, _ in prepared if kind in (UPDATE, MODIFY)}
         if not row.takes_leases:

@@ -40,6 +40,8 @@ class SystemUnderTest(NamedTuple):
     """The source tree from which VaultDB runs, or None if the store is etcd or Redis."""
     leader: Callable[[], int] = lambda: 0
     """Returns the position of the current leader in each list of ports."""
+    after_writes: Callable[[], None] = lambda: None
+    """Prepares the store for a measurement that follows the load or other writes."""
 
 
 @contextmanager
@@ -73,8 +75,19 @@ def etcd() -> Iterator[SystemUnderTest]:
         output = subprocess.run(["etcd", "--version"], capture_output=True, text=True).stdout
         ports = [cluster.http_address(node)[1] for node in range(NODES)]
         pids = [pid for node in range(NODES) for pid in cluster.pids(node).values()]
+
+        def restart() -> None:
+            """Restart all members. In etcd 3.4.23, heavy writes make later reads slower until a restart."""
+            cluster.digests()  # This waits until all members have applied the writes.
+            for node in range(NODES):
+                cluster.kill(node)
+            cluster.start()
+            cluster.digests()
+            pids[:] = [cluster.pids(node)["etcd"] for node in range(NODES)]
+
+        version = output.split()[2]
         yield SystemUnderTest(
-            "etcd", output.split()[2], {"http": ports}, {"http": EtcdDialect}, pids, leader=cluster.leader
+            "etcd", version, {"http": ports}, {"http": EtcdDialect}, pids, leader=cluster.leader, after_writes=restart
         )
 
 

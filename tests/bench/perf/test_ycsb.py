@@ -13,7 +13,7 @@ from bench.load.dialects import HttpDialect, RespDialect, key_of
 from bench.load.player import PlayResult, TapeRequest, compile_player
 from bench.perf.ycsb import main
 from bench.perf.ycsb.rows import BOOKING, HTTP, HTTP_LEADER, PUT, ROWS, ROWS_FULL, YcsbRow
-from bench.perf.ycsb.systems import SystemUnderTest
+from bench.perf.ycsb.systems import SystemUnderTest, etcd
 from tests.patient import PatientCluster
 from vaultdb.cli.data.workloads import INSERT, READ
 
@@ -90,6 +90,20 @@ def test_short_rounds_are_not_published(monkeypatch: pytest.MonkeyPatch, capsys:
     with pytest.raises(SystemExit, match="2"):
         main.main()
     assert "at least 3 s" in capsys.readouterr().err
+
+
+@pytest.mark.long
+@pytest.mark.system
+@pytest.mark.skipif(not (shutil.which("cc") and shutil.which("etcd")), reason="there is no C compiler or no etcd")
+def test_etcd_is_restarted_with_the_loaded_keys(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("bench.perf.ycsb.systems.NODES", 1)
+    with etcd() as system:
+        before = set(system.pids)
+        bench = main.YcsbBenchmark(compile_player(tmp_path), [system], KEYS, seconds=0.2, rounds=1)
+        assert bench.load()["etcd"].faults == []
+        ((played, _),) = bench.measure(YcsbRow(HTTP, "C"))["etcd"]
+        assert before.isdisjoint(system.pids)
+        assert (played.faults, played.answers > 0) == ([], True)
 
 
 @pytest.mark.long
