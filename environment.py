@@ -134,7 +134,7 @@ def _missing() -> "list[str]":
 
     missing = []
     project = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    for requirement in project["dependencies"]:  # such as "uvicorn>=0.54,<0.55"
+    for requirement in project["dependencies"]:  # such as "hiredis>=3.3,<4"
         name, *bounds = re.split("(?=[<>])", requirement)
         try:
             version = _numbers(metadata.version(name))

@@ -183,7 +183,7 @@ def write_until(cluster: LocalCluster, writer: int, records: list[Write], stop: 
 @pytest.fixture
 def s3(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Iterator[S3Server]:
     if (program := find_weed()) is None:
-        pytest.skip("archives are NOT tested against S3; `make test-long` installs SeaweedFS")
+        pytest.skip("archives are NOT tested against S3; `make test-release` installs SeaweedFS")
     server = S3Server(program, tmp_path_factory.mktemp("s3"))
     for name, value in server.environment.items():
         monkeypatch.setenv(name, value)
