@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import socket
 import threading
+import weakref
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
@@ -141,3 +143,22 @@ def test_a_view_does_no_work_for_a_client_that_has_already_left(line: str) -> No
         assert site.events == []
 
     asyncio.run(asyncio.wait_for(scenario(), PATIENCE_S))
+
+
+def test_an_abandoned_stream_is_freed_without_the_garbage_collector() -> None:
+    async def scenario() -> None:
+        site, client = Site(), SlowTransport()
+        tasks: weakref.WeakSet[Any] = weakref.WeakSet()
+        site.app.before_request(lambda: tasks.add(asyncio.current_task()))
+        with MemoryConnection(site.handler.handle, client=client) as conversation:
+            conversation.send(head("GET /stream"))
+            await client.take()
+            assert len(tasks) == 1
+        await turns()
+        assert not tasks
+
+    gc.disable()
+    try:
+        asyncio.run(scenario())
+    finally:
+        gc.enable()

@@ -111,3 +111,4 @@ class HttpRequest:
         for pending in (self.body_waiter, self.task):
             if pending is not None:
                 pending.cancel()
+        self.task = None  # A cancelled task keeps its traceback, which would form a reference cycle with this request.
