@@ -154,7 +154,7 @@ class MethodNotAllowed(Rejected):
 
     def __init__(self, method: str, allowed: str) -> None:
         self.allowed = allowed
-        super().__init__(f"{method} is not a method of this route; it has {allowed}")
+        super().__init__(f"this route does not support the method {method}; use {allowed}")
 
 
 class NotAcceptable(Rejected):

@@ -89,7 +89,7 @@ def in_use(newer: object) -> Versions:
     Raises WrongRelease if this release does not support one of them, and ValueError if `newer` is malformed.
     """
     if not isinstance(newer, dict) or not all(type(version) is int for version in newer.values()):
-        raise ValueError(f"{newer!r} are no versions of formats")
+        raise ValueError(f"{newer!r} is not a valid set of format versions")
     unknown = [
         f"{name} {version}"
         for name, version in (FIRST._asdict() | newer).items()
@@ -98,7 +98,7 @@ def in_use(newer: object) -> Versions:
     if unknown:
         known = ", ".join(f"{name} {version}" for name, version in NEWEST._asdict().items())
         raise WrongRelease(
-            f"the cluster uses formats that this program does not know ({', '.join(unknown)}; it knows {known}):"
+            f"the cluster uses formats that this release does not support ({', '.join(unknown)}; it supports {known});"
             " install the release that the other nodes run"
         )
     return FIRST._replace(**newer)

@@ -63,7 +63,7 @@ class LocalNode(Gateway):
         self._write_audit = WriteAudit(prefixes) if prefixes else None
         self._process_stats = process_stats
         self._supervision = supervision
-        self._health_check_limit = ConcurrencyLimit(_HEALTH_CHECKS_MAX, "health checks of the cluster are in progress")
+        self._health_check_limit = ConcurrencyLimit(_HEALTH_CHECKS_MAX, "cluster health checks")
 
     def propose(
         self,

@@ -127,10 +127,8 @@ def _missing_package_message(package: str | None) -> str:
     """Return the error message for a missing dependency. Users meet it if they run a program next to a checkout with
     the system's Python.
     """
-    advice = (
-        "install the wheel of vaultdb-client, or use .venv/bin/python of a checkout, which `python3 launcher.py` makes"
-    )
-    return f"the client of VaultDB needs the package {package}, which {sys.executable} lacks: {advice}"
+    advice = "install the vaultdb-client wheel, or run `python3 launcher.py` in a checkout and use its .venv/bin/python"
+    return f"the VaultDB client needs the package {package}, which is not installed for {sys.executable}: {advice}"
 
 
 def __dir__() -> list[str]:

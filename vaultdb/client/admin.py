@@ -157,7 +157,7 @@ class ClusterAdmin:
         refusals = [error for error in failures if isinstance(error, Unauthorized | Forbidden)]
         if refusals or len(failures) == 1:  # other nodes would refuse that token too
             raise (refusals or failures)[0]
-        raise Unavailable("no node makes a backup now: " + "; ".join(map(str, failures)))
+        raise Unavailable("no node could start a backup: " + "; ".join(map(str, failures)))
 
     def backup_here(self) -> http.client.HTTPResponse:
         """Start a backup of the data that one node has applied, without consulting the leader. This client must have
@@ -195,10 +195,10 @@ class ClusterAdmin:
         except VaultError as error:
             if error.is_answer:
                 raise
-            raise NotReached(f"{node.address} did not begin a backup: {error.__cause__ or error}") from error
+            raise NotReached(f"{node.address} did not start a backup: {error.__cause__ or error}") from error
         if stream.length is None:
             stream.close()
-            raise NotReached(f"{node.address} did not begin a backup: the response has no length")
+            raise NotReached(f"{node.address} did not start a backup: the response has no Content-Length")
         return stream
 
     def _request_any(self, method: str, path: str, body: Document | None = None) -> Document:
@@ -211,7 +211,9 @@ class ClusterAdmin:
             except NotFound:
                 if path != _VERSION_PATH:
                     raise
-                failures.append(NotReached(f"{hosts.with_port(host, port)} runs a release that cannot tell"))
+                failures.append(
+                    NotReached(f"{hosts.with_port(host, port)} runs a release that does not report its versions")
+                )
         # An error from a node that answered says more than a connection failure, so prefer the last of those.
         answered = [error for error in failures if not isinstance(error, NotReached)]
         if answered:
@@ -239,7 +241,7 @@ class ClusterAdmin:
         if document is None:
             raise unanswered(f"{node.address} did not answer: HTTP status {response.status} without a JSON object")
         if 300 <= response.status < 500 and "outcome" not in document:
-            raise NotReached(f"{node.address} is not a node of VaultDB: HTTP status {response.status}")
+            raise NotReached(f"{node.address} is not a VaultDB node: HTTP status {response.status}")
         if response.status not in (200, 201):
             raise response.error()
         return document
@@ -252,14 +254,14 @@ class NotReached(Unavailable):
 def address_of(url: str) -> tuple[str, int]:
     """Return the host and port of a URL such as http://host:port or https://host:port. Raises ConfigInvalid."""
     shown = "a URL with a user name or password" if "@" in url else repr(url)
-    invalid = ConfigInvalid("the URL of a node", [f"{shown} is not of the form http://host:port"])
+    invalid = ConfigInvalid("the URL of a node", [f"{shown} must have the form http://host:port"])
     try:
         parts = urlsplit(url if "//" in url else f"http://{url}")
         host, port = parts.hostname, parts.port
     except ValueError as error:
         if "@" in url:  # The message of the error may quote the password.
             raise invalid from None
-        why = "an IPv6 address stands in brackets, http://[::1]:11000" if url.count(":") > 2 else error
+        why = ("an IPv6 address must be in brackets, as in http://[::1]:11000") if url.count(":") > 2 else error
         raise ConfigInvalid("the URL of a node", [f"{url!r}: {why}"]) from error
     if parts.scheme not in ("http", "https") or not host or port is None or parts.path not in ("", "/") or parts.query:
         raise invalid

@@ -29,7 +29,9 @@ class PendingResult(Generic[T]):
     """The result of an operation in a batch, available once the batch has been sent."""
 
     def __init__(self) -> None:
-        self._error: VaultError | None = BadRequest("the batch has not been sent yet; read results after its `with`")
+        self._error: VaultError | None = BadRequest(
+            "the batch has not been sent yet; read its results after the `with` block"
+        )
         self._value: T | None = None
 
     @property
@@ -89,7 +91,7 @@ class BatchBuilder(Generic[V]):
 
     def _add(self, operation: Operation) -> PendingResult[Any]:
         if self._is_sent:
-            raise BadRequest("this batch has been sent: begin another one")
+            raise BadRequest("this batch has already been sent; create a new one")
         pending: PendingResult[Any] = PendingResult()
         self._operations.append(operation)
         self._pending.append(pending)
@@ -100,7 +102,7 @@ class BatchBuilder(Generic[V]):
         error, if any.
         """
         self._is_sent = True
-        not_sent = Unavailable("it was not sent, because the call timed out or was interrupted before")
+        not_sent = Unavailable("the operation was not sent, because the batch timed out or was interrupted")
         for pending in self._pending:
             pending._resolve(None, not_sent)
         executor, timeout_s, parts = self._calls.executor, self._calls.timeout_s, [*_split(self._operations)]
@@ -117,14 +119,19 @@ class BatchBuilder(Generic[V]):
         for part in parts:
             part_results = list(itertools.islice(remaining, len(part)))
             for pending in part_results:
-                pending._resolve(None, Undecided("the program was interrupted before there was an answer"))
+                pending._resolve(None, Undecided("the program was interrupted before the response arrived"))
             try:
                 answer = yield from write(Batch(part), timeout_s)
             except VaultError as error:
                 for pending in part_results:
                     pending._resolve(None, error)
                 for pending in remaining:
-                    pending._resolve(None, Unavailable(f"it was not sent, because an earlier part failed: {error}"))
+                    pending._resolve(
+                        None,
+                        Unavailable(
+                            f"the operation was not sent, because an earlier part of the batch failed: {error}"
+                        ),
+                    )
                 raise
             result: Any = answer.result
             timeout_s = self._calls.timeout_s

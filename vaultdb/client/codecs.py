@@ -38,7 +38,9 @@ class Codec(NamedTuple, Generic[V]):
 def _encode_bytes(value: bytes) -> bytes:
     if not isinstance(value, bytes | bytearray | memoryview):
         codec = "codec=TEXT" if isinstance(value, str) else "codec=JSON, or put str(value) with codec=TEXT"
-        raise BadRequest(f"a value is bytes, not {type(value).__name__}: give the client {codec}")
+        raise BadRequest(
+            f"without a codec, a value must be bytes, not {type(value).__name__}; create the client with {codec}"
+        )
     return bytes(value)
 
 
@@ -106,7 +108,7 @@ def _encode_decimal_json(value: Any) -> bytes:
 
     parts = _json_text(value, placeholder).split(f'"{_PLACEHOLDER}"')
     if len(parts) != len(numbers) + 1:
-        raise ValueError("a string has no UTF-8")
+        raise ValueError("a string cannot be encoded as UTF-8")
     return "".join(part + number for part, number in zip(parts, [*numbers, ""], strict=True)).encode()
 
 
@@ -117,7 +119,7 @@ def _decode_decimal_json(value: bytes) -> Any:
 def _check_distinct_keys(pairs: list[tuple[str, Any]]) -> None:
     """Raise ValueError if two keys are equal in JSON, such as 1 and "1", because one value would be lost."""
     if len(dict(pairs)) < len(pairs):
-        raise ValueError("two keys of a dictionary are the same in JSON")
+        raise ValueError("two keys of a dictionary would become the same JSON string")
 
 
 def _encode_msgpack(value: Any) -> bytes:
@@ -158,7 +160,7 @@ def codec_of(codec: Codec[V]) -> Codec[V]:
     """Validate and return a codec. Raises BadRequest."""
     if not isinstance(codec, Codec):
         names = ", ".join(one.name for one in BUILT_IN)
-        raise BadRequest(f"a codec is {names} or a Codec of your own, not {codec!r}")
+        raise BadRequest(f"codec must be {names} or a Codec of your own, not {codec!r}")
     if codec is MSGPACK:
         msgpack()
     return codec

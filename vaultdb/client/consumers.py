@@ -74,7 +74,7 @@ class BaseConsumer(Generic[V]):
         self, client: Any, prefix: str, name: str, ttl_s: float, wait_s: float | None, owner: str | None
     ) -> None:
         if not isinstance(name, str) or not name or "/" in name:
-            raise BadRequest(f"the name of a consumer is a str that is not empty and has no slash, not {name!r}")
+            raise BadRequest(f"a consumer's name must be a non-empty str without a slash, not {name!r}")
         self.prefix = prefix_of(prefix)
         self.name = name
         self.position = 0
@@ -136,7 +136,7 @@ class BaseConsumer(Generic[V]):
         if number > self.position + 1:
             last, _ = yield from self._calls.last_number(self.prefix)
             if number > last + 1:
-                raise Conflict(f"cannot seek to entry {number}, because the last number of {self.prefix!r} is {last}")
+                raise Conflict(f"cannot seek to entry {number}, because the last entry of {self.prefix!r} is {last}")
         self._check(is_in_doubt=self._is_undecided)
         if self._is_polling or self._is_committing:
             raise BadRequest(f"cannot seek while another thread or task is reading from or committing {self}")
@@ -146,9 +146,9 @@ class BaseConsumer(Generic[V]):
         self._reader.cluster = previous.cluster
 
     def _poll(self, limit: int, wait_s: float | None) -> Steps[list[TapeEntry[V]]]:
-        limit = integer_of("limit is a number of entries above 0", limit, least=1)
+        limit = integer_of("limit must be a positive integer", limit, least=1)
         now_ns = self._calls.executor.now_ns
-        left_s = float("inf") if wait_s is None else seconds_of("wait_s", wait_s, least="from 0 on")
+        left_s = float("inf") if wait_s is None else seconds_of("wait_s", wait_s, least="non-negative")
         deadline_ns, is_over = now_ns() + left_s * NS_PER_S, False
         self._is_polling, self._has_committed_batch = True, False
         try:
@@ -287,7 +287,7 @@ class BaseConsumer(Generic[V]):
         if lock.revision != self._lock.token:
             raise Lost(f"{self} is no longer active in this process; nothing was committed")
         if stored.revision != self._stored_revision:
-            raise Lost(f"someone else has changed the position of {self}; nothing was committed")
+            raise Lost(f"another client has changed the position of {self}; nothing was committed")
         return Outcome(False, [], outcome.revision)
 
     def _check(self, *, is_in_doubt: bool) -> None:
@@ -477,7 +477,7 @@ def _number_in(prefix: str, through: TapeEntry[Any] | int) -> int:
 
 def _checked_position(key: str, value: bytes) -> int:
     if (position := _parse_position(value)) is None:
-        raise NotANumber(f"the position in {key!r} is {shown(value)}, which is not an entry's number")
+        raise NotANumber(f"the consumer position stored in {key!r} is {shown(value)}, which is not an entry number")
     return position
 
 

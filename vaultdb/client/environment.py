@@ -40,11 +40,13 @@ def nodes_or_default(
         isinstance(chosen, Sequence) and all(isinstance(one, str) for one in chosen)
     ):
         raise ConfigInvalid(
-            "the nodes of a client", [f'they are "host:port,host,…" or a list of these, not {chosen!r}']
+            "the client's node addresses", [f'expected "host:port,host:port" or a list of addresses, not {chosen!r}']
         )
     scheme = scheme_of(chosen)
     if scheme == "http" and cacert:
-        raise ConfigInvalid("the nodes of a client", [f"http:// speaks no TLS, for which {cacert} is named"])
+        raise ConfigInvalid(
+            "the client's node addresses", [f"the CA file {cacert} is set, but http:// does not use TLS; use https://"]
+        )
     ca_file = cacert or os.environ.get(CACERT_VARIABLE) or None
     if scheme == "http" or (scheme == "" and ca_file is None):
         return addresses_of(chosen), None

@@ -154,13 +154,13 @@ def compare_of(comparison: Comparison, codec: Codec[Any], encode: Callable[[Any]
     if what == "value":
         operand = encode(operand)
     elif what == "revision":
-        operand = integer_of(f"the revision of {name} is compared with a whole number", operand)
+        operand = integer_of(f"the revision of {name} must be compared with an integer", operand)
     return comparison._replace(operand=operand)
 
 
 def ttl_ms_of(ttl_s: float | None) -> int | None:
     """Convert a time to live to milliseconds, at least 1. None stays None. Raises BadRequest."""
-    return None if ttl_s is None else max(round(1000 * seconds_of("a time to live", ttl_s)), 1)
+    return None if ttl_s is None else max(round(1000 * seconds_of("ttl_s", ttl_s)), 1)
 
 
 def lease_of(lease: Any) -> str | None:
@@ -168,4 +168,4 @@ def lease_of(lease: Any) -> str | None:
     name = getattr(lease, "id", lease)
     if name is None or isinstance(name, str):
         return name
-    raise BadRequest(f"a lease is what `with client.lease()` gives, or its name, not {lease!r}")
+    raise BadRequest(f"lease must be the result of `with client.lease()`, or a lease id, not {lease!r}")

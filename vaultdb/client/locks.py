@@ -72,7 +72,7 @@ class Lease:
     def check(self) -> None:
         """Raises Lost if the lease is no longer held."""
         if not self.is_held:
-            raise Lost(f"{self} is not held any more")
+            raise Lost(f"{self} is no longer held")
 
     def __str__(self) -> str:
         return f"the lease {self.id}"
@@ -150,7 +150,7 @@ def acquire_lock(
     key = key_of(f"lock/{name}")
     if not isinstance(owner, str):
         raise BadRequest(f"the owner of {key} must be a str, not {owner!r}")
-    wait = _LockWait(calls, key, math.inf if wait_s is None else seconds_of("wait_s", wait_s, least="from 0 on"))
+    wait = _LockWait(calls, key, math.inf if wait_s is None else seconds_of("wait_s", wait_s, least="non-negative"))
     while True:
         answer = yield from wait.calls().read(Get(key))
         assert isinstance(answer.result, KeyState)

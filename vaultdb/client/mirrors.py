@@ -123,7 +123,7 @@ class MirrorState(Generic[V]):
         if bound_s is None or bound_s == inf:
             yield from self.load()
             return
-        bound_s = seconds_of("max_staleness_s", bound_s, least="from 0 on")
+        bound_s = seconds_of("max_staleness_s", bound_s, least="non-negative")
         self._check_s = min(max(bound_s / _CHECKS_PER_BOUND, limits.WATCH_PROGRESS_MS_MIN / 1000), CHECK_S)
         if self._check_s < CHECK_S:
             # The leader applies a write first. A follower must also wait for uncommitted entries before it can answer.
@@ -273,10 +273,10 @@ class MirrorState(Generic[V]):
         """
         if isinstance(revision, bool):
             raise BadRequest(f"{revision} is not a revision; to wait for a deletion, use `txn(…).revision`")
-        revision = integer_of("revision is the number that a write has returned", revision, least=0)
+        revision = integer_of("revision must be the integer that a write returned", revision, least=0)
         if timeout_s is None:
             timeout_s = self._calls.timeout_s
-        timeout_s = seconds_of("timeout_s", timeout_s, least="from 0 on")
+        timeout_s = seconds_of("timeout_s", timeout_s, least="non-negative")
         if self.revision < revision and self._notifier is not None and self._notifier is self._current():
             raise BadRequest("on_change cannot wait for its own mirror, which is not updated until it returns")
         self._waiters[wake] = revision
@@ -414,7 +414,7 @@ class Mirror(Mapping[str, V]):
         if self._state.error is not None:
             raise self._state.error
         if self._generation != forks.generation:
-            raise Lost("the mirror is followed by the parent of this process: make another one after the fork")
+            raise Lost("the mirror belongs to the parent of this process; create a new one after the fork")
         return self._state
 
     def _checked(self) -> MirrorState[V]:
@@ -423,7 +423,10 @@ class Mirror(Mapping[str, V]):
             self._must_warn = False
             retry_log.warn("%r is closed and no longer updated, so its values may be out of date", self)
         if self._max_staleness_s is not None and not state.is_within(self._max_staleness_s):
-            raise TooStale(f"the mirror is {state.staleness_s:.3f} s old; {self._max_staleness_s} s are allowed")
+            raise TooStale(
+                f"the mirror may be {state.staleness_s:.3f} s out of date, which exceeds its max_staleness_s of "
+                f"{self._max_staleness_s}"
+            )
         return state
 
 

@@ -150,7 +150,7 @@ class NodeHttpClient(BaseNodeHttpClient):
         finally:
             self.close()  # the socket stays open until the stream is closed too
         if response.document() is None:
-            raise BadResponse(f"{self.address} is not a node of VaultDB: HTTP status {response.status}")
+            raise BadResponse(f"{self.address} is not a VaultDB node: HTTP status {response.status}")
         raise response.error()
 
     def close(self) -> None:

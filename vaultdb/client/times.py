@@ -64,7 +64,7 @@ def _zone(name: str) -> tzinfo:
 
         with contextlib.suppress(ZoneInfoNotFoundError, ValueError, OSError):
             return ZoneInfo(name)
-    raise BadRequest(f"{name!r} is not the name of a time zone known here, such as America/New_York or UTC")
+    raise BadRequest(f"unknown time zone {name!r}; use a name such as America/New_York or UTC")
 
 
 def utc_of(time: datetime, *, trusts_fold: bool = False) -> datetime:

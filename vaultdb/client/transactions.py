@@ -89,7 +89,7 @@ class BaseTransaction(Generic[V]):
         self, prefix: str | None, start: str, end: str, limit: int | None, reverse: bool
     ) -> Steps[list[Entry[V]]]:
         if limit is not None:
-            limit = integer_of("limit must be an integer above 0", limit, least=1)
+            limit = integer_of("limit must be a positive integer", limit, least=1)
         rows = yield from self._running().scan(range_of(prefix, start, end), limit, reverse)
         self._running()
         decoder = ValueDecoder(self._calls.codec)

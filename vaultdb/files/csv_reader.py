@@ -43,9 +43,9 @@ def read(
         elif dialect.is_repeated_header(row, header):
             if dialect.column_names(row) != header:
                 raise UnreadableFile(
-                    f"line {location} is another header, with the columns in another order; split the file"
+                    f"line {location} repeats the header with the columns in a different order; split the file there"
                 )
-            yield RecordError(location, "the header is repeated, as in files that were joined")
+            yield RecordError(location, "the header is repeated, probably because several files were concatenated")
         else:
             yield _record(location, row, layout, prefix)
 

@@ -73,7 +73,7 @@ class CsvWriter:
         if len(parts) != len(self._keys) or not all(parts):
             names = ", ".join(self._keys)
             raise UnreadableFile(
-                f"the key {shown(key)} cannot be divided at {self._separator!r} into the columns {names}"
+                f"the key {shown(key)} cannot be split at {self._separator!r} into the columns {names}"
             )
         return parts
 
@@ -96,7 +96,7 @@ class CsvWriter:
         cells = [jsonlines.text_of(found[name]) if name in found else "" for name in self._fields]
         if not self._is_one_way and (len(cells) == 1 or jsonlines.object_of(self._fields, cells) != text):
             raise UnreadableFile(
-                f"importing these columns, which are all text, would change the value of {shown(key)}; export JSON"
-                " Lines, or accept this with --one-way"
+                f"the value of {shown(key)} would change if the file were imported again, because CSV columns are all "
+                "text; export JSON Lines, or accept this with --one-way"
             )
         return cells

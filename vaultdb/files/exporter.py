@@ -90,7 +90,9 @@ def _move_up(partial: Path, target: Path) -> None:
     if disks.names_in(target) != {partial.name}:
         raise UnreadableFile("something else was created there in the meantime; export to another directory")
     if (partial / disks.LOST_AND_FOUND).exists() and (target / disks.LOST_AND_FOUND).exists():
-        raise UnreadableFile(f"a key has the same name as its {disks.LOST_AND_FOUND}; export to a new directory")
+        raise UnreadableFile(
+            f"a key has the same name as the directory's {disks.LOST_AND_FOUND}; export to a new directory"
+        )
     disks.move_up(partial)
 
 
@@ -157,7 +159,7 @@ def write_csv(
             except UnicodeEncodeError as error:
                 character = error.object[error.start]
                 raise UnreadableFile(
-                    f"{shown(key)} contains {character!r}, which {encoding} does not have; use utf-8"
+                    f"{shown(key)} contains {character!r}, which cannot be encoded in {encoding}; use utf-8"
                 ) from None
             count += 1
             advance(1)

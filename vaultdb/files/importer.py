@@ -78,7 +78,7 @@ def check(source: RecordSource, *, last_wins: bool = False, advance: ProgressCal
         if not last_wins:
             repeated.add(found.key)
     if last is not None and _SUMS.search(last.key):
-        odd["last"] = f"{format_location(last.location)}, the last one, looks like a row of sums: {shown(last.key)}"
+        odd["last"] = f"{format_location(last.location)}, the last one, looks like a row of totals: {shown(last.key)}"
     pairs = repeated.pairs()
     faults += _repetitions(source, pairs[: FAULTS_SHOWN - len(faults)])
     return CheckResult(

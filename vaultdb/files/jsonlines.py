@@ -192,7 +192,7 @@ def _text(fields: dict[str, str], name: str) -> str:
 def _value(fields: dict[str, str], keys: tuple[str, ...], values: tuple[str, ...]) -> str | bytes:
     if not values and keys == ("key",) and fields.keys() <= _EXPORT_FIELDS:
         if "value" in fields and BASE64 in fields:
-            raise ValueError(f'there are both "value" and "{BASE64}"')
+            raise ValueError(f'the object has both "value" and "{BASE64}"; keep only one')
         values = (BASE64,) if BASE64 in fields else ("value",)
     if values == (BASE64,):
         return from_base64(_text(fields, BASE64))

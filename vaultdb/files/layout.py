@@ -135,7 +135,9 @@ def _layout_of_rows(
     if not numbered:
         raise UnreadableFile("there are no rows")
     if options.header is not False and not options.skip and (above := dialect.lines_above(numbered)):
-        raise UnreadableFile(f"{shown(title)} seems to be above the table; to leave it out, use --skip {skip + above}")
+        raise UnreadableFile(
+            f"{shown(title)} looks like a title above the table; to leave it out, use --skip {skip + above}"
+        )
     rows = [row for _, row in numbered]
     has_header = options.header
     if has_header is None:

@@ -113,7 +113,7 @@ class RedisClient:
         """
         (reply,) = self.pipeline([request])
         if isinstance(reply, hiredis.ReplyError):
-            raise Unavailable(f"{self.address} answers {_text(request[0])} with: {reply}")
+            raise Unavailable(f"{self.address} rejected the command {_text(request[0])}: {reply}")
         return reply
 
     def pipeline(self, requests: Sequence[RedisRequest]) -> list[Any]:

@@ -29,7 +29,7 @@ _RETRY_TIMEOUT_MS = 30_000
 _PAUSE_MS = 100
 _GONE = (-2, 0)
 """The PTTL replies for a key that does not exist, or has less than a millisecond left."""
-EXISTS = "a key that has another value here"
+EXISTS = "a key that already has a different value in VaultDB"
 EXPIRING_FIELDS = "a hash with fields that expire"
 _MOVED = ("MOVED ", "ASK ", "TRYAGAIN ")
 _MOVING = "a key that is moving to another node of its cluster"
@@ -79,7 +79,7 @@ class ImportTarget:
             if _RATE_LIMITED.search(str(fault)):
                 deadline_ns = deadline_after_ms(_RETRY_TIMEOUT_MS)
             elif ms_until(deadline_ns) <= 0:
-                raise Unavailable(f"the cluster takes no writes: {fault}")
+                raise Unavailable(f"the cluster is not accepting writes: {fault}")
             self.close()
             self._addresses.append(self._addresses.pop(0))
             sleep_ms(_PAUSE_MS)
@@ -188,7 +188,7 @@ def _fetch(source: RedisClient, keys: Sequence[bytes]) -> list[_Fetched]:
     answers = source.pipeline(wanted)
     for reply in (*metadata, *answers):
         if isinstance(reply, hiredis.ReplyError) and not _concerns_key(str(reply)):
-            raise Unavailable(f"{source.address} does not return its keys: {reply}")
+            raise Unavailable(f"could not list the keys of {source.address}: {reply}")
     # If STRLEN failed, the string was not fetched, so report that error in place of its value.
     values = [
         length if kind == b"string" and isinstance(length, hiredis.ReplyError) else answer
@@ -208,8 +208,8 @@ def _with_field_ttls(source: RedisClient, found: Mapping[bytes, _Fetched]) -> di
             if "unknown command" in str(reply).lower():
                 return {}
             raise Unavailable(
-                f"{source.address} does not say whether the fields of its hashes expire: {reply}; allow HPTTL, or"
-                " copy all fields as permanent with --persist-fields"
+                f"could not check whether hash fields on {source.address} expire: {reply}; allow HPTTL, or copy all "
+                "fields as permanent with --persist-fields"
             )
     return {key: found[key]._replace(field_ttls=reply) for key, reply in zip(fields, replies, strict=True)}
 
@@ -243,7 +243,7 @@ def _entry(key: bytes, fetched: _Fetched) -> _Entry | None:
     if kind not in (b"string", b"hash"):
         raise ValueError(f"a {kind.decode()}")
     if not 0 < len(key) <= limits.KEY_BYTES_MAX:
-        raise ValueError(f"a key of more than {limits.KEY_BYTES_MAX // limits.KIB} KiB, or of none")
+        raise ValueError(f"a key that is empty or longer than {limits.KEY_BYTES_MAX // limits.KIB} KiB")
     if isinstance(value, list):
         value = hashes.encode_hash(dict(zip(value[::2], value[1::2], strict=True)))
     if not isinstance(value, bytes) or len(value) > limits.VALUE_BYTES_MAX:

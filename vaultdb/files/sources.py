@@ -89,7 +89,7 @@ def inspect(path: Path, kind: FileFormat | None, options: ImportOptions) -> Impo
         sheet = workbook.find_sheet(path, options.sheet)
         return ImportSource(path, "csv", options, size, layout=layout.detect_in_sheet(sheet, options))
     if options.sheet:
-        raise UnreadableFile("--sheet is for Excel workbooks (.xlsx), and this is none")
+        raise UnreadableFile("--sheet applies only to Excel workbooks (.xlsx)")
     coding = TextEncoding(encoding.check_name(options.encoding)) if options.encoding else encoding.detect(path)
     first = next((line.strip() for line in encoding.lines(path, coding.name) if line.strip()), "")
     kind = kind or _SUFFIXES.get(path.suffix.lower()) or ("jsonl" if jsonlines.is_json(first) else "csv")

@@ -131,7 +131,7 @@ class TransferStore:
             except Unavailable as error:
                 failure = error
                 self._next_node()
-        raise Unavailable(f"no node returned the range: {failure}")
+        raise Unavailable(f"could not read the keys from any node: {failure}")
 
     @staticmethod
     def _lines(node: NodeHttpClient, path: str) -> Iterator[dict[str, Any]]:

@@ -79,7 +79,7 @@ def find_sheet(path: Path, wanted: str | None) -> WorkbookSheet:
         names = ", ".join(sheet.name for sheet in filled)
         raise UnreadableFile(f"the workbook has the sheets {names}; choose one with --sheet")
     if not filled:
-        raise UnreadableFile("the workbook has no visible sheet with anything in it")
+        raise UnreadableFile("the workbook has no visible sheet that contains data")
     return filled[0]
 
 
@@ -88,8 +88,8 @@ def _open_workbook(file: ProgressFile) -> Any:
         import openpyxl
     except ImportError:
         raise UnreadableFile(
-            "this is an Excel workbook, and the extra xlsx is missing: install it with"
-            f" `{sys.executable} -m pip install openpyxl`, or save the sheet as CSV"
+            f"reading an Excel workbook requires openpyxl; install it with `{sys.executable} -m pip install openpyxl`,"
+            " or save the sheet as CSV"
         ) from None
     # openpyxl's warnings concern styles, and features that it could not save
     warnings.filterwarnings("ignore", category=UserWarning, module="openpyxl")

@@ -99,7 +99,7 @@ async def fetch(client: StatusClient) -> LoadReport:
             raise NoAnswer("runs a release that does not report its load", status=error.status) from error
         raise
     except ValueError as error:
-        raise NoAnswer("the answer is not a node's load") from error
+        raise NoAnswer("the response is not a valid load report") from error
 
 
 def merge(reports: Sequence[LoadReport]) -> _Row:

@@ -127,7 +127,7 @@ class NodeStatus:
         If its release does not report readiness, the node is ready when all processes answer and it knows a leader.
         """
         if self.document.ready is not None:
-            return None if self.document.ready else self.document.not_ready_reason or "it does not say why"
+            return None if self.document.ready else self.document.not_ready_reason or "no reason was reported"
         if missing := [part for part in self.degraded if part != "disk"]:
             return f"the {missing[0]} process of this node does not answer"
         return None if self.leader_id is not None or self.document.leader else "no leader is known"
@@ -152,7 +152,7 @@ class NodeStatus:
 def parse_status(raw: object) -> NodeStatus:
     """Parse a decoded /status. Raises ValueError unless it is an object with at least one typical field."""
     if not isinstance(raw, dict) or not ({"role", "term", "node", "consensus"} & raw.keys()):
-        raise ValueError("the answer is not a node's status")
+        raise ValueError("the response is not a valid node status")
     return NodeStatus(Status.from_json(_bounded(raw)))
 
 

@@ -25,7 +25,7 @@ _LOCAL_PAUSE_MS = 100
 """The most by which a request's timeout may fire late. A longer delay means that this process itself was paused, so the
 request is repeated.
 """
-_NOT_A_STATUS = "the answer is not a node's status"
+_NOT_A_STATUS = "the response is not a valid node status"
 
 
 class StatusClient:
@@ -119,4 +119,4 @@ class StatusClient:
             reason = "connection refused" if cause.errno == errno.ECONNREFUSED else tls.reason(cause).lower()
             refused = cause.errno in (errno.ECONNREFUSED, errno.ECONNRESET, errno.EPIPE)
             return NoAnswer(reason, refused=refused, certificate_error=tls.verification_error(cause))
-        return NoAnswer(str(error) if isinstance(error, BadResponse) else f"the answer is not HTTP: {error}")
+        return NoAnswer(str(error) if isinstance(error, BadResponse) else f"the response is not valid HTTP: {error}")

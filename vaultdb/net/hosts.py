@@ -38,7 +38,9 @@ def canonical(host: str) -> str:
     except ValueError as error:
         raise ValueError("must be a host name or an IP address, without a port") from error
     if address.is_link_local or address.scope_id:
-        raise ValueError("must be the same on every machine; link-local addresses (fe80::…) and zones (%) are not")
+        raise ValueError(
+            "must not be a link-local address (fe80::…) or have a zone (%), because these differ between machines"
+        )
     return str(address.ipv4_mapped or address)
 
 
@@ -55,7 +57,7 @@ def checked_url(text: str) -> str:
     if not is_complete or not re.fullmatch("[!-~]+", text):
         raise ValueError(fault)
     if "@" in parts.netloc:
-        raise ValueError("must have no user name or password in it")
+        raise ValueError("must not contain a user name or password")
     return text
 
 

@@ -34,7 +34,7 @@ def addresses(node: NodeConfig, supervision: SupervisorLink, resolve: Resolver =
                 log.info("the listen address is available", waited_s=(monotonic_ns() - started_ns) // NS_PER_S)
             _check_reachable(node, found, supervision, resolve)
             return found
-        fault = answer.error or f"{', '.join(answer.addresses)} is no address of this machine"
+        fault = answer.error or f"{', '.join(answer.addresses)} is not an address of this machine"
         if fault != logged_error and not supervision.stopping:
             log.warning("waiting for the listen address to become available", host=node.listen_host, why=fault)
             logged_error = fault
@@ -52,7 +52,7 @@ def _check_reachable(node: NodeConfig, found: list[str], supervision: Supervisor
         if peer.host != node.me.host and not _is_loopback(_resolve(peer.host, supervision, resolve).addresses):
             if supervision.stopping:
                 return
-            fault = f"its host {node.me.host} is {found[0]} on this machine, where {peer.name} cannot reach it"
+            fault = f"its host {node.me.host} resolves to {found[0]} on this machine, which {peer.name} cannot reach"
             advice = 'set `listen` in its [[node]] table, for example listen = "0.0.0.0"'
             raise ConfigInvalid(node.name, [f"{fault}; {advice}"])
 

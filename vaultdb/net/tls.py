@@ -31,13 +31,15 @@ def load_key(context: ssl.SSLContext, cert_file: str, key_file: str | None = Non
     """Load a certificate and its private key into `context`. Raises ConfigInvalid with the name of the file."""
 
     def no_password() -> str:
-        raise ValueError("the key is encrypted, and nobody could be asked for its password")
+        raise ValueError("the private key is encrypted, which is not supported; remove its passphrase")
 
     try:
         context.load_cert_chain(cert_file, key_file, no_password)
     except (OSError, ValueError) as error:
         names = cert_file if key_file is None else f"{cert_file}, {key_file}"
-        raise ConfigInvalid(names, [_describe_load_error(error, "a certificate with its key, in PEM")]) from error
+        raise ConfigInvalid(
+            names, [_describe_load_error(error, "a certificate and its private key in PEM format")]
+        ) from error
 
 
 def load_authorities(context: ssl.SSLContext, ca_file: str) -> None:
@@ -45,14 +47,14 @@ def load_authorities(context: ssl.SSLContext, ca_file: str) -> None:
     try:
         context.load_verify_locations(ca_file)
     except OSError as error:
-        raise ConfigInvalid(ca_file, [_describe_load_error(error, "certificates in PEM")]) from error
+        raise ConfigInvalid(ca_file, [_describe_load_error(error, "certificates in PEM format")]) from error
 
 
 def _describe_load_error(error: Exception, wanted: str) -> str:
     if isinstance(error, ssl.SSLError):
         if error.reason == "KEY_VALUES_MISMATCH":
-            return "the key is not that of the certificate"
-        return f"must hold {wanted}"
+            return "the private key does not match the certificate"
+        return f"must contain {wanted}"
     return f"cannot be read: {error.strerror}" if isinstance(error, OSError) else str(error)
 
 
@@ -62,7 +64,7 @@ def reason(error: OSError) -> str:
         return f"its certificate is not accepted: {error.verify_message}"
     if isinstance(error, ssl.SSLError):
         if error.reason in _PLAIN:
-            return "it does not speak TLS"
+            return "it does not use TLS"
         return f"TLS failed: {(error.reason or str(error)).replace('_', ' ').lower()}"
     return error.strerror or str(error)
 

@@ -42,7 +42,9 @@ def new_file(path: Path) -> Iterator[TextIO]:
     try:
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     except FileExistsError as error:
-        raise ConfigInvalid(str(path), ["is there already, and may be a token's only copy; move it away"]) from error
+        raise ConfigInvalid(
+            str(path), ["already exists, and may be the only copy of a token; move it, or choose another file"]
+        ) from error
     try:
         with os.fdopen(descriptor, "w", encoding="ascii") as file:
             yield file
@@ -90,7 +92,7 @@ def describe_source(configured_file: str = "") -> str:
     """Describe where `find` looks for the token first, for an error message."""
     if os.environ.get(VARIABLE, "").strip():
         return f"the variable {VARIABLE}"
-    return os.environ.get(FILE_VARIABLE, "") or configured_file or f"a file, and its name into {FILE_VARIABLE}"
+    return os.environ.get(FILE_VARIABLE, "") or configured_file or f"the file that {FILE_VARIABLE} names"
 
 
 def checked(token: str | None) -> str:
@@ -135,7 +137,7 @@ def read_secret(path: Path, kind: str) -> str:
     with path.open("rb") as file:
         if not _is_private(os.fstat(file.fileno())):
             advice = f"run `chmod 600 {path}`, or mount it with mode 0440"
-            raise ConfigInvalid(str(path), [f"others may read this {kind}; {advice}"])
+            raise ConfigInvalid(str(path), [f"other users can read this {kind}; {advice}"])
         return file.read(1024).decode(errors="replace").strip()
 
 
@@ -157,5 +159,5 @@ def _read(path: Path) -> str:
 def _checked(token: str, source: str) -> str:
     """Return `token` if it is well formed. The error never includes its value."""
     if not isinstance(token, str) or not token or not token.isascii() or not token.isprintable() or " " in token:
-        raise ConfigInvalid(source, ["holds no token: that is one word of ASCII characters"])
+        raise ConfigInvalid(source, ["does not contain a valid token; expected ASCII characters without spaces"])
     return token

@@ -109,7 +109,7 @@ class MemoryNode:
         To test `client.at(time)`, advance the clock between writes. Retention rules are applied once per simulated
         minute, and whenever a rule changes.
         """
-        duration_ms = round(1000 * seconds_of("what a node advances", seconds))
+        duration_ms = round(1000 * seconds_of("the time to advance", seconds))
 
         def advance() -> None:
             in_memory.advanced_ns[self.address] = in_memory.advanced_ns.get(self.address, 0) + duration_ms * NS_PER_MS
@@ -247,7 +247,7 @@ class _FaultInjectingGateway(Gateway):
             self._loop.call_soon(lose)
 
     async def status(self) -> NoReturn:
-        raise NotFound("an in-memory node has no status, load, members' health, tokens or backups")
+        raise NotFound("an in-memory node does not support status, load, health, token or backup requests")
 
     async def load(self, _may_read: object = None) -> NoReturn:
         await self.status()

@@ -46,7 +46,9 @@ _CERTIFICATE_SCHEME = b"Certificate "
 """The scheme of the `authorization` header that this process generates for a client that has a TLS certificate. The
 scheme is followed by a signature, so that clients cannot forge the header.
 """
-_TOKEN_REQUIRED = "a token is needed: Authorization: Bearer <token>, or VAULTDB_TOKEN for commands"
+_TOKEN_REQUIRED = (
+    'a token is required; send the header "Authorization: Bearer <token>", or set VAULTDB_TOKEN for commands'
+)
 _STATUS = b"/status"
 _MONITORING_PATHS = frozenset((_STATUS, b"/metrics", b"/cluster/health", b"/load", b"/disk", b"/auth/self"))
 """The paths for which a token with the right "metrics" is accepted even without a leader. None changes anything."""
@@ -237,7 +239,9 @@ class Authenticator:
             raise Unauthorized(_TOKEN_REQUIRED)
         principal = self._principals.get(tokens.digest_of(token))
         if principal is None:
-            raise self._login_error("the token is not valid: it was revoked, or never made here", address)
+            raise self._login_error(
+                "the token is not valid: it was revoked, or was not created by this cluster", address
+            )
         if principal.is_expired(wall_ms):
             raise self._login_error("the token has expired", address, principal.name)
         return principal

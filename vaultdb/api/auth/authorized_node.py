@@ -40,7 +40,9 @@ from vaultdb.wire import ipc
 
 T = TypeVar("T")
 
-_TOKEN_INVALID = "the token was revoked, has expired or has other rights now, or this node cannot know"
+_TOKEN_INVALID = (
+    "the token was revoked, has expired, has different rights now, or can no longer be checked by this node"
+)
 
 
 class Principal:

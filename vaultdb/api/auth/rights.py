@@ -103,7 +103,7 @@ class Rights(NamedTuple):
         for access, prefixes in (("read", self.read), ("write", self.write if writes else (b"",))):
             if not any(_prefix_contains(start, end, prefix) for prefix in prefixes):
                 allowed = ", ".join(f"prefix={prefix.decode(errors='replace')}" for prefix in prefixes[:3])
-                hint = f"; it may with {allowed}" if allowed else ""
+                hint = (f"; it has access to {allowed}") if allowed else ""
                 raise Forbidden(f"this token may not {access} all of that range{hint}")
 
     def check_command(self, command: Command) -> None:
@@ -111,14 +111,14 @@ class Rights(NamedTuple):
         try:
             possible = effects.possible(command)
         except KeyError:
-            raise Forbidden("no right allows this kind of command") from None
+            raise Forbidden("this kind of command is not permitted for any token") from None
         for action, names in possible:
             if action.target == effects.RANGE:
                 self.check_range(*names, writes=action.changes)
             elif action.target == effects.LIFETIME:
                 # No right to a particular key is needed, because the ids are random and only their creator learns them.
                 if not self.write:
-                    raise Forbidden("this token may not write, so it needs no lease and no session")
+                    raise Forbidden("this token may not write, so it cannot use leases or sessions")
             else:
                 for key in names:  # `startswith` saves two calls for each ordinary key.
                     if action.changes and not key.startswith(self.write):

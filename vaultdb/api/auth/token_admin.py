@@ -118,7 +118,7 @@ class TokenManager:
     def _check_limits_supported(self) -> None:
         # An older node would ignore the limits, and drop them when it changes the table.
         if self._node.commands_in_use < COMMANDS_WITH_LIMITS:
-            raise ChangeRefused("limits need a newer format; run `vaultdb cluster upgrade` first")
+            raise ChangeRefused("token limits need a newer format; run `vaultdb cluster upgrade` first")
 
     async def _read(self) -> TokenTable:
         self._caller.rights.check(TOKENS)

@@ -125,7 +125,10 @@ def encode(table: TokenTable) -> bytes:
     document = {"tokens": rows, "roles": [role.document() for role in table.roles]}
     value = json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode()
     if len(value) > limits.VALUE_BYTES_MAX:
-        raise TooLarge(f"all tokens together would take {len(value)} bytes; the limit is {limits.VALUE_BYTES_MAX}")
+        raise TooLarge(
+            f"the token table would grow to {len(value)} bytes, but the limit is {limits.VALUE_BYTES_MAX}; revoke "
+            "unused tokens"
+        )
     return value
 
 
@@ -136,7 +139,7 @@ def with_role(table: TokenTable, new: AccessRole) -> TokenTable:
     new = next((new._replace(limits=role.limits) for role in table.roles if role.name == new.name), new)
     others = [role for role in table.roles if role.name != new.name]
     if len(others) >= limits.ROLES_MAX:
-        raise TooMany(f"there are {len(others)} roles already; that is the limit")
+        raise TooMany(f"the limit of {len(others)} roles has been reached; remove an unused role")
     tokens = [dataclasses.replace(one, rights=new.rights) if one.role == new.name else one for one in table.tokens]
     return TokenTable(tokens, [*others, new])
 
@@ -145,7 +148,9 @@ def without_role(table: TokenTable, name: str) -> TokenTable:
     """Return the table without the named role. Raises NotFound, or Conflict while a token has the role."""
     removed = table.role(name)
     if users := [token.name for token in table.tokens if token.role == name]:
-        raise Conflict(f"tokens have the role {shown(name)}: {', '.join(users[:5])}; revoke them first")
+        raise Conflict(
+            f"the role {shown(name)} is still used by these tokens: {', '.join(users[:5])}; revoke them first"
+        )
     return table._replace(roles=[role for role in table.roles if role is not removed])
 
 
@@ -155,9 +160,9 @@ def with_token(table: TokenTable, new: AccessToken, now_ms: int) -> TokenTable:
     """
     kept = [token for token in table.tokens if not 0 < token.expires_ms <= now_ms]
     if new.name == ROOT or any(token.name == new.name for token in kept):
-        raise Conflict(f"there is a token named {shown(new.name)} already; revoke it first, or choose another name")
+        raise Conflict(f"a token named {shown(new.name)} already exists; revoke it first, or choose another name")
     if len(kept) >= limits.TOKENS_MAX:
-        raise TooMany(f"there are {len(kept)} tokens already; that is the limit")
+        raise TooMany(f"the limit of {len(kept)} tokens has been reached; revoke an unused token")
     return table._replace(tokens=[*kept, new])
 
 
@@ -189,7 +194,7 @@ def without_used_token(table: TokenTable, used: AccessToken) -> TokenTable:
     """Return the table without the single-use token `used`. Raises Unauthorized if it has been used already."""
     kept = [token for token in table.tokens if token.sha256 != used.sha256]
     if len(kept) == len(table.tokens):
-        raise Unauthorized("the token is void: it was good for one node")
+        raise Unauthorized("this join token has already been used; create a new one for each node")
     return table._replace(tokens=kept)
 
 

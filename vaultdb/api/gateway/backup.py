@@ -72,12 +72,12 @@ class CheckpointQuery(IpcQuery[CheckpointInfo]):
 
 def _parse_checkpoint(succeeded: bool, text: str, index: int, revision: int) -> CheckpointInfo:
     if not succeeded:
-        raise Unavailable(f"no checkpoint could be made: {text}")
+        raise Unavailable(f"could not create a checkpoint for the backup: {text}")
     return CheckpointInfo(text, index, revision)
 
 
 def _checkpoint_timed_out(sent: bool) -> CheckpointInfo:
-    what = "did not make a checkpoint in time" if sent else "is not there"
+    what = ("did not create a checkpoint in time") if sent else "is not running"
     raise Unavailable(f"the storage process of this node {what}")
 
 
@@ -143,7 +143,7 @@ class Backup:
 
     def _check_limits(self, sent_bytes: int, seconds: float) -> None:
         if seconds > SLOW_CLIENT_GRACE_S and sent_bytes < seconds * limits.BACKUP_RATE_BYTES_MIN:
-            raise Unavailable(f"its client has taken no more than {sent_bytes} bytes in {seconds:.0f} s")
+            raise Unavailable(f"the client read only {sent_bytes} bytes in {seconds:.0f} s")
         if disks.free_bytes(self._directory) < self._reserve_bytes:
             raise Unavailable(f"less than {self._reserve_bytes} bytes (disk.reserve_bytes) are free on the disk")
 
@@ -153,7 +153,7 @@ class Backup:
             while remaining_bytes:
                 chunk = content.read(min(CHUNK_BYTES, remaining_bytes))
                 if not chunk:
-                    raise IoFailed(f"{file.name} of a checkpoint lacks {remaining_bytes} bytes")
+                    raise IoFailed(f"the checkpoint file {file.name} is {remaining_bytes} bytes shorter than expected")
                 remaining_bytes -= len(chunk)
                 yield chunk if remaining_bytes else chunk + _padding(file.bytes)
 
@@ -198,7 +198,7 @@ class BackupManager:
         Raises Busy while BACKUPS_MAX backups are running, Unavailable, or another Rejected.
         """
         if len(self._names) >= BACKUPS_MAX:
-            raise Busy(f"{BACKUPS_MAX} backups are in progress on this node already")
+            raise Busy(f"this node has reached its limit of {BACKUPS_MAX} concurrent backups; try again later")
         name = PREFIX + secrets.token_hex(8)
         self._names.add(name)
         try:
@@ -254,7 +254,7 @@ class BackupManager:
         except FileNotFoundError:  # no checkpoint was ever made here, or storage has just deleted an unfinished one
             return
         except OSError as error:
-            self._log.warning("a checkpoint cannot be deleted", error=str(error))
+            self._log.warning("could not delete a checkpoint", error=str(error))
 
 
 def _tar_header(name: str, size_bytes: int) -> bytes:

@@ -137,9 +137,9 @@ class Gateway(AwaitableKeys):
             is_busy=lambda: self.operations > 0,
             watches_max=min(limits.WATCHES_MAX, settings.connections_max * 3 // 4),
         )
-        self._admin_limit = ConcurrencyLimit(ADMIN_REQUESTS_MAX, "requests about the members are in progress")
-        self._archiver_limit = ConcurrencyLimit(ARCHIVER_REQUESTS_MAX, "requests of archivers are in progress")
-        self._digest_limit = ConcurrencyLimit(DIGESTS_MAX, "state hashes are being computed")
+        self._admin_limit = ConcurrencyLimit(ADMIN_REQUESTS_MAX, "membership requests")
+        self._archiver_limit = ConcurrencyLimit(ARCHIVER_REQUESTS_MAX, "archiver requests")
+        self._digest_limit = ConcurrencyLimit(DIGESTS_MAX, "state hash computations")
         self.closed = False
         self._handlers: dict[int, Callable[..., None]] = {
             **dict.fromkeys(_REPLY_KINDS, self._on_reply),
@@ -236,7 +236,7 @@ class Gateway(AwaitableKeys):
         """
         status = await self._query_process(self._consensus, ipc.STATUS, self._timeout_ns // NS_PER_MS, Fields)
         if (time_ms := (status or {}).get("log_time_ms")) is None:
-            raise Unavailable("the consensus process of this node did not tell the log time")
+            raise Unavailable("could not get the cluster's time from the consensus process of this node; try again")
         return int(time_ms)
 
     async def digest(self) -> Digest:
@@ -262,7 +262,7 @@ class Gateway(AwaitableKeys):
         self._storage.submit(query)
         checkpoint_reply = await query.future
         if checkpoint_reply.index < newest:
-            raise Unavailable("the storage process of this node was replaced meanwhile; try again")
+            raise Unavailable("the storage process of this node restarted during the request; try again")
         return checkpoint_reply
 
     # The operations of `Administration`, which documents them.
@@ -334,7 +334,7 @@ class Gateway(AwaitableKeys):
         """Raise Unavailable. This is reached only if the node requires no tokens. Any client could then give itself any
         rights, and use them on another node that does require tokens.
         """
-        raise Unavailable("this node takes requests without tokens; `tokens = true` in [security] changes that")
+        raise Unavailable("authentication is disabled on this node; to use tokens, set `tokens = true` in [security]")
 
     # Requests to the other processes, and housekeeping.
 
@@ -416,9 +416,12 @@ class Gateway(AwaitableKeys):
             return partial(Unavailable, "this node is stopping")
         operations = self.operations
         if operations + count > limits.API_REQUESTS_MAX:
-            return partial(Busy, f"{limits.API_REQUESTS_MAX} operations are in progress already")
+            return partial(
+                Busy,
+                f"this node has reached its limit of {limits.API_REQUESTS_MAX} concurrent operations; try again later",
+            )
         if operations >= self._operations_max:
-            return partial(Busy, "this node has more to do than it gets done in time")
+            return partial(Busy, "this node is overloaded; try again later")
         return None
 
     def _adapt_limits(self) -> None:
@@ -466,7 +469,7 @@ class Gateway(AwaitableKeys):
             handler = self._handlers[kind]
         except (BadRequest, TypeError, ValueError, KeyError) as error:
             raise BrokenInvariant(
-                f"a sibling process sent {len(frame)} bytes that are no message: {error!r}"
+                f"another process of this node sent an invalid message of {len(frame)} bytes: {error!r}"
             ) from error
         if instance_id == self.instance_id:
             handler(*fields)
@@ -517,9 +520,9 @@ answers.
 def _admin_timed_out(is_change: bool, sent: bool) -> Fields:
     """Raise the error for a membership request that got no reply."""
     if not sent:
-        raise Unavailable("the consensus process of this node is not there; the request was not sent")
+        raise Unavailable("the consensus process of this node is not running; the request was not sent")
     if is_change:
-        raise Unknown("no answer came in time; the change may have happened, or may still happen")
+        raise Unknown("the request timed out; the change may have happened, or may still happen")
     raise Unavailable("no leader answered in time")
 
 

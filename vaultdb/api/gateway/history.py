@@ -31,7 +31,7 @@ class HistoryClient:
         self._storage = storage
         self._reads = reads
         self._timeout_ms = timeout_ms
-        self._limit = ConcurrencyLimit(QUERIES_MAX, "history queries are in progress on this node")
+        self._limit = ConcurrencyLimit(QUERIES_MAX, "history queries")
 
     async def read(self, spec: HistorySpec) -> HistoryResult:
         """Read an earlier value of a key, the list of its versions, or the differences or changes in a range between
@@ -60,7 +60,7 @@ class HistoryClient:
             found, index = await self._query(spec)
         if found.result.known_from is not None:
             raise _compacted(
-                f"what some keys were at revision {spec.revision} is no longer kept on this node",
+                f"the values of some keys at revision {spec.revision} are no longer kept on this node",
                 found.result.known_from,
             )
         return spec.revision, found, index
@@ -102,7 +102,7 @@ class HistoryClient:
             revisions = await self._revisions_at(spec, spec.until_ms)
             spec = spec._replace(until=spec.revision if spec.revision in revisions else revisions[0])
         if spec.revision > spec.until != ipc.NOW:
-            raise BadRequest(f"the state to begin with is that of revision {spec.revision}, after {spec.until}")
+            raise BadRequest(f"the start revision {spec.revision} is after the end revision {spec.until}")
         return spec
 
     async def _revisions_at(self, spec: HistorySpec, time_ms: int) -> range:
@@ -125,11 +125,16 @@ class HistoryClient:
                 " time; specify a revision instead, which you can find in the history of a key"
             )
         if found.oldest > found.revision:
-            raise Compacted("this node has no history yet: nothing has changed since the store began or was restored")
+            raise Compacted(
+                "this node has no history yet, because nothing has been written since the cluster was created or "
+                "restored"
+            )
         if result.first_timed is None:
-            raise Compacted("this node knows no times; they are recorded once `vaultdb cluster upgrade` was called")
+            raise Compacted(
+                "this node has not recorded the times of changes; run `vaultdb cluster upgrade` to start recording them"
+            )
         oldest, oldest_ms = result.first_timed
-        error = _compacted(f"what was at {format_time(time_ms)} is not kept on this node", oldest)
+        error = _compacted(f"the history for {format_time(time_ms)} is not kept on this node", oldest)
         raise error.naming(oldest_time=format_time(oldest_ms))
 
     async def _query(self, spec: HistorySpec) -> tuple[HistoryReply, ReadIndex]:
@@ -161,18 +166,18 @@ def _check(spec: HistorySpec, found: HistoryReply) -> None:
     discarded.
     """
     if found.is_busy:
-        raise Busy("too many history queries are in progress on this node already")
+        raise Busy("too many history queries are in progress on this node; try again later")
     if spec.what == ipc.REVISION_AT_TIME:
         return
     latest = max(spec.revision, spec.until)
     if latest > found.revision:
-        raise BadRequest(f"there is no revision {latest} yet; the store is at {found.revision}")
+        raise BadRequest(f"there is no revision {latest} yet; the latest revision is {found.revision}")
     if spec.what != ipc.CHANGE_LIST and 0 <= spec.revision < found.oldest - 1:
         raise _compacted(f"revision {spec.revision} is no longer kept on this node", found.oldest - 1)
 
 
 def _compacted(message: str, oldest_revision: int) -> Compacted:
-    error = Compacted(f"{message}; the oldest that is kept is {oldest_revision}")
+    error = Compacted(f"{message}; the oldest available revision is {oldest_revision}")
     return error.naming(oldest_revision=oldest_revision)
 
 
@@ -188,7 +193,7 @@ def _state_at(spec: HistorySpec, found: HistoryReply) -> Versioned | None:
             revision, time_ms, by = later[-1]
             reason = f"was purged at {format_time(time_ms) if time_ms else f'revision {revision}'}"
             reason += f" by {by}" if by else ""
-        raise _compacted(f"what the key was at revision {spec.revision}, if it existed, {reason}", state)
+        raise _compacted(f"the state of the key at revision {spec.revision} {reason}", state)
     return state
 
 
@@ -198,4 +203,4 @@ def _check_differences(spec: HistorySpec, found: HistoryReply) -> None:
     """
     if purged := [after for _, _, after in found.result.rows if isinstance(after, int)]:
         until = found.revision if spec.until < 0 else spec.until
-        raise _compacted(f"what some keys were at revision {until} is no longer kept on this node", max(purged))
+        raise _compacted(f"the values of some keys at revision {until} are no longer kept on this node", max(purged))

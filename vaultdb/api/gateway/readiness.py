@@ -86,7 +86,7 @@ class Readiness:
             return None
         reason, rebuild = self._reason, self.rebuild()
         if rebuild is not None:
-            state = f"is not rebuilt by itself: {rebuild}" if rebuild else "is being rebuilt"
+            state = (f"is not being rebuilt automatically: {rebuild}") if rebuild else "is being rebuilt"
             reason = f"this node has lost data and {state}"
         return NotReady(reason, (monotonic_ns() - self._since_ns) // NS_PER_MS, rebuild)
 

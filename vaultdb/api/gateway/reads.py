@@ -252,7 +252,7 @@ class ReadBatcher:
         """
         unready = self.readiness.not_ready()
         why = "" if unready is None else f": {unready.reason}"
-        return Unavailable(f"this node has no state yet{why}; ask another node")
+        return Unavailable(f"this node has no data yet{why}; try another node")
 
     def timeout_message(self, sent: bool, min_revision: int) -> str:
         """Return the error message for a storage query that timed out. It blames the disk if syncs are slow, because
@@ -369,7 +369,7 @@ class ReadBatcher:
                 self._index_resend_ns,
                 lambda index, age_ms=0: callback(ReadIndex(index, age_ms)),
                 fail,
-                lambda sent: _UNCONFIRMED if sent else "the consensus process of this node is not there",
+                lambda sent: _UNCONFIRMED if sent else "the consensus process of this node is not running",
             )
         )
 

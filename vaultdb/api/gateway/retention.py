@@ -52,7 +52,7 @@ async def _check_supported(node: RetentionNode) -> None:
 def _with_rule(value: bytes | None, rule: PrefixRule) -> bytes:
     rules = {one.prefix: one for one in retention.decode_rules(value)} | {rule.prefix: rule}
     if len(rules) > limits.RETENTION_RULES_MAX:
-        raise TooMany(f"there are {limits.RETENTION_RULES_MAX} rules already, which is the limit; remove one first")
+        raise TooMany(f"the limit of {limits.RETENTION_RULES_MAX} retention rules has been reached; remove one first")
     return retention.encode_rules(rules.values())
 
 
@@ -60,7 +60,7 @@ def _without_rule(value: bytes | None, prefix: bytes) -> bytes:
     rules = retention.decode_rules(value)
     rest = [rule for rule in rules if rule.prefix != prefix]
     if len(rest) == len(rules):
-        raise NotFound(f"there is no rule for the prefix {shown(prefix)}")
+        raise NotFound(f"there is no retention rule for the prefix {shown(prefix)}")
     return retention.encode_rules(rest)
 
 

@@ -39,7 +39,7 @@ class SpaceManager:
         self._storage = storage
         self._reads = reads
         self._timeout_ms = timeout_ms
-        self._limit = ConcurrencyLimit(QUERIES_MAX, "queries about space are in progress on this node")
+        self._limit = ConcurrencyLimit(QUERIES_MAX, "disk usage queries")
         self._task: asyncio.Task[None] | None = None
         self._compaction: admin_replies.Compaction = {"state": "idle", "progress": 0.0, "error": None}
 
@@ -99,7 +99,11 @@ class SpaceManager:
 
     async def _compact(self, index: int) -> None:
         try:
-            segment_index = await self._await_log(index, "segment_index", "the log did not start a new file in time")
+            segment_index = await self._await_log(
+                index,
+                "segment_index",
+                "the log could not be compacted, because it did not start a new segment in time; try again",
+            )
             job = secrets.randbits(63)
             while (state := await self._query(self._storage, ipc.COMPACT, job, segment_index))["running"]:
                 self._compaction["progress"] = round(state["progress"], 3)
@@ -109,7 +113,7 @@ class SpaceManager:
             await self._await_log(
                 index,
                 "base_index",
-                "the database is compacted, but the log is kept because a member or the archive still lacks it",
+                "the database was compacted, but the log was kept because a member or the archive still needs it",
             )
         except VaultError as error:
             self._compaction |= {"state": "failed", "error": str(error)}

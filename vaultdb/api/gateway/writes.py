@@ -85,10 +85,10 @@ class ProposeMessage:
 
     def expire(self, sent: bool) -> None:
         if sent:
-            error = partial(Unknown, "no answer came in time; the write may have happened, or may still happen")
+            error = partial(Unknown, "the request timed out; the write may have happened, or may still happen")
             self.complete(self.requests, error)
         else:
-            message = "the consensus process of this node is not there; the write was not sent"
+            message = "the consensus process of this node is not running; the write was not sent"
             self.complete(self.requests, partial(Unavailable, message))
 
 
@@ -156,7 +156,11 @@ class WriteBatcher:
             requests.append(request)
             size_bytes += len(request)
         if self.size_bytes + size_bytes > self.bytes_max:
-            return partial(Busy, f"{self.size_bytes} bytes of writes wait already; the limit is now {self.bytes_max}")
+            return partial(
+                Busy,
+                f"the write queue is full: {self.size_bytes} bytes are waiting, and the current limit is "
+                f"{self.bytes_max}; try again later",
+            )
         self._last_request += count
         write = _PendingWrite(first, requests, size_bytes, callback, [None] * count, count, CURRENT_TIMER.get(), by)
         for number in range(first, first + count):
@@ -269,8 +273,8 @@ def _outcome_of(
         return decode_failure(body, revision, replayed)
     # The api proposes only well-formed commands, so this one needs a newer version than the cluster uses.
     return ChangeRefused(
-        "the cluster does not use the format that this command needs yet, so nothing was changed;"
-        " run `vaultdb cluster upgrade` once all nodes have this release"
+        "this command needs a newer format, so nothing was changed; run `vaultdb cluster upgrade` once all nodes have"
+        " this release"
     )
 
 

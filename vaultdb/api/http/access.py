@@ -123,7 +123,7 @@ class Backend:
 
     def limit(self) -> AbstractContextManager[None]:
         """Return a context manager that raises Busy if too many requests for the current path are in progress."""
-        limit = ConcurrencyLimit(INFO_REQUESTS_MAX, f"requests for {request.path} are in progress")
+        limit = ConcurrencyLimit(INFO_REQUESTS_MAX, f"requests for {request.path}")
         return self._limits.setdefault(request.path, limit)
 
 

@@ -51,7 +51,7 @@ def batch_item(operation: Op, if_revision: int | None) -> BatchItem:
     if kind == commands.LAST:
         raise BadRequest("the last number of a tape can be read in a transaction, but not in a batch")
     if kind == commands.APPEND and if_revision is not None:
-        raise BadRequest("if_revision does not belong to append, whose key is always new; use a transaction")
+        raise BadRequest("if_revision cannot be used with append, which always creates a new key; use a transaction")
     if kind == commands.GET:
         return kind, key, if_revision, None
     if if_revision is None:
@@ -126,7 +126,10 @@ async def _read(node: KeyAccess, keys: Sequence[bytes]) -> tuple[list[BatchOutco
     deadline_ns = deadline_after_ms(GETS_TIMEOUT_MS)
     while len(found) < len(keys):
         if ms_until(deadline_ns) <= 0:
-            late = Unavailable(f"the gets before this one took {GETS_TIMEOUT_MS} ms; it was not read")
+            late = Unavailable(
+                f"the key was not read, because the earlier gets of the batch used up the timeout of {GETS_TIMEOUT_MS}"
+                " ms"
+            )
             return [*found, *[late] * (len(keys) - len(found))], level.min_revision
         try:
             values = await read(node, keys[len(found) :], level)
@@ -141,7 +144,9 @@ async def _read(node: KeyAccess, keys: Sequence[bytes]) -> tuple[list[BatchOutco
             for one in values.found
         ]
         if sum(sizes) > free_bytes:
-            too_large = TooLarge(f"the values are over the limit of {limits.BATCH_ANSWER_BYTES_MAX} bytes of an answer")
+            too_large = TooLarge(
+                f"the values exceed the response limit of {limits.BATCH_ANSWER_BYTES_MAX} bytes; request fewer keys"
+            )
             fitting = sum(size <= free_bytes for size in accumulate(sizes))
             found += values.found[:fitting]
             return [*found, *[too_large] * (len(keys) - len(found))], level.min_revision

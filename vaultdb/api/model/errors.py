@@ -9,7 +9,7 @@ from vaultdb.errors import BadRequest, PreconditionFailed, Rejected, TooLarge, V
 
 def too_many_operations(operations_max: int) -> TooLarge:
     """Return the error for a request with too many operations."""
-    return TooLarge(f"the request has more than {operations_max} operations; that is the limit")
+    return TooLarge(f"the request exceeds the limit of {operations_max} operations; split it into smaller requests")
 
 
 def with_position(error: BadRequest | TooLarge, position: str) -> BadRequest | TooLarge:

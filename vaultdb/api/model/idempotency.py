@@ -110,7 +110,7 @@ def from_session(session: bytes, sequence: int, lowest: int) -> IdempotencyKey:
 def from_key(key: bytes) -> IdempotencyKey:
     """Identify a write by a key that the client chose. Raises BadRequest."""
     if not is_valid_key(key):
-        what = f"one of 1 to {limits.IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters, no comma among them"
+        what = f"1 to {limits.IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters, without a comma"
         raise BadRequest(f"Idempotency-Key is {shown(key.decode('latin-1'))}; it must be {what}")
     return IdempotencyKey(key=key)
 

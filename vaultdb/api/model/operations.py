@@ -42,11 +42,11 @@ def _verb(*names: str) -> str:
     verbs = [verb for verb in _FIELDS_BY_VERB if verb in names]
     if len(verbs) != 1:
         given = f"{' and '.join(verbs)} are given" if verbs else "none is given"
-        raise BadRequest(f"an operation has exactly one of put, delete, get, increment, append and last; {given}")
+        raise BadRequest(f"an operation must have exactly one of put, delete, get, increment, append and last; {given}")
     verb = verbs[0]
     for name in names:
         if name not in _FIELDS_BY_VERB[verb]:
-            raise BadRequest(f'the field "{name}" does not belong to {verb}')
+            raise BadRequest(f'the field "{name}" cannot be used with {verb}')
     return verb
 
 
@@ -58,7 +58,7 @@ def parse_operation(fields: dict[str, Any]) -> Op:
         raise BadRequest(f"ttl_ms is {fields['ttl_ms']}; it must be at least 1")
     if verb == "put":
         if "ttl_ms" in fields and "lease" in fields:
-            raise BadRequest("ttl_ms and lease exclude each other; a key has one of them at most")
+            raise BadRequest("ttl_ms and lease cannot be combined; specify only one of them")
         lease = parse_lease(fields["lease"]) if "lease" in fields else 0
         return commands.op_put(key, value_of(fields), ttl_ms=fields.get("ttl_ms", 0), lease=lease)
     if verb == "increment":
@@ -109,7 +109,9 @@ def parse_lease(text: str) -> int:
     """Parse a lease id from hexadecimal digits. Raises BadRequest."""
     lease = int(text, 16) if re.fullmatch("[0-9A-Fa-f]{1,16}", text) else 0
     if not 1 <= lease < 2**63:
-        raise BadRequest(f"the lease {shown(text)} is not 1 to 16 hexadecimal digits as POST /lease gives")
+        raise BadRequest(
+            f"the lease {shown(text)} is not valid; expected 1 to 16 hexadecimal digits, as returned by POST /lease"
+        )
     return lease
 
 

@@ -32,7 +32,7 @@ def range_from_bounds(bounds: Mapping[str, bytes]) -> Range | None:
         return None
     if "prefix" in bounds:
         if len(bounds) > 1:
-            raise BadRequest("prefix stands alone: it excludes start and end")
+            raise BadRequest("prefix cannot be combined with start or end")
         return Range.of_prefix(bounds["prefix"])
     start, end = bounds.get("start", b""), bounds.get("end", b"")
     if "end" in bounds and start >= end:

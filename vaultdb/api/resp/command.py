@@ -105,7 +105,7 @@ class RedisCommand:
         return None
 
     def _not_in_multi(self) -> CommandError:
-        return CommandError(f"ERR {self.name.upper()} is not possible within MULTI")
+        return CommandError(f"ERR {self.name.upper()} is not allowed inside MULTI")
 
 
 @dataclass(slots=True)

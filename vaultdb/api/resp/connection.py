@@ -218,7 +218,9 @@ class RedisConnection(asyncio.Protocol):
         elif self._connections.is_stopping:
             self.transport.close()
         else:
-            problem = "no token was shown" if self.dispatcher.is_awaiting_login else "a command did not arrive"
+            problem = (
+                ("the client did not authenticate") if self.dispatcher.is_awaiting_login else "a command did not arrive"
+            )
             self._protocol_error(f"{problem} within {self._connections.timeout_ms} ms")
             self._update_state()
 
@@ -279,7 +281,7 @@ class RedisConnection(asyncio.Protocol):
         if self._connections.is_stopping:
             self.begin_shutdown()
         elif is_unauthenticated and unfinished_bytes > limits.REDIS_UNAUTHENTICATED_BYTES_MAX:
-            limit = f"before AUTH, a command has at most {limits.REDIS_UNAUTHENTICATED_BYTES_MAX} bytes"
+            limit = f"before AUTH, a command is limited to {limits.REDIS_UNAUTHENTICATED_BYTES_MAX} bytes"
             self._protocol_error(f"unauthenticated bulk length: {limit}")
             self._update_state()
         elif not is_unauthenticated and not unfinished_bytes:

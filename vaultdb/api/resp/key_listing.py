@@ -23,5 +23,7 @@ async def matching_keys(node: Node, text: bytes, level: ConsistencyLevel) -> lis
         found += matching
         size_bytes += sum(map(len, matching)) + 8 * len(matching)
         if size_bytes > limits.REDIS_ANSWER_BYTES_MAX:
-            raise CommandError(f"ERR the answer would have over {limits.REDIS_ANSWER_BYTES_MAX} bytes; use SCAN")
+            raise CommandError(
+                f"ERR the reply would exceed the limit of {limits.REDIS_ANSWER_BYTES_MAX} bytes; use SCAN"
+            )
     return found

@@ -97,12 +97,12 @@ class RespParser:
             if taken < large - begin:
                 return begin + taken
             if not self._hiredis.has_data():  # so this is a real header, not part of a value
-                limit = f"a command has at most {limits.REDIS_ARGUMENTS_MAX} arguments"
+                limit = f"a command can have at most {limits.REDIS_ARGUMENTS_MAX} arguments"
                 raise RespProtocolError(f"invalid multibulk length: {limit}")
             begin, large = large, normalized.find(_LARGE_HEADER, large + 1, end)
         begin += self._parse(data[begin:end], requests)
         if self._unfinished_bytes > limits.REDIS_REQUEST_BYTES_MAX:
-            raise RespProtocolError(f"a command has over {limits.REDIS_REQUEST_BYTES_MAX} bytes; that is the limit")
+            raise RespProtocolError(f"the command exceeds the limit of {limits.REDIS_REQUEST_BYTES_MAX} bytes")
         return begin
 
     def _parse(self, data: bytes, requests: MutableSequence[RespRequest]) -> int:
@@ -164,7 +164,9 @@ def _take_inline(data: bytes, begin: int, requests: MutableSequence[RespRequest]
     """
     end = data.find(b"\n", begin)
     if (end if end >= 0 else len(data)) - begin > limits.REDIS_INLINE_BYTES_MAX:
-        raise RespProtocolError(f"too big inline request: a line has at most {limits.REDIS_INLINE_BYTES_MAX} bytes")
+        raise RespProtocolError(
+            f"too big inline request: a line can have at most {limits.REDIS_INLINE_BYTES_MAX} bytes"
+        )
     if end < 0:
         return 0
     if words := list(split_inline(data[begin:end])):

@@ -47,7 +47,7 @@ OK = EncodedReply(b"+OK\r\n")
 QUEUED = EncodedReply(b"+QUEUED\r\n")
 NULL_ARRAY = EncodedReply(b"*-1\r\n")
 """The null array of RESP2. `encode` replaces it with the single null type of RESP3."""
-_WRONG_PORT_MESSAGE = b"this port speaks Redis' protocol; HTTP has a port of its own, 11000 by default\n"
+_WRONG_PORT_MESSAGE = b"this is the Redis port; connect to the HTTP port, which is 11000 by default\n"
 WRONG_PORT_RESPONSE = EncodedReply(
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%b"
     % (len(_WRONG_PORT_MESSAGE), _WRONG_PORT_MESSAGE)
@@ -69,7 +69,7 @@ _ERROR_CODES: tuple[tuple[type[VaultError], str], ...] = (
     (Unavailable, "CLUSTERDOWN"),
 )
 _STATUSES = {code.encode(): kind.http_status for kind, code in _ERROR_CODES}
-_INTERNAL_ERROR = "UNKNOWN internal error; the log of this node has more about it"
+_INTERNAL_ERROR = "UNKNOWN internal error; see the node's log for details"
 _LINE_ENDS = str.maketrans("\r\n", "  ")
 
 
@@ -198,5 +198,5 @@ def encode(reply: Reply, protocol: int) -> bytes:
         parts = [encode(part, protocol) for pair in reply.items() for part in pair]
         head = b"*%d\r\n" % len(parts) if protocol == 2 else b"%%%d\r\n" % len(reply)
         return head + b"".join(parts)
-    assert kind is list, f"{kind} is no reply"
+    assert kind is list, f"cannot encode {kind} as a Redis reply"
     return b"*%d\r\n%b" % (len(reply), b"".join([encode(part, protocol) for part in reply]))

@@ -48,7 +48,7 @@ class RedisServer:
         self._connections = connections
         self._addresses = addresses
         self._port = connections.identity.port
-        self._listeners = Listeners(connections, certificates, lambda: error("ERR this port speaks TLS"))
+        self._listeners = Listeners(connections, certificates, lambda: error("ERR this port requires TLS"))
         self._log = logger("api.redis")
         self._listen_error: str | None = None
         """The reason why the port could not be opened, or None."""
@@ -69,7 +69,7 @@ class RedisServer:
             except OSError as error:
                 for listener in listeners:
                     listener.close()
-                raise Fatal(f"port {self._port} cannot be listened on: {error.strerror}") from error
+                raise Fatal(f"cannot listen on port {self._port}: {error.strerror}") from error
         except Fatal as failure:
             self._retry_ns = monotonic_ns() + _RETRY_S * NS_PER_S
             if self._listen_error != str(failure):

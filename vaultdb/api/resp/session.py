@@ -162,7 +162,7 @@ class RedisSession:
         self.queue_bytes += size_bytes
         if len(self.queue) == limits.COMMAND_OPERATIONS_MAX or self.queue_bytes > limits.REDIS_REQUEST_BYTES_MAX:
             limit = f"{limits.COMMAND_OPERATIONS_MAX} commands and {limits.REDIS_REQUEST_BYTES_MAX} bytes"
-            raise CommandError(f"ERR the transaction is too large; it can have {limit}")
+            raise CommandError(f"ERR the transaction is too large; the limit is {limit}")
         self.queue.append(call)
 
     def end_transaction(self) -> None:

@@ -43,7 +43,7 @@ def bind(
 def bind_error(address: str, error: OSError) -> Fatal:
     """Return the fatal error for an address that cannot be bound."""
     kind = IoFailed if error.errno == errno.EADDRNOTAVAIL else AddressTaken
-    return kind(f"{address} cannot be bound: {error.strerror}")
+    return kind(f"cannot listen on {address}: {error.strerror}")
 
 
 def accept_pending(listener: socket.socket) -> list[socket.socket]:

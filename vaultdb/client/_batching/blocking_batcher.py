@@ -57,7 +57,7 @@ class _RunningBatch:
         """Execute the batch, and give each call its result or error. After an interrupt, another thread can call this
         again to resume.
         """
-        interruption = Unknown("the thread that asked was interrupted") if self._is_started else None
+        interruption = Unknown("the calling thread was interrupted") if self._is_started else None
         self._is_started = True
         try:
             results = resume(self.steps, transport, interruption)

@@ -78,12 +78,14 @@ class ClientCalls(Generic[V]):
         except VaultError:
             raise
         except Exception as error:
-            raise BadRequest(f"the codec {codec.name} does not take this value: {error}") from error
+            raise BadRequest(f"the codec {codec.name} cannot encode this value: {error}") from error
         if codec not in BUILT_IN:
             try:
                 codec.decode(encoded)
             except Exception as error:
-                raise BadRequest(f"the codec {codec.name} could not read this value back: {error}") from error
+                raise BadRequest(
+                    f"the codec {codec.name} would not be able to decode this value after storing it: {error}"
+                ) from error
         return encoded
 
     def _encode_all(self, values: Collection[V]) -> list[bytes]:
@@ -162,7 +164,9 @@ class ClientCalls(Generic[V]):
 
     def delete_range(self, span: KeyRange, everything: bool) -> Steps[int]:
         if span == ALL_KEYS and not everything:
-            raise BadRequest("without a prefix, a start or an end this deletes every key: say everything=True")
+            raise BadRequest(
+                "without a prefix, a start or an end, this would delete every key; pass everything=True to confirm"
+            )
         request = DeleteRange(span)
         return (yield from self.executor.write_order().run(request, self.timeout_s, partial(self._delete_all, request)))
 
@@ -226,8 +230,12 @@ class ClientCalls(Generic[V]):
 
     def _comparison(self, given: Any) -> Comparison:
         if not isinstance(given, Comparison):
-            hint = ": give txn each comparison by itself, not in a list" if isinstance(given, list | tuple) else ""
-            raise BadRequest(f"a transaction compares things like Key('a').revision == 7, not {given!r}{hint}")
+            hint = (
+                ("; pass each comparison to txn as a separate argument, not in a list")
+                if isinstance(given, list | tuple)
+                else ""
+            )
+            raise BadRequest(f"expected a comparison such as Key('a').revision == 7, not {given!r}{hint}")
         calls = self._for_key(given.key)
         return compare_of(given, calls.codec, calls.encode)
 
@@ -246,7 +254,7 @@ class ClientCalls(Generic[V]):
         if isinstance(given, Increment):
             return self._for_key(given.key).increment(*given)
         if not isinstance(given, Operation):
-            raise BadRequest(f"a transaction does things like Key('a').put(value), not {given!r}")
+            raise BadRequest(f"expected an operation such as Key('a').put(value), not {given!r}")
         return given
 
     # Ranges.
@@ -261,7 +269,7 @@ class ClientCalls(Generic[V]):
         at: Mapping[str, str | int] = _NOW,
     ) -> Paginator:
         if limit is not None:
-            limit = integer_of("limit is a number of entries above 0", limit, least=1)
+            limit = integer_of("limit must be a positive integer", limit, least=1)
         page = ScanPage(span, self._level(read), limit, reverse, keys_only, at=at)
         return Paginator(self.executor, page, self.timeout_s)
 
@@ -277,7 +285,7 @@ class ClientCalls(Generic[V]):
         """Create a watcher for `key` or, if that is None, for the range."""
         span = span if key is None else KeyRange.of_key(key_of(key))
         if from_revision is not None:
-            from_revision = integer_of("from_revision is the revision to begin with", from_revision)
+            from_revision = integer_of("from_revision must be a revision number", from_revision)
         return ResumingWatcher(self.executor, WatchRequest(span, from_revision, conflate), self.timeout_s)
 
     def event(self, result: RawEvent) -> Event[V]:
@@ -305,7 +313,7 @@ def _entry(decode: Callable[[str, bytes], V], key: str, found: Any) -> Entry[V]:
 
 def revision_of(if_revision: int | None) -> int | None:
     """Validate and return an `if_revision` argument. Raises BadRequest."""
-    message = "if_revision is the revision of the key's value, or 0 for no such key"
+    message = "if_revision must be the key's revision (or 0 if the key must not exist)"
     if if_revision is True:
         raise BadRequest(f"{message}, not True")
     return None if if_revision is None else integer_of(message, if_revision, least=0)
@@ -322,7 +330,9 @@ def range_of(prefix: str | None, start: str, end: str) -> KeyRange:
     if prefix and (start or end):
         for bound in (start, end):
             if bound and not bound.startswith(prefix):
-                raise BadRequest(f"{bound!r} does not begin with the prefix {prefix!r}; start and end are whole keys")
+                raise BadRequest(
+                    f"{bound!r} does not begin with the prefix {prefix!r}; start and end must include the prefix"
+                )
         start, end = start or prefix, end or _end_of_prefix(prefix)
     if start or end:
         if end and start >= end:

@@ -251,7 +251,7 @@ class RequestExecutor:
 
     def _fence(self, sessions: SessionPool, session: str, lowest: int, budget: RetryBudget) -> Steps[None]:
         """Make the nodes refuse all delayed writes of the session with numbers below `lowest`. Raises Rejected."""
-        message = "it was not sent, because an earlier write with an unknown outcome could still overwrite it"
+        message = "the write was not sent, because an earlier write with an unknown outcome could still overwrite it"
         while (write_id := sessions.claim_fence(session, lowest)) is None:
             if (pause_s := budget.backoff_s()) is None:
                 raise Unavailable(message)
@@ -296,7 +296,7 @@ class RequestExecutor:
             if budget.is_wanted is not None and not budget.is_wanted():
                 if unknown is not None and write_id is not None:
                     raise undecided(unknown, node_error)
-                raise node_error or Unavailable("no node has accepted the write in time")
+                raise node_error or Unavailable("no node accepted the write before the timeout")
             order = router.order(request, started_ns)
             node = budget.node = self.nodes.choose(started_ns, budget.node, spill_at=calls_before, order=order)
             node.in_flight.add(budget)
@@ -329,7 +329,9 @@ class RequestExecutor:
                         raise node_error from None
                     if unknown is None and type(error) is not Unavailable:
                         raise
-                    raise Unavailable(f"no node has answered in time: {node_error or unknown or error}") from None
+                    raise Unavailable(
+                        f"no node responded before the timeout: {node_error or unknown or error}"
+                    ) from None
                 budget.log_retry(node_error or error)
             else:
                 node.backoff_ms = 0

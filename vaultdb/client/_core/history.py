@@ -42,7 +42,7 @@ class HistoryCalls(Generic[V]):
     def history(self, key: str, limit: int | None, moment: Moment | None = None) -> Steps[History[V]]:
         """Return the changes of a key up to `moment`, newest first."""
         if limit is not None:
-            limit = integer_of("limit is a number of changes above 0", limit, least=1)
+            limit = integer_of("limit must be a positive integer", limit, least=1)
         query: dict[str, str | int] = {"key": key_of(key)}
         if moment is not None:
             query |= moment_parameter(moment, "revision", "at")
@@ -116,7 +116,7 @@ class HistoryCalls(Generic[V]):
 
     def changes(self, span: KeyRange, first: Moment | None, last: Moment | None, limit: int | None) -> ChangePages:
         if limit is not None:
-            limit = integer_of("limit is a number of changes above 0", limit, least=1)
+            limit = integer_of("limit must be a positive integer", limit, least=1)
         query = _range_parameters(span)
         for name, moment in (("from", first), ("to", last)):
             if moment is not None:
@@ -193,7 +193,7 @@ def moment_parameter(moment: Moment, revision: str, time: str) -> dict[str, str 
     moment = resolved(moment)
     if isinstance(moment, datetime):
         return {time: moment.isoformat()}
-    return {revision: integer_of("a revision is a number from 0 on, and a time a datetime", moment, least=0)}
+    return {revision: integer_of("expected a revision (an integer of at least 0) or a time", moment, least=0)}
 
 
 def _time_in(row: dict[str, Any]) -> datetime | None:

@@ -186,7 +186,7 @@ def addresses_of(nodes: str | Sequence[str]) -> list[tuple[str, int]]:
     if not found and not faults:
         faults.append("at least one host is needed, such as 127.0.0.1:11000")
     if faults:
-        raise ConfigInvalid("the nodes of a client", faults)
+        raise ConfigInvalid("the client's node addresses", faults)
     return list(dict.fromkeys(found))
 
 
@@ -196,7 +196,7 @@ def scheme_of(nodes: str | Sequence[str]) -> str:
     """
     found = {text.lower().partition("://")[0] for text in _texts_of(nodes) if "://" in text}
     if len(found) > 1:
-        raise ConfigInvalid("the nodes of a client", [f"some are called {' and some '.join(sorted(found))}"])
+        raise ConfigInvalid("the client's node addresses", [f"they mix {' and '.join(sorted(found))}; use one scheme"])
     return next(iter(found), "")
 
 
@@ -209,12 +209,14 @@ def _address_of(text: str) -> tuple[str, int]:
     """Parse one address into host and port. Raises ValueError."""
     location = text.rpartition("://")[2]
     if location.count(":") > 1 and "[" not in location:
-        raise ValueError("an IPv6 address stands in brackets, [::1]:11000")
+        raise ValueError("an IPv6 address must be in brackets, as in [::1]:11000")
     parts = urlsplit(text if "//" in text else f"//{text}")
     if parts.scheme not in ("", "http", "https"):
-        raise ValueError(f"{parts.scheme} is not spoken; write host:port")
+        raise ValueError(
+            f"the scheme {parts.scheme} is not supported; use host:port, http://host:port or https://host:port"
+        )
     if parts.path not in ("", "/") or parts.query or parts.username:
-        raise ValueError("is not of the form host:port")
+        raise ValueError("must have the form host:port")
     name = parts.hostname or ""
     host = hosts.canonical(name.removesuffix("."))
     return host + "." * name.endswith("."), DEFAULT_PORT if parts.port is None else parts.port

@@ -46,7 +46,9 @@ def written_keys(request: Any) -> list[str | None]:
 
 
 def waited_too_long() -> Unavailable:
-    return Unavailable("it was not sent, because an earlier write of this client to the same key has not ended in time")
+    return Unavailable(
+        "the write was not sent, because this client's earlier write to the same key did not finish in time"
+    )
 
 
 class Ticket:

@@ -385,7 +385,7 @@ def read_range(
         except CursorExpired as error:
             restarts += 1
             if restarts == _RESTARTS_MAX:
-                advice = "if there is a proxy in between, let it send all requests of a client to the same node"
+                advice = "if you use a proxy, configure it to send all requests of a client to the same node"
                 raise CursorExpired(f"{error}; {advice}") from error
             yield SleepStep(BACKOFF_S_MIN)
             continue

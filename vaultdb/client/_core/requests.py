@@ -212,7 +212,10 @@ class Comparison(NamedTuple):
     """
 
     def __bool__(self) -> bool:
-        raise BadRequest("a comparison is made by the server: give txn each one by itself, not joined by `and` or `or`")
+        raise BadRequest(
+            "a comparison is evaluated by the server, so it cannot be used with `and`, `or` or `if`; pass each one to"
+            " txn as a separate argument"
+        )
 
 
 SingleWrite = Put | Delete | Increment | Append
@@ -392,9 +395,9 @@ class RawEvent(NamedTuple):
 def key_of(key: object) -> str:
     """Validate and return a key. Raises BadRequest or TooLarge."""
     if not isinstance(key, str):
-        raise BadRequest(f"a key is a str, not {type(key).__name__}: {str(key)[:60]}")
+        raise BadRequest(f"a key must be a str, not {type(key).__name__}: {str(key)[:60]}")
     if not key:
-        raise BadRequest("a key has one character at least")
+        raise BadRequest("a key must not be empty")
     if len(key) > limits.KEY_BYTES_MAX // 4 and len(key.encode(errors="replace")) > limits.KEY_BYTES_MAX:
         raise TooLarge(f"the key {shown(key)} is longer than {limits.KEY_BYTES_MAX} bytes")
     if not key.isascii():
@@ -410,9 +413,9 @@ def key_of(key: object) -> str:
 def prefix_of(prefix: object) -> str:
     """Validate and return the key prefix of a tape (a sequence of numbered keys). Raises BadRequest or TooLarge."""
     if not isinstance(prefix, str) or not prefix:
-        raise BadRequest(f"the prefix of a tape is a str that is not empty, not {prefix!r:.60}")
+        raise BadRequest(f"a tape's prefix must be a non-empty str, not {prefix!r:.60}")
     if len(prefix.encode(errors="replace")) > limits.TAPE_PREFIX_BYTES_MAX:
-        limit = f"{limits.TAPE_PREFIX_BYTES_MAX} bytes, which leaves no room for the number"
+        limit = f"{limits.TAPE_PREFIX_BYTES_MAX} bytes, which leaves no room for the entry number"
         raise TooLarge(f"the prefix {shown(prefix)} is longer than {limit}")
     return key_of(prefix)
 
@@ -420,7 +423,9 @@ def prefix_of(prefix: object) -> str:
 def keys_of(keys: Iterable[object]) -> list[str]:
     """Validate many keys, and return them as a list. Raises BadRequest or TooLarge."""
     if isinstance(keys, str | bytes):
-        raise BadRequest(f"many keys are a list or another collection, not one {type(keys).__name__}: {keys[:60]!r}")
+        raise BadRequest(
+            f"expected a list or another collection of keys, not a single {type(keys).__name__}: {keys[:60]!r}"
+        )
     found = list(keys)
     try:  # fast path: check all keys at once
         if "".join(found).isascii() and min(map(len, found)) and max(map(len, found)) <= limits.KEY_BYTES_MAX:  # type: ignore[arg-type]
@@ -433,7 +438,7 @@ def keys_of(keys: Iterable[object]) -> list[str]:
 def value_of(value: object) -> bytes:
     """Check the bytes that a codec returned. Raises BadRequest or TooLarge."""
     if not isinstance(value, bytes | bytearray | memoryview):
-        raise BadRequest(f"`encode` of a codec returns bytes, not {type(value).__name__}")
+        raise BadRequest(f"a codec's `encode` must return bytes, not {type(value).__name__}")
     if len(value) > limits.VALUE_BYTES_MAX:
         raise TooLarge(f"the value has {len(value)} bytes; the limit is {limits.VALUE_BYTES_MAX}")
     return bytes(value)
@@ -450,7 +455,7 @@ def increment_of(key: object, by: Any, min: Any, max: Any) -> Increment:
             key_of(key), convert(by), None if min is None else convert(min), None if max is None else convert(max)
         )
     except TypeError as error:
-        raise BadRequest(f"by, min and max are whole numbers or Decimals, not {by!r}, {min!r} and {max!r}") from error
+        raise BadRequest(f"by, min and max must be integers or Decimals, not {by!r}, {min!r} and {max!r}") from error
 
 
 def _decimal_of(given: Decimal | SupportsIndex) -> Decimal:
@@ -473,18 +478,18 @@ def integer_of(what: str, given: SupportsIndex, least: int | None = None) -> int
     return number
 
 
-def seconds_of(what: str, seconds: object, *, least: str = "above 0") -> float:
-    """Validate and return a number of seconds, which may have a NumPy type. Zero is rejected if `least` is "above 0",
-    and accepted if it is "from 0 on". Raises BadRequest.
+def seconds_of(what: str, seconds: object, *, least: str = "positive") -> float:
+    """Validate and return a number of seconds, which may have a NumPy type. Zero is rejected if `least` is "positive",
+    and accepted if it is "non-negative". Raises BadRequest.
     """
     number = seconds if isinstance(seconds, int | float) else float(seconds) if isinstance(seconds, Real) else -1
-    if 0 <= number < float("inf") and (number or least != "above 0"):
+    if 0 <= number < float("inf") and (number or least != "positive"):
         return number
-    raise BadRequest(f"{what} is a number of seconds {least}, not {seconds!r}")
+    raise BadRequest(f"{what} must be a {least} number of seconds, not {seconds!r}")
 
 
 def read_of(read: Read) -> Read:
     """Validate and return a read level. Raises BadRequest."""
     if isinstance(read, Bounded) or read in LEVELS:
         return read
-    raise BadRequest(f"there is no read level {read!r}: it is one of {', '.join(LEVELS)}, or Bounded(max_staleness_ms)")
+    raise BadRequest(f"unknown read level {read!r}; use one of {', '.join(LEVELS)}, or Bounded(max_staleness_ms)")

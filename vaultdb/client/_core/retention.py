@@ -27,7 +27,7 @@ def set_rule(calls: ClientCalls[Any], prefix: str, age_s: float | None, count: i
     if age_s is not None:
         query["age_ms"] = round(1000 * seconds_of("age_s", age_s))
     if count is not None:
-        query["count"] = integer_of("count is a number of changes above 0", count, least=1)
+        query["count"] = integer_of("count must be a positive integer", count, least=1)
     return calls.read(HistoryRequest(_ROUTE, query, method="PUT"))
 
 
@@ -53,5 +53,5 @@ def purge(calls: ClientCalls[Any], key: str) -> Steps[NodeReply]:
 
 def _prefix_of(prefix: object) -> str:
     if not isinstance(prefix, str):
-        raise BadRequest(f"a prefix is a str, not {type(prefix).__name__}: {str(prefix)[:60]}")
+        raise BadRequest(f"a prefix must be a str, not {type(prefix).__name__}: {str(prefix)[:60]}")
     return key_of(prefix) if prefix else prefix

@@ -38,7 +38,7 @@ def revert(calls: ClientCalls[Any], target: str | RevertPreview[Any], moment: Mo
     The stored bytes are written back, so the codec plays no part.
     """
     if isinstance(target, RevertPreview) == (moment is not None):
-        raise BadRequest("revert takes either a prefix and a revision or time in `to`, or only a preview")
+        raise BadRequest("call revert either with a prefix and `to` (a revision or time), or with only a preview")
     if not isinstance(target, RevertPreview):
         assert moment is not None
         target = yield from _stored_preview(calls, target, moment)
@@ -46,19 +46,21 @@ def revert(calls: ClientCalls[Any], target: str | RevertPreview[Any], moment: Mo
         return None
     if len(target.steps()) > 1:
         raise TooLarge(
-            f"{len(target._stored)} keys differ, which is too much for one atomic write. Choose a longer prefix, or"
-            " revert each of the preview's `steps()`"
+            f"{len(target._stored)} keys differ, which exceeds the limits of one atomic write; choose a longer prefix,"
+            " or revert each of the preview's `steps()`"
         )
     compare = [Key(one.key).revision == one.after.revision for one in target._stored]
     outcome = yield from _with_bytes(calls).txn(compare, map(_undo_operation, target._stored), (), once=True)
     if not outcome:
-        raise PreconditionFailed("a key has changed in the meantime; nothing has happened", 0)
+        raise PreconditionFailed(
+            "a key changed while the revert was being prepared, so nothing was reverted; try again", 0
+        )
     return outcome.revision
 
 
 def _stored_preview(calls: ClientCalls[Any], prefix: str, moment: Moment) -> Steps[RevertPreview[bytes]]:
     if prefix == "":
-        raise BadRequest("an empty prefix matches every key; name a prefix")
+        raise BadRequest("an empty prefix would revert every key; specify a prefix")
     history = HistoryCalls(_with_bytes(calls))
     found = yield from history.diff(KeyRange(key_of(prefix)), moment, None)
     return checked_preview(found, history.bound_before)
@@ -69,9 +71,11 @@ def checked_preview(found: Sequence[Difference[bytes]], had_ttl: Sequence[str]) 
     for one in found:
         key_of(one.key)  # A key that is not UTF-8 cannot be written.
         if one.before is None:
-            raise Compacted(f"what {one.key!r} was then, if it existed, is no longer kept")
+            raise Compacted(f"cannot revert {one.key!r}, because its history for that revision is no longer kept")
         if one.bound:
-            raise Conflict(f"{one.key!r} has a ttl or a lease, which a revert would end. Choose a longer prefix")
+            raise Conflict(
+                f"cannot revert {one.key!r}, because that would remove its TTL or lease; choose a longer prefix"
+            )
     return RevertPreview(found, had_ttl, found)
 
 

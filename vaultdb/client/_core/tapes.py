@@ -179,7 +179,8 @@ class TapeReader:
         last, revision = yield from calls.last_number(self._prefix)
         if last < self._received:
             raise Conflict(
-                f"the position {self._received} is beyond the last number of {self._prefix!r}, which is {last}"
+                f"the position {self._received} is beyond the end of the tape {self._prefix!r}, whose last entry is "
+                f"{last}"
             )
         if last > self._received:
             self._pages = _EntryScan(calls, self._prefix, self._received, last, cluster=self.cluster)

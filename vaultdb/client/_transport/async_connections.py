@@ -104,7 +104,7 @@ class AsyncConnection(asyncio.Protocol):
                     await self.wait_for_data()
         except (TimeoutError, Unknown) as error:
             self.close()
-            raise Unavailable(str(error) or f"{self._port.node.name} does not answer") from error
+            raise Unavailable(str(error) or f"{self._port.node.name} did not respond in time") from error
         except BaseException:
             self.close()
             raise
@@ -139,7 +139,7 @@ class AsyncConnection(asyncio.Protocol):
 
     def _on_timeout(self, reply: asyncio.Future[Any]) -> None:
         if not reply.done():
-            fail(reply, _unknown(f"{self._port.node.name} does not answer", TimeoutError()))
+            fail(reply, _unknown(f"{self._port.node.name} did not respond in time", TimeoutError()))
             self.drain()
 
     def drain(self) -> None:
@@ -177,7 +177,7 @@ class AsyncConnection(asyncio.Protocol):
                 if not call.done():
                     call.set_result(reply)
         except (Unknown, IndexError) as error:
-            self._fail_all(f"{self._port.node.name} answers something that was not asked: {error}", error)
+            self._fail_all(f"{self._port.node.name} sent an unexpected response: {error}", error)
             self.close()
         else:
             if self._is_draining:
@@ -310,7 +310,7 @@ class AsyncConnectionPool:
         connection = self._least_busy(state, port, request)
         if connection is None:
             if not must_be_native(request):
-                raise NotConnected(f"no connection to {port.node.name} is free")
+                raise NotConnected(f"all connections to {port.node.name} are in use")
             connection = await self._connect(port, deadline)
             state.native[port, pool_of(request)].append(connection)
         wire = connection.wire

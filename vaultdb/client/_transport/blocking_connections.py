@@ -93,7 +93,7 @@ class BlockingConnection:
                 self._set_timeout(timeout_s)
             self.sock.sendall(data)
         except OSError as error:
-            raise Unknown(f"{self._name} did not take the request: {error.strerror or error}") from error
+            raise Unknown(f"could not send the request to {self._name}: {error.strerror or error}") from error
 
     def receive(self, timeout_s: float | None) -> None:
         """Receive data and pass it to the protocol parser. If `timeout_s` is None, the previous timeout applies. Raises
@@ -104,7 +104,7 @@ class BlockingConnection:
                 self._set_timeout(timeout_s)
             data = self.sock.recv(RECEIVE_BYTES)
         except TimeoutError as error:
-            raise ReadTimeout(f"{self._name} does not answer") from error
+            raise ReadTimeout(f"{self._name} did not respond in time") from error
         except OSError as error:
             raise Unknown(f"the connection to {self._name} broke: {error.strerror or error}") from error
         if not data:
@@ -190,7 +190,7 @@ class BlockingConnectionPool:
         if connection is None:
             if port.cluster and not must_be_native(request):
                 self._connect_in_background(port)
-                raise NotConnected(f"no connection to {port.node.name} is free")
+                raise NotConnected(f"all connections to {port.node.name} are in use")
             connection = self._connect(port, timeout_s)
         wire = connection.wire
         try:

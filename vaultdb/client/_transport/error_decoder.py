@@ -79,5 +79,5 @@ def strip_batch_position(error: VaultError) -> None:
 
 def compacted_error(oldest_revision: int, reason: str) -> Compacted:
     """Return the error for a watch whose next changes are no longer kept."""
-    error = Compacted(f"revisions from {oldest_revision} on are kept: {reason}")
+    error = Compacted(f"the oldest available revision is {oldest_revision}: {reason}")
     return error.naming(oldest_revision=oldest_revision)

@@ -239,7 +239,7 @@ def decode_response(request: Request, response: RawResponse, host: str = "this a
         return answer if sent is request else NodeReply(_original_result(request, answer.result), answer.revision)
     except VaultError as error:
         if str(error) == _NO_ROUTE:
-            error.args = (f"the node at {host} runs an earlier release, which does not know this request",)
+            error.args = (f"the node at {host} runs an earlier release, which does not support this request",)
         elif isinstance(request, SingleWrite):
             strip_batch_position(error)
         raise
@@ -369,9 +369,7 @@ def _foreign_server_error(response: RawResponse, host: str, *, is_read: bool) ->
     text = re.sub(r"(?s)<head>.*?</head>|<[^>]*>", " ", response.body[:1000].decode(errors="replace"))
     with contextlib.suppress(*_MALFORMED):
         text = str(json.loads(response.body)["detail"])
-    message = (
-        f"not a node of VaultDB but {server} answers at {host}: HTTP status {status}, {' '.join(text.split())[:150]!r}"
-    )
+    message = f"{host} is not a VaultDB node but {server}: HTTP status {status}, {' '.join(text.split())[:150]!r}"
     if status in _TOO_LARGE:
         return _TOO_LARGE[status](message)
     if status in (408, 425, 429) or status >= 500 or (status < 300 and not is_read):
@@ -402,7 +400,7 @@ class SseParser:
         try:
             return [self._event(text) for text in whole]
         except _MALFORMED as error:
-            raise Unavailable(f"the node's event is not understood: {error!r}") from error
+            raise Unavailable(f"could not parse an event from the node: {error!r}") from error
 
     def _event(self, text: bytes) -> RawEvent:
         head, _, data = text.rpartition(b"\ndata: ")  # an event ends with its kind and its only line of data

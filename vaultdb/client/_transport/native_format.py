@@ -210,7 +210,7 @@ def decode_reply(request: Request, reply: Any) -> NodeReply:
             raise reply
         return _DECODERS[type(request)](request, reply)
     except (LookupError, TypeError, ValueError, AttributeError, ArithmeticError) as error:
-        raise Unknown(f"the node's answer is not understood: {error!r}") from error
+        raise Unknown(f"could not parse the node's response: {error!r}") from error
 
 
 def _single_result(operation: Operation, reply: Any) -> NodeReply:
@@ -224,7 +224,7 @@ def _single_result(operation: Operation, reply: Any) -> NodeReply:
 def _values_of(request: GetMany, reply: Sequence[Any]) -> NodeReply:
     found = [*map(KeyState, reply[1::2], reply[2::2])] if request.with_revisions else reply[1:]
     if not 0 < len(found) <= len(request.keys):
-        raise ValueError(f"{len(found)} values of {len(request.keys)} keys")
+        raise ValueError(f"received {len(found)} values for {len(request.keys)} keys")
     return NodeReply(found, reply[0])
 
 
@@ -296,11 +296,11 @@ def parse_error_reply(text: str) -> VaultError:
     message, _, rest = text.partition("\t")
     word, _, detail = message.partition(" ")
     if not rest:
-        return NotNative(f"the node's native port refuses what this client says: {message}")
+        return NotNative(f"the node's Redis port rejected the client's request: {message}")
     try:
         return decode_error(detail or word, document := json.loads(rest), document.get("retry_after_s"))
     except (LookupError, ValueError, AttributeError):
-        return Unknown(f"the node's error is not understood: {text[:200]!r}")
+        return Unknown(f"could not parse an error from the node: {text[:200]!r}")
 
 
 def reader() -> Any:

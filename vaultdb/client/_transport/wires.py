@@ -70,7 +70,9 @@ class HttpWire:
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserError as error:
-            raise Unknown(f"what answers at {self._host} does not speak HTTP: is this a node's HTTP port?") from error
+            raise Unknown(
+                f"the server at {self._host} did not respond with HTTP; check that this is a node's HTTP port"
+            ) from error
 
     def reply(self) -> Any:
         """Return the next response, to be passed to `answer_of`, or INCOMPLETE."""
@@ -153,10 +155,10 @@ class PlainHttpWire(HttpWire):
         if not self._has_headers:
             self._head_bytes += len(data)
             if self._head_bytes > _HEAD_BYTES_MAX:
-                raise BadResponse(f"the headers of the answer are longer than {_HEAD_BYTES_MAX} bytes")
+                raise BadResponse(f"the response headers exceed the limit of {_HEAD_BYTES_MAX} bytes")
         if self._bytes_max is not None and self._body_bytes > self._bytes_max:
             self.keeps_alive = False
-            raise BadResponse(f"the answer is longer than {self._bytes_max} bytes")
+            raise BadResponse(f"the response exceeds the limit of {self._bytes_max} bytes")
 
     def response_at_close(self) -> http_format.RawResponse | None:
         """Handle the server closing the connection. Return the response if its headers declared no length, so that the
@@ -211,7 +213,9 @@ class NativeWire:
     def _check_cluster(self, cluster: Any) -> bool:
         port = self._port
         if cluster != port.cluster.encode():
-            raise NotNative(f"port {port.number} of {port.node.host} belongs to another cluster than {port.node.name}")
+            raise NotNative(
+                f"port {port.number} of {port.node.host} does not belong to the same cluster as {port.node.name}"
+            )
         return True
 
     def is_watching(self) -> bool:

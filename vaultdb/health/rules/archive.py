@@ -73,9 +73,9 @@ def archive(cluster: ClusterObservation) -> Iterator[Finding]:
         if report is not None and cluster.leader is None:
             why = "the archiver cannot work while the cluster has no leader"
         elif report is None or _is_silent(info):
-            why = "no archiver reports to the nodes; start `vaultdb archive`, or see its log"
+            why = "no archiver is connected to the nodes; start `vaultdb archive`, or see its log"
         else:
-            why = report.log_fault or report.base_fault or "the archiver is catching up, or taking a base"
+            why = report.log_fault or report.base_fault or "the archiver is catching up, or taking a base backup"
         what = f"The archive is {approximate_duration(info.lag_ms / 1000)} behind"
         effect = with_restorable_time(cluster, "if the cluster is lost, so are the newest writes")
         yield finding(code=ARCHIVE_LAG, what=what, why=why, effect=effect)
@@ -83,19 +83,19 @@ def archive(cluster: ClusterObservation) -> Iterator[Finding]:
         return
     age_ms = now_ms - (report.base_ms or report.active_since_ms)
     if age_ms > 2 * report.base_interval_ms + _GRACE_MS:
-        what = f"The archive has had no new base for {approximate_duration(age_ms / 1000)}"
+        what = f"The archive has had no new base backup for {approximate_duration(age_ms / 1000)}"
         yield finding(code=ARCHIVE_BASE, what=what, why=report.base_fault or "", effect="a restore takes longer")
     age_ms = now_ms - (report.check_ms or report.active_since_ms)
     effect = "it may be impossible to restore"
     if age_ms > 2 * report.check_interval_ms + _GRACE_MS:
-        what = f"The archive has passed no restore check for {approximate_duration(age_ms / 1000)}"
+        what = f"The archive has not passed a restore check for {approximate_duration(age_ms / 1000)}"
         yield finding(code=ARCHIVE_CHECK, what=what, why=report.check_fault or "", effect=effect)
     elif report.check_fault:
         what = "The archive's last restore check failed"
         yield finding(code=ARCHIVE_CHECK, what=what, why=report.check_fault, effect=effect)
     if report.gap_ms and now_ms - report.gap_ms < _GAP_SHOWN_MS:
         what = f"The archive has a gap that ended {approximate_duration(max(0, now_ms - report.gap_ms) / 1000)} ago"
-        why = "the archiver was away for longer than the log was kept, or part of the archive is missing or damaged"
+        why = "the archiver was down for longer than the log was kept, or part of the archive is missing or damaged"
         yield finding(code=ARCHIVE_GAP, what=what, why=why, effect="the times in the gap cannot be restored")
 
 

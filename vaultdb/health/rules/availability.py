@@ -43,7 +43,7 @@ def no_token(cluster: ClusterObservation) -> Iterator[Finding]:
             severity=Severity.WARNING,
             what=f"{capitalize(observer.name)} has no valid token",
             why=next(node.error for node in cluster.nodes if node.rejects_token),
-            effect=f"it cannot tell how the cluster is until you put one with the right `metrics` into {place}",
+            effect=f"it cannot check the cluster until you put a token with the `metrics` right into {place}",
             remedy=NO_REMEDY if observer.is_command else Remedy(create),
         )
 
@@ -174,7 +174,7 @@ def releases_differ(cluster: ClusterObservation) -> Iterator[Finding]:
         severity=Severity.WARNING,
         what="The nodes run different releases",
         why=", ".join(f"{version} on {' and '.join(node.name for node in on)}" for version, on in releases.items()),
-        effect="what only the newer release can do fails or is switched off",
+        effect="the features of the newer release are unavailable",
         since_ms=cluster.now_ms - int(1000 * min(uptimes_s)),
         remedy=remedies.version(cluster, rarest[0]),
         witnesses=tuple(node.name for node in rarest),

@@ -48,7 +48,9 @@ def slow_disk(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
             code=SLOW_DISK,
             severity=Severity.WARNING,
             what=capitalize(slow_disk_message(node.name, sync.typical_ms)),
-            effect="every write waits for it" if leads else "clients notice nothing while enough other disks are fast",
+            effect="every write waits for it"
+            if leads
+            else "clients are not affected as long as enough other disks are fast",
             node=node.name,
             since_ms=_to_observer_ms(node, sync.since_ms),
             remedy=remedies.on_machine(cluster, node, "sudo dmesg --ctime | tail -n 30"),
@@ -66,8 +68,8 @@ def slow_writes(cluster: ClusterObservation, node: NodeObservation) -> Iterator[
         yield Finding(
             code=SLOW_WRITES,
             severity=Severity.WARNING,
-            what=f"One write in a hundred at {node.name} takes {slow.p99_ms:,.0f} ms or longer",
-            effect="its clients wait",
+            what=f"The p99 write latency of {node.name} is {slow.p99_ms:,.0f} ms",
+            effect="its clients see slow writes",
             node=node.name,
             since_ms=_to_observer_ms(node, slow.since_ms),
             remedy=remedies.logs(cluster, node),
@@ -87,7 +89,7 @@ def full_disk(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
             severity=Severity.CRITICAL,
             what=f"The disk of {node.name} is full",
             why=left,
-            effect="it refuses writes until there is room",
+            effect="it refuses writes until space is freed",
             node=node.name,
             remedy=remedy,
         )
@@ -113,7 +115,7 @@ def bad_links(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
                 code=BAD_LINK,
                 severity=Severity.WARNING,
                 what=f"The link from {node.name} to {cluster.name_of(link.id)} {_describe_link_fault(link)}",
-                effect="writes wait for it if one of the two leads",
+                effect="writes may be delayed if either node is the leader",
                 node=node.name,
                 part=cluster.name_of(link.id),
                 since_ms=cluster.now_ms - link.bad_ms,
@@ -126,7 +128,7 @@ def _describe_link_fault(link: PeerLink) -> str:
     lost_percent = link.lost_percent or 0
     if lost_percent >= LOST_PERCENT_MIN:
         return f"loses about {lost_percent:.0f} % of the packets"
-    return f"takes {link.round_trip_ms or 0:.0f} ms there and back"
+    return f"has a round-trip time of {link.round_trip_ms or 0:.0f} ms"
 
 
 def clock_off(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Finding]:
@@ -244,7 +246,7 @@ def _describe_expiry(status: NodeStatus, ends_ms: int) -> str:
     left_ms = ends_ms - (status.time_ms or 0)
     if status.time_ms is None or left_ms > DAYS_LEFT_MIN * _DAY_MS:
         return ""
-    return f"ends in {approximate_duration(left_ms / 1000)}" if left_ms > 0 else _ENDED
+    return (f"expires in {approximate_duration(left_ms / 1000)}") if left_ms > 0 else _ENDED
 
 
 def _to_observer_ms(node: NodeObservation, node_ms: int) -> int:

@@ -65,7 +65,7 @@ def unresponsive(cluster: ClusterObservation, node: NodeObservation) -> Iterator
                 severity=Severity.WARNING,
                 what=f"{node.name} does not report its state",
                 why=node.error,
-                effect="it may serve its clients all the same",
+                effect="it may still be serving clients",
                 node=node.name,
                 remedy=remedies.logs(cluster, node),
             )
@@ -111,7 +111,7 @@ def rebuilding(cluster: ClusterObservation, node: NodeObservation) -> Iterator[F
             code=REBUILD,
             severity=Severity.WARNING,
             what=f"{node.name} has lost data and is being rebuilt from the other nodes"
-            + ("" if received is None else f", and has {received} %"),
+            + ("" if received is None else f" ({received} % received)"),
             effect=_USE_ANOTHER_NODE,
             node=node.name,
             remedy=remedies.logs(cluster, node),
@@ -120,7 +120,7 @@ def rebuilding(cluster: ClusterObservation, node: NodeObservation) -> Iterator[F
         yield Finding(
             code=REBUILD,
             severity=Severity.WARNING,
-            what=f"{node.name} has lost data and is not rebuilt by itself",
+            what=f"{node.name} has lost data and is not being rebuilt automatically",
             why=process.exit_reason,
             effect=_USE_ANOTHER_NODE,
             node=node.name,
@@ -151,7 +151,7 @@ def not_ready(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
         yield Finding(
             code=NOT_ADMITTED,
             severity=Severity.WARNING,
-            what=f"{node.name} is not admitted",
+            what=f"{node.name} is not admitted to the cluster",
             why=status.notice or "the other nodes ignore it",
             effect=_USE_ANOTHER_NODE,
             node=node.name,
@@ -162,8 +162,8 @@ def not_ready(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
         yield Finding(
             code=RECEIVING,
             severity=Severity.INFO,
-            what=f"{node.name} is receiving a snapshot, and has {status.received_percent} %",
-            effect="it serves once it has all",
+            what=f"{node.name} is receiving a snapshot ({status.received_percent} % received)",
+            effect="it serves requests once the snapshot is complete",
             node=node.name,
             since_ms=since_ms,
         )
@@ -174,7 +174,8 @@ def not_ready(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
         yield Finding(
             code=NOT_SERVING,
             severity=Severity.WARNING,
-            what=f"{node.name} does not serve" + (f" and is {missing:,} entries behind" if missing > 0 else ""),
+            what=f"{node.name} is not serving requests"
+            + (f" and is {missing:,} entries behind" if missing > 0 else ""),
             why=status.not_ready_reason.replace("this node", node.name),
             effect=_USE_ANOTHER_NODE,
             node=node.name,
@@ -197,7 +198,7 @@ def _lost_data(cluster: ClusterObservation, node: NodeObservation, why: str, sin
     return Finding(
         code=NOT_ADMITTED,
         severity=Severity.WARNING,
-        what=f"{node.name} is not admitted",
+        what=f"{node.name} is not admitted to the cluster",
         why=why,
         effect=_USE_ANOTHER_NODE + (in_container if remedies.is_container(cluster, node) else ""),
         node=node.name,
@@ -233,7 +234,7 @@ def flapping(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fin
             code=FLAPPING,
             severity=Severity.WARNING,
             what=f"{node.name} was started {starts.last_hour} times in the last hour"
-            + (f"; last end: {starts.last_end}" if starts.last_end else ""),
+            + (f"; last exit: {starts.last_end}" if starts.last_end else ""),
             effect="each time, its clients lose their connections",
             has_duration=False,
             node=node.name,
@@ -250,7 +251,7 @@ def processes(cluster: ClusterObservation, node: NodeObservation) -> Iterator[Fi
                 code=PROCESS,
                 severity=severity,
                 what=f"The {process.name} process of {node.name} {what}",
-                why=process.exit_reason or "it did not say why",
+                why=process.exit_reason or "no reason was reported",
                 effect=effect,
                 has_duration=False,
                 node=node.name,
@@ -280,9 +281,9 @@ def wrong_addresses(cluster: ClusterObservation, node: NodeObservation) -> Itera
         yield Finding(
             code=WRONG_ADDRESS,
             severity=Severity.WARNING,
-            what=f"{node.name} has found wrong addresses",
+            what=f"{node.name} has found incorrect node addresses",
             why="; ".join(node.status.address_faults),
-            effect="nodes that start with them may not find the others",
+            effect="nodes that start with these addresses may not find the others",
             node=node.name,
         )
 

@@ -61,7 +61,7 @@ def storage_timeout_message(sent: bool, min_revision: int = 0) -> str:
     is the revision that it waited for.
     """
     if not sent:
-        return "the storage process of this node is not there"
+        return "the storage process of this node is not running"
     if min_revision:
         return f"this node did not reach revision {min_revision} in time"
     return "the storage process of this node did not answer in time"

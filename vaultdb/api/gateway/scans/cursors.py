@@ -68,7 +68,9 @@ class CursorCodec:
         if digest == _digest(content):
             return _parse_historical(content)
         if not secrets.compare_digest(digest, _digest(content, self._secret)):
-            raise CursorExpired("this cursor is of another node, or of this one before it was restarted")
+            raise CursorExpired(
+                "this cursor comes from another node, or from before this node restarted; start the scan again"
+            )
         _, *fields = unpack(content)
         return ScanCursor(*fields)
 
@@ -108,4 +110,4 @@ def _checksum(covered: bytes) -> bytes:
 
 
 def _invalid_cursor() -> BadRequest:
-    return BadRequest("cursor= is not a cursor that a page has given")
+    return BadRequest("the cursor is not valid; send the cursor from the previous page unchanged")

@@ -63,8 +63,8 @@ class Scanner:
         self._history = history
         self.cursors = CursorCodec()
         self._timeout_ms = timeout_ms
-        self._page_limit = ConcurrencyLimit(PAGES_MAX, "pages are being read")
-        self._stream_limit = ConcurrencyLimit(STREAMS_MAX, "streams and counts of keys are in progress on this node")
+        self._page_limit = ConcurrencyLimit(PAGES_MAX, "page reads")
+        self._stream_limit = ConcurrencyLimit(STREAMS_MAX, "streamed scans and key counts")
         self.stopping = False
 
     @property

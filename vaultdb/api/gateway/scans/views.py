@@ -67,9 +67,9 @@ class ViewRegistry:
         with in_stage(STORAGE):
             page = await query.future
         if page.view == ipc.NO_VIEW:
-            raise CursorExpired("the view of this cursor is not kept any more; begin again without it")
+            raise CursorExpired("the cursor has expired; start the scan again without it")
         if page.view < 0:
-            raise Busy("too many scans are in progress on this node already")
+            raise Busy("too many scans are in progress on this node; try again later")
         return page
 
     def on_page(self, number: int, *fields: Any) -> None:
@@ -150,9 +150,9 @@ class ViewScan:
         else:
             page = await self._views.fetch_page((cursor.view, *fields), 0, 0, deadline_ns)
             if (page.applied_index, page.revision) != (cursor.applied_index, cursor.revision):
-                raise CursorExpired("the view of this cursor is not kept any more; begin again without it")
+                raise CursorExpired("the cursor has expired; start the scan again without it")
         if page.more and page.view <= 0:  # the rest could only be read from a different state
-            raise CursorExpired("the view was given up while it was read; begin again")
+            raise CursorExpired("the scan's snapshot was released before the scan finished; start the scan again")
         self.more = page.more
         if not page.more:
             self._views.forget(cursor.view)

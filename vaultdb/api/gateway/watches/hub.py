@@ -86,7 +86,10 @@ class WatchHub:
         if self.stopping:
             raise Unavailable("this node is stopping")
         if len(self._watches) + self._opening >= self._watches_max:
-            raise Busy(f"{self._watches_max} watches are in progress on this node already")
+            raise Busy(
+                f"this node has reached its limit of {self._watches_max} concurrent watches; close some, or use "
+                "another node"
+            )
         self._opening += 1
         try:
             watch = self._begin(spec, await self._revision(), encoder)
@@ -99,8 +102,8 @@ class WatchHub:
         position = current_revision if spec.position is None else spec.position
         if position > current_revision:
             raise BadRequest(  # The Python client looks for the last three words.
-                f"the watch would begin behind revision {position};"
-                f" the store is at {current_revision}, and not there yet"
+                f"cannot start a watch after revision {position}, because the store is not there yet; its latest "
+                f"revision is {current_revision}"
             )
         if not self.ring.is_running:
             self.ring.start(max(0, position, current_revision - BEGIN_BACK))

@@ -177,9 +177,7 @@ class WatchStream:
                     await self._wait()
                     text = self._from_channel() if self._is_synced() else None
                 if self._hub.stopping:
-                    raise _WatchEnded(
-                        self._encoder.dropped("this node is stopping; resume on another one, or here in a moment")
-                    )
+                    raise _WatchEnded(self._encoder.dropped("this node is stopping; resume the watch on another node"))
                 if text is None and self._is_progress_due():
                     text = self._progress()
                 if text is not None:
@@ -292,7 +290,9 @@ class WatchStream:
             self._behind_since_ns = monotonic_ns()
         elif monotonic_ns() - self._behind_since_ns > BEHIND_S * NS_PER_S:
             behind = ring.position - self.position
-            raise _WatchEnded(self._encoder.dropped(f"too slow: still {behind} revisions behind after {BEHIND_S} s"))
+            raise _WatchEnded(
+                self._encoder.dropped(f"too slow: the client is still {behind} revisions behind after {BEHIND_S} s")
+            )
         if self.position + 1 >= ring.first:
             events = ring.events(self.position + 1, EVENTS_PER_TURN)
             await asyncio.sleep(0)
@@ -307,7 +307,7 @@ class WatchStream:
             follows = changes.events[0][EVENT_REVISION] if changes.events else changes.oldest
             if follows > self.position + 1:
                 raise _WatchEnded(
-                    self._encoder.compacted(follows, f"what follows revision {self.position} is not kept any more")
+                    self._encoder.compacted(follows, f"the changes after revision {self.position} are no longer kept")
                 )
             events = changes.events[:EVENTS_PER_TURN]
         if not events:

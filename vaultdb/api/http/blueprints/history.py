@@ -110,7 +110,7 @@ async def _csv_chunks(node: Node, first: HistoryResult) -> AsyncIterator[bytes]:
             return
         page = await node.history(page.spec._replace(revision=page.reply.result.next_revision - 1))
         if (page.missing_before or 0) > (first.missing_before or 0):
-            raise Compacted("changes were removed during the export")
+            raise Compacted("part of the requested history was discarded during the export; try again")
 
 
 class PurgeQuery(Query):

@@ -48,7 +48,7 @@ class WriteHeaders(RequestHeaders):
     def __init__(self, headers: Headers) -> None:
         key, session = headers.get(b"idempotency-key"), headers.get(b"vaultdb-session")
         if key is not None and session is not None:
-            raise BadRequest("Idempotency-Key and Vaultdb-Session exclude each other; send one of them")
+            raise BadRequest("Idempotency-Key and Vaultdb-Session cannot be combined; send only one of them")
         self.idempotency_key: IdempotencyKey | None = None if key is None else from_key(key)
         if session is not None:
             if (found := _SESSION.fullmatch(session)) is None:
@@ -64,7 +64,7 @@ class ConditionalHeaders(WriteHeaders):
         super().__init__(headers)
         self.alternatives = conditions.alternatives(headers.get(b"if-match"), headers.get(b"if-none-match"))
         if len(self.alternatives) > 1 and self.idempotency_key is not None and self.idempotency_key.session:
-            raise BadRequest("in a session, If-Match can have only one entity tag, because each tag needs a number")
+            raise BadRequest("If-Match can have only one entity tag when it is combined with Vaultdb-Session")
 
 
 class WatchHeaders(RequestHeaders):

@@ -96,7 +96,7 @@ class Query(BaseModel):
         given: dict[str, str] = {}
         for name, value in pairs:
             if name not in known:
-                hint = f"known here: {', '.join(known)}" if known else "this route has none"
+                hint = (f"the valid parameters are {', '.join(known)}") if known else "this route takes no parameters"
                 raise BadRequest(f"the parameter {shown(name)} is unknown; {hint}")
             if name in given:
                 raise BadRequest(f"the parameter {name} is given twice")
@@ -123,7 +123,7 @@ class Query(BaseModel):
         """Return the values of a revision parameter and of the alternative time, by default ipc.NOW and None."""
         if getattr(self, revision) is None:
             return ipc.NOW, getattr(self, time)
-        self.refuse(time, because=f"and {revision}= exclude each other")
+        self.refuse(time, because=f"cannot be combined with {revision}=")
         return getattr(self, revision), None
 
 

@@ -26,7 +26,7 @@ def _amount(value: Any) -> commands.Amount:
     if type(value) is int and commands.INTEGER_MIN <= value <= commands.INTEGER_MAX:
         return value
     if type(value) is not str or not decimals.has_point_or_exponent(text := value.encode(errors="replace")):
-        raise WrongType('an integer of 64 bits, or a string with a decimal point or an exponent, such as "100.0"')
+        raise WrongType('a 64-bit integer, or a string with a decimal point or an exponent, such as "100.0"')
     return text
 
 
@@ -99,7 +99,7 @@ def _parse_comparison(members: Any) -> commands.Compare:
     given = [name for name in _OPERANDS if name in fields]
     if len(given) != 1:
         detail = f"{' and '.join(given)} are given" if given else "none is given"
-        raise BadRequest(f"a comparison has exactly one of {', '.join(_OPERANDS)}; {detail}")
+        raise BadRequest(f"a comparison must have exactly one of {', '.join(_OPERANDS)}; {detail}")
     relation = fields.get("relation", "=")
     if relation not in RELATIONS:
         raise BadRequest(f'the field "relation" is {shown(relation)}; it must be one of = != < > <= >=')

@@ -49,7 +49,7 @@ class PutQuery(AckQuery):
     @model_validator(mode="after")
     def _check_expiry(self) -> Self:
         if self.ttl_ms and self.lease:
-            raise BadRequest("ttl_ms and lease exclude each other; a key has one of them at most")
+            raise BadRequest("ttl_ms and lease cannot be combined; specify only one of them")
         return self
 
 
@@ -123,7 +123,9 @@ def parse_pairs(body: bytes) -> list[tuple[bytes, bytes]]:
         try:
             pairs[key.encode()] = value.encode()
         except UnicodeEncodeError as error:
-            raise BadRequest(f"the key or value of {shown(key)} has half a surrogate pair; it is no text") from error
+            raise BadRequest(
+                f"the key or value of {shown(key)} contains an unpaired surrogate, which is not valid Unicode"
+            ) from error
     if not pairs:
         raise BadRequest("the JSON object is empty; it must have at least one key")
     if len(pairs) < len(members):

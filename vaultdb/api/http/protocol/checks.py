@@ -58,14 +58,16 @@ def check_write(headers: Headers) -> None:
     reject_cross_site(headers)
     coding = headers.get(b"content-encoding", b"identity").strip().lower()
     if coding != b"identity":
-        raise UnsupportedMedia(f"Content-Encoding {coding.decode('latin-1')} is not understood; send the body as it is")
+        raise UnsupportedMedia(
+            f"Content-Encoding {coding.decode('latin-1')} is not supported; send the body uncompressed"
+        )
 
 
 def reject_unsupported(headers: Headers, names: frozenset[bytes]) -> None:
     """Raises NotImplementedYet if one of `names` is among the headers."""
     if not names.isdisjoint(headers):
         name = next(name for name in sorted(names) if name in headers).decode().title()
-        raise NotImplementedYet(f"{name} is not supported yet, and ignoring it could do harm; send the request without")
+        raise NotImplementedYet(f"{name} is not supported; send the request without it")
 
 
 def weights(accept: bytes, *types: bytes) -> list[float]:
@@ -98,8 +100,8 @@ def reject_cross_site(headers: Headers, action: str = "write here") -> None:
     site = headers.get(b"sec-fetch-site", b"none")
     if site not in _TRUSTED_SITES:
         what = f"Sec-Fetch-Site: {shown(site.decode('latin-1'))}"
-        raise Forbidden(f"a web page of another site may not {action} ({what})")
+        raise Forbidden(f"a web page from another site may not {action} ({what})")
     origin = headers.get(b"origin")
     if origin is not None and not hosts.is_origin_of(origin, headers.get(b"host", b"")):
         what = f"Origin: {shown(origin.decode('latin-1'))}"
-        raise Forbidden(f"a web page of another site may not {action} ({what} is not the Host of the request)")
+        raise Forbidden(f"a web page from another site may not {action} ({what} does not match the Host header)")

@@ -51,7 +51,7 @@ def _revisions(name: str, value: bytes, *, may_be_weak: bool = True) -> tuple[in
     usable = [int(tag) for weak, tag in tags if _REVISION.fullmatch(tag) and (may_be_weak or not weak)]
     revisions = tuple(dict.fromkeys(revision for revision in usable if revision < 2**63))
     if not revisions or len(tags) > TAGS_MAX or _TAG.sub(b"", value).strip(b" \t,"):
-        kind = "" if may_be_weak else ", which is not weak"
-        what = f'* or up to {TAGS_MAX} entity tags of answers (a revision in quotes, such as "7"{kind})'
+        kind = "" if may_be_weak else ", without W/"
+        what = f'* or up to {TAGS_MAX} entity tags (each a revision in quotes, such as "7"{kind})'
         raise BadRequest(f"{name} is {shown(value.decode('latin-1'))}; it must be {what}")
     return revisions

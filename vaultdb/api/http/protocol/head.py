@@ -23,14 +23,16 @@ def check(method: bytes, version: str, headers: list[tuple[bytes, bytes]]) -> No
     NotImplementedYet for CONNECT.
     """
     if version not in ("1.1", "1.0"):
-        raise BadRequest(f"HTTP/{version} is not spoken here; send HTTP/1.1")
+        raise BadRequest(f"HTTP/{version} is not supported; use HTTP/1.1")
     hosts = [value for name, value in headers if name == b"host"]
     if len(hosts) != 1 and (hosts or version == "1.1"):
         raise BadRequest(f"the request has {len(hosts) or 'no'} Host headers; it must have exactly one")
     if hosts and _HOST.fullmatch(hosts[0]) is None:
-        raise BadRequest("the Host header is not a host with or without a port")
+        raise BadRequest("the Host header must have the form host or host:port")
     if method == b"CONNECT":
-        raise NotImplementedYet(f"the method CONNECT is unknown: this server is no proxy; known here: {METHODS}")
+        raise NotImplementedYet(
+            f"the method CONNECT is not supported, because this server is not a proxy; use one of {METHODS}"
+        )
 
 
 def origin_form(target: bytes, headers: list[tuple[bytes, bytes]]) -> bytes:
@@ -58,8 +60,12 @@ def check_coding(transfer_encoding: bytes) -> None:
         return
     given = f"Transfer-Encoding: {transfer_encoding.decode('latin-1')}"
     if codings[-1:] != [b"chunked"]:
-        raise BadRequest(f"{given} does not tell where the body ends; send it chunked, or with Content-Length")
-    raise NotImplementedYet(f"{given} is not understood; send the body as it is, chunked or with Content-Length")
+        raise BadRequest(
+            f"the length of the body cannot be determined with {given}; send it chunked, or with Content-Length"
+        )
+    raise NotImplementedYet(
+        f"{given} is not supported; send the body uncompressed, either chunked or with Content-Length"
+    )
 
 
 def without_upgrade(method: bytes, target: bytes, version: str, headers: list[tuple[bytes, bytes]]) -> bytes:
@@ -83,7 +89,7 @@ def check_bytes(size_bytes: int) -> None:
     """Raise HeadersTooLarge if a head of `size_bytes` exceeds the limit."""
     limit = limits.HTTP_HEADER_BYTES_MAX
     if size_bytes > limit:
-        raise HeadersTooLarge(f"request line and headers have {size_bytes} bytes or more; the limit is {limit}")
+        raise HeadersTooLarge(f"the request line and headers have {size_bytes} bytes or more; the limit is {limit}")
 
 
 def parse_error(error: httptools.HttpParserError, data: bytes) -> Rejected:
@@ -95,7 +101,7 @@ def parse_error(error: httptools.HttpParserError, data: bytes) -> Rejected:
     if isinstance(error.__context__, MemoryError):
         return Unavailable("this node has no memory left for the request")
     if isinstance(error, httptools.HttpParserInvalidURLError):
-        return BadRequest(f"path and query must begin with / and be percent-encoded, é as %C3%A9: {error}")
+        return BadRequest(f"the path and query must begin with / and be percent-encoded (é as %C3%A9): {error}")
     if isinstance(error, httptools.HttpParserInvalidMethodError) and (line := _REQUEST_LINE.match(data)):
-        return NotImplementedYet(f"the method {line[1].decode()} is unknown; known here: {METHODS}")
-    return BadRequest(f"this is not HTTP/1.1: {error}")
+        return NotImplementedYet(f"the method {line[1].decode()} is unknown; use one of {METHODS}")
+    return BadRequest(f"the request is not valid HTTP/1.1: {error}")

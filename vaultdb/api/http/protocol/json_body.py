@@ -59,14 +59,14 @@ _COMMON_MISTAKES = (
     (
         re.compile(r"'|[A-Za-z_][\w/.-]*+\s*+:"),
         "a double quote is missing",
-        '; a Windows shell takes it away unless you write \\" for it, or send a file with -d @FILE',
+        '; Windows shells remove it unless you write \\", or send a file with -d @FILE',
     ),
-    (re.compile("[\u201c-\u201f\u00ab\u00bb]"), 'a quotation mark is not the plain "', ""),
+    (re.compile("[\u201c-\u201f\u00ab\u00bb]"), 'a typographic quotation mark is used instead of "', ""),
 )
 """Common syntax errors: a pattern for the text at the error's position, a plain description, and advice."""
 _OTHER_FORMATS = (
     (re.compile(r"\s*\Z"), "it is empty"),
-    (re.compile(r"--[^\r\n]+\r?\n(?i:content-)"), "it is a form in parts, as curl -F sends it"),
+    (re.compile(r"--[^\r\n]+\r?\n(?i:content-)"), "it is a multipart form, as sent by curl -F"),
     (re.compile(r"(?i:%7B|%5B|%22)"), "it is percent-encoded"),
     (re.compile(r"[\w.%+*\[\]-]++="), "it is a form"),
     (re.compile(r"<[!?A-Za-z]"), "it is XML or HTML"),
@@ -159,7 +159,7 @@ def _not_json(error: json.JSONDecodeError, wanted: str) -> BadRequest:
             if pattern.match(text, position):
                 return BadRequest(f"the body is not JSON: {what}; send {wanted}")
     excerpt = text[position : position + _EXCERPT_CHARACTERS]
-    where = f"at character {position}, where {shown(excerpt) + ' stands' if excerpt else 'the body ends'}"
+    where = f"at character {position}, {'near ' + shown(excerpt) if excerpt else 'where the body ends'}"
     for pattern, fault, advice in _COMMON_MISTAKES:
         if pattern.match(text, position):
             return BadRequest(f"the body is not JSON: {fault} {where}{advice}")
@@ -226,7 +226,7 @@ def validate(shape: type, members: Any) -> dict[str, Any]:
         seen = set()
         for name, _ in members:
             if name not in known or name in seen:
-                unknown = f"unknown; known here: {', '.join(shape.__annotations__) or 'none'}"
+                unknown = f"unknown; valid fields: {', '.join(shape.__annotations__) or 'none'}"
                 message = f"the field {shown(name)} is {'given twice' if name in seen else unknown}"
                 raise BadRequest(message).naming(field=name)
             seen.add(name)
@@ -253,11 +253,11 @@ def _reason(error: ErrorDetails) -> str:
 
 
 _WANTED_TYPES = {
-    "int_type": "an integer of 64 bits, written without point or exponent",
+    "int_type": "a 64-bit integer, without a decimal point or exponent",
     "bool_type": "true or false",
     "string_type": "a JSON string",
     "bytes_type": "a JSON string",
-    "string_unicode": "text without half a surrogate pair",
+    "string_unicode": "valid Unicode text, without an unpaired surrogate",
 }
 
 

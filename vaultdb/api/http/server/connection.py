@@ -41,7 +41,7 @@ REFUSED_CONNECTIONS_MAX = 64
 """The number of connections beyond the limit that still get an error response. Further ones are aborted."""
 _NEVER = 1 << 63
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
-_REDIS_CLIENT_ERROR = b"-ERR this port speaks HTTP; Redis' protocol has a port of its own, 13000 by default\r\n"
+_REDIS_CLIENT_ERROR = b"-ERR this is the HTTP port; connect to the Redis port, which is 13000 by default\r\n"
 
 
 class HttpConnection(asyncio.Protocol):
@@ -96,7 +96,7 @@ class HttpConnection(asyncio.Protocol):
         if over > REFUSED_CONNECTIONS_MAX:
             self.transport.abort()
         elif over > 0:
-            self._refuse(Unavailable(f"{shared.connections_max} connections are open already; that is the limit"))
+            self._refuse(Unavailable(f"this node has reached its limit of {shared.connections_max} open connections"))
 
     def connection_lost(self, _: Exception | None) -> None:
         """Drop the pending requests. Writes in flight are still executed, but their responses are discarded."""
@@ -333,13 +333,18 @@ class HttpConnection(asyncio.Protocol):
             http_head.check_bytes(self._message_bytes)
             return
         if self._message_bytes > MESSAGE_BYTES_MAX:
-            raise TooLarge(f"the request has over {MESSAGE_BYTES_MAX} bytes with its framing; that is the limit")
+            raise TooLarge(
+                f"the request exceeds the limit of {MESSAGE_BYTES_MAX} bytes, including headers and chunk framing"
+            )
         if (body_limit := self._requests[-1].body_limit) is not None:
             checks.check_received_bytes(body_limit, len(self._body))
         self._shared.unfinished_bytes += len(self._body) - self._charged_bytes
         self._charged_bytes = len(self._body)
         if self._shared.unfinished_bytes > limits.API_OUTBOX_BYTES_MAX:
-            raise Busy(f"bodies in progress are over the limit of {limits.API_OUTBOX_BYTES_MAX} bytes")
+            raise Busy(
+                f"the request bodies that this node is receiving exceed its limit of {limits.API_OUTBOX_BYTES_MAX} "
+                "bytes; try again later"
+            )
 
     def _dispatch_cached(self, key: bytes, head: ParsedHead, body: bytes) -> None:
         """Dispatch a request that was found in the request cache. This is the hot path of most requests."""

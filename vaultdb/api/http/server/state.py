@@ -91,8 +91,8 @@ class HttpServerState(ConnectionSet[C]):
 
 def refusal_without_tls() -> bytes:
     """Return the response to a client that sends plain HTTP to a TLS port."""
-    advice = "write https:// in place of http://; VaultDB's commands and clients want --cacert or VAULTDB_CACERT"
-    response = responses.problem(BadRequest(f"this port speaks TLS: {advice}"))
+    advice = "use https:// instead of http://, and give VaultDB's commands and clients --cacert or VAULTDB_CACERT"
+    response = responses.problem(BadRequest(f"this port requires TLS: {advice}"))
     lines = responses.header_lines([*response.headers, (b"connection", b"close")])
     return _status_line(response.status) + lines + b"\r\n" + response.body
 

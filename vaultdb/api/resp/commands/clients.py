@@ -58,7 +58,7 @@ def client_info(session: RedisSession) -> bytes:
 
 def client_list(session: RedisSession, arguments: Arguments) -> Reply:
     if arguments:
-        raise CommandError("ERR CLIENT LIST has no options here: it lists all connections to this node")
+        raise CommandError("ERR CLIENT LIST does not support options; it always lists all connections to this node")
     return b"".join(map(client_info, _sessions(session, METRICS, MEMBERS)))
 
 
@@ -149,5 +149,7 @@ _SLOWLOG = Subcommands(
 )
 
 COMMANDS = (
-    SessionCommand("slowlog", "The latest slow requests of this node", _SLOWLOG, group="server", subcommands=_SLOWLOG),
+    SessionCommand(
+        "slowlog", "List the latest slow requests of this node", _SLOWLOG, group="server", subcommands=_SLOWLOG
+    ),
 )

@@ -51,7 +51,7 @@ def _hello(session: RedisSession, arguments: Arguments) -> Reply:
             raise CommandError(f"ERR Syntax error in HELLO option '{word.decode(errors='replace')}'")
     if session.login is not None and session.login.principal is None:
         raise CommandError(
-            "NOAUTH HELLO must be called with AUTH <user> <token> before the connection has shown a token"
+            "NOAUTH HELLO must be called with AUTH <user> <token> unless the connection is already authenticated"
         )
     if protocol < session.protocol:
         session.watches.end_all()
@@ -139,12 +139,12 @@ _command = partial(SessionCommand, group="connection")
 
 COMMANDS = (
     _command("ping [message]", "Is anybody there?", _ping),
-    _command("echo message", "Answer with the argument", lambda _, arguments: arguments[0]),
-    _command("select index", "Choose how fresh reads are: 0, 1 or 2", _select, runs_alone=True),
-    _command("hello [protover [AUTH username password] [SETNAME clientname]]", "Choose the version of the protocol",
+    _command("echo message", "Return the argument", lambda _, arguments: arguments[0]),
+    _command("select index", "Select the consistency level of reads: 0, 1 or 2", _select, runs_alone=True),
+    _command("hello [protover [AUTH username password] [SETNAME clientname]]", "Select the protocol version",
         _hello, runs_alone=True),
-    _command("auth [username] password", "Show a token", _auth, runs_alone=True),
+    _command("auth [username] password", "Authenticate with a token", _auth, runs_alone=True),
     _command("client", "Name, list or close connections", _CLIENT, subcommands=_CLIENT, runs_alone=True),
-    _command("reset", "Forget all that was chosen", _reset, is_queued=False, runs_alone=True),
-    _command("quit", "End the connection", _quit, arity=-1, is_queued=False),
+    _command("reset", "Reset the connection's state", _reset, is_queued=False, runs_alone=True),
+    _command("quit", "Close the connection", _quit, arity=-1, is_queued=False),
 )  # fmt: skip

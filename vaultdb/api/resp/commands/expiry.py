@@ -36,7 +36,7 @@ def _ttl_ms(command: str, unit: bytes, time: bytes, wall_ms: int) -> int:
         raise CommandError(f"ERR invalid expire time in '{command}' command")
     ttl_ms = time_ms - (wall_ms if unit.endswith(b"AT") else 0)
     if ttl_ms > limits.TTL_MS_MAX:
-        longest = f"a key expires after {limits.TTL_MS_MAX // 1_000} seconds (ten years) at the latest"
+        longest = f"the maximum is {limits.TTL_MS_MAX // 1000} seconds (ten years)"
         raise CommandError(f"ERR invalid expire time in '{command}' command: {longest}")
     return ttl_ms
 
@@ -55,10 +55,10 @@ def _expire_command(name: str, unit: bytes) -> KeyCommand:
             buffer.expire(key, item, ttl_ms)
         return 1
 
-    when = "at a time of day" if unit.endswith(b"AT") else "after a time"
+    when = ("at a Unix time") if unit.endswith(b"AT") else "after a duration"
     time = ("unix-time-" if unit.endswith(b"AT") else "") + ("seconds" if _MS_PER_UNIT[unit] > 1 else "milliseconds")
     usage = f"{name} key {time} [NX | XX | GT | LT]"
-    return KeyCommand(usage, f"Let a key expire {when}", handler, group="generic", writes=True)
+    return KeyCommand(usage, f"Make a key expire {when}", handler, group="generic", writes=True)
 
 
 def _parse_conditions(words: Arguments) -> set[bytes]:
@@ -113,9 +113,9 @@ COMMANDS = (
     _expire_command("pexpire", b"PX"),
     _expire_command("expireat", b"EXAT"),
     _expire_command("pexpireat", b"PXAT"),
-    _ttl_command("ttl", 1_000, "The seconds that a key has left"),
-    _ttl_command("pttl", 1, "The milliseconds that a key has left"),
-    _ttl_command("expiretime", 1_000, "When a key expires, in seconds", is_time_of_day=True),
-    _ttl_command("pexpiretime", 1, "When a key expires, in milliseconds", is_time_of_day=True),
-    KeyCommand("persist key", "Let a key live for ever", _persist, group="generic", writes=True),
+    _ttl_command("ttl", 1_000, "Get a key's TTL in seconds"),
+    _ttl_command("pttl", 1, "Get a key's TTL in milliseconds"),
+    _ttl_command("expiretime", 1_000, "Get a key's expiry time in Unix seconds", is_time_of_day=True),
+    _ttl_command("pexpiretime", 1, "Get a key's expiry time in Unix milliseconds", is_time_of_day=True),
+    KeyCommand("persist key", "Remove a key's TTL", _persist, group="generic", writes=True),
 )

@@ -46,7 +46,7 @@ def _store_fields(buffer: TxnBuffer, key: bytes, changes: Fields) -> None:
     """Set fields of the key's hash. Raises CommandError if the value is not a hash or would become too large."""
     found = _hash(buffer, key)
     if not found.update(changes):
-        raise CommandError(f"ERR the fields of this hash would have over {limits.VALUE_BYTES_MAX} bytes together")
+        raise CommandError(f"ERR the hash would exceed the size limit of {limits.VALUE_BYTES_MAX} bytes")
     buffer.put_hash(key, found)
 
 
@@ -137,20 +137,21 @@ _command = partial(KeyCommand, group="hash")
 COMMANDS = (
     _command("hset key (field value)+", "Set fields", _hset, writes=True),
     _command("hmset key (field value)+", "Set fields", _hmset, writes=True),
-    _command("hsetnx key field value", "Set a field that is missing", _hsetnx, writes=True),
-    _command("hget key field", "The value of a field", _reader(lambda fields, names: fields.get(names[0]))),
-    _command("hmget key field+", "The values of fields",
+    _command("hsetnx key field value", "Set a field if it does not exist", _hsetnx, writes=True),
+    _command("hget key field", "Get the value of a field", _reader(lambda fields, names: fields.get(names[0]))),
+    _command("hmget key field+", "Get the values of several fields",
         _reader(lambda fields, names: [fields.get(name) for name in names])),
-    _command("hgetall key", "All fields and their values", _reader(lambda fields, _: dict(fields))),
+    _command("hgetall key", "Get all fields and their values", _reader(lambda fields, _: dict(fields))),
     _command("hdel key field+", "Delete fields", _hdel, writes=True),
-    _command("hlen key", "How many fields there are", _reader(lambda fields, _: len(fields))),
-    _command("hstrlen key field", "The length of a field's value",
+    _command("hlen key", "Count the fields", _reader(lambda fields, _: len(fields))),
+    _command("hstrlen key field", "Get the length of a field's value",
         _reader(lambda fields, names: len(fields.get(names[0], b"")))),
-    _command("hexists key field", "Whether there is a field", _reader(lambda fields, names: int(names[0] in fields))),
-    _command("hkeys key", "The names of the fields", _reader(lambda fields, _: list(fields))),
-    _command("hvals key", "The values of the fields", _reader(lambda fields, _: list(fields.values()))),
-    _command("hincrby key field increment", "Add to a number in a field", _hincrby, writes=True),
-    _command("hincrbyfloat key field increment", "Add to a number with a fraction in a field",
+    _command("hexists key field", "Check whether a field exists",
+        _reader(lambda fields, names: int(names[0] in fields))),
+    _command("hkeys key", "Get the names of all fields", _reader(lambda fields, _: list(fields))),
+    _command("hvals key", "Get the values of all fields", _reader(lambda fields, _: list(fields.values()))),
+    _command("hincrby key field increment", "Add an integer to a field", _hincrby, writes=True),
+    _command("hincrbyfloat key field increment", "Add a decimal number to a field",
         _hincrbyfloat, writes=True),
-    _command("hscan key cursor [MATCH pattern] [COUNT count]", "Fields that match a pattern", _hscan),
+    _command("hscan key cursor [MATCH pattern] [COUNT count]", "List the fields that match a pattern", _hscan),
 )  # fmt: skip

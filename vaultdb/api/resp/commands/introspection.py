@@ -48,7 +48,7 @@ def introspection_command(commands: Mapping[bytes, RedisCommand]) -> RedisComman
     def handler(session: RedisSession, arguments: Arguments) -> Reply:
         return subcommands(session, arguments) if arguments else info(session, [])
 
-    summary = "The commands that there are"
+    summary = "Describe the available commands"
     return SessionCommand("command", summary, handler, group="server", arity=-1, subcommands=subcommands)
 
 

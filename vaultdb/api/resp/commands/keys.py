@@ -88,7 +88,7 @@ def _object_encoding(buffer: TxnBuffer, arguments: Arguments) -> Reply:
 
 
 def _object_access_statistics(_: TxnBuffer, __: Arguments) -> Reply:
-    raise CommandError("ERR no node keeps when or how often a key is read")
+    raise CommandError("ERR access times and frequencies of keys are not tracked")
 
 
 def _memory_usage(buffer: TxnBuffer, arguments: Arguments) -> Reply:
@@ -112,13 +112,15 @@ _MEMORY = Subcommands("memory", {"USAGE key [SAMPLES count]": _memory_usage})
 COMMANDS = (
     KeyCommand("del key+", "Delete keys", _del, group="generic", writes=True, plan=_plan_del),
     KeyCommand("unlink key+", "Delete keys", _del, group="generic", writes=True, plan=_plan_del),
-    KeyCommand("exists key+", "How many of the keys there are", _exists, group="generic", plan=_plan_exists),
-    KeyCommand("touch key+", "How many of the keys there are", _exists, group="generic", plan=_plan_exists),
-    KeyCommand("type key", "The kind of a value", _type, group="generic"),
-    KeyCommand("object", "How Redis would keep a value", _OBJECT, group="generic", subcommands=_OBJECT),
-    KeyCommand("memory", "The size of a key", _MEMORY, group="server", subcommands=_MEMORY),
-    KeyCommand("rename key newkey", "Give a key another name", _rename, group="generic", writes=True),
-    KeyCommand("renamenx key newkey", "The same if that name is free", _renamenx, group="generic", writes=True),
-    KeyCommand("copy source destination [DB destination-db] [REPLACE]", "Copy a key with its ttl",
+    KeyCommand("exists key+", "Count the given keys that exist", _exists, group="generic", plan=_plan_exists),
+    KeyCommand("touch key+", "Count the given keys that exist", _exists, group="generic", plan=_plan_exists),
+    KeyCommand("type key", "Get the type of a value", _type, group="generic"),
+    KeyCommand("object", "Get the encoding that Redis would use for a value",
+        _OBJECT, group="generic", subcommands=_OBJECT),
+    KeyCommand("memory", "Get the size of a key", _MEMORY, group="server", subcommands=_MEMORY),
+    KeyCommand("rename key newkey", "Rename a key", _rename, group="generic", writes=True),
+    KeyCommand("renamenx key newkey", "Rename a key if the new name does not exist",
+        _renamenx, group="generic", writes=True),
+    KeyCommand("copy source destination [DB destination-db] [REPLACE]", "Copy a key with its TTL",
         _copy, group="generic", writes=True),
 )  # fmt: skip

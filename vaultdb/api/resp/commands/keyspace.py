@@ -51,7 +51,7 @@ class ScanCursors:
     def find(self, number: int) -> bytes:
         """Return the key at which a cursor continues. Raises CommandError if the cursor is unknown."""
         if (key := self._next_keys.get(number)) is None:
-            raise CommandError("ERR this cursor is not known on this node, or not any more; begin again with 0")
+            raise CommandError("ERR this cursor has expired or comes from another node; start again with 0")
         return key
 
 
@@ -133,14 +133,14 @@ async def _flush(node: Node, session: RedisSession, arguments: Arguments) -> Rep
     if len(arguments) > 1 or (arguments and arguments[0].upper() not in (b"ASYNC", b"SYNC")):
         raise CommandError(SYNTAX)
     if session.database:
-        raise CommandError("ERR every database has the same keys; only in database 0 may they all be deleted")
+        raise CommandError("ERR all databases share the same keys, so they can be flushed only in database 0")
     has_more, has_begun = True, False
     while has_more:
         try:
             result = await write(node, commands.delete_range(b"", b""))
         except Rejected as refusal:
             if has_begun:
-                raise Unknown(f"some keys are deleted, and others not: {refusal}") from refusal
+                raise Unknown(f"only some of the keys were deleted: {refusal}") from refusal
             raise
         session.revision = max(session.revision, result.revision)
         has_more, has_begun = result.body, True
@@ -148,11 +148,11 @@ async def _flush(node: Node, session: RedisSession, arguments: Arguments) -> Rep
 
 
 COMMANDS = (
-    NodeCommand("scan cursor [MATCH pattern] [COUNT count] [TYPE type]", "Some of the keys, and where to go on",
+    NodeCommand("scan cursor [MATCH pattern] [COUNT count] [TYPE type]", "Iterate over the keys",
         _scan, group="generic"),
-    NodeCommand("keys pattern", "All keys that match a pattern", _keys, group="generic"),
-    NodeCommand("randomkey", "One of the keys", _randomkey, group="generic"),
-    NodeCommand("dbsize", "How many keys there are", _dbsize, group="server"),
+    NodeCommand("keys pattern", "List all keys that match a pattern", _keys, group="generic"),
+    NodeCommand("randomkey", "Get a random key", _randomkey, group="generic"),
+    NodeCommand("dbsize", "Count all keys", _dbsize, group="server"),
     NodeCommand("flushdb [ASYNC | SYNC]", "Delete all keys", _flush, group="server", writes=True),
     NodeCommand("flushall [ASYNC | SYNC]", "Delete all keys", _flush, group="server", writes=True),
 )  # fmt: skip

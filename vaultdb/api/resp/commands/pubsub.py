@@ -45,7 +45,7 @@ def _subscribe(name: str, *, are_patterns: bool) -> NodeHandler:
     async def handler(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
         subscriber = session.subscriber
         if subscriber.count + len(arguments) > _CHANNELS_MAX:
-            raise CommandError(f"ERR at most {_CHANNELS_MAX} channels and patterns")
+            raise CommandError(f"ERR a connection can subscribe to at most {_CHANNELS_MAX} channels and patterns")
         count = subscriber.count
         subscribed = {*subscriber.patterns} if are_patterns else {*subscriber.channels}
         await subscriber.subscribe(arguments, session.database, are_patterns=are_patterns)
@@ -114,16 +114,16 @@ _PUBSUB = Subcommands(
 
 COMMANDS = (
     NodeCommand.with_variant(_publish,
-        in_transaction=KeyCommand("publish channel message", "Send a message to all who listen",
+        in_transaction=KeyCommand("publish channel message", "Send a message to a channel's subscribers",
             _publish_in_transaction, group="pubsub", writes=True)),
-    NodeCommand("subscribe channel+", "Listen to channels",
+    NodeCommand("subscribe channel+", "Subscribe to channels",
         _subscribe("subscribe", are_patterns=False), group="pubsub"),
-    NodeCommand("psubscribe pattern+", "Listen to channels that match",
+    NodeCommand("psubscribe pattern+", "Subscribe to channels that match patterns",
         _subscribe("psubscribe", are_patterns=True), group="pubsub"),
     NodeCommand.with_variant(_pubsub,
-        in_transaction=SessionCommand("pubsub", "Who listens", _PUBSUB, group="pubsub", subcommands=_PUBSUB)),
-    SessionCommand("unsubscribe [channel+]", "Listen no more",
+        in_transaction=SessionCommand("pubsub", "Inspect channels", _PUBSUB, group="pubsub", subcommands=_PUBSUB)),
+    SessionCommand("unsubscribe [channel+]", "Cancel subscriptions",
         _unsubscribe("unsubscribe", are_patterns=False), group="pubsub", runs_alone=True),
-    SessionCommand("punsubscribe [pattern+]", "Listen no more",
+    SessionCommand("punsubscribe [pattern+]", "Cancel subscriptions",
         _unsubscribe("punsubscribe", are_patterns=True), group="pubsub", runs_alone=True),
 )  # fmt: skip

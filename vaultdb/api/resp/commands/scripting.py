@@ -43,7 +43,7 @@ def _declared_keys(arguments: Arguments) -> list[bytes]:
 
 def _check_size(source: bytes) -> None:
     if len(source) > limits.VALUE_BYTES_MAX:
-        raise CommandError(f"ERR the script has over {limits.VALUE_BYTES_MAX} bytes")
+        raise CommandError(f"ERR the script exceeds the size limit of {limits.VALUE_BYTES_MAX} bytes")
 
 
 async def _load(_: Node, session: RedisSession, arguments: Arguments) -> Reply:
@@ -81,6 +81,6 @@ COMMANDS = (
     _command("evalsha", "sha1", "Run a Lua script by its SHA-1"),
     _command("eval_ro", "script", "Run a Lua script that only reads", writes=False),
     _command("evalsha_ro", "sha1", "Run a Lua script that only reads, by its SHA-1", writes=False),
-    NodeCommand("script", "LOAD, EXISTS, FLUSH: the scripts that EVALSHA knows",
+    NodeCommand("script", "Manage stored scripts: LOAD, EXISTS or FLUSH",
         _SCRIPT, group="scripting", subcommands=_SCRIPT, runs_before_transaction=True),
 )  # fmt: skip

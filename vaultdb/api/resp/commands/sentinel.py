@@ -125,4 +125,4 @@ _SENTINEL = Subcommands(
     },
 )
 
-COMMANDS = (NodeCommand("sentinel", "Find a node that works", _SENTINEL, group="sentinel", subcommands=_SENTINEL),)
+COMMANDS = (NodeCommand("sentinel", "Discover a healthy node", _SENTINEL, group="sentinel", subcommands=_SENTINEL),)

@@ -172,7 +172,7 @@ def _config_set(session: RedisSession, arguments: Arguments) -> Reply:
         if setting == "notify-keyspace-events":
             is_unchanged = set(text) <= {*settings[setting], "A"}
         if not is_unchanged:
-            reason = f"it is always {settings[setting] or 'empty'} here"
+            reason = f"it is always {settings[setting] or 'empty'} in VaultDB"
             raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{setting}') - {reason}")
     return OK
 
@@ -209,16 +209,17 @@ def _with_subcommands(name: str, summary: str, handlers: Mapping[str, SessionHan
 
 COMMANDS = (
     NodeCommand.with_variant(_info,
-        in_transaction=_command("info [section+]", "What this server is", _info_without_key_count)),
-    _with_subcommands("config", "Settings that clients look for",
+        in_transaction=_command("info [section+]", "Get information about this server", _info_without_key_count)),
+    _with_subcommands("config", "Get the Redis settings that clients check",
         {"GET parameter+": _config_get, "SET (parameter value)+": _config_set, "RESETSTAT": reply_ok}),
-    _command("time", "The clock of this node", _time),
-    _command("wait numreplicas timeout", "How many other nodes have each write", _wait),
-    _command("role", "Each node serves everything", _always([b"master", 0, []])),
-    _command("readonly", "Nothing: every node reads", reply_ok),
-    _command("readwrite", "Nothing: every node writes", reply_ok),
-    _with_subcommands("latency", "Nothing: see the metrics of the node",
+    _command("time", "Get this node's time", _time),
+    _command("wait numreplicas timeout", "Get the number of replicas that have each write", _wait),
+    _command("role", "Get the replication role", _always([b"master", 0, []])),
+    _command("readonly", "Has no effect, because every node serves reads", reply_ok),
+    _command("readwrite", "Has no effect, because every node accepts writes", reply_ok),
+    _with_subcommands("latency", "Returns no data; see the node's metrics",
         {"LATEST": _always([]), "HISTORY event": _always([]), "RESET [event+]": _always(0)}),
-    _with_subcommands("module", "There are no modules", {"LIST": _always([])}),
-    _with_subcommands("acl", "ACL WHOAMI: the name of the token", {"WHOAMI": lambda session, _: session.user.encode()}),
+    _with_subcommands("module", "List modules (there are none)", {"LIST": _always([])}),
+    _with_subcommands("acl", "Get the token's name with ACL WHOAMI",
+        {"WHOAMI": lambda session, _: session.user.encode()}),
 )  # fmt: skip

@@ -231,7 +231,7 @@ def add_floats(current: Decimal, delta: Decimal) -> bytes:
     text = f"{total:f}"
     text = text.rstrip("0").rstrip(".") if "." in text else text
     if len(text) > _FLOAT_CHARACTERS_MAX:
-        raise CommandError(f"ERR the exact sum has over {_FLOAT_CHARACTERS_MAX} characters; that is the limit")
+        raise CommandError(f"ERR the exact sum would exceed the limit of {_FLOAT_CHARACTERS_MAX} characters")
     return b"0" if text == "-0" else text.encode()
 
 
@@ -250,28 +250,29 @@ def parse_float(text: bytes, error_message: str = NOT_A_FLOAT) -> Decimal:
 
 
 COMMANDS = (
-    _command("get key", "The value of a key", lambda buffer, keys: buffer.value(keys[0]), plan=_plan_get),
-    _command(f"set key value [NX | XX] [GET] [{_EXPIRY} | KEEPTTL]", "Set a key, with conditions and a ttl",
+    _command("get key", "Get the value of a key", lambda buffer, keys: buffer.value(keys[0]), plan=_plan_get),
+    _command(f"set key value [NX | XX] [GET] [{_EXPIRY} | KEEPTTL]", "Set a key, with optional conditions and a TTL",
         _set, writes=True, plan=_plan_set),
-    _command("setnx key value", "Set a key that is missing", writes=True, plan=_plan_msetnx),
-    _command("setex key seconds value", "Set a key for some seconds", writes=True, plan=_setex_planner("setex", b"EX")),
-    _command("psetex key milliseconds value", "Set a key for some milliseconds",
+    _command("setnx key value", "Set a key if it does not exist", writes=True, plan=_plan_msetnx),
+    _command("setex key seconds value", "Set a key with a TTL in seconds",
+        writes=True, plan=_setex_planner("setex", b"EX")),
+    _command("psetex key milliseconds value", "Set a key with a TTL in milliseconds",
         writes=True, plan=_setex_planner("psetex", b"PX")),
-    _command("mget key+", "The values of keys", plan=lambda keys: ReadPlan(keys, _values)),
-    _command("mset (key value)+", "Set keys together", writes=True, plan=_plan_mset),
-    _command("msetnx (key value)+", "Set keys together if all are missing", writes=True, plan=_plan_msetnx),
-    _command("getset key value", "Set a key, answer what it had",
+    _command("mget key+", "Get the values of several keys", plan=lambda keys: ReadPlan(keys, _values)),
+    _command("mset (key value)+", "Set several keys atomically", writes=True, plan=_plan_mset),
+    _command("msetnx (key value)+", "Set several keys atomically if none exists", writes=True, plan=_plan_msetnx),
+    _command("getset key value", "Set a key and return its old value",
         writes=True, plan=lambda words: _plan_set([*words, b"GET"])),
-    _command("getdel key", "Delete a key, answer its value", writes=True, plan=_plan_getdel),
-    _command(f"getex key [{_EXPIRY} | PERSIST]", "The value of a key, whose ttl may change", _getex, writes=True),
-    _command("append key value", "Add to the end of a value", _append, writes=True),
-    _command("strlen key", "The length of a value", lambda buffer, keys: len(buffer.value(keys[0]) or b"")),
-    _command("getrange key start end", "A part of a value", _getrange),
-    _command("substr key start end", "A part of a value", _getrange),
-    _command("setrange key offset value", "Write over a part of a value", _setrange, writes=True),
+    _command("getdel key", "Delete a key and return its value", writes=True, plan=_plan_getdel),
+    _command(f"getex key [{_EXPIRY} | PERSIST]", "Get a value and optionally change its TTL", _getex, writes=True),
+    _command("append key value", "Append to a value", _append, writes=True),
+    _command("strlen key", "Get the length of a value", lambda buffer, keys: len(buffer.value(keys[0]) or b"")),
+    _command("getrange key start end", "Get part of a value", _getrange),
+    _command("substr key start end", "Get part of a value", _getrange),
+    _command("setrange key offset value", "Overwrite part of a value", _setrange, writes=True),
     _counter_command("incr key", "Add 1 to a number"),
-    _counter_command("decr key", "Take 1 from a number", sign=-1),
+    _counter_command("decr key", "Subtract 1 from a number", sign=-1),
     _counter_command("incrby key increment", "Add to a number"),
-    _counter_command("decrby key decrement", "Take from a number", sign=-1),
-    _command("incrbyfloat key increment", "Add to a number with a fraction", _incrbyfloat, writes=True),
+    _counter_command("decrby key decrement", "Subtract from a number", sign=-1),
+    _command("incrbyfloat key increment", "Add a decimal number to a value", _incrbyfloat, writes=True),
 )  # fmt: skip

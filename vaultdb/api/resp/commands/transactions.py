@@ -61,8 +61,9 @@ async def _exec(node: Node, session: RedisSession, _: Arguments) -> Reply:
 COMMANDS = (
     SessionCommand("multi", "Begin a transaction", _multi, group="transactions", is_queued=False),
     NodeCommand("exec", "Execute the transaction", _exec, group="transactions", writes=True, is_queued=False),
-    SessionCommand("discard", "Forget the transaction",
+    SessionCommand("discard", "Discard the transaction",
         _discard, group="transactions", is_queued=False, runs_alone=True),
-    SessionCommand("unwatch", "Forget the watched keys", _unwatch, group="transactions", runs_alone=True),
-    NodeCommand("watch key+", "EXEC only if these keys do not change", _watch, group="transactions", is_queued=False),
+    SessionCommand("unwatch", "Stop watching all keys", _unwatch, group="transactions", runs_alone=True),
+    NodeCommand("watch key+", "Abort the next EXEC if these keys change",
+        _watch, group="transactions", is_queued=False),
 )  # fmt: skip

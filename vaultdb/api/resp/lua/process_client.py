@@ -38,7 +38,7 @@ from vaultdb.versions import FIRST
 from vaultdb.wire.codec import packer
 
 _TOO_LONG = f"ERR the script was stopped: it took more than {limits.SCRIPT_CPU_MS} ms of processor time"
-_CRASHED = "ERR the script was stopped: it needed too much memory, or made its process fail"
+_CRASHED = "ERR the script was stopped: it needed too much memory, or crashed the script process"
 _WAITING_MAX = 10_000
 _EXIT_MESSAGE_BYTES_MAX = 32
 _EMPTY_JOB = ScriptJob([], {}, 0, None, 2, {}, 0, FIRST.commands)
@@ -144,7 +144,7 @@ class _ForkServer:
                 socket.send_fds(self._control, [bytes([slot])], [theirs.fileno()])
             received = await asyncio.get_running_loop().sock_recv(self._control, _EXIT_MESSAGE_BYTES_MAX)
             if not received:
-                raise ConnectionError("it ended at once; the log of this node may tell why")
+                raise ConnectionError("it exited immediately; see the node's log for details")
         except BaseException:
             ours.close()
             self.close()
@@ -196,7 +196,7 @@ class _RunnerSlot:
 
     async def execute(self, jobs: Sequence[ScriptJob]) -> list[JobOutcome]:
         if len(self._pending) + len(jobs) > _WAITING_MAX:
-            return [JobRefused(f"TRYAGAIN {_WAITING_MAX} scripts are waiting already")] * len(jobs)
+            return [JobRefused(f"TRYAGAIN the limit of {_WAITING_MAX} waiting scripts has been reached")] * len(jobs)
         batch, packed = _JobBatch(len(jobs)), packer()
         jobs_packed = [packed(job) for job in jobs]
         for index, packed_job in enumerate(jobs_packed):
@@ -204,7 +204,9 @@ class _RunnerSlot:
                 self._pending.append((packed_job, batch, index))
             else:
                 limit = f"{limits.SCRIPT_JOB_BYTES_MAX} bytes"
-                batch.set_outcome(index, JobRefused(f"ERR the script and its keys have over {limit} together"))
+                batch.set_outcome(
+                    index, JobRefused(f"ERR the script and its keys together exceed the limit of {limit}")
+                )
                 jobs_packed[index] = b""
         if self._connection is not None:
             self._connection.transport.write(b"".join(jobs_packed))
@@ -228,7 +230,7 @@ class _RunnerSlot:
             connect = partial(_RunnerConnection, self._on_outcome, self._on_end)
             _, self._connection = await asyncio.get_running_loop().create_connection(connect, sock=ours)
         except OSError as error:
-            self._fail_all(f"TRYAGAIN this node cannot start its process for scripts: {error.strerror or error}")
+            self._fail_all(f"TRYAGAIN this node cannot start its script process: {error.strerror or error}")
         else:
             if runner_exit.signal:
                 self._fail(

@@ -41,7 +41,7 @@ _SOURCES = {
 _PRELUDE = _SOURCES.pop(b"prelude")
 _NO_MEMORY = b"not enough memory"
 _MEMORY_ERROR = EncodedReply(
-    b"-ERR the script needs more memory than it may have (%d bytes)\r\n" % limits.SCRIPT_MEMORY_BYTES_MAX
+    b"-ERR the script exceeded its memory limit (%d bytes)\r\n" % limits.SCRIPT_MEMORY_BYTES_MAX
 )
 
 
@@ -172,7 +172,7 @@ class LuaSandbox:
             return False
         except Exception as error:  # noqa: BLE001  a script must not see it
             logger("scripts").error("script library function failed", function=name.decode(), exc_info=error)
-            self._store(b"ERR internal error; the log of this node has more about it")
+            self._store(b"ERR internal error; see the node's log for details")
             return False
         return True
 
@@ -207,4 +207,4 @@ class LuaSandbox:
     def _log(self, level: int, text: bytes) -> None:
         log = logger("scripts")
         write = (log.debug, log.debug, log.info, log.warning)[level]
-        write("a script says", text=text[: limits.KIB].decode(errors="replace"))
+        write("message from a script", text=text[: limits.KIB].decode(errors="replace"))

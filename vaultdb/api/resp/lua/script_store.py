@@ -98,7 +98,7 @@ class ScriptStore:
             if await self._update_index(revision, changes):
                 break
         else:
-            raise Busy("others keep scripts at the same time; try again")
+            raise Busy("other clients changed the stored scripts at the same time; try again")
         self._add_to_cache(name, source)
         return name
 
@@ -116,7 +116,7 @@ class ScriptStore:
             keys = [_INDEX_KEY, *(_SOURCE_PREFIX + name for name, _ in index)]
             if not index or await self._update_index(revision, [(commands.DELETE, key) for key in keys]):
                 return
-        raise Busy("others keep scripts at the same time; try again")
+        raise Busy("other clients changed the stored scripts at the same time; try again")
 
     async def _read_index(self) -> tuple[ScriptIndex, int]:
         found = (await read(self._node, (_INDEX_KEY,), LINEARIZABLE)).result()

@@ -41,7 +41,7 @@ def exactly_once_commands(lookup_command: Callable[[Arguments], RedisCommand]) -
             writes_keys = inner.writes and isinstance(inner, KeyCommand)
             if writes_keys and inner_plan is None and idempotency_key.key:
                 return None
-            hint = "; VAULT.IDEMPOTENT takes it" if idempotency_key.session and writes_keys else ""
+            hint = ("; use VAULT.IDEMPOTENT instead") if idempotency_key.session and writes_keys else ""
             raise BadRequest(f"{inner.name.upper()} cannot be executed exactly once{hint}")
 
         async def handler(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
@@ -58,8 +58,10 @@ def exactly_once_commands(lookup_command: Callable[[Arguments], RedisCommand]) -
         return native_command(f"{usage} command [arg+]", summary, handler, writes=True, plan=plan)
 
     return (
-        wrapper("once session sequence lowest", "A write under a number of a session", _session_key),
-        wrapper("idempotent name", "A write under a key", lambda words: from_key(words[0])),
+        wrapper("once session sequence lowest", "Execute a write exactly once within a session", _session_key),
+        wrapper(
+            "idempotent name", "Execute a write exactly once per idempotency key", lambda words: from_key(words[0])
+        ),
     )
 
 

@@ -65,14 +65,14 @@ class ArgumentReader:
             self._next += 1
             parse_value = allowed[name]
             title = name.decode()
-            found[name] = True if parse_value is None else parse_value(title, self.take(f"what belongs to {title}"))
+            found[name] = True if parse_value is None else parse_value(title, self.take(f"the argument of {title}"))
         return found
 
     def expect_end(self, allowed: Collection[bytes] = ()) -> None:
         """Raise BadRequest if any arguments are left."""
         if self:
-            hint = f"; known here: {b', '.join(allowed).decode()}" if allowed else ""
-            raise BadRequest(f"{shown(self._words[self._next])} is not understood{hint}")
+            hint = (f"; the valid options are {b', '.join(allowed).decode()}") if allowed else ""
+            raise BadRequest(f"unexpected argument {shown(self._words[self._next])}{hint}")
 
 
 def parse_options(arguments: Sequence[bytes], allowed: Options) -> dict[bytes, Any]:
@@ -88,7 +88,7 @@ def integer(name: str, text: bytes) -> int:
     digits = text.removeprefix(b"-")
     if digits.isdigit() and len(digits) < 20 and commands.INTEGER_MIN <= (number := int(text)) <= commands.INTEGER_MAX:
         return number
-    raise BadRequest(f"{name} is {shown(text)}; it must be an integer of 64 bits")
+    raise BadRequest(f"{name} is {shown(text)}; it must be a 64-bit integer")
 
 
 def revision(name: str, text: bytes) -> int:
@@ -101,12 +101,10 @@ def parse_level(text: bytes) -> ConsistencyLevel:
     name, _, bound = text.decode("latin-1").lower().partition(":")
     if name == "session":
         return ConsistencyLevel(
-            name, min_revision=levels.parse_number("the revision behind session:", bound, 0, levels.REVISION_MAX)
+            name, min_revision=levels.parse_number("the revision in session:REVISION", bound, 0, levels.REVISION_MAX)
         )
     if name == "bounded":
-        return ConsistencyLevel(
-            name, levels.parse_number("the time behind bounded:", bound, 0, levels.STALENESS_MS_MAX)
-        )
+        return ConsistencyLevel(name, levels.parse_number("the time in bounded:MS", bound, 0, levels.STALENESS_MS_MAX))
     if not bound and name in ("linearizable", "stale"):
         return LINEARIZABLE if name == "linearizable" else STALE
     raise BadRequest(f"the read level is {shown(text)}; it must be linearizable, session:REVISION, bounded:MS or stale")
@@ -136,7 +134,7 @@ def parse_range(options: Mapping[bytes, Any]) -> Range | None:
     key = bounds.pop("key", None)
     if key is not None:
         if bounds:
-            raise BadRequest(f"KEY stands alone: it excludes {min(bounds).upper()}")
+            raise BadRequest(f"KEY cannot be combined with {min(bounds).upper()}")
         # The end of a deleted range may not be longer than a key. A key of maximum length can serve as a prefix
         # instead, because no other key begins with it.
         return Range.of_prefix(key) if len(key) == limits.KEY_BYTES_MAX else Range.of_key(key)
@@ -183,7 +181,9 @@ def parse_operation(words: ArgumentReader) -> ConditionalOp:
     """Parse the operation that begins with the next argument. Raises BadRequest or TooLarge."""
     verb = words.peek()
     if verb not in _OPTIONS:
-        raise BadRequest(f"an operation begins with {', '.join(map(bytes.decode, _OPTIONS))}, not {shown(verb)}")
+        raise BadRequest(
+            f"an operation must begin with one of {', '.join(map(bytes.decode, _OPTIONS))}, not {shown(verb)}"
+        )
     words.take("an operation")
     return parse_operands(verb, words)
 
@@ -243,9 +243,9 @@ def _parse_comparison(words: ArgumentReader) -> commands.Compare:
         return operations.compare_range(bounds, state[b"COUNT"], state[b"SINCE"])
     if what not in (b"REVISION", b"VALUE", b"NUMBER"):
         raise BadRequest(
-            f"a comparison begins with REVISION, VALUE, NUMBER, EXISTS, MISSING, UNCHANGED, not {shown(what)}"
+            f"a comparison must begin with REVISION, VALUE, NUMBER, EXISTS, MISSING or UNCHANGED, not {shown(what)}"
         )
-    key, relation, operand = words.take("the key"), words.take("the relation"), words.take("what to compare with")
+    key, relation, operand = words.take("the key"), words.take("the relation"), words.take("the value to compare with")
     if relation not in _RELATIONS:
         raise BadRequest(f"the relation is {shown(relation)}; it must be one of = != < > <= >=")
     if what == b"REVISION":
@@ -257,7 +257,7 @@ def _parse_comparison(words: ArgumentReader) -> commands.Compare:
 def _parse_txn_operation(words: ArgumentReader) -> Any:
     found, if_revision = parse_operation(words)
     if if_revision is not None:
-        raise BadRequest("a transaction has its conditions in front: IF REVISION key = revision THEN …")
+        raise BadRequest("conditions must come at the start of a transaction: IF REVISION key = revision THEN …")
     return found
 
 
@@ -300,7 +300,7 @@ def parse_transaction(words: ArgumentReader) -> commands.Txn:
     while words:
         section = words.take("a section").upper()
         if section not in allowed:
-            raise BadRequest(f"a transaction is [IF …] THEN … [ELSE …]; {shown(section)} cannot stand there")
+            raise BadRequest(f"unexpected {shown(section)}; the syntax of a transaction is [IF …] THEN … [ELSE …]")
         allowed = _NEXT_SECTIONS[section]
         parse, location = (
             (_parse_comparison, "compare") if section == b"IF" else (_parse_txn_operation, section.decode().lower())

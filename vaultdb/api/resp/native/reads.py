@@ -141,13 +141,13 @@ async def _leader(node: Node, _: RedisSession, __: Arguments) -> Reply:
 
 
 COMMANDS = (
-    native_command("get level key+", "Values and revisions of keys, at a read level",
+    native_command("get level key+", "Get values and revisions at a read level",
         _get, plan=partial(_plan_single_read, _get_reply)),
-    native_command("values level key+", "Values of keys, at a read level",
+    native_command("values level key+", "Get values at a read level",
         _values, plan=partial(_plan_single_read, _values_reply)),
     native_command(f"scan level [{RANGE_USAGE}] [LIMIT count] [REVERSE] [KEYS] [FINAL]",
-        "The first keys of a range, with their values and revisions", _scan),
-    native_command("next cursor [LIMIT count] [FINAL]", "The next ones of the same state", _next),
-    native_command("cluster", "The id of the node's cluster", _cluster),
-    native_command("leader", "The node that leads", _leader),
+        "Get the first page of a range, with values and revisions", _scan),
+    native_command("next cursor [LIMIT count] [FINAL]", "Get the next page of a scan", _next),
+    native_command("cluster", "Get the id of the node's cluster", _cluster),
+    native_command("leader", "Get the current leader", _leader),
 )  # fmt: skip

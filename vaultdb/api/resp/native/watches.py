@@ -78,17 +78,15 @@ class RespWatchEncoder:
 async def _watch(node: Node, session: RedisSession, arguments: Arguments) -> Reply:
     id_, options = arguments[0], grammar.parse_options(arguments[1:], _WATCH)
     if session.protocol < _PROTOCOL:
-        raise BadRequest(
-            f"watches are delivered as pushes, which version {_PROTOCOL} of the protocol has: HELLO {_PROTOCOL}"
-        )
+        raise BadRequest(f"watches require RESP{_PROTOCOL} push messages; send HELLO {_PROTOCOL} first")
     if not 1 <= len(id_) <= ID_BYTES_MAX:
-        raise BadRequest(f"the id has {len(id_)} bytes; it has 1 to {ID_BYTES_MAX}")
+        raise BadRequest(f"the watch id has {len(id_)} bytes; it must have 1 to {ID_BYTES_MAX}")
     if id_ in session.watches:
-        raise BadRequest(f"this connection has a watch {shown(id_)} already")
+        raise BadRequest(f"this connection already has a watch with the id {shown(id_)}")
     position = None
     if _FROM in options:
         if not options[_FROM]:
-            raise BadRequest("FROM is 0; revisions begin with 1")
+            raise BadRequest("FROM is 0; it must be at least 1")
         position = options[_FROM] - 1
     plan = WatchSpec(
         grammar.parse_range(options) or Range(),

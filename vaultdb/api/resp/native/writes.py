@@ -177,7 +177,7 @@ def plan_lease(arguments: Arguments, idempotency_key: IdempotencyKey | None = No
         return WritePlan(commands.lease_keep(lease_id), lambda result: [result.revision, result.body])
     if action == b"REVOKE":
         return WritePlan(commands.lease_revoke(lease_id), lambda result: [result.revision, result.keys])
-    raise BadRequest(f"{shown(action)} is none of GRANT, KEEP, REVOKE")
+    raise BadRequest(f"unknown action {shown(action)}; use GRANT, KEEP or REVOKE")
 
 
 def plan_session(arguments: Arguments, idempotency_key: IdempotencyKey | None = None) -> WritePlan:
@@ -192,7 +192,7 @@ def plan_session(arguments: Arguments, idempotency_key: IdempotencyKey | None = 
         make = commands.session_keep if action == b"KEEP" else commands.session_close
         command = make(parse_session(argument))
     else:
-        raise BadRequest(f"{shown(action)} is none of OPEN, KEEP, CLOSE")
+        raise BadRequest(f"unknown action {shown(action)}; use OPEN, KEEP or CLOSE")
     return WritePlan(command, lambda result: [result.revision, command.session.hex().encode()])
 
 
@@ -200,20 +200,20 @@ _command = partial(native_command, writes=True)
 
 COMMANDS = (
     _command("put key value [TTL milliseconds | LEASE lease] [IF revision]",
-        "Set a key, for a time, or if it has a revision", plan=partial(_plan_single, b"PUT")),
-    _command("mput (key value)+", "Set keys together", plan=_plan_mput),
-    _command("delete key [IF revision]", "Delete a key, or only if it has a revision",
+        "Set a key, with an optional TTL, lease or expected revision", plan=partial(_plan_single, b"PUT")),
+    _command("mput (key value)+", "Set several keys atomically", plan=_plan_mput),
+    _command("delete key [IF revision]", "Delete a key, optionally only at an expected revision",
         plan=partial(_plan_single, b"DELETE")),
     _command("increment key [BY increment] [MIN minimum] [MAX maximum] [IF revision]", "Add to a number, within bounds",
         plan=partial(_plan_single, b"INCREMENT")),
     _command("append prefix value [TTL milliseconds]", "Store a value as the next entry of a tape",
         plan=partial(_plan_single, b"APPEND")),
     _command(f"deleterange ({RANGE_USAGE}) [LIMIT count]", "Delete the first keys of a range", plan=_plan_delete_range),
-    _command("txn [IF comparison+] THEN operation+ [ELSE operation+]", "Compare, then do all of several operations",
+    _command("txn [IF comparison+] THEN operation+ [ELSE operation+]", "Execute operations atomically if comparisons hold",
         plan=_plan_txn),
-    _command("batch operation+", "Operations that have nothing to do with each other", execute_batch, arity=-3),
-    _command("lease (GRANT milliseconds | KEEP lease | REVOKE lease)", "Grant, keep or revoke a lease",
+    _command("batch operation+", "Execute several independent operations", execute_batch, arity=-3),
+    _command("lease (GRANT milliseconds | KEEP lease | REVOKE lease)", "Grant, renew or revoke a lease",
         plan=plan_lease),
-    _command("session (OPEN milliseconds | KEEP session | CLOSE session)", "Open, keep or close a session",
+    _command("session (OPEN milliseconds | KEEP session | CLOSE session)", "Open, renew or close a session",
         plan=plan_session),
 )  # fmt: skip

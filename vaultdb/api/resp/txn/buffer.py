@@ -186,7 +186,7 @@ class TxnBuffer:
             return int(self.delete(key))
         if kind == commands.INCREMENT:
             return self.increment(key, operands[0])
-        assert kind == commands.PUT, f"no command for keys is planned with {kind}"
+        assert kind == commands.PUT, f"a Redis key command produced an unexpected operation of type {kind}"
         return self.put(key, BufferedValue(*operands[:2]))
 
     def publish(self, channel: bytes, message: bytes) -> int:

@@ -68,7 +68,7 @@ _RUNS_BEFORE_WAITING = 20
 has one, a script is simply rerun with the missing keys found so far. After this many reruns, it waits for its own trial
 run instead.
 """
-_TOO_LARGE = f"ERR the keys have over {limits.REDIS_ANSWER_BYTES_MAX} bytes together; request fewer keys"
+_TOO_LARGE = f"ERR the values together exceed the limit of {limits.REDIS_ANSWER_BYTES_MAX} bytes; request fewer keys"
 
 
 class _PendingCommit(NamedTuple):
@@ -250,7 +250,10 @@ class OptimisticExecutor:
             reply = encode(replies[0], transaction.protocol)
             if len(reply) > limits.ANSWER_BYTES_MAX:
                 attempt.callback(
-                    CommandError(f"ERR {limits.ANSWER_BYTES_MAX} bytes are the most that is kept of an answer")
+                    CommandError(
+                        f"ERR the reply exceeds the limit of {limits.ANSWER_BYTES_MAX} bytes that can be stored for a "
+                        "retry"
+                    )
                 )
                 return
             command = with_stored_reply(command, reply)
@@ -275,8 +278,12 @@ class OptimisticExecutor:
         """Schedule a new attempt after a conflict, or fail the transaction after ATTEMPTS_MAX attempts."""
         attempt.conflicts += 1
         if attempt.conflicts == ATTEMPTS_MAX:
-            reason = f"others changed the same keys {ATTEMPTS_MAX} times meanwhile; nothing was done"
-            advice = "" if attempt.transaction.idempotency_key is None else "; send it again under another name"
+            reason = f"the transaction conflicted with other writes {ATTEMPTS_MAX} times, and changed nothing"
+            advice = (
+                ""
+                if attempt.transaction.idempotency_key is None
+                else "; send it again with a new idempotency key or sequence number"
+            )
             attempt.callback(CommandError(f"{TRY_AGAIN} {reason}{advice}"))
             return
         attempt.read_level = attempt.transaction.level
@@ -316,7 +323,7 @@ class OptimisticExecutor:
         self._explorations += explores
         try:
             if attempt.runs > _RUNS_PER_EXPLORATION * ATTEMPTS_MAX:
-                raise CommandError(f"{TRY_AGAIN} the script used other keys each time that it ran; nothing was done")
+                raise CommandError(f"{TRY_AGAIN} the script used different keys in each attempt, and changed nothing")
             if missing.time or explores:
                 attempt.log_ms = await attempt.transaction.node.log_time_ms()
             if explores:
@@ -336,7 +343,7 @@ class OptimisticExecutor:
         """
         keys = _with_read_ahead(attempt, missing.keys)
         if len(attempt.found) + len(keys) + len(attempt.listed) > limits.COMMAND_OPERATIONS_MAX:
-            raise CommandError(f"ERR the script uses over {limits.COMMAND_OPERATIONS_MAX} keys")
+            raise CommandError(f"ERR the script exceeds the limit of {limits.COMMAND_OPERATIONS_MAX} keys")
         for pattern in missing.patterns:
             attempt.listed[pattern] = await matching_keys(attempt.transaction.node, pattern, attempt.transaction.level)
         attempt.subscribers.update((channel, self._count_subscribers(channel)) for channel in missing.channels)
