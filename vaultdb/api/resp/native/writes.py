@@ -209,7 +209,7 @@ COMMANDS = (
     _command("append prefix value [TTL milliseconds]", "Store a value as the next entry of a tape",
         plan=partial(_plan_single, b"APPEND")),
     _command(f"deleterange ({RANGE_USAGE}) [LIMIT count]", "Delete the first keys of a range", plan=_plan_delete_range),
-    _command("txn [IF comparison+] THEN operation+ [ELSE operation+]", "Execute operations atomically if comparisons hold",
+    _command("txn [IF comparison+] THEN operation+ [ELSE operation+]", "Execute a conditional transaction",
         plan=_plan_txn),
     _command("batch operation+", "Execute several independent operations", execute_batch, arity=-3),
     _command("lease (GRANT milliseconds | KEEP lease | REVOKE lease)", "Grant, renew or revoke a lease",
