@@ -115,7 +115,7 @@ def test_types_and_bounds_are_strict(tmp_path: Path, line: str, fault: str) -> N
             'host = "http://a"',
             "node.0.host: must be a host name or an IP address, without a port (value 'http://a')",
         ),
-        ('host = "127.0.0.1"', 'host = "fe80::1%eth0"', "node.0.host: must be the same on every machine; link-local"),
+        ('host = "127.0.0.1"', 'host = "fe80::1%eth0"', "node.0.host: must not be a link-local"),
         ('host = "127.0.0.1"', "host = 2020-01-01", "node.0.host: must be a valid string"),
     ],
 )
@@ -455,7 +455,7 @@ def test_receivers_of_alerts_are_tables_of_the_monitor(tmp_path: Path) -> None:
         ),
         (
             '[monitor.heartbeat]\nurl = "https://me:s3cret@example.com"',
-            "monitor.heartbeat.url: must have no user name or password in it",
+            "monitor.heartbeat.url: must not contain a user name or password",
         ),
     ],
 )

@@ -84,7 +84,7 @@ def test_sizes_beyond_the_limit_of_the_old_tar_format() -> None:
 @pytest.mark.parametrize(
     ("method", "target", "headers", "body", "status", "phrase"),
     [
-        ("POST", "/cluster/backup?now=1", {}, b"", 400, "known here: consistency"),
+        ("POST", "/cluster/backup?now=1", {}, b"", 400, "the valid parameters are consistency"),
         ("POST", "/cluster/backup?consistency=session", {}, b"", 400, "must be 'linearizable' or 'stale'"),
         ("POST", "/cluster/backup", {}, b"{}", 400, "this request takes no body"),
         ("POST", "/cluster/backup", {"Sec-Fetch-Site": "cross-site"}, b"", 403, "another site"),
@@ -108,9 +108,9 @@ def test_options_names_the_method(frontend: Frontend) -> None:
 
 
 def test_errors_before_the_stream_are_problem_documents(fake_frontend: Frontend) -> None:
-    fake_frontend.backends.failure = Busy("2 backups are in progress")
+    fake_frontend.backends.failure = Busy("limit of 2 concurrent backups")
     reply = fake_frontend.request("POST", "/cluster/backup")
-    assert (reply.status, reply.json["detail"]) == (429, "2 backups are in progress")
+    assert (reply.status, reply.json["detail"]) == (429, "limit of 2 concurrent backups")
     assert "retry-after" in reply.headers
 
 
@@ -387,7 +387,7 @@ def test_a_very_slow_client_is_dropped(
     monkeypatch.setattr(backups, "CHUNK_BYTES", 4 * limits.MIB)
     manifest, _ = sealed(tmp_path / "made", 160 * limits.MIB)
     sent_bytes = 0
-    with contextlib.nullcontext() if is_sent else pytest.raises(Unavailable, match="its client has taken"):
+    with contextlib.nullcontext() if is_sent else pytest.raises(Unavailable, match="the client read only"):
         for chunk in Backup(tmp_path / "made", manifest, lambda: None).chunks():
             sent_bytes += len(chunk)
             seconds = sent_bytes / rate_bytes_per_s

@@ -67,10 +67,10 @@ def test_a_plaintext_client_gets_an_immediate_error(tls_server: ApiServer) -> No
     plain.request("PUT", "/key/a", b"x" * 100_000)
     response = plain.getresponse()
     assert (response.status, response.getheader("Connection")) == (400, "close")
-    assert b"write https://" in response.read()
+    assert b"use https://" in response.read()
     with socket.create_connection(("127.0.0.1", tls_server.native_port), PATIENCE_S) as connection:
         connection.sendall(b"PING\r\n")
-        assert connection.recv(100) == b"-ERR this port speaks TLS\r\n"
+        assert connection.recv(100) == b"-ERR this port requires TLS\r\n"
 
 
 @pytest.mark.filterwarnings("ignore:.*TLSv1_1 is deprecated")
@@ -142,7 +142,7 @@ def test_a_mismatched_key_is_reported_at_startup(keys: Path) -> None:
     server = ApiServer(security=files)
     try:
         assert server.child.wait(PATIENCE_S) == ExitCode.CONFIG
-        assert "the key is not that of the certificate" in server.log()
+        assert "the private key does not match the certificate" in server.log()
     finally:
         server.close()
 

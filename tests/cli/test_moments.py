@@ -57,8 +57,8 @@ def test_a_time_is_local_unless_it_has_a_zone(text: str, expected: str) -> None:
     ("text", "reason"),
     [
         ("24:61", "neither a revision nor a time"),
-        ("10:32 America/Gotham", "'America/Gotham' is not the name of a time zone"),
-        ("10:32 EST", "'EST' is not the name of a time zone"),
+        ("10:32 America/Gotham", "unknown time zone 'America/Gotham'"),
+        ("10:32 EST", "unknown time zone 'EST'"),
         ("10:32Z Europe/Paris", "either an offset or a time zone"),
         ("2025-10-26T02:30", r"occurs twice.*2025-10-26T02:30:00\+02:00 or 2025-10-26T02:30:00\+01:00"),
         ("2026-03-29T02:30", "does not exist"),

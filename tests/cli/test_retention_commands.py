@@ -65,7 +65,7 @@ def test_a_prefix_cannot_inject_terminal_escapes(run: Run) -> None:
         (("set", "x"), "Write --all"),
         (("set", "x", "--all", "--count", "3"), "Write --all"),
         (("set", "x", "--age", "soon"), "'soon' is not a duration"),
-        (("remove", "x"), 'no rule for the prefix "x"'),
+        (("remove", "x"), 'no retention rule for the prefix "x"'),
     ],
 )
 def test_a_mistake_is_reported(run: Run, arguments: tuple[str, ...], reason: str) -> None:

@@ -112,7 +112,7 @@ def test_a_batch_that_is_not_finished_is_not_sent(client: Any) -> None:
 def test_a_batch_rejects_operations_that_it_would_not_send(client: Any) -> None:
     with client.batch() as batch:
         batch.put("c", b"")
-    with pytest.raises(errors.BadRequest, match="has been sent"):
+    with pytest.raises(errors.BadRequest, match="already been sent"):
         batch.put("d", b"")
 
 
@@ -207,5 +207,5 @@ def test_an_election_is_visible_to_all_clients(client: Any) -> None:
 
 
 def test_a_lease_ttl_of_zero_is_refused(client: Any) -> None:
-    with pytest.raises(errors.BadRequest, match="seconds above 0"), client.lease(0):
+    with pytest.raises(errors.BadRequest, match="positive number of seconds"), client.lease(0):
         pass

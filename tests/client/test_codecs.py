@@ -75,7 +75,7 @@ def test_each_key_of_a_transaction_can_have_its_own_codec(client: Any) -> None:
 
 
 def test_a_key_checks_and_keeps_its_codec() -> None:
-    with pytest.raises(BadRequest, match="a codec is BYTES"):
+    with pytest.raises(BadRequest, match="codec must be BYTES"):
         Key("a", codec="JSON")  # type: ignore[arg-type]
     assert pickle.loads(pickle.dumps(Key("a", codec=DECIMAL).get())).key.codec is DECIMAL
 

@@ -210,30 +210,30 @@ def test_a_key_expires_after_its_ttl(client: Any) -> None:
 @pytest.mark.parametrize(
     ("method", "arguments", "options", "message"),
     [
-        ("get", [b"k"], {}, "a key is a str, not bytes"),
-        ("get", [""], {}, "one character"),
+        ("get", [b"k"], {}, "a key must be a str, not bytes"),
+        ("get", [""], {}, "must not be empty"),
         ("get", ["\udc80"], {}, "not valid UTF-8"),
         ("get", ["k" * 4097], {}, "longer than 4096 bytes"),
-        ("get", ["k"], {"read": "strong"}, "no read level 'strong'"),
+        ("get", ["k"], {"read": "strong"}, "unknown read level 'strong'"),
         ("put", ["k", "text"], {}, "codec=TEXT"),
         ("put", ["k", b"x" * (1 << 21)], {}, "the limit is 1048576"),
-        ("put", ["k", b""], {"ttl_s": 0}, "seconds above 0"),
-        ("put", ["k", b""], {"ttl_s": float("inf")}, "seconds above 0"),
-        ("put", ["k", b""], {"lease": 7}, "a lease is what"),
-        ("put", ["k", b""], {"if_revision": -1}, "0 for no such key"),
+        ("put", ["k", b""], {"ttl_s": 0}, "positive number of seconds"),
+        ("put", ["k", b""], {"ttl_s": float("inf")}, "positive number of seconds"),
+        ("put", ["k", b""], {"lease": 7}, "lease must be the result"),
+        ("put", ["k", b""], {"if_revision": -1}, "0 if the key must not exist"),
         ("put_many", [["k"]], {}, "takes a dictionary"),
-        ("increment", ["k", 1.5], {}, "whole numbers or Decimals, not 1.5"),
-        ("increment", ["k"], {"min": [0]}, "whole numbers"),
+        ("increment", ["k", 1.5], {}, "integers or Decimals, not 1.5"),
+        ("increment", ["k"], {"min": [0]}, "integers"),
         ("get_many", ["keys"], {}, "not one str"),
         ("delete_range", [], {}, "everything=True"),
         ("scan", ["p"], {"start": "a"}, "does not begin with the prefix"),
         ("scan", [], {"start": "b", "end": "a"}, "the range is empty"),
-        ("scan", [], {"limit": 0}, "limit is a number"),
-        ("txn", [True], {}, "compares things like"),
-        ("txn", [], {"then": [b""]}, "does things like"),
-        ("using", [], {"timeout_s": 0}, "seconds above 0"),
-        ("using", [], {"timeout_s": float("inf")}, "seconds above 0"),
-        ("using", [], {"codec": "json"}, "a codec is BYTES"),
+        ("scan", [], {"limit": 0}, "limit must be a positive"),
+        ("txn", [True], {}, "expected a comparison"),
+        ("txn", [], {"then": [b""]}, "expected an operation"),
+        ("using", [], {"timeout_s": 0}, "positive number of seconds"),
+        ("using", [], {"timeout_s": float("inf")}, "positive number of seconds"),
+        ("using", [], {"codec": "json"}, "codec must be BYTES"),
     ],
 )
 def test_bad_arguments_are_named(
@@ -273,14 +273,14 @@ class Integer:
 
 
 def test_comparisons_cannot_be_combined_with_python_operators() -> None:
-    with pytest.raises(errors.BadRequest, match="each one by itself"):
+    with pytest.raises(errors.BadRequest, match="as a separate argument"):
         _ = Key("a").missing and Key("b").missing
 
 
 def test_a_value_of_another_codec_raises_an_error_with_its_key(client: Any) -> None:
     client.put("k", b"{")
     other = client.using(codec=JSON)
-    with pytest.raises(errors.Unreadable, match="the value of 'k' is nothing that JSON can read"):
+    with pytest.raises(errors.Unreadable, match="JSON cannot decode the value of 'k'"):
         other.get("k")
     with pytest.raises(errors.Unreadable):
         other.txn(then=[Key("k").get(), Key("done").put(1)])

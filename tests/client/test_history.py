@@ -179,7 +179,7 @@ def test_a_revert_makes_no_key_permanent_and_guesses_nothing(address: str, monke
     with Client(address) as client:
         start_revision = client.put("r/a", b"1")
         client.put("r/a", b"2", ttl_s=60)
-        assert "has a ttl or a lease" in run("revert", "r/", "--to", str(start_revision), "--yes").stderr
+        assert "remove its TTL or lease" in run("revert", "r/", "--to", str(start_revision), "--yes").stderr
         for _ in range(HISTORY_REVISIONS):
             client.put("other", b"1")
         kept = client.put("other", b"1")

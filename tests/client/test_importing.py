@@ -16,7 +16,9 @@ def test_an_import_without_the_dependencies_says_where_they_are() -> None:
     program = "import sys; sys.modules['httptools'] = None; from vaultdb import Client"
     done = subprocess.run([sys.executable, "-c", program], cwd=PROJECT, capture_output=True, text=True)
     *_, last = done.stderr.splitlines()
-    assert last.startswith("ModuleNotFoundError: the client of VaultDB needs the package httptools, which ")
+    assert last.startswith(
+        "ModuleNotFoundError: the VaultDB client needs the package httptools, which is not installed for "
+    )
     assert ".venv/bin/python" in last
 
 

@@ -76,7 +76,7 @@ def test_the_age_of_a_mirror_is_reported_and_bounded(address: str) -> None:
         client.put("c/a", b"1")
         wait_until(lambda: mirror.get("c/a") and mirror.staleness_s < 2, "it knows that it is fresh")
         mirror._max_staleness_s = 0
-        with pytest.raises(errors.TooStale, match="0 s are allowed"):
+        with pytest.raises(errors.TooStale, match="max_staleness_s of 0"):
             _ = mirror["c/a"]
 
 

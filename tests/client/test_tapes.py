@@ -140,7 +140,7 @@ def test_a_position_can_be_set_by_hand(vault: Client[bytes]) -> None:
             consumer.commit()
     with vault.consume("t/", "risk", ttl_s=LONG_S) as consumer:
         assert numbers(consumer, 1) == [3]
-    for position, error in ((b"4", "beyond the last number"), (b"x", "not an entry's number")):
+    for position, error in ((b"4", "beyond the end of the tape"), (b"x", "not an entry number")):
         vault.put("consumer/risk/t/", position)
         with pytest.raises(errors.Conflict, match=error), vault.consume("t/", "risk", ttl_s=LONG_S) as consumer:
             consumer.poll(wait_s=0)
@@ -240,11 +240,11 @@ def test_an_append_can_be_lost_in_a_test(memory: MemoryNode, vault: Client[bytes
 def test_bad_arguments_are_named(vault: Client[bytes]) -> None:
     longest = "p" * limits.TAPE_PREFIX_BYTES_MAX
     assert vault.get(key(vault.append(longest, b"v"), longest)) == b"v"
-    with pytest.raises(errors.TooLarge, match="no room for the number"):
+    with pytest.raises(errors.TooLarge, match="no room for the entry number"):
         vault.append(longest + "p", b"")
-    with pytest.raises(errors.BadRequest, match="prefix of a tape"):
+    with pytest.raises(errors.BadRequest, match="tape's prefix"):
         vault.append("", b"")
-    with pytest.raises(errors.BadRequest, match="no slash"):
+    with pytest.raises(errors.BadRequest, match="without a slash"):
         vault.consume("t/", "a/b")
 
 

@@ -203,12 +203,12 @@ def test_column_names_are_case_insensitive(path: Path) -> None:
 def test_a_repeated_header_in_concatenated_files_is_reported_as_an_error(path: Path, again: str) -> None:
     """Such a file results from `cat mon.csv tue.csv`."""
     first, fault, last = read(path, f"key,value\nAAPL,187.5\n{again}MSFT,415.1\n")
-    assert str(fault) == "line 3: the header is repeated, as in files that were joined"
+    assert str(fault) == "line 3: the header is repeated, probably because several files were concatenated"
     assert pairs([first, last]) == {"AAPL": "187.5", "MSFT": "415.1"}
 
 
 def test_joined_files_with_their_columns_in_another_order_are_refused(path: Path) -> None:
-    with pytest.raises(UnreadableFile, match="line 3 is another header, with the columns in another order"):
+    with pytest.raises(UnreadableFile, match="line 3 repeats the header with the columns in a different order"):
         read(path, "symbol,bid,ask\nSAP,1,2\nsymbol,ask,bid\nSAP,2,1\n", header=True)
 
 
@@ -234,7 +234,7 @@ def test_leading_empty_columns_are_not_used_as_the_key(path: Path) -> None:
 
 def test_a_title_above_the_table_is_reported(path: Path) -> None:
     text = "Prices of today,,\n\nsymbol,price,size\nSAP,1,2\nBMW,1,2\n"
-    with pytest.raises(UnreadableFile, match=r'"Prices of today,," seems to be above the table; .*--skip 2'):
+    with pytest.raises(UnreadableFile, match=r'"Prices of today,," looks like a title above the table; .*--skip 2'):
         read(path, text)
     with pytest.raises(UnreadableFile, match="--skip 2"):
         read(path, text, header=True)

@@ -111,7 +111,7 @@ def test_suspicious_keys_are_reported(tmp_path: Path, key: str, note: str) -> No
 @pytest.mark.parametrize("key", ["Total", "prices/Grand total", "SUMME"])
 def test_a_trailing_totals_row_is_reported(tmp_path: Path, key: str) -> None:
     checked = importer.check(source(tmp_path / "rows.csv", f"key,value\nBMW,1\nVW,3\n{key},4\n"))
-    assert checked.notes == (f'line 4, the last one, looks like a row of sums: "{key}"',)
+    assert checked.notes == (f'line 4, the last one, looks like a row of totals: "{key}"',)
     assert importer.check(source(tmp_path / "rows.csv", f"key,value\n{key},4\nVW,3\n")).notes == ()
 
 

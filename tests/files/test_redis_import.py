@@ -74,7 +74,7 @@ def test_a_key_that_is_not_returned_is_reported_with_the_reason(command: str, er
 @pytest.mark.parametrize("command", ["TYPE", "PTTL", "STRLEN", "GET"])
 @pytest.mark.parametrize("error", ["NOPERM User x has no permissions to run the 'get' command", "LOADING"])
 def test_an_error_that_concerns_every_key_ends_the_import(command: str, error: str) -> None:
-    with pytest.raises(Unavailable, match=f"cache:6379 does not return its keys: {error}"):
+    with pytest.raises(Unavailable, match=f"could not list the keys of cache:6379: {error}"):
         copied(Source(**{command: hiredis.ReplyError(error)}))
 
 

@@ -127,7 +127,7 @@ def test_the_columns_of_a_key_round_trip(tmp_path: Path) -> None:
     options = ImportOptions(keys=("symbol", "time"))
     assert {one.key: one.value for one in sources.inspect(tmp_path / "a.csv", None, options).records()} == rows  # type: ignore[union-attr]
     for key in ("SAP", "SAP/9:30/1", "SAP/"):
-        with pytest.raises(UnreadableFile, match="cannot be divided at '/' into the columns symbol, time"):
+        with pytest.raises(UnreadableFile, match="cannot be split at '/' into the columns symbol, time"):
             writer.line(key, b'{"bid": "1", "ask": "2"}')
 
 

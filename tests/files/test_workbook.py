@@ -113,7 +113,7 @@ def test_merged_cells_in_the_table_are_refused(path: Path, merged: str) -> None:
 
 def test_a_merged_title_above_the_table_is_left_out(path: Path) -> None:
     save(path, ["Prices of today"], [], ["symbol", "bid", "ask"], ["SAP", 1, 2], ["BMW", 3, 4], merged="A1:C1")
-    with pytest.raises(UnreadableFile, match=r'"Prices of today" seems to be above the table; .*--skip 2'):
+    with pytest.raises(UnreadableFile, match=r'"Prices of today" looks like a title above the table; .*--skip 2'):
         read(path, header=True)
     assert set(pairs(read(path, header=True, skip=2))) == {"SAP", "BMW"}
 
@@ -140,7 +140,7 @@ def test_one_of_several_sheets_is_chosen(path: Path) -> None:
 def test_a_missing_xlsx_extra_is_reported(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     save(path, ["key", "value"], ["a", 1])
     monkeypatch.setitem(sys.modules, "openpyxl", None)
-    with pytest.raises(UnreadableFile, match=r"the extra xlsx is missing: .* -m pip install openpyxl`"):
+    with pytest.raises(UnreadableFile, match=r"requires openpyxl; .* -m pip install openpyxl`"):
         read(path)
 
 

@@ -94,7 +94,7 @@ def test_no_field_of_any_type_breaks_parsing() -> None:
 @pytest.mark.parametrize("answer", [None, [], "ok", 3, {}, {"hello": 1}])
 def test_an_invalid_status_is_refused(answer: object) -> None:
     """Guards: another server on a node's port is not mistaken for a healthy node."""
-    with pytest.raises(ValueError, match="not a node's status"):
+    with pytest.raises(ValueError, match="not a valid node status"):
         parse_status(answer)
 
 

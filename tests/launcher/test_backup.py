@@ -976,7 +976,7 @@ def test_each_machine_restores_its_own_node(original: Path, config: Config) -> N
         (("backup", "verify"), 2, "Missing argument 'DIR'"),
         (("backup", "verify", "/nowhere"), 1, "there is no backup /nowhere"),
         (("backup", "/nowhere/b", "--node", "node9"), 1, "there is no node 'node9'"),
-        (("backup", "/nowhere/b"), 1, "no node makes a backup now"),
+        (("backup", "/nowhere/b"), 1, "no node could start a backup"),
         (("backup", "/dev/null"), 1, "is no directory"),
         (("backup", "/etc"), 1, "is not empty"),
         (("backup", "/tmp/" + "x" * 300), 1, f"/tmp/{'x' * 300}: File name too long"),
@@ -1056,7 +1056,7 @@ def test_a_follower_that_has_caught_up_is_asked_first(
         return {"leader": leader, "members": rows}
 
     monkeypatch.setattr(ClusterAdmin, "_request", answer)
-    with pytest.raises(Unavailable, match="no node makes a backup now"):
+    with pytest.raises(Unavailable, match="no node could start a backup"):
         ClusterAdmin([("127.0.0.1", 100 + i) for i in range(3)], timeout_s=1).backup()
     assert probed == order
 

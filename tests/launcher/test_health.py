@@ -142,7 +142,7 @@ def test_another_nodes_answer_does_not_count(config: Config, start: Nodes) -> No
         ({"disk_full": True, "disk_free_bytes": 7 << 20}, "is full: 7 MiB left"),
         (
             {"transfers": [{"role": "receiving", "bytes_done": 432, "bytes_total": 1000}]},
-            "is receiving a snapshot, and has 43 %",
+            "is receiving a snapshot (43 % received)",
         ),
     ],
 )
@@ -169,16 +169,16 @@ def test_a_node_that_cannot_serve_is_unhealthy(config: Config, start: Nodes, run
     run_here(config, 1)
     nodes = [start(one, membership(config.nodes)) for one in config.nodes]
     nodes[1].refusal = "storage did not answer"
-    assert run("health").stdout.startswith("node1 does not serve: storage did not answer; ")
+    assert run("health").stdout.startswith("node1 is not serving requests: storage did not answer; ")
     nodes[1].status["applied_index"] = 5
-    message = "node1 does not serve and is 12 entries behind: storage did not answer; "
+    message = "node1 is not serving requests and is 12 entries behind: storage did not answer; "
     assert run("health").stdout.startswith(message)
     result = run("status")
     assert message in result.stdout
     assert "follower, not ready" in result.stdout
     assert result.exit_code == 0
     nodes[1].status["not_ready_ms"] = 205_000
-    message = "node1 does not serve and is 12 entries behind (for 3m25s): storage did not answer; "
+    message = "node1 is not serving requests and is 12 entries behind (for 3m25s): storage did not answer; "
     assert run("health").stdout.startswith(message)
     [row] = [row for row in json.loads(run("status", "--json").stdout)["nodes"] if row["node"] == "node1"]
     assert (row["ready"], row["not_ready_reason"], row["not_ready_ms"]) == (False, "storage did not answer", 205_000)

@@ -120,7 +120,7 @@ def test_cluster_version_fails_if_the_release_has_no_version_support(run: Run, m
     members.failure = NotFound("there is no such route")
     failed = run("cluster", "version")
     assert failed.exit_code == 1
-    assert "runs a release that cannot tell" in failed.stderr
+    assert "runs a release that does not report its versions" in failed.stderr
 
 
 def test_a_learner_is_promoted_by_name_or_id(run: Run, members: FakeMembers) -> None:
@@ -214,7 +214,7 @@ def test_a_url_of_a_node(url: str) -> None:
 
 def test_a_node_url_with_an_ipv6_address() -> None:
     assert address_of("http://[::1]:11000") == address_of("[::1]:11000") == ("::1", 11000)
-    with pytest.raises(ConfigInvalid, match=r"'::1:11000': an IPv6 address stands in brackets"):
+    with pytest.raises(ConfigInvalid, match=r"'::1:11000': an IPv6 address must be in brackets"):
         address_of("::1:11000")
 
 

@@ -291,12 +291,12 @@ def test_a_node_that_answers_and_does_not_serve_is_not_up(script: ScriptedCluste
     assert (script.summary()["nodes_up"], script.summary()["condition"]) == (4, "serving")
     assert script.summary()["nodes_running"] == 5
     script.answers[3] = status(3, **unready, not_ready_ms=15_000)
-    assert script.poll() == [f"node3 does not serve (for 15s): {reason}{ELSEWHERE}"]
-    assert script.summary()["headline"] == "Serving – node3 does not serve"
+    assert script.poll() == [f"node3 is not serving requests (for 15s): {reason}{ELSEWHERE}"]
+    assert script.summary()["headline"] == "Serving – node3 is not serving requests"
     node = script.report()["nodes"][3]
     assert (node["up"], node["not_ready_reason"], node["not_ready_ms"]) == (False, reason, 15_000)
     script.answers[3] = status(3, ready=True)
-    assert script.poll(5) == ["Resolved after 15s: node3 does not serve"]
+    assert script.poll(5) == ["Resolved after 15s: node3 is not serving requests"]
     assert (script.summary()["nodes_up"], script.summary()["condition"]) == (5, "serving")
 
 

@@ -47,7 +47,10 @@ def test_startup_waits_for_a_name_or_address_to_become_available(supervision: Su
     dns = Dns({"vault0": [[], [], [ELSEWHERE], [ELSEWHERE, "127.0.0.1"]]})
     with capture_logs() as lines:
         assert listen_address.addresses(node("vault0"), supervision, dns.resolve) == ["127.0.0.1"]
-    assert [line["why"] for line in lines] == ["no DNS server answers", f"{ELSEWHERE} is no address of this machine"]
+    assert [line["why"] for line in lines] == [
+        "no DNS server answers",
+        f"{ELSEWHERE} is not an address of this machine",
+    ]
 
 
 def test_waiting_for_an_address_can_be_interrupted(supervision: SupervisorLink) -> None:

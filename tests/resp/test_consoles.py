@@ -158,7 +158,9 @@ def test_keys_are_described() -> None:
         assert await client.ask(*(("OBJECT", "ENCODING", key) for key in keys)) == encodings
         requests = (("MEMORY", "USAGE", "n", "SAMPLES", 0), ("MEMORY", "USAGE", "none"), ("OBJECT", "REFCOUNT", "n"))
         assert await client.ask(*requests) == [3, None, 1]
-        assert await client.ask(("OBJECT", "FREQ", "n")) == ["-ERR no node keeps when or how often a key is read"]
+        assert await client.ask(("OBJECT", "FREQ", "n")) == [
+            "-ERR access times and frequencies of keys are not tracked"
+        ]
 
     scenario(run)
 

@@ -320,7 +320,7 @@ def test_the_database_is_the_read_level() -> None:
         assert client.node.levels == [ConsistencyLevel("session", min_revision=1)] + [LINEARIZABLE] * 3
         assert await client.ask(("SELECT", 3), ("FLUSHDB",)) == [
             "-ERR DB index is out of range",
-            "-ERR every database has the same keys; only in database 0 may they all be deleted",
+            "-ERR all databases share the same keys, so they can be flushed only in database 0",
         ]
 
     scenario(run)
@@ -397,7 +397,7 @@ def test_a_key_that_others_always_change_ends_with_a_clear_error(monkeypatch: py
         while client.protocol.dispatcher.is_busy:
             await asyncio.sleep(0)
         (reply,) = replies_of(client.client.received)
-        assert reply.startswith("-TRYAGAIN others changed the same keys ")
+        assert reply.startswith("-TRYAGAIN the transaction conflicted with other writes ")
         assert client.node.backends.data[b"a"][0].isdigit()
 
     scenario(run)
@@ -513,7 +513,7 @@ def test_refusals_name_the_limit() -> None:
         client = Client()
         await client.ask(("SET", "a", "x"), ("HSET", "h", "f", "x"))
         value = "x" * limits.VALUE_BYTES_MAX
-        ttl = f"a key expires after {limits.TTL_MS_MAX // 1_000} seconds (ten years) at the latest"
+        ttl = f"the maximum is {limits.TTL_MS_MAX // 1_000} seconds (ten years)"
         for request, limit in (
             (("SET", "a", "x", "EX", 2**31 - 1), f"-ERR invalid expire time in 'set' command: {ttl}"),
             (("PSETEX", "a", 2**40, "x"), f"-ERR invalid expire time in 'psetex' command: {ttl}"),
@@ -544,7 +544,7 @@ def test_a_scan_resumes_from_its_cursor_on_any_connection() -> None:
             pages += 1
         assert found == [b"k%02d" % number for number in range(25)]
         assert pages == 3
-        assert (await Client(node).ask(("SCAN", 12345, "MATCH", "*")))[0].startswith("-ERR this cursor is not known")
+        assert (await Client(node).ask(("SCAN", 12345, "MATCH", "*")))[0].startswith("-ERR this cursor has expired")
         assert await Client(node).ask(("KEYS", "k0?"), ("DBSIZE",), ("FLUSHDB",), ("DBSIZE",)) == [
             found[:10],
             26,
@@ -601,7 +601,7 @@ def test_http_requests_are_disconnected() -> None:
             assert client.client.is_closed
             assert client.node.messages == []
             assert client.client.received.startswith(b"HTTP/1.1 400 ")
-            assert b"HTTP has a port of its own" in client.client.received
+            assert b"connect to the HTTP port" in client.client.received
 
     scenario(run)
 

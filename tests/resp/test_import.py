@@ -75,7 +75,7 @@ def test_keys_that_cannot_be_copied_are_reported(node: LocalCluster, source: red
     finally:
         source.delete("odd:list", "odd:large", "odd:good", "odd:long")
     assert done.returncode == 1
-    latest = "a key expires after 316224000 seconds (ten years) at the latest"
+    latest = "the maximum is 316224000 seconds (ten years)"
     long = f"ERR invalid expire time in 'set' command: {latest}"
     messages = ["copied: 1", f"left out, {long}: 1", "left out, a list: 1", "left out, a value of more than 1 MiB: 1"]
     assert sorted(done.stdout.splitlines()) == messages
@@ -117,7 +117,7 @@ def test_two_databases_do_not_overwrite_each_other(
     node.launch("import-redis", url_of(source), "--match", "key:*")
     done = node.launch("import-redis", url, is_checked=False)
     assert done.returncode == 1
-    assert done.stdout == "copied: 2\nleft out, a key that has another value here: 1\n"
+    assert done.stdout == "copied: 2\nleft out, a key that already has a different value in VaultDB: 1\n"
     assert "left out: key:7 (" in done.stderr
     assert "use --overwrite; to keep both, use --prefix" in done.stderr
     assert target.mget("key:7", "key:8", "key:new") == [b"7", b"8", b"new"]

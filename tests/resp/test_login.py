@@ -44,7 +44,7 @@ def test_a_client_that_does_not_log_in_times_out() -> None:
         await ask(connection, encoded("PING"), b"-NOAUTH")
         assert connection.protocol.deadline_ns == begun
         connection.connections.sweep(monotonic_ns() + _LATER_NS)
-        assert b"no token was shown within 1000 ms" in connection.client.received
+        assert b"the client did not authenticate within 1000 ms" in connection.client.received
         assert connection.client.is_closed
 
     connected(scenario)

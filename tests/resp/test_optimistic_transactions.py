@@ -87,7 +87,9 @@ def test_an_answer_that_is_too_long_to_be_kept_is_refused() -> None:
         value = b"x" * limits.ANSWER_BYTES_MAX
         await Client(node).ask(("SET", "n", value))
         for _ in range(2):
-            assert (await ask(node, "VAULT.IDEMPOTENT a GETEX n EX 9")).startswith("-ERR 65536 bytes are the most")
+            assert (await ask(node, "VAULT.IDEMPOTENT a GETEX n EX 9")).startswith(
+                "-ERR the reply exceeds the limit of 65536 bytes"
+            )
         assert await ask(node, "TTL n") == -1
         assert await ask(node, "GETEX n EX 9") == value
 

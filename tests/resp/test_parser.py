@@ -102,7 +102,7 @@ def test_many_inline_commands_between_arrays_are_parsed_quickly() -> None:
 )
 def test_an_oversized_array_is_refused_before_allocation(pieces: tuple[bytes, ...]) -> None:
     """Catches: hiredis would allocate a list of the announced length, even after a value with an invalid end."""
-    assert read(*pieces)[1] == "invalid multibulk length: a command has at most 99999 arguments"
+    assert read(*pieces)[1] == "invalid multibulk length: a command can have at most 99999 arguments"
 
 
 def test_as_many_arguments_as_allowed() -> None:
@@ -120,7 +120,7 @@ def test_as_many_arguments_as_allowed() -> None:
         (b"*x\r\n", "invalid multibulk length"),
         (b"*1\r\nabc\r\n", "expected '$', got 'a'"),
         (b'GET "a\r\n', "unbalanced quotes in request"),
-        (b"a" * (limits.REDIS_INLINE_BYTES_MAX + 1), "too big inline request: a line has at most 65536 bytes"),
+        (b"a" * (limits.REDIS_INLINE_BYTES_MAX + 1), "too big inline request: a line can have at most 65536 bytes"),
     ],
 )
 def test_an_error_is_reported_after_the_valid_requests_before_it(data: bytes, fault: str) -> None:
@@ -144,7 +144,7 @@ def test_a_stray_bulk_string_is_not_an_inline_command() -> None:
 def test_command_size_is_limited() -> None:
     piece = b"x" * limits.MIB
     head = b"*2\r\n$3\r\nGET\r\n$500000000\r\n"
-    assert "that is the limit" in read(head, *[piece] * (limits.REDIS_REQUEST_BYTES_MAX // limits.MIB))[1]
+    assert "exceeds the limit" in read(head, *[piece] * (limits.REDIS_REQUEST_BYTES_MAX // limits.MIB))[1]
 
 
 def test_inline_commands() -> None:

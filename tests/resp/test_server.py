@@ -70,7 +70,7 @@ def test_a_stop_answers_what_was_sent_and_ends_idle_connections(own: ApiServer) 
     writer.socket.sendall(encoded("SET", "k", "v") + encoded("PING"))
     wait_until(lambda: own.request("GET", "/status").json["api"]["operations"] > 0, "the write is in progress")
     assert own.stop() == ExitCode.CLEAN
-    assert str(writer.receive()).startswith("-UNKNOWN no answer came in time; the write may have happened")
+    assert str(writer.receive()).startswith("-UNKNOWN the request timed out; the write may have happened")
     assert writer.receive() == b"PONG"
     for wire in (idle, writer):
         with pytest.raises(ConnectionError):

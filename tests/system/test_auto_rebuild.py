@@ -105,7 +105,7 @@ def test_no_node_is_rebuilt_while_another_is_down(is_secure: bool) -> None:
 
         def is_refused() -> bool:
             found = findings_of(cluster, victim, seen_by=third)
-            refusals.extend(one for one in found if "is not rebuilt by itself" in one["sentence"])
+            refusals.extend(one for one in found if "is not being rebuilt automatically" in one["sentence"])
             return bool(refusals)
 
         wait_until(is_refused, "the refusal is told")

@@ -123,7 +123,7 @@ def test_on_machines_of_their_own_nodes_wait_to_be_added(is_secure: bool) -> Non
         for path in ("/key/k", "/keys?prefix=k"):
             stale = cluster.request(2, "GET", f"{path}{'&' if '?' in path else '?'}consistency=stale")
             assert stale.status == 503, "it says that there is no such key"
-            assert is_secure or "no state yet: " in stale.json["detail"]
+            assert is_secure or "no data yet: " in stale.json["detail"]
             assert "`vaultdb add node2` makes it one" in stale.json["detail"]
         cluster.launch("add", "node2")
         wait_for_voters(cluster, 0, 1, 2)

@@ -50,7 +50,7 @@ def test_the_monitor_sees_the_nodes_and_speaks_tls(cluster: EncryptedCluster) ->
     plain = connection("127.0.0.1", cluster.monitor_port, None, PATIENCE_S)
     plain.request("GET", "/")
     answer = plain.getresponse()
-    assert (answer.status, b"write https://" in answer.read()) == (400, True)
+    assert (answer.status, b"use https://" in answer.read()) == (400, True)
 
 
 def test_a_restart_refuses_security_settings_that_all_nodes_share(cluster: EncryptedCluster) -> None:

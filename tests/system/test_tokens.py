@@ -445,7 +445,7 @@ def test_the_commands_for_roles_of_the_documentation(node: TokenNode) -> None:
         seen, lost = client.pipeline([("GET", "own/none"), ("GET", "prices/a")])
         assert (seen, is_refused(lost, "NOPERM")) == (None, True), "the same connection, with the rights of now"
     refused = node.cluster.launch("role", "delete", "trader", is_checked=False)
-    assert (refused.returncode, "tokens have the role" in refused.stderr) == (1, True)
+    assert (refused.returncode, "is still used by these tokens" in refused.stderr) == (1, True)
     node.cluster.launch("token", "revoke", "ann")
     node.cluster.launch("role", "delete", "trader")
 

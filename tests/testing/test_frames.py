@@ -79,7 +79,7 @@ def test_nothing_is_written_if_a_key_is_duplicated(client: Client[str]) -> None:
 
 def test_an_index_of_numbers_is_refused(client: Client[str]) -> None:
     """Converted to strings, the numbers would sort in a different order."""
-    with pytest.raises(BadRequest, match="a key is a str, not int: 0"):
+    with pytest.raises(BadRequest, match="a key must be a str, not int: 0"):
         frames.write(client, sample_frame().reset_index())
 
 

@@ -198,7 +198,7 @@ def damaged_log(cluster: MonitoredCluster) -> Iterator[Expectation]:
     for path in (cluster.data_of(node) / "log").iterdir():
         path.write_bytes(b"damaged" * KIB)
     cluster.run(node, "--config", str(cluster.config_of(node)), "--id", str(node), "--set", "cluster.auto_rebuild=true")
-    pattern = f"node{node} has lost data and is not rebuilt by itself.*: node{other} must be up"
+    pattern = f"node{node} has lost data and is not being rebuilt automatically.*: node{other} must be up"
     yield Expectation(node, pattern, within_s=_STARTED_S)
     cluster.run(other)
     cluster.wait_until_healthy(node)

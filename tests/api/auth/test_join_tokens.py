@@ -53,7 +53,7 @@ def test_it_adds_one_node_and_nothing_else(monkeypatch: pytest.MonkeyPatch) -> N
         asyncio.run(guard.upgrade())
     asyncio.run(guard.change_members(ADD))
     assert (valid.tokens, node.requests) == ([], [ADD])
-    with pytest.raises(Unauthorized, match="good for one node"):
+    with pytest.raises(Unauthorized, match="has already been used"):
         asyncio.run(guard.change_members(ADD))
     assert node.requests == [ADD]
 

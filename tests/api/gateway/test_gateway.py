@@ -496,10 +496,10 @@ def test_new_writes_are_rejected_behind_a_long_slow_backlog(monkeypatch: pytest.
         node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1]])
         assert (await first).revision == 1
         node.later(0)
-        with pytest.raises(Busy, match="more to do"):
+        with pytest.raises(Busy, match="overloaded"):
             await node.write()
         node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in requests[2:]])
-        with pytest.raises(Busy, match="more to do"):
+        with pytest.raises(Busy, match="overloaded"):
             await node.write()
         node.storage.send(ipc.RESULTS, [[request, ipc.DONE, 1, 1] for request in requests[:2]])
         writes.append(node.write())
@@ -601,7 +601,7 @@ async def test_a_stale_read_of_a_node_without_any_state_is_refused(node: Scripte
     error = await failure_of(stale)
     assert (type(error), str(error)) == (
         Unavailable,
-        "this node has no state yet: no data; `add` it; ask another node",
+        "this node has no data yet: no data; `add` it; try another node",
     )
 
 
@@ -916,7 +916,7 @@ async def test_a_multi_key_read_on_a_node_without_state_is_refused(node: Scripte
     await turn()
     number, *_ = node.storage.take(ipc.READ)
     node.storage.send(ipc.VALUES, number, 0, 0, [None, None])
-    assert "no state yet" in str(await failure_of(pending))
+    assert "no data yet" in str(await failure_of(pending))
 
 
 def test_consensus_can_see_that_clients_read_here() -> None:

@@ -123,7 +123,7 @@ async def test_streams_and_counts_are_bounded(node: RangeNode) -> None:
     fill(node, 5_000)
     streams = [await open_stream(node, ScanSpec()) for _ in range(scanner.STREAMS_MAX)]
     for refused in (open_stream(node, ScanSpec()), node.gateway.scans.count(ScanSpec())):
-        with pytest.raises(Busy, match="in progress"):
+        with pytest.raises(Busy, match="concurrent"):
             await refused
     assert (await page(node, ScanSpec(limit=10)))["more"]
     for stream in streams:

@@ -35,7 +35,7 @@ def test_an_append_returns_its_key_and_number(frontend: Frontend) -> None:
         ("/append?prefix=t&lease=1", None, "lease"),
         ("/append?prefix=t&ack=queued", None, "ack"),
         ("/txn", {"then": [{"append": "t"}]}, "value"),
-        ("/txn", {"then": [{"append": "t", "value": "", "lease": "1"}]}, "does not belong to append"),
+        ("/txn", {"then": [{"append": "t", "value": "", "lease": "1"}]}, "cannot be used with append"),
         ("/txn", {"then": [{"append": "t", "value": "", "ttl_ms": 0}]}, "ttl_ms"),
         ("/batch", {"operations": [{"append": "t", "value": "", "if_revision": 0}]}, "if_revision"),
         ("/batch", {"operations": [{"last": "t"}]}, "not in a batch"),

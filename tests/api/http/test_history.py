@@ -122,7 +122,7 @@ def test_the_history_of_a_key(frontend: HistoryFrontend) -> None:
 def test_a_timestamp_can_be_used_instead_of_a_revision(frontend: HistoryFrontend) -> None:
     """1767225600 is the start of 2026 in Unix time. In these tests, the log time is 1000 ms plus the revision."""
     frontend.commit({b"a": b"0"})
-    assert "knows no times" in frontend.get("/key/a?at=2026-01-01T00:00:02Z").json["detail"]
+    assert "has not recorded the times" in frontend.get("/key/a?at=2026-01-01T00:00:02Z").json["detail"]
     frontend.switch_times(1_767_225_600_000)
     frontend.commit({b"a": b"1"})
     frontend.commit({b"a": b"2"})
@@ -219,14 +219,14 @@ def test_a_cursor_with_invalid_fields_is_refused() -> None:
     ("target", "named"),
     [
         ("/key/a?revision=-1", "revision"),
-        ("/key/a?revision=9", "no revision 9 yet; the store is at 1"),
+        ("/key/a?revision=9", "no revision 9 yet; the latest revision is 1"),
         ("/key/a?revision=1&x=1", "x"),
         ("/key/a?revision=1&consistency=bounded", "max_staleness_ms"),
         ("/key/a?at=yesterday", "it must be a time"),
         ("/key/a?at=2026-01-01T00:00:00", "it must be a time"),
-        ("/key/a?at=2026-01-01T00:00:00Z&revision=1", "exclude each other"),
+        ("/key/a?at=2026-01-01T00:00:00Z&revision=1", "cannot be combined"),
         ("/keys?at_revision=9", "no revision 9 yet"),
-        ("/keys?at_revision=1&at=2026-01-01T00:00:00Z", "exclude each other"),
+        ("/keys?at_revision=1&at=2026-01-01T00:00:00Z", "cannot be combined"),
         ("/keys?at_revision=1&count=true", "count= cannot be combined with an earlier revision"),
         ("/keys?at_revision=1&reverse=true", "reverse= cannot be combined with an earlier revision"),
         ("/history", "key= is missing"),

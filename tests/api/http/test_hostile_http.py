@@ -307,15 +307,15 @@ def test_garbage_bytes(server: ApiServer, seed: int) -> None:
         (put("k", "Host: x\r\nContent-Length: 1\r\n", b"v"), 400, "2 Host"),
         (put("k", "Host: y\r\nContent-Length: 1\r\n", b"v"), 400, "2 Host"),
         (b"PUT /key/k HTTP/1.0\r\nHost: x\r\nHost: x\r\nContent-Length: 1\r\n\r\nv", 400, "2 Host"),
-        (b"GET /key/k HTTP/1.1\r\nHost: x, y\r\n\r\n", 400, "not a host"),
-        (b"GET /key/k HTTP/1.1\r\nHost: a@b/c\r\n\r\n", 400, "not a host"),
+        (b"GET /key/k HTTP/1.1\r\nHost: x, y\r\n\r\n", 400, "host or host:port"),
+        (b"GET /key/k HTTP/1.1\r\nHost: a@b/c\r\n\r\n", 400, "host or host:port"),
         (b"GET /key/k\r\n\r\n", 400, "HTTP/0.9"),
         (b"GET /key/k HTTP/0.9\r\n\r\n", 400, "HTTP/0.9"),
         (b"BREW /key/k HTTP/1.1\r\nHost: x\r\n\r\n", 501, "BREW"),
         (b"\r\nGETS /key/k HTTP/1.1\r\nHost: x\r\n\r\n", 501, "GETS"),
         (b"get /key/k HTTP/1.1\r\nHost: x\r\n\r\n", 501, "get"),
-        (b"BREW", 400, "not HTTP/1.1"),
-        (b"BREW /key/k COFFEE/1\r\n\r\n", 400, "not HTTP/1.1"),
+        (b"BREW", 400, "not valid HTTP/1.1"),
+        (b"BREW /key/k COFFEE/1\r\n\r\n", 400, "not valid HTTP/1.1"),
         (b"CONNECT x:1 HTTP/1.1\r\nHost: x:1\r\n\r\n", 501, "CONNECT"),
     ],
 )
@@ -350,7 +350,7 @@ def test_tls_and_http2_prefaces_are_400(server: ApiServer, backends: Backends) -
 def test_a_redis_client_gets_a_wrong_port_error(server: ApiServer, command: bytes) -> None:
     """Planted bug: the reply is in HTTP, so a Redis client reports `Protocol error, got "H" as reply type byte`."""
     result = exchange(server, command, then_close=False)
-    assert result.startswith(b"-ERR this port speaks HTTP; Redis' protocol has a port of its own")
+    assert result.startswith(b"-ERR this is the HTTP port; connect to the Redis port")
     assert result.endswith(b"\r\n")
 
 

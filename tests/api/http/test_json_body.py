@@ -36,7 +36,7 @@ OTHERS = {
     "JSON in a form": (b'data={"a": "b"}', "it is a form"),
     "curl -F": (
         b"--x\r\nContent-Disposition: form-data\r\n\r\nb\r\n--x--\r\n",
-        "it is a form in parts, as curl -F sends it",
+        "it is a multipart form, as sent by curl -F",
     ),
     "curl --data-urlencode": (b"%7B%22a%22%3A%22b%22%7D", "it is percent-encoded"),
     "XML": (b'<?xml version="1.0"?><a/>', "it is XML or HTML"),
@@ -81,7 +81,7 @@ def test_quotes_mangled_by_a_shell(kind: str) -> None:
     body, position = WITH_OTHER_QUOTES[kind]
     detail = refused(body)
     assert detail.startswith(f"the body is not JSON: a double quote is missing at character {position}, where ")
-    assert "a Windows shell takes it away" in detail
+    assert "Windows shells remove it" in detail
 
 
 @pytest.mark.parametrize("target", ROUTES)
@@ -106,7 +106,7 @@ def test_other_encodings_are_named(encoding: str) -> None:
         (b'{"a": "b"', "at character 9, where the body ends"),
         (b'{"a": True}', 'Expecting value at character 6, where "True}" stands'),
         (b'{"a":\xc2\xa0"b"}', 'Expecting value at character 5, where "\\u00a0'),
-        ("{\u201ca\u201d: \u201cb\u201d}".encode(), 'a quotation mark is not the plain " at character 1'),
+        ("{\u201ca\u201d: \u201cb\u201d}".encode(), 'a typographic quotation mark is used instead of " at character 1'),
         (b"nonsense", 'Expecting value at character 0, where "nonsense" stands'),
         (b"{", "Expecting property name enclosed in double quotes at character 1, where the body ends"),
         (b"{ 7", 'Expecting property name enclosed in double quotes at character 2, where "7" stands'),

@@ -165,7 +165,7 @@ class TestPages:
         cursor = frontend.request("GET", "/keys?limit=1").json["cursor"]
         forget_views(frontend)
         detail = problem(frontend.request("GET", f"/keys?cursor={cursor}"), 410, "cursor_expired")
-        assert "begin again" in detail
+        assert "start the scan again" in detail
 
     def test_a_cursor_of_another_node_is_410(self, frontend: RangeFrontend) -> None:
         other = RangeFrontend("http")
@@ -415,8 +415,8 @@ class TestWatches:
         [
             ("", {"Last-Event-ID": "-2"}, "Last-Event-ID"),
             ("from_revision=-1", {}, "from_revision"),
-            ("from_revision=3", {}, "the store is at 1"),
-            ("", {"Last-Event-ID": "2"}, "the store is at 1"),
+            ("from_revision=3", {}, "latest revision is 1"),
+            ("", {"Last-Event-ID": "2"}, "latest revision is 1"),
             ("", {"Last-Event-ID": "x"}, "Last-Event-ID"),
             ("from_revision=0", {}, "from_revision"),
             ("from_revision=x", {}, "from_revision"),

@@ -78,7 +78,7 @@ def test_a_node_that_has_lost_data_reports_only_that(tmp_path: Path) -> None:
         ([{"name": "rebuild", "last_words": None}], "this node has lost data and is being rebuilt"),
         (
             [{"name": "rebuild", "last_words": "node3 is down"}],
-            "this node has lost data and is not rebuilt by itself: node3 is down",
+            "this node has lost data and is not being rebuilt automatically: node3 is down",
         ),
     ):
         record.write_text(json.dumps({"processes": rows}))

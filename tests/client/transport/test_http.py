@@ -63,9 +63,9 @@ def test_a_node_that_does_not_know_the_request_yet_is_named() -> None:
 
 def test_a_server_that_is_not_a_node_is_reported() -> None:
     """The outcome of a write is then unknown, so the client retries it on the next node with the same WriteId."""
-    with pytest.raises(Unknown, match="what answers at host:1 does not speak HTTP"):
+    with pytest.raises(Unknown, match="the server at host:1 did not respond with HTTP"):
         read(b"SSH-2.0-OpenSSH_9.2\r\n")
-    with pytest.raises(Unknown, match="not a node of VaultDB but another server answers"):
+    with pytest.raises(Unknown, match="not a VaultDB node but another server"):
         decode_response(Increment("n"), RawResponse(200, {}, b"<html>"))
 
 
@@ -88,7 +88,7 @@ def test_a_server_that_answers_in_place_of_the_node_is_detected(response: RawRes
     from the monitor's port returned None for a key that exists.
     """
     for request in (Get("k"), GetMany(["k"]), Get("k", ReadLevel("stale")), Get("a//b")):
-        with pytest.raises(error, match="not a node of VaultDB but another server answers at host:1") as raised:
+        with pytest.raises(error, match="host:1 is not a VaultDB node but another server") as raised:
             decode_response(request, response, "host:1")
         assert type(raised.value) is error
 
@@ -136,7 +136,7 @@ def test_an_invalid_event_ends_the_watch(event: bytes) -> None:
     """The error must be Unavailable, so that the watch resumes on another node. Catches: KeyError and ValueError were
     raised instead.
     """
-    with pytest.raises(Unavailable, match="not understood"):
+    with pytest.raises(Unavailable, match="could not parse"):
         SseParser().feed(event + b"\n\n")
 
 

@@ -32,7 +32,7 @@ def echo(command: list[bytes]) -> bytes:
 @pytest.mark.parametrize("reply", [7, [7, 3], [7, 3, b"a"], {"a": 1}, "OK"])
 def test_a_malformed_reply_is_rejected(reply: Any) -> None:
     """Catches: AttributeError was raised for a numeric cursor, and KeyError for a map."""
-    with pytest.raises(Unknown, match="not understood"):
+    with pytest.raises(Unknown, match="could not parse"):
         decode_reply(ScanPage(KeyRange(prefix="a")), reply)
 
 
@@ -193,9 +193,9 @@ def test_no_request_is_sent_to_a_different_cluster() -> None:
     checked.
     """
     with NativeNode(echo, "c2") as server:
-        with pytest.raises(NotNative, match="belongs to another cluster"):
+        with pytest.raises(NotNative, match="does not belong to the same cluster"):
             NativeOnlyPool().send(server.native(), Increment("n"), None, 30)
-        with pytest.raises(NotNative, match="belongs to another cluster"):
+        with pytest.raises(NotNative, match="does not belong to the same cluster"):
             asyncio.run(AsyncNativeOnlyPool().send(server.native(), Increment("n"), None, 30))
         assert server.requests == []
 
@@ -237,12 +237,12 @@ def test_each_operation_of_a_batch_has_a_result_or_an_error() -> None:
     batch = Batch([Put("a", b"1"), Increment("n"), Get("b"), Get("c")])
     answer = decode_reply(batch, [9, 9, error, None, [b"x", 3]])
     assert (answer.result, answer.revision) == ([9, error, (None, 0), (b"x", 3)], 9)
-    with pytest.raises(Unknown, match="not understood"):
+    with pytest.raises(Unknown, match="could not parse"):
         decode_reply(batch, [9, 9])
 
 
 @pytest.mark.parametrize("reply", [[9], [9, b"1", b"2", b"3"]])
 def test_a_reply_has_at_least_one_and_at_most_the_requested_values(reply: list[Any]) -> None:
     """Planted bug: the number of values is not checked, so the client requests the remaining keys forever."""
-    with pytest.raises(Unknown, match="not understood"):
+    with pytest.raises(Unknown, match="could not parse"):
         decode_reply(GetMany(["a", "b"]), reply)

@@ -93,8 +93,8 @@ def test_a_response_without_a_length_ends_with_the_connection(server: Server, co
     ("path", "kind", "message"),
     [
         ("/close/cut", Unknown, "closed the connection"),
-        ("/close/other", BadResponse, "does not speak HTTP"),
-        ("/endless-header", BadResponse, "headers of the answer are longer"),
+        ("/close/other", BadResponse, "did not respond with HTTP"),
+        ("/endless-header", BadResponse, "response headers exceed the limit"),
         ("/busy", BadResponse, "longer than 10 bytes"),
     ],
 )

@@ -15,7 +15,7 @@ DAY_MS = 24 * 3600 * 1000
 
 @pytest.mark.parametrize(
     ("node", "effect"),
-    [(0, "every write waits for it"), (1, "clients notice nothing while enough other disks are fast")],
+    [(0, "every write waits for it"), (1, "clients are not affected as long as enough other disks are fast")],
 )
 def test_a_slow_disk(node: int, effect: str) -> None:
     sync = {"typical_ms": 300.4, "since_ms": NOW_MS - 61_000}
@@ -29,7 +29,7 @@ def test_a_slow_disk(node: int, effect: str) -> None:
 def test_slow_writes_are_found_unless_an_election_explains_them(for_ms: int, is_reported: bool) -> None:
     machine = {"writes": {"p99_ms": 2_500, "since_ms": NOW_MS - for_ms}}
     results = [one.what for one in findings_by_code(observed(1, answer(1, machine=machine))).values()]
-    assert results == (["One write in a hundred at node1 takes 2,500 ms or longer"] if is_reported else [])
+    assert results == (["The p99 write latency of node1 is 2,500 ms"] if is_reported else [])
 
 
 def test_durations_are_corrected_to_the_observers_clock() -> None:
@@ -55,7 +55,7 @@ def test_a_full_disk_and_one_that_is_filling_up() -> None:
     ("measured", "fault"),
     [
         ({"round_trip_ms": 0.4, "lost_percent": 20.2}, "loses about 20 % of the packets"),
-        ({"round_trip_ms": 250.0, "lost_percent": 0}, "takes 250 ms there and back"),
+        ({"round_trip_ms": 250.0, "lost_percent": 0}, "has a round-trip time of 250 ms"),
     ],
 )
 def test_a_bad_link_is_reported_with_both_endpoints(measured: dict[str, Any], fault: str) -> None:

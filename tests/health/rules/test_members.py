@@ -74,7 +74,7 @@ def test_a_node_that_is_rebuilt_without_an_operator() -> None:
     findings = findings_by_code(observed(2, answer(2, **away, processes=[process("api", 7), row]), host="vault2"))
     assert [*findings] == ["rebuild"]
     assert findings["rebuild"].text(NOW_MS) == (
-        "node2 has lost data and is not rebuilt by itself: node3 must be up and caught up first;"
+        "node2 has lost data and is not being rebuilt automatically: node3 must be up and caught up first;"
         " its clients have to use another node. On vault2, run: sudo vaultdb rebuild node2"
         " --config /etc/vaultdb/production.toml"
     )
@@ -88,7 +88,7 @@ def test_a_node_that_replies_without_a_status(wants_token: bool) -> None:
     )
     assert [*findings] == ["no_report"]
     assert findings["no_report"].message(NOW_MS) == (
-        "node2 does not report its state: it cannot know which tokens are valid; it may serve its clients all the same"
+        "node2 does not report its state: it cannot know which tokens are valid; it may still be serving clients"
     )
 
 
@@ -108,17 +108,17 @@ def test_a_node_that_replies_without_a_status(wants_token: bool) -> None:
         (
             {"consensus": {"transfers": [{"role": "receiving", "bytes_done": 432, "bytes_total": 1000}]}},
             "receiving_snapshot",
-            "node2 is receiving a snapshot, and has 43 %; it serves once it has all",
+            "node2 is receiving a snapshot (43 % received); it serves requests once the snapshot is complete",
         ),
         (
             {"ready": False, "not_ready_reason": "storage of this node is silent", "not_ready_ms": 205_000},
             "not_serving",
-            "node2 does not serve (for 3m25s): storage of node2 is silent; its clients have to use another node",
+            "node2 is not serving requests (for 3m25s): storage of node2 is silent; its clients have to use another node",
         ),
         (
             {"ready": False, "not_ready_reason": "it is late", "applied_index": 1188},
             "not_serving",
-            "node2 does not serve and is 12 entries behind: it is late; its clients have to use another node",
+            "node2 is not serving requests and is 12 entries behind: it is late; its clients have to use another node",
         ),
         (
             {"starts": {"last_hour": 8, "last_end": "SIGKILL"}},
@@ -129,8 +129,8 @@ def test_a_node_that_replies_without_a_status(wants_token: bool) -> None:
         (
             {"consensus": {"address_faults": ["the file of node0 has node2 at a:9; it is reached at b:9"]}},
             "wrong_address",
-            "node2 has found wrong addresses: the file of node0 has node2 at a:9; it is reached at b:9; nodes that"
-            " start with them may not find the others",
+            "node2 has found incorrect node addresses: the file of node0 has node2 at a:9; it is reached at b:9; nodes that"
+            " start with these addresses may not find the others",
         ),
     ],
 )

@@ -325,7 +325,7 @@ class EverChangingNode(LoopNode):
 def test_a_script_whose_keys_keep_changing_gives_up(run: Run) -> None:
     async def scenario(client: Client) -> None:
         answer = await client.ask("EVAL", f"{CHAIN} return n", 0, "next")
-        assert answer == "-TRYAGAIN the script used other keys each time that it ran; nothing was done"
+        assert answer == "-TRYAGAIN the script used different keys in each attempt, and changed nothing"
 
     run(scenario, EverChangingNode())
 
@@ -482,6 +482,6 @@ def test_a_hash_can_fill_a_value_exactly(run: Run) -> None:
         setup: list[Request] = [("HSET", "h", "a", "\n", "c", 1), ("HDEL", "h", "c"), ("HSET", "h", "b", fill)]
         *_, full, over, length = await client.multi(*setup, ("HSET", "h", "b", fill + "x"), ("STRLEN", "h"))
         assert (full, length) == (1, limits.VALUE_BYTES_MAX)
-        assert over.startswith("-ERR the fields of this hash would have over")
+        assert over.startswith("-ERR the hash would exceed the size limit")
 
     run(scenario)

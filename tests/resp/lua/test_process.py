@@ -25,7 +25,7 @@ def test_a_process_that_cannot_start_fails_the_scripts_that_wait(monkeypatch: py
         with monkeypatch.context() as patched:
             patched.setattr(sys, "executable", "/missing/python")
             outcomes = [*await asyncio.gather(scripts.execute([JOB, JOB]), scripts.execute([JOB]))]
-        reason = "TRYAGAIN this node cannot start its process for scripts: No such file or directory"
+        reason = "TRYAGAIN this node cannot start its script process: No such file or directory"
         assert outcomes == [[JobRefused(reason), JobRefused(reason)], [JobRefused(reason)]]
         assert await scripts.execute([JOB]) == [JobDone([b":5\r\n"], None)]
         scripts.close()

@@ -63,7 +63,7 @@ def test_no_function_returns_or_raises_a_python_object(seed: int, data: bytes) -
 
 @pytest.mark.parametrize("value", [object(), "text", OK, (1,), [[len]], {b"key": 1j}, {frozenset(): 1}], ids=type)
 def test_only_plain_values_enter_lua(value: object) -> None:
-    with pytest.raises(TypeError, match="must not enter Lua"):
+    with pytest.raises(TypeError, match="cannot be passed to Lua"):
         to_lua(lua51.LuaRuntime(), value)
 
 
@@ -149,7 +149,7 @@ def test_libraries_work_after_memory_ran_out_in_one_of_them(work: str) -> None:
 def test_memory_may_run_out_while_a_reply_enters_lua(wrap: Callable[[bytes], Reply]) -> None:
     script = b"local t = {unpack({}, 1, 100)} for i = 1, 100 do t[i] = redis.call('get', i) end"
     reply = SANDBOX.run(script, [], [], lambda words: wrap(words[1].ljust(limits.MIB)), 2, 1)
-    assert reply.startswith(b"-ERR the script needs more memory")
+    assert reply.startswith(b"-ERR the script exceeded its memory limit")
 
 
 def test_coroutines_that_a_script_has_dropped_are_collected() -> None:

@@ -276,7 +276,7 @@ def test_a_command_that_reads_first_is_executed_once(command: str) -> None:
 def test_commands_that_cannot_be_made_idempotent_are_refused() -> None:
     async def run() -> None:
         client = Client()
-        assert "VAULT.IDEMPOTENT takes it" in await ask(client, "VAULT.ONCE 00 1 1 APPEND a x")
+        assert "use VAULT.IDEMPOTENT instead" in await ask(client, "VAULT.ONCE 00 1 1 APPEND a x")
         for command in ("GET a", "KEYS a", "PING", "VAULT.IDEMPOTENT a SET a 1", "VAULT.GET stale a"):
             assert fields_of(await ask(client, f"VAULT.IDEMPOTENT k {command}"))["code"] == "bad_request", command
         assert (

@@ -117,7 +117,9 @@ async def test_a_connection_has_many_watches_beside_its_commands(node: RangeNode
     client = Reader(node)
     await client.ask("VAULT.WATCH", "one", "KEY", "k")
     await client.ask("VAULT.WATCH", "two", "START", "a", "END", "c", "KEYS")
-    assert str(await client.ask("VAULT.WATCH", "one")).startswith('-ERR this connection has a watch "one" already')
+    assert str(await client.ask("VAULT.WATCH", "one")).startswith(
+        '-ERR this connection already has a watch with the id "one"'
+    )
     node.write((b"k", b"v"))
     node.write((b"b", b"v"))
     assert await client.ask("VAULT.GET", "linearizable", "k") == [2, b"v", 1]
@@ -156,7 +158,7 @@ async def test_a_watch_that_ends_reports_the_reason(node: RangeNode) -> None:
     await until(lambda: client.pushes and client.pushes[-1][0] == b"vault.end")
     assert client.pushes[-1][1:3] == [b"old", b"compacted"]
     assert client.pushes[-1][4] == 501
-    assert str(await client.ask("VAULT.WATCH", "new", "FROM", 9_999)).startswith("-ERR the watch would begin behind")
+    assert str(await client.ask("VAULT.WATCH", "new", "FROM", 9_999)).startswith("-ERR cannot start a watch after")
     assert await client.ask("VAULT.WATCH", "new") == 2_000
     node.gateway.stop_streams()
     await until(lambda: client.pushes[-1][:3] == [b"vault.end", b"new", b"dropped"])
