@@ -368,7 +368,7 @@ def test_a_truncated_file_is_not_padded(tmp_path: Path) -> None:
     """Promise: a file that is shorter than its manifest entry causes an error, instead of being padded."""
     manifest, _ = sealed(tmp_path / "made", 5_000)
     (tmp_path / "made" / "000001.sst").write_bytes(b"x" * 4_999)
-    with pytest.raises(IoFailed, match="lacks 1 bytes"):
+    with pytest.raises(IoFailed, match="1 bytes shorter"):
         b"".join(Backup(tmp_path / "made", manifest, lambda: None).chunks())
 
 

@@ -130,7 +130,7 @@ def test_a_port_in_use_gives_a_one_line_error_and_its_own_exit_code() -> None:
         server = ApiServer(port=port, siblings=False)
         try:
             assert server.child.wait(PATIENCE_S) == ExitCode.ADDRESS_TAKEN
-            assert f"http://127.0.0.1:{port} cannot be bound: Address already in use" in server.log()
+            assert f"cannot listen on http://127.0.0.1:{port}: Address already in use" in server.log()
             assert "Traceback" not in server.log()
         finally:
             server.close()

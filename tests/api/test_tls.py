@@ -46,7 +46,7 @@ def test_clients_can_be_given_a_ca_bundle(tls_server: ApiServer, monkeypatch: py
 
     monkeypatch.setenv("VAULTDB_CACERT", cacert)
     assert asyncio.run(ask()) == b"1"
-    with pytest.raises(BadRequest, match="speaks TLS: write https://"), Client(f"http://{address}") as plain:
+    with pytest.raises(BadRequest, match="requires TLS: use https://"), Client(f"http://{address}") as plain:
         plain.get("b")
     monkeypatch.delenv("VAULTDB_CACERT")
     with pytest.raises(Unavailable, match="is not accepted"), Client(f"https://{address}") as stranger:
@@ -149,7 +149,7 @@ def test_a_mismatched_key_is_reported_at_startup(keys: Path) -> None:
 
 def test_errors_name_the_faulty_file(tmp_path: Path) -> None:
     (tmp_path / "empty").touch()
-    with pytest.raises(ConfigInvalid, match=r"empty.*must hold certificates in PEM"):
+    with pytest.raises(ConfigInvalid, match=r"empty.*must contain certificates in PEM"):
         Trust(str(tmp_path / "empty"))
     with pytest.raises(ConfigInvalid, match=r"missing.*cannot be read: No such file"):
         Trust(str(tmp_path / "missing"))

@@ -224,7 +224,7 @@ def test_a_key_expires_after_its_ttl(client: Any) -> None:
         ("put_many", [["k"]], {}, "takes a dictionary"),
         ("increment", ["k", 1.5], {}, "integers or Decimals, not 1.5"),
         ("increment", ["k"], {"min": [0]}, "integers"),
-        ("get_many", ["keys"], {}, "not one str"),
+        ("get_many", ["keys"], {}, "not a single str"),
         ("delete_range", [], {}, "everything=True"),
         ("scan", ["p"], {"start": "a"}, "does not begin with the prefix"),
         ("scan", [], {"start": "b", "end": "a"}, "the range is empty"),

@@ -67,7 +67,7 @@ def test_values_are_encoded_at_once_and_expire(any_client: Any, memory_node: Mem
 
 @pytest.mark.parametrize("option", ["ttl_s", "max_delay_s"])
 def test_invalid_options_are_refused(any_client: Any, option: str) -> None:
-    with pytest.raises(BadRequest, match="above 0"), any_client.feed(**{option: 0}):
+    with pytest.raises(BadRequest, match="positive"), any_client.feed(**{option: 0}):
         pytest.fail("the block was entered")
 
 

@@ -335,7 +335,7 @@ def test_only_seek_moves_a_consumer_back_or_past_unread_entries(any_client: Any)
         for wrong in (first, 3, "2", second._replace(key=key(2, "other/"))):
             with pytest.raises(errors.BadRequest):
                 consumer.commit(through=wrong)
-        with pytest.raises(errors.Conflict, match="last number"):
+        with pytest.raises(errors.Conflict, match="last entry"):
             consumer.seek(7)
         for number in (5, 1):
             consumer.seek(number)

@@ -125,7 +125,7 @@ def test_a_revert_from_an_archive_does_not_silently_drop_a_ttl(archived_vault: A
     arguments = ("revert", "r/", "--to", str(revision), "--archive", archived_vault.archive, "--yes")
     assert "'r/lock' had a ttl" in run(*arguments).stderr
     archived_vault.client.put("r/lock", b"2", ttl_s=600)
-    assert "'r/lock' has a ttl" in run(*arguments).stderr
+    assert "'r/lock', because that would remove its TTL" in run(*arguments).stderr
     assert archived_vault.client.get("r/lock") == b"2"
 
 

@@ -213,7 +213,7 @@ def test_a_released_version_that_missed_the_upgrade_is_notified_and_ignored(clus
     """Planted bug: its votes are counted, although it drops everything that the leader sends."""
     away, leader = miss_the_switch(cluster, RELEASED)
     cluster.until(lambda: away.driver.status()["notice"] is not None)
-    assert f"does not know {LACKING}" in away.driver.status()["notice"]
+    assert f"does not support {LACKING}" in away.driver.status()["notice"]
     next(member for member in cluster.members if member not in (away, leader)).kill()
     leader.propose(51)
     cluster.run(2_000)

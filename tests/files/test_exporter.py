@@ -103,7 +103,7 @@ def test_csv_refuses_what_it_cannot_hold(tmp_path: Path) -> None:
     with (tmp_path / "keys.csv").open("wb") as stream:
         with pytest.raises(UnreadableFile, match=r'"a" is not text.*--base64'):
             exporter.write_csv([("a", b"\xff")], stream, CsvWriter(), "utf-8", None, lambda _more: None)
-        with pytest.raises(UnreadableFile, match="contains 'Ł', which windows-1252 does not have"):
+        with pytest.raises(UnreadableFile, match="contains 'Ł', which cannot be encoded in windows-1252"):
             exporter.write_csv([("a", "Ł".encode())], stream, CsvWriter(), "windows-1252", None, lambda _more: None)
         with pytest.raises(UnreadableFile, match='"a" is not a JSON object'):
             exporter.write_csv([("a", b"1")], stream, CsvWriter(columns=("x",)), "utf-8", None, lambda _more: None)

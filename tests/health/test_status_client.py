@@ -107,7 +107,7 @@ def test_an_observer_pause_is_not_counted_as_a_node_timeout(node: FakeNode) -> N
         ((200, b"\xff\xfe"), "not a valid node status"),
         ((200, b"[" * 200_000), "not a valid node status"),
         ((200, b"[1]"), "not a valid node status"),
-        ((200, b" " * (STATUS_BYTES_MAX + 1)), "longer than 1048576 bytes"),
+        ((200, b" " * (STATUS_BYTES_MAX + 1)), "limit of 1048576 bytes"),
     ],
 )
 def test_replies_that_are_not_a_status(node: FakeNode, answer: tuple[int, bytes], reason: str) -> None:

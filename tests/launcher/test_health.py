@@ -134,7 +134,10 @@ def test_another_nodes_answer_does_not_count(config: Config, start: Nodes) -> No
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"admitted": False, "notice": "its disk is not known"}, "is not admitted: its disk is not known"),
+        (
+            {"admitted": False, "notice": "its disk is not known"},
+            "is not admitted to the cluster: its disk is not known",
+        ),
         (
             {"awaited_cluster_id": "ab"},
             "has no data and is not a member yet; its clients have to use another node. Run: ",

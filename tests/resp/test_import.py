@@ -155,7 +155,7 @@ def test_missing_permissions_are_reported(node: LocalCluster, source: redis.Redi
     assert done.stdout.splitlines()[0] == "copied: 1"
     assert "left out: key:2 (NOPERM " in done.stderr
     done = node.launch("import-redis", f"redis://none:p@127.0.0.1:{port}/3", is_checked=False)
-    assert f"127.0.0.1:{port} does not return its keys: NOPERM" in done.stderr
+    assert f"could not list the keys of 127.0.0.1:{port}: NOPERM" in done.stderr
     assert target.keys() == [b"key:1"]
     with redis_server(cluster_enabled="yes", cluster_port=free_ports(1)) as alone:
         redis.Redis(port=alone).acl_setuser("some", enabled=True, passwords=["+p"], keys=["*"], commands=["+@read"])

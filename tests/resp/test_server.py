@@ -51,7 +51,7 @@ def test_http_is_served_even_if_the_resp_port_is_in_use() -> None:
         try:
             server.wait_until_up()
             fault = server.request("GET", "/status").json["api"]["redis"]["fault"]
-            assert fault == f"redis://127.0.0.1:{server.native_port} cannot be bound: Address already in use"
+            assert fault == f"cannot listen on redis://127.0.0.1:{server.native_port}: Address already in use"
             assert server.log().count(fault) == 1
             holder.close()
             wait_until(

@@ -513,7 +513,7 @@ def test_commands_say_what_their_token_lacks(node: TokenNode, monkeypatch: pytes
     monkeypatch.setenv("VAULTDB_TOKEN", node.tokens["desk"])
     status = node.cluster.launch("status", is_checked=False)
     assert 'This command has no valid token: this token lacks the right "metrics"' in status.stdout
-    assert "does not serve" not in status.stdout
+    assert "is not serving" not in status.stdout
     monkeypatch.delenv("VAULTDB_TOKEN")
     monkeypatch.setenv("VAULTDB_TOKEN_FILE", "missing")
     for command in (("get", "own/a"), ("token", "list")):

@@ -137,7 +137,7 @@ def very_slow_disk(cluster: MonitoredCluster) -> Iterator[Expectation]:
     yield from _slow_disk(cluster, 1_000, r"1,?\d\d\d")
 
 
-@scenario("The leader loses 20% of its packets", allowed=("does not serve",))
+@scenario("The leader loses 20% of its packets", allowed=("is not serving",))
 def lost_packets(cluster: MonitoredCluster) -> Iterator[Expectation]:
     leader = cluster.leader()
     links = [
@@ -172,7 +172,7 @@ def flapping(cluster: MonitoredCluster) -> Iterator[Expectation]:
         cluster.restart(node)
         starts = cluster.status(node)["starts"]
         if starts and starts["last_hour"] > STARTS_MAX:  # after a quiet hour, a single restart is not reported
-            yield Expectation(node, rf"node{node} was started \d+ times in the last hour; last end: SIGKILL")
+            yield Expectation(node, rf"node{node} was started \d+ times in the last hour; last exit: SIGKILL")
         sleep_ms(_KILL_EVERY_MS)
     cluster.restart_service(node)
 
@@ -206,12 +206,12 @@ def damaged_log(cluster: MonitoredCluster) -> Iterator[Expectation]:
 
 @scenario("A certificate expires in 5 days")
 def certificate_ends(cluster: MonitoredCluster) -> Iterator[Expectation]:
-    yield from _certificate(cluster, 5.01, "ends in 5 days")
+    yield from _certificate(cluster, 5.01, "expires in 5 days")
 
 
 @scenario("A certificate has expired")
 def certificate_ended(cluster: MonitoredCluster) -> Iterator[Expectation]:
-    yield from _certificate(cluster, -0.01, "has ended")
+    yield from _certificate(cluster, -0.01, "has expired")
 
 
 def _certificate(cluster: MonitoredCluster, days: float, pattern: str) -> Iterator[Expectation]:

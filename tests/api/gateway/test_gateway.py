@@ -462,7 +462,7 @@ def test_operations_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run(node: ScriptedNode) -> None:
         futures: list[asyncio.Future[Any]] = [node.write(), node.write(), node.read(b"k"), node.write()]
         for request in (node.write, lambda: node.read(b"k")):
-            with pytest.raises(Busy, match="4 operations"):
+            with pytest.raises(Busy, match="4 concurrent operations"):
                 await request()
         await turn()
         node.later(5_001)

@@ -355,7 +355,7 @@ def test_watches_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     @with_range_node
     async def run(node: RangeNode) -> None:
         opened = [await node.gateway.watches.open(WatchSpec(ALL), sse) for _ in range(3)]
-        with pytest.raises(Busy, match="3 watches"):
+        with pytest.raises(Busy, match="3 concurrent watches"):
             await node.gateway.watches.open(WatchSpec(ALL), sse)
         opened.pop().close()
         opened.append(await node.gateway.watches.open(WatchSpec(ALL), sse))

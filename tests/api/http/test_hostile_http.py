@@ -275,7 +275,7 @@ def test_excess_connections_get_an_error_until_slots_are_free(server: ApiServer,
         with closing(server.connect()) as over:
             received = rest_of(over)
             assert statuses(received) == [503]
-            assert b"200 connections" in received
+            assert b"200 open connections" in received
     finally:
         for client in clients:
             client.close()

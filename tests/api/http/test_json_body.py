@@ -80,7 +80,7 @@ def test_quotes_mangled_by_a_shell(kind: str) -> None:
     """Promise: if a Windows shell has changed the quotes, the error explains how to write the body there."""
     body, position = WITH_OTHER_QUOTES[kind]
     detail = refused(body)
-    assert detail.startswith(f"the body is not JSON: a double quote is missing at character {position}, where ")
+    assert detail.startswith(f"the body is not JSON: a double quote is missing at character {position}, near ")
     assert "Windows shells remove it" in detail
 
 
@@ -101,16 +101,16 @@ def test_other_encodings_are_named(encoding: str) -> None:
 @pytest.mark.parametrize(
     ("body", "phrase"),
     [
-        (b'{"a": "b"} {"a": "c"}', 'Extra data at character 11, where "{'),
-        (b'{"a": "b",}', 'double quotes at character 10, where "}" stands'),
+        (b'{"a": "b"} {"a": "c"}', 'Extra data at character 11, near "{'),
+        (b'{"a": "b",}', 'double quotes at character 10, near "}"'),
         (b'{"a": "b"', "at character 9, where the body ends"),
-        (b'{"a": True}', 'Expecting value at character 6, where "True}" stands'),
-        (b'{"a":\xc2\xa0"b"}', 'Expecting value at character 5, where "\\u00a0'),
+        (b'{"a": True}', 'Expecting value at character 6, near "True}"'),
+        (b'{"a":\xc2\xa0"b"}', 'Expecting value at character 5, near "\\u00a0'),
         ("{\u201ca\u201d: \u201cb\u201d}".encode(), 'a typographic quotation mark is used instead of " at character 1'),
-        (b"nonsense", 'Expecting value at character 0, where "nonsense" stands'),
+        (b"nonsense", 'Expecting value at character 0, near "nonsense"'),
         (b"{", "Expecting property name enclosed in double quotes at character 1, where the body ends"),
-        (b"{ 7", 'Expecting property name enclosed in double quotes at character 2, where "7" stands'),
-        (b'{"a" "b"}', "Expecting ':' delimiter at character 5, where"),
+        (b"{ 7", 'Expecting property name enclosed in double quotes at character 2, near "7"'),
+        (b'{"a" "b"}', "Expecting ':' delimiter at character 5, near"),
         (b'{"a": "b" 7}', "Expecting ',' delimiter at character 10, where \"7}\" stands"),
     ],
 )

@@ -112,7 +112,7 @@ def test_base64_is_strict(text: str) -> None:
 def test_items_of_all_arrays_are_counted_together() -> None:
     """Promise: the limit applies to the items of all arrays together. Catches: a separate limit for each array."""
     assert len(parsed('{"a": [{}, {}], "c": [{}, {}, {}]}')) == 2
-    with pytest.raises(TooLarge, match="more than 5"):
+    with pytest.raises(TooLarge, match="limit of 5"):
         parsed('{"a": [{}, {}, {}], "c": [{}, {}, {}]}')
 
 
@@ -188,7 +188,7 @@ def test_a_grossly_oversized_body_is_not_parsed(
 
     monkeypatch.setattr(json_body, "scan_string", counted)
     monkeypatch.setattr(json_body, "_read", lambda _: pytest.fail("the whole body was read"))
-    with pytest.raises(TooLarge, match=f"more than {operations_max} operations"):
+    with pytest.raises(TooLarge, match=f"limit of {operations_max} operations"):
         read(head + item * (MANY // len(item)))
     assert scanned <= 16 * operations_max
 
@@ -211,7 +211,7 @@ def test_the_largest_legal_bodies_are_read() -> None:
     assert len(items) == limits.BATCH_OPERATIONS_MAX
     pairs = {f"key{number}": "," * 100 for number in range(limits.COMMAND_OPERATIONS_MAX)}
     assert len(parse_pairs(json.dumps(pairs).encode())) == limits.COMMAND_OPERATIONS_MAX
-    with pytest.raises(TooLarge, match="more than 10000 operations"):
+    with pytest.raises(TooLarge, match="limit of 10000 operations"):
         parse_pairs(json.dumps({**pairs, "one more": ""}).encode())
 
 

@@ -107,7 +107,7 @@ class TestConditions:
             ("If-Match", "1", "If-Match"),
             ("If-Match", '"abc"', "If-Match"),
             ("If-Match", '"0"', "If-Match"),
-            ("If-Match", 'W/"1"', "weak"),
+            ("If-Match", 'W/"1"', "without W/"),
             ("If-Match", '"99999999999999999999"', "If-Match"),
             ("If-Match", '"9223372036854775808"', "If-Match"),
             ("If-Match", "", "If-Match"),

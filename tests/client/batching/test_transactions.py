@@ -192,7 +192,7 @@ def test_threads_share_requests_for_transactions(memory_node: MemoryNode) -> Non
         ([{"txn": {}}], 400, "no operation"),
         ([{"txn": {"then": [{"get": "a"}]}, "if_revision": 1}], 400, "cannot be combined"),
         ([{"txn": {"then": [{"txn": {}}]}}], 400, "operations[0]: then[0]: "),
-        ([{"txn": {"then": [{"get": "a"}] * 11}}] * limits.BATCH_OPERATIONS_MAX, 413, "more than 10000"),
+        ([{"txn": {"then": [{"get": "a"}] * 11}}] * limits.BATCH_OPERATIONS_MAX, 413, "limit of 10000"),
     ],
 )
 def test_a_node_refuses_malformed_transactions(node: LocalCluster, operations: Any, status: int, message: str) -> None:

@@ -111,7 +111,9 @@ def test_proxy_responses_to_a_write_are_classified(status: int, error: type[Vaul
     status raised Unknown, so the client retried until its timeout and then reported an unknown outcome.
     """
     response = RawResponse(status, {b"server": b"nginx/1.22"}, b"<html><h1>It is  refused</h1></html>")
-    with pytest.raises(error, match=f"nginx/1.22 answers at host:1: HTTP status {status}, 'It is refused'") as raised:
+    with pytest.raises(
+        error, match=f"not a VaultDB node but nginx/1.22: HTTP status {status}, 'It is refused'"
+    ) as raised:
         decode_response(Put("k", b""), response, "host:1")
     assert type(raised.value) is error
 
@@ -165,7 +167,7 @@ def test_events_can_be_split_anywhere() -> None:
     results = [one for at in range(len(stream)) for one in events.feed(stream[at : at + 1])]
     assert [one.revision for one in results] == [3, 4]
     assert results[1].changes == [("a", b"1"), ("b", b"\xff"), ("c", None)]
-    with pytest.raises(Compacted, match="from 9 on") as compacted:
+    with pytest.raises(Compacted, match="oldest available revision is 9") as compacted:
         events.feed(b'event: compacted\ndata: {"oldest_revision":9,"reason":"r"}\n\n')
     assert compacted.value.about == {"oldest_revision": 9}
     with pytest.raises(Unavailable, match="too slow"):

@@ -87,7 +87,7 @@ def test_a_call_that_ends_early_does_not_affect_other_replies(end: str) -> None:
         later = [asyncio.create_task(line.request(encode_request(Get(f"k{n}"), None), now + 30)) for n in range(3)]
         await asyncio.sleep(0)
         if end == "timeout":
-            with pytest.raises(Unknown, match="does not answer"):
+            with pytest.raises(Unknown, match="did not respond"):
                 await early
             assert not line.is_usable, "no others are to wait for it"
         else:

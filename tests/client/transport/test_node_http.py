@@ -95,7 +95,7 @@ def test_a_response_without_a_length_ends_with_the_connection(server: Server, co
         ("/close/cut", Unknown, "closed the connection"),
         ("/close/other", BadResponse, "did not respond with HTTP"),
         ("/endless-header", BadResponse, "response headers exceed the limit"),
-        ("/busy", BadResponse, "longer than 10 bytes"),
+        ("/busy", BadResponse, "limit of 10 bytes"),
     ],
 )
 def test_the_client_reconnects_after_a_bad_response(

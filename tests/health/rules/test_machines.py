@@ -82,9 +82,9 @@ def test_the_clock_that_differs_from_most_is_wrong() -> None:
     ("left_ms", "expected"),
     [
         (31 * DAY_MS, None),
-        (5 * DAY_MS, "ends in 5 days"),
-        (3 * 3_600_000, "ends in 3 hours"),
-        (-1, "has ended"),
+        (5 * DAY_MS, "expires in 5 days"),
+        (3 * 3_600_000, "expires in 3 hours"),
+        (-1, "has expired"),
     ],
 )
 def test_certificates_and_tokens_about_to_expire(left_ms: int, expected: str | None) -> None:

@@ -103,7 +103,7 @@ def test_a_node_that_replies_without_a_status(wants_token: bool) -> None:
         (
             {"consensus": {"admitted": False, "notice": "its disk is not known"}, "ready": False},
             "not_admitted",
-            "node2 is not admitted: its disk is not known; its clients have to use another node",
+            "node2 is not admitted to the cluster: its disk is not known; its clients have to use another node",
         ),
         (
             {"consensus": {"transfers": [{"role": "receiving", "bytes_done": 432, "bytes_total": 1000}]}},
@@ -113,7 +113,8 @@ def test_a_node_that_replies_without_a_status(wants_token: bool) -> None:
         (
             {"ready": False, "not_ready_reason": "storage of this node is silent", "not_ready_ms": 205_000},
             "not_serving",
-            "node2 is not serving requests (for 3m25s): storage of node2 is silent; its clients have to use another node",
+            "node2 is not serving requests (for 3m25s): storage of node2 is silent; "
+            "its clients have to use another node",
         ),
         (
             {"ready": False, "not_ready_reason": "it is late", "applied_index": 1188},
@@ -123,7 +124,7 @@ def test_a_node_that_replies_without_a_status(wants_token: bool) -> None:
         (
             {"starts": {"last_hour": 8, "last_end": "SIGKILL"}},
             "flapping",
-            "node2 was started 8 times in the last hour; last end: SIGKILL; each time, its clients lose their"
+            "node2 was started 8 times in the last hour; last exit: SIGKILL; each time, its clients lose their"
             " connections",
         ),
         (

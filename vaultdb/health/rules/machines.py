@@ -35,7 +35,7 @@ SLOW_WRITES_MS = 70_000
 """How long writes must have been slow before that is reported."""
 DAYS_LEFT_MIN = 30
 _DAY_MS = 24 * 3600 * 1000
-_ENDED = "has ended"
+_ENDED = "has expired"
 _EXPIRED = "certificate has expired"
 """OpenSSL's error message for an expired certificate."""
 
@@ -240,7 +240,7 @@ def backups(cluster: ClusterObservation) -> Iterator[Finding]:
 
 
 def _describe_expiry(status: NodeStatus, ends_ms: int) -> str:
-    """Return "ends in ..." or "has ended" by the node's own clock, or an empty string if `ends_ms` is still far
+    """Return "ends in ..." or "has expired" by the node's own clock, or an empty string if `ends_ms` is still far
     away.
     """
     left_ms = ends_ms - (status.time_ms or 0)
