@@ -65,7 +65,7 @@ def test_waiting_for_an_address_can_be_interrupted(supervision: SupervisorLink) 
 def test_a_node_that_others_could_not_reach_is_refused(supervision: SupervisorLink, other: list[str]) -> None:
     """Debian's /etc/hosts maps the machine's own name to 127.0.1.1."""
     dns = Dns({"vault0": [["127.0.1.1"]], "vault1": [other]})
-    with pytest.raises(ConfigInvalid, match=r"vault0 resolves to 127\.0\.1\.1 .* node1 cannot reach it; set `listen`"):
+    with pytest.raises(ConfigInvalid, match=r"vault0 resolves to 127\.0\.1\.1 .* node1 cannot reach; set `listen`"):
         listen_address.addresses(node("vault0", "vault1"), supervision, dns.resolve)
     assert listen_address.addresses(node("vault0", "vault1", listen="0.0.0.0"), supervision, dns.resolve) == ["0.0.0.0"]
 

@@ -111,7 +111,7 @@ def test_other_encodings_are_named(encoding: str) -> None:
         (b"{", "Expecting property name enclosed in double quotes at character 1, where the body ends"),
         (b"{ 7", 'Expecting property name enclosed in double quotes at character 2, near "7"'),
         (b'{"a" "b"}', "Expecting ':' delimiter at character 5, near"),
-        (b'{"a": "b" 7}', "Expecting ',' delimiter at character 10, where \"7}\" stands"),
+        (b'{"a": "b" 7}', "Expecting ',' delimiter at character 10, near \"7}\""),
     ],
 )
 def test_a_syntax_error_reports_its_position_and_the_text_there(body: bytes, phrase: str) -> None:

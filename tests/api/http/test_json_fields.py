@@ -196,7 +196,7 @@ def test_a_grossly_oversized_body_is_not_parsed(
 @pytest.mark.parametrize("item", [b"[", b'{"then":', b'{"a":['])
 @pytest.mark.parametrize("size_bytes", [100_000, MANY])
 def test_a_body_that_is_far_too_deep_is_refused(item: bytes, size_bytes: int) -> None:
-    with pytest.raises(Rejected, match=r"nested too deeply|more than 10000 operations"):
+    with pytest.raises(Rejected, match=r"nested too deeply|limit of 10000 operations"):
         transactions.parse_transaction(item * (size_bytes // len(item)))
 
 

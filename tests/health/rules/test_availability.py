@@ -113,7 +113,7 @@ def test_without_a_token_the_cluster_is_not_assessed() -> None:
     findings = findings_by_code(*(observed(i, why, rejects_token=True) for i in range(5)), observer=observer)
     assert [*findings] == ["no_token"]
     assert findings["no_token"].text(NOW_MS) == (
-        "The monitor has no valid token: the token has expired; it cannot check the cluster until you put one"
+        "The monitor has no valid token: the token has expired; it cannot check the cluster until you put a token"
         " with the `metrics` right into /etc/vaultdb/keys/token."
         " Run: vaultdb token create monitor-2027-01-15-0800 --may metrics"
     )

@@ -101,7 +101,7 @@ def test_certificates_and_tokens_about_to_expire(left_ms: int, expected: str | N
 @pytest.mark.parametrize(
     ("fault", "expected"),
     [
-        ("certificate has expired", "The certificate of node1 has ended; clients"),
+        ("certificate has expired", "The certificate of node1 has expired; clients"),
         ("unable to get issuer", "The certificate of node1 is not accepted: unable to get issuer; clients"),
     ],
 )
@@ -118,7 +118,7 @@ def test_a_certificate_that_callers_refuse(fault: str, expected: str) -> None:
 
 def test_a_certificate_that_expired_since_its_node_last_checked() -> None:
     finding = findings_by_code(observed(1, answer(1, machine={"certificate": {"ends_ms": NOW_MS - 1}})))["certificate"]
-    assert (finding.what, finding.severity) == ("The certificate of node1 has ended", Severity.CRITICAL)
+    assert (finding.what, finding.severity) == ("The certificate of node1 has expired", Severity.CRITICAL)
 
 
 @pytest.mark.parametrize(

@@ -130,8 +130,8 @@ def test_a_node_that_replies_without_a_status(wants_token: bool) -> None:
         (
             {"consensus": {"address_faults": ["the file of node0 has node2 at a:9; it is reached at b:9"]}},
             "wrong_address",
-            "node2 has found incorrect node addresses: the file of node0 has node2 at a:9; it is reached at b:9; nodes that"
-            " start with these addresses may not find the others",
+            "node2 has found incorrect node addresses: the file of node0 has node2 at a:9; it is reached at b:9;"
+            " nodes that start with these addresses may not find the others",
         ),
     ],
 )
