@@ -343,7 +343,7 @@ class TestTransactions:
             ({"then": [{"get": "a", "by": 1}]}, ['the field "by" cannot be used with get']),
             ({"then": [{"get": "a", "if_revision": 1}]}, ['"if_revision" is unknown']),
             ({"then": [{"increment": "a", "by": "1"}]}, ['"by" is a string']),
-            ({"then": [{"increment": "a", "by": 2**63}]}, ['"by" is a number', "64 bits"]),
+            ({"then": [{"increment": "a", "by": 2**63}]}, ['"by" is a number', "64-bit"]),
             ({"then": [{"increment": "a", "by": True}]}, ['"by" is true']),
             ({"then": [{"increment": "a", "min": 5, "max": 4}]}, ["then[0]: ", "above"]),
             ({"then": [{"increment": "a", "min": None}]}, ['"min" is null']),
