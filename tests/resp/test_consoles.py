@@ -142,8 +142,8 @@ def test_settings_can_be_set_to_their_current_values() -> None:
         lists, append_only, unknown = await client.ask(
             ("CONFIG", "SET", events, "El"), ("CONFIG", "SET", "appendonly", "no"), ("CONFIG", "SET", "none", 1)
         )
-        assert "it is always g$xKE in VaultDB" in lists
-        assert "it is always yes in VaultDB" in append_only
+        assert "it is always g$xKE here" in lists
+        assert "it is always yes here" in append_only
         assert unknown == "-ERR Unknown option or number of arguments for CONFIG SET - 'none'"
 
     scenario(run)

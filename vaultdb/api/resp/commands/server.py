@@ -172,7 +172,7 @@ def _config_set(session: RedisSession, arguments: Arguments) -> Reply:
         if setting == "notify-keyspace-events":
             is_unchanged = set(text) <= {*settings[setting], "A"}
         if not is_unchanged:
-            reason = f"it is always {settings[setting] or 'empty'} in VaultDB"
+            reason = f"it is always {settings[setting] or 'empty'} here"
             raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{setting}') - {reason}")
     return OK
 
