@@ -3,6 +3,7 @@
 clock.py             the only module that reads a clock
 logs.py              structured logging
 histograms.py        latency histograms
+slices.py            runs long work in time slices
 disks.py             file system helpers
 locations.py         expands `~` and variables in the location of an archive
 checkpoint.py        the directory format of checkpoints and backups
