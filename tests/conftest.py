@@ -40,11 +40,9 @@ _RELEASE_FIXTURES = {"valkey_port", "s3"}
 _RELEASE_TESTS = (
     # Packages, images, the compiled build and the lowest versions.
     "tests/packaging/",
-    "tests/launcher/test_environment.py",
-    "tests/launcher/test_installed.py",
     # Third-party servers and libraries.
-    "tests/resp/test_libraries.py",
-    "tests/resp/test_import.py",
+    "tests/api/resp/test_libraries.py",
+    "tests/api/resp/test_import.py",
     "tests/documentation/test_languages.py",
     "tests/system/test_proxies.py",
     # The campaigns and their tools.

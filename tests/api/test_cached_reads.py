@@ -7,8 +7,8 @@ from collections.abc import Sequence
 import pytest
 
 from tests.api.load.ports import HttpClient, Ports, with_ports
-from tests.resp.node import turns
-from tests.resp.wire import encoded, replies_of
+from tests.api.resp.node import turns
+from tests.api.resp.wire import encoded, replies_of
 from vaultdb.api.auth import authenticator, rate_limits
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.results import ReadValues

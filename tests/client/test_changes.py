@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 
-from tests.client.test_commands import output_of, run
+from tests.api.resp.wire import Wire
+from tests.cli.data.test_commands import output_of, run
 from tests.documentation.pages import blocks
 from tests.model.node import HOST, ListeningNode
-from tests.resp.wire import Wire
 from vaultdb import AsyncClient, Client
 from vaultdb.api.gateway.history import HistoryClient
 from vaultdb.client import JSON, Entry, Key

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from tests.cli.data.test_commands import output_of, run
 from tests.client.conftest import HISTORY_REVISIONS
-from tests.client.test_commands import output_of, run
 from vaultdb import Client, errors
 from vaultdb.cli.connection import EXIT_NO
 from vaultdb.client import JSON, Difference, Entry

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from tests.client.test_commands import run
+from tests.cli.data.test_commands import run
 from vaultdb import Client
 from vaultdb.cli.connection import EXIT_NO
 from vaultdb.client import BYTES, DECIMAL, DECIMAL_JSON, JSON, MSGPACK, TEXT, Codec, Key

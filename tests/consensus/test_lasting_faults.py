@@ -16,7 +16,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from tests.consensus.cluster import Cluster, Member, config
-from tests.consensus.test_membership import admin_request, formed, roster_of, status_of
+from tests.consensus.members.test_membership import admin_request, formed, roster_of, status_of
 from vaultdb.config import Config, LoggingSettings
 from vaultdb.consensus.members.administration import CHANGE, TRANSFER
 from vaultdb.raft.messages import NodeId

@@ -26,7 +26,7 @@ ELSEWHERE = {
         "packaging/test_kubernetes.py",
         "test_pods_start_renew_their_keys_and_are_restarted",
     ),
-    "python3 -m venv ~/vaultdb": ("launcher/test_installed.py", "test_an_installed_package_works_end_to_end"),
+    "python3 -m venv ~/vaultdb": ("packaging/test_installed.py", "test_an_installed_package_works_end_to_end"),
     "sudo mv /var/lib/vaultdb/node4 ": (
         "system/test_recover.py",
         "test_a_cluster_that_lost_its_majority_goes_on_from_the_best_survivor",
@@ -35,9 +35,12 @@ ELSEWHERE = {
         "system/test_founding.py",
         "test_on_machines_of_their_own_nodes_wait_to_be_added",
     ),
-    "vaultdb export friday.csv ": ("client/test_undo.py", "test_an_archive_undoes_what_the_history_no_longer_has"),
+    "vaultdb export friday.csv ": (
+        "cli/transfer/test_undo.py",
+        "test_an_archive_undoes_what_the_history_no_longer_has",
+    ),
     "$ vaultdb archive list s3:": (
-        "launcher/test_restore_archive.py",
+        "maintenance/archive/test_restore_archive.py",
         "test_a_point_in_time_is_restored_like_a_backup",
     ),
     "vaultdb token create desk7": ("system/test_tokens.py", "test_the_commands_of_the_documentation"),
@@ -65,7 +68,7 @@ ELSEWHERE = {
         ),
         ("client/test_changes.py", "test_the_programs_of_the_documentation"),
     ),
-    "import redis\n": ("resp/test_redis_py.py", "test_the_programs_of_the_documentation"),
+    "import redis\n": ("api/resp/test_redis_py.py", "test_the_programs_of_the_documentation"),
     **dict.fromkeys(
         ("import os\n\nfrom redis.", "import { Redis }", "import { createSentinel }"),
         ("clients/test_sentinel.py", "test_the_clients_survive_the_death_of_each_node"),
@@ -73,7 +76,7 @@ ELSEWHERE = {
     "upstream vaultdb {": ("system/test_proxies.py", "test_requests_pass_the_proxy_unchanged"),
     "defaults": ("system/test_proxies.py", "test_requests_pass_the_proxy_unchanged"),
     "<VirtualHost *:443>": ("system/test_proxies.py", "test_requests_pass_the_proxy_unchanged"),
-    "vaultdb import-redis redis://": ("resp/test_import.py", "test_the_keys_of_a_redis_are_copied"),
+    "vaultdb import-redis redis://": ("api/resp/test_import.py", "test_the_keys_of_a_redis_are_copied"),
     "$ vaultdb status\n…\nnode3 is down": ("health/rules/test_members.py", "test_the_example_of_the_documentation"),
     "$ vaultdb monitor --test-alert": ("monitor/alerts/test_monitor.py", "test_each_receiver_is_tried"),
     "$ vaultdb silence": ("monitor/alerts/test_silence_command.py", "test_no_alert_is_sent_for_a_node_in_maintenance"),

@@ -7,10 +7,10 @@ from collections.abc import Iterable
 
 from bench.load import messages
 from tests.api.node import close_nodes
+from tests.api.resp.node import Connection
+from tests.api.resp.test_parser import read
+from tests.api.resp.wire import encoded, replies_of
 from tests.fuzzing.target import cut, target
-from tests.resp.node import Connection
-from tests.resp.test_parser import read
-from tests.resp.wire import encoded, replies_of
 from vaultdb.api.resp.parser import keys_of_gets
 
 _NATIVE = messages.native()

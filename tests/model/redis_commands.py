@@ -7,9 +7,9 @@ from collections.abc import Callable
 from typing import Any
 from unittest.mock import ANY
 
+from tests.api.resp.wire import Request
 from tests.model.model import Draft, Failed, Item
 from tests.model.world import DURATIONS_MS, World
-from tests.resp.wire import Request
 
 Effect = Callable[[Draft], Any]
 """Applies a command to the draft and returns the reply. Raises Failed, before any change, if the reply is an error."""

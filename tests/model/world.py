@@ -14,9 +14,9 @@ from unittest.mock import patch
 import click
 from click.testing import CliRunner
 
+from tests.api.resp.wire import Wire
 from tests.model.model import ENTRIES, KEYS, PREFIXES, Model, Span
 from tests.model.node import HOST, ListeningNode
-from tests.resp.wire import Wire
 from vaultdb import Client
 from vaultdb.cli import Setting, cli
 from vaultdb.client import Entry

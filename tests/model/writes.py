@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.api.resp.wire import Request
 from tests.model.model import (
     ACCOUNTS,
     ALL_KEYS,
@@ -29,7 +30,6 @@ from tests.model.model import (
 )
 from tests.model.redis_commands import COMMANDS, Effect
 from tests.model.world import DURATIONS_MS, Mismatch, World, expect
-from tests.resp.wire import Request
 from vaultdb import AsyncClient, errors
 from vaultdb.client import DECIMAL, Entry, Key, RetentionRule, Transaction
 from vaultdb.client._core.requests import Comparison, Operation

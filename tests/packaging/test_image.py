@@ -11,7 +11,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.launcher.conftest import NODE, free_ports
+from tests.cluster.conftest import NODE, free_ports
 from tests.packaging import images
 from tests.packaging.images import Image
 from tests.processes import wait_until

@@ -16,9 +16,9 @@ import socket
 from collections.abc import Iterable, Iterator
 from typing import Any, Self
 
+from tests.api.resp.wire import encoded
 from tests.processes import PATIENCE_S
 from tests.released.documents import Document, differences, filled, named
-from tests.resp.wire import encoded
 
 _END = b"\r\n"
 _RANDOM = "<drawn>"

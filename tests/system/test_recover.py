@@ -14,7 +14,7 @@ import pytest
 from bench.harness.cluster import ROOT, HttpReply, LocalCluster, kill_now
 from bench.harness.nodes import StandaloneCluster
 from bench.load.steady import Writer, lost_writes, running
-from tests.launcher.survivors import values_in
+from tests.maintenance.survivors import values_in
 from tests.system.test_five_nodes import wait_until
 
 pytestmark = pytest.mark.system

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.api.load.ports import Ports, with_ports
-from tests.resp.node import turns
+from tests.api.resp.node import turns
 from vaultdb import limits
 from vaultdb.api.auth import rate_limits
 from vaultdb.api.model.token_requests import RoleSpec

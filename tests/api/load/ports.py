@@ -10,8 +10,8 @@ from unittest import mock
 
 from tests.api.auth.test_access import ROOT, AuthNode
 from tests.api.conversation import MemoryConnection
-from tests.resp.node import IDENTITY, turns
-from tests.resp.test_dispatcher import Client
+from tests.api.resp.node import IDENTITY, turns
+from tests.api.resp.test_dispatcher import Client
 from vaultdb import limits
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.app import default_app

@@ -6,7 +6,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from tests.api.load.ports import SLOW_MS, Ports, with_ports
-from tests.resp.node import turns
+from tests.api.resp.node import turns
 from vaultdb import limits
 from vaultdb.api.gateway import stages
 from vaultdb.api.http import handler

@@ -1,0 +1,202 @@
+"""`vaultdb import-redis`, from a real redis-server to a real node."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import redis
+
+from bench.harness.cluster import LocalCluster
+from bench.harness.ports import free_ports
+from tests.api.resp.redis_server import PROGRAM, redis_cluster, redis_server
+from tests.certificates import made_certificates
+from vaultdb.errors import BadRequest, ConfigInvalid
+from vaultdb.files import redis_import
+from vaultdb.files.redis_client import RedisAddress, RedisClient, address_of
+
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.long,
+    pytest.mark.skipif(PROGRAM is None, reason="needs Debian's redis-tools"),
+]
+
+KEYS = 2_000
+
+
+@pytest.fixture(scope="module")
+def source() -> Iterator[redis.Redis]:
+    with redis_server() as port:
+        client = redis.Redis(port=port, db=3)
+        client.mset({f"key:{number}": number for number in range(KEYS)})
+        client.set("bytes", b"\xff\x00", ex=1_000)
+        client.hset("hash", mapping={"f": "1", b"\xfe": "x"})
+        client.pexpire("hash", 2_000_000)
+        yield client
+
+
+@pytest.fixture
+def target(node: LocalCluster) -> redis.Redis:
+    client = redis.Redis(port=node.ports(0)["native"])
+    client.flushdb()
+    return client
+
+
+def url_of(client: redis.Redis) -> str:
+    return f"redis://127.0.0.1:{client.connection_pool.connection_kwargs['port']}/3"
+
+
+def check(target: redis.Redis) -> None:
+    assert target.mget([f"key:{number}" for number in range(KEYS)]) == [b"%d" % number for number in range(KEYS)]
+    assert target.get("bytes") == b"\xff\x00"
+    assert target.hgetall("hash") == {b"f": b"1", b"\xfe": b"x"}
+    assert target.ttl("key:0") == -1
+    assert 900 < target.ttl("bytes") <= 1_000 < target.ttl("hash") <= 2_000
+    assert target.dbsize() == KEYS + 2
+
+
+def test_the_keys_of_a_redis_are_copied(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:
+    done = node.launch("import-redis", url_of(source))
+    assert done.stdout == f"copied: {KEYS + 2}\n"
+    assert f"import: 100 % of {KEYS + 2} keys" in done.stderr
+    check(target)
+
+
+def test_keys_that_cannot_be_copied_are_reported(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:
+    source.lpush("odd:list", "x")
+    source.set("odd:large", b"x" * ((1 << 20) + 1))
+    source.set("odd:good", "x")
+    source.set("odd:long", "x", ex=11 * 366 * 24 * 3600)
+    try:
+        done = node.launch("import-redis", url_of(source), "--match", "odd:*", is_checked=False)
+    finally:
+        source.delete("odd:list", "odd:large", "odd:good", "odd:long")
+    assert done.returncode == 1
+    latest = "the maximum is 316224000 seconds (ten years)"
+    long = f"ERR invalid expire time in 'set' command: {latest}"
+    messages = ["copied: 1", f"left out, {long}: 1", "left out, a list: 1", "left out, a value of more than 1 MiB: 1"]
+    assert sorted(done.stdout.splitlines()) == messages
+    named = {line for line in done.stderr.splitlines() if line.startswith("left out")}
+    assert named == {
+        "left out: odd:list (a list)",
+        "left out: odd:large (a value of more than 1 MiB)",
+        f"left out: odd:long ({long})",
+    }
+    assert target.keys() == [b"odd:good"]
+
+
+def test_an_interrupted_import_resumes(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:
+    """The import also skips an unreachable node."""
+    addresses = [RedisAddress("127.0.0.1", port) for port in (free_ports(1), node.ports(0)["native"])]
+    cursors = [0]
+    with RedisClient(address_of(url_of(source))[0]) as client:
+        while len(cursors) == 1 or cursors[-1]:
+            writer = redis_import.ImportTarget(addresses)
+            cursors.append(next(redis_import.copy(client, writer, cursor=cursors[-1])).cursor)
+            writer.close()
+    assert len(cursors) > 3
+    check(target)
+
+
+def test_import_of_an_address_names_the_right_command(node: LocalCluster, source: redis.Redis) -> None:
+    done = node.launch("import", url_of(source), is_checked=False)
+    assert done.returncode == 2
+    assert "To import the keys of a Redis server, use the command import-redis." in done.stderr
+
+
+def test_two_databases_do_not_overwrite_each_other(
+    node: LocalCluster, source: redis.Redis, target: redis.Redis
+) -> None:
+    other = redis.Redis(port=source.connection_pool.connection_kwargs["port"], db=1)
+    other.mset({"key:7": "other", "key:8": 8, "key:new": "new"})
+    other.pexpire("key:8", 1_000_000)
+    url = f"{url_of(source)[:-1]}1"
+    node.launch("import-redis", url_of(source), "--match", "key:*")
+    done = node.launch("import-redis", url, is_checked=False)
+    assert done.returncode == 1
+    assert done.stdout == "copied: 2\nleft out, a key that already has a different value in VaultDB: 1\n"
+    assert "left out: key:7 (" in done.stderr
+    assert "use --overwrite; to keep both, use --prefix" in done.stderr
+    assert target.mget("key:7", "key:8", "key:new") == [b"7", b"8", b"new"]
+    assert 900 < target.ttl("key:8") <= 1_000, "the same value was copied before, and now has its time to live"
+    node.launch("import-redis", url, "--prefix", "one:")
+    assert target.mget("one:key:7", "key:7") == [b"other", b"7"]
+    assert node.launch("import-redis", url, "--overwrite").stdout == "copied: 3\n"
+    assert target.get("key:7") == b"other"
+
+
+def test_every_primary_of_a_cluster_is_copied(node: LocalCluster, target: redis.Redis) -> None:
+    with redis_cluster() as ports:
+        client = redis.RedisCluster("127.0.0.1", ports[0])
+        for number in range(100):
+            client.set(f"key:{number}", number)
+        client.close()
+        url = f"redis://127.0.0.1:{ports[1]}"
+        assert node.launch("import-redis", url).stdout == "copied: 100\n"
+        assert target.dbsize() == 100
+        last = f"127.0.0.1:{max(ports)}"
+        rest = node.launch("import-redis", url, "--cursor", f"{last}/0").stdout
+        assert rest == f"copied: {redis.Redis(port=max(ports)).dbsize()}\n"
+        assert "--cursor 7 is not what" in node.launch("import-redis", url, "--cursor", "7", is_checked=False).stderr
+        redis.Redis(port=ports[0]).cluster("DELSLOTS", 0)
+        done = node.launch("import-redis", f"redis://127.0.0.1:{ports[0]}", is_checked=False)
+    assert "only 16,383 of the 16,384 slots of this Redis Cluster are served" in done.stderr
+
+
+def test_missing_permissions_are_reported(node: LocalCluster, source: redis.Redis, target: redis.Redis) -> None:
+    """Redis replies NOPERM in three cases: for some keys, for a command, and when asked for the other cluster nodes."""
+    port = source.connection_pool.connection_kwargs["port"]
+    source.acl_setuser("some", enabled=True, passwords=["+p"], keys=["key:1*"], commands=["+@read", "+select"])
+    source.acl_setuser("none", enabled=True, passwords=["+p"], keys=["*"], commands=["+scan", "+type", "+select"])
+    done = node.launch("import-redis", f"redis://some:p@127.0.0.1:{port}/3", "--match", "key:?", is_checked=False)
+    assert done.stdout.splitlines()[0] == "copied: 1"
+    assert "left out: key:2 (NOPERM " in done.stderr
+    done = node.launch("import-redis", f"redis://none:p@127.0.0.1:{port}/3", is_checked=False)
+    assert f"could not list the keys of 127.0.0.1:{port}: NOPERM" in done.stderr
+    assert target.keys() == [b"key:1"]
+    with redis_server(cluster_enabled="yes", cluster_port=free_ports(1)) as alone:
+        redis.Redis(port=alone).acl_setuser("some", enabled=True, passwords=["+p"], keys=["*"], commands=["+@read"])
+        done = node.launch("import-redis", f"redis://some:p@127.0.0.1:{alone}", is_checked=False)
+    assert "belongs to a Redis Cluster, and did not say which nodes have the other keys: NOPERM" in done.stderr
+
+
+def test_a_redis_that_speaks_tls(node: LocalCluster, target: redis.Redis, tmp_path: Path) -> None:
+    made_certificates(tmp_path)
+    ca, cert, key = (str(tmp_path / name) for name in ("ca.crt", "client.crt", "client.key"))
+    files = {"tls_cert_file": tmp_path / "node0.crt", "tls_key_file": tmp_path / "node0.key", "tls_ca_cert_file": ca}
+    tls_port = free_ports(1)
+    with redis_server(tls_port=tls_port, **files) as port:
+        redis.Redis(port=port).set("a", "1")
+        url = f"rediss://127.0.0.1:{tls_port}/0"
+        done = node.launch("import-redis", url, is_checked=False)
+        assert f"127.0.0.1:{tls_port} cannot be reached: its certificate is not accepted" in done.stderr
+        url += f"?ssl_ca_certs={ca}&ssl_certfile={cert}&ssl_keyfile={key}"
+        assert node.launch("import-redis", url).stdout == "copied: 1\n"
+    assert target.get("a") == b"1"
+
+
+def test_import_uses_the_cluster_named_in_the_environment(
+    node: LocalCluster, source: redis.Redis, target: redis.Redis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("VAULTDB_NODES", f"127.0.0.1:{node.ports(0)['http']}")
+    command = [sys.executable, "-m", "vaultdb.cli", "import-redis", url_of(source), "--match", "bytes"]
+    assert subprocess.run(command, capture_output=True, text=True, check=True).stdout == "copied: 1\n"
+    assert target.keys() == [b"bytes"]
+
+
+def test_addresses(tmp_path: Path) -> None:
+    assert address_of("redis://me:p%40ss@[::1]:1/2") == (RedisAddress("::1", 1, 2, "me", "p@ss"), None)
+    assert address_of("redis://:secret@cache") == (RedisAddress("cache", 6379, 0, "", "secret"), None)
+    address, trust = address_of("rediss://cache")
+    assert (address, trust is None) == (RedisAddress("cache", 6379), False)
+    for url in (
+        "http://cache", "redis://", "redis://cache:x", "redis://cache/x", "cache:6379", "rediss://cache?a=b",
+        "redis://cache?ssl_ca_certs=x",
+    ):  # fmt: skip
+        with pytest.raises(BadRequest, match="is not a valid Redis address"):
+            address_of(url)
+    with pytest.raises(ConfigInvalid, match=r"none\.pem"):
+        address_of(f"rediss://cache?ssl_ca_certs={tmp_path}/none.pem")

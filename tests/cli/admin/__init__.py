@@ -1,0 +1,1 @@
+"""Tests of `vaultdb.cli.admin`."""
