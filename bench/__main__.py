@@ -59,6 +59,9 @@ GROUPS = {
         "mirrors": Benchmark("perf.mirrors", "the age of mirrors under a feed of quotes"),
         "feed": Benchmark("perf.feed", "a feed of quotes through a leader kill and the loss of the quorum"),
         "flood": Benchmark("perf.flood", "the latency of other clients while a limit refuses a flood of writes"),
+        "neighbours": Benchmark(
+            "perf.neighbours.main", "the latency of small requests beside large ones", _OTHER_STORES
+        ),
         "encryption": Benchmark("perf.encryption", "the cost of TLS and CURVE"),
         "request-cost": Benchmark("perf.request_cost", "context switches and CPU time per request, by process"),
         "api-cpu": Benchmark("perf.api_cpu", "CPU time of the api process per request", _COMPILER),

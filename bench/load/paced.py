@@ -30,7 +30,7 @@ ReplyClassifier = Callable[[bytes], str | None]
 _LENGTH = re.compile(rb"\r\ncontent-length: (\d+)", re.IGNORECASE)
 
 
-def classify_http(answer: bytes) -> str | None:
+def classify_http(answer: bytes | bytearray) -> str | None:
     """Classify an HTTP response, or return None if it is incomplete.
 
     200 and 404 (a missing key) are DONE. Any other response is classified by its status, with a remark if it lacks

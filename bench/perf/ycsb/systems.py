@@ -92,7 +92,7 @@ def etcd() -> Iterator[SystemUnderTest]:
 
 
 @contextmanager
-def redis() -> Iterator[SystemUnderTest]:
+def redis(settings: Mapping[str, object] | None = None) -> Iterator[SystemUnderTest]:
     """Run one Redis server that syncs each write. Raises FileNotFoundError if it is not installed."""
     program = shutil.which("redis-server") or shutil.which("redis-check-rdb")  # both names lead to the same file
     if program is None:
@@ -106,6 +106,7 @@ def redis() -> Iterator[SystemUnderTest]:
             "save": "",
             "appendonly": "yes",
             "appendfsync": "always",
+            **(settings or {}),
         }
         line = ["redis-server", *(part for name, value in options.items() for part in (f"--{name}", str(value)))]
         server = subprocess.Popen(line, executable=program, stdout=subprocess.DEVNULL)
