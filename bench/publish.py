@@ -6,9 +6,11 @@
     python -m bench publish path/to/copy.md
 
 In each section that has a table, every `python -m bench NAME` in backticks is run, and the tables that these commands
-print replace those of the section. A section stays as it is if one of its commands fails; the scorecard, however,
-records a missed target. The paragraph that begins with "Machine:" is replaced once all sections have been rewritten.
-Other text never changes, so compare it with the new figures. The exit status is 0 only if all commands succeeded.
+print replace those of the section. The line below the section's heading then names the release and the machine. Other
+text never changes, so compare it with the new figures.
+
+Results are written even if a command fails, as it does when it misses a target, unless rows are missing. The exit
+status is 0 only if all commands succeeded; otherwise, read their output before you commit the page.
 
 Run it on an idle machine. The reliability page needs root, and takes about four hours.
 """
@@ -26,13 +28,17 @@ from pathlib import Path
 
 from bench.harness import tables
 from bench.harness.cluster import ROOT
+from bench.perf.ycsb import report
 from bench.perf.ycsb.main import sync_p50_ms
+from bench.scorecard import page as scorecard
+from vaultdb import __version__
 
 PAGES = {name: ROOT / f"docs/measurements/{name}.md" for name in ("benchmarks", "reliability")}
-MACHINE = re.compile(r"^Machine: (?:.+\n)+", re.MULTILINE)
-_SELF_UPDATING = {"ycsb", "scorecard"}
-"""The benchmarks that update the page in docs/measurements themselves. ycsb does so because it also draws a chart, and
-the scorecard because it saves each row as soon as it is measured.
+CONDITIONS = re.compile(r"\A\n\*VaultDB \d.*\*\n")
+"""Matches the line at the start of a section that names the release and the machine."""
+_SELF_UPDATING = {report.HEADING, scorecard.HEADING}
+"""The sections whose benchmarks take `--update PAGE` and write the page themselves, because they also draw a chart or
+save each row as soon as it is measured.
 """
 
 
@@ -42,8 +48,8 @@ def commands(section: str) -> list[list[str]]:
     return [shlex.split(command) for command in named] if tables.find(section) else []
 
 
-def run(arguments: list[str]) -> str:
-    """Run a benchmark, pass its output through, and return it. Raises CalledProcessError if it fails."""
+def run(arguments: list[str]) -> tuple[int, str]:
+    """Run a benchmark, pass its output through, and return its exit status and its output."""
     print(f"\npython -m bench {shlex.join(arguments)}", flush=True)
     command, output = [sys.executable, "-u", "-m", "bench", *arguments], ""
     with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True) as process:
@@ -55,28 +61,41 @@ def run(arguments: list[str]) -> str:
             process.terminate()  # it cleans up
             process.communicate()
             raise
-    if process.returncode:
-        raise subprocess.CalledProcessError(process.returncode, f"python -m bench {shlex.join(arguments)}")
-    return output
+    return process.returncode, output
 
 
 def rewrite(page: Path, heading: str, benchmarks: list[list[str]]) -> bool:
-    """Measure one section, and return whether that succeeded."""
-    try:
-        if benchmarks[0][0] in _SELF_UPDATING:
-            run([*benchmarks[0], "--update", str(page)])
-        else:
-            tables.update(page, heading, "\n".join(map(run, benchmarks)))
-    except (subprocess.CalledProcessError, ValueError) as error:
-        print(f"{heading}: {error}", file=sys.stderr)
-        return False
-    return True
+    """Measure one section and write its results. Return whether all its commands succeeded.
+
+    Raises ValueError, and leaves the section unchanged, if there are no complete results.
+    """
+    old, line = _section(page, heading), conditions()
+    if heading in _SELF_UPDATING:
+        status, _ = run([*benchmarks[0], "--update", str(page)])
+        has_failed = status != 0
+        if has_failed and _section(page, heading) == old:
+            raise ValueError("the benchmark failed without writing a result")
+    else:
+        statuses, outputs = zip(*map(run, benchmarks), strict=True)
+        has_failed, output = any(statuses), "\n".join(outputs)
+        for header, rows in tables.find(old).items():
+            if has_failed and tables.find(output).get(header, "").count("\n") < rows.count("\n"):
+                raise ValueError(f"a benchmark failed before it had printed all rows of the table {header}")
+        tables.update(page, heading, output)
+    before, title, after = page.read_text(encoding="utf-8").partition(f"\n## {heading}\n")
+    page.write_text(f"{before}{title}\n{line}\n{CONDITIONS.sub('', after)}", encoding="utf-8")
+    return not has_failed
 
 
-def machine(load: float) -> str:
+def _section(page: Path, heading: str) -> str:
+    return tables.sections(page.read_text(encoding="utf-8"))[heading]
+
+
+def conditions() -> str:
+    """Return the line that names this release and this machine."""
     return (
-        f"Machine: {os.cpu_count()} cores shared by all nodes and clients, fdatasync in {sync_p50_ms():.2f} ms,"
-        f" Python {platform.python_version()}, initial load average {load:.0f}.\n"
+        f"*VaultDB {__version__}, Python {platform.python_version()}, {os.cpu_count()} cores,"
+        f" fdatasync {sync_p50_ms():.2f} ms*"
     )
 
 
@@ -93,13 +112,13 @@ def main() -> int:
     chosen = arguments.sections or list(measured)
     if not chosen or set(chosen) - measured.keys():
         parser.error(f"the sections with a table and a command are: {', '.join(measured) or 'none'}")
-    load = os.getloadavg()[0]
-    failed = [heading for heading in chosen if not rewrite(page, heading, measured[heading])]
-    text = page.read_text(encoding="utf-8")
-    # A scorecard that has missed a target fails, but has new figures.
-    outdated = [heading for heading in failed if tables.sections(text)[heading] == sections[heading]]
-    if not outdated and set(chosen) == measured.keys():
-        page.write_text(MACHINE.sub(machine(load), text, count=1), encoding="utf-8")
-    else:
-        print(f"The page's line about the machine is unchanged. This run was on:\n{machine(load)}", end="")
-    return 1 if failed else 0
+    problems = []
+    for heading in chosen:
+        try:
+            if not rewrite(page, heading, measured[heading]):
+                problems.append(f"{heading!r} was written, but its benchmark failed a check; see the output above.")
+        except ValueError as error:
+            problems.append(f"{heading!r} is unchanged: {error}")
+    for problem in problems:
+        print(problem, file=sys.stderr)
+    return 1 if problems else 0

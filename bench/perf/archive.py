@@ -91,7 +91,7 @@ def measure_cost(tape: RequestTape, location: str, seconds: float, turns: int, m
     return {
         "writes_per_s_without": statistics.median(without),
         "writes_per_s_with": statistics.median(beside),
-        "slowdown_percent": 100 - 100 * statistics.median(a / b for a, b in zip(beside, without, strict=True)),
+        "slowdown_percent": 100 - 100 * statistics.median(beside) / statistics.median(without),
         "archiver_cpu_percent": 100 * cpu_s / memory_s,
         "archiver_mib_max": max(samples),
         "archiver_growth_mib": max(samples[-quarter:]) - max(samples[: 2 * quarter]),

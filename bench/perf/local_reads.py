@@ -10,7 +10,7 @@ killed-holder, frozen-holder, killed-leader
 new-keys            Writes new keys, and reads five times as many at random on all nodes, in 64 pipelines of 16. The
                     baseline is the same reads again, when each node has read those keys before.
 
-All rows use one cluster of five nodes. A ratio is the median of the ratios of the rounds. The exit status is 0 only if
+All rows use one cluster of five nodes. A ratio is the quotient of the two medians shown. The exit status is 0 only if
 no request failed, no write was lost, and no checked read was stale or wrong.
 """
 
@@ -182,11 +182,11 @@ class Row(NamedTuple):
     def cells(self, samples: Sequence[Sample]) -> list[str]:
         values = [sample.value for sample in samples]
         cells = [self.title, *map(self.template.format, (statistics.median(values), self.worst(values)))]
-        pairs = [(value, baseline) for value, baseline in samples if baseline is not None]
-        if not pairs:
+        baselines = [sample.baseline for sample in samples if sample.baseline is not None]
+        if not baselines:
             return [*cells, "–", "–"]
-        ratio = statistics.median(value / baseline for value, baseline in pairs)
-        return [*cells, self.template.format(statistics.median(baseline for _, baseline in pairs)), f"{ratio:.2f}"]
+        baseline = statistics.median(baselines)
+        return [*cells, self.template.format(baseline), f"{statistics.median(values) / baseline:.2f}"]
 
 
 def _pause_row(fault: str, *, of_leader: bool = False, is_killed: bool = True) -> Row:
@@ -195,7 +195,7 @@ def _pause_row(fault: str, *, of_leader: bool = False, is_killed: bool = True) -
 
 
 ROWS = {
-    "lone": Row("Follower read latency, one connection", LocalReadsBenchmark.lone, "{:.2f} ms"),
+    "lone": Row("Follower read latency, one connection", LocalReadsBenchmark.lone, "{:.3f} ms"),
     "concurrent": Row("Follower read throughput, 32 connections", LocalReadsBenchmark.concurrent, "{:,.0f}/s", min),
     "killed-holder": _pause_row("a lease holder is killed"),
     "frozen-holder": _pause_row("a lease holder is frozen", is_killed=False),

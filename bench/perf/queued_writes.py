@@ -48,8 +48,8 @@ def measure(
             for node in range(cluster.nodes):
                 cluster.put(node, key(0), VALUE)
         modes.reverse()
-    ratio = statistics.median(fast.per_second / slow.per_second for slow, fast in zip(committed, queued, strict=True))
-    return [str(connections), *_cells(committed), *_cells(queued), f"{ratio:.2f}"]
+    slow, fast = (statistics.median(result.per_second for result in results) for results in (committed, queued))
+    return [str(connections), *_cells(committed), *_cells(queued), f"{fast / slow:.2f}"]
 
 
 def _cells(results: list[PlayResult]) -> tuple[str, str]:

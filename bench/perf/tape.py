@@ -8,7 +8,7 @@ kills   Writer processes append trades, and a consumer sums them, with a second 
 rates   Appends to one tape at full speed, and puts of different keys with the same length, measured in turns.
 reads   YCSB C on all nodes beside 200 appends a second, and beside 200 such puts, measured in turns.
 
-All parts use one cluster of five nodes. A ratio is the median of the ratios of the rounds. The exit status is 0 only if
+All parts use one cluster of five nodes. A ratio is the quotient of the two medians shown. The exit status is 0 only if
 no request failed and the tape is correct.
 """
 
@@ -224,14 +224,14 @@ class TapeBenchmark:
 
     def _compare(self, title: str, measure: Callable[[T], float], appends: T, puts: T) -> Row:
         """Call `measure` repeatedly with `appends` and with `puts`, alternating which goes first. Return a table row
-        with both median rates and their median ratio.
+        with both median rates and their ratio.
         """
         rates = []
         for number in range(self._rounds):
             order = -1 if number % 2 else 1
             rates.append([measure(writes) for writes in (appends, puts)[::order]][::order])
-        medians = (f"{statistics.median(column):,.0f}/s" for column in zip(*rates, strict=True))
-        return title, *medians, f"{statistics.median(one / other for one, other in rates):.2f}"
+        append_rate, put_rate = map(statistics.median, zip(*rates, strict=True))
+        return title, f"{append_rate:,.0f}/s", f"{put_rate:,.0f}/s", f"{append_rate / put_rate:.2f}"
 
     def _writes(self, setup: ClientSetup, number: int) -> tuple[RequestTape, RequestTape]:
         """Return two prepared request sequences of `number` requests each: one of appends, and one of puts to distinct

@@ -57,7 +57,10 @@ class ScorecardRunner:
             except Unmeasured as error:
                 print(f"etcd was not measured: {error}", file=sys.stderr)
         verdict = "met" if not found.faults and row.is_met(found.figures) else "missed"
-        return Cells(_shown(row.figure, found), peer, verdict)
+        figure = _shown(row.figure, found)
+        if found.faults and found.faults[0] not in figure:  # The figures alone may not reveal a violation.
+            figure += f"; a check failed: {found.faults[0]}"
+        return Cells(" ".join(figure.replace("|", " ").split()), peer, verdict)
 
     def _run_all(self, row: ScorecardRow, *options: str) -> CampaignResult:
         figures: Counter[str] = Counter()

@@ -10,7 +10,7 @@ from bench.harness import tables
 from bench.scorecard.rows import ROWS, ScorecardRow
 
 HEADING = "Scorecard"
-COLUMNS = ("row", "test", "target", "VaultDB", "etcd", "verdict")
+COLUMNS = ("row", "test", "VaultDB", "etcd")
 MISSING = "not measured yet"
 
 
@@ -20,6 +20,7 @@ class Cells(NamedTuple):
     figure: str = MISSING
     etcd_figure: str = ""
     verdict: str = ""
+    """Either "met" or "missed". The targets are internal, so the page shows neither them nor the verdict."""
 
 
 def read(page: Path) -> dict[int, Cells]:
@@ -27,7 +28,7 @@ def read(page: Path) -> dict[int, Cells]:
     found = {}
     for line in tables.find(page.read_text(encoding="utf-8")).get(tables.row(COLUMNS), "").splitlines():
         cells = [cell.strip() for cell in line.strip("|").split("|")]
-        found[int(cells[0])] = Cells(*cells[-len(Cells._fields) :])
+        found[int(cells[0])] = Cells(*cells[2:])
     return found
 
 
@@ -41,4 +42,4 @@ def update(page: Path, measured: Mapping[int, Cells]) -> None:
 def _row(row: ScorecardRow, cells: Cells) -> tuple[object, ...]:
     if row.section and cells.verdict == "met":
         cells = Cells(f"see {row.section}", "–", cells.verdict)
-    return (row.number, row.what, row.target, *cells)
+    return (row.number, row.what, cells.figure, cells.etcd_figure)

@@ -152,7 +152,8 @@ ROWS = (
             ),
             CampaignRun("bench prevote", "--only on --rounds 3 --election-ms 300", quick="--only on --rounds 3"),
         ),
-        "{transfer_gap_ms_p99:.0f} ms over {transfers} transfers, with {tries_failed_in_transfers} failed writes;"
+        "99% of gaps within {transfer_gap_ms_p99:.0f} ms over {transfers} transfers,"
+        " with {tries_failed_in_transfers} failed writes;"
         " {needless_elections} elections in {calm_minutes:.0f} min, and {with_terms_lost} when nodes rejoined",
         lambda found: found["transfer_gap_ms_p99"] < ELECTION_TIMEOUT_MS,
     ),
@@ -241,7 +242,8 @@ ROWS = (
         "the node recovers within 2 s in 99% of cases",
         5,
         (PROCESS_KILLS,),
-        "a median of {serving_ms_median:.0f} ms and a 99th percentile of {serving_ms_p99:,.0f} ms over {kills} kills",
+        "the node recovers with a median of {serving_ms_median:.0f} ms"
+        " and a 99th percentile of {serving_ms_p99:,.0f} ms over {kills} kills",
         lambda found: found["serving_ms_p99"] < 2_000,
     ),
 )

@@ -5,7 +5,6 @@ print.
 from __future__ import annotations
 
 import importlib
-import subprocess
 import sys
 from pathlib import Path
 
@@ -16,14 +15,14 @@ from bench.__main__ import BENCHMARKS
 from bench.harness import tables
 from bench.perf.ycsb import report
 from bench.scorecard import page as scorecard
+from vaultdb import __version__
 
 PAGE = """\
 # Page
 
-Machine: an old
-one.
-
 ## Sizes
+
+*VaultDB 0.1.0, old*
 
 `python -m bench size --keys 1` and `python -m bench size
 --keys 2` measure it.
@@ -48,6 +47,10 @@ This text stays.
 """
 
 
+NEW = "*VaultDB 9.0.0, new*"
+WITH_TIMES = PAGE.replace("|---|\n| 0 |\n", "|---|\n| 7 |\n").replace("## Times\n", f"## Times\n\n{NEW}\n")
+
+
 def benchmark(arguments: list[str]) -> str:
     if arguments == ["time"]:
         return tables.table(["ms"], [[7]])
@@ -59,51 +62,66 @@ def page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     path = tmp_path / "page.md"
     path.write_text(PAGE, encoding="utf-8")
     monkeypatch.setattr(sys, "argv", ["publish", str(path)])
-    monkeypatch.setattr(publish, "run", benchmark)
-    monkeypatch.setattr(publish, "machine", lambda _: "Machine: new.\n")
+    monkeypatch.setattr(publish, "run", lambda arguments: (0, benchmark(arguments)))
+    monkeypatch.setattr(publish, "conditions", lambda: NEW)
     return path
 
 
-def test_only_tables_and_the_machine_are_replaced(page: Path) -> None:
-    expected = PAGE.replace("an old\none", "new").replace("| 0 | 0 |", "| 1 | 5 |\n| 2 | 5 |").replace("| 0 |", "| 7 |")
+@pytest.mark.parametrize("status", [0, 1])
+def test_tables_and_conditions_are_replaced_even_if_a_target_is_missed(
+    page: Path, monkeypatch: pytest.MonkeyPatch, status: int
+) -> None:
+    monkeypatch.setattr(publish, "run", lambda arguments: (status, benchmark(arguments)))
+    expected = WITH_TIMES.replace("*VaultDB 0.1.0, old*", NEW).replace("| 0 | 0 |", "| 1 | 5 |\n| 2 | 5 |")
     for _ in range(2):
-        assert publish.main() == 0
+        assert publish.main() == status
         assert page.read_text(encoding="utf-8") == expected
 
 
-def test_a_single_section_leaves_the_machine_unchanged(page: Path) -> None:
+def test_other_sections_keep_their_figures_and_conditions(page: Path) -> None:
     sys.argv += ["--sections", "Times"]
     assert publish.main() == 0
-    assert page.read_text(encoding="utf-8") == PAGE.replace("|---|\n| 0 |\n", "|---|\n| 7 |\n")
+    assert page.read_text(encoding="utf-8") == WITH_TIMES
 
 
-@pytest.mark.parametrize("output", [None, "no table", tables.table(["keys", "MB"]), tables.table(["keys"], [[1]])])
-def test_a_failed_section_stays_and_the_others_are_measured(
-    page: Path, monkeypatch: pytest.MonkeyPatch, output: str | None
+@pytest.mark.parametrize("output", ["no table", tables.table(["keys", "MB"]), tables.table(["keys"], [[1]])])
+def test_a_section_without_results_stays_and_the_others_are_measured(
+    page: Path, monkeypatch: pytest.MonkeyPatch, output: str
 ) -> None:
-    def run(arguments: list[str]) -> str:
-        if arguments == ["time"]:
-            return benchmark(arguments)
-        if output is None:
-            raise subprocess.CalledProcessError(1, "size")
-        return output
+    monkeypatch.setattr(publish, "run", lambda arguments: (0, output if "size" in arguments else benchmark(arguments)))
+    assert publish.main() == 1
+    assert page.read_text(encoding="utf-8") == WITH_TIMES
 
+
+def test_a_crash_does_not_shorten_a_table(page: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    publish.main()
+    complete = page.read_text(encoding="utf-8")
+    monkeypatch.setattr(publish, "run", lambda arguments: (1, "") if "2" in arguments else (0, benchmark(arguments)))
+    assert publish.main() == 1
+    assert page.read_text(encoding="utf-8") == complete
+
+
+@pytest.mark.parametrize("has_result", [True, False])
+def test_a_failed_scorecard_counts_as_measured_if_it_wrote_a_result(
+    page: Path, monkeypatch: pytest.MonkeyPatch, *, has_result: bool
+) -> None:
+    def run(arguments: list[str]) -> tuple[int, str]:
+        assert arguments == ["time", "--update", str(page)]
+        if has_result:
+            tables.update(page, scorecard.HEADING, benchmark(["time"]))
+        return 1, ""
+
+    page.write_text(PAGE.replace("Times", scorecard.HEADING), encoding="utf-8")
+    sys.argv += ["--sections", scorecard.HEADING]
     monkeypatch.setattr(publish, "run", run)
     assert publish.main() == 1
-    assert page.read_text(encoding="utf-8") == PAGE.replace("|---|\n| 0 |\n", "|---|\n| 7 |\n")
+    assert (NEW in page.read_text(encoding="utf-8")) == has_result
 
 
-def test_a_scorecard_with_a_missed_target_counts_as_measured(page: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def run(arguments: list[str]) -> str:
-        if arguments == ["scorecard", "--update", str(page)]:
-            tables.update(page, "Times", benchmark(["time"]))
-            raise subprocess.CalledProcessError(1, "scorecard")
-        return benchmark(arguments)
-
-    page.write_text(PAGE.replace("bench time", "bench scorecard"), encoding="utf-8")
-    monkeypatch.setattr(publish, "run", run)
-    assert publish.main() == 1
-    assert "Machine: new." in page.read_text(encoding="utf-8")
+def test_the_conditions_name_the_release_and_can_be_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(publish, "sync_p50_ms", lambda: 0.25)
+    assert __version__ in publish.conditions()
+    assert publish.CONDITIONS.fullmatch(f"\n{publish.conditions()}\n")
 
 
 def test_other_output_between_rows_does_not_end_a_table() -> None:
@@ -119,14 +137,14 @@ def test_an_unknown_section_is_refused(page: Path) -> None:
 
 
 def test_output_and_failure_of_a_real_process_are_passed_on() -> None:
-    assert "publish" in publish.run(["--help"])
-    with pytest.raises(subprocess.CalledProcessError):
-        publish.run(["no-such-name"])
+    status, output = publish.run(["--help"])
+    assert (status, "publish" in output) == (0, True)
+    assert publish.run(["no-such-name"]) == (2, "")
 
 
 def headers_of(name: str, *options: str) -> set[str]:
-    if name == "ycsb" and "--compare" in options:
-        return {tables.row(report.comparison_columns(["VaultDB", options[options.index("--compare") + 1]]))}
+    if name == "ycsb" and "--alone" in options:
+        return {tables.row(report.columns(["VaultDB"]))}
     if name == "ycsb":
         both = (report.columns(["VaultDB", peer]) for peer in ("etcd", "Redis"))
         return set(map(tables.row, (report.LOAD_COLUMNS, report.FIXED_RATE_COLUMNS, *both)))
@@ -137,15 +155,15 @@ def headers_of(name: str, *options: str) -> set[str]:
 @pytest.mark.parametrize("name", publish.PAGES)
 def test_every_table_of_a_page_is_printed_by_the_commands_of_its_section(name: str) -> None:
     text = publish.PAGES[name].read_text(encoding="utf-8")
-    assert len(publish.MACHINE.findall(text)) == 1
     sections = tables.sections(text)
     assert tables.find(text).keys() == tables.find("\n".join(sections.values())).keys()
     for heading, section in sections.items():
         printed = {header for command in publish.commands(section) for header in headers_of(*command)}
         assert tables.find(section).keys() == printed, heading
+        assert not printed or publish.CONDITIONS.match(section), f"{heading} does not name its release"
 
 
-def test_the_scorecard_has_the_current_tests_and_targets(tmp_path: Path) -> None:
+def test_the_scorecard_has_the_current_tests(tmp_path: Path) -> None:
     text, copy = publish.PAGES["reliability"].read_text(encoding="utf-8"), tmp_path / "page.md"
     copy.write_text(text, encoding="utf-8")
     scorecard.update(copy, {})

@@ -32,8 +32,8 @@ def test_rows_are_brought_up_to_date_one_by_one(tmp_path: Path) -> None:
     page.update(file, {first: Cells("0 lost", "1 lost", "met")})
     page.update(file, {second: Cells("12 ms", "–", "missed")})
     found = page.read(file)
-    assert found[first] == Cells("0 lost", "1 lost", "met")
-    assert found[second] == Cells("12 ms", "–", "missed")
+    assert found[first] == Cells("0 lost", "1 lost")
+    assert found[second] == Cells("12 ms", "–")
     assert {cells.figure for number, cells in found.items() if number not in (first, second)} == {page.MISSING}
     assert file.read_text(encoding="utf-8").endswith("\n## Next\nkept\n")
 
@@ -52,7 +52,8 @@ def test_a_target_is_missed_by_its_figures_and_by_any_fault(
     monkeypatch.setattr(scorecard, "_result_of", lambda *_: found)
     runner = scorecard.ScorecardRunner(is_quick=False, seed=None)
     cells = runner.measure(ROW._replace(is_met=lambda _: is_met))
-    assert (cells.figure, cells.verdict) == ("0 of 14", verdict), "of two runs, added up"
+    figure = "0 of 14; a check failed: one is lost" if found.faults else "0 of 14"
+    assert (cells.figure, cells.verdict) == (figure, verdict), "of two runs, added up"
 
 
 def test_each_harness_runs_once_and_its_peer_beside_it(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -67,10 +67,10 @@ def measure(system: SystemUnderTest, player: Path, seconds: float, rounds: int) 
         played, reference = tape.play(ports, seconds), h2load(system, player.parent, seconds)
         if played.faults:
             raise OSError(played.faults[0])
-        figures.append((played.per_second, reference, played.per_second / reference))
-    ours, theirs, ratio = map(statistics.median, zip(*figures, strict=True))
+        figures.append((played.per_second, reference))
+    ours, theirs = map(statistics.median, zip(*figures, strict=True))
     name = system.name if system.program else f"{system.name} {system.version}"
-    return [name, f"{ours:,.0f}", f"{theirs:,.0f}", f"{ratio:.2f}"]
+    return [name, f"{ours:,.0f}", f"{theirs:,.0f}", f"{ours / theirs:.2f}"]
 
 
 def main() -> int:

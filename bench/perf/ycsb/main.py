@@ -265,6 +265,8 @@ def main() -> int:
         parser.error(
             f"--rounds and --seconds must be positive, and --keys must be at least {_LOADERS * KEYS_PER_REQUEST}"
         )
+    if arguments.update and arguments.compare:
+        parser.error("--update cannot be combined with --compare, because the manual does not compare releases")
     if arguments.update and seconds < ROUND_S:
         parser.error(f"--seconds is {seconds:g}, but published figures need rounds of at least {ROUND_S:g} s")
     rows = (*ROWS, *ROWS_FULL) if arguments.full or arguments.rows else ROWS
@@ -293,12 +295,11 @@ def main() -> int:
         print(f"WRONG: {fault}", file=sys.stderr)
     if arguments.update and not faults:
         try:
-            tables.update(arguments.update, report.COMPARISON_HEADING if arguments.compare else report.HEADING, output)
+            tables.update(arguments.update, report.HEADING, output)
         except ValueError as error:
             print(f"The page is unchanged: {error}", file=sys.stderr)
             return 1
-        if not arguments.compare:
-            from bench.perf.ycsb import chart  # pygal is only a development dependency
+        from bench.perf.ycsb import chart  # pygal is only a development dependency
 
-            chart.draw(found, names[:2], arguments.update.parent)
+        chart.draw(found, names[:2], arguments.update.parent)
     return 1 if faults else 0

@@ -13,10 +13,8 @@ from bench.load.player import Latencies, PlayResult
 from bench.perf.ycsb.rows import YcsbRow
 from vaultdb.cli.data.workloads import READ, SCAN, UPDATE
 
-HEADING, COMPARISON_HEADING = "YCSB", "Compared with the previous release"
-"""The headings of two sections on the benchmark page. The first holds the comparison with etcd and Redis, and the
-second the comparison with another version of VaultDB.
-"""
+HEADING = "YCSB"
+"""The heading of the section on the benchmark page that compares VaultDB with etcd and Redis."""
 CHART = "benchmarks-ycsb.svg"
 """The file name of the chart, which is stored beside the page."""
 LOAD_COLUMNS = ("system", "load rate with 100 keys per request (keys/s)")
@@ -102,29 +100,25 @@ def fixed_rate_table(found: YcsbResults) -> str:
     return table(FIXED_RATE_COLUMNS, lines) if lines else ""
 
 
-def comparison_columns(names: Sequence[str]) -> list[str]:
-    """Return the headings of a table of two versions."""
-    return ["workload", *(f"{name} (ops/s)" for name in names), "ratio", "range", "CPU time ratio", "range"]
-
-
 def comparison(found: YcsbResults, names: Sequence[str]) -> str:
-    """Return a table that compares the two versions in `names`. Each ratio is computed between runs that were measured
-    one after the other.
+    """Return a table that compares the two versions in `names`. Each ratio is the quotient of the two medians. Its
+    range is that of the ratios between runs that were measured one after the other.
     """
     lines = []
     for row, by_name in found.items():
         this, other = (by_name[name] for name in names)
-        pairs = list(zip(this, other, strict=True))
-        rates = _spread([one.played.per_second / beside.played.per_second for one, beside in pairs])
-        costs = _spread([one.cpu_us / beside.cpu_us for one, beside in pairs])
+        rates = _ratio([one.played.per_second for one in this], [one.played.per_second for one in other])
+        costs = _ratio([one.cpu_us for one in this], [one.cpu_us for one in other])
         lines.append(
             [f"{row.setup.name}: {row}", f"{per_second(this):,.0f}", f"{per_second(other):,.0f}", *rates, *costs]
         )
-    return table(comparison_columns(names), lines)
+    headings = ["workload", *(f"{name} (ops/s)" for name in names), "ratio", "range", "CPU time ratio", "range"]
+    return table(headings, lines)
 
 
-def _spread(ratios: Sequence[float]) -> tuple[str, str]:
-    return f"{statistics.median(ratios):.2f}", f"{min(ratios):.2f} to {max(ratios):.2f}"
+def _ratio(this: Sequence[float], other: Sequence[float]) -> tuple[str, str]:
+    ratios = [one / beside for one, beside in zip(this, other, strict=True)]
+    return f"{statistics.median(this) / statistics.median(other):.2f}", f"{min(ratios):.2f} to {max(ratios):.2f}"
 
 
 def faults(found: YcsbResults, loaded: Mapping[str, PlayResult]) -> list[str]:
