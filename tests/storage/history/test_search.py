@@ -332,13 +332,13 @@ def test_searches_do_not_iterate_over_tombstones(harness: HistoryHarness, monkey
         harness.write(dict.fromkeys(KEYS, b"1"))
     harness.write(dict.fromkeys(KEYS))
     seeks: list[bytes] = []
-    seek = DatabaseView._seek
+    seek = DatabaseView._iterate
 
     def recording_seek(view: DatabaseView, low: bytes, high: bytes, reverse: bool) -> Any:
         seeks.append(low)
         return seek(view, low, high, reverse)
 
-    monkeypatch.setattr(DatabaseView, "_seek", recording_seek)
+    monkeypatch.setattr(DatabaseView, "_iterate", recording_seek)
     assert len(harness.request(ipc.DIFFERENCES, b"", b"", 3).rows) == len(KEYS)
     assert harness.request(ipc.VERSIONS, b"x", b"x\x00", ipc.NOW).rows == []
     assert {low for low in seeks if low >= DATA} == {history_key(1)}

@@ -5,6 +5,7 @@ Its modules are:
     engine                 opens, reads and writes RocksDB; start here
     layout, tuning         the format of keys and values, and RocksDB's options
     iterators              range reads, and consistent views
+    empty_ranges           a cache that lets range reads skip deleted keys
     event_history          the latest revisions, for watches and history queries
     retention, purge       the changes that retention rules keep, and the requests to erase old values
     revision_index         the index of the retained changes by revision

@@ -28,7 +28,7 @@ from vaultdb.kv.store import NO_ROWS, REVISION_FIELD, VALUE_FIELD
 from vaultdb.runtime.checkpoint import sync_directory, write_durably
 from vaultdb.storage.db import statistics, tuning
 from vaultdb.storage.db.event_history import EventHistory
-from vaultdb.storage.db.iterators import DatabaseView, RawRow, ViewCursor, key_after, take, take_keys
+from vaultdb.storage.db.iterators import DatabaseView, IteratorSource, RawRow, ViewCursor, key_after
 from vaultdb.storage.db.key_count import KeyCount
 from vaultdb.storage.db.layout import (
     BOOKKEEPING,
@@ -126,6 +126,7 @@ class Engine:
             if isinstance(error, BrokenInvariant) or "No such file" in str(error):
                 raise CorruptData(f"the database {path} cannot be opened: {error}") from error
             raise
+        self._iterators = IteratorSource(self._db)
         self._write_options = rocksdict.WriteOptions()
         self._write_options.disable_wal = True  # type: ignore[method-assign, assignment]  # an attribute, whatever its stub says
         self.written_bytes = 0
@@ -162,8 +163,8 @@ class Engine:
 
     def keys_in(self, start: bytes, end: bytes, limit: int) -> list[bytes]:
         """Return the first `limit` data keys in [start, end), in key order. An `end` of b"" is no upper bound."""
-        with self._translate_errors:
-            found, _ = take_keys(self._db, *data_range(start, end), limit)
+        low, high = data_range(start, end)
+        found, _ = self._view(high).take_keys(low, high, limit)
         return [key[len(DATA) :] for key in found]
 
     def rows(self, keys: Sequence[bytes]) -> list[bytes | None]:
@@ -213,27 +214,19 @@ class Engine:
         retention_update = None
         if self._retention.prefixes or limits.RETENTION_KEY in changes:
             retention_update = self._retention.prepare(changes, events, position.revision)
-        for row_changes in (
-            rows,
-            {} if history_update is None else history_update.rows,
-            {} if retention_update is None else retention_update.rows,
-        ):
-            for key, row in row_changes.items():
-                if row is None:
-                    delete(key)
-                else:
-                    put(key, row)
+        records = {
+            **rows,
+            **({} if history_update is None else history_update.rows),
+            **({} if retention_update is None else retention_update.rows),
+            POSITION_KEY: POSITION.pack(*position),
+        }
         purges = self.purges
         if limits.PURGE_KEY in changes:
             purges = (*purges, *find_purges(events, self._revision_of))
-            put(PURGES_KEY, pack(purges))
-            for key, record in record_rows(events):
-                put(key, record)
-        put(POSITION_KEY, POSITION.pack(*position))
-        size_bytes = batch.size_in_bytes()
-        with self._translate_errors:
-            self._db.write(batch, self._write_options)
-        self.written_bytes += size_bytes
+            records[PURGES_KEY] = pack(purges)
+            records.update(record_rows(events))
+        self._write_batch(batch, records)
+        self._iterators.record_write(changes, DATA)
         self._position, self.purges = position, purges
         self.key_count.record_write(changes)
         if history_update is not None:
@@ -251,7 +244,10 @@ class Engine:
         """Write RocksDB records that are not part of the replicated state, in one batch. A value of None deletes its
         record. The applied index and revision stay the same.
         """
-        batch = rocksdict.WriteBatch(raw_mode=True)
+        self._write_batch(rocksdict.WriteBatch(raw_mode=True), rows)
+
+    def _write_batch(self, batch: rocksdict.WriteBatch, rows: Mapping[bytes, bytes | None]) -> None:
+        """Add the raw records `rows` to `batch`, and write it."""
         for key, row in rows.items():
             if row is None:
                 batch.delete(key)
@@ -261,6 +257,7 @@ class Engine:
         with self._translate_errors:
             self._db.write(batch, self._write_options)
         self.written_bytes += size_bytes
+        self._iterators.record_write(rows)
 
     def flush(self) -> None:
         """Make all earlier writes durable. This blocks only the calling thread."""
@@ -284,9 +281,11 @@ class Engine:
             self._db.set_options({"disable_auto_compactions": "false" if enabled else "true"})
         self.auto_compaction = enabled
 
-    def view(self) -> DatabaseView:
-        """Return a read-only snapshot of the current data, which does not see later writes."""
-        return self._view(BOOKKEEPING)
+    def view(self, end: bytes = b"") -> DatabaseView:
+        """Return a read-only snapshot of the current data below the key `end`, which does not see later writes. An
+        `end` of b"" is no upper bound.
+        """
+        return self._view(data_range(b"", end)[1])
 
     def view_with_history(self) -> DatabaseView:
         """Return a read-only snapshot of the current data and its history. The snapshot omits the index that orders
@@ -296,18 +295,18 @@ class Engine:
 
     def scan(self) -> ViewCursor:
         """Return a cursor over the current data in key order. It does not see later writes."""
-        return ViewCursor(self.view(), DATA, BOOKKEEPING, kind_bytes=len(DATA))
+        return ViewCursor(self._view(BOOKKEEPING, cached=False), DATA, BOOKKEEPING, kind_bytes=len(DATA))
 
     def scan_state(self) -> ViewCursor:
         """Return a cursor over the current replicated state, including bookkeeping, with raw RocksDB keys."""
-        return ViewCursor(self._view(STATE_END), DATA, STATE_END, kind_bytes=0)
+        return ViewCursor(self._view(STATE_END, cached=False), DATA, STATE_END, kind_bytes=0)
 
     def scan_all(self, after: bytes | None) -> ViewCursor:
         """Return a cursor over everything that is stored after the raw RocksDB key `after`, or from the beginning if
         that is None. The cursor returns raw keys.
         """
         low = b"" if after is None else after + b"\x00"
-        return ViewCursor(self._view(_EVERYTHING_END), low, _EVERYTHING_END, kind_bytes=0)
+        return ViewCursor(self._view(_EVERYTHING_END, cached=False), low, _EVERYTHING_END, kind_bytes=0)
 
     def tables(self) -> list[TableFile]:
         """Return the table files of the current state, sorted by their first key."""
@@ -346,8 +345,8 @@ class Engine:
         with self._translate_errors:
             self._db.cancel_all_background(False)
 
-    def _view(self, high: bytes) -> DatabaseView:
-        return DatabaseView(self._db, high, self._position, self._translate_errors)
+    def _view(self, high: bytes, *, cached: bool = True) -> DatabaseView:
+        return DatabaseView(self._iterators, high, self._position, self._translate_errors, cached=cached)
 
     @property
     def pinned_bytes(self) -> int:
@@ -360,8 +359,7 @@ class Engine:
         """Return the first RocksDB (key, value) pairs in [low, high), and whether the range is exhausted. The list has
         at most `keys_max` pairs and `bytes_max` bytes, except that one pair is always allowed.
         """
-        with self._translate_errors:
-            return take(self._db, low, high, keys_max, bytes_max)
+        return self._view(high).take(low, high, keys_max, bytes_max)
 
     def iterate(self, low: bytes, high: bytes) -> Iterator[RawRow]:
         """Yield all RocksDB (key, value) pairs in [low, high). Nothing may be written meanwhile."""
@@ -372,12 +370,10 @@ class Engine:
             low = key_after(rows) if rows else high
 
     def floor(self, key: bytes) -> bytes | None:
-        """Return the last raw key at or before `key`, or None."""
-        with self._translate_errors:
-            iterator = self._db.iter()
-            iterator.seek_for_prev(key)
-            iterator.status()
-            return bytes(iterator.key()) if iterator.valid() else None
+        """Return the last raw key at or before `key` that is of the same kind (layout.py), or None."""
+        high = key + b"\x00"
+        found = self._view(high).last(key[:1], high)
+        return None if found is None else found[0]
 
     @property
     def history(self) -> EventHistory:

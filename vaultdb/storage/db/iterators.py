@@ -1,22 +1,26 @@
 """Iterates over ranges of raw RocksDB keys (layout.py), in the current state or in a view of one instant.
 
-A damaged block ends RocksDB's iteration as if the data ended there, and only the iterator's status shows it.
-rocksdict's fast iterators have no status, so when one of them ends, a second iterator confirms the end.
+The cost of a read should not depend on how many keys have been deleted in or next to its range. An iterator therefore
+gives up after SKIPPED_MAX consecutive tombstones. The end of that run is then looked up once, and cached for later
+reads (empty_ranges.py).
 
-Two features of rocksdict are avoided: iterators over its snapshots see later writes, and its lower bound for iterators
-overwrites the upper bound.
+Three features of rocksdict are avoided. Its `items` treats a damaged block as the end of the data, iterators over its
+snapshots see later writes, and its lower bound for iterators overwrites the upper bound.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
-from itertools import islice, repeat
+from itertools import islice
 from typing import Any, Protocol
 
-from vaultdb.errors import IoFailed
 from vaultdb.kv.machine import AppliedPosition
 from vaultdb.storage.db import tuning
+from vaultdb.storage.db.empty_ranges import EmptyRanges
+
+SKIPPED_MAX = 64
+"""The most tombstones and old versions that an iterator steps over to reach the next key."""
 
 RawRow = tuple[bytes, bytes]
 """A RocksDB key, and the bytes stored under it."""
@@ -24,8 +28,6 @@ RawRow = tuple[bytes, bytes]
 
 class RocksDatabase(Protocol):
     """The methods of rocksdict's database that this module needs."""
-
-    def items(self, backwards: bool, from_key: Any, read_opt: Any) -> Iterable[Any]: ...
 
     def iter(self, read_opt: Any) -> Any: ...
 
@@ -38,81 +40,84 @@ def key_after(rows: list[RawRow]) -> bytes:
     return key + b"\x00"
 
 
-def take(source: RocksDatabase, low: bytes, high: bytes, keys_max: int, bytes_max: int) -> tuple[list[RawRow], bool]:
-    """Return the first (key, value) pairs in [low, high), and whether the range is exhausted.
+class IteratorSource:
+    """Creates iterators over the current state of a database, and tracks which ranges of that state are empty."""
 
-    The list has at most `keys_max` pairs and `bytes_max` bytes, except that one pair is always allowed.
-    """
-    taken: list[RawRow] = []
-    if low >= high:
-        return taken, True
-    size_bytes = 0
-    for row in islice(source.items(False, low, _options(high)), keys_max + 1):
-        key, stored = row
-        size_bytes += len(key) + len(stored)
-        if size_bytes > bytes_max and taken:
-            return taken, False
-        taken.append(row)
-    if len(taken) > keys_max:
-        taken.pop()
-        return taken, False
-    _confirm_end(source, key_after(taken) if taken else low, high)
-    return taken, True
+    def __init__(self, db: RocksDatabase) -> None:
+        self._db = db
+        self.empty = EmptyRanges([])
+        self.version = 0
+        """A number that changes with every write."""
 
+    def record_write(self, changes: Mapping[bytes, object], prefix: bytes = b"") -> None:
+        """Record changes that RocksDB has accepted, whose keys lack `prefix`. Reads may miss a key that is written
+        without this call.
+        """
+        self.empty = self.empty.after_write(changes, prefix)
+        self.version += 1
 
-def take_keys(source: RocksDatabase, low: bytes, high: bytes, keys_max: int) -> tuple[list[bytes], bool]:
-    """Return the first `keys_max` keys in [low, high), and whether the range is exhausted.
+    def iterator(self, high: bytes, *, skipped_max: int = 0, fill_cache: bool = True) -> Any:
+        """Return a RocksDB iterator over the keys below `high`. It keeps only a pointer to `high`, so the caller must
+        keep that object alive.
+        """
+        return self._db.iter(tuning.read_options(high, skipped_max=skipped_max, fill_cache=fill_cache))
 
-    Unlike `take`, this uses a single iterator, although that is slower for each key. Ranges are deleted repeatedly, and
-    skipping their tombstones twice would cost more.
-    """
-    if low >= high:
-        return [], True
-    return _keys_from(source.iter(_options(high)), low, high, keys_max)
+    def cache_empty_start(self, low: bytes, high: bytes) -> bool:
+        """Cache the part of [low, high) before its first key as empty, and return whether there is such a key."""
+        start, end = self.empty.first_unknown(low, high)
+        key = None
+        while start < end and (key := self._find(start, end, reverse=False)) is None:
+            start, end = self.empty.first_unknown(end, high)
+        self.empty = self.empty.with_range(low, high if key is None else key)
+        return key is not None
 
+    def cache_empty_end(self, low: bytes, high: bytes) -> None:
+        """Cache the part of [low, high) after its last key as empty."""
+        start, end = self.empty.last_unknown(low, high)
+        # A reverse seek has no lower bound, so a forward seek first confirms that there is a key to stop it.
+        while start < end and not self.cache_empty_start(start, end):
+            start, end = self.empty.last_unknown(low, start)
+        if start < end and (key := self._find(start, end, reverse=True)) is not None:
+            self.empty = self.empty.with_range(key + b"\x00", high)
 
-def _keys_from(iterator: Any, low: bytes, high: bytes, keys_max: int) -> tuple[list[bytes], bool]:
-    taken: list[bytes] = []
-    read_key, move = iterator.key, iterator.next
-    iterator.seek(low)
-    while (key := read_key()) is not None and key < high and len(taken) < keys_max:
-        taken.append(key)
-        move()
-    iterator.status()
-    return taken, key is None or key >= high
-
-
-def _options(high: bytes) -> Any:
-    options = tuning.uncached_read_options()
-    options.set_iterate_upper_bound(high)
-    return options
-
-
-def _confirm_end(source: RocksDatabase, low: bytes, high: bytes) -> None:
-    """Raise RocksDB's error, or IoFailed, unless the range [low, high) is really empty."""
-    iterator = source.iter(_options(high))
-    iterator.seek(low)
-    iterator.status()
-    if iterator.valid():
-        raise IoFailed("RocksDB's iteration ended before the data did, and would go on now")
+    def _find(self, low: bytes, high: bytes, reverse: bool) -> bytes | None:
+        iterator = self.iterator(high)
+        key = _seek(iterator, low, high, reverse)
+        iterator.status()
+        return key
 
 
 class DatabaseView:
     """A consistent view of the database at one instant, which does not see later writes.
 
-    It is a RocksDB iterator, which pins the memtables and files of that instant. Close it soon, and before the engine.
+    Its RocksDB iterators pin the memtables and files of that instant. Close it soon, and before the engine. A closed
+    view is empty.
     """
 
     def __init__(
-        self, db: RocksDatabase, high: bytes, position: AppliedPosition, translate_errors: AbstractContextManager[None]
+        self,
+        source: IteratorSource,
+        high: bytes,
+        position: AppliedPosition,
+        translate_errors: AbstractContextManager[None],
+        *,
+        cached: bool = True,
     ) -> None:
         """Take a snapshot of the keys below `high`. `position` is the applied log position of the database at this
         instant.
+
+        Without `cached`, the view neither fills the block cache nor skips empty ranges. That suits integrity checks,
+        which read everything once.
         """
         self.position = position
+        self._source = source
+        self._high = high  # the iterators point into this object
+        self._version = source.version
+        self._empty = source.empty if cached else EmptyRanges([])
         self._translate_errors = translate_errors
         with translate_errors:
-            self._iterator: Any = db.iter(_options(high))
+            self._unlimited: Any = source.iterator(high, fill_cache=cached)
+            self._iterator: Any = source.iterator(high, skipped_max=SKIPPED_MAX) if cached else self._unlimited
 
     def take(
         self, low: bytes, high: bytes, keys_max: int, bytes_max: int, *, reverse: bool = False
@@ -120,69 +125,99 @@ class DatabaseView:
         """Return the first (key, value) pairs in [low, high), and whether the range is exhausted. With `reverse`, start
         from the end of the range.
 
-        The list has at most `keys_max` pairs and `bytes_max` bytes, except that one pair is always allowed. After
-        `close`, it is empty.
-
-        RocksDB skips tombstones one by one, and there may be very many below `low`. A reverse iteration therefore stops
-        on the key `low`, without moving past it.
+        The list has at most `keys_max` pairs and `bytes_max` bytes, except that one pair is always allowed.
         """
         taken: list[RawRow] = []
-        if self._iterator is None or low >= high:
-            return taken, True
-        size_bytes = 0
-        read_key, read_value = self._iterator.key, self._iterator.value
         with self._translate_errors:
-            move = self._seek(low, high, reverse)
-            for _ in repeat(None, keys_max):
-                key = read_key()
-                if key is None or (key < low if reverse else key >= high):
-                    break
+            found = self._iterate(low, high, reverse)
+            for key, read_value in islice(found, keys_max):
                 stored = read_value()
-                size_bytes += len(key) + len(stored)
-                if size_bytes > bytes_max and taken:
-                    break
+                bytes_max -= len(key) + len(stored)
+                if bytes_max < 0 and taken:
+                    return taken, False
                 taken.append((key, stored))
-                if reverse and key == low:
-                    break
-                move()
-            key = read_key()
-            is_taken = bool(taken) and key == taken[-1][0]
-            ended = key is None or is_taken or (key < low if reverse else key >= high)
-            self._iterator.status()
-        return taken, ended
+            return taken, next(found, None) is None
 
     def last(self, low: bytes, high: bytes) -> RawRow | None:
         """Return the last (key, value) pair in [low, high), or None if the range is empty."""
-        if self._iterator is None or low >= high:
-            return None
         with self._translate_errors:
-            self._seek(low, high, reverse=True)
-            key = self._iterator.key()
-            found = None if key is None or key < low else (key, self._iterator.value())
-            self._iterator.status()
-        return found
+            for key, read_value in self._iterate(low, high, reverse=True):
+                return key, read_value()
+        return None
 
     def take_keys(self, low: bytes, high: bytes, keys_max: int) -> tuple[list[bytes], bool]:
         """Return the first `keys_max` keys in [low, high), and whether the range is exhausted."""
-        if self._iterator is None or low >= high:
-            return [], True
         with self._translate_errors:
-            return _keys_from(self._iterator, low, high, keys_max)
-
-    def _seek(self, low: bytes, high: bytes, reverse: bool) -> Callable[[], None]:
-        """Seek to the first key in [low, high), or to the last with `reverse`. Return the function that moves the
-        iterator on in that direction.
-        """
-        if not reverse:
-            self._iterator.seek(low)
-            return self._iterator.next  # type: ignore[no-any-return]
-        self._iterator.seek_for_prev(high)
-        if self._iterator.key() == high:
-            self._iterator.prev()
-        return self._iterator.prev  # type: ignore[no-any-return]
+            found = self._iterate(low, high, reverse=False)
+            return [key for key, _ in islice(found, keys_max)], next(found, None) is None
 
     def close(self) -> None:
-        self._iterator = None
+        self._iterator = self._unlimited = None
+
+    def _iterate(self, low: bytes, high: bytes, reverse: bool) -> Iterator[tuple[bytes, Callable[[], bytes]]]:
+        """Yield each key in [low, high), with a function that returns its value until the next key is requested."""
+        iterator = self._iterator
+        while iterator is not None:
+            if reverse:
+                _, high = self._empty.last_unknown(low, high)
+            else:
+                low, _ = self._empty.first_unknown(low, high)
+            if low >= high:
+                return
+            read_key, read_value, move = iterator.key, iterator.value, iterator.prev if reverse else iterator.next
+            key, previous = _seek(iterator, low, high, reverse), None
+            is_unlimited = iterator is not self._iterator
+            while key is not None:
+                if key < low if reverse else key >= high:
+                    return
+                yield key, read_value
+                previous = key
+                if is_unlimited or (reverse and key == low):
+                    break
+                move()
+                key = read_key()
+            if key is None and not _has_given_up(iterator):
+                return
+            if previous is None:
+                # The seek met tombstones that are not cached. The unlimited iterator finds the key after them.
+                self._cache_empty_range(low, high, reverse)
+                iterator = self._unlimited
+            else:
+                low, high = (low, previous) if reverse else (previous + b"\x00", high)
+                iterator = self._iterator
+
+    def _cache_empty_range(self, low: bytes, high: bytes, reverse: bool) -> None:
+        """Find the end of a run of tombstones in the current state. If that state is newer than this view, only later
+        views can use the result.
+        """
+        if reverse:
+            self._source.cache_empty_end(low, high)
+        else:
+            self._source.cache_empty_start(low, high)
+        if self._source.version == self._version:
+            self._empty = self._source.empty
+
+
+def _seek(iterator: Any, low: bytes, high: bytes, reverse: bool) -> bytes | None:
+    """Seek to the first key from `low` on, or with `reverse` to the last key below `high`, and return it."""
+    if reverse:
+        iterator.seek_for_prev(high)
+        if iterator.key() == high:
+            iterator.prev()
+    else:
+        iterator.seek(low)
+    return iterator.key()  # type: ignore[no-any-return]
+
+
+def _has_given_up(iterator: Any) -> bool:
+    """Return whether an iterator has stopped because of SKIPPED_MAX. Raise its error if it has failed."""
+    try:
+        iterator.status()
+    except Exception as error:  # rocksdict has no narrower class
+        if "Too many internal keys skipped" not in str(error):
+            raise
+        return True
+    return False
 
 
 class ViewCursor:

@@ -15,6 +15,8 @@ stay off.
 
 from __future__ import annotations
 
+import resource
+
 import rocksdict
 
 from vaultdb import limits
@@ -25,22 +27,31 @@ _MEMTABLE_HEADROOM = 4
 margin lets our own Flusher act first, unless it is paused.
 """
 WRITE_BUFFERS_MAX = 4
-_OPEN_FILES_MAX = 900
-"""Keeps the whole process within 1,024 open files, which is the limit on some systems."""
+_OPEN_FILES_MAX = 16_384
+_OTHER_OPEN_FILES = 124
+"""The part of the process's limit on open files that RocksDB leaves for sockets and logs."""
 _BACKGROUND_JOBS = 2
 _LEVEL0_FILES = 12
-"""The number of level 0 files (flushed memtables) that are compacted together. The next level is sized to hold that
-many memtables.
+"""The number of level 0 files (flushed memtables) that are compacted together.
 
 A few large compactions write a third less than many small ones. 16 would save more, but each file is one more filter to
 check when a read misses. Universal compaction also writes less, but needs twice the disk space while it runs.
 """
 LEVEL0_FILES_SLOW = 28
 LEVEL0_FILES_STOP = 40
-_TABLE_BYTES = 64 * limits.MIB
-MERGE_BYTES = 11 * _TABLE_BYTES
+_BASE_LEVEL_BYTES = 32 * limits.MIB
+"""The maximum size of the level into which level 0 is compacted.
+
+Every flushed file spans all kinds of record (layout.py), so compacting it rewrites this whole level, however little it
+contains. In the levels below, only the files around the changed keys are rewritten.
+"""
+_TABLE_BYTES = 8 * limits.MIB
+"""Small files limit how much unchanged data is rewritten with a change, and let successive backups share more files."""
+_LARGEST_TABLE_BYTES = 64 * limits.MIB
+"""The size of the files that releases before 0.4.0 wrote. Such a file remains until keys in its range change."""
+MERGE_BYTES = 11 * _LARGEST_TABLE_BYTES
 """The size of a compaction below the first two levels: one table, and about ten that it overlaps in the next level."""
-MANUAL_MERGE_BYTES = 2 * 25 * _TABLE_BYTES
+MANUAL_MERGE_BYTES = 2 * 25 * _LARGEST_TABLE_BYTES
 """The most bytes that a manually requested compaction merges at once, below RocksDB's first two levels. RocksDB adds
 input files until their size equals that of 25 table files, and one input file may overlap another 25 in the next level.
 The limit is approached when the upper level is sparse.
@@ -53,6 +64,10 @@ Otherwise an iterator would spend about 5 ms skipping them in each such file. Wi
 between two flushes would compact a whole level.
 """
 _DELETIONS_RATIO_OFF = 0.0
+_INDEX_RESTART_INTERVAL = 16
+"""Only one in this many index entries is stored in full. The others are delta-encoded, to save block cache."""
+_MANIFEST_BYTES_MAX = 16 * limits.MIB
+"""The size at which RocksDB starts a new MANIFEST. That file grows with every flush, and is part of every backup."""
 _DIAGNOSTICS_FILE_BYTES = 1 * limits.MIB
 _DIAGNOSTICS_FILES_MAX = 2
 
@@ -66,6 +81,7 @@ def options(
     table.set_bloom_filter(settings.bloom_bits_per_key, block_based=False)
     table.set_block_cache(rocksdict.Cache(settings.block_cache_bytes))
     table.set_index_type(rocksdict.BlockBasedIndexType.two_level_index_search())
+    table.set_index_block_restart_interval(_INDEX_RESTART_INTERVAL)
     table.set_partition_filters(True)
     table.set_cache_index_and_filter_blocks(True)
     table.set_pin_top_level_index_and_filter(True)
@@ -79,7 +95,8 @@ def options(
     options.enable_statistics()
     options.set_stats_dump_period_sec(0)
     options.set_block_based_table_factory(table)
-    options.set_max_open_files(_OPEN_FILES_MAX)
+    options.set_max_open_files(_open_files_max())
+    options.set_max_manifest_file_size(_MANIFEST_BYTES_MAX)
 
     options.set_write_buffer_size(settings.memtable_bytes + settings.memtable_bytes // _MEMTABLE_HEADROOM)
     options.set_max_write_buffer_number(WRITE_BUFFERS_MAX)
@@ -91,7 +108,7 @@ def options(
     options.set_level_zero_slowdown_writes_trigger(LEVEL0_FILES_SLOW)
     options.set_level_zero_stop_writes_trigger(LEVEL0_FILES_STOP)
     options.set_target_file_size_base(_TABLE_BYTES)
-    options.set_max_bytes_for_level_base(_LEVEL0_FILES * settings.memtable_bytes)
+    options.set_max_bytes_for_level_base(_BASE_LEVEL_BYTES)
     options.set_compression_type(rocksdict.DBCompressionType.lz4())  # zstd makes a put a quarter slower
     options.set_disable_auto_compactions(not auto_compaction)
     options.add_compact_on_deletion_collector_factory(_DELETIONS_WINDOW, _DELETIONS_MAX, _DELETIONS_RATIO_OFF)
@@ -101,11 +118,20 @@ def options(
     return options
 
 
-def uncached_read_options() -> rocksdict.ReadOptions:
-    """Return read options for iterators. They do not fill the block cache, so a scan evicts no frequently used
-    blocks.
+def read_options(high: bytes, *, skipped_max: int, fill_cache: bool) -> rocksdict.ReadOptions:
+    """Return the options for an iterator over the keys below `high`. Unless `skipped_max` is 0, the iterator stops with
+    an error after that many consecutive tombstones and old versions.
     """
     options = rocksdict.ReadOptions()
-    options.fill_cache(False)  # type: ignore[call-arg]  # it takes one, whatever its stub says
+    options.set_iterate_upper_bound(high)
+    options.set_max_skippable_internal_keys(skipped_max)
+    options.fill_cache(fill_cache)  # type: ignore[call-arg]  # it takes one, whatever its stub says
     options.set_verify_checksums(True)
     return options
+
+
+def _open_files_max() -> int:
+    allowed, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if allowed == resource.RLIM_INFINITY:
+        return _OPEN_FILES_MAX
+    return min(_OPEN_FILES_MAX, max(allowed // 2, allowed - _OTHER_OPEN_FILES))

@@ -237,11 +237,11 @@ class ScanScheduler:
             if not self._reserve_view(now_ns):
                 self._refuse(scan, ipc.BUSY_VIEWS)
                 return
-            saved = _SavedView(self._engine.view(), next(self._numbers), now_ns, now_ns)
+            saved = _SavedView(self._engine.view(scan.end), next(self._numbers), now_ns, now_ns)
             self._saved[saved.number] = saved
         if saved is not None:
             saved.scans += 1
-        self._running.append(_RunningScan(scan, self._engine.view() if saved is None else saved.view, saved))
+        self._running.append(_RunningScan(scan, self._engine.view(scan.end) if saved is None else saved.view, saved))
 
     def release(self, view: int) -> None:
         """Release the open snapshot with the number `view`. Scans that are using it still run to their end."""
