@@ -26,9 +26,10 @@ from monitor import limits
 from monitor.collector import Collector, Contact, TrackedNode, total
 from monitor.events import MonitorEvent
 from monitor.history import ChartSample, NodeFigures, describe_availability
+from monitor.load import quantile_ms
 from vaultdb.health.findings import Finding, Severity
 from vaultdb.health.rules import availability
-from vaultdb.health.status_model import PeerLink, ProcessStatus
+from vaultdb.health.status_model import LoopStatus, PeerLink, ProcessStatus
 from vaultdb.runtime.clock import NS_PER_MS
 
 
@@ -196,6 +197,7 @@ def _node(collector: Collector, node: TrackedNode, now_ns: int) -> dict[str, Any
             "cpu_percent": total([process.cpu_percent for process in status.processes]),
             "restarts": total([process.restarts for process in status.processes]),
             "processes": [] if node.contact is Contact.DOWN else [_process(process) for process in status.processes],
+            "loops": [_loop(name, loop) for name, loop in status.loops.items()],
             "links": [_link(collector, peer) for peer in status.peers],
             "disk": {
                 "sync_ms": None if status.sync is None else status.sync.typical_ms,
@@ -242,6 +244,16 @@ def _process(process: ProcessStatus) -> dict[str, Any]:
         "last_exit": process.last_exit,
         "memory_bytes": process.memory_bytes,
         "cpu_percent": process.cpu_percent,
+    }
+
+
+def _loop(process: str, loop: LoopStatus) -> dict[str, Any]:
+    return {
+        "process": process,
+        "p99_ms": quantile_ms(loop.iterations.counts, 0.99),
+        "p999_ms": quantile_ms(loop.iterations.counts, 0.999),
+        "stalls": loop.stalls_total,
+        "last_stall": None if loop.last_stall is None else loop.last_stall.to_json(),
     }
 
 

@@ -1,4 +1,4 @@
-// The page of one node: its findings, its charts, its machine, its links, its processes and its events.
+// The page of one node: its findings, its charts, its machine, its links, its processes, their event loops and its events.
 
 import { Charts, nodeCharts } from "./charts.js";
 import { h, message, set, text } from "./dom.js";
@@ -52,6 +52,15 @@ const PROCESSES = [
   ["Memory", (process) => bytes(process.memory_bytes)],
   ["Restarts", (process) => integer(process.restarts)],
   ["Last exit", (process) => process.last_exit ?? NONE],
+];
+const LOOPS = [
+  ["Process", (loop) => loop.process],
+  ["Iteration p99", (loop) => milliseconds(loop.p99_ms)],
+  ["Iteration p99.9", (loop) => milliseconds(loop.p999_ms)],
+  ["Stalls over 25 ms", (loop) => integer(loop.stalls)],
+  ["Last stall", ({ last_stall: stall }) => (stall ? dayAndTime(stall.time_ms) : NONE)],
+  ["Duration", ({ last_stall: stall }) => (stall ? `${milliseconds(stall.duration_ms)} (CPU ${milliseconds(stall.cpu_ms)})` : NONE)],
+  ["Activity", ({ last_stall: stall }) => stall?.activity ?? NONE],
 ];
 
 export class NodePage {
@@ -109,6 +118,7 @@ export class NodePage {
     const unknown = node.contact === "down" ? `Unknown: ${node.reason}.` : "The node has not reported any.";
     parts.links.update(node.contact === "down" ? [] : (node.status?.links ?? []), unknown);
     parts.processes.update(node.status?.processes ?? [], unknown);
+    parts.loops.update(node.contact === "down" ? [] : (node.status?.loops ?? []), unknown);
   }
 }
 
@@ -124,14 +134,15 @@ function makePage(name, column) {
     values.push([value, read, isNotable]);
     return h("div", {}, h("dt", {}, term), value);
   }))));
-  const [links, processes] = [new Table("Links", LINKS), new Table("Processes", PROCESSES)];
+  const [links, processes, loops] = [new Table("Links", LINKS), new Table("Processes", PROCESSES), new Table("Event loops", LOOPS)];
   const chartPanels = h("div", { class: "charts" }, h("div", { class: "panel-head" }, h("h2", {}, "Charts")));
   const list = h("ol", { class: "event-list", tabindex: "0", "aria-label": `Events of ${name}` });
   const none = h("p", { class: "empty" }, "Nothing has happened to this node in the last week.");
-  const facts = h("div", { class: "node-facts" }, ...lists, panel("Links", "table-panel", links.root), panel("Processes", "table-panel", processes.root), h("p", {}, link));
+  const facts = h("div", { class: "node-facts" }, ...lists, panel("Links", "table-panel", links.root), panel("Processes", "table-panel", processes.root),
+    panel("Event loops", "table-panel", loops.root), h("p", {}, link));
   return {
     sections: [head, found, chartPanels, facts, panel("Events", "events", list, none)],
-    badge, condition, address, action, link, facts, values, links, processes, chartPanels,
+    badge, condition, address, action, link, facts, values, links, processes, loops, chartPanels,
     charts: new Charts(chartPanels, nodeCharts(column)),
     findings: new FindingList(found, found.querySelector("ul")),
     events: new EventList(list, none),

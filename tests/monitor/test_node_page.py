@@ -6,7 +6,7 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 
 from tests.monitor.browser import WatchedPage
-from tests.monitor.fakes import FakeCluster, link
+from tests.monitor.fakes import FakeCluster, link, times
 from tests.monitor.process import MonitorProcess
 from vaultdb.runtime.clock import wall_ms
 
@@ -25,6 +25,9 @@ def test_the_page_of_a_node(cluster: FakeCluster, free_port: int, watched_page: 
     now["consensus"]["peers"][1] = link(1, round_trip_ms=212.0, lost_percent=4.1, bad_ms=60_000)
     now["api"]["machine"]["certificate"] = {"ends_ms": wall_ms() + 40 * DAY_MS + DAY_MS // 2, "fault": None}
     now["starts"] = {"last_hour": 2, "last_end": MARKUP}
+    stall = {"activity": "applying writes", "duration_ms": 48, "cpu_ms": 41, "time_ms": wall_ms()}
+    # The other two processes report no loop, as in release 0.3.0.
+    now["storage"]["loop"] = {**times(iterations=[0.9] * 99 + [48.0]), "stalls_total": 1, "last_stall": stall}
     cluster.nodes[3].status = now
     page.add_init_script("Object.defineProperty(navigator, 'clipboard', { value: undefined })")  # as on plain HTTP
     with MonitorProcess(cluster.http_ports, free_port, poll_ms=250) as monitor:
@@ -41,6 +44,8 @@ def test_the_page_of_a_node(cluster: FakeCluster, free_port: int, watched_page: 
         watched_page.wait_for_text(
             'section[aria-label="Processes"]', "consensus\trunning\t4031\t1 min 1 s\t0.4 %\t6.2 MB"
         )
+        for known in ("storage\t1 ms\t48 ms\t1\t", "48 ms (CPU 41 ms)\tapplying writes"):
+            watched_page.wait_for_text('section[aria-label="Event loops"]', known)
         watched_page.wait_for_text("#node-chart-data .legend", "7.0 MB")
         watched_page.copy("#node-view .findings button")
         page.context.grant_permissions(["clipboard-read"])

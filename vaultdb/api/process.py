@@ -27,6 +27,7 @@ from vaultdb.api.resp.pubsub.broker import PubSubBroker
 from vaultdb.api.resp.server import RedisServer
 from vaultdb.api.resp.session import RedisServerIdentity
 from vaultdb.api.status.host import HostMonitor
+from vaultdb.api.status.loop_hook import timed_iterations
 from vaultdb.api.transport.listeners import BACKLOG, Listeners, bind, bind_error
 from vaultdb.config import NodeConfig
 from vaultdb.errors import BrokenInvariant, ExitCode, Fatal
@@ -35,6 +36,7 @@ from vaultdb.net.certificates import certificates_of
 from vaultdb.net.tls import trust_of
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, deadline_after_ms, monotonic_ns, wall_ms
 from vaultdb.runtime.logs import logger
+from vaultdb.runtime.loop_timer import LOOP_TIMER
 from vaultdb.runtime.supervisor_link import SupervisorLink, tune_garbage_collector
 from vaultdb.wire.applied_table import AppliedTable
 
@@ -65,7 +67,8 @@ def run(node: NodeConfig, supervision: SupervisorLink) -> int:
     asyncio.set_event_loop(loop)
     process = ApiProcess(node, supervision, loop, addresses)
     try:
-        loop.run_until_complete(process.serve(listeners))
+        with timed_iterations(loop, LOOP_TIMER):
+            loop.run_until_complete(process.serve(listeners))
     finally:
         process.close()
         for listener in listeners:
@@ -175,6 +178,7 @@ class ApiProcess:
         """Send a heartbeat, check deadlines and advance the shutdown. Runs every 50 ms, or every 200 ms when idle,
         which is the longest allowed interval between heartbeats.
         """
+        LOOP_TIMER.enter("periodic tasks")
         is_idle = not self._gateway.operations and self._stop_deadline_ns is None
         self._ticker = self._loop.call_later(IDLE_TICK_S if is_idle else TICK_S, self._tick)
         now_ns = monotonic_ns()
@@ -228,6 +232,7 @@ class ApiProcess:
             "incarnation": self._gateway.instance_id,
             "time_ms": wall_ms(),
             "times": counters.times(),
+            "loop": LOOP_TIMER.status(),
             "machine": self._host_monitor.stats(),
             **self._gateway.stats(),
         }
@@ -241,9 +246,9 @@ class ApiProcess:
             k in context for k in ("transport", "protocol", "task", "future")
         )
         if not is_internal or isinstance(error, OSError):
-            self._log.warning("event loop", what=context.get("message"), error=repr(error))
+            self._log.warning("error in the event loop", what=context.get("message"), error=repr(error))
             return
-        self._log.error("event loop", what=context.get("message"), exc_info=error)
+        self._log.error("internal error in the event loop, stopping", what=context.get("message"), exc_info=error)
         self.fatal = error if isinstance(error, Fatal) else BrokenInvariant(f"{context.get('message')}: {error!r}")
         self._stopping.set()
         self._http.abort_all()

@@ -53,6 +53,7 @@ from vaultdb.raft.node import RaftNode
 from vaultdb.raft.state import Ready, Role, Snapshot
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_US
 from vaultdb.runtime.logs import logger
+from vaultdb.runtime.loop_timer import LOOP_TIMER
 from vaultdb.versions import PEERS_WITH_READ_LEASES
 from vaultdb.wire import ipc
 
@@ -730,5 +731,6 @@ class Driver:
             "log_scrub": self._scrub(),
             "archive": self._archiver.status(),
             "times": self._write_latencies.stats(),
+            "loop": LOOP_TIMER.status(),
             "counters": counters | self._snapshots.counters() | self._snapshot_receiver.counters(),
         }

@@ -39,6 +39,7 @@ from vaultdb.raft.state import RaftConfig, lease_us_max
 from vaultdb.runtime.clock import NS_PER_MS, boot_ns, monotonic_ns, wall_ms
 from vaultdb.runtime.disks import free_bytes
 from vaultdb.runtime.logs import logger
+from vaultdb.runtime.loop_timer import LOOP_TIMER
 from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLink, tune_garbage_collector
 from vaultdb.wire import ipc, sockets
 from vaultdb.wire.applied_table import AppliedTable
@@ -178,6 +179,7 @@ class ConsensusProcess:
 
     def run(self) -> int:
         tune_garbage_collector()
+        LOOP_TIMER.install()
         try:
             while not self._supervision.stopping or not self._driver.may_stop(monotonic_ns()):
                 self._run_once()
@@ -193,6 +195,7 @@ class ConsensusProcess:
     def _run_once(self) -> None:
         self._supervision.heartbeat()
         ready = self._waiter.wait(self._poll_timeout_ms())
+        LOOP_TIMER.start("incoming messages")
         self._peers.authenticate(ready)
         frames = list(self._peers.receive()) if self._peers.listener in ready else []
         # Read the clock after receiving: time that passed before a heartbeat must not count towards its lease promise.
@@ -211,13 +214,17 @@ class ConsensusProcess:
         if self._local in ready:
             self._receive_local(now_ns)
         if self._snapshots.fd in ready:
+            LOOP_TIMER.enter("sending a snapshot")
             self._snapshots.send_pieces()
         if self._snapshot_receiver.fd in ready:
+            LOOP_TIMER.enter("receiving a snapshot")
             self._snapshot_receiver.collect_results()
         self._snapshots.clean_up(now_ns)
+        LOOP_TIMER.enter("replication")
         self._driver.run_once(now_ns, wall_ms(), boot_ns())
         if self._applied is not None:
             self._applied.publish_slow_sync(self._driver.slow_sync_ms)
+        LOOP_TIMER.finish()
 
     def _receive_local(self, now_ns: int) -> None:
         for frames in sockets.drain(self._local):

@@ -35,7 +35,8 @@ MEMBERS_MAX = 64
 PROCESSES_MAX = 16
 TEXT_CHARACTERS_MAX = 500
 """Names, versions and error messages from a node are cut to this length."""
-_WHOLE_LIST_MAX = max(128, len(BOUNDS_US) + 1)
+_BUCKETS = len(BOUNDS_US) + 1
+_WHOLE_LIST_MAX = max(128, _BUCKETS)
 _NUMBER_MAX = 2**64
 _DEPTH_MAX = 8
 _ADDRESS_FIELDS = ("id", "name", "host", "http_port", "peer_port", "native_port")
@@ -106,8 +107,11 @@ class NodeStatus:
         self.cache_hits = None if (hits := _count(storage.cache.get("hits"))) is None else hits + api.cached_reads
         self.cache_misses = _count(storage.cache.get("misses"))
         times = consensus.times | storage.times | api.times
-        self.histograms = {name: one.counts for name, one in times.items() if len(one.counts) == len(BOUNDS_US) + 1}
+        self.histograms = {name: one.counts for name, one in times.items() if len(one.counts) == _BUCKETS}
         """The latency histograms of all processes by name, as counts for the buckets in `BOUNDS_US`."""
+        loops = {"consensus": consensus.loop, "storage": storage.loop, "api": api.loop}
+        self.loops = {name: one for name, one in loops.items() if one and len(one.iterations.counts) == _BUCKETS}
+        """The event loops by process name. Releases before 0.4.0 report none."""
 
     @property
     def leads(self) -> bool:

@@ -98,6 +98,24 @@ class Histogram(_Part):
     sum_ns: Count = _field("The sum of all samples.", 0)
 
 
+class Stall(_Part):
+    """An iteration of an event loop that took longer than 25 ms."""
+
+    activity: str = _field("The kind of work that took the most time in the iteration.", ...)
+    duration_ms: Count = _field("The duration of the iteration.", ...)
+    cpu_ms: Count = _field("The CPU time of the iteration. The rest was spent waiting for a disk, lock or core.", ...)
+    gc_ms: Count = _field("The time that garbage collection took during the iteration.", 0)
+    time_ms: Count = _field("When the iteration ended.", ...)
+
+
+class LoopStatus(_Part):
+    """The event loop of a process. New requests wait until the current iteration ends."""
+
+    iterations: Histogram = _field("The durations of all iterations, excluding the wait for input.", ...)
+    stalls_total: Count = _field("The number of iterations that took longer than 25 ms.", 0)
+    last_stall: Stall | None = _field("The most recent stall, or null if there has been none.")
+
+
 # The consensus process.
 
 
@@ -217,7 +235,7 @@ class ConsensusStatus(_Part):
         "flushed_index", "last_term", "log_base_index", "log_segments", "log_bytes", "uncommitted_bytes", "has_lease",
         "transferring", "read_lease", "disk_free_bytes", "disk_full", "sync", "lost_data", "awaited_cluster_id",
         "foreign", "address_faults", "membership", "transfers", "snapshot_failure", "log_scrub", "archive", "times",
-        "counters", "log_time_ms",
+        "loop", "counters", "log_time_ms",
     )  # fmt: skip
 
     role: str = _field("The node's Raft role.", "")
@@ -252,6 +270,7 @@ class ConsensusStatus(_Part):
     log_scrub: Figures = _figures("The progress of the background check of the log.")
     archive: ArchiveInfo | None = _field("Null if the cluster has no archive.")
     times: dict[str, Histogram] = _field("Latencies by stage.", {})
+    loop: LoopStatus | Absent = None
     counters: Figures = _figures("Counters and gauges.")
     log_time_ms: Count | None = _field("The time on the clock by which keys expire.")
 
@@ -289,6 +308,7 @@ class StorageStatus(_Part):
     scans: Figures = _figures("The open views of scans, and the memory that they pin.")
     history: Figures = _figures("The size of the history, and the oldest revision at which a watch can resume.")
     times: dict[str, Histogram] = _field("Latencies by stage.", {})
+    loop: LoopStatus | Absent = None
     counters: Figures = _figures("Counters and gauges.")
 
 
@@ -394,6 +414,7 @@ class ApiStatus(_Part):
     incarnation: Count | Absent = _field("A random number that changes when the process restarts.")
     time_ms: Count | Absent = _field("The time on the node's clock when it produced this status.")
     times: dict[str, Histogram] = _field("Latencies by stage.", {})
+    loop: LoopStatus | Absent = None
     machine: MachineInfo | Absent = None
     operations: Count = _field("The number of operations in flight.", 0)
     cached_reads: Count = _field("The number of reads that were served from the shared cache.", 0)

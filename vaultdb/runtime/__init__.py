@@ -2,6 +2,7 @@
 
 clock.py             the only module that reads a clock
 logs.py              structured logging
+loop_timer.py        times the iterations of a main loop, and logs the slow ones
 histograms.py        latency histograms
 slices.py            runs long work in time slices
 disks.py             file system helpers

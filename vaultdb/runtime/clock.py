@@ -22,6 +22,7 @@ NS_PER_S = 1_000_000_000
 
 monotonic_ns = time.monotonic_ns
 wall_ns = time.time_ns
+thread_cpu_ns = time.thread_time_ns
 _BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 boot_ns: Callable[[], int] = monotonic_ns if _BOOT_CLOCK is None else partial(time.clock_gettime_ns, _BOOT_CLOCK)
 """Returns the nanoseconds of a monotonic clock that also runs while the machine is suspended."""

@@ -35,6 +35,7 @@ from vaultdb.errors import BadRequest, CorruptData, ExitCode, IoFailed
 from vaultdb.kv.machine import Result, StateMachine
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.runtime.logs import logger
+from vaultdb.runtime.loop_timer import LOOP_TIMER
 from vaultdb.runtime.supervisor_link import HEARTBEAT_INTERVAL_MS, SupervisorLink, tune_garbage_collector
 from vaultdb.storage.apply.applier import Applier
 from vaultdb.storage.apply.results import ResultSender
@@ -124,6 +125,7 @@ def _open_and_serve(node: NodeConfig, supervision: SupervisorLink) -> InstallReq
             supervision.cache_memory,
         )
         tune_garbage_collector()
+        LOOP_TIMER.install()
         try:
             while not supervision.stopping and process.pending_install is None:
                 supervision.heartbeat()
@@ -225,6 +227,7 @@ class StorageProcess:
         """
         wait_started_ns = monotonic_ns()
         ready = self._wait()
+        LOOP_TIMER.start("applying writes")
         now_ns = monotonic_ns()
         # If there was no wait, the messages arrived during the previous iteration.
         self._arrived_ns = now_ns if now_ns - wait_started_ns > NS_PER_MS else self._iteration_ns
@@ -241,14 +244,17 @@ class StorageProcess:
             self._check_for_reconnect()
         self._update_report_due()
         self._report()
+        LOOP_TIMER.enter("reads")
         if self._router in ready:
             self._serve_requests()
         self._reads.advance(now_ns)
+        LOOP_TIMER.enter("background jobs")
         self._checkpoints.advance()
         self._compaction.advance(now_ns)
         self._scrubber.advance(monotonic_ns())
         self._state_hashes.advance(monotonic_ns())
         self._retention_worker.advance(monotonic_ns())
+        LOOP_TIMER.finish()
 
     def _wait(self) -> set[Socket | int]:
         """Wait until there is work, and return the sockets that have messages."""
@@ -474,6 +480,7 @@ class StorageProcess:
             "next_due_ms": self._machine.next_due_ms,
             **self._reads.statistics(),
             "times": {"write_applied": self._applier.latencies.snapshot()},
+            "loop": LOOP_TIMER.status(),
             "counters": asdict(self._counters)
             | {
                 "keys_written_total": self._machine.keys_written,

@@ -145,6 +145,13 @@ def test_a_real_node_reports_every_metric(node: LocalCluster) -> None:
 
 
 @pytest.mark.system
+@pytest.mark.parametrize("process", ["api", "consensus", "storage"])
+def test_each_process_times_its_loop(node: LocalCluster, process: str) -> None:
+    before, after = (value(scrape(node), "vaultdb_loop_iteration_seconds_count", process=process) for _ in range(2))
+    assert after > before
+
+
+@pytest.mark.system
 def test_every_write_is_counted_once_in_each_stage(node: LocalCluster) -> None:
     before = scrape(node)
     for number in range(5):

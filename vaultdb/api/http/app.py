@@ -27,6 +27,7 @@ from vaultdb.api.http.server import greenlets, wsgi
 from vaultdb.api.http.server.loop_flask import LoopFlask, current_call, raw_headers
 from vaultdb.api.http.signature import Signature
 from vaultdb.runtime.logs import logger
+from vaultdb.runtime.loop_timer import LOOP_TIMER
 
 BLUEPRINTS = [module.blueprint for module in (docs, keys, ranges, history, leases, node, cluster, archiver, tokens)]
 _ERROR_CODES = {
@@ -97,6 +98,7 @@ class ApiFlask(LoopFlask):
         return super().dispatch_request()
 
     def call_view(self, view: Callable[..., Any], arguments: Mapping[str, Any]) -> ResponseReturnValue:
+        LOOP_TIMER.enter(f"HTTP route {request.url_rule}")  # This is the pattern, which contains no key.
         route = self.routes.get(request.endpoint or "")
         if route is None:
             _begin_audit(view)

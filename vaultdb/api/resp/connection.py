@@ -32,6 +32,7 @@ from vaultdb.api.transport.connections import SHUTDOWN_GRACE_MS, ConnectionSet
 from vaultdb.net import hosts
 from vaultdb.net.certificates import client_common_name
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.runtime.loop_timer import LOOP_TIMER
 from vaultdb.versions import COMMANDS_WITH_AUTHORS
 
 _NEVER = 1 << 63
@@ -160,6 +161,7 @@ class RedisConnection(asyncio.Protocol):
         self._connections.remove(self)
 
     def data_received(self, data: bytes) -> None:
+        LOOP_TIMER.enter("Redis commands")
         self._load.received_bytes += len(data)
         dispatcher, level = self.dispatcher, self._fast_get_level
         if level is not None and (keys := keys_of_gets(data)) is not None and dispatcher.try_fast_gets(keys, level):

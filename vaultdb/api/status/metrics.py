@@ -24,6 +24,7 @@ _MS = 1e-3
 _US = 1e-6
 _NS = 1e-9
 _ROLES = ("leader", "follower", "candidate", "pre-candidate")
+_PROCESSES = ("consensus", "storage", "api")
 _BUCKETS = [*(str(bound_us / 1_000_000) for bound_us in BOUNDS_US), "+Inf"]
 
 
@@ -290,7 +291,7 @@ def _requests(status: Fields) -> Iterator[Metric]:
 
 def _times(status: Fields) -> Iterator[Metric]:
     times: Fields = {}
-    for process in ("consensus", "storage", "api"):
+    for process in _PROCESSES:
         times |= _field(status, f"{process}.times") or {}
     for name, description in HISTOGRAMS.items():
         if name in times:
@@ -306,6 +307,15 @@ def _times(status: Fields) -> Iterator[Metric]:
         if (histogram := times.get(f"read_{level}")) is not None:
             reads.add_metric([level], *_histogram(histogram))
     yield reads
+    loops = HistogramMetricFamily(
+        "vaultdb_loop_iteration_seconds",
+        "The duration of each process's event loop iterations, excluding the wait for input.",
+        labels=["process"],
+    )
+    for process in _PROCESSES:
+        if (histogram := _field(status, f"{process}.loop.iterations")) is not None:
+            loops.add_metric([process], *_histogram(histogram))
+    yield loops
 
 
 def _histogram(histogram: Fields) -> tuple[list[tuple[str, float]], float]:

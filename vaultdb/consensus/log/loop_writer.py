@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from vaultdb.consensus.log.writer import Completion, LogWrite, LogWriter
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
+from vaultdb.runtime.loop_timer import LOOP_TIMER
 
 FAST_NS = 2 * NS_PER_MS
 """The event loop writes the log itself, instead of using a thread, while the average sync takes at most this long."""
@@ -63,4 +64,7 @@ class LoopWriter:
                 self._writer.submit(write)
             return []
         self.inline_writes_total += 1
-        return [self._writer.write_inline(writes)]
+        LOOP_TIMER.enter("syncing the log")
+        completion = self._writer.write_inline(writes)
+        LOOP_TIMER.enter("replication")
+        return [completion]

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.runtime.loop_timer import LOOP_TIMER
 
 BATCH_CALLS_MAX = 64
 """Once `schedule` has been called this many times, the batch is flushed without waiting for more calls."""
@@ -43,4 +44,5 @@ class TickBatcher:
             self._loop.call_soon(self._flush_or_wait)
         else:
             self._calls = self._calls_before = 0
+            LOOP_TIMER.enter("requests to consensus or storage")
             self._flush()

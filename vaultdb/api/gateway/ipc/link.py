@@ -13,6 +13,7 @@ import zmq
 from zmq.utils.monitor import parse_monitor_message
 
 from vaultdb import limits
+from vaultdb.runtime.loop_timer import LOOP_TIMER
 from vaultdb.wire import ipc, sockets
 
 
@@ -77,6 +78,7 @@ class DealerLink:
         self._poll_is_scheduled = False
         if self._socket.closed:
             return
+        LOOP_TIMER.enter("replies from consensus or storage")
         for _ in range(limits.DRAIN_MESSAGES_MAX):
             events = _option(self._socket, zmq.EVENTS)
             if not events & sockets.READABLE:

@@ -27,6 +27,7 @@ from vaultdb.api.http.server.state import HttpServerState
 from vaultdb.errors import BodyTimeout, Busy, Rejected, TooLarge, Unavailable
 from vaultdb.net.certificates import client_common_name
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
+from vaultdb.runtime.loop_timer import LOOP_TIMER
 
 LINGER_MS = 1_000
 """How long a refused client may keep sending before the connection is aborted."""
@@ -110,6 +111,7 @@ class HttpConnection(asyncio.Protocol):
         self._shared.remove(self)
 
     def data_received(self, data: bytes) -> None:
+        LOOP_TIMER.enter("HTTP requests")
         self.load.received_bytes += len(data)
         if self._is_closing:
             self._discarded_bytes += len(data)

@@ -13,6 +13,8 @@ from typing import Any, TypeVar, cast
 
 from greenlet import getcurrent, greenlet
 
+from vaultdb.runtime.loop_timer import LOOP_TIMER
+
 T = TypeVar("T")
 
 
@@ -32,11 +34,13 @@ def run(function: Callable[..., T], *arguments: Any) -> Generator[Any, None, T]:
     child.gr_context = getcurrent().gr_context
     future_or_result = child.switch(*arguments)
     while not child.dead:
+        activity = LOOP_TIMER.activity
         try:
             yield future_or_result
         except BaseException as error:  # noqa: BLE001  it is raised again in the greenlet
             future_or_result = child.throw(type(error), error, error.__traceback__)
         else:
+            LOOP_TIMER.enter(activity)
             future_or_result = child.switch()
     return cast(T, future_or_result)
 
