@@ -54,7 +54,6 @@ ROUTE_PAGES = {
 FORWARDED = {
     "alerts.md": ["operating/alerts.md"],
     "backup.md": ["operating/backup.md", "operating/backup.md#reporting-old-backups"],
-    "containers.md": ["operating/containers.md"],
     "disks.md": ["operating/disks.md", "operating/disks.md#a-full-disk"],
     "failures.md": [
         "operating/failures.md",

@@ -13,6 +13,7 @@ import subprocess
 import tomllib
 from importlib.util import find_spec
 from pathlib import PurePosixPath
+from posixpath import normpath
 from typing import get_type_hints
 
 import click
@@ -27,6 +28,7 @@ from vaultdb.config import Config, NodeAddress
 from vaultdb.runtime import checkpoint
 from vaultdb.runtime.checkpoint import Manifest
 
+INDEX = "docs/README.md"
 PROGRAM = re.compile(r"^(?:sudo )?(?:python3? launcher\.py|launcher\.py|vaultdb|…) (?=[a-z])")
 PLACEHOLDERS = {"PROCESS": "storage", "SECONDS": "60", "N": "3", "REVISION": "3"}
 """Valid values for the placeholders whose own name would not be accepted as an argument."""
@@ -51,7 +53,7 @@ def anchors(page: str) -> set[str]:
     return {re.sub(r"\]\([^)]*\)|[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-@pytest.mark.parametrize("page", [*PAGES, "CHANGELOG.md", *(f"docs/{name}" for name in generate.FORWARDED)])
+@pytest.mark.parametrize("page", [*PAGES, "CHANGELOG.md", INDEX, *(f"docs/{name}" for name in generate.FORWARDED)])
 def test_links_resolve(page: str) -> None:
     for target in re.findall(r"\]\(([^)\s]+)\)", text_of(page)):
         if "://" in target:
@@ -63,10 +65,9 @@ def test_links_resolve(page: str) -> None:
             assert anchor in anchors(str(place.resolve().relative_to(PROJECT.resolve()))), f"{page} links to {target}"
 
 
-def test_every_page_is_in_the_table_of_the_readme() -> None:
-    linked = set(re.findall(r"\]\(([\w./-]+\.md)\)", text_of("README.md")))
-    named = {target if "/" in target or (PROJECT / target).exists() else f"docs/{target}" for target in linked}
-    assert set(PAGES) - named == {"README.md"}
+def test_every_page_is_in_the_index() -> None:
+    linked = {normpath(f"docs/{target}") for target in re.findall(r"\]\(([\w./-]+\.md)\)", text_of(INDEX))}
+    assert set(PAGES) - linked == {"README.md"}
 
 
 # Commands.

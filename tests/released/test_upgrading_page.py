@@ -9,19 +9,17 @@ from tests.released.releases import RELEASES
 from vaultdb.versions import NEWEST
 
 PAGE = formats.SOURCE / "docs/operating/upgrading.md"
-_ROW = re.compile(r"^\| [^|]+ \| (\d+) \| `([0-9a-f]{7}|next)` \| `(vaultdb/[^`]+)` \|", re.MULTILINE)
-"""Captures a row's version, the commit that introduced it (`next` if it is unreleased), and the module."""
+_ROW = re.compile(r"^\| [^|]+ \| (\d+) \| ([^|]+) \| `(vaultdb/[^`]+)` \|", re.MULTILINE)
+"""Captures a row's version, the release that introduced it, and the module."""
 
 
 def rows() -> dict[tuple[str, int], str]:
     found = _ROW.findall(PAGE.read_text(encoding="utf-8"))
-    return {(module, int(version)): commit for version, commit, module in found}
+    return {(module, int(version)): release for version, release, module in found}
 
 
 def test_every_version_has_its_line() -> None:
-    """The table lists the versions in the source code and those that a release wrote. A released version must name its
-    commit.
-    """
+    """The table lists the versions in the source code and those that a release wrote."""
     in_source = {(module, version) for module, versions in formats.numbers().items() for version in versions}
     released = {
         (formats.FORMATS[name], version)
@@ -33,7 +31,9 @@ def test_every_version_has_its_line() -> None:
     assert lines.keys() - (in_source | released) == set(), (
         "docs/operating/upgrading.md has lines for what nobody writes or reads"
     )
-    assert [line for line in released if lines[line] == "next"] == [], "these were released: name the commit"
+    text = PAGE.read_text(encoding="utf-8")
+    with_commit = set(re.findall(r"^\| (\d[\d.]+) \| `[0-9a-f]{7}`", text, re.MULTILINE))
+    assert {lines[line].partition(",")[0] for line in released} <= with_commit, "these were released: name the commit"
 
 
 def test_a_new_version_of_a_shared_format_is_one_that_can_be_switched_on() -> None:
