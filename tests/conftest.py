@@ -29,7 +29,7 @@ from pathlib import Path
 import hypothesis
 import pytest
 
-from tests import fork_server
+from tests import fork_server, time_slices
 from vaultdb.config import LoggingSettings, load
 from vaultdb.runtime import logs
 from vaultdb.supervisor.ownership import make_private_dir
@@ -168,6 +168,14 @@ def fresh_process() -> Iterator[Executor]:
 def cold_start(monkeypatch: pytest.MonkeyPatch) -> None:
     """Start programs in a new interpreter, for tests of what they import or of what happens while they start."""
     monkeypatch.setattr(subprocess, "Popen", fork_server.RealPopen)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _counted_time_slices() -> Iterator[None]:
+    """Give the time slices in this process a fixed number of steps, so that a busy machine does not change them."""
+    with pytest.MonkeyPatch.context() as patch:
+        time_slices.expire_after(patch, 100)
+        yield
 
 
 @pytest.fixture(autouse=True)

@@ -9,10 +9,10 @@ import pytest
 from tests.api.load.ports import HttpClient, Ports, with_ports
 from tests.api.resp.node import turns
 from tests.api.resp.wire import encoded, replies_of
+from tests.time_slices import expire_after
 from vaultdb.api.auth import authenticator, rate_limits
 from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.results import ReadValues
-from vaultdb.api.resp.budget import COMMANDS_MAX
 from vaultdb.api.resp.pipeline import KEYS_MAX
 from vaultdb.errors import Unavailable
 from vaultdb.kv import commands
@@ -124,8 +124,9 @@ def test_cached_gets_follow_the_state_of_the_session() -> None:
     with_ports(scenario, has_tokens=False)
 
 
-def test_cached_gets_yield_to_other_clients() -> None:
-    """Planted bugs: the fast path does not spend the budget, or does not check it."""
+def test_cached_gets_yield_to_other_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Planted bug: the fast path does not check the time slice."""
+    expire_after(monkeypatch, 4)
 
     async def scenario(ports: Ports) -> None:
         fill_cache(ports)
@@ -134,7 +135,7 @@ def test_cached_gets_yield_to_other_clients() -> None:
         redis.client.received = b""
         for _ in range(20):
             redis.protocol.data_received(encoded(*GETS[0]) * KEYS_MAX)
-        assert COMMANDS_MAX <= len(replies_of(redis.client.received)) < COMMANDS_MAX + KEYS_MAX
+        assert len(replies_of(redis.client.received)) == 3 * KEYS_MAX
         await turns()
         assert replies_of(redis.client.received) == [b"1"] * 20 * KEYS_MAX
 

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 
 from vaultdb.runtime import slices
-from vaultdb.runtime.slices import QUOTA_NS, Job, Scheduler, loop_scheduler
+from vaultdb.runtime.loop_timer import LOOP_TIMER
+from vaultdb.runtime.slices import QUOTA_NS, Job, Scheduler
 
 
 class Work:
@@ -48,7 +47,7 @@ def test_jobs_take_turns_and_short_ones_share_a_slice(work: Work) -> None:
     scheduler.add("b", work.job("b", 2, cost_ns=9 * QUOTA_NS))
     scheduler.add("c", work.job("c", 1))
     assert work.run(scheduler) == ".aa.b.ca.b.aa"
-    assert scheduler.last_job == "a"
+    assert LOOP_TIMER.activity == "a"
 
 
 @pytest.mark.parametrize(("quotas", "steps"), [(1, 2), (8, 8), (1_000, 40)])
@@ -66,27 +65,3 @@ def test_a_job_is_queued_once_and_can_be_cancelled(work: Work) -> None:
         scheduler.add("job", job)
     scheduler.cancel(cancelled)
     assert work.run(scheduler) == ".a"
-
-
-def test_coroutines_take_turns_and_outlive_jobs_that_fail_or_are_cancelled(work: Work) -> None:
-    errors = []
-
-    async def coroutine(name: str) -> None:
-        for _ in range(2):
-            time_slice = await loop_scheduler().next_slice(name)
-            while not time_slice.expired():
-                work.step(name)
-
-    async def main() -> None:
-        asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(type(context["exception"])))
-        loop_scheduler().add("failing", lambda: bool(1 // 0))
-        tasks = [asyncio.create_task(coroutine(name)) for name in "abc"]
-        await asyncio.sleep(0)
-        tasks.pop().cancel()
-        for _ in range(20):
-            work.step(".", 0)
-            await asyncio.sleep(0)
-
-    asyncio.run(main())
-    assert work.trace.replace(".", " ").split() == ["aa", "bb", "aa", "bb"]
-    assert errors == [ZeroDivisionError]

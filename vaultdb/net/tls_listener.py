@@ -12,6 +12,8 @@ from collections import OrderedDict
 from collections.abc import Callable
 
 from vaultdb.net.certificates import ServerCertificates
+from vaultdb.runtime import loop_slices
+from vaultdb.runtime.clock import NS_PER_US
 
 _HANDSHAKE = b"\x16"
 """The first byte that a client sends in a TLS handshake."""
@@ -26,8 +28,8 @@ _LINGER_S = 1
 _PAUSE_S = 1
 _SHUTDOWN_GRACE_S = 0.2
 """How long connected clients may take to finish their handshake at shutdown."""
-_ACCEPTED_MAX = 1024
-"""The maximum number of connections accepted in one iteration of the event loop."""
+_HANDSHAKE_NS = 500 * NS_PER_US
+"""The approximate CPU time of a handshake. The event loop performs it, so a time slice cannot measure it."""
 
 ProtocolFactory = Callable[[], asyncio.BaseProtocol]
 
@@ -92,7 +94,7 @@ class TlsListener:
         self._loop.add_reader(client, callback, client)
 
     def _accept(self) -> None:
-        for _ in range(_ACCEPTED_MAX):
+        while True:
             try:
                 client, _ = self._listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
@@ -102,6 +104,8 @@ class TlsListener:
                 self._loop.call_later(_PAUSE_S, self._resume)
                 return
             self.add_client(client)
+            if not loop_slices.has_time():
+                return  # The listener stays readable, so the next iteration continues.
 
     def _resume(self) -> None:
         if self._is_open:
@@ -128,6 +132,12 @@ class TlsListener:
             self._refuse(client)
 
     async def _handshake(self, client: socket.socket) -> None:
+        try:
+            await loop_slices.checkpoint("TLS handshake")
+        except asyncio.CancelledError:
+            client.close()
+            raise
+        loop_slices.charge(_HANDSHAKE_NS)
         with contextlib.suppress(OSError, ConnectionError):  # the client disconnected, or failed verification
             await self._loop.connect_accepted_socket(
                 self._protocol_factory,

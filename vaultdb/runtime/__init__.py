@@ -5,6 +5,7 @@ logs.py              structured logging
 loop_timer.py        times the iterations of a main loop, and logs the slow ones
 histograms.py        latency histograms
 slices.py            runs long work in time slices
+loop_slices.py       runs those slices on an asyncio loop
 disks.py             file system helpers
 locations.py         expands `~` and variables in the location of an archive
 checkpoint.py        the directory format of checkpoints and backups

@@ -10,12 +10,11 @@ does are counted in rows and bytes, where they apply.
 
 from __future__ import annotations
 
-import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
-from weakref import WeakKeyDictionary
 
 from vaultdb.runtime.clock import NS_PER_US, monotonic_ns
+from vaultdb.runtime.loop_timer import LOOP_TIMER
 
 QUOTA_NS = 500 * NS_PER_US
 """The length of a slice. A step should take a fraction of it."""
@@ -41,6 +40,9 @@ class Slice:
         self.checked_ns = clock()
         return self.checked_ns >= self._end_ns
 
+    def shorten(self, duration_ns: int) -> None:
+        self._end_ns -= duration_ns
+
 
 class Scheduler:
     """A round-robin queue of jobs. Its loop calls `run_slice` in each iteration, and does not sleep while `busy`."""
@@ -50,8 +52,6 @@ class Scheduler:
         self._slice: Slice | None = None
         """The current or previous slice, or None if no job was left waiting after it."""
         self._length_ns = QUOTA_NS
-        self.last_job = ""
-        """The name of the job that is running or ran last."""
 
     @property
     def busy(self) -> bool:
@@ -82,64 +82,10 @@ class Scheduler:
 
     def _run_next(self, time_slice: Slice) -> bool:
         """Run the job at the head of the queue, and return whether time is left for another."""
-        job, self.last_job = self._jobs.popitem(last=False)
+        job, name = self._jobs.popitem(last=False)
+        LOOP_TIMER.enter(name)
         while not job():
             if time_slice.expired():
-                self._jobs[job] = self.last_job
+                self._jobs[job] = name
                 return False
         return not time_slice.expired()
-
-
-class LoopScheduler(Scheduler):
-    """The scheduler of an asyncio loop. It runs its slices itself, and coroutines can wait for one."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._is_scheduled = False
-        self._has_woken_coroutine = False
-
-    def add(self, name: str, job: Job) -> None:
-        super().add(name, job)
-        self._schedule()
-
-    async def next_slice(self, name: str) -> Slice:
-        """Wait in the queue of jobs, and return a slice. Call this again when it has expired."""
-        woken = asyncio.get_running_loop().create_future()
-
-        def wake() -> bool:
-            if not woken.cancelled():
-                woken.set_result(None)
-                self._has_woken_coroutine = True
-            return True
-
-        self.add(name, wake)
-        await woken
-        self._slice = Slice(self._length_ns)
-        return self._slice
-
-    def _run_next(self, time_slice: Slice) -> bool:
-        return super()._run_next(time_slice) and not self._has_woken_coroutine
-
-    def _schedule(self) -> None:
-        if not self._is_scheduled:
-            self._is_scheduled = True
-            # Unlike `call_soon`, this lets asyncio serve the sockets that are ready first.
-            asyncio.get_running_loop().call_later(0, self._run)
-
-    def _run(self) -> None:
-        self._has_woken_coroutine = False
-        try:
-            self.run_slice()
-        finally:
-            self._is_scheduled = False
-            if self._jobs or self._has_woken_coroutine:  # an empty run keeps idle time from counting as waiting
-                self._schedule()
-
-
-_schedulers: WeakKeyDictionary[asyncio.AbstractEventLoop, LoopScheduler] = WeakKeyDictionary()
-
-
-def loop_scheduler() -> LoopScheduler:
-    """Return the scheduler of the running asyncio loop."""
-    loop = asyncio.get_running_loop()
-    return _schedulers.get(loop) or _schedulers.setdefault(loop, LoopScheduler())

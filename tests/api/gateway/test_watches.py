@@ -12,6 +12,7 @@ from typing import Any, cast
 import pytest
 
 from tests.api.ranges import RangeNode, Watcher, events_of, settle, with_range_node
+from tests.time_slices import most_per_iteration
 from vaultdb import limits
 from vaultdb.api.gateway.watches import changes as watch_history
 from vaultdb.api.gateway.watches import hub as watches
@@ -390,16 +391,10 @@ def test_frames_are_bounded_over_all_channels(monkeypatch: pytest.MonkeyPatch) -
 @with_range_node
 async def test_the_fan_out_yields_to_other_tasks(node: RangeNode) -> None:
     """Promise: watches are woken in slices, so that any number of them does not block the event loop."""
-    watchers = [await watch(node, WatchSpec(ALL)) for _ in range(10 * watches.WAKES_PER_SLICE)]
+    watchers = [await watch(node, WatchSpec(ALL)) for _ in range(500)]
     await watchers[-1].until(lambda: all(watcher.events for watcher in watchers))
     node.write((b"k", b"v"))
-    steps = []
-    while not all(watcher.changes for watcher in watchers):
-        steps.append(sum(bool(watcher.changes) for watcher in watchers))
-        await asyncio.sleep(0)
-    steps.append(len(watchers))
-    growth = [after - before for before, after in itertools.pairwise(steps)]
-    assert max(growth) <= watches.WAKES_PER_SLICE
+    assert await most_per_iteration(lambda: sum(bool(watcher.changes) for watcher in watchers), 500) <= 100
     for watcher in watchers:
         await watcher.close()
 
@@ -414,7 +409,7 @@ def test_the_fan_out_does_not_pause_long_after_the_process_was_suspended(monkeyp
     @with_range_node
     async def run(node: RangeNode) -> None:
         node.gateway.watches._is_busy = lambda: True
-        watchers = [await watch(node, WatchSpec(ALL)) for _ in range(2 * watches.WAKES_PER_SLICE)]
+        watchers = [await watch(node, WatchSpec(ALL)) for _ in range(150)]
         await watchers[-1].until(lambda: all(watcher.events for watcher in watchers))
         node.write((b"k", b"v"))
         for watcher in watchers:

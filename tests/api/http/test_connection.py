@@ -13,6 +13,7 @@ import pytest
 
 from tests.api.conversation import MemoryConnection, MemoryTransport, turns
 from tests.api.node import LoopNode
+from tests.time_slices import expire_after, most_per_iteration
 from vaultdb import limits
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.http.app import default_app
@@ -253,6 +254,21 @@ def test_pipelined_requests_are_parsed_in_bounded_batches(replies: str) -> None:
             assert handled == bodies
             assert conversation.client.statuses == [200] * len(bodies)
             assert (conversation.client.is_read, conversation.client.is_closed) == (True, False)
+
+    asyncio.run(scenario())
+
+
+def test_a_pipeline_is_answered_in_time_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+    expire_after(monkeypatch, 4)
+
+    async def scenario() -> None:
+        with MemoryConnection(lambda _: OK) as pipeline, MemoryConnection(lambda _: OK) as single:
+            pipeline.send(GET.ljust(64, b"\n") * 300)
+            single.send(GET)
+            assert single.client.statuses == [200]
+            pipeline.connections.begin_shutdown()  # The requests that have been received are still answered.
+            assert await most_per_iteration(lambda: len(pipeline.client.statuses), 300) <= 6
+            assert pipeline.client.is_closed
 
     asyncio.run(scenario())
 

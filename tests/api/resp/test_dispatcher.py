@@ -13,12 +13,13 @@ import pytest
 from tests.api.node import LoopNode
 from tests.api.resp.node import Connection, connections_of, turns
 from tests.api.resp.wire import Request, encoded, replies_of
+from tests.time_slices import expire_after, most_per_iteration
 from vaultdb import limits
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
 from vaultdb.api.model.results import OnValues
-from vaultdb.api.resp.budget import COMMANDS_MAX
 from vaultdb.api.resp.commands import keyspace
-from vaultdb.api.resp.pipeline import READS_BETWEEN_MAX
+from vaultdb.api.resp.connection import PIECE_BYTES
+from vaultdb.api.resp.pipeline import COMMANDS_MAX, READS_BETWEEN_MAX
 from vaultdb.errors import Busy, Forbidden, InsufficientStorage, Unavailable, Unknown
 from vaultdb.kv import commands
 from vaultdb.runtime.clock import monotonic_ns
@@ -326,26 +327,51 @@ def test_the_database_is_the_read_level() -> None:
     scenario(run)
 
 
-def test_connections_do_not_hold_up_others() -> None:
-    """Promise: other work in the event loop, such as HTTP, waits for at most one budget of commands, however many
-    connections sent them, and the connections take turns. Planted bugs: a budget per connection; no budget; the same
-    connection always resumes first.
-    """
+def test_pipelines_do_not_hold_up_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Promise: all pipelines share one time slice and take turns, and a single command does not wait for them."""
+    expire_after(monkeypatch, 4)
 
     async def run() -> None:
         node = LoopNode()
         connections = connections_of(node)
-        clients = [Client(node, connections) for _ in range(3)]
-        count = 3 * COMMANDS_MAX
+        single, *clients = [Client(node, connections) for _ in range(4)]
+        count, ping = 6 * COMMANDS_MAX, encoded("PING")
+
+        def shares() -> list[int]:
+            assert all(
+                len(one.protocol.dispatcher.waiting) <= COMMANDS_MAX + PIECE_BYTES / len(ping) for one in clients
+            )
+            return [client.client.received.count(b"PONG") for client in clients]
+
         for client in clients:
-            client.protocol.data_received(encoded("PING") * count)
-        for turn in range(1, 10):
-            shares = [len(replies_of(client.client.received)) for client in clients]
-            assert sum(shares) == turn * COMMANDS_MAX
-            assert turn < 4 or min(shares) >= COMMANDS_MAX
-            await asyncio.sleep(0)
-        for client in clients:
-            assert replies_of(client.client.received) == [b"PONG"] * count
+            client.protocol.data_received(ping * count)
+        assert not clients[-1].protocol.dispatcher.waiting
+        single.protocol.data_received(ping)
+        assert replies_of(single.client.received) == [b"PONG"]
+        assert await most_per_iteration(lambda: sum(shares()), count) < COMMANDS_MAX / 2
+        assert min(shares()) >= COMMANDS_MAX
+        await most_per_iteration(lambda: sum(shares()), 3 * count)
+
+    scenario(run)
+
+
+@pytest.mark.parametrize(("last", "replies"), [(b"", 2_000), (b"QUIT\r\n", 1), (b"*x\r\n", 1)])
+def test_time_slices_change_neither_the_batches_nor_the_end_of_a_pipeline(
+    monkeypatch: pytest.MonkeyPatch, last: bytes, replies: int
+) -> None:
+    """Promise: a half-closed connection gets all its replies, and nothing runs after QUIT or a protocol error."""
+    expire_after(monkeypatch, 1)
+
+    async def run() -> None:
+        client = Client()
+        client.protocol.data_received(encoded("INCR", "n") * COMMANDS_MAX + last)
+        client.protocol.data_received(encoded("PING") * 2_000)
+        assert client.protocol.eof_received()
+        await client.client.ended.wait()
+        received = replies_of(client.client.received)
+        assert received[:COMMANDS_MAX] == list(range(1, COMMANDS_MAX + 1))
+        assert len(received) == COMMANDS_MAX + replies
+        assert client.node.messages == [("write", COMMANDS_MAX)]
 
     scenario(run)
 

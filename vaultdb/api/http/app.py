@@ -168,7 +168,8 @@ def _validated_arguments(view: object, signature: Signature, variables: Mapping[
     found["query"], found["headers"] = signature.parse_head(request.method, request.query_string, headers)
     body = _read_body(signature.body.bytes_max, headers)
     _begin_audit(view, body)
-    found["body"] = signature.parse_body(body)
+    with greenlets.time_sliced(len(body)):
+        found["body"] = signature.parse_body(body)
     return {name: value for name, value in found.items() if name in signature.annotations}
 
 

@@ -20,6 +20,7 @@ from vaultdb.api.http.operations import batches, reads, writes
 from vaultdb.api.http.protocol import checks, responses
 from vaultdb.api.http.protocol.json_rows import quoted
 from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.server import greenlets
 from vaultdb.api.http.server.connections import HttpConnections
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
 from vaultdb.api.http.server.request_cache import ParsedHead, RequestCache
@@ -152,18 +153,33 @@ class FastPathHandler(HttpHandler):
             self._start_timer(request)
             node.submit_read(wanted, level, partial(self._on_read_done, request, head, node))
             return None
+        if len(request.body) > greenlets.SMALL_BODY_BYTES and route.signature.body.model is not bytes:
+            self.start_task(request, self._submit_in_slices(request, head, node))
+        else:
+            self._submit(request, head, node)
+        return None
+
+    async def _submit_in_slices(self, request: HttpRequest, head: ParsedHead, node: Node) -> None:
+        def submit() -> None:
+            with greenlets.time_sliced(len(request.body)):
+                self._submit(request, head, node)
+
+        await greenlets.run(submit)
+
+    def _submit(self, request: HttpRequest, head: ParsedHead, node: Node) -> None:
+        """Parse the body of a write or a batch, and pass it to the node."""
+        route: _Route = head.route
         body, idempotency_key = route.signature.parse_body(request.body), head.headers.idempotency_key
         request.body = request.data = b""  # This frees memory while the write is in flight.
         if route.write is None:
             request.connection.load.write_requests += batches.counts_as_write(body)
             self.start_task(request, batches.execute(node, body, idempotency_key))
-            return None
+            return
         command, queued, respond = route.write(request.key, head, body)
         request.connection.load.write_requests += 1
         self._start_timer(request)
         idempotency_keys = None if idempotency_key is None else (idempotency_key,)
         node.propose((command,), partial(self._on_write_done, request, respond), idempotency_keys, queued=queued)
-        return None
 
     def _on_read_done(
         self, request: HttpRequest, head: ParsedHead, node: Node, values: ReadValues | None, error: Exception | None

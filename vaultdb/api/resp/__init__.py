@@ -16,7 +16,7 @@ GET and SET translate to a single read or write (plans.py), so they need no tran
     commands/, native/                   the commands of Redis, and VaultDB's own
     lua/, pubsub/                        scripts; messages and keyspace notifications
     sentinel.py                          directs Sentinel clients to a node that works
-    server.py, budget.py                 the listening sockets; fairness between connections
+    server.py                            the listening sockets
     session.py, login.py                 the state of one connection
     patterns.py, key_listing.py          glob patterns, and the keys that match a pattern
 """

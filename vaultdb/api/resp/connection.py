@@ -15,12 +15,12 @@ from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.gateway.counters import ApiCounters
 from vaultdb.api.model.levels import STALE, ConsistencyLevel
 from vaultdb.api.model.node import Node
-from vaultdb.api.resp.budget import CommandBudget
-from vaultdb.api.resp.dispatcher import CommandDispatcher
+from vaultdb.api.resp.dispatcher import PIPELINE_JOB, CommandDispatcher
 from vaultdb.api.resp.login import RedisLogin
 from vaultdb.api.resp.lua.process_client import ScriptProcess
 from vaultdb.api.resp.lua.script_store import ScriptStore
 from vaultdb.api.resp.parser import RespParser, RespProtocolError, keys_of_gets
+from vaultdb.api.resp.pipeline import COMMANDS_MAX
 from vaultdb.api.resp.pubsub.broker import PubSubBroker, Subscriber
 from vaultdb.api.resp.pubsub.subscriber_counts import SubscriberCounts
 from vaultdb.api.resp.replies import encode_push, error
@@ -31,10 +31,15 @@ from vaultdb.api.resp.writer import ConnectionWatches, RespWriter
 from vaultdb.api.transport.connections import SHUTDOWN_GRACE_MS, ConnectionSet
 from vaultdb.net import hosts
 from vaultdb.net.certificates import client_common_name
+from vaultdb.runtime import loop_slices
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.runtime.loop_timer import LOOP_TIMER
 from vaultdb.versions import COMMANDS_WITH_AUTHORS
 
+PIECE_BYTES = 2 * limits.KIB
+"""The parser cannot be interrupted, so it is fed this many bytes at a time."""
+_LARGE_PIECE_BYTES = 16 * limits.KIB
+"""Within a large command, which costs little per byte, the pieces grow to this size."""
 _NEVER = 1 << 63
 
 
@@ -52,13 +57,12 @@ class RedisConnections(ConnectionSet["RedisConnection"]):
         counters: ApiCounters | None = None,
     ) -> None:
         """With an `authenticator`, clients use `node` only within the rights of their token. `counters` are shared
-        with the HTTP server, so that Redis commands can leave time for active HTTP clients.
+        with the HTTP server.
         """
         super().__init__(connections_max, timeout_ms)
         self.authenticator = authenticator
         self.node = node
         self.counters = counters or ApiCounters()
-        self.budget = CommandBudget(lambda: self.counters.http.answered)
         self.identity = identity
         self.broker = broker
         self.subscriber_counts = SubscriberCounts(node, identity.name, broker)
@@ -107,6 +111,9 @@ class RedisConnection(asyncio.Protocol):
         connections.accepted += 1
         self.deadline_ns = _NEVER
         self._parser = RespParser()
+        self._unparsed = bytearray()
+        """The received bytes that wait for a time slice, or for room in the dispatcher's queue."""
+        self._is_parse_deferred = False
         self._unanswered_bytes = 0
         """The approximate number of bytes received since the dispatcher was last idle."""
         self._final_error = b""
@@ -136,9 +143,7 @@ class RedisConnection(asyncio.Protocol):
         if connections.authenticator is not None:
             login = RedisLogin(connections.authenticator, self._load, client_common_name(transport))
             session.login = self._subscriber.login = login
-        self.dispatcher = CommandDispatcher(
-            connections.node, session, connections.budget, self._writer.write, self._update_state
-        )
+        self.dispatcher = CommandDispatcher(connections.node, session, self._writer.write, self._update_state)
         if len(connections.open) >= connections.connections_max:
             self.transport.write(error("ERR max number of clients reached"))  # clients recognize this exact text
             connections.counters.redis.refused += 1
@@ -154,6 +159,7 @@ class RedisConnection(asyncio.Protocol):
     def connection_lost(self, _: Exception | None) -> None:
         """Drop the waiting requests. Commands in flight are still executed, but their replies are discarded."""
         self._is_ending = True
+        self._unparsed.clear()
         self.dispatcher.waiting.clear()
         self._subscriber.close()
         self._watches.close()
@@ -172,11 +178,12 @@ class RedisConnection(asyncio.Protocol):
         if self._is_ending:
             return
         self._unanswered_bytes += len(data)
-        try:
-            self._parser.feed(data, dispatcher.waiting)
-        except RespProtocolError as malformed:
-            self._protocol_error(str(malformed))
-        dispatcher.dispatch()
+        if self._unparsed or len(data) > PIECE_BYTES:
+            self._unparsed += data
+            self._parse_batch()
+        else:
+            self._parse(data)
+            dispatcher.dispatch()
         self._update_state()
 
     def eof_received(self) -> bool:
@@ -209,13 +216,14 @@ class RedisConnection(asyncio.Protocol):
         """Drop the waiting requests, and close the connection once the commands in flight have been answered."""
         self._fast_get_level = None
         self._is_ending = True
+        self._unparsed.clear()
         self.dispatcher.waiting.clear()
         self._update_state()
 
     def on_deadline(self) -> None:
         if self.dispatcher.is_write_paused or self.transport.is_closing():
             self.transport.abort()
-        elif self.dispatcher.is_busy:
+        elif self.dispatcher.is_busy or self._unparsed:
             self.deadline_ns = _NEVER  # `_update_state` sets it again after the replies
         elif self._connections.is_stopping:
             self.transport.close()
@@ -225,6 +233,31 @@ class RedisConnection(asyncio.Protocol):
             )
             self._protocol_error(f"{problem} within {self._connections.timeout_ms} ms")
             self._update_state()
+
+    def _parse(self, data: bytes) -> None:
+        try:
+            self._parser.feed(data, self.dispatcher.waiting)
+        except RespProtocolError as malformed:
+            self._unparsed.clear()
+            self._protocol_error(str(malformed))
+
+    def _parse_batch(self) -> None:
+        """Parse until a full batch of requests is waiting, and only then dispatch them, so that their writes share a
+        commit. If the time slice expires first, `_update_state` defers the rest.
+        """
+        unparsed, dispatcher = self._unparsed, self.dispatcher
+        while unparsed and len(dispatcher.waiting) < COMMANDS_MAX and not dispatcher.session.has_quit:
+            if not loop_slices.has_time():
+                return
+            piece = bytes(unparsed[: min(PIECE_BYTES + self._parser.unfinished_bytes, _LARGE_PIECE_BYTES)])
+            del unparsed[: len(piece)]
+            self._parse(piece)
+        dispatcher.dispatch()
+
+    def _resume_parsing(self) -> None:
+        self._is_parse_deferred = False
+        self._parse_batch()
+        self._update_state()
 
     def _protocol_error(self, reason: str) -> None:
         """Stop reading. The error is sent after the replies to all earlier requests."""
@@ -261,7 +294,13 @@ class RedisConnection(asyncio.Protocol):
             return
         if self._load.must_throttle:
             self._throttle()
-        if dispatcher.is_busy:
+        if self._unparsed:
+            if dispatcher.session.has_quit:
+                self._unparsed.clear()
+            elif not self._is_parse_deferred and len(dispatcher.waiting) < COMMANDS_MAX:
+                self._is_parse_deferred = True
+                loop_slices.defer(PIPELINE_JOB, self._resume_parsing)
+        if dispatcher.is_busy or self._unparsed:
             if not self._is_read_paused and self._unanswered_bytes > limits.REDIS_READ_AHEAD_BYTES:
                 self._is_read_paused = True
                 self.transport.pause_reading()

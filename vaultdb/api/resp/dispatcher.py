@@ -30,7 +30,6 @@ from vaultdb.api.model.levels import ConsistencyLevel
 from vaultdb.api.model.node import Node
 from vaultdb.api.model.results import ReadValues, WriteOutcome
 from vaultdb.api.resp.arguments import Arguments
-from vaultdb.api.resp.budget import CommandBudget
 from vaultdb.api.resp.command import KeyCommand, NodeCommand, RedisCommand, SessionCommand
 from vaultdb.api.resp.commands import COMMANDS, HttpOnRedisPort, lookup_command
 from vaultdb.api.resp.login import RedisLogin
@@ -50,8 +49,12 @@ from vaultdb.api.resp.session import RedisSession
 from vaultdb.api.resp.txn.attempt import TxnResult
 from vaultdb.errors import Forbidden, Rejected, Unavailable
 from vaultdb.kv import commands
+from vaultdb.runtime import loop_slices
 from vaultdb.runtime.clock import monotonic_ns
 
+PIPELINE_JOB = "Redis pipeline"
+_STEP_COMMANDS = 32
+"""How many commands are added to a batch between two checks of the time."""
 _WHILE_SUBSCRIBED = frozenset(
     ("subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset")
 )  # fmt: skip
@@ -72,13 +75,11 @@ class CommandDispatcher:
         self,
         node: Node,
         session: RedisSession,
-        budget: CommandBudget,
         send: Callable[[bytes], None],
         on_progress: Callable[[], None],
     ) -> None:
-        """`budget` is shared by all connections. `send` writes to the client, and may set `is_write_paused` if the
-        client must read its replies before it gets more. `on_progress` is called whenever an asynchronous operation has
-        finished.
+        """`send` writes to the client, and may set `is_write_paused` if the client must read its replies before it gets
+        more. `on_progress` is called whenever an asynchronous operation has finished.
         """
         self.session = session
         self.waiting: deque[RespRequest] = deque()
@@ -102,7 +103,6 @@ class CommandDispatcher:
         """
         self._refresh_error = ""
         """The reason why the last attempt to refresh the valid tokens failed, or "" if it succeeded."""
-        self._budget = budget
         self._broker = session.subscriber.broker
         self._send = send
         self._on_progress = on_progress
@@ -128,11 +128,11 @@ class CommandDispatcher:
         """Execute waiting requests until one has to wait. Called when requests arrive, or when the client reads replies
         again.
         """
-        waiting, session, budget = self.waiting, self.session, self._budget
+        waiting, session = self.waiting, self.session
         while waiting and not (self.is_in_flight or self.is_write_paused or session.has_quit):
-            if budget.is_exhausted:
+            if len(waiting) > 1 and not loop_slices.has_time():
                 self.is_in_flight = True
-                budget.defer(self._resume)
+                loop_slices.defer(PIPELINE_JOB, self._resume)
                 return
             if session.login is not None and not self._update_rights(session.login):
                 return
@@ -141,25 +141,29 @@ class CommandDispatcher:
             is_special = session.queue is not None or session.replies_to_suppress or session.subscriber.count
             node = None if is_special else self._node
             if node is None or not (self._try_gets(node) or (count == 1 and self._try_single_write(node))):
-                self._begin_batch(is_unrestricted=node is not None)
+                self._fill_batch(PipelineBatch(session), count, is_unrestricted=node is not None)
             if self.is_in_flight:
                 self._first_request, self._started_ns = first, monotonic_ns()
-            if count > 1:  # a single command delays no other connection
-                budget.spend(count - len(waiting))
 
-    def _begin_batch(self, *, is_unrestricted: bool) -> None:
-        """Take as many waiting requests as can share one batch, and send the batch to the node.
+    def _fill_batch(self, batch: PipelineBatch, count: int, *, is_unrestricted: bool) -> None:
+        """Add as many of the first `count` waiting requests as can share the batch, and send it to the node. A batch
+        with writes may be filled over several time slices, because smaller batches would need more commits.
 
         `is_unrestricted` says that the client may use every command, so `_check_allowed` can be skipped.
         """
         waiting, session = self.waiting, self.session
-        batch = PipelineBatch(session)
-        while (
-            waiting
-            and not batch.is_full
-            and not session.has_quit
-            and self._dispatch_request(waiting[0], batch, is_unrestricted)
-        ):
+        for taken in range(count):
+            if not waiting or batch.is_full or session.has_quit:
+                break
+            if taken and not taken % _STEP_COMMANDS and not loop_slices.has_time():
+                if not batch.writes:
+                    break
+                self.is_in_flight = True
+                fill = partial(self._fill_batch, batch, count - taken, is_unrestricted=is_unrestricted)
+                loop_slices.defer(PIPELINE_JOB, fill)
+                return
+            if not self._dispatch_request(waiting[0], batch, is_unrestricted):
+                break
             waiting.popleft()
         if session.has_quit:
             waiting.clear()
@@ -369,7 +373,7 @@ class CommandDispatcher:
         """
         login, count = self.session.login, len(keys)
         node = self._node if login is None else login.authorized_node() if login.authenticator.is_fresh else None
-        if node is None or (count > 1 and (count > KEYS_MAX or self._budget.is_exhausted)):
+        if node is None or (count > 1 and (count > KEYS_MAX or not loop_slices.has_time())):
             return False
         values = node.read_cached(keys, level)
         if values is None:
@@ -380,8 +384,6 @@ class CommandDispatcher:
             return True
         self._outcomes.done += count
         self._load.requests += count
-        if count > 1:
-            self._budget.spend(count)
         self._send(bulk_strings(values.found, self.session.protocol))
         return True
 

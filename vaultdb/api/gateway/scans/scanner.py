@@ -29,15 +29,14 @@ from vaultdb.api.model.scans import (
     ScanState,
 )
 from vaultdb.errors import Unavailable, VaultError
+from vaultdb.runtime import loop_slices
 from vaultdb.runtime.clock import deadline_after_ms, ms_until
 from vaultdb.wire import ipc
 
 T = TypeVar("T")
 
 FETCH_KEYS = 1_000
-"""The maximum number of keys in one query to storage. It also limits how many keys are encoded in one iteration of the
-event loop.
-"""
+"""The maximum number of keys in one query to storage."""
 PAGE_BODY_BYTES = 1 * limits.MIB
 """A page ends once its keys and values reach this size, even if it has fewer keys than requested."""
 STREAMS_MAX = 8
@@ -100,8 +99,9 @@ class Scanner:
             try:
                 while True:
                     rows = await scan.next(min(limit - len(converted), FETCH_KEYS), deadline_ns)
-                    converted += convert(rows)
-                    size_bytes += sum(len(key) + len(value or b"") for key, value, _ in rows)
+                    async for part in loop_slices.steps("scan", rows):
+                        converted += convert(part)
+                        size_bytes += sum([len(key) + len(value or b"") for key, value, _ in part])
                     if not scan.more or len(converted) >= limit or size_bytes >= PAGE_BODY_BYTES:
                         break
                     if ms_until(deadline_ns) < self._timeout_ms / 2:
@@ -139,7 +139,8 @@ class Scanner:
             scan = self._begin(spec)
             try:
                 while scan.more and not self.stopping:
-                    yield await scan.next(FETCH_KEYS, self.deadline_ns)
+                    async for part in loop_slices.steps("scan", await scan.next(FETCH_KEYS, self.deadline_ns)):
+                        yield part
             finally:
                 scan.close()
             if scan.more:
@@ -238,8 +239,9 @@ class ScanStream:
                 wanted = min(self._limit - count, FETCH_KEYS)
                 if self._scan.more and wanted:
                     self._prefetch = asyncio.ensure_future(self._scan.next(wanted, self._scans.deadline_ns))
-                for chunk in self._encoder.rows(rows):
-                    yield chunk
+                async for part in loop_slices.steps("scan", rows):
+                    for chunk in self._encoder.rows(part):
+                        yield chunk
                 if self._prefetch is None:
                     break
                 rows = await self._prefetch

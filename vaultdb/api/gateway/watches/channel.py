@@ -115,9 +115,9 @@ class WatchFilter(NamedTuple):
 
 
 class Waiter(Protocol):
-    """A watch, as seen by code that only needs to wake it."""
+    """A watch, as seen by code that only needs to resume it."""
 
-    def wake(self) -> None: ...
+    def resume(self) -> None: ...
 
 
 class WatchChannel:

@@ -1,30 +1,15 @@
 """Encodes the changes that watches send, and shares the bytes between watches within one memory limit for the node.
 
 An encoded change is cached for the next watch of the same range. A large change is *borrowed*: watches send it in
-chunks from the shared bytes, and wait if there is no memory for it. The time spent on encoding large changes is limited
-in each iteration of the event loop.
+chunks from the shared bytes, and wait if there is no memory for it.
 """
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
-from itertools import islice
+from collections.abc import Callable, Iterable
 
 from vaultdb import limits
 from vaultdb.api.gateway.watches.channel import MatchedChange, Waiter
-from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
-
-SLICE_MS = 5
-"""How long changes may be encoded for watches without a break. After this time, large changes are not encoded until a
-later iteration of the event loop, so that other requests can run.
-"""
-PAUSE_FACTOR = 4
-PAUSE_MAX_S = 0.5
-"""The longest pause in the encoding of large changes. While other requests are in flight, encoding pauses for
-PAUSE_FACTOR times as long as it has just run, up to this limit.
-"""
-WAKES_PER_SLICE = 4
 
 
 class EncodedChanges:
@@ -33,9 +18,8 @@ class EncodedChanges:
     that.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, is_busy: Callable[[], bool]) -> None:
-        self._loop = loop
-        self._is_busy = is_busy
+    def __init__(self, resume_later: Callable[[Iterable[Waiter]], None]) -> None:
+        self._resume_later = resume_later
         self._cached: dict[MatchedChange, None] = {}
         """The changes whose encoding is cached, oldest first."""
         self._borrowed: dict[MatchedChange, int] = {}
@@ -43,12 +27,6 @@ class EncodedChanges:
         self.cached_bytes = 0
         self.borrowed_bytes = 0
         self._waiting: dict[Waiter, None] = {}
-        self._is_full = False
-        """Whether the memory limit has kept a watch from encoding a large change, and no memory has been released
-        since.
-        """
-        self._spent_ns = 0
-        self._wakeup: asyncio.Handle | None = None
 
     @property
     def has_waiters(self) -> bool:
@@ -58,25 +36,19 @@ class EncodedChanges:
         """Return the encoded body of a change, from the cache if possible."""
         text = change.encoded
         if text is None:
-            started_ns = monotonic_ns()
             _, clock_ms, _, by = change.event
             text = change.watch_filter.encode_body(clock_ms, change.flat, change.watch_filter.keys_only, by)
-            self._spent_ns += monotonic_ns() - started_ns
             if change.is_in_ring:
                 self._cache(change, text)
         return text
 
     def borrow(self, change: MatchedChange, waiter: Waiter) -> bytes | None:
         """Return the encoded body of a large change, and keep it in memory until `release`. Returns None if the memory
-        limit is reached, or if encoding has used up its time for this iteration of the event loop. `waiter` is then
-        woken when it should retry.
+        limit is reached. `waiter` is then resumed when it should retry.
         """
         if change not in self._borrowed:
-            is_late = change.encoded is None and self._spent_ns > SLICE_MS * NS_PER_MS
-            if is_late or (self._borrowed and self.borrowed_bytes + change.size_bytes > limits.WATCH_TEXT_BYTES_MAX):
-                self._is_full |= not is_late
+            if self._borrowed and self.borrowed_bytes + change.size_bytes > limits.WATCH_TEXT_BYTES_MAX:
                 self._waiting[waiter] = None
-                self._schedule_wakeup()
                 return None
             text = self.encode(change)
             self._drop(change)
@@ -96,8 +68,8 @@ class EncodedChanges:
             self.borrowed_bytes -= len(text)
             if change.is_in_ring:
                 self._cache(change, text)
-            self._is_full = False
-            self._schedule_wakeup()
+            waiting, self._waiting = self._waiting, {}
+            self._resume_later(waiting)
 
     def on_dropped(self, change: MatchedChange) -> None:
         """Evict the encoding of a change that has left the ring buffer of recent events."""
@@ -106,10 +78,6 @@ class EncodedChanges:
 
     def cancel_wait(self, waiter: Waiter) -> None:
         self._waiting.pop(waiter, None)
-
-    def close(self) -> None:
-        if self._wakeup is not None:
-            self._wakeup.cancel()
 
     def _cache(self, change: MatchedChange, text: bytes) -> None:
         change.encoded = text
@@ -128,18 +96,3 @@ class EncodedChanges:
     def _trim(self) -> None:
         while self._cached and self.cached_bytes + self.borrowed_bytes > limits.WATCH_TEXT_BYTES_MAX:
             self._drop(next(iter(self._cached)))
-
-    def _schedule_wakeup(self) -> None:
-        if self._wakeup is None and self._waiting and not self._is_full:
-            pause_s = min(self._spent_ns / NS_PER_S * PAUSE_FACTOR, PAUSE_MAX_S) if self._is_busy() else 0
-            self._wakeup = (
-                self._loop.call_later(pause_s, self._wake_some) if pause_s else self._loop.call_soon(self._wake_some)
-            )
-
-    def _wake_some(self) -> None:
-        self._wakeup = None
-        self._spent_ns = 0
-        for waiter in list(islice(self._waiting, WAKES_PER_SLICE)):
-            del self._waiting[waiter]
-            waiter.wake()
-        self._schedule_wakeup()

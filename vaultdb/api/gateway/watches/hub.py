@@ -1,7 +1,7 @@
 """Manages all watches of a node: admission, fan-out, progress events and shutdown.
 
 Writes have priority over watches. A new revision does not wake watches directly, but marks their channel (the group of
-watches of one range) as dirty. The fan-out then wakes them a few at a time, at a bounded rate. A woken watch sends
+watches of one range) as dirty. The fan-out then resumes them in time slices, at a bounded rate. A resumed watch sends
 everything that has happened so far.
 
 `api.watches` in /status shows how many watches are open, and `python -m bench watchers` measures their effect on
@@ -23,17 +23,15 @@ from vaultdb.api.gateway.watches.ring import EventRing
 from vaultdb.api.gateway.watches.stream import WatchStream
 from vaultdb.api.model.watches import WatchEncoder, WatchSpec
 from vaultdb.errors import BadRequest, Busy, Unavailable
+from vaultdb.runtime import loop_slices
 from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
-WAKES_PER_SLICE = 50
 PAUSE_FACTOR = 4
-"""Watches are woken in batches. While other requests are in flight, the pause after a batch is this many times as long
-as the batch took.
+"""While other requests are in flight, the fan-out pauses after each time slice, for this many times as long as it ran.
+This leaves CPU time for writes, and lets each watch send more changes at once.
 """
 PAUSE_MAX_S = 0.5
-"""The longest pause between waking two batches of watches. The pause grows with the time that the last batch took, and
-this limit matters only if something else, such as a busy host or a suspended process, slowed that batch down.
-"""
+"""The longest pause of the fan-out. It matters if a slice was very long, for example in a suspended process."""
 BEGIN_BACK = 1_000
 """The ring buffer of recent events starts at the position of the node's first watch, but at most this many revisions
 back. Watches that resume are usually slightly behind, and can then be served from the buffer.
@@ -62,7 +60,7 @@ class WatchHub:
         self.changes = ChangeReader(storage)
         self.stopping = False
         self._channels = ChannelIndex()
-        self.encoded = EncodedChanges(loop, is_busy)
+        self.encoded = EncodedChanges(self.resume_later)
         self.ring = EventRing(self.changes, self._channels, self._mark_dirty, self.encoded.on_dropped, self._wake_all)
         self._watches: set[WatchStream] = set()
         self._opening = 0
@@ -71,12 +69,13 @@ class WatchHub:
         """The watches that have yet to be woken for new changes in their range. They all watch the same range. When
         this queue is empty, it is refilled with the watches of the next range in `_dirty`.
         """
-        self._progress_due: OrderedDict[WatchStream, None] = OrderedDict()
-        """The watches that are due to send a progress event. They are woken alternately with the watches that have new
-        changes.
+        self._due: OrderedDict[Waiter, None] = OrderedDict()
+        """The watches that are due to send a progress event, or to continue with large changes. They are resumed
+        alternately with the watches that have new changes.
         """
+        self._prefers_due = False
         self._timers = ProgressTimers(loop, self._report_new_revisions)
-        self._slice: asyncio.Handle | None = None
+        self._is_scheduled = False
 
     def __len__(self) -> int:
         return len(self._watches)
@@ -122,7 +121,7 @@ class WatchHub:
 
     def sweep(self, now_ns: int) -> None:
         """Wake the watches that are due for a progress event. Call this periodically."""
-        self._wake_for_progress(watch for watch in self._watches if watch.sent_ns + watch.idle_ns <= now_ns)
+        self.resume_later(watch for watch in self._watches if watch.sent_ns + watch.idle_ns <= now_ns)
 
     def stop(self) -> None:
         """Make every watch end with a last event, and refuse new ones."""
@@ -135,10 +134,7 @@ class WatchHub:
         """Stop reading changes and waking watches."""
         self.stop()
         self.ring.stop()
-        self.encoded.close()
         self._timers.close()
-        if self._slice is not None:
-            self._slice.cancel()
 
     # Called by watches.
 
@@ -166,42 +162,47 @@ class WatchHub:
             self._schedule_slice()
 
     def _wake_all(self) -> None:
-        self._wake_for_progress(self._watches)
+        self.resume_later(self._watches)
 
     def _report_new_revisions(self, watches: Iterable[WatchStream]) -> None:
-        self._wake_for_progress(watch for watch in watches if watch.reported < self.ring.position)
+        self.resume_later(watch for watch in watches if watch.reported < self.ring.position)
 
-    def _wake_for_progress(self, watches: Iterable[WatchStream]) -> None:
+    def resume_later(self, watches: Iterable[Waiter]) -> None:
         for watch in watches:
-            self._progress_due[watch] = None
+            self._due[watch] = None
         self._schedule_slice()
 
+    @property
+    def _has_work(self) -> bool:
+        return bool(self._due or self._to_wake or self._dirty) and not self.stopping
+
     def _schedule_slice(self) -> None:
-        if self._slice is None and (self._progress_due or self._to_wake or self._dirty):
-            self._slice = self._loop.call_soon(self._wake_some)
+        if not self._is_scheduled and self._has_work:
+            self._is_scheduled = True
+            self._defer_fan_out()
 
-    def _wake_some(self) -> None:
+    def _defer_fan_out(self) -> None:
+        loop_slices.defer("watch fan-out", self._fan_out)
+
+    def _fan_out(self) -> None:
         started_ns = monotonic_ns()
-        for number in range(WAKES_PER_SLICE):
-            while self._dirty and not self._to_wake:
-                channel = self._dirty.popleft()
-                channel.is_dirty = False  # a change during the fan-out marks it again
-                self._to_wake.extend(channel.watches)
-            if self._progress_due and (number % 2 or not self._to_wake):
-                self._progress_due.popitem(last=False)[0].wake()
-            elif self._to_wake:
-                self._to_wake.popleft().wake()
-            else:
-                self._slice = None
-                return
-        self._slice = self._loop.call_soon(self._schedule_next_slice, started_ns)
-
-    def _schedule_next_slice(self, started_ns: int) -> None:
-        """Schedule waking the next batch of watches. This runs after the watches of the last batch, so it can measure
-        how long they took.
-        """
-        if self._is_busy():
+        while self._has_work and loop_slices.has_time():
+            self._resume_next()
+        if not self._has_work:
+            self._is_scheduled = False
+        elif self._is_busy():
             slice_s = (monotonic_ns() - started_ns) / NS_PER_S
-            self._slice = self._loop.call_later(min(slice_s * PAUSE_FACTOR, PAUSE_MAX_S), self._wake_some)
+            self._loop.call_later(min(slice_s * PAUSE_FACTOR, PAUSE_MAX_S), self._defer_fan_out)
         else:
-            self._slice = self._loop.call_soon(self._wake_some)
+            self._defer_fan_out()
+
+    def _resume_next(self) -> None:
+        while self._dirty and not self._to_wake:
+            channel = self._dirty.popleft()
+            channel.is_dirty = False  # a change during the fan-out marks it again
+            self._to_wake.extend(channel.watches)
+        self._prefers_due = not self._prefers_due
+        if self._due and (self._prefers_due or not self._to_wake):
+            self._due.popitem(last=False)[0].resume()
+        elif self._to_wake:
+            self._to_wake.popleft().resume()

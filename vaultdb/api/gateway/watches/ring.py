@@ -1,7 +1,7 @@
 """Follows the store's changes, and keeps the newest events in a ring buffer.
 
-Only one query to storage is in flight, however many watches there are. Events are matched to the watched ranges for a
-few milliseconds at a time, so that other requests are not delayed. The ring is limited in events, bytes and matches.
+Only one query to storage is in flight, however many watches there are. Events are matched to the watched ranges in
+time slices, so that other requests are not delayed. The ring is limited in events, bytes and matches.
 Watches read older events from storage themselves.
 """
 
@@ -18,7 +18,8 @@ from vaultdb.api.gateway.watches.channel import ChannelIndex, MatchedChange, Wat
 from vaultdb.api.model.callbacks import critical_task
 from vaultdb.api.model.watches import ChangeEvent, ChangesReply
 from vaultdb.kv.store import EVENT_CHANGES, EVENT_REVISION
-from vaultdb.runtime.clock import NS_PER_S, deadline_after_ms, monotonic_ns
+from vaultdb.runtime import loop_slices
+from vaultdb.runtime.clock import NS_PER_S, monotonic_ns
 
 RING_EVENTS_MAX = 16_384
 RING_BYTES_MAX = 16 * limits.MIB
@@ -26,10 +27,6 @@ RING_BYTES_MAX = 16 * limits.MIB
 MATCHES_MAX = 131_072
 """The maximum number of matches that the ring buffer holds. An event counts once for each distinct watched range that
 it matches.
-"""
-SLICE_MS = 5
-"""How long events are matched against the watched ranges before yielding to the event loop. A single event is always
-matched without interruption.
 """
 PAUSE_S = 0.002
 """The pause before storage is asked for changes again, after it has returned some. The changes made during the pause
@@ -115,15 +112,12 @@ class EventRing:
                 await asyncio.sleep(RETRY_S)
 
     async def _publish(self, changes: ChangesReply) -> None:
-        slice_end_ns = deadline_after_ms(SLICE_MS)
         for event in changes.events:
             if event[EVENT_REVISION] > self.position + 1:
                 self._skip_to(event[EVENT_REVISION] - 1)
             if event[EVENT_REVISION] > self.position:
                 self._append(event)
-            if monotonic_ns() >= slice_end_ns:
-                await asyncio.sleep(0)
-                slice_end_ns = deadline_after_ms(SLICE_MS)
+            await loop_slices.checkpoint("watch matching")
 
     def _append(self, event: ChangeEvent) -> None:
         channels = self._channels.publish(event)

@@ -18,12 +18,15 @@ from vaultdb.api.gateway.watches.encoded import EncodedChanges
 from vaultdb.api.gateway.watches.ring import EventRing
 from vaultdb.api.model.watches import ChangesReply, WatchEncoder
 from vaultdb.kv.store import EVENT_REVISION
+from vaultdb.runtime import loop_slices
 from vaultdb.runtime.clock import NS_PER_MS, NS_PER_S, monotonic_ns
 
 CHUNK_BYTES = 64 * limits.KIB
 """The size of the chunks in which a watch's events are written to its connection. To avoid the write timeout, a client
 must read 1.5 times this many bytes within that timeout.
 """
+CHUNK_EVENTS_MAX = 500
+"""The maximum number of missed events from which a watch that is catching up builds one chunk."""
 LENT_S = 30
 """How long a client may take to read a large change while other watches are waiting for the memory that the encoded
 change occupies.
@@ -32,8 +35,6 @@ CONFLATED_BYTES = 256 * limits.KIB
 """The maximum size of the keys and values that are merged into one change for a watch with `conflate`. Further keys go
 into the next change.
 """
-EVENTS_PER_TURN = 500
-"""The maximum number of events that a watch catches up on in one iteration of the event loop."""
 PROGRESS_S = 5
 """A watch that has sent nothing for this long sends a progress event, unless it has asked for another interval."""
 PAGE_S = PROGRESS_S
@@ -57,6 +58,8 @@ class HubInterface(Protocol):
     def unsubscribe(self, watch: WatchStream, channel: WatchChannel) -> None: ...
 
     def remove(self, watch: WatchStream) -> None: ...
+
+    def resume_later(self, watches: Iterable[WatchStream]) -> None: ...
 
 
 class _WatchEnded(Exception):
@@ -92,7 +95,7 @@ class ConflatedChange:
 
 
 class WatchStream:
-    """An open watch. It runs in the task of its connection, and the hub calls `wake` when it has work."""
+    """An open watch. It runs in the task of its connection, and the hub calls `resume` when it has work."""
 
     __slots__ = (
         "_behind_since_ns",
@@ -141,7 +144,7 @@ class WatchStream:
         self._next = 0
         """The number of the next change to take from `_channel`."""
         self._generation = 0
-        self._waiter: asyncio.Future[None] | None = None
+        self._waiter: loop_slices.Wakeup | None = None
         self._behind_since_ns = 0
         self._borrowed: MatchedChange | None = None
         """The large change that is being sent in chunks, or None. The start of its event, with the revision, has
@@ -187,6 +190,10 @@ class WatchStream:
                 if self._borrowed is not None:
                     async for piece in self._pieces(self._borrowed):
                         yield piece
+                    self._hub.resume_later((self,))  # Large changes are sent at the bounded rate of the fan-out.
+                    await self._wait()
+                elif self._channel is not None and self._next < self._channel.end and not self._waits_for_memory:
+                    await loop_slices.checkpoint("watch")
         except _WatchEnded as ended:
             yield ended.event
         except _WatchAborted:
@@ -226,14 +233,19 @@ class WatchStream:
             self._hub.encoded.cancel_wait(self)
             self._hub.remove(self)
 
+    def resume(self) -> None:
+        """Run the watch within the caller's time slice, if it is waiting for work."""
+        if self._waiter is not None:
+            self._waiter.resume()
+
     def wake(self) -> None:
-        """Resume the watch, because there are new changes, a progress event is due, or it must end."""
+        """Let the watch run in the next iteration of the event loop, because it must end."""
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
     async def _wait(self) -> None:
         if not self._hub.stopping:
-            self._waiter = asyncio.get_running_loop().create_future()
+            self._waiter = loop_slices.Wakeup()
             try:
                 await self._waiter
             finally:
@@ -294,8 +306,7 @@ class WatchStream:
                 self._encoder.dropped(f"too slow: the client is still {behind} revisions behind after {BEHIND_S} s")
             )
         if self.position + 1 >= ring.first:
-            events = ring.events(self.position + 1, EVENTS_PER_TURN)
-            await asyncio.sleep(0)
+            events = ring.events(self.position + 1, CHUNK_EVENTS_MAX)
         else:
             try:
                 async with asyncio.timeout(PAGE_S):
@@ -309,9 +320,10 @@ class WatchStream:
                 raise _WatchEnded(
                     self._encoder.compacted(follows, f"the changes after revision {self.position} are no longer kept")
                 )
-            events = changes.events[:EVENTS_PER_TURN]
+            events = changes.events[:CHUNK_EVENTS_MAX]
         if not events:
             return None
+        await loop_slices.checkpoint("watch")
         matched = [change for event in events if (change := self.watch_filter.match(event)) is not None]
         text, taken = self._encode(matched)
         if taken == len(matched):

@@ -15,6 +15,7 @@ from vaultdb.api.http.protocol import json_body, responses
 from vaultdb.api.http.protocol.json_body import Members, parse_members
 from vaultdb.api.http.protocol.json_rows import quoted, value_fields
 from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.server import greenlets
 from vaultdb.api.model.batches import (
     BatchItem,
     BatchOutcome,
@@ -37,6 +38,7 @@ from vaultdb.errors import (
 )
 from vaultdb.kv import commands
 from vaultdb.kv.store import REVISION_FIELD, VALUE_FIELD
+from vaultdb.runtime import loop_slices
 
 _FIRST_STATUS = re.compile(rb'\{"results": \[\{"status": (\d+)')
 
@@ -45,6 +47,7 @@ def parse_items(body: bytes) -> list[BatchItem]:
     """Parse the body of a batch. Raises BadRequest, naming field and position, or TooLarge."""
     operations_max = limits.COMMAND_OPERATIONS_MAX if b'"txn"' in body else limits.BATCH_OPERATIONS_MAX
     members = parse_members(body, "a JSON object whose fields are operations", operations_max)
+    greenlets.checkpoint()
     items = _plain(members)
     if items is None:
         items = json_body.validate_body(Batch, members, limits.BATCH_OPERATIONS_MAX).get("operations")
@@ -119,8 +122,15 @@ async def execute(node: KeyAccess, items: list[BatchItem], idempotency_key: Idem
 
 async def execute_as_json(node: KeyAccess, items: list[BatchItem], idempotency_key: IdempotencyKey | None) -> list[str]:
     """Execute a batch, and return the result of each operation as JSON text."""
-    outcomes: Any
     outcomes, read_revision = await execute_batch(node, items, idempotency_key)
+    results: list[str] = []
+    async for part in loop_slices.steps("HTTP batch", outcomes):
+        first = len(results)
+        results += _results(first, items[first : first + len(part)], part, read_revision)
+    return results
+
+
+def _results(first_position: int, items: list[BatchItem], outcomes: list[Any], read_revision: int) -> list[str]:
     first_kind, _, _, _ = items[0]
     if first_kind == commands.GET:
         try:  # fast path: every get found a text value
@@ -131,7 +141,7 @@ async def execute_as_json(node: KeyAccess, items: list[BatchItem], idempotency_k
         f'{{"status": 200, "revision": {outcome.revision}}}'
         if item[commands.KIND_FIELD] == commands.PUT and isinstance(outcome, WriteResult) and not outcome.replayed
         else json.dumps(_document(position, item, outcome, read_revision), ensure_ascii=False)
-        for position, (item, outcome) in enumerate(zip(items, outcomes, strict=True))
+        for position, (item, outcome) in enumerate(zip(items, outcomes, strict=True), first_position)
     ]
 
 

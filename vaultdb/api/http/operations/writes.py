@@ -15,6 +15,7 @@ from vaultdb.api.http.protocol.checks import Headers
 from vaultdb.api.http.protocol.conditions import Condition
 from vaultdb.api.http.protocol.json_body import parse_members, type_name
 from vaultdb.api.http.protocol.responses import HttpResponse
+from vaultdb.api.http.server import greenlets
 from vaultdb.api.model.errors import too_many_operations
 from vaultdb.api.model.operations import as_command, conditional, parse_lease
 from vaultdb.api.model.results import WriteResult
@@ -83,7 +84,8 @@ def _key_write(key: bytes, operation: commands.Op, query: AckQuery, conditions: 
 
 
 def put_many(query: PutQuery, pairs: list[tuple[bytes, bytes]]) -> Write:
-    command, queued = commands.put(pairs, ttl_ms=query.ttl_ms, lease=query.lease), query.ack == "queued"
+    command = commands.put(greenlets.sliced(pairs), ttl_ms=query.ttl_ms, lease=query.lease)
+    queued = query.ack == "queued"
     return command, queued, partial(responses.written, False, queued, command)
 
 
@@ -116,7 +118,7 @@ def parse_pairs(body: bytes) -> list[tuple[bytes, bytes]]:
     if len(members) > limits.COMMAND_OPERATIONS_MAX:
         raise too_many_operations(limits.COMMAND_OPERATIONS_MAX)
     pairs: dict[bytes, bytes] = {}
-    for key, value in members:
+    for key, value in greenlets.sliced(members):
         if type(value) is not str:
             message = f"the value of {shown(key)} is {type_name(value)}; values must be JSON strings"
             raise BadRequest(f'{message} (write "100.5", not 100.5), or PUT the bytes to /key/<key>').naming(key=key)

@@ -32,6 +32,7 @@ from pydantic import (
 from pydantic_core import ErrorDetails
 
 from vaultdb import limits
+from vaultdb.api.http.server import greenlets
 from vaultdb.api.model.errors import too_many_operations, with_position
 from vaultdb.errors import BadRequest, TooLarge, shown
 from vaultdb.kv.commands import INTEGER_MAX, INTEGER_MIN
@@ -82,6 +83,7 @@ def parse_members(body: bytes, wanted: str, operations_max: int = 1) -> Members:
     text = _text_of(body)
     if len(text) > UNCOUNTED_CHARACTERS_MAX:
         _check_parts(text, operations_max)
+        greenlets.checkpoint()
     try:
         try:
             document = _read(text)
@@ -111,8 +113,11 @@ def _check_parts(text: str, operations_max: int) -> None:
     """Raise TooLarge if a body has more strings and commas than `operations_max` operations can have. This runs before
     parsing, which could block the event loop for a long time.
     """
+    if text.count('"') // 2 + text.count(",") < operations_max * _OPERATION_PARTS:
+        return  # This estimate is faster. It can only be too high, because it includes the contents of strings.
     position = parts = 0
     while parts <= operations_max * _OPERATION_PARTS:
+        greenlets.checkpoint()
         quote = text.find('"', position)
         parts += 1 + text.count(",", position, quote if quote >= 0 else len(text))
         if quote < 0:
@@ -268,7 +273,7 @@ def items(name: str, parse_item: Callable[[Any], object]) -> WrapValidator:
         if type(values) is not list:
             raise WrongType("an array of objects")
         parsed: list[object] = []
-        for value in values:
+        for value in greenlets.sliced(values):
             try:
                 parsed.append(parse_item(value))
             except WrongType as error:

@@ -4,8 +4,8 @@ There is no timer per request. A connection has at most one deadline, and a swee
 second. A connection that is refused while its client is still sending lingers and discards the input, so that a TCP
 reset does not destroy the error response.
 
-A client may pipeline any number of requests. They are parsed in batches, one per iteration of the event loop. The
-socket is not read until the parser has caught up, which applies backpressure to the client.
+A client may pipeline any number of requests. They are parsed and answered in time slices. The socket is not read
+until the parser has caught up, which applies backpressure to the client.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from vaultdb.api.http.server.request_cache import ParsedHead
 from vaultdb.api.http.server.state import HttpServerState
 from vaultdb.errors import BodyTimeout, Busy, Rejected, TooLarge, Unavailable
 from vaultdb.net.certificates import client_common_name
+from vaultdb.runtime import loop_slices
 from vaultdb.runtime.clock import NS_PER_MS, monotonic_ns
 from vaultdb.runtime.loop_timer import LOOP_TIMER
 
@@ -36,8 +37,10 @@ MESSAGE_BYTES_MAX = 2 * limits.HTTP_BODY_BYTES_MAX
 """The size limit of a request on the wire: headers, and the body with its chunked framing."""
 PIPELINED_MAX = 128
 """Parsing pauses while this many requests of a connection are queued."""
-PIECE_BYTES = 4 * limits.KIB
-"""The parser cannot be interrupted, so it is fed at most this many bytes at a time."""
+PIECE_BYTES = 2 * limits.KIB
+"""The parser cannot be interrupted, so it is fed this many bytes at a time."""
+_LARGE_PIECE_BYTES = 16 * limits.KIB
+"""The size of the pieces within a body that is already larger than this. A body costs little per byte."""
 REFUSED_CONNECTIONS_MAX = 64
 """The number of connections beyond the limit that still get an error response. Further ones are aborted."""
 _NEVER = 1 << 63
@@ -54,8 +57,8 @@ class HttpConnection(asyncio.Protocol):
         self._requests: deque[HttpRequest] = deque()
         """The unanswered requests, in order. The last one may still be arriving."""
         self._unparsed = b""
-        """The received bytes that have not been parsed yet, because PIPELINED_MAX requests were already queued."""
-        self._next_batch: asyncio.Handle | None = None
+        """The received bytes that wait for a time slice, or for room in `_requests`."""
+        self._is_deferred = False
         self._is_dispatching = False
         self.deadline_ns = _NEVER
         self._in_head = False
@@ -283,13 +286,19 @@ class HttpConnection(asyncio.Protocol):
     # Parsing, dispatching and responding.
 
     def _parse_batch(self, data: bytes) -> None:
-        """Parse until PIPELINED_MAX requests are queued, and keep the remaining bytes. A malformed request closes the
-        connection.
+        """Parse until PIPELINED_MAX requests are queued or a pipeline's time slice expires, and keep the remaining
+        bytes. A malformed request closes the connection.
         """
         parsed_bytes = 0
         try:
             while parsed_bytes < len(data) and len(self._requests) < PIPELINED_MAX:
-                piece = data[parsed_bytes : parsed_bytes + PIECE_BYTES]
+                piece_bytes = PIECE_BYTES
+                if parsed_bytes:
+                    if len(self._requests) > 1 and not loop_slices.has_time():
+                        break
+                    if len(self._body) > _LARGE_PIECE_BYTES:
+                        piece_bytes = _LARGE_PIECE_BYTES
+                piece = data[parsed_bytes : parsed_bytes + piece_bytes]
                 parsed_bytes += len(piece)
                 self._message_bytes += len(piece)
                 self._parse(piece)
@@ -307,11 +316,16 @@ class HttpConnection(asyncio.Protocol):
             else:
                 self._refuse(http_head.parse_error(error, data if is_first else b""))
 
-    def _parse_next_batch(self) -> None:
-        self._next_batch = None
-        if self._unparsed:
+    def _defer(self) -> None:
+        if not self._is_deferred:
+            self._is_deferred = True
+            loop_slices.defer("HTTP pipeline", self._resume_pipeline)
+
+    def _resume_pipeline(self) -> None:
+        self._is_deferred = False
+        if self._unparsed and len(self._requests) <= 1:
             self._parse_batch(self._unparsed)
-            self._dispatch()
+        self._dispatch()
 
     def _parse(self, data: bytes) -> None:
         """Feed the parser. Raises HttpParserError.
@@ -378,6 +392,9 @@ class HttpConnection(asyncio.Protocol):
             request = self._requests[0]
             if request.is_dispatched and (request.body_limit is None or not request.is_complete):
                 break
+            if len(self._requests) > 1 and not loop_slices.has_time():
+                self._defer()
+                break
             request.is_dispatched, request.body_limit = True, None
             answer = self._shared.handle(request)
             if answer is not None:
@@ -393,8 +410,8 @@ class HttpConnection(asyncio.Protocol):
             len(self._requests) > 1 or not (first.is_complete or first.body_limit is not None)
         )
         if self._unparsed:
-            if not is_ahead and self._next_batch is None:
-                self._next_batch = asyncio.get_running_loop().call_soon(self._parse_next_batch)
+            if not is_ahead:
+                self._defer()
             is_ahead = True
         if is_ahead == self._is_reading:
             self._is_reading = not is_ahead
@@ -427,7 +444,9 @@ class HttpConnection(asyncio.Protocol):
         """
         if not request.keep_alive or not request.is_complete:
             return True
-        return len(self._requests) == 1 and (self._is_closing or (self._shared.is_stopping and not self._in_message))
+        if len(self._requests) > 1 or self._unparsed:
+            return False
+        return self._is_closing or (self._shared.is_stopping and not self._in_message)
 
     def _finish_request(self, *, is_last: bool) -> None:
         """Remove the request that was just answered, and close the connection if it was the last."""

@@ -8,18 +8,34 @@ variables therefore work as they do in any other task.
 from __future__ import annotations
 
 import types
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from itertools import chain
 from typing import Any, TypeVar, cast
 
 from greenlet import getcurrent, greenlet
 
+from vaultdb import limits
+from vaultdb.runtime import loop_slices
 from vaultdb.runtime.loop_timer import LOOP_TIMER
 
 T = TypeVar("T")
 
+SMALL_BODY_BYTES = 8 * limits.KIB
+"""A body up to this size is parsed without interruption."""
+SLICED_BYTES_MAX = 2 * limits.HTTP_BODY_BYTES_MAX
+"""The total size of the bodies that are being parsed in time slices. Further bodies are parsed without interruption, so
+that they cannot accumulate in memory.
+"""
+_STEP_ITEMS = 32
+
 
 class _TaskGreenlet(greenlet):
     """A greenlet that was started by `run`."""
+
+
+_sliced_bytes: dict[greenlet, int] = {}
+"""The size of the body that each greenlet within `time_sliced` is parsing."""
 
 
 def is_active() -> bool:
@@ -62,3 +78,32 @@ def wait_for(awaitable: Awaitable[T]) -> T:
                 future = steps.send(None)
     except StopIteration as end:
         return cast(T, end.value)
+
+
+@contextmanager
+def time_sliced(body_bytes: int) -> Iterator[None]:
+    """Let `checkpoint` and `sliced` suspend the caller while it parses a large body. Elsewhere they do nothing."""
+    if is_active() and SMALL_BODY_BYTES < body_bytes <= SLICED_BYTES_MAX - sum(_sliced_bytes.values()):
+        _sliced_bytes[getcurrent()] = body_bytes
+    try:
+        checkpoint()
+        yield
+    finally:
+        _sliced_bytes.pop(getcurrent(), None)
+
+
+def checkpoint() -> None:
+    """Wait for another time slice if this one has expired."""
+    if _sliced_bytes and getcurrent() in _sliced_bytes and not loop_slices.has_time():
+        wait_for(loop_slices.checkpoint("HTTP request body"))
+
+
+def sliced(items: Sequence[T]) -> Iterable[T]:
+    """Iterate over `items`, with a checkpoint after every few."""
+    return items if len(items) <= _STEP_ITEMS else chain.from_iterable(_steps(items))
+
+
+def _steps(items: Sequence[T]) -> Iterator[Sequence[T]]:
+    for begin in range(0, len(items), _STEP_ITEMS):
+        checkpoint()
+        yield items[begin : begin + _STEP_ITEMS]

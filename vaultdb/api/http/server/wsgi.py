@@ -26,6 +26,7 @@ from vaultdb.api.http.protocol.responses import HeaderList, HttpResponse
 from vaultdb.api.http.server import greenlets
 from vaultdb.api.http.server.request import HttpAnswer, HttpRequest
 from vaultdb.errors import VaultError
+from vaultdb.runtime import loop_slices
 from vaultdb.runtime.logs import logger
 
 T = TypeVar("T")
@@ -259,7 +260,7 @@ class WsgiCall:
         yield first
         while (chunk := await self._next(chunks)) is not None:
             yield chunk
-            await asyncio.sleep(0)  # A body that never waits must not keep the event loop to itself.
+            await loop_slices.checkpoint("HTTP response")
 
     def _close(self, body: Iterable[bytes]) -> None:
         close = getattr(body, "close", lambda: None)

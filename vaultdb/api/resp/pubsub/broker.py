@@ -28,10 +28,9 @@ from vaultdb.api.resp.login import KEYEVENT, KEYSPACE, NOTIFICATION_PREFIX, Redi
 from vaultdb.api.resp.patterns import GlobPattern
 from vaultdb.api.resp.pubsub.sentinel_channels import SENTINEL_CHANNELS
 from vaultdb.kv.store import LEASE_ENDED, TTL_EXPIRED
-from vaultdb.runtime.clock import deadline_after_ms, ms_until
+from vaultdb.runtime import loop_slices
 
 _SET, _DELETED, _EXPIRED = b"set", b"del", b"expired"
-_TIME_SLICE_MS = 5
 _RETRY_S = 0.2
 _CACHED_CHANNELS_MAX = 10_000
 _NEVER = 1 << 63
@@ -243,15 +242,12 @@ class PubSubBroker:
                 await self._deliver(changes.events)
 
     async def _deliver(self, events: list[ChangeEvent]) -> None:
-        slice_ends_ns = deadline_after_ms(_TIME_SLICE_MS)
         for revision, _, flat, by in events:
             for key, value in zip(flat[::2], flat[1::2], strict=True):
                 assert key is not None
+                await loop_slices.checkpoint("pub/sub delivery")
                 self._publish(revision, key, value, has_expired=by in (TTL_EXPIRED, LEASE_ENDED))
             self._position = revision
-            if ms_until(slice_ends_ns) <= 0:
-                await asyncio.sleep(0)
-                slice_ends_ns = deadline_after_ms(_TIME_SLICE_MS)
 
     def _publish(self, revision: int, key: bytes, value: bytes | None, *, has_expired: bool) -> None:
         if key.startswith(MESSAGE_PREFIX):
