@@ -86,8 +86,8 @@ ELSEWHERE = {
         ("api/http/test_extensions.py", "test_a_node_serves_the_routes_of_the_manual"),
     ),
     "from flask_cors import CORS": ("api/http/test_extensions.py", "test_cors_and_tracing_work_as_in_the_manual"),
-    "[[monitor.webhook]]": ("test_config.py", "test_the_receivers_of_the_documentation_are_valid"),
-    "[monitor.": ("test_config.py", "test_the_receivers_of_the_documentation_are_valid"),
+    "[[monitor.webhook]]": ("config/test_config.py", "test_the_receivers_of_the_documentation_are_valid"),
+    "[monitor.": ("config/test_config.py", "test_the_receivers_of_the_documentation_are_valid"),
 }
 """Maps the start of each block that this module does not run to the test that covers it."""
 

@@ -9,13 +9,17 @@ from tests.released.releases import RELEASES
 from vaultdb.versions import NEWEST
 
 PAGE = formats.SOURCE / "docs/operating/upgrading.md"
-_ROW = re.compile(r"^\| [^|]+ \| (\d+) \| ([^|]+) \| `(vaultdb/[^`]+)` \|", re.MULTILINE)
-"""Captures a row's version, the release that introduced it, and the module."""
+_ROW = re.compile(r"^\| [^|]+ \| ([^|]+) \| `(vaultdb/[^`]+)` \|", re.MULTILINE)
+"""Captures a row's versions, each with the release that introduced it, and the module."""
 
 
 def rows() -> dict[tuple[str, int], str]:
     found = _ROW.findall(PAGE.read_text(encoding="utf-8"))
-    return {(module, int(version)): release for version, release, module in found}
+    return {
+        (module, int(version)): release
+        for versions, module in found
+        for version, release in re.findall(r"(\d+) \(([^,)]+)", versions)
+    }
 
 
 def test_every_version_has_its_line() -> None:
@@ -33,7 +37,7 @@ def test_every_version_has_its_line() -> None:
     )
     text = PAGE.read_text(encoding="utf-8")
     with_commit = set(re.findall(r"^\| (\d[\d.]+) \| `[0-9a-f]{7}`", text, re.MULTILINE))
-    assert {lines[line].partition(",")[0] for line in released} <= with_commit, "these were released: name the commit"
+    assert {lines[line] for line in released} <= with_commit, "these were released: name the commit"
 
 
 def test_a_new_version_of_a_shared_format_is_one_that_can_be_switched_on() -> None:
