@@ -62,6 +62,7 @@ GROUPS = {
         "neighbours": Benchmark(
             "perf.neighbours.main", "the latency of small requests beside large ones", _OTHER_STORES
         ),
+        "trading-day": Benchmark("perf.trading_day.main", "latency, CPU, memory and disk writes over 20 minutes"),
         "encryption": Benchmark("perf.encryption", "the cost of TLS and CURVE"),
         "request-cost": Benchmark("perf.request_cost", "context switches and CPU time per request, by process"),
         "api-cpu": Benchmark("perf.api_cpu", "CPU time of the api process per request", _COMPILER),

@@ -28,6 +28,7 @@ from pathlib import Path
 
 from bench.harness import tables
 from bench.harness.cluster import ROOT
+from bench.perf.trading_day import report as trading_day
 from bench.perf.ycsb import report
 from bench.perf.ycsb.main import sync_p50_ms
 from bench.scorecard import page as scorecard
@@ -36,7 +37,7 @@ from vaultdb import __version__
 PAGES = {name: ROOT / f"docs/measurements/{name}.md" for name in ("benchmarks", "reliability")}
 CONDITIONS = re.compile(r"\A\n\*VaultDB \d.*\*\n")
 """Matches the line at the start of a section that names the release and the machine."""
-_SELF_UPDATING = {report.HEADING, scorecard.HEADING}
+_SELF_UPDATING = {report.HEADING, scorecard.HEADING, trading_day.HEADING}
 """The sections whose benchmarks take `--update PAGE` and write the page themselves, because they also draw a chart or
 save each row as soon as it is measured.
 """

@@ -25,7 +25,7 @@ from pathlib import Path
 import psutil
 
 from bench.harness import results, tables
-from bench.harness.cluster import LocalCluster, kill_now, wait_until
+from bench.harness.cluster import TIMEOUT_MS, LocalCluster, kill_now, wait_until
 from bench.load.dialects import HttpDialect, key_of
 from bench.load.player import RequestTape, TapeRequest, compile_player
 from vaultdb import limits
@@ -47,21 +47,22 @@ COLUMNS = (
 """The headings of the figures, in the order in which `measure` returns them."""
 
 
+def has_archived(cluster: LocalCluster, index: int) -> bool:
+    """Return whether the archive has passed a check, and extends beyond this log index."""
+    report = (cluster.full_status(0)["consensus"]["archive"] or {}).get("report")
+    return bool(report and report["check_ms"] and report["index"] > index)
+
+
 @contextlib.contextmanager
-def archiving(cluster: LocalCluster, location: str) -> Iterator[subprocess.Popen[bytes]]:
+def archiving(cluster: LocalCluster, location: str, within_ms: float = TIMEOUT_MS) -> Iterator[subprocess.Popen[bytes]]:
     """Run an archiver process during the block. The block begins once the archiver has caught up with the cluster's log
     and has reported a check of the archive.
     """
     index = cluster.status(0)["commit_index"]
-
-    def has_caught_up() -> bool:
-        report = (cluster.full_status(0)["consensus"]["archive"] or {}).get("report")
-        return bool(report and report["check_ms"] and report["index"] > index)
-
     command = cluster.command("archive", "--set", f"backup.archive={location}", "--set", "logging.level=warning")
     with subprocess.Popen(command) as archiver:
         try:
-            wait_until(has_caught_up, "the archiver has caught up", poll_ms=200)
+            wait_until(lambda: has_archived(cluster, index), "the archiver has caught up", within_ms, poll_ms=200)
             yield archiver
         finally:
             archiver.terminate()

@@ -132,7 +132,7 @@ def _spread(times: list[float]) -> str:
 def summary(turns: Sequence[Times]) -> tuple[float, float, float]:
     """Return the p99 of all reads and of all writes, and the mean duration of a round, or 0 if there were none."""
     reads, writes, durations = (sorted(ms for times in kind for ms in times) for kind in zip(*turns, strict=True))
-    return percentile(reads, 0.99), percentile(writes, 0.99), statistics.fmean(durations or [0])
+    return round(percentile(reads, 0.99), 2), round(percentile(writes, 0.99), 2), statistics.fmean(durations or [0])
 
 
 def cells(found: Mapping[str, Mapping[str, Sequence[Times]]], row: str) -> list[str]:
@@ -144,11 +144,11 @@ def cells(found: Mapping[str, Mapping[str, Sequence[Times]]], row: str) -> list[
         others.append(f"{name}: {' / '.join(f'{ms:.1f}' for ms in figures if ms)}")
         if duration and name not in PEERS:
             others.append(f"throughput is now {figures[2] / duration:.2f} ×")
-    ours = [f"{read:.1f}", f"{write:.1f}", "–"]
+    ours = [f"{read:.2f}", f"{write:.2f}", "–"]
     if duration:
         ours = [
-            f"{read:.1f} ({read / idle_read:.1f} ×)",
-            f"{write:.1f} ({write / idle_write:.1f} ×)",
+            f"{read:.2f} ({read / idle_read:.1f} ×)",
+            f"{write:.2f} ({write / idle_write:.1f} ×)",
             f"{duration:.1f}",
         ]
     return [ROWS[row], *ours, "; ".join(others) or "–"]

@@ -1,0 +1,140 @@
+"""Runs a trading desk's workloads on three nodes with an archive, and reports how the costs change over time.
+
+    python -m bench trading-day [--gigabytes 1 0.1] [--minutes 20] [--samples DIRECTORY] [--update PAGE]
+    python -m bench trading-day --samples DIRECTORY --redraw [--update PAGE]
+
+There is one run for each size. It begins when the data has been loaded, compacted and archived. One Python client then
+writes 2,000 keys with TTLs per second, places orders, takes locks, consumes and trims a tape, keeps two mirrors, reads
+and scans. A wrong result ends the run.
+
+The table leaves out the warm-up, which lasts until the history has discarded the loaded data, and compares the two
+halves of the rest. The plot shows the whole run with the first size. With --samples, the sizes can be run separately,
+even at the same time, and combined with --redraw. TMPDIR needs room for about eight times the data.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import tempfile
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from time import monotonic
+from typing import NamedTuple, TextIO
+
+import psutil
+
+from bench.harness import tables
+from bench.harness.cluster import LocalCluster, wait_until
+from bench.perf import large_data
+from bench.perf.archive import archiving, has_archived
+from bench.perf.trading_day import report
+from bench.perf.trading_day.desk import VALUE_BYTES, Desk
+from bench.perf.trading_day.report import COLUMNS, Sample
+from vaultdb import AsyncClient, limits
+from vaultdb.client import TEXT
+
+_SAMPLES = 120
+_PREPARATION_MS = 1_800_000
+_SETTINGS = {"api.cache_bytes": str(64 * limits.MIB)}
+"""By default, the cache grows with the machine's memory, and might not fill up during the warm-up."""
+
+
+class Usage(NamedTuple):
+    """The resources used so far, by kind of process."""
+
+    cpu_s: dict[str, float]
+    written_mb: dict[str, float]
+    memory_mb: dict[str, float]
+
+
+def usage(processes: Mapping[str, Sequence[psutil.Process]]) -> Usage:
+    meters: list[Callable[[psutil.Process], float]] = [
+        lambda process: sum(process.cpu_times()[:2]),
+        # `write_bytes` would count a whole unit of the page cache, often 64 KiB, for each small record in the log.
+        lambda process: process.io_counters().write_chars / 1e6,
+        lambda process: process.memory_full_info().pss / 1e6,
+    ]
+    return Usage(*({name: sum(map(meter, group)) for name, group in processes.items()} for meter in meters))
+
+
+async def record(cluster: LocalCluster, archiver_pid: int, keys: int, seconds: float, output: TextIO) -> None:
+    """Run the desk, and write each sample as a line of JSON."""
+    processes = defaultdict(list, {"archiver": [psutil.Process(archiver_pid)], "client": [psutil.Process()]})
+    for node in range(cluster.nodes):
+        for name, pid in cluster.pids(node).items():
+            processes[name].append(psutil.Process(pid))
+    loaded_revision = cluster.full_status(0)["storage"]["revision"]
+    nodes = [f"{cluster.host}:{cluster.ports(node)['http']}" for node in range(cluster.nodes)]
+    async with AsyncClient(nodes, codec=TEXT, timeout_s=120) as client:
+        desk = Desk(client, keys)
+        running, before, begun = asyncio.create_task(desk.run(seconds)), usage(processes), monotonic()
+        while not running.done():
+            await asyncio.wait([running], timeout=max(1, seconds / _SAMPLES))
+            status, after = await asyncio.to_thread(lambda: (cluster.full_status(0), usage(processes)))
+            sample = Sample(
+                seconds=monotonic() - begun,
+                is_warm=status["storage"]["history"]["oldest"] > loaded_revision,
+                latencies_ms={name: [round(ms, 2) for ms in times] for name, times in desk.latencies.items()},
+                cpu_s={name: after.cpu_s[name] - before.cpu_s[name] for name in processes},
+                written_mb={name: after.written_mb[name] - before.written_mb[name] for name in report.WRITERS},
+                memory_mb=after.memory_mb,
+            )
+            print(json.dumps(sample._asdict()), file=output, flush=True)
+            desk.latencies.clear()
+            before, begun = after, begun + sample.seconds
+        await running
+
+
+def is_compacted(cluster: LocalCluster) -> bool:
+    figures = [cluster.full_status(node)["storage"]["rocksdb"] for node in range(cluster.nodes)]
+    return not any(one["compaction_pending"] or one["running_compactions"] for one in figures)
+
+
+def run(cluster: LocalCluster, gigabytes: float, seconds: float, path: Path) -> None:
+    """Prepare a running cluster, and record a run. The file gets the name `path` only if all results were correct."""
+    keys = max(1, round(gigabytes * 1e9 / (len(large_data.key_of(0)) + VALUE_BYTES)))
+    print(f"Loading and archiving {gigabytes:g} GB.", flush=True)
+    large_data.load(cluster, keys, VALUE_BYTES)
+    wait_until(lambda: is_compacted(cluster), "compaction has finished", _PREPARATION_MS, poll_ms=1_000)
+    partial = path.with_suffix(".partial")
+    with archiving(cluster, str(cluster.directory / "archive"), _PREPARATION_MS) as archiver, partial.open("w") as file:
+        print(f"Trading for {seconds / 60:g} minutes.", flush=True)
+        asyncio.run(record(cluster, archiver.pid, keys, seconds, file))
+        index = cluster.status(0)["commit_index"]
+        wait_until(lambda: has_archived(cluster, index), "the archive has all writes", poll_ms=200)
+    partial.replace(path)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--gigabytes", type=float, nargs="+", default=[1, 0.1], metavar="N")
+    parser.add_argument("--minutes", type=float, default=20, help="the length of each run")
+    parser.add_argument("--samples", type=Path, metavar="DIRECTORY", help="where the samples and the plot are kept")
+    parser.add_argument("--redraw", action="store_true", help="report the samples of earlier runs, and run nothing")
+    parser.add_argument(
+        "--update", type=Path, metavar="PAGE", help="write the table to this page, and the plot beside it"
+    )
+    options = parser.parse_args()
+    if min(*options.gigabytes, options.minutes) <= 0 or (options.redraw and not options.samples):
+        parser.error("sizes and minutes must be positive, and --redraw requires --samples")
+    directory = options.samples or Path(tempfile.mkdtemp(prefix="trading-day-"))
+    directory.mkdir(parents=True, exist_ok=True)
+    runs = {}
+    for gigabytes in options.gigabytes:
+        path = directory / f"{gigabytes:g}GB.jsonl"
+        if not options.redraw:
+            with LocalCluster(3, settings=_SETTINGS) as cluster:
+                run(cluster, gigabytes, 60 * options.minutes, path)
+        elif not path.exists():
+            parser.error(f"{directory} has no finished run with {gigabytes:g} GB")
+        runs[gigabytes] = [Sample(**json.loads(line)) for line in path.read_text().splitlines()]
+    table = tables.table(COLUMNS, [row for size, samples in runs.items() for row in report.rows(size, samples)])
+    plot = (options.update.parent if options.update else directory) / report.PLOT
+    plot.write_text(report.plot(runs[options.gigabytes[0]]), encoding="utf-8")
+    print(f"The samples are in {directory}, and the plot is {plot}.\n{table}")
+    if options.update:
+        tables.update(options.update, report.HEADING, table)
+    return 0
