@@ -6,11 +6,13 @@ import asyncio
 import socket
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from tests.certificates import made_certificates, security_in
 from tests.processes import PATIENCE_S
+from tests.time_slices import most_per_iteration
 from vaultdb.net import tls_listener
 from vaultdb.net.certificates import ServerCertificates
 from vaultdb.net.tls import Trust
@@ -108,5 +110,22 @@ def test_the_oldest_of_many_unfinished_handshakes_is_evicted(
         await server.shutdown()
         for connection in stuck:
             connection.close()
+
+    asyncio.run(run())
+
+
+def test_a_burst_of_handshakes_is_spread_over_iterations(
+    listener: socket.socket, certificates: ServerCertificates
+) -> None:
+    async def run() -> None:
+        factory = mock.Mock(side_effect=Echo)
+        server = TlsListener(listener, certificates, factory, lambda: b"")
+        clients = [socket.create_connection(listener.getsockname()) for _ in range(20)]
+        for client in clients:
+            client.sendall(b"\x16\x03\x01")
+        assert await most_per_iteration(lambda: factory.call_count, len(clients)) == 1
+        await server.shutdown()
+        for client in clients:
+            client.close()
 
     asyncio.run(run())

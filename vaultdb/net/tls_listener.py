@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from vaultdb.net.certificates import ServerCertificates
 from vaultdb.runtime import loop_slices
-from vaultdb.runtime.clock import NS_PER_US
+from vaultdb.runtime.clock import NS_PER_MS
 
 _HANDSHAKE = b"\x16"
 """The first byte that a client sends in a TLS handshake."""
@@ -28,8 +28,8 @@ _LINGER_S = 1
 _PAUSE_S = 1
 _SHUTDOWN_GRACE_S = 0.2
 """How long connected clients may take to finish their handshake at shutdown."""
-_HANDSHAKE_NS = 500 * NS_PER_US
-"""The approximate CPU time of a handshake. The event loop performs it, so a time slice cannot measure it."""
+_HANDSHAKE_NS = 2 * NS_PER_MS
+"""A generous estimate of a handshake's CPU time. The event loop performs it, so a time slice cannot measure it."""
 
 ProtocolFactory = Callable[[], asyncio.BaseProtocol]
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import json
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from tests.api.links import ME, read_one
 from tests.api.ranges import RangeNode, settle, with_range_node
+from tests.time_slices import expire_after, most_per_iteration
 from vaultdb import limits
 from vaultdb.api.gateway.scans import scanner, views
 from vaultdb.api.gateway.scans.cursors import CursorCodec, ScanCursor
@@ -17,6 +19,7 @@ from vaultdb.api.http.protocol import json_rows, ndjson
 from vaultdb.api.model.levels import LINEARIZABLE, STALE, ConsistencyLevel
 from vaultdb.api.model.scans import OpenScan, ScanSpec
 from vaultdb.errors import Busy, CursorExpired, Unavailable
+from vaultdb.runtime import loop_slices
 from vaultdb.wire import ipc
 
 
@@ -289,3 +292,24 @@ def test_a_cursor_round_trips() -> None:
     assert cursors.decode(text) == cursor
     assert text.isascii()
     assert set(text).isdisjoint("+/=&?#%")
+
+
+@pytest.mark.parametrize("is_streamed", [False, True])
+def test_rows_are_encoded_in_time_slices(monkeypatch: pytest.MonkeyPatch, is_streamed: bool) -> None:
+    expire_after(monkeypatch, 2)
+    monkeypatch.setattr(loop_slices, "STEP_ITEMS", 1)
+    monkeypatch.setattr(json_rows, "quoted", quoted := mock.Mock(wraps=json_rows.quoted))
+
+    @with_range_node
+    async def run(node: RangeNode) -> None:
+        fill(node, 50)
+        most = asyncio.create_task(most_per_iteration(lambda: quoted.call_count, 50))
+        if is_streamed:
+            stream = await open_stream(node, ScanSpec(keys_only=True))
+            assert b"".join([chunk async for chunk in stream.chunks()]).count(b'"key"') == 50
+            stream.close()
+        else:
+            assert len((await page(node, ScanSpec(keys_only=True)))["keys"]) == 50
+        assert await most <= 4
+
+    run()

@@ -13,6 +13,7 @@ from tests.api.node import LoopNode
 from tests.api.resp.node import connections_of, turns
 from tests.api.resp.test_dispatcher import Client, scenario
 from tests.api.resp.wire import Request, Wire, replies_of
+from tests.time_slices import most_per_iteration
 from vaultdb.api.auth.authenticator import Authenticator
 from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.auth.rights import Rights
@@ -249,5 +250,18 @@ def test_a_subscriber_that_missed_messages_is_disconnected() -> None:
         await turns()
         assert aborted
         client.protocol.connection_lost(None)
+
+    scenario(run)
+
+
+def test_the_notifications_of_a_large_write_are_sent_in_time_slices() -> None:
+    async def run() -> None:
+        connections = connections_of(node := LoopNode())
+        subscriber, writer = Client(node, connections), Client(node, connections)
+        await subscribed(subscriber, "SUBSCRIBE", "__keyevent@0__:set")
+        most = asyncio.create_task(most_per_iteration(lambda: subscriber.client.received.count(b"message"), 500))
+        await writer.ask(("MSET", *range(1_000)))
+        assert await most <= 100
+        subscriber.protocol.connection_lost(None)
 
     scenario(run)

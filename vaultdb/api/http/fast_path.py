@@ -12,13 +12,14 @@ from functools import cached_property, partial
 from typing import Any, NamedTuple
 from urllib.parse import unquote_to_bytes
 
+from pydantic_core import PydanticSerializationError
+
 from vaultdb.api.auth.authorized_node import Principal
 from vaultdb.api.http import access
 from vaultdb.api.http.blueprints import keys
 from vaultdb.api.http.handler import HttpHandler
 from vaultdb.api.http.operations import batches, reads, writes
 from vaultdb.api.http.protocol import checks, responses
-from vaultdb.api.http.protocol.json_rows import quoted
 from vaultdb.api.http.protocol.responses import HttpResponse
 from vaultdb.api.http.server import greenlets
 from vaultdb.api.http.server.connections import HttpConnections
@@ -218,9 +219,9 @@ def _read_response(key: bytes, head: ParsedHead, values: ReadValues, node: Node)
         body, value_revision = found
         try:
             if not head.headers.prefers_raw:
-                body = f"{{{quoted(key.decode())}: {quoted(body.decode())}}}".encode()
+                body = reads.as_json(key, body)
             staleness = b"" if staleness_ms is None else b"vaultdb-staleness-ms: %d\r\n" % staleness_ms
             return template % (values.revision, values.applied_index, staleness, value_revision, len(body), body)
-        except UnicodeDecodeError:
+        except PydanticSerializationError:
             pass  # JSON cannot hold the value
     return reads.read_response(key, head.level, head.headers, values.result(with_lease=node.reveals_leases))
